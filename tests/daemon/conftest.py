@@ -8,11 +8,11 @@ from support.fake_triggers import FakeTriggers
 
 
 @pytest.fixture
-def double() -> FakeDaemon:
+def fake_daemon() -> FakeDaemon:
     return FakeDaemon()
 
 
 @pytest.fixture
-def cli(double, tmp_path, capsys, monkeypatch):
-    with open_cli(serve_fake_daemon(double, tmp_path, FakeTriggers()), capsys, monkeypatch) as call:
+def cli(fake_daemon, tmp_path, capsys, monkeypatch):
+    with open_cli(serve_fake_daemon(fake_daemon, tmp_path, FakeTriggers()), capsys, monkeypatch) as call:
         yield call

@@ -28,8 +28,8 @@ def logged(caplog: pytest.LogCaptureFixture) -> Generator[list[MutableMapping[st
 
 
 @pytest.fixture
-def path(double: FakeDaemon, tmp_path: Path) -> Generator[Path]:
-    with serve_fake_daemon(double, tmp_path) as path:
+def path(fake_daemon: FakeDaemon, tmp_path: Path) -> Generator[Path]:
+    with serve_fake_daemon(fake_daemon, tmp_path) as path:
         yield path
 
 
@@ -64,22 +64,22 @@ def send_request(
     )
 
 
-def test_the_socket_is_private_and_removed_on_exit(double: FakeDaemon, tmp_path: Path) -> None:
-    with serve_fake_daemon(double, tmp_path) as path:
+def test_the_socket_is_private_and_removed_on_exit(fake_daemon: FakeDaemon, tmp_path: Path) -> None:
+    with serve_fake_daemon(fake_daemon, tmp_path) as path:
         assert stat.S_IMODE(path.stat().st_mode) == 0o600
     assert not path.exists()
 
 
 def test_other_users_are_rejected_unless_a_group_is_configured(
-    double: FakeDaemon, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+    fake_daemon: FakeDaemon, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(server.HttpConnection, "get_credentials", lambda _: (os.getpid(), os.geteuid() + 1))
     with (
-        serve_fake_daemon(double, tmp_path) as path,
+        serve_fake_daemon(fake_daemon, tmp_path) as path,
         pytest.raises(RequestRejected, match="only the daemon's user and root"),
     ):
         Client(path).status()
-    with serve_fake_daemon(double, tmp_path, has_group=True) as path:
+    with serve_fake_daemon(fake_daemon, tmp_path, has_group=True) as path:
         assert Client(path).status()["peer"] == PEER
 
 
@@ -92,11 +92,11 @@ def test_rejects_a_client_whose_origin_is_hidden_by_proc(path: Path, monkeypatch
 
 
 def test_a_rejected_client_that_disconnects_causes_no_error(
-    double: FakeDaemon, tmp_path: Path, monkeypatch: pytest.MonkeyPatch, logged: list[MutableMapping[str, object]]
+    fake_daemon: FakeDaemon, tmp_path: Path, monkeypatch: pytest.MonkeyPatch, logged: list[MutableMapping[str, object]]
 ) -> None:
     disconnected = Event()
     monkeypatch.setattr(server, "find_process_origin", lambda _: "job" if disconnected.wait(TIMEOUT_S) else "elsewhere")
-    with serve_fake_daemon(double, tmp_path) as path:
+    with serve_fake_daemon(fake_daemon, tmp_path) as path:
         with socket.socket(socket.AF_UNIX) as connection:
             connection.connect(str(path))
             connection.sendall(b"GET /v1/status HTTP/1.1\r\n\r\n")
@@ -116,22 +116,22 @@ def test_every_view_names_its_schema(client: Client) -> None:
     assert documents[3]["runs"][0]["jobs"][0]["id"] == "build"
 
 
-def test_actions_reach_the_daemon(client: Client, double: FakeDaemon) -> None:
-    double.run_views[RUN] = make_run_view(status="running")
+def test_actions_reach_the_daemon(client: Client, fake_daemon: FakeDaemon) -> None:
+    fake_daemon.run_views[RUN] = make_run_view(status="running")
     assert client.cancel("abc", "why not")["status"] == "cancelled"
-    assert double.cancelled == [(RUN, "why not")]
+    assert fake_daemon.cancelled == [(RUN, "why not")]
     assert client.rerun("abc", {"job": "build", "secrets": {"A": "b"}})["rerun_of"] == RUN
-    assert double.reruns == [(RUN, RerunRequest(job="build", secrets={"A": "b"}))]
+    assert fake_daemon.reruns == [(RUN, RerunRequest(job="build", secrets={"A": "b"}))]
     assert client.invite({"roles": ["work"], "uses": 3, "valid_s": 60.0})["token"] == "coterie-token"
-    assert double.invitations == [(("work",), (), 3, 60.0)]
+    assert fake_daemon.invitations == [(("work",), (), 3, 60.0)]
     assert client.verify()["problems"] == []
     assert client.stop() == {"schema": "coterie.stopping/1", "pid": os.getpid()}
     client.health()
-    assert double.stop_count == 1
+    assert fake_daemon.stop_count == 1
 
 
 def test_a_submission_uses_the_uploaded_source_and_deletes_the_upload(
-    client: Client, double: FakeDaemon, tmp_path: Path
+    client: Client, fake_daemon: FakeDaemon, tmp_path: Path
 ) -> None:
     tar = tmp_path / "tree.tar"
     tar.write_bytes(os.urandom(300_000))
@@ -140,15 +140,15 @@ def test_a_submission_uses_the_uploaded_source_and_deletes_the_upload(
         {"file": "ci.yml", "text": "on: push", "source": name, "inputs": {"a": "b"}, "priority": 1}
     )
     assert submitted["run"] == RUN
-    assert double.sources == [tar.read_bytes()]
-    assert (double.submitted[0].inputs, double.submitted[0].priority) == ({"a": "b"}, 1.0)
+    assert fake_daemon.sources == [tar.read_bytes()]
+    assert (fake_daemon.submitted[0].inputs, fake_daemon.submitted[0].priority) == ({"a": "b"}, 1.0)
     assert list((tmp_path / "incoming").iterdir()) == []
     with pytest.raises(RequestRejected, match=r"uploaded source '\w+' not found"):
         client.submit({"file": "ci.yml", "text": "on: push", "source": name})
 
 
-def test_an_oversized_source_tree_is_rejected_and_removed(double: FakeDaemon, tmp_path: Path) -> None:
-    with serve_fake_daemon(double, tmp_path, source_bytes_max=100_000) as path:
+def test_an_oversized_source_tree_is_rejected_and_removed(fake_daemon: FakeDaemon, tmp_path: Path) -> None:
+    with serve_fake_daemon(fake_daemon, tmp_path, source_bytes_max=100_000) as path:
         tar = tmp_path / "tree.tar"
         tar.write_bytes(bytes(5_000_000))
         with pytest.raises(RequestRejected, match="exceeds 100000 bytes") as raised:
@@ -158,9 +158,9 @@ def test_an_oversized_source_tree_is_rejected_and_removed(double: FakeDaemon, tm
     assert list((tmp_path / "incoming").iterdir()) == []
 
 
-def test_errors_are_problem_documents(path: Path, double: FakeDaemon) -> None:
-    double.run_views[RUN_2] = make_run_view(RUN_2)
-    double.admin = False
+def test_errors_are_problem_documents(path: Path, fake_daemon: FakeDaemon) -> None:
+    fake_daemon.run_views[RUN_2] = make_run_view(RUN_2)
+    fake_daemon.admin = False
     for method, target, body, status, code, exit_code in (
         ("GET", "/v1/workflows/zz", b"", 404, "not-found", 5),
         ("GET", "/v1/workflows/abc", b"", 404, "not-found", 5),
@@ -184,9 +184,9 @@ def test_errors_are_problem_documents(path: Path, double: FakeDaemon) -> None:
 
 
 def test_an_internal_error_is_logged_but_not_exposed_to_the_client(
-    client: Client, double: FakeDaemon, logged: list[MutableMapping[str, object]]
+    client: Client, fake_daemon: FakeDaemon, logged: list[MutableMapping[str, object]]
 ) -> None:
-    double.broken = True
+    fake_daemon.broken = True
     with pytest.raises(RequestRejected) as raised:
         client.status()
     assert raised.value.problem["status"] == 500
@@ -251,9 +251,9 @@ def test_an_incomplete_body_times_out(path: Path, monkeypatch: pytest.MonkeyPatc
     assert b"408" in exchange(path, request).split(b"\r\n")[0]
 
 
-def test_an_idle_connection_is_closed(double: FakeDaemon, tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_an_idle_connection_is_closed(fake_daemon: FakeDaemon, tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(connections, "IDLE_TIMEOUT_S", 0.05)
-    with serve_fake_daemon(double, tmp_path) as path:
+    with serve_fake_daemon(fake_daemon, tmp_path) as path:
         assert exchange(path, b"GET /v1/sta") == b""
 
 
@@ -270,9 +270,9 @@ def test_connections_over_the_limit_are_closed(path: Path, monkeypatch: pytest.M
             assert second.recv(100) == b""
 
 
-def test_a_stalled_client_does_not_block_shutdown(double: FakeDaemon, tmp_path: Path) -> None:
-    double.job_logs["big"] = bytes(8_000_000)
-    with serve_fake_daemon(double, tmp_path) as path:
+def test_a_stalled_client_does_not_block_shutdown(fake_daemon: FakeDaemon, tmp_path: Path) -> None:
+    fake_daemon.job_logs["big"] = bytes(8_000_000)
+    with serve_fake_daemon(fake_daemon, tmp_path) as path:
         stuck = socket.socket(socket.AF_UNIX)
         stuck.settimeout(TIMEOUT_S)
         stuck.connect(str(path))
@@ -283,43 +283,43 @@ def test_a_stalled_client_does_not_block_shutdown(double: FakeDaemon, tmp_path: 
 
 
 def test_a_client_that_stops_reading_is_dropped(
-    double: FakeDaemon, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+    fake_daemon: FakeDaemon, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(connections, "SEND_TIMEOUT_S", 0.05)
-    double.job_logs["big"] = bytes(8_000_000)
-    with serve_fake_daemon(double, tmp_path) as path:
+    fake_daemon.job_logs["big"] = bytes(8_000_000)
+    with serve_fake_daemon(fake_daemon, tmp_path) as path:
         chunks = Client(path).log(RUN, "big", None, False)
         next(chunks)
-        while double.log_reader_count:  # The stream is not read during this loop.
+        while fake_daemon.log_reader_count:  # The stream is not read during this loop.
             Client(path).health()
         with pytest.raises(StreamEnded):
             b"".join(chunks)
 
 
-def test_the_event_stream_starts_with_the_current_state(client: Client, double: FakeDaemon) -> None:
+def test_the_event_stream_starts_with_the_current_state(client: Client, fake_daemon: FakeDaemon) -> None:
     events = client.events()
     assert next(events) == ("coterie", client.status())
-    double.update_run(make_run_view(status="running"))
+    fake_daemon.update_run(make_run_view(status="running"))
     name, document = next(events)
     assert (name, document["run"], document["status"]) == ("run", RUN, "running")
-    double.notify(None)
+    fake_daemon.notify(None)
     assert next(events)[0] == "coterie"
     events.close()
 
 
-def test_the_event_stream_can_be_filtered_by_run(client: Client, double: FakeDaemon) -> None:
+def test_the_event_stream_can_be_filtered_by_run(client: Client, fake_daemon: FakeDaemon) -> None:
     events = client.events("abc")
     assert next(events)[1]["status"] == "success"
-    double.update_run(make_run_view(RUN_2, "running"))
-    double.notify(None)
-    double.update_run(make_run_view(RUN, "failure"))
+    fake_daemon.update_run(make_run_view(RUN_2, "running"))
+    fake_daemon.notify(None)
+    fake_daemon.update_run(make_run_view(RUN, "failure"))
     assert next(events)[1]["status"] == "failure"
     with pytest.raises(RequestRejected, match="no run begins"):
         next(client.events("zz"))
 
 
-def test_the_client_raises_when_the_daemon_ends_a_stream(double: FakeDaemon, tmp_path: Path) -> None:
-    with serve_fake_daemon(double, tmp_path) as path:
+def test_the_client_raises_when_the_daemon_ends_a_stream(fake_daemon: FakeDaemon, tmp_path: Path) -> None:
+    with serve_fake_daemon(fake_daemon, tmp_path) as path:
         events = Client(path).events()
         next(events)
     with pytest.raises(StreamEnded):
@@ -338,12 +338,12 @@ def test_an_idle_event_stream_sends_heartbeats(path: Path, monkeypatch: pytest.M
     assert b"content-type: text/event-stream" in received
 
 
-def test_disconnecting_from_an_event_stream_removes_the_listener(client: Client, double: FakeDaemon) -> None:
+def test_disconnecting_from_an_event_stream_removes_the_listener(client: Client, fake_daemon: FakeDaemon) -> None:
     events = client.events()
     next(events)
-    assert double.listener_count == 1
+    assert fake_daemon.listener_count == 1
     events.close()
-    while double.listener_count:  # The daemon detects the disconnect asynchronously.
+    while fake_daemon.listener_count:  # The daemon detects the disconnect asynchronously.
         client.health()
 
 
@@ -354,47 +354,47 @@ def test_reads_a_log_from_an_offset(client: Client) -> None:
         list(client.log(RUN, "other", None, False))
 
 
-def test_job_names_may_contain_special_characters(client: Client, double: FakeDaemon) -> None:
+def test_job_names_may_contain_special_characters(client: Client, fake_daemon: FakeDaemon) -> None:
     name = "test (a/b, 100%, ünï?&#)"
-    double.job_logs[name] = b"found\n"
+    fake_daemon.job_logs[name] = b"found\n"
     assert list(client.log(RUN, name, None, False)) == [b"found\n"]
 
 
-def test_logs_are_followed_to_their_end(client: Client, double: FakeDaemon) -> None:
+def test_logs_are_followed_to_their_end(client: Client, fake_daemon: FakeDaemon) -> None:
     chunks = client.log(RUN, "build", None, True)
     assert next(chunks).endswith(b"hello\n")
-    double.append_log("build", b"more\n")
+    fake_daemon.append_log("build", b"more\n")
     assert next(chunks) == b"more\n"
-    double.append_log("build", b"last\n", finished=True)
+    fake_daemon.append_log("build", b"last\n", finished=True)
     assert list(chunks) == [b"last\n"]
 
 
-def test_a_log_stream_fails_when_its_peer_goes_offline(client: Client, double: FakeDaemon) -> None:
-    double.logs_fail_after = 0
+def test_a_log_stream_fails_when_its_peer_goes_offline(client: Client, fake_daemon: FakeDaemon) -> None:
+    fake_daemon.logs_fail_after = 0
     with pytest.raises(RequestRejected, match="can't be reached") as raised:
         list(client.log(RUN, "build", None, True))
     assert (raised.value.exit_code, raised.value.problem["status"]) == (75, 503)
-    double.logs_fail_after = 1
+    fake_daemon.logs_fail_after = 1
     with pytest.raises(StreamEnded):
         list(client.log(RUN, "build", None, True))
 
 
-def test_an_empty_log_returns_an_empty_response(path: Path, double: FakeDaemon) -> None:
-    double.job_logs["silent"] = b""
+def test_an_empty_log_returns_an_empty_response(path: Path, fake_daemon: FakeDaemon) -> None:
+    fake_daemon.job_logs["silent"] = b""
     status, headers, _ = send_request(path, "GET", f"/v1/workflows/{RUN}/logs/silent")
     assert (status, headers["content-type"]) == (200, "text/plain; charset=utf-8")
 
 
-def test_disconnecting_from_a_followed_log_releases_the_reader(client: Client, double: FakeDaemon) -> None:
+def test_disconnecting_from_a_followed_log_releases_the_reader(client: Client, fake_daemon: FakeDaemon) -> None:
     chunks = client.log(RUN, "build", None, True)
     next(chunks)
     chunks.close()
-    while double.log_reader_count:
+    while fake_daemon.log_reader_count:
         client.health()
 
 
-def test_a_run_with_many_jobs_is_not_truncated(client: Client, double: FakeDaemon) -> None:
-    double.run_views[RUN] = make_run_view(jobs=tuple(make_job_view(f"test ({number})") for number in range(512)))
+def test_a_run_with_many_jobs_is_not_truncated(client: Client, fake_daemon: FakeDaemon) -> None:
+    fake_daemon.run_views[RUN] = make_run_view(jobs=tuple(make_job_view(f"test ({number})") for number in range(512)))
     assert len(client.run(RUN)["jobs"]) == 512
 
 

@@ -72,11 +72,11 @@ def test_peer_list_prints_a_table(cli: Cli) -> None:
     assert lines[3:] == ["an invitation for 1 machine admitted 2 during a network partition: alpha, beta"]
 
 
-def test_invite_prints_only_the_token_on_stdout(cli: Cli, double: FakeDaemon) -> None:
+def test_invite_prints_only_the_token_on_stdout(cli: Cli, fake_daemon: FakeDaemon) -> None:
     result = cli("invite", "--role", "work", "--label", "gpu", "--valid", "1h30m")
     assert result.out == "coterie-token\n"
     assert "coterie join" in result.err
-    assert double.invitations == [(("work",), ("gpu",), 1, 5400.0)]
+    assert fake_daemon.invitations == [(("work",), ("gpu",), 1, 5400.0)]
     assert cli("invite", "--long").out == "coterie-token\n"  # the fake daemon has only one token format
 
 
@@ -103,8 +103,8 @@ def test_invite_prints_only_the_token_on_stdout(cli: Cli, double: FakeDaemon) ->
         (["join", "rubbish", "--data-dir", "/nowhere/data"], 2, "invitation"),
     ],
 )
-def test_error_exit_codes(cli: Cli, double: FakeDaemon, arguments: list[str], code: int, words: str) -> None:
-    double.run_views[RUN_2] = make_run_view(RUN_2)
+def test_error_exit_codes(cli: Cli, fake_daemon: FakeDaemon, arguments: list[str], code: int, words: str) -> None:
+    fake_daemon.run_views[RUN_2] = make_run_view(RUN_2)
     plain = cli(*arguments)
     assert (plain.code, plain.out) == (code, "")
     assert plain.err.startswith("error: ") or not words
@@ -129,23 +129,25 @@ def test_errors_are_json_with_the_json_option(cli: Cli, arguments: list[str], co
     assert result.out == ""
 
 
-def test_permission_error_exits_with_4(cli: Cli, double: FakeDaemon) -> None:
-    double.admin = False
+def test_permission_error_exits_with_4(cli: Cli, fake_daemon: FakeDaemon) -> None:
+    fake_daemon.admin = False
     result = cli("invite")
     assert result.code == 4
     assert result.err == "error: only an admin can invite\nhint: ask an admin\n"
 
 
-def test_internal_daemon_error_exits_with_70(cli: Cli, double: FakeDaemon, caplog: pytest.LogCaptureFixture) -> None:
+def test_internal_daemon_error_exits_with_70(
+    cli: Cli, fake_daemon: FakeDaemon, caplog: pytest.LogCaptureFixture
+) -> None:
     from structlog.testing import capture_logs
 
-    double.broken = True
+    fake_daemon.broken = True
     with capture_logs():
         assert cli("status").code == 70
 
 
-def test_corrupt_store_exits_with_1(cli: Cli, double: FakeDaemon) -> None:
-    double.problems = ("event 7: bad signature",)
+def test_corrupt_store_exits_with_1(cli: Cli, fake_daemon: FakeDaemon) -> None:
+    fake_daemon.problems = ("event 7: bad signature",)
     result = cli("store", "verify")
     assert result.code == 1
     assert "event 7: bad signature" in result.out
@@ -170,7 +172,7 @@ def test_invalid_workflow_exits_with_65_and_lists_every_problem(cli: Cli, workfl
         assert {(problem["line"], problem["column"]) for problem in error["problems"]} >= {(3, 14), (4, 14)}
 
 
-def test_submit_sends_the_given_options(cli: Cli, double: FakeDaemon, workflow: Path, tmp_path: Path) -> None:
+def test_submit_sends_the_given_options(cli: Cli, fake_daemon: FakeDaemon, workflow: Path, tmp_path: Path) -> None:
     payload = tmp_path / "payload.json"
     payload.write_text('{"number": 7}')
     result = cli(
@@ -178,38 +180,42 @@ def test_submit_sends_the_given_options(cli: Cli, double: FakeDaemon, workflow: 
         "--placement", "run", "--retries", "2", "--care", "careful",
     )  # fmt: skip
     assert (result.code, result.out) == (0, f"{RUN}\n")
-    sent = double.submitted[0]
+    sent = fake_daemon.submitted[0]
     assert (sent.file, sent.text, sent.event, sent.payload) == ("ci.yml", WORKFLOW, "push", {"number": 7})
     assert (sent.priority, sent.placement, sent.retries, sent.care) == (1.0, "run", 2, "careful")
-    assert double.sources == []
+    assert fake_daemon.sources == []
 
 
-def test_submit_sends_the_source_tree_only_for_a_checkout(cli: Cli, double: FakeDaemon, workflow: Path) -> None:
+def test_submit_sends_the_source_tree_only_for_a_checkout(cli: Cli, fake_daemon: FakeDaemon, workflow: Path) -> None:
     workflow.write_text(CHECKOUT)
     assert cli("workflow", "submit", str(workflow), "--no-source", "--json").json()["run"] == RUN
-    assert double.sources == []
+    assert fake_daemon.sources == []
     assert cli("workflow", "submit", str(workflow), "--json").json()["run"] == RUN
-    assert b"ci.yml" in double.sources[0]
+    assert b"ci.yml" in fake_daemon.sources[0]
 
 
-def test_submit_selects_the_workflows_in_a_directory_by_event(cli: Cli, double: FakeDaemon, workflow: Path) -> None:
+def test_submit_selects_the_workflows_in_a_directory_by_event(
+    cli: Cli, fake_daemon: FakeDaemon, workflow: Path
+) -> None:
     (workflow.parent / "broken.yml").write_text("on: push\njobs: 1\n")
     (workflow.parent / "hourly.yml").write_text(WORKFLOW.replace("push", "workflow_call"))
     result = cli("workflow", "submit", str(workflow.parent))
     assert (result.code, result.out) == (65, f"{RUN}\n")
-    assert [(sent.file, sent.event) for sent in double.submitted] == [("ci.yml", "push")]
+    assert [(sent.file, sent.event) for sent in fake_daemon.submitted] == [("ci.yml", "push")]
     assert "hourly.yml: it is not triggered by push" in result.err
 
 
-def test_submit_warns_of_a_workflow_that_is_tagged_for_github(cli: Cli, double: FakeDaemon, workflow: Path) -> None:
+def test_submit_warns_of_a_workflow_that_is_tagged_for_github(
+    cli: Cli, fake_daemon: FakeDaemon, workflow: Path
+) -> None:
     workflow.write_text(f"# P2P: unit-test, p2p-eligible\n{WORKFLOW}")
     result = cli("workflow", "submit", str(workflow))
     assert f"warning: {workflow}:1: the tag `unit-test` marks it as GitHub-only" in result.err
     assert "p2p-eligible" not in result.err
-    assert (result.code, len(double.submitted)) == (0, 1)
+    assert (result.code, len(fake_daemon.submitted)) == (0, 1)
 
 
-def test_submit_includes_git_metadata(cli: Cli, double: FakeDaemon, workflow: Path) -> None:
+def test_submit_includes_git_metadata(cli: Cli, fake_daemon: FakeDaemon, workflow: Path) -> None:
     def git(*arguments: str) -> str:
         process = subprocess.run(["git", *arguments], cwd=workflow.parent, capture_output=True, text=True, check=True)
         return process.stdout.strip()
@@ -221,7 +227,7 @@ def test_submit_includes_git_metadata(cli: Cli, double: FakeDaemon, workflow: Pa
     git("add", ".")
     git("commit", "-qm", "first")
     cli("workflow", "submit", str(workflow))
-    assert double.submitted[0].git == {
+    assert fake_daemon.submitted[0].git == {
         "sha": git("rev-parse", "HEAD"),
         "ref": "refs/heads/trunk",
         "ref_name": "trunk",
@@ -244,16 +250,16 @@ def test_submit_includes_git_metadata(cli: Cli, double: FakeDaemon, workflow: Pa
     ],
 )
 def test_submit_rejects_invalid_options(
-    cli: Cli, double: FakeDaemon, workflow: Path, arguments: list[str], words: str
+    cli: Cli, fake_daemon: FakeDaemon, workflow: Path, arguments: list[str], words: str
 ) -> None:
     result = cli("workflow", "submit", str(workflow), *arguments)
     assert result.code == 2
     assert words in result.err
-    assert double.submitted == []
+    assert fake_daemon.submitted == []
 
 
-def test_status_lists_the_jobs_of_a_run(cli: Cli, double: FakeDaemon) -> None:
-    double.run_views[RUN] = make_run_view(
+def test_status_lists_the_jobs_of_a_run(cli: Cli, fake_daemon: FakeDaemon) -> None:
+    fake_daemon.run_views[RUN] = make_run_view(
         status="failure",
         jobs=(make_job_view("build", peer=OTHER, attempt=2), make_job_view("test", "failure", reason="exit code 3")),
     )
@@ -263,9 +269,9 @@ def test_status_lists_the_jobs_of_a_run(cli: Cli, double: FakeDaemon) -> None:
     assert lines[5].endswith("exit code 3")
 
 
-def test_watch_exits_with_the_result_of_the_run(cli: Cli, double: FakeDaemon) -> None:
+def test_watch_exits_with_the_result_of_the_run(cli: Cli, fake_daemon: FakeDaemon) -> None:
     assert cli("workflow", "watch", "abc").code == 0
-    double.run_views[RUN] = make_run_view(
+    fake_daemon.run_views[RUN] = make_run_view(
         status="failure", jobs=(make_job_view("build", "failure", reason="exit code 3"),)
     )
     result = cli("workflow", "watch", "abc")
@@ -277,19 +283,19 @@ def test_watch_exits_with_the_result_of_the_run(cli: Cli, double: FakeDaemon) ->
     assert "coterie workflow logs" in result.err
 
 
-def test_submit_with_watch_prints_one_json_document(cli: Cli, double: FakeDaemon, workflow: Path) -> None:
+def test_submit_with_watch_prints_one_json_document(cli: Cli, fake_daemon: FakeDaemon, workflow: Path) -> None:
     result = cli("workflow", "submit", str(workflow), "--watch", "--json")
     assert (result.code, result.json()["status"]) == (0, "success")
-    double.run_views[RUN] = make_run_view(status="cancelled")
+    fake_daemon.run_views[RUN] = make_run_view(status="cancelled")
     assert cli("workflow", "submit", str(workflow), "--watch", "--json").code == 1
 
 
-def test_logs_of_one_job_and_of_all(cli: Cli, double: FakeDaemon) -> None:
+def test_logs_of_one_job_and_of_all(cli: Cli, fake_daemon: FakeDaemon) -> None:
     stamp = "2026-11-21T12:00:01.000Z"
-    double.run_views[RUN] = make_run_view(
+    fake_daemon.run_views[RUN] = make_run_view(
         jobs=(make_job_view("build"), make_job_view("test (3.12)"), make_job_view("never", "skipped", attempt=0))
     )
-    double.job_logs["test (3.12)"] = f"{stamp} ##[group]Run x\n{stamp} ##[endgroup]\n{stamp} ##[error]no".encode()
+    fake_daemon.job_logs["test (3.12)"] = f"{stamp} ##[group]Run x\n{stamp} ##[endgroup]\n{stamp} ##[error]no".encode()
     assert cli("workflow", "logs", "abc", "bui").out == "hello\n"
     assert cli("workflow", "logs", "abc", "build", "-t").out == f"{stamp} hello\n"
     assert cli("workflow", "logs", "abc").out.splitlines() == [
@@ -304,12 +310,12 @@ def test_logs_of_one_job_and_of_all(cli: Cli, double: FakeDaemon) -> None:
     ]
 
 
-def test_logs_of_all_jobs_are_followed_to_their_end(cli: Cli, double: FakeDaemon) -> None:
-    double.run_views[RUN] = make_run_view(
+def test_logs_of_all_jobs_are_followed_to_their_end(cli: Cli, fake_daemon: FakeDaemon) -> None:
+    fake_daemon.run_views[RUN] = make_run_view(
         jobs=(make_job_view("build"), make_job_view("test"), make_job_view("never", "skipped", attempt=0))
     )
-    double.job_logs["test"] = b"2026-11-21T12:00:01.000Z one\n2026-11-21T12:00:02.000Z two\n"
-    double.log_finished = True
+    fake_daemon.job_logs["test"] = b"2026-11-21T12:00:01.000Z one\n2026-11-21T12:00:02.000Z two\n"
+    fake_daemon.log_finished = True
     assert sorted(cli("workflow", "logs", "abc", "-f").lines) == ["build | hello", "test  | one", "test  | two"]
 
 
@@ -344,9 +350,9 @@ def test_init_creates_a_coterie_only_once(cli: Cli, tmp_path: Path) -> None:
     assert "already belongs to a coterie" in again.err
 
 
-def test_clock_heads_are_aligned(cli: Cli, double: FakeDaemon, monkeypatch: pytest.MonkeyPatch) -> None:
-    view = replace(double.get_clock(), heads=("bafyhead1", "bafyhead2"))
-    monkeypatch.setattr(double, "get_clock", lambda: view)
+def test_clock_heads_are_aligned(cli: Cli, fake_daemon: FakeDaemon, monkeypatch: pytest.MonkeyPatch) -> None:
+    view = replace(fake_daemon.get_clock(), heads=("bafyhead1", "bafyhead2"))
+    monkeypatch.setattr(fake_daemon, "get_clock", lambda: view)
     lines = cli("clock").lines
     first, second = (line for line in lines if "bafyhead1" in line or "bafyhead2" in line)
     assert first.index("bafyhead1") == second.index("bafyhead2")

@@ -26,24 +26,24 @@ def find_lines(text: str, *words: str) -> list[str]:
 
 @pytest.mark.parametrize("isolation", [UNSANDBOXED, NO_JOBS])
 def test_status_and_submit_name_the_problem_and_the_fix(
-    cli: Cli, double: FakeDaemon, tmp_path: Path, isolation: IsolationView
+    cli: Cli, fake_daemon: FakeDaemon, tmp_path: Path, isolation: IsolationView
 ) -> None:
-    double.isolation = isolation
+    fake_daemon.isolation = isolation
     (tmp_path / "ci.yml").write_text(WORKFLOW)
     for output in (cli("status").out, cli("workflow", "submit", str(tmp_path / "ci.yml")).err):
         assert find_lines(output, isolation.problem)
         assert find_lines(output, "fix", isolation.remedy)
 
 
-def test_fallback_sandbox_does_not_warn_on_submit(cli: Cli, double: FakeDaemon, tmp_path: Path) -> None:
-    double.isolation = FALLBACK
+def test_fallback_sandbox_does_not_warn_on_submit(cli: Cli, fake_daemon: FakeDaemon, tmp_path: Path) -> None:
+    fake_daemon.isolation = FALLBACK
     (tmp_path / "ci.yml").write_text(WORKFLOW)
     assert find_lines(cli("status").out, "isolation", "landlock")
     assert "turn it on" not in cli("workflow", "submit", str(tmp_path / "ci.yml")).err
 
 
-def test_socket_of_a_failing_daemon_is_not_reported_as_stale(cli: Cli, double: FakeDaemon) -> None:
-    double.broken = True
+def test_socket_of_a_failing_daemon_is_not_reported_as_stale(cli: Cli, fake_daemon: FakeDaemon) -> None:
+    fake_daemon.broken = True
     output = cli("doctor").out
     assert find_lines(output, "✗", "daemon")
     assert find_lines(output, "✓", "socket")
@@ -52,9 +52,9 @@ def test_socket_of_a_failing_daemon_is_not_reported_as_stale(cli: Cli, double: F
 
 @pytest.mark.parametrize(("isolation", "sign"), [(UNSANDBOXED, "!"), (NO_JOBS, "✗"), (FALLBACK, "!")])
 def test_doctor_checks_the_isolation_reported_by_the_daemon(
-    cli: Cli, double: FakeDaemon, isolation: IsolationView, sign: str
+    cli: Cli, fake_daemon: FakeDaemon, isolation: IsolationView, sign: str
 ) -> None:
-    double.isolation = isolation
+    fake_daemon.isolation = isolation
     output = cli("doctor").out
     assert find_lines(output, sign, "isolation", isolation.level)
     assert find_lines(output, "fix:", "turn it on")

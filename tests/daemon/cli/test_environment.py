@@ -13,10 +13,10 @@ AWAITING_APPROVAL = make_job_view(
 )
 
 
-def test_rules_are_set_shown_and_removed(cli: Cli, double: FakeDaemon) -> None:
+def test_rules_are_set_shown_and_removed(cli: Cli, fake_daemon: FakeDaemon) -> None:
     assert "no environment has rules" in cli("environment", "list").err
     result = cli("environment", "set", "prod", "--branch", "main", "--branch", "v*", "--approver", OTHER)
-    assert (result.code, double.environments.entries["", "prod"].branches) == (0, ("main", "v*"))
+    assert (result.code, fake_daemon.environments.entries["", "prod"].branches) == (0, ("main", "v*"))
     assert "allows the branches main, v*" in result.err
     assert "require approval from beta" in result.err
     assert cli("environment", "list").lines[1].split() == ["prod", "main,", "v*", "(none)", "beta", "(all)"]
@@ -26,59 +26,63 @@ def test_rules_are_set_shown_and_removed(cli: Cli, double: FakeDaemon) -> None:
     assert cli("environment", "set", "prod", "main").code == 2
 
 
-def test_submit_sends_the_repository_if_rules_are_scoped_to_one(cli: Cli, double: FakeDaemon, tmp_path: Path) -> None:
+def test_submit_sends_the_repository_if_rules_are_scoped_to_one(
+    cli: Cli, fake_daemon: FakeDaemon, tmp_path: Path
+) -> None:
     work = WorkTree.create(tmp_path / "app")
     work.write({"ci.yml": "on: push\njobs: {a: {runs-on: x, steps: [{run: a}]}}\n"})
     for repository in ("", "github.com/acme/app"):
-        double.environments.set(EnvironmentView("prod", repository, ("main",), (), ()))
+        fake_daemon.environments.set(EnvironmentView("prod", repository, ("main",), (), ()))
         assert cli("workflow", "submit", str(work.directory / "ci.yml")).code == 0
-    assert [request.repositories for request in double.submitted] == [(), (str(work.directory),)]
+    assert [request.repositories for request in fake_daemon.submitted] == [(), (str(work.directory),)]
 
 
-def test_an_approval_reaches_the_daemon(cli: Cli, double: FakeDaemon) -> None:
+def test_an_approval_reaches_the_daemon(cli: Cli, fake_daemon: FakeDaemon) -> None:
     assert cli("workflow", "approve", RUN[:4], "--comment", "fine").out == f"{RUN}\n"
     assert "rejected" in cli("approve", RUN[:4], "--job", "deploy", "--reject").err
-    assert double.decisions == [(RUN, None, False, "fine"), (RUN, "deploy", True, "")]
+    assert fake_daemon.decisions == [(RUN, None, False, "fine"), (RUN, "deploy", True, "")]
 
 
-def test_approve_defaults_to_the_only_pending_run(cli: Cli, double: FakeDaemon) -> None:
+def test_approve_defaults_to_the_only_pending_run(cli: Cli, fake_daemon: FakeDaemon) -> None:
     none = cli("approve")
     assert (none.code, "no run is waiting" in none.err) == (5, True)
-    double.pending_approvals = (RUN,)
+    fake_daemon.pending_approvals = (RUN,)
     assert cli("approve").out == f"{RUN}\n"
-    assert double.decisions == [(RUN, None, False, "")]
-    double.pending_approvals = (RUN, "b" * len(RUN))
+    assert fake_daemon.decisions == [(RUN, None, False, "")]
+    fake_daemon.pending_approvals = (RUN, "b" * len(RUN))
     several = cli("approve", "--reject")
     assert (several.code, f"{RUN[:12]} or {'b' * 12}" in several.err) == (2, True)
     assert "coterie approve" not in several.err
-    assert len(double.decisions) == 1
+    assert len(fake_daemon.decisions) == 1
 
 
-def test_shows_that_a_run_is_waiting_for_approval(cli: Cli, double: FakeDaemon) -> None:
-    double.run_views[RUN] = make_run_view(status="running", jobs=(make_job_view("test"), AWAITING_APPROVAL))
+def test_shows_that_a_run_is_waiting_for_approval(cli: Cli, fake_daemon: FakeDaemon) -> None:
+    fake_daemon.run_views[RUN] = make_run_view(status="running", jobs=(make_job_view("test"), AWAITING_APPROVAL))
     assert "? waiting for approval" in cli("list").out
     assert "needs approval by alpha" in cli("status", RUN).out
     assert "needs approval by alpha" in cli("explain", RUN).out
-    double.run_views[RUN] = make_run_view(status="running", jobs=(make_job_view("test", "running"), AWAITING_APPROVAL))
+    fake_daemon.run_views[RUN] = make_run_view(
+        status="running", jobs=(make_job_view("test", "running"), AWAITING_APPROVAL)
+    )
     assert "● running" in cli("list").out
-    double.run_views[RUN] = make_run_view(jobs=(replace(make_job_view("deploy"), approval="beta approved: fine"),))
+    fake_daemon.run_views[RUN] = make_run_view(jobs=(replace(make_job_view("deploy"), approval="beta approved: fine"),))
     assert "beta approved: fine" in cli("status", RUN).out
 
 
-def test_repository_watch_lists_protected_secrets_separately(cli: Cli, double: FakeDaemon) -> None:
-    double.secrets.set("KEY", "prod", "x")
-    double.secrets.set("OPEN", "", "x")
-    double.environments.set(EnvironmentView("prod", "", ("main",), (), ()))
+def test_repository_watch_lists_protected_secrets_separately(cli: Cli, fake_daemon: FakeDaemon) -> None:
+    fake_daemon.secrets.set("KEY", "prod", "x")
+    fake_daemon.secrets.set("OPEN", "", "x")
+    fake_daemon.environments.set(EnvironmentView("prod", "", ("main",), (), ()))
     stderr = cli("repository", "watch", "/srv/app").err
     assert "all repositories: OPEN;" in stderr
     assert "subject to environment rules: KEY;" in stderr
 
 
-def test_secret_set_suggests_a_branch_rule(cli: Cli, double: FakeDaemon) -> None:
+def test_secret_set_suggests_a_branch_rule(cli: Cli, fake_daemon: FakeDaemon) -> None:
     value = Path(__file__)
     assert (
         "coterie environment set prod --branch main"
         in cli("secret", "set", "A", "-e", "prod", "--file", str(value)).err
     )
-    double.environments.set(EnvironmentView("prod", "", ("main",), (), ()))
+    fake_daemon.environments.set(EnvironmentView("prod", "", ("main",), (), ()))
     assert "any branch" not in cli("secret", "set", "A", "-e", "prod", "--file", str(value)).err

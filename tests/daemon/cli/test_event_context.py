@@ -108,7 +108,7 @@ def test_warns_if_no_changed_path_matches_the_filters(
 def test_run_and_submit_choose_the_same_default_event(
     tree: Path,
     cli: Cli,
-    double: FakeDaemon,
+    fake_daemon: FakeDaemon,
     listens: str,
     options: tuple[str, ...],
     event: str,
@@ -118,12 +118,12 @@ def test_run_and_submit_choose_the_same_default_event(
     result = cli("workflow", "run", str(tree / "ci.yml"), *options, "--isolation", "host")
     assert f"for {event}" in result.out
     cli("workflow", "submit", str(tree / "ci.yml"), *options)
-    assert double.submitted[0].event == event
+    assert fake_daemon.submitted[0].event == event
 
 
-def test_a_submitted_pull_request_has_its_own_ref(tree: Path, cli: Cli, double: FakeDaemon) -> None:
+def test_a_submitted_pull_request_has_its_own_ref(tree: Path, cli: Cli, fake_daemon: FakeDaemon) -> None:
     cli("workflow", "submit", str(tree / "pr.yml"))
-    [request] = double.submitted
+    [request] = fake_daemon.submitted
     assert (request.git["head_ref"], request.git["base_ref"]) == ("topic", "main")
     assert request.git["ref"] == f"refs/pull/{request.payload['number']}/merge"
 

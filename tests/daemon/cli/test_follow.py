@@ -25,8 +25,8 @@ WAIT_S = 10.0
 
 
 @pytest.fixture
-def client(double: FakeDaemon, tmp_path: Path) -> Generator[Client]:
-    with serve_fake_daemon(double, tmp_path) as path:
+def client(fake_daemon: FakeDaemon, tmp_path: Path) -> Generator[Client]:
+    with serve_fake_daemon(fake_daemon, tmp_path) as path:
         yield Client(path)
 
 
@@ -35,50 +35,50 @@ def to_document(view: RunView) -> Document:
     return response
 
 
-def test_follower_reports_the_latest_state(client: Client, double: FakeDaemon) -> None:
-    double.run_views[RUN] = make_run_view(status="running", jobs=(make_job_view("build", "running"),))
+def test_follower_reports_the_latest_state(client: Client, fake_daemon: FakeDaemon) -> None:
+    fake_daemon.run_views[RUN] = make_run_view(status="running", jobs=(make_job_view("build", "running"),))
     follower = RunFollower(client, "abc")
     assert follower.run["status"] == "running"
-    double.update_run(make_run_view(status="success"))
+    fake_daemon.update_run(make_run_view(status="success"))
     seen, run = 0, follower.run
     while run["status"] == "running":
         seen, run = follower.wait_for_change(seen, WAIT_S)
     assert run["status"] == "success"
 
 
-def test_follower_raises_when_the_daemon_stops(double: FakeDaemon, tmp_path: Path) -> None:
-    double.run_views[RUN] = make_run_view(status="running")
-    with serve_fake_daemon(double, tmp_path) as path:
+def test_follower_raises_when_the_daemon_stops(fake_daemon: FakeDaemon, tmp_path: Path) -> None:
+    fake_daemon.run_views[RUN] = make_run_view(status="running")
+    with serve_fake_daemon(fake_daemon, tmp_path) as path:
         follower = RunFollower(Client(path), "abc")
         seen, _ = follower.wait_for_change(1, WAIT_S)
     with pytest.raises(TryLater):
         follower.wait_for_change(seen, WAIT_S)
 
 
-def test_follows_a_job_log_across_attempts(client: Client, double: FakeDaemon) -> None:
-    double.run_views[RUN] = make_run_view(status="running", jobs=(make_job_view("build", "running"),))
+def test_follows_a_job_log_across_attempts(client: Client, fake_daemon: FakeDaemon) -> None:
+    fake_daemon.run_views[RUN] = make_run_view(status="running", jobs=(make_job_view("build", "running"),))
     follower = RunFollower(client, "abc")
     lines = follow_lines(JobLogSource(client, follower.run, follower), "build")
     assert strip_timestamp(next(lines)) == "hello"
-    double.update_run(make_run_view(status="running", jobs=(make_job_view("build", "running", attempt=2),)))
-    double.append_log("build", b"again\n", finished=True)
+    fake_daemon.update_run(make_run_view(status="running", jobs=(make_job_view("build", "running", attempt=2),)))
+    fake_daemon.append_log("build", b"again\n", finished=True)
     assert next(lines) == "again"
     seen = 0
     while follower.run["jobs"][0]["attempt"] < 2:
         seen, _ = follower.wait_for_change(seen, WAIT_S)
     assert [strip_timestamp(next(lines)), next(lines)] == ["hello", "again"]
-    double.update_run(make_run_view(status="success", jobs=(make_job_view("build", attempt=2),)))
+    fake_daemon.update_run(make_run_view(status="success", jobs=(make_job_view("build", attempt=2),)))
     assert list(lines) == []
 
 
 @pytest.mark.parametrize("sent_before", [0, 1])
-def test_followed_log_resumes_after_its_peer_is_lost(client: Client, double: FakeDaemon, sent_before: int) -> None:
-    double.run_views[RUN] = make_run_view(status="running", jobs=(make_job_view("build", "running"),))
-    double.logs_fail_after = sent_before
+def test_followed_log_resumes_after_its_peer_is_lost(client: Client, fake_daemon: FakeDaemon, sent_before: int) -> None:
+    fake_daemon.run_views[RUN] = make_run_view(status="running", jobs=(make_job_view("build", "running"),))
+    fake_daemon.logs_fail_after = sent_before
     lines = follow_lines(JobLogSource(client, client.run("abc")), "build")
     assert strip_timestamp(next(lines)) == "hello"
-    double.update_run(make_run_view(status="success"))
-    double.append_log("build", b"bye\n", finished=True)
+    fake_daemon.update_run(make_run_view(status="success"))
+    fake_daemon.append_log("build", b"bye\n", finished=True)
     assert list(lines) == ["bye"]
 
 
@@ -134,9 +134,9 @@ def test_large_run_shows_active_and_failed_jobs_and_counts_the_rest() -> None:
     assert lines[-1].endswith("more")
 
 
-def test_ctrl_c_detaches_without_cancelling_the_run(double: FakeDaemon, tmp_path: Path) -> None:
-    double.run_views[RUN] = make_run_view(status="running", jobs=(make_job_view("build", "running"),))
-    with serve_fake_daemon(double, tmp_path) as path:
+def test_ctrl_c_detaches_without_cancelling_the_run(fake_daemon: FakeDaemon, tmp_path: Path) -> None:
+    fake_daemon.run_views[RUN] = make_run_view(status="running", jobs=(make_job_view("build", "running"),))
+    with serve_fake_daemon(fake_daemon, tmp_path) as path:
         with subprocess.Popen(
             [sys.executable, "-m", "coterie.cli", "--socket", str(path), "workflow", "watch", "abc"],
             stdout=subprocess.PIPE,
@@ -155,4 +155,4 @@ def test_ctrl_c_detaches_without_cancelling_the_run(double: FakeDaemon, tmp_path
     assert process.returncode == 130, stderr
     assert "coterie workflow watch abc" in stderr
     assert "coterie workflow cancel abc" in stderr
-    assert double.cancelled == []
+    assert fake_daemon.cancelled == []

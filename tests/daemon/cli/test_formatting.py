@@ -84,25 +84,25 @@ def test_colors_have_no_width() -> None:
 RUNNING = (make_job_view("build", "running"),)
 
 
-def test_last_is_the_newest_run_submitted_by_this_machine(cli: Cli, double: FakeDaemon) -> None:
-    double.run_views = {
+def test_last_is_the_newest_run_submitted_by_this_machine(cli: Cli, fake_daemon: FakeDaemon) -> None:
+    fake_daemon.run_views = {
         RUN: make_run_view(RUN, "running", RUNNING),
         RUN_2: replace(make_run_view(RUN_2), submitter=OTHER, submitted_at=T1),
     }
     assert RUN in cli("status", "last").out
     assert cli("cancel", "last").code == 0
-    assert double.cancelled == [(RUN, "")]
-    del double.run_views[RUN]
+    assert fake_daemon.cancelled == [(RUN, "")]
+    del fake_daemon.run_views[RUN]
     assert cli("cancel", "last").code == 5
 
 
-def test_watch_defaults_to_the_only_active_run(cli: Cli, double: FakeDaemon) -> None:
-    double.run_views[RUN_2] = make_run_view(RUN_2, "running", RUNNING)
+def test_watch_defaults_to_the_only_active_run(cli: Cli, fake_daemon: FakeDaemon) -> None:
+    fake_daemon.run_views[RUN_2] = make_run_view(RUN_2, "running", RUNNING)
 
     def finish_run_once_watched() -> None:
-        while not double.listener_count:
+        while not fake_daemon.listener_count:
             sleep(0.01)
-        double.update_run(make_run_view(RUN_2, "failure"))
+        fake_daemon.update_run(make_run_view(RUN_2, "failure"))
 
     thread = threading.Thread(target=finish_run_once_watched, daemon=True)
     thread.start()
@@ -110,19 +110,21 @@ def test_watch_defaults_to_the_only_active_run(cli: Cli, double: FakeDaemon) -> 
     assert (result.code, f"{RUN_2}: failure" in result.out) == (1, True)
 
 
-def test_watch_lists_the_active_runs_without_a_terminal(cli: Cli, double: FakeDaemon) -> None:
+def test_watch_lists_the_active_runs_without_a_terminal(cli: Cli, fake_daemon: FakeDaemon) -> None:
     assert cli("watch").code == 5
-    double.run_views = {name: make_run_view(name, "running", RUNNING) for name in (RUN, RUN_2)}
+    fake_daemon.run_views = {name: make_run_view(name, "running", RUNNING) for name in (RUN, RUN_2)}
     result = cli("watch")
     assert result.code == 2
     assert f"2 runs are in progress: {RUN_2[:12]} (ci.yml), {RUN[:12]} (ci.yml)" in result.err
 
 
-def test_watch_prompts_for_a_run_on_a_terminal(cli: Cli, double: FakeDaemon, monkeypatch: pytest.MonkeyPatch) -> None:
-    double.run_views = {name: make_run_view(name, "running", RUNNING) for name in (RUN, RUN_2)}
+def test_watch_prompts_for_a_run_on_a_terminal(
+    cli: Cli, fake_daemon: FakeDaemon, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    fake_daemon.run_views = {name: make_run_view(name, "running", RUNNING) for name in (RUN, RUN_2)}
 
     def choose(*_: object, **__: object) -> int:
-        double.update_run(make_run_view(RUN, "success"))
+        fake_daemon.update_run(make_run_view(RUN, "success"))
         return 2
 
     monkeypatch.setattr("coterie.cli.workflow.watch.is_interactive", lambda: True)

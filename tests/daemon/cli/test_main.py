@@ -150,14 +150,14 @@ def test_command_summaries_match_their_help(group: LazyGroup) -> None:
 
 
 @pytest.mark.parametrize("arguments", [["--help"], ["--version"], ["status"], ["workflow", "--help"]])
-def test_nothing_heavy_is_imported(double: FakeDaemon, tmp_path: Path, arguments: list[str]) -> None:
+def test_nothing_heavy_is_imported(fake_daemon: FakeDaemon, tmp_path: Path, arguments: list[str]) -> None:
     heavy = ("trio", "pydantic", "fastapi", "libp2p", "rich", "httpx", "asyncio", "structlog", "nacl", "psutil")
     code = (
         "import sys, atexit; from coterie.cli.main import main\n"
         f"atexit.register(lambda: print([m for m in {heavy!r} if m in sys.modules], file=sys.stderr))\n"
         f"main({arguments!r})"
     )
-    with serve_fake_daemon(double, tmp_path) as path:
+    with serve_fake_daemon(fake_daemon, tmp_path) as path:
         environment = {**os.environ, "COTERIE_SOCKET": str(path)}
         process = subprocess.run(
             [sys.executable, "-c", code], capture_output=True, text=True, env=environment, check=False
@@ -180,9 +180,9 @@ def test_a_run_of_one_echo_imports_nothing_of_the_daemon(tmp_path: Path) -> None
     assert (process.returncode, process.stderr.strip()) == (0, "[]")
 
 
-def test_closed_pipe_is_not_an_error(double: FakeDaemon, tmp_path: Path) -> None:
-    double.job_logs["build"] = b"line\n" * 100_000
-    with serve_fake_daemon(double, tmp_path) as path:
+def test_closed_pipe_is_not_an_error(fake_daemon: FakeDaemon, tmp_path: Path) -> None:
+    fake_daemon.job_logs["build"] = b"line\n" * 100_000
+    with serve_fake_daemon(fake_daemon, tmp_path) as path:
         command = f"{sys.executable} -m coterie.cli --socket {path} workflow logs abc build | head -1"
         process = subprocess.run(["sh", "-c", command], capture_output=True, text=True, check=False)
     assert (process.stdout, process.stderr) == ("line\n", "")

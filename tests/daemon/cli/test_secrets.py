@@ -28,22 +28,22 @@ def set_stdin(monkeypatch: pytest.MonkeyPatch, data: bytes) -> None:
 
 
 def test_secret_is_read_from_stdin_or_a_file_and_never_shown(
-    cli: Cli, double: FakeDaemon, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+    cli: Cli, fake_daemon: FakeDaemon, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     set_stdin(monkeypatch, b"hunter2\n")
     results = [cli("secret", "set", "token")]
     (tmp_path / "key").write_text("line 1\nhunter3\r\n")
     results.append(cli("secret", "set", "KEY", "-e", "prod", "--file", str(tmp_path / "key")))
-    assert double.secrets.entries == {("", "TOKEN"): "hunter2", ("prod", "KEY"): "line 1\nhunter3"}
+    assert fake_daemon.secrets.entries == {("", "TOKEN"): "hunter2", ("prod", "KEY"): "line 1\nhunter3"}
     results += [cli("secret", "list"), cli("secret", "list", "--json"), cli("secret", "remove", "TOKEN")]
     assert [result.code for result in results] == [0] * 5
     assert not any("hunter" in result.out + result.err for result in results)
     assert [row["name"] for row in results[3].json()["values"]] == ["TOKEN", "KEY"]
-    assert ("", "TOKEN") not in double.secrets.entries
+    assert ("", "TOKEN") not in fake_daemon.secrets.entries
 
 
 def test_dash_means_stdin_for_every_file_option(
-    cli: Cli, double: FakeDaemon, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+    cli: Cli, fake_daemon: FakeDaemon, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     path = tmp_path / "ci.yml"
     path.write_text("on: push\njobs: {a: {runs-on: x, steps: [{run: a}]}}\n")
@@ -57,13 +57,16 @@ def test_dash_means_stdin_for_every_file_option(
         set_stdin(monkeypatch, data)
         result = cli(*arguments)
         assert result.code == 0, result.err
-    assert (double.secrets.entries, double.variables.entries) == ({("", "TOKEN"): "hunter2"}, {("", "REGION"): "eu"})
-    assert [dict(request.secrets) for request in double.submitted] == [{"KEY": "hunter3"}, {}, {}]
-    assert double.submitted[1].payload == {"a": 1}
-    assert double.submitted[2].text == path.read_text()
+    assert (fake_daemon.secrets.entries, fake_daemon.variables.entries) == (
+        {("", "TOKEN"): "hunter2"},
+        {("", "REGION"): "eu"},
+    )
+    assert [dict(request.secrets) for request in fake_daemon.submitted] == [{"KEY": "hunter3"}, {}, {}]
+    assert fake_daemon.submitted[1].payload == {"a": 1}
+    assert fake_daemon.submitted[2].text == path.read_text()
 
 
-def test_variables_are_shown(cli: Cli, double: FakeDaemon) -> None:
+def test_variables_are_shown(cli: Cli, fake_daemon: FakeDaemon) -> None:
     assert cli("variable", "set", "region", "eu-west").code == 0
     assert cli("variable", "set", "LONG", "a\nb").code == 0
     rows = [line.split()[:4] for line in cli("variable", "list").lines[1:]]
@@ -73,13 +76,15 @@ def test_variables_are_shown(cli: Cli, double: FakeDaemon) -> None:
 
 
 @pytest.mark.parametrize("arguments", [["TOKEN", "hunter2"], ["TOKEN=hunter2"], ["TOKEN", "hunter2", "hunter2"]])
-def test_secret_in_an_argument_is_rejected_and_not_echoed(cli: Cli, double: FakeDaemon, arguments: list[str]) -> None:
+def test_secret_in_an_argument_is_rejected_and_not_echoed(
+    cli: Cli, fake_daemon: FakeDaemon, arguments: list[str]
+) -> None:
     result = cli("secret", "set", *arguments)
     assert (result.code, "stdin" in result.err, "hunter2" in result.err) == (2, True, False)
-    assert double.secrets.entries == {}
+    assert fake_daemon.secrets.entries == {}
 
 
-def test_variable_argument_forms(cli: Cli, double: FakeDaemon) -> None:
+def test_variable_argument_forms(cli: Cli, fake_daemon: FakeDaemon) -> None:
     assert cli("variable", "set", "region=eu=west").code == 0
     assert [row["value"] for row in cli("variable", "list", "--json").json()["values"]] == ["eu=west"]
     result = cli("variable", "set", "GREETING", "good", "morning")
@@ -96,17 +101,17 @@ def test_invalid_name_is_rejected_before_reading_the_value(
     assert "error:" in result.err
 
 
-def test_rejects_a_value_that_is_not_utf8(cli: Cli, double: FakeDaemon, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_rejects_a_value_that_is_not_utf8(cli: Cli, fake_daemon: FakeDaemon, monkeypatch: pytest.MonkeyPatch) -> None:
     set_stdin(monkeypatch, b"\xff\xfe")
     assert "is not valid UTF-8" in cli("secret", "set", "A").err
-    assert double.secrets.entries == {}
+    assert fake_daemon.secrets.entries == {}
 
 
-def test_submit_uses_variables_and_reports_missing_secrets(cli: Cli, double: FakeDaemon, tmp_path: Path) -> None:
+def test_submit_uses_variables_and_reports_missing_secrets(cli: Cli, fake_daemon: FakeDaemon, tmp_path: Path) -> None:
     path = tmp_path / "ci.yml"
     path.write_text(WORKFLOW)
-    double.variables.set("machine", "", "linux")
-    double.secrets.set("other", "", "x")
+    fake_daemon.variables.set("machine", "", "linux")
+    fake_daemon.secrets.set("other", "", "x")
     result = cli("workflow", "submit", str(path), "--var", "A=1")
     assert result.code == 0, result.err
     assert "secret TOKEN is used by the workflow but not set" in result.err
@@ -114,8 +119,8 @@ def test_submit_uses_variables_and_reports_missing_secrets(cli: Cli, double: Fak
     assert "GITHUB_TOKEN" not in result.err
     result = cli("workflow", "submit", str(path), "--secret", "token=hunter2")
     assert "warning" not in result.err
-    assert [dict(request.secrets) for request in double.submitted] == [{}, {"TOKEN": "hunter2"}]
-    assert dict(double.submitted[0].variables) == {"A": "1"}
+    assert [dict(request.secrets) for request in fake_daemon.submitted] == [{}, {"TOKEN": "hunter2"}]
+    assert dict(fake_daemon.submitted[0].variables) == {"A": "1"}
 
 
 def test_missing_secret_hint_mentions_the_job_environment(cli: Cli, tmp_path: Path) -> None:
@@ -128,10 +133,10 @@ def test_missing_secret_hint_mentions_the_job_environment(cli: Cli, tmp_path: Pa
 
 
 @pytest.fixture
-def stores(double: FakeDaemon, tmp_path: Path) -> ValueStores:
+def stores(fake_daemon: FakeDaemon, tmp_path: Path) -> ValueStores:
     """Give the fake daemon real secret and variable stores."""
     stores = ValueStores.in_directory(tmp_path, lambda: 0)
-    double.secrets, double.variables = stores.secrets, stores.variables
+    fake_daemon.secrets, fake_daemon.variables = stores.secrets, stores.variables
     return stores
 
 
@@ -167,7 +172,7 @@ def test_relative_repository_is_resolved_from_the_working_directory(
 
 
 def test_submit_sends_its_repository_and_uses_its_secrets(
-    cli: Cli, double: FakeDaemon, stores: ValueStores, tmp_path: Path
+    cli: Cli, fake_daemon: FakeDaemon, stores: ValueStores, tmp_path: Path
 ) -> None:
     work = WorkTree.create(tmp_path / "app")
     work.git("remote", "add", "origin", "git@github.com:acme/app.git")
@@ -178,7 +183,7 @@ def test_submit_sends_its_repository_and_uses_its_secrets(
     stores.secrets.set("OTHER", "", "x", "github.com/acme/web")
     stderr = cli("workflow", "submit", file).err
     assert ("secret TOKEN" in stderr, "secret OTHER" in stderr) == (False, True)
-    assert [request.repositories for request in double.submitted] == [
+    assert [request.repositories for request in fake_daemon.submitted] == [
         (),  # also accepted by older daemons
         ("github.com/acme/app", str(work.directory)),
     ]

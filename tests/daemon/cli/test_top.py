@@ -28,7 +28,7 @@ from support.fake_daemon import OTHER, PEER, RUN, RUN_2, FakeDaemon, make_job_vi
 WAIT_S = 20.0
 
 
-def add_runs(double: FakeDaemon) -> None:
+def add_runs(fake_daemon: FakeDaemon) -> None:
     """Add one running and one finished run."""
     jobs = (
         make_job_view("build", "running", peer=OTHER),
@@ -37,11 +37,11 @@ def add_runs(double: FakeDaemon) -> None:
         make_job_view("deploy", "waiting", peer=None),
         make_job_view("ship", "waiting", peer=None, approvers=(PEER,), reason="needs approval by alpha"),
     )
-    double.run_views = {RUN: make_run_view(RUN, "running", jobs), RUN_2: make_run_view(RUN_2)}
+    fake_daemon.run_views = {RUN: make_run_view(RUN, "running", jobs), RUN_2: make_run_view(RUN_2)}
 
 
-def test_json_has_machines_running_jobs_and_the_queue(cli: Cli, double: FakeDaemon) -> None:
-    add_runs(double)
+def test_json_has_machines_running_jobs_and_the_queue(cli: Cli, fake_daemon: FakeDaemon) -> None:
+    add_runs(fake_daemon)
     document = cli("top", "--json").json()
     assert (document["schema"], document["coterie"], document["slots"], document["free"]) == (
         "coterie.top/1",
@@ -56,8 +56,8 @@ def test_json_has_machines_running_jobs_and_the_queue(cli: Cli, double: FakeDaem
     assert document["waiting"] == 1
 
 
-def test_pipe_gets_one_complete_snapshot(cli: Cli, double: FakeDaemon) -> None:
-    double.run_views = {
+def test_pipe_gets_one_complete_snapshot(cli: Cli, fake_daemon: FakeDaemon) -> None:
+    fake_daemon.run_views = {
         f"{number:026}": make_run_view(f"{number:026}", "queued", (make_job_view("a", "queued", peer=None),))
         for number in range(300)
     }

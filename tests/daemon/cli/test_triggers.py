@@ -23,13 +23,13 @@ def triggers() -> FakeTriggers:
 
 @pytest.fixture
 def cli(
-    double: FakeDaemon,
+    fake_daemon: FakeDaemon,
     triggers: FakeTriggers,
     tmp_path: Path,
     capsys: pytest.CaptureFixture[str],
     monkeypatch: pytest.MonkeyPatch,
 ) -> Generator[Cli]:
-    with open_cli(serve_fake_daemon(double, tmp_path, triggers), capsys, monkeypatch) as call:
+    with open_cli(serve_fake_daemon(fake_daemon, tmp_path, triggers), capsys, monkeypatch) as call:
         yield call
 
 
@@ -109,7 +109,9 @@ def test_trigger_sends_an_event_to_registered_workflows(cli: Cli, triggers: Fake
     assert cli("workflow", "trigger", "no event!").code != 0
 
 
-def test_trigger_treats_the_last_commit_of_a_directory_as_a_push(cli: Cli, double: FakeDaemon, work: WorkTree) -> None:
+def test_trigger_treats_the_last_commit_of_a_directory_as_a_push(
+    cli: Cli, fake_daemon: FakeDaemon, work: WorkTree
+) -> None:
     directory = str(work.directory)
     first = cli("workflow", "trigger", "push", "--directory", directory)
     assert first.lines == [
@@ -119,7 +121,7 @@ def test_trigger_treats_the_last_commit_of_a_directory_as_a_push(cli: Cli, doubl
     after = work.commit({"src/a": "2"})
     second = cli("workflow", "trigger", "push", "--directory", directory, "--json").json()["outcomes"]
     assert [outcome["run"] for outcome in second] == [RUN, None]
-    (request,) = double.submitted
+    (request,) = fake_daemon.submitted
     assert (request.event, request.payload) == ("push", {"ref": "refs/heads/main", "after": after})
 
 

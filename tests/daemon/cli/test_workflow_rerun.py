@@ -19,21 +19,21 @@ from support.fake_daemon import RUN, RUN_2, FakeDaemon, make_job_view, make_run_
         (["--secret", "token=new"], RerunRequest(secrets={"TOKEN": "new"})),
     ],
 )
-def test_rerun_sends_the_request(cli: Cli, double: FakeDaemon, options: list[str], request_: RerunRequest) -> None:
+def test_rerun_sends_the_request(cli: Cli, fake_daemon: FakeDaemon, options: list[str], request_: RerunRequest) -> None:
     result = cli("workflow", "rerun", "abc", *options)
     assert (result.code, result.out) == (0, f"{RUN_2}\n")
     assert f"attempt 2; to watch it: coterie workflow watch {RUN_2[:12]}" in result.err
-    assert double.reruns == [(RUN, request_)]
+    assert fake_daemon.reruns == [(RUN, request_)]
 
 
-def test_rerun_supports_watch_and_json(cli: Cli, double: FakeDaemon) -> None:
+def test_rerun_supports_watch_and_json(cli: Cli, fake_daemon: FakeDaemon) -> None:
     assert cli("workflow", "rerun", RUN, "--json").json()["rerun_of"] == RUN
     result = cli("workflow", "rerun", RUN, "--watch")
     assert (result.code, f"{RUN_2}: success" in result.out) == (0, True)
 
 
-def test_status_shows_jobs_reused_by_a_rerun(cli: Cli, double: FakeDaemon) -> None:
-    double.run_views[RUN_2] = replace(
+def test_status_shows_jobs_reused_by_a_rerun(cli: Cli, fake_daemon: FakeDaemon) -> None:
+    fake_daemon.run_views[RUN_2] = replace(
         make_run_view(RUN_2, jobs=(make_job_view("build", kept_from=RUN),)), rerun_of=RUN, run_attempt=3
     )
     output = cli("workflow", "status", RUN_2).out
@@ -43,12 +43,12 @@ def test_status_shows_jobs_reused_by_a_rerun(cli: Cli, double: FakeDaemon) -> No
 
 
 @pytest.mark.parametrize("status", ["success", "failure", "cancelled"])
-def test_cancel_reports_a_run_that_already_finished(cli: Cli, double: FakeDaemon, status: str) -> None:
-    double.run_views[RUN] = make_run_view(status=status)
+def test_cancel_reports_a_run_that_already_finished(cli: Cli, fake_daemon: FakeDaemon, status: str) -> None:
+    fake_daemon.run_views[RUN] = make_run_view(status=status)
     result = cli("workflow", "cancel", "abc")
-    assert (result.code, result.out, double.cancelled) == (0, f"{RUN}\n", [])
+    assert (result.code, result.out, fake_daemon.cancelled) == (0, f"{RUN}\n", [])
     assert "nothing to cancel: it finished" in result.err
     assert f"({status}); to rerun: coterie workflow rerun {RUN[:12]}" in result.err
-    double.run_views[RUN] = make_run_view(status="running")
+    fake_daemon.run_views[RUN] = make_run_view(status="running")
     assert "cancelled; to watch it stop" in cli("workflow", "cancel", "abc").err
-    assert double.cancelled == [(RUN, "")]
+    assert fake_daemon.cancelled == [(RUN, "")]

@@ -19,15 +19,15 @@ def make_annotation(message: str, line: int | None = None) -> Annotation:
 
 
 @pytest.fixture
-def double() -> FakeDaemon:
-    double = FakeDaemon()
+def fake_daemon() -> FakeDaemon:
+    fake_daemon = FakeDaemon()
     jobs = (
         make_job_view("build", "failure", reason="step 'Test': exit code 1"),
         make_job_view("lint"),
         make_job_view("far"),
     )
-    double.run_views = {RUN: make_run_view(status="failure", jobs=jobs)}
-    double.job_steps = (
+    fake_daemon.run_views = {RUN: make_run_view(status="failure", jobs=jobs)}
+    fake_daemon.job_steps = (
         JobStepsView(
             "build", (make_step("Test", "failure", reason="exit code 1"), make_step("Publish", "skipped")), ""
         ),
@@ -36,7 +36,7 @@ def double() -> FakeDaemon:
         ),
         JobStepsView("far", (), "no peer in reach has it"),
     )
-    return double
+    return fake_daemon
 
 
 def test_shows_steps_of_failed_jobs_and_all_annotations(cli: Cli) -> None:
@@ -53,9 +53,9 @@ def test_shows_steps_of_failed_jobs_and_all_annotations(cli: Cli) -> None:
     assert [[step_view["summary"] for step_view in job["steps"]] for job in steps] == [[None, ""], [""], []]
 
 
-def test_only_a_finished_run_shows_a_duration(cli: Cli, double: FakeDaemon) -> None:
+def test_only_a_finished_run_shows_a_duration(cli: Cli, fake_daemon: FakeDaemon) -> None:
     assert ", took " in cli("workflow", "status", RUN).lines[1]
-    double.run_views = {RUN: make_run_view(status="running")}
+    fake_daemon.run_views = {RUN: make_run_view(status="running")}
     assert " by " in (line := cli("workflow", "status", RUN).lines[1])
     assert "took" not in line
 
@@ -77,14 +77,14 @@ def test_converts_html_to_markdown_and_strips_control_characters() -> None:
     assert text.endswith("- *b*]0;title\n")
 
 
-def test_watch_ends_with_the_output_of_the_failed_step(cli: Cli, double: FakeDaemon) -> None:
+def test_watch_ends_with_the_output_of_the_failed_step(cli: Cli, fake_daemon: FakeDaemon) -> None:
     before, during, later = (f"2026-11-21T{time}.000Z" for time in ("11:59:59", "12:00:01", "12:00:04"))
     heading = f"{during} ##[group]Run make\n{during} make\n{during} ##[endgroup]\n"
     printed = "".join(f"{during} test {number}\n" for number in range(30))
-    log = f"{before} earlier\n{heading}{printed}{during} ##[error]exit code 1\n{later} tidied up\n"
-    double.job_logs = {"build": log.encode()}
+    log = f"{before} earlier\n{heading}{printed}{during} ##[error]exit code 1\n{later} cleaned up\n"
+    fake_daemon.job_logs = {"build": log.encode()}
     lines = cli("workflow", "watch", RUN).out.splitlines()
     begin = lines.index("✗ build: Test")
     assert lines[begin + 1 :] == [*(f"  test {number}" for number in range(11, 30)), "  error: exit code 1"]
-    double.job_logs = {}
+    fake_daemon.job_logs = {}
     assert "✗ build: Test" not in cli("workflow", "watch", RUN).out
