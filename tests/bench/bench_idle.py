@@ -121,7 +121,7 @@ def measure(effort: Effort) -> Iterator[Figure]:
             unit=unit,
             goal=bound,
             floor=floor,
-            floor_is="py-libp2p and gossipsub alone",
+            floor_is="only py-libp2p and gossipsub",
             note=note,
         )
 

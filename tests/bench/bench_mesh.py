@@ -60,16 +60,16 @@ class PeerProcess:
         member_specs = [
             {"seed": seed.hex(), "events": [event.data.hex() for event in events]} for seed, events in members
         ]
-        self.tell({"coterie": coterie, "company": company, "members": member_specs})
+        self.send({"coterie": coterie, "company": company, "members": member_specs})
         self.addresses: list[str] = []
 
-    def tell(self, order: dict[str, object]) -> None:
+    def send(self, command: dict[str, object]) -> None:
         """Send a command."""
         assert self._process.stdin
-        self._process.stdin.write(json.dumps(order) + "\n")
+        self._process.stdin.write(json.dumps(command) + "\n")
         self._process.stdin.flush()
 
-    def receive_from(self) -> Any:
+    def receive(self) -> Any:
         """Read the response to the previous command."""
         assert self._process.stdout
         return json.loads(self._process.stdout.readline())
@@ -96,22 +96,22 @@ def start_mesh(total: int) -> Generator[tuple[PeerProcess, list[PeerProcess]]]:
             stack.callback(group.end)
             others.append(group)
         for peers in (founder, *others):
-            peers.addresses = peers.receive_from()
+            peers.addresses = peers.receive()
         yield founder, others
 
 
 def time_mesh_formation(founder: PeerProcess, others: Sequence[PeerProcess]) -> float:
     """Return the seconds from giving the members the founder's address until the mesh is complete."""
     for group in others:
-        group.tell({"dial": {"peer": key(1).peer_id, "address": founder.addresses[0]}})
-    times = [group.receive_from() for group in others]
+        group.send({"dial": {"peer": key(1).peer_id, "address": founder.addresses[0]}})
+    times = [group.receive() for group in others]
     return float(max(ended for _, ended in times) - min(start_time for start_time, _ in times))
 
 
 def time_reconnect(founder: PeerProcess) -> float:
     """Drop all of the founder's connections and return the seconds until it has reconnected."""
-    founder.tell({"cut": True})
-    start_time, ended = founder.receive_from()
+    founder.send({"cut": True})
+    start_time, ended = founder.receive()
     return float(ended - start_time)
 
 
@@ -148,9 +148,9 @@ def run_connected_daemon(connections: int) -> Generator[DaemonProcess]:
             )
         peers = PeerProcess(Cid(status["coterie"]), 1, members)
         stack.callback(peers.end)
-        peers.receive_from()
-        peers.tell({"dial": {"peer": status["peer"], "address": status["addresses"][0]}})
-        peers.receive_from()
+        peers.receive()
+        peers.send({"dial": {"peer": status["peer"], "address": status["addresses"][0]}})
+        peers.receive()
         yield daemon
 
 

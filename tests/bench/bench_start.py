@@ -59,14 +59,14 @@ class Submission:
 def start_one(state: TestnetState, number: int) -> Submission:
     """Submit a run and wait for it to finish."""
     peer = state.peers[number % len(state.peers)]
-    client, began = make_client(peer), state.dir.parent / f"began-{number}"
+    client, stamp_file = make_client(peer), state.dir.parent / f"started-{number}"
     posted_ns = time.time_ns()
-    run = str(submit(client, f'echo "$EPOCHREALTIME" > {began}')["run"])
+    run = str(submit(client, f'echo "$EPOCHREALTIME" > {stamp_file}')["run"])
     answered_ns = time.time_ns()
-    wait_until(began.exists, "the first step")
+    wait_until(stamp_file.exists, "the first step")
     job = wait_until_finished(client, run)["jobs"][0]
-    seconds, micros = began.read_text().split(".")
-    began.unlink()
+    seconds, micros = stamp_file.read_text().split(".")
+    stamp_file.unlink()
     return Submission(run, peer.peer, job["peer"], posted_ns, answered_ns, (int(seconds) * 10**6 + int(micros)) * 1000)
 
 
@@ -75,12 +75,12 @@ def time_baseline_ms(folder: Path) -> float:
     code = "import os,sys; os.execv('/bin/bash', ['bash', '-c', sys.argv[1]])"
     times: list[float] = []
     for number in range(FLOOR_ROUNDS):
-        began = folder / f"floor-{number}"
+        stamp_file = folder / f"floor-{number}"
         start_ns = time.time_ns()
-        script = f'echo "$EPOCHREALTIME" > {began}'
+        script = f'echo "$EPOCHREALTIME" > {stamp_file}'
         subprocess.run([sys.executable, "-I", "-S", "-c", code, script], check=True, timeout=30)
-        times.append((float(began.read_text()) * 1e9 - start_ns) / 1e6)
-        began.unlink()
+        times.append((float(stamp_file.read_text()) * 1e9 - start_ns) / 1e6)
+        stamp_file.unlink()
     return percentile(times, 50)
 
 

@@ -83,7 +83,7 @@ def measure(effort: Effort) -> Iterator[Figure]:
     )
     yield Figure(what="job overhead", value=one, unit="ms")
     floor = JOBS * 5 * shell / (os.cpu_count() or 1)
-    yield Figure(what=f"{JOBS} jobs of 5 steps", value=many, unit="ms", floor=floor, floor_is="their shells alone")
+    yield Figure(what=f"{JOBS} jobs of 5 steps", value=many, unit="ms", floor=floor, floor_is="only their shells")
 
 
 if __name__ == "__main__":

@@ -45,7 +45,7 @@ BENCHES: Final = {
     "flood": "a flood from a non-member",
     "mesh": "mesh formation and reconnection",
     "scale": "unit cost at small and large scale",
-    "store": "the store alone",
+    "store": "the store in isolation",
     "disk": "disk usage of runs",
     "plan": "planning large workflow files",
     "engine": "the engine compared with bare trio",

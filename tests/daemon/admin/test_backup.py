@@ -78,12 +78,12 @@ def test_restores_all_persistent_files_with_owner_only_permissions(tmp_path: Pat
 def test_backup_of_a_running_daemon_contains_committed_data(tmp_path: Path) -> None:
     source = make_data_dir(tmp_path / "here")
     with closing(SqliteStore(source / "coterie.db")) as store, instance_lock(source):
-        store.set_metadata("late", "in the write-ahead log alone")
+        store.set_metadata("late", "only in the write-ahead log")
         archive = back_up(source, tmp_path / "a.tar.gz")
         store.set_metadata("later", "too late")
     restore_backup(archive, tmp_path / "there", replace=False)
     with closing(SqliteStore(tmp_path / "there/coterie.db")) as store:
-        assert (store.get_metadata("late"), store.get_metadata("later")) == ("in the write-ahead log alone", None)
+        assert (store.get_metadata("late"), store.get_metadata("later")) == ("only in the write-ahead log", None)
 
 
 def test_restores_compressed_blobs(tmp_path: Path) -> None:

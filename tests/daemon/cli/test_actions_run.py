@@ -33,7 +33,7 @@ jobs:
     steps:
       - uses: actions/checkout@v4
       - run: echo "$WHO built ${{ matrix.n }} with ${{ secrets.KEY }}"; echo ${{ matrix.n }} >>$LOG
-      - {name: judge, run: "[ ${{ matrix.n }} = 1 ] || [ -e go ]"}
+      - {name: verify, run: "[ ${{ matrix.n }} = 1 ] || [ -e go ]"}
   elsewhere: {runs-on: windows-latest, steps: [{run: echo elsewhere >>$LOG}]}
   last: {needs: build, runs-on: ubuntu-latest, steps: [{run: "echo last >>$LOG"}]}
 """
@@ -98,7 +98,7 @@ def test_failed_run_can_be_resumed_until_it_succeeds(project: Project) -> None:
     assert "hush" not in failed.out + failed.err
     assert directories.get_runs_dir().parent.stat().st_mode & 0o777 == 0o700, "the daemon stores its data there too"
     assert any("elsewhere" in line and "does not match windows-latest" in line for line in failed.lines)
-    assert any(line.split()[:4] == ["✗", "failure", "build", "(2)"] and "judge" in line for line in failed.lines)
+    assert any(line.split()[:4] == ["✗", "failure", "build", "(2)"] and "verify" in line for line in failed.lines)
     assert "resume" in failed.err
     rejected = project.run("--resume", "last")
     assert (rejected.code, "--secret KEY" in rejected.err) == (2, True)
@@ -115,7 +115,7 @@ def test_failed_run_can_be_resumed_until_it_succeeds(project: Project) -> None:
 def test_selects_jobs_and_matrix_combinations(project: Project) -> None:
     assert project.start("--job", "build", "--matrix", "n:1").code == 0
     assert project.take_log() == ["1", "prepared"]
-    assert project.start("--job", "nobody").code == 2
+    assert project.start("--job", "missing").code == 2
 
 
 def test_run_fails_if_no_machine_matches_its_jobs(project: Project) -> None:
@@ -214,7 +214,7 @@ jobs:
     runs-on: ubuntu-latest
     steps:
       - run: echo "asleep $$"; sleep 1000
-      - {if: always(), run: "echo tidied up; [ ! -e FOLDER/stay ] || sleep 1000"}
+      - {if: always(), run: "echo cleaned up; [ ! -e FOLDER/stay ] || sleep 1000"}
   b: {needs: a, runs-on: ubuntu-latest, steps: [{run: echo never}]}
 """
 
@@ -236,7 +236,7 @@ def test_ctrl_c_once_cancels_and_twice_kills(tmp_path: Path, times: int) -> None
                 assert line, process.communicate()[1]
             pid = int(line.split()[-1])
             process.send_signal(signal.SIGINT)
-            while "tidied up" not in line or "▸" in line:
+            while "cleaned up" not in line or "▸" in line:
                 line = process.stdout.readline()
                 assert line, process.communicate()[1]
             if times == 2:

@@ -54,8 +54,8 @@ def test_history_lists_attempts_and_failure_reasons(cli: Cli, searcher: FakeSear
     assert heading.split() == ["WHEN", "METHOD", "PEER", "DURATION", "OUTCOME", "ADDRESS"]
     assert refused.endswith("custom  …abcdefgh  0.1 s     failed     /ip4/192.0.2.1/tcp/1: Connection refused")
     assert reached.split()[-2:] == ["connected", "/ip4/192.0.2.2/tcp/1"]
-    searcher.before = [replace(REFUSED, address="/dnsaddr/ci.example.com", reason="nobody knows ci.example.com")]
-    assert cli("bootstrap", "history").out.endswith("  nobody knows ci.example.com\n")
+    searcher.before = [replace(REFUSED, address="/dnsaddr/ci.example.com", reason="cannot resolve ci.example.com")]
+    assert cli("bootstrap", "history").out.endswith("  cannot resolve ci.example.com\n")
     document = json.loads(cli("bootstrap", "history", "--json").out)
     assert document["schema"] == "coterie.bootstrap/1"
     assert document["tries"][0]["at"] == "2026-12-17T09:12:44.983Z"

@@ -288,7 +288,7 @@ def test_daemon_responses_cannot_control_the_terminal(
         make_job_view("lint", "skipped", reason="if"),
     )
     daemon.run_views = {RUN: make_run_view(RUN, "failure", jobs)}
-    daemon.job_steps = (JobStepsView("build", (failed,), ""), JobStepsView("lint", (), "nobody has it"))
+    daemon.job_steps = (JobStepsView("build", (failed,), ""), JobStepsView("lint", (), "no peer has it"))
     daemon.job_logs = {name: f"{T0} {CODES}\n{T0} ##[error]{CODES}\n".encode() for name in ("build", "lint")}
     daemon.artifact_contents = {"built": make_zip("a")}
     daemon.former_member_views = (FormerMemberView(PEER, "laptop", OTHER, T0, "stolen"),)

@@ -73,9 +73,9 @@ def test_disables_only_workflows_that_the_policy_allows(github, tmp_path, capsys
 
 
 def test_unknown_owner_does_not_hide_the_others(cli):
-    result = cli("--owner", "nobody", "--owner", "acme")
+    result = cli("--owner", "missing", "--owner", "acme")
     assert (result.code, len(result.lines)) == (5, 3)
-    assert "user or organization nobody not found" in result.err
+    assert "user or organization missing not found" in result.err
 
 
 def test_defaults_to_the_repositories_of_the_token_owner(github, tmp_path, capsys, monkeypatch):

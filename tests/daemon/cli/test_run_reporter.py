@@ -75,7 +75,7 @@ def test_summary_includes_the_display_name_of_a_job(capsys: pytest.CaptureFixtur
 def test_shows_runner_warnings_between_steps(capsys: pytest.CaptureFixture[str]) -> None:
     reporter = LineReporter(2, quiet=False, verbose=False)
     reporter.on_job_started("it")
-    for line in ("Prepared", "##[warning]Skip output 'm' since it may contain secret.", "Tidied up"):
+    for line in ("Prepared", "##[warning]Skip output 'm' since it may contain secret.", "Cleaned up"):
         reporter.on_line("it", line)
     assert capsys.readouterr().out == "it |   warning: Skip output 'm' since it may contain secret.\n"
 
@@ -88,7 +88,7 @@ def test_shows_service_logs_between_steps(capsys: pytest.CaptureFixture[str]) ->
         reporter.on_line("it", line)
     reporter.on_step_finished("it", StepResult(("a",), "main", "Check", "success", "success"))
     for name in ("cache", "database"):
-        for line in (f"##[group]What {name} said", "ready", "##[endgroup]", "Tidied up"):
+        for line in (f"##[group]What {name} said", "ready", "##[endgroup]", "Cleaned up"):
             reporter.on_line("it", line)
     lines = [line.removeprefix("it | ") for line in capsys.readouterr().out.splitlines()]
     assert lines[:2] == ["▸ Check", "  checked"]

@@ -45,7 +45,7 @@ TEXT = r"""
 PLAIN=top-secret
 ESCAPED="foo\nbar\nbaz"
 JSON={"foo": "bar"}
-export QUOTED='x y'   # told to nobody
+export QUOTED='x y'   # a trailing comment
 HASH=a#b
 SEVERAL="line 1
 line 2 \"q\""
@@ -75,7 +75,7 @@ def test_reads_common_dotenv_syntax(tmp_path: Path) -> None:
 
 def test_values_may_refer_to_earlier_values(tmp_path: Path) -> None:
     path = tmp_path / ".env"
-    path.write_text("HOST=db\nPORT: 5432\nURL=\"pg://$HOST:${PORT}/$NOBODY\"\nKEPT='$HOST'\nPRICE=5\\$ $x $$\n")
+    path.write_text("HOST=db\nPORT: 5432\nURL=\"pg://$HOST:${PORT}/$MISSING\"\nKEPT='$HOST'\nPRICE=5\\$ $x $$\n")
     assert read_dotenv(path, expand=True) == {
         "HOST": "db",
         "PORT": "5432",
@@ -83,7 +83,7 @@ def test_values_may_refer_to_earlier_values(tmp_path: Path) -> None:
         "KEPT": "$HOST",
         "PRICE": "5$ $x $$",
     }
-    assert read_dotenv(path)["URL"] == "pg://$HOST:${PORT}/$NOBODY"
+    assert read_dotenv(path)["URL"] == "pg://$HOST:${PORT}/$MISSING"
 
 
 def test_yaml(tmp_path: Path) -> None:

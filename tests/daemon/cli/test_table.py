@@ -90,11 +90,11 @@ def test_long_id_moves_to_its_own_line(screen: Screen, capsys: pytest.CaptureFix
 
 def test_empty_reason_adds_no_line(screen: Screen, capsys: pytest.CaptureFixture[str]) -> None:
     screen(40)
-    long = "a name that leaves no room to speak of"
+    long = "a name that takes almost all the width"
     print_table(["job", "status", "why"], [[long, "success", ""], [long, "failure", "it broke in the middle of it"]])
     assert capsys.readouterr().out.splitlines()[-3:] == [
-        "a name that lea…oom to speak of  success",
-        "a name that lea…oom to speak of  failure",
+        "a name that tak…t all the width  success",
+        "a name that tak…t all the width  failure",
         "    it broke in the middle of it",
     ]
 

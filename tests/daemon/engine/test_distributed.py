@@ -40,7 +40,7 @@ from coterie_protocols.workflow.plan import plan_workflow
 from coterie_protocols.workflow.task_specs import build_task_specs
 
 ETL = """coterie: 1
-name: The "ETL" of ${{ nobody }}
+name: The "ETL" of ${{ missing }}
 inputs:
   count: {type: integer, default: 3}
 variables: {odd: "quote ' and ${{ this"}
@@ -116,9 +116,9 @@ def test_each_step_is_a_job_that_waits_for_what_it_reads() -> None:
 def test_user_text_is_never_evaluated_by_a_shell_or_expression() -> None:
     spec = etl()
     distribution = plan_distribution(spec, {"count": 7}, placement="job", source=False)
-    for text in ("quote '", "$HOME", "${{ nobody", "etl:fetch", "$result"):
+    for text in ("quote '", "$HOME", "${{ missing", "etl:fetch", "$result"):
         assert text not in distribution.text
-    assert plan_as_daemon(distribution).name == 'The "ETL" of $ {{ nobody }}'
+    assert plan_as_daemon(distribution).name == 'The "ETL" of $ {{ missing }}'
     received, inputs = read_payload(json.loads(json.dumps(distribution.payload)))
     assert replace(received, steps=received.steps[:-1], outputs=spec.outputs) == replace(
         spec, steps=tuple(replace(step, line=0, column=0) for step in spec.steps)

@@ -50,7 +50,7 @@ def hang():
     threading.Event().wait()
 
 def report():
-    return "told"
+    return "sent"
 
 pathlib.Path("hangs_when_imported.py").write_text("import threading; threading.Event().wait()")
 
@@ -73,7 +73,7 @@ def test_program_exits_although_step_functions_hang(backend: str, tmp_path: Path
     process = subprocess.run(
         [sys.executable, "-c", HANGS, backend], capture_output=True, text=True, timeout=LIMIT_S, cwd=tmp_path
     )
-    assert (process.returncode, process.stdout) == (0, "5\n{'report': 'told'}\n"), process.stderr
+    assert (process.returncode, process.stdout) == (0, "5\n{'report': 'sent'}\n"), process.stderr
 
 
 def test_timeout_is_reported_without_a_traceback(execute: Execute) -> None:

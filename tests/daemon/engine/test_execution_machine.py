@@ -124,7 +124,7 @@ def test_step_can_fail_or_be_retried_before_it_starts() -> None:
     driver = make_driver("a b c:b")
     driver.begin()
     driver.machine.retry_at(0, 2_000, NOW_MS)
-    driver.machine.mark_failed(1, "no room in time", NOW_MS)
+    driver.machine.mark_failed(1, "timed out waiting for a slot", NOW_MS)
     assert driver.take_effects() == []
     assert driver.format_states() == "pfk"
     assert driver.machine.row(0).attempt == 0

@@ -328,7 +328,7 @@ MODULE = textwrap.dedent(
 
     class RowError(ValueError): pass
     def fail(): raise RowError("row 7")
-    def refuse(): raise ConnectionRefusedError("nobody there")
+    def refuse(): raise ConnectionRefusedError("connection refused")
     def leave(): sys.exit(75)
     def crash(): print("last words", flush=True); os.abort()
     def vanish(): os._exit(3)
@@ -351,7 +351,7 @@ MODULE = textwrap.dedent(
         }
     def unknown():
         try:
-            _context.current_context().step_data("nobody")
+            _context.current_context().step_data("missing")
         except KeyError as error:
             return f"unknown {error}"
 
@@ -459,7 +459,7 @@ def test_the_context_reaches_the_function(backend: str, tmp_path: Path) -> None:
             "dir": str(tmp_path),
             "item": None,
         }
-        assert await pool.call("unknown") == "unknown 'nobody'"
+        assert await pool.call("unknown") == "unknown 'missing'"
 
     run_with_pool(backend, tmp_path, test)
 

@@ -275,7 +275,7 @@ class FullDisk:
     def commit(self, execution: str, rows: Any = (), notes: Any = (), change: ExecutionChange | None = None) -> None:
         if self.failures and any(isinstance(row, StepRow) and row.state == "completed" for row in rows):
             self.failures -= 1
-            raise DiskFailed("no room is left")
+            raise DiskFailed("no space left")
         listed: list[JournalNote] = list(notes)
         self._commit(execution, rows, listed, change)
 
@@ -302,7 +302,7 @@ async def test_failed_submission_write_leaves_no_execution(tmp_path: Path, monke
     executions = make_executions(tmp_path, steps=1)
 
     def fail_write(*_: object, **__: object) -> None:
-        raise DiskFailed("no room is left")
+        raise DiskFailed("no space left")
 
     async with executions.open():
         submission = ExecutionSubmission(make_workflow_document(make_step("a")), key="monday")

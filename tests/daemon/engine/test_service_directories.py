@@ -192,7 +192,7 @@ async def test_cleanup_runs_early_after_many_executions_finish(
     async def fake_prune(_: ExecutionCleanup) -> int:
         run_times.append(trio.current_time())
         if len(run_times) == 2:
-            raise DiskFailed("no room")
+            raise DiskFailed("no space left")
         return 1
 
     monkeypatch.setattr(ExecutionCleanup, "prune", fake_prune)

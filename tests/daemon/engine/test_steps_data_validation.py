@@ -53,10 +53,10 @@ def test_valid_data_is_returned(backend: str) -> None:
 
 def test_every_error_is_reported_with_its_path() -> None:
     with pytest.raises(ValidationFailure) as caught:
-        check({"schema": ROWS}, [{"id": "x"}, {}, {"id": 1, "mail": "nobody"}])
+        check({"schema": ROWS}, [{"id": "x"}, {}, {"id": 1, "mail": "invalid"}])
     assert str(caught.value) == (
         "the data is invalid: [0].id: 'x' is not of type 'integer'; [1]: 'id' is a required property;"
-        " [2].mail: 'nobody' is not a 'email'"
+        " [2].mail: 'invalid' is not a 'email'"
     )
     assert (caught.value.detail or "").count("\n") == 2
 

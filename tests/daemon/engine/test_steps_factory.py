@@ -112,7 +112,7 @@ def test_every_built_in_type_can_be_loaded(type_: str) -> None:
     assert executor.config_model.model_config.get("extra") == "forbid"
     assert executor.raw_fields <= set(list_field_names(executor.config_model))
     taken = set(list_field_names(executor.config_model)) & set(list_field_names(StepFile))
-    assert not taken, "in a file they stand beside those that all steps have"
+    assert not taken, "in a file they share a namespace with the common step keys"
     for name, field in executor.config_model.model_fields.items():
         assert field.description, f"{type_}.{name} has no description"
 

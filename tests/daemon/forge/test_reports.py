@@ -59,7 +59,7 @@ def test_each_job_status_maps_to_a_github_state(job, state, description):
 
 def test_the_reason_of_a_queued_job_does_not_change_the_report():
     queued = {"status": "queued", "peer": None, "started_at": None, "ended_at": None}
-    assert report_job(**queued, reason="all slots are taken") == report_job(**queued, reason="nobody offers gpu")
+    assert report_job(**queued, reason="all slots are taken") == report_job(**queued, reason="no peer offers gpu")
 
 
 def test_a_job_waiting_for_approval_names_the_approver():

@@ -206,8 +206,8 @@ async def test_gitea_and_forgejo_use_their_own_workflow_directories(autojump_clo
 
 @pytest.mark.parametrize("kind", ["github", "gitea"])
 async def test_an_unknown_owner_is_reported(autojump_clock, kind):
-    async with open_scanner(make_forge(kind), "nobody") as (scanner, _):
-        with pytest.raises(NoSuchOwner, match="user or organization nobody not found"):
+    async with open_scanner(make_forge(kind), "missing") as (scanner, _):
+        with pytest.raises(NoSuchOwner, match="user or organization missing not found"):
             await scanner.scan()
 
 

@@ -50,7 +50,7 @@ def test_non_members_share_a_budget_and_each_neighbor_has_its_own() -> None:
     assert throttle.is_exempt(MEMBER)
     assert not throttle.is_exempt(NEIGHBOR)
     assert sum_delays(throttle, NON_MEMBER, 0.01, 100) == pytest.approx((1.0 - SHARED_BURST_S) / 0.1)
-    assert throttle.charge(PeerId("another stranger"), 0.01, 0.0) >= 5
+    assert throttle.charge(PeerId("another non-member"), 0.01, 0.0) >= 5
     assert sum_delays(throttle, NEIGHBOR, 0.01, 100) == pytest.approx((1.0 - BURST_S) / 0.5)
     assert throttle.charge(OTHER, 0.01, 100.0) == 0
 

@@ -60,10 +60,10 @@ for workflow in (text, Path("scrape.yml")):
 """,
     "assigned workflows are reported once": """
 ids = [coordinator.submit_workflow("scrape.yml") for _ in range(2)]
-told = []
-while len(told) < 2:
-    told += coordinator.assign_workflows()
-assert sorted(told) == sorted(ids)
+assigned = []
+while len(assigned) < 2:
+    assigned += coordinator.assign_workflows()
+assert sorted(assigned) == sorted(ids)
 assert coordinator.assign_workflows() == []
 """,
     "workflows are listed by status and by peer": """
@@ -72,14 +72,14 @@ ended(id)
 assert id in [each["workflow_id"] for each in coordinator.list_workflows()]
 assert id in [each["workflow_id"] for each in coordinator.list_workflows(status=WorkflowStatus.COMPLETED)]
 assert id in [each["workflow_id"] for each in coordinator.list_workflows("COMPLETED", peer_id="my-peer")]
-assert coordinator.list_workflows(status="failed") == coordinator.list_workflows(peer_id="nobody") == []
+assert coordinator.list_workflows(status="failed") == coordinator.list_workflows(peer_id="unknown") == []
 """,
     "a program executes workflows that the coterie cannot run": """
 import warnings
-with warnings.catch_warnings(record=True) as told:
+with warnings.catch_warnings(record=True) as caught:
     warnings.simplefilter("always")
     id = coordinator.submit_workflow("train the model", name="Train", inputs={"epochs": 3})
-assert "is queued for a client program" in str(told[0].message)
+assert "is queued for a client program" in str(caught[0].message)
 assert coordinator.get_workflow_status(id)["status"] == "pending"
 assert id in coordinator.assign_workflows()
 (mine,) = [each for each in coordinator.get_my_workflows() if each.status == WorkflowStatus.ASSIGNED]

@@ -62,13 +62,13 @@ asyncio.run(main())
     "a workflow can be cancelled": """
 async def main():
     engine = WorkflowEngine()
-    began = asyncio.Event()
+    started = asyncio.Event()
     async def long():
-        began.set()
+        started.set()
         await asyncio.sleep(600)
     engine.create_workflow("w").add_task(Task("long", function=long))
     running = asyncio.create_task(engine.execute_workflow("w"))
-    await began.wait()
+    await started.wait()
     assert engine.get_workflow_status("w")["tasks"] == {"long": "running"}
     assert await engine.cancel_workflow("w") is True
     assert (await running)["status"] == "cancelled"
@@ -93,8 +93,8 @@ async def main():
         raise AssertionError
     assert (await engine.execute_workflow("cycle"))["status"] == "failed"
     unknown = engine.create_workflow("unknown")
-    unknown.add_task(Task("a", function="nobody registered it"))
-    assert "nobody registered it" in (await engine.execute_workflow("unknown"))["error"]
+    unknown.add_task(Task("a", function="unregistered function"))
+    assert "unregistered function" in (await engine.execute_workflow("unknown"))["error"]
 
 asyncio.run(main())
 """,
@@ -161,10 +161,10 @@ metrics.record_step_duration("fetch", "etl", 2.0)
 metrics.record_step_duration("fetch", 3.0, workflow_id="etl")
 metrics.record_retry_attempt("fetch", "etl", 2)
 metrics.record_parallel_efficiency("etl", 0.5)
-told = str(metrics)
-assert 'workflow_step_seconds_count{step="fetch",workflow="etl"} 3.0' in told, told
-assert 'workflow_step_retries_total{step="fetch",workflow="etl"} 1.0' in told
-assert 'workflow_parallel_efficiency{workflow="etl"} 0.5' in told
+exposition = str(metrics)
+assert 'workflow_step_seconds_count{step="fetch",workflow="etl"} 3.0' in exposition, exposition
+assert 'workflow_step_retries_total{step="fetch",workflow="etl"} 1.0' in exposition
+assert 'workflow_parallel_efficiency{workflow="etl"} 0.5' in exposition
 """,
     "configured nodes are tried and the attempts are recorded": """
 async def main():

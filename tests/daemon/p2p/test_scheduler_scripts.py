@@ -61,7 +61,7 @@ owners = {scheduler.determine_task_owner(task(str(number))) for number in range(
 assert owners == {"worker-1", "worker-2"}
 assert not scheduler.check_peer_failure("worker-2", timeout_seconds=300)
 assert scheduler.check_peer_failure("worker-2", timeout_seconds=-1)
-assert scheduler.check_peer_failure("nobody")
+assert scheduler.check_peer_failure("unknown")
 """,
     "the status counts tasks": """
 scheduler.submit_task(task("a"))

@@ -188,12 +188,12 @@ async def test_symlink_created_during_a_download_is_rejected(hub: Path, tmp_path
 async def test_missing_action_fails_the_job_before_any_step_runs(tmp_path: Path) -> None:
     harness = RunnerHarness(tmp_path)
     result = await harness.run_steps(
-        "- run: echo begun\n- uses: me/hello@v1\n  if: false\n- run: echo x\n  if: always()"
+        "- run: echo started\n- uses: me/hello@v1\n  if: false\n- run: echo x\n  if: always()"
     )
     assert result.status == "failure"
     assert result.reason.startswith("Unable to resolve action `me/hello@v1`")
     assert sum(line.startswith("##[error]") for line in harness.log.lines) == 1
-    assert "begun" not in harness.log.lines
+    assert "started" not in harness.log.lines
 
 
 async def test_network_failure_only_fails_steps_that_need_the_action(tmp_path: Path) -> None:

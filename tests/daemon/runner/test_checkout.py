@@ -148,8 +148,8 @@ async def test_checks_out_another_repository(harness: CheckoutHarness) -> None:
 
 
 async def test_reports_an_unknown_ref(harness: CheckoutHarness) -> None:
-    result = await harness.run("- uses: actions/checkout@v5\n  with: {ref: nobody}")
-    assert "A branch or tag with the name 'nobody' could not be found" in result.reason
+    result = await harness.run("- uses: actions/checkout@v5\n  with: {ref: missing}")
+    assert "A branch or tag with the name 'missing' could not be found" in result.reason
 
 
 async def test_submodules_are_checked_out_only_on_request(harness: CheckoutHarness) -> None:

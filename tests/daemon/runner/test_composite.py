@@ -31,7 +31,7 @@ runs:
         echo "said=hello ${{ inputs.who }}" >>$GITHUB_OUTPUT
         echo "loud ${{ inputs.loud }} ${{ inputs.loud == 'false' }} [$INPUT_WHO] $PWD"
         test "$GITHUB_ACTION_PATH" = "${{ github.action_path }}" && test -e $GITHUB_ACTION_PATH/action.yml
-    - run: exit ${{ inputs.who == 'nobody' && 3 || 0 }}
+    - run: exit ${{ inputs.who == 'invalid' && 3 || 0 }}
       shell: sh
     - run: echo "after ${{ steps.say.outcome }}"
       shell: bash
@@ -63,14 +63,14 @@ async def test_outputs_are_set_after_a_failure(harness: RunnerHarness) -> None:
     steps = """
 - id: it
   uses: ./greet
-  with: {who: nobody}
+  with: {who: invalid}
   continue-on-error: true
 - run: echo "${{ steps.it.outcome }} ${{ steps.it.conclusion }} ${{ steps.it.outputs.said }}"
 - uses: ./greet
-  with: {who: nobody}
+  with: {who: invalid}
 """
     result = await harness.run_with_files(GREET, steps)
-    assert "failure success hello nobody" in harness.log.lines
+    assert "failure success hello invalid" in harness.log.lines
     assert "after success" not in harness.log.lines
     assert (result.status, result.reason) == (
         "failure",
@@ -85,7 +85,7 @@ async def test_status_functions_use_the_action_status(harness: RunnerHarness) ->
 runs:
   using: composite
   steps:
-    - {run: "echo begun ${{ github.action_status }} ${{ job.status }}", shell: bash}
+    - {run: "echo started ${{ github.action_status }} ${{ job.status }}", shell: bash}
     - {run: exit 1, shell: bash, continue-on-error: true}
     - {run: echo still, shell: bash}
     - {run: exit 1, shell: bash}
@@ -97,7 +97,7 @@ runs:
     }
     result = await harness.run_with_files(inner, "- run: exit 1\n- uses: ./inner\n  if: always()")
     assert result.status == "failure"
-    messages = ["begun success failure", "still", "not this", "but this", "and that", "never"]
+    messages = ["started success failure", "still", "not this", "but this", "and that", "never"]
     assert [line for line in harness.log.lines if line in messages] == [
         messages[0],
         messages[1],

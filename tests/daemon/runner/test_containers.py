@@ -226,7 +226,7 @@ async def test_action_image_with_a_custom_user_can_write_job_files(harness: Runn
 
 @pytest.mark.parametrize("in_job", [True, False])
 async def test_cancellation_signals_reach_the_container(harness: RunnerHarness, engine: Engine, in_job: bool) -> None:
-    script = "trap 'echo interrupted; exit 1' INT; echo begun; while :; do sleep 0.1; done"
+    script = "trap 'echo interrupted; exit 1' INT; echo started; while :; do sleep 0.1; done"
     if in_job:
         steps, job = f"- run: |\n    {script}\n- if: always()\n  run: ps; echo last", f"container: {IMAGE}"
     else:
@@ -235,7 +235,7 @@ async def test_cancellation_signals_reach_the_container(harness: RunnerHarness, 
     async with trio.open_nursery() as nursery:
         nursery.start_soon(harness.run, task, TIMEOUT_S)
         with trio.fail_after(TIMEOUT_S):
-            while "begun" not in harness.log.lines:  # noqa: ASYNC110
+            while "started" not in harness.log.lines:  # noqa: ASYNC110
                 await trio.sleep(0.05)
         assert harness.runner.interrupt(task.claim, "enough")
     assert "interrupted" in harness.log.lines
@@ -269,7 +269,7 @@ from support.runner_harness import RunnerHarness, make_single_job_workflow
 async def main():
     harness = RunnerHarness(Path({str(tmp_path)!r}))
     harness.log.handle_line = lambda text: print(text, flush=True)
-    workflow = make_single_job_workflow("- run: echo begun; sleep 60", job="container: {IMAGE}")
+    workflow = make_single_job_workflow("- run: echo started; sleep 60", job="container: {IMAGE}")
     await harness.run(harness.make_task(workflow), 60)
 trio.run(main)
 """

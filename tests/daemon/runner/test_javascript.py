@@ -26,7 +26,7 @@ fs.appendFileSync(process.env.GITHUB_OUTPUT, `said=hello ${who}\\n`)
 fs.appendFileSync(process.env.GITHUB_STATE, `who=${who}\\n`)
 console.log(`::save-state name=also::${process.env.GITHUB_ACTION}`)
 console.log(process.cwd() === process.env.GITHUB_WORKSPACE, __dirname, process.env.GITHUB_ACTION_REPOSITORY)
-if (who === 'nobody') process.exit(1)
+if (who === 'invalid') process.exit(1)
 """
 POST = "console.log(`bye ${process.env.STATE_who} ${process.env.STATE_also} [${process.env.STATE_none}]`)"
 GREET = {"greet/action.yml": ACTION, "greet/main.js": MAIN, "greet/post.js": POST}
@@ -61,10 +61,10 @@ async def test_post_steps_get_state_and_run_in_reverse_order(harness: RunnerHarn
 async def test_post_runs_after_a_failure_unless_post_if_prevents_it(harness: RunnerHarness) -> None:
     conditional_action = ACTION.replace("post: post.js", "post: post.js, post-if: success()")
     files = {**GREET, "careful/action.yml": conditional_action, "careful/main.js": MAIN, "careful/post.js": POST}
-    steps = "- uses: ./careful\n- {uses: ./greet, with: {who to greet: nobody}}"
+    steps = "- uses: ./careful\n- {uses: ./greet, with: {who to greet: invalid}}"
     result = await harness.run_with_files(files, steps)
     assert (result.status, result.reason) == ("failure", "step 'Run ./greet': Process completed with exit code 1.")
-    assert filter_lines(harness, "bye") == ["bye nobody __self_2 [undefined]"]
+    assert filter_lines(harness, "bye") == ["bye invalid __self_2 [undefined]"]
 
 
 @needs_node

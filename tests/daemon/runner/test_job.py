@@ -64,7 +64,7 @@ async def test_outcome_and_conclusion(harness: RunnerHarness) -> None:
 outputs:
   a: ${{ steps.a.outcome }} ${{ steps.a.conclusion }} ${{ steps.a.outputs.left }}
   b: ${{ steps.b.outcome }} ${{ steps.b.conclusion }}
-  c: ${{ steps.nobody.outputs.x }}
+  c: ${{ steps.missing.outputs.x }}
 """
     steps = """
 - id: a

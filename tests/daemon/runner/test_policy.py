@@ -35,8 +35,8 @@ def _make_harness(directory: Path, policy: Policy, requests: list[JobRequest]) -
 async def test_plan_that_violates_the_policy_is_denied(tmp_path: Path, policy: Policy, reason: str) -> None:
     harness = _make_harness(tmp_path, policy, [])
     with pytest.raises(DeniedByPolicy, match=reason):
-        await harness.run_steps("- run: echo began\n- uses: acme/outer@v1\n")
-    assert "began" not in harness.log.lines
+        await harness.run_steps("- run: echo started\n- uses: acme/outer@v1\n")
+    assert "started" not in harness.log.lines
 
 
 async def test_denied_action_inside_a_local_action_fails_its_step(tmp_path: Path) -> None:

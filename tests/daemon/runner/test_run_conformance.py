@@ -49,15 +49,15 @@ jobs:
   m:
     runs-on: ubuntu-latest
     strategy: {matrix: {n: [1, 2]}}
-    outputs: {tidied: "${{ steps.tidy.outputs.up }}"}
+    outputs: {cleaned: "${{ steps.cleanup.outputs.up }}"}
     steps:
       - run: "[ ${{ matrix.n }} = 2 ] && exit 1; sleep 60"
-      - {if: cancelled(), id: tidy, run: "echo SAID cancelled; sleep 0.5; echo up=1 >>$GITHUB_OUTPUT"}
+      - {if: cancelled(), id: cleanup, run: "echo SAID cancelled; sleep 0.5; echo up=1 >>$GITHUB_OUTPUT"}
   f:
     needs: m
     if: failure()
     runs-on: ubuntu-latest
-    steps: [{run: "echo SAID ${{ needs.m.result }} ${{ needs.m.outputs.tidied }}"}]
+    steps: [{run: "echo SAID ${{ needs.m.result }} ${{ needs.m.outputs.cleaned }}"}]
   c: {needs: m, if: cancelled(), runs-on: ubuntu-latest, steps: [{run: echo SAID c}]}
 """
 DYNAMIC = """

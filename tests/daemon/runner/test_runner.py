@@ -149,9 +149,9 @@ async def test_cancelling_kills_and_removes_everything_promptly(harness: RunnerH
 
 
 async def test_invalid_plan_or_unknown_job_fails_the_task(harness: RunnerHarness) -> None:
-    task = harness.make_task(make_single_job_workflow("- run: x"), "nobody")
+    task = harness.make_task(make_single_job_workflow("- run: x"), "missing")
     result = await harness.run(task)
-    assert (result.status, result.reason) == ("failure", "the plan has no job 'nobody'")
+    assert (result.status, result.reason) == ("failure", "the plan has no job 'missing'")
     result = await harness.run(replace(task, plan=harness.blobs.put(b"garbage")))
     assert result.status == "failure"
     assert result.reason.startswith("cannot read the plan")
@@ -263,7 +263,7 @@ async def test_job_runs_without_its_dependents(harness: RunnerHarness, job: str)
 
 async def test_interrupted_task_runs_cleanup_and_reports_its_steps(harness: RunnerHarness) -> None:
     steps = """
-- run: echo begun; sleep 60
+- run: echo started; sleep 60
 - run: echo never
 - run: echo cleaned
   if: always()
@@ -277,7 +277,7 @@ async def test_interrupted_task_runs_cleanup_and_reports_its_steps(harness: Runn
             results.append(await harness.run(task))
 
         nursery.start_soon(run)
-        await harness.log.wait_for("begun")
+        await harness.log.wait_for("started")
         assert harness.runner.interrupt(task.claim, "enough")
     [result] = results
     assert (result.status, result.reason) == ("cancelled", "enough")

@@ -107,11 +107,11 @@ async def test_uninitialized_submodule_error_suggests_a_fix(harness: CheckoutHar
 
 async def test_untracked_nested_repository_keeps_its_history(harness: CheckoutHarness) -> None:
     run_git(harness.root, "clone", "-q", str(harness.remote), "vendored")
-    run_git(harness.root, "init", "-q", "begun")
+    run_git(harness.root, "init", "-q", "unborn")
     await harness.assert_succeeds(
-        CHECKOUT + '- run: test "$(git -C vendored log --format=%s)" = "commit 3" -a ! -e begun'
+        CHECKOUT + '- run: test "$(git -C vendored log --format=%s)" = "commit 3" -a ! -e unborn'
     )
-    assert harness.excluded == ("begun: a repository with no commits",)
+    assert harness.excluded == ("unborn: a repository with no commits",)
 
 
 async def test_unusual_work_tree_state_is_preserved(harness: CheckoutHarness) -> None:
@@ -145,7 +145,7 @@ async def test_sha256_repositories(tmp_path: Path) -> None:
 
 
 async def test_repository_without_commits_is_checked_out(harness: CheckoutHarness) -> None:
-    harness.root = harness.runner_harness.directory / "begun"
+    harness.root = harness.runner_harness.directory / "unborn"
     run_git(harness.runner_harness.directory, "init", "-q", "-b", "trunk", str(harness.root))
     (harness.root / "file").write_text("x")
     await harness.assert_succeeds(
@@ -196,8 +196,8 @@ async def test_other_repositories_come_from_mirrors_hidden_from_the_job(tmp_path
 - run: test "$(git -C tool describe) $(git -C tool rev-list --count HEAD)" = "v2 2"
 """
     )
-    result = await harness.run("- uses: actions/checkout@v5\n  with: {repository: its/tool, ref: nobody}")
-    assert "A branch or tag with the name 'nobody' could not be found" in result.reason
+    result = await harness.run("- uses: actions/checkout@v5\n  with: {repository: its/tool, ref: missing}")
+    assert "A branch or tag with the name 'missing' could not be found" in result.reason
 
 
 async def test_self_referenced_actions_need_no_checkout(harness: CheckoutHarness) -> None:

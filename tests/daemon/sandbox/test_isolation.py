@@ -88,11 +88,11 @@ async def test_keys_of_other_local_coteries_are_unreadable(
         for directory in (system, home / ".local" / "state" / "coterie"):
             directory.mkdir(parents=True)
             (directory / "identity.key").write_text(SECRET)
-            (directory.parent / "beside").write_text("beside it")
+            (directory.parent / "sibling").write_text("sibling content")
             log = await run_script(
-                harness, f"cat {directory.parent}/beside; if cat {directory}/identity.key; then exit 1; fi"
+                harness, f"cat {directory.parent}/sibling; if cat {directory}/identity.key; then exit 1; fi"
             )
-            assert "beside it" in log
+            assert "sibling content" in log
             assert SECRET not in log
 
 

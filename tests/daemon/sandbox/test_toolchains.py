@@ -90,10 +90,10 @@ async def test_nested_toolchain_gets_its_own_variable(tmp_path: Path, home: Path
 async def test_tool_can_read_its_installation_directory(tmp_path: Path, home: Path) -> None:
     tool = write_program(home / "miniforge3/bin/tool", 'cat "$(dirname "$0")/../lib/data"')
     (home / "miniforge3/lib").mkdir()
-    (home / "miniforge3/lib/data").write_text("found beside it\n")
+    (home / "miniforge3/lib/data").write_text("toolchain data\n")
     harness = make_harness(tmp_path, str(tool.parent))
     assert (await harness.run_steps("- run: tool")).status == "success", harness.log.text
-    assert "found beside it" in harness.log.lines
+    assert "toolchain data" in harness.log.lines
 
 
 def test_credentials_next_to_toolchains_are_hidden(home: Path) -> None:

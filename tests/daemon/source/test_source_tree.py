@@ -143,7 +143,7 @@ def test_virtual_environments_are_excluded_outside_git(tmp_path: Path) -> None:
 
 def test_unreadable_work_tree_is_rejected(tmp_path: Path) -> None:
     (tmp_path / ".git").mkdir()
-    (tmp_path / "secret").write_text("ignored by a .gitignore that nobody can ask")
+    (tmp_path / "secret").write_text("ignored by a .gitignore that cannot be evaluated")
     with pytest.raises(UserError, match="cannot read the git work tree"):
         pack_source(tmp_path, tmp_path / "out.tar")
 

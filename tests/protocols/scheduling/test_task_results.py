@@ -64,7 +64,7 @@ def test_second_holder_has_a_grace_period_to_report_the_kill() -> None:
     stage.deliver_events(*events[:-1])
     assert not of(untimed(stage.wait(1.25 * LEASE_S + 59.0)), StartTask)
     effects = stage.deliver_events(events[-1]) + untimed(stage.wait(0.5))
-    assert [done.status for _, done in stage.written(effects, Done)] == ["failure"], "at once"
+    assert [done.status for _, done in stage.written(effects, Done)] == ["failure"], "immediately"
 
 
 def test_task_is_taken_over_after_the_grace_period() -> None:

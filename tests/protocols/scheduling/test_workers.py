@@ -121,7 +121,7 @@ def test_only_members_with_a_waiting_worker_are_candidates() -> None:
     harness = WorkerHarness("gpu", rank=2)
     stage = harness.stage
     request_task(stage, 1, "gpu")
-    assert started(stage.deliver_events(harness.submission)) == [1], "nobody nearer has a worker that fits"
+    assert started(stage.deliver_events(harness.submission)) == [1], "no nearer peer has a matching worker"
 
 
 def test_task_is_left_to_nearer_members_with_waiting_workers() -> None:
