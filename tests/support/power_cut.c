@@ -24,19 +24,19 @@
 #include <sys/uio.h>
 #include <unistd.h>
 
-static pthread_mutex_t turn = PTHREAD_MUTEX_INITIALIZER; /* makes a call and its record atomic */
-static const char *folder;
-static size_t folder_length;
+static pthread_mutex_t log_mutex = PTHREAD_MUTEX_INITIALIZER; /* makes a call and its record atomic */
+static const char *root;
+static size_t root_length;
 static int log_file = -1;
 
-__attribute__((constructor)) static void begin(void) {
+__attribute__((constructor)) static void initialize(void) {
     const char *path = getenv("POWER_CUT_LOG");
-    folder = getenv("POWER_CUT_FOLDER");
-    if (!folder || !path) {
-        folder = NULL;
+    root = getenv("POWER_CUT_FOLDER");
+    if (!root || !path) {
+        root = NULL;
         return;
     }
-    folder_length = strlen(folder);
+    root_length = strlen(root);
     int file = (int)syscall(SYS_openat, AT_FDCWD, path, O_WRONLY | O_CREAT | O_APPEND | O_CLOEXEC, 0600);
     log_file = (int)syscall(SYS_fcntl, file, F_DUPFD_CLOEXEC, 500); /* a high number, to keep low descriptors free */
     syscall(SYS_close, file);
@@ -58,19 +58,19 @@ static void record(char kind, uint64_t inode, int64_t offset, const char *path, 
 
 /* Called by the program to record an acknowledgement; see power_cut.py. */
 void power_cut_mark(const char *text, uint64_t length) {
-    pthread_mutex_lock(&turn);
-    if (folder) record('m', 0, 0, NULL, text, length);
-    pthread_mutex_unlock(&turn);
+    pthread_mutex_lock(&log_mutex);
+    if (root) record('m', 0, 0, NULL, text, length);
+    pthread_mutex_unlock(&log_mutex);
 }
 
-static int below(const char *path) {
-    return folder && strncmp(path, folder, folder_length) == 0 && (path[folder_length] == '/' || !path[folder_length]);
+static int is_under_root(const char *path) {
+    return root && strncmp(path, root, root_length) == 0 && (path[root_length] == '/' || !path[root_length]);
 }
 
 /* Resolves `path` relative to `directory` into `out`. Returns whether it is under the recorded directory. */
-static int place(int directory, const char *path, char *out) {
+static int resolve_path(int directory, const char *path, char *out) {
     char base[PATH_MAX];
-    if (!folder) return 0;
+    if (!root) return 0;
     if (path[0] == '/') {
         if (strlen(path) >= PATH_MAX) return 0;
         strcpy(out, path);
@@ -86,44 +86,44 @@ static int place(int directory, const char *path, char *out) {
         }
         if (snprintf(out, PATH_MAX, "%s/%s", base, path) >= PATH_MAX) return 0;
     }
-    return below(out);
+    return is_under_root(out);
 }
 
-/* Like `place`, for an open file descriptor. */
-static int file_place(int file, char *out) {
+/* Like `resolve_path`, for an open file descriptor. */
+static int resolve_descriptor(int file, char *out) {
     char link[64];
-    if (!folder) return 0;
+    if (!root) return 0;
     snprintf(link, sizeof link, "/proc/self/fd/%d", file);
     ssize_t length = readlink(link, out, PATH_MAX - 1);
     if (length < 0) return 0;
     out[length] = 0;
-    return below(out);
+    return is_under_root(out);
 }
 
-static uint64_t inode_of(int file) {
+static uint64_t get_inode(int file) {
     struct stat status;
     return fstat(file, &status) ? 0 : status.st_ino;
 }
 
-static int finish(int saved, int result) {
-    errno = saved;
-    pthread_mutex_unlock(&turn);
+static int unlock_and_return(int saved_errno, int result) {
+    errno = saved_errno;
+    pthread_mutex_unlock(&log_mutex);
     return result;
 }
 
 static int open_logged(int directory, const char *path, int flags, mode_t mode) {
     char absolute[PATH_MAX];
-    int saved = errno;
-    int inside = place(directory, path, absolute);
-    errno = saved;
+    int saved_errno = errno;
+    int inside = resolve_path(directory, path, absolute);
+    errno = saved_errno;
     if (!inside || !(flags & (O_CREAT | O_TRUNC))) return (int)syscall(SYS_openat, directory, path, flags, mode);
-    pthread_mutex_lock(&turn);
+    pthread_mutex_lock(&log_mutex);
     int existed = syscall(SYS_faccessat, directory, path, F_OK) == 0;
     int file = (int)syscall(SYS_openat, directory, path, flags, mode);
-    saved = file < 0 ? errno : saved;
-    if (file >= 0 && !existed) record('o', inode_of(file), 0, absolute, NULL, 0);
-    if (file >= 0 && existed && (flags & O_TRUNC)) record('t', inode_of(file), 0, absolute, NULL, 0);
-    return finish(saved, file);
+    saved_errno = file < 0 ? errno : saved_errno;
+    if (file >= 0 && !existed) record('o', get_inode(file), 0, absolute, NULL, 0);
+    if (file >= 0 && existed && (flags & O_TRUNC)) record('t', get_inode(file), 0, absolute, NULL, 0);
+    return unlock_and_return(saved_errno, file);
 }
 
 #define MODE(flags, last) \
@@ -141,21 +141,22 @@ int openat(int at, const char *path, int flags, ...) { MODE(flags, flags) return
 int openat64(int at, const char *path, int flags, ...) { MODE(flags, flags) return open_logged(at, path, flags, mode); }
 int creat(const char *path, mode_t mode) { return open_logged(AT_FDCWD, path, O_WRONLY | O_CREAT | O_TRUNC, mode); }
 
-static ssize_t write_logged(int file, const void *data, size_t size, off_t offset, int placed) {
+static ssize_t write_logged(int file, const void *data, size_t size, off_t offset, int positional) {
     char path[PATH_MAX];
-    int saved = errno;
-    int inside = file_place(file, path);
-    errno = saved;
-    if (!inside) return placed ? syscall(SYS_pwrite64, file, data, size, offset) : syscall(SYS_write, file, data, size);
-    pthread_mutex_lock(&turn);
-    ssize_t done = placed ? syscall(SYS_pwrite64, file, data, size, offset) : syscall(SYS_write, file, data, size);
-    saved = done < 0 ? errno : saved;
+    int saved_errno = errno;
+    int inside = resolve_descriptor(file, path);
+    errno = saved_errno;
+    if (!inside)
+        return positional ? syscall(SYS_pwrite64, file, data, size, offset) : syscall(SYS_write, file, data, size);
+    pthread_mutex_lock(&log_mutex);
+    ssize_t done = positional ? syscall(SYS_pwrite64, file, data, size, offset) : syscall(SYS_write, file, data, size);
+    saved_errno = done < 0 ? errno : saved_errno;
     if (done > 0) {
-        if (!placed) offset = syscall(SYS_lseek, file, 0, SEEK_CUR) - done; /* also correct for O_APPEND */
-        record('w', inode_of(file), offset, path, data, (uint64_t)done);
+        if (!positional) offset = syscall(SYS_lseek, file, 0, SEEK_CUR) - done; /* also correct for O_APPEND */
+        record('w', get_inode(file), offset, path, data, (uint64_t)done);
     }
-    errno = saved;
-    pthread_mutex_unlock(&turn);
+    errno = saved_errno;
+    pthread_mutex_unlock(&log_mutex);
     return done;
 }
 
@@ -163,33 +164,33 @@ ssize_t write(int file, const void *data, size_t size) { return write_logged(fil
 ssize_t pwrite(int file, const void *data, size_t size, off_t at) { return write_logged(file, data, size, at, 1); }
 ssize_t pwrite64(int file, const void *data, size_t size, off_t at) { return write_logged(file, data, size, at, 1); }
 
-static int cut_logged(int file, off_t size) {
+static int truncate_logged(int file, off_t size) {
     char path[PATH_MAX];
-    int saved = errno;
-    int inside = file_place(file, path);
-    errno = saved;
+    int saved_errno = errno;
+    int inside = resolve_descriptor(file, path);
+    errno = saved_errno;
     if (!inside) return (int)syscall(SYS_ftruncate, file, size);
-    pthread_mutex_lock(&turn);
+    pthread_mutex_lock(&log_mutex);
     int failed = (int)syscall(SYS_ftruncate, file, size);
-    saved = failed ? errno : saved;
-    if (!failed) record('t', inode_of(file), size, path, NULL, 0);
-    return finish(saved, failed);
+    saved_errno = failed ? errno : saved_errno;
+    if (!failed) record('t', get_inode(file), size, path, NULL, 0);
+    return unlock_and_return(saved_errno, failed);
 }
 
-int ftruncate(int file, off_t size) { return cut_logged(file, size); }
-int ftruncate64(int file, off_t size) { return cut_logged(file, size); }
+int ftruncate(int file, off_t size) { return truncate_logged(file, size); }
+int ftruncate64(int file, off_t size) { return truncate_logged(file, size); }
 
 static int sync_logged(int file, long number) {
     char path[PATH_MAX];
-    int saved = errno;
-    int inside = file_place(file, path);
-    errno = saved;
+    int saved_errno = errno;
+    int inside = resolve_descriptor(file, path);
+    errno = saved_errno;
     if (!inside) return (int)syscall(number, file);
-    pthread_mutex_lock(&turn);
+    pthread_mutex_lock(&log_mutex);
     int failed = (int)syscall(number, file);
-    saved = failed ? errno : saved;
-    if (!failed) record('s', inode_of(file), 0, path, NULL, 0);
-    return finish(saved, failed);
+    saved_errno = failed ? errno : saved_errno;
+    if (!failed) record('s', get_inode(file), 0, path, NULL, 0);
+    return unlock_and_return(saved_errno, failed);
 }
 
 int fsync(int file) { return sync_logged(file, SYS_fsync); }
@@ -197,15 +198,15 @@ int fdatasync(int file) { return sync_logged(file, SYS_fdatasync); }
 
 static int rename_logged(int from, const char *old, int to, const char *new) {
     char source[PATH_MAX], target[PATH_MAX];
-    int saved = errno;
-    int inside = place(from, old, source) | place(to, new, target) << 1;
-    errno = saved;
+    int saved_errno = errno;
+    int inside = resolve_path(from, old, source) | resolve_path(to, new, target) << 1;
+    errno = saved_errno;
     if (inside == 1 || inside == 2) abort(); /* moves into or out of the directory are not supported */
-    pthread_mutex_lock(&turn);
+    pthread_mutex_lock(&log_mutex);
     int failed = (int)syscall(SYS_renameat2, from, old, to, new, 0);
-    saved = failed ? errno : saved;
+    saved_errno = failed ? errno : saved_errno;
     if (!failed && inside) record('r', 0, 0, source, target, strlen(target));
-    return finish(saved, failed);
+    return unlock_and_return(saved_errno, failed);
 }
 
 int rename(const char *old, const char *new) { return rename_logged(AT_FDCWD, old, AT_FDCWD, new); }
@@ -213,15 +214,15 @@ int renameat(int from, const char *old, int to, const char *new) { return rename
 
 static int unlink_logged(int directory, const char *path, int flags) {
     char absolute[PATH_MAX];
-    int saved = errno;
-    int inside = place(directory, path, absolute);
-    errno = saved;
+    int saved_errno = errno;
+    int inside = resolve_path(directory, path, absolute);
+    errno = saved_errno;
     if (!inside) return (int)syscall(SYS_unlinkat, directory, path, flags);
-    pthread_mutex_lock(&turn);
+    pthread_mutex_lock(&log_mutex);
     int failed = (int)syscall(SYS_unlinkat, directory, path, flags);
-    saved = failed ? errno : saved;
+    saved_errno = failed ? errno : saved_errno;
     if (!failed) record('u', 0, 0, absolute, NULL, 0);
-    return finish(saved, failed);
+    return unlock_and_return(saved_errno, failed);
 }
 
 int unlink(const char *path) { return unlink_logged(AT_FDCWD, path, 0); }
@@ -230,56 +231,56 @@ int rmdir(const char *path) { return unlink_logged(AT_FDCWD, path, AT_REMOVEDIR)
 
 static int mkdir_logged(int directory, const char *path, mode_t mode) {
     char absolute[PATH_MAX];
-    int saved = errno;
-    int inside = place(directory, path, absolute);
-    errno = saved;
+    int saved_errno = errno;
+    int inside = resolve_path(directory, path, absolute);
+    errno = saved_errno;
     if (!inside) return (int)syscall(SYS_mkdirat, directory, path, mode);
-    pthread_mutex_lock(&turn);
+    pthread_mutex_lock(&log_mutex);
     int failed = (int)syscall(SYS_mkdirat, directory, path, mode);
-    saved = failed ? errno : saved;
+    saved_errno = failed ? errno : saved_errno;
     if (!failed) record('d', 0, 0, absolute, NULL, 0);
-    return finish(saved, failed);
+    return unlock_and_return(saved_errno, failed);
 }
 
 int mkdir(const char *path, mode_t mode) { return mkdir_logged(AT_FDCWD, path, mode); }
 int mkdirat(int directory, const char *path, mode_t mode) { return mkdir_logged(directory, path, mode); }
 
 /* Abort on calls that modify recorded files but cannot be logged. */
-#define REFUSE_FILE(file) \
+#define ABORT_IF_RECORDED(file) \
     do { \
         char path[PATH_MAX]; \
-        int saved = errno; \
-        if (file_place(file, path)) abort(); \
-        errno = saved; \
+        int saved_errno = errno; \
+        if (resolve_descriptor(file, path)) abort(); \
+        errno = saved_errno; \
     } while (0)
 
 ssize_t writev(int file, const struct iovec *parts, int count) {
-    REFUSE_FILE(file);
+    ABORT_IF_RECORDED(file);
     return syscall(SYS_writev, file, parts, count);
 }
 ssize_t pwritev(int file, const struct iovec *parts, int count, off_t offset) {
-    REFUSE_FILE(file);
+    ABORT_IF_RECORDED(file);
     return syscall(SYS_pwritev, file, parts, count, offset, offset >> 32);
 }
 ssize_t sendfile(int out, int in, off_t *offset, size_t count) {
-    REFUSE_FILE(out);
+    ABORT_IF_RECORDED(out);
     return syscall(SYS_sendfile, out, in, offset, count);
 }
 ssize_t sendfile64(int out, int in, off_t *offset, size_t count) {
-    REFUSE_FILE(out);
+    ABORT_IF_RECORDED(out);
     return syscall(SYS_sendfile, out, in, offset, count);
 }
 ssize_t copy_file_range(int in, off_t *from, int out, off_t *to, size_t size, unsigned flags) {
-    REFUSE_FILE(out);
+    ABORT_IF_RECORDED(out);
     return syscall(SYS_copy_file_range, in, from, out, to, size, flags);
 }
 int truncate(const char *path, off_t size) {
     char absolute[PATH_MAX];
-    if (place(AT_FDCWD, path, absolute)) abort();
+    if (resolve_path(AT_FDCWD, path, absolute)) abort();
     return (int)syscall(SYS_truncate, path, size);
 }
 int link(const char *old, const char *new) {
     char absolute[PATH_MAX];
-    if (place(AT_FDCWD, new, absolute)) abort();
+    if (resolve_path(AT_FDCWD, new, absolute)) abort();
     return (int)syscall(SYS_linkat, AT_FDCWD, old, AT_FDCWD, new, 0);
 }

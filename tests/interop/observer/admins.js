@@ -4,7 +4,7 @@ import { inOrder, isUpTo } from './clock.js'
 import { cidBytes } from './values.js'
 
 const FOUNDER = ['admin', 'observe', 'submit', 'work']
-const KEPT_BYTES = 16
+const CID_PREFIX_BYTES = 16
 
 /** All `remove`, `role` and `heir` ops of a clock, in order, each with its `event`. */
 export function actsIn (clock) {
@@ -20,12 +20,12 @@ function recoveryKeysIn (clock) {
 
 /** Maps each secondary key to the member that owns it. */
 export function secondKeys (entries, acts) {
-  const papers = new Map(acts.filter(({ op, member, certificate }) => op === 'role' && certificate?.invite === member)
+  const ownersBySignature = new Map(acts.filter(({ op, member, certificate }) => op === 'role' && certificate?.invite === member)
     .map(({ member, certificate }) => [certificate.signature.toString('hex'), member]))
   const owned = new Map()
   for (const [peer, own] of entries) {
     for (const { ops: [{ certificate }] } of own) {
-      const owner = papers.get(certificate?.signature.toString('hex'))
+      const owner = ownersBySignature.get(certificate?.signature.toString('hex'))
       if (owner !== undefined) owned.set(peer, owner)
     }
   }
@@ -33,11 +33,11 @@ export function secondKeys (entries, acts) {
 }
 
 /** The role history of each peer, empty if there are no admin ops; `entries` are the valid entry events, by author. */
-export function standingsOf (entries, owners, acts, clock) {
+export function computeRoleHistories (entries, owners, acts, clock) {
   if (acts.length === 0) return new Map()
   const found = passThrough(entries, owners, acts, clock)
   if ([...found.values()].some((each) => each.now.includes('admin'))) return found
-  const left = [...found.values()].filter((each) => each.ifItStayed.includes('admin') &&
+  const left = [...found.values()].filter((each) => each.rolesIgnoringRemoval.includes('admin') &&
     each.removals.every(({ event }) => event.author === each.peer))
   const first = ({ removals }) => [...removals].sort((one, other) => inOrder(one.event, other.event))[0].event
   const [last] = left.sort((one, other) => inOrder(first(other), first(one)))
@@ -53,53 +53,53 @@ function passThrough (entries, owners, acts, clock) {
   const passed = new Set()
   const keys = recoveryKeysIn(clock)
   const all = { about, acts, places, owners, admins, passed, clock, keys }
-  const standingOf = (peer, isAdmin) => new Standing(peer, entries.get(peer), isAdmin, all)
+  const buildHistory = (peer, isAdmin) => new RoleHistory(peer, entries.get(peer), isAdmin, all)
   for (const peer of places.keys()) {
-    const begun = new Set()
+    const visited = new Set()
     for (const waiting = [peer]; waiting.length > 0;) {
       const next = waiting.at(-1)
-      if (places.has(next) && !passed.has(next) && !begun.has(next)) {
-        begun.add(next)
-        waiting.push(...recovered(next, standingOf(next, true), entries, all).reverse())
+      if (places.has(next) && !passed.has(next) && !visited.has(next)) {
+        visited.add(next)
+        waiting.push(...recovered(next, buildHistory(next, true), entries, all).reverse())
         continue
       }
       waiting.pop()
       if (!places.has(next) || passed.has(next)) continue
       passed.add(next)
-      const standing = standingOf(next, true)
-      const said = standing.wasAdmin ? acts.filter(({ event }) => event.author === next && standing.at(event).includes('admin')) : []
-      if (standing.wasAdmin) admins.set(next, standing)
-      for (const act of said) {
-        if (act.op !== 'heir' && !admins.has(act.member) && isSound(act, clock)) about.get(act.member)?.push(act)
+      const history = buildHistory(next, true)
+      const adminActs = history.wasAdmin ? acts.filter(({ event }) => event.author === next && history.at(event).includes('admin')) : []
+      if (history.wasAdmin) admins.set(next, history)
+      for (const act of adminActs) {
+        if (act.op !== 'heir' && !admins.has(act.member) && isValidAct(act, clock)) about.get(act.member)?.push(act)
       }
-      waiting.push(...said.filter(({ op }) => op === 'heir').slice(-1).map(({ member }) => member))
+      waiting.push(...adminActs.filter(({ op }) => op === 'heir').slice(-1).map(({ member }) => member))
     }
   }
-  return new Map([...places.keys()].map((peer) => [peer, admins.get(peer) ?? standingOf(peer, false)]))
+  return new Map([...places.keys()].map((peer) => [peer, admins.get(peer) ?? buildHistory(peer, false)]))
 }
 
 /** The peers admitted by a peer's currently valid recovery keys, in key order. */
-function recovered (maker, standing, entries, { owners, keys }) {
+function recovered (creator, history, entries, { owners, keys }) {
   const isGuest = (invite) => ({ ops: [{ certificate }] }) => certificate?.invite === invite &&
-    certificate.roles.includes('admin') && (owners.get(certificate.issuer) ?? certificate.issuer) === maker
-  return keys.filter(({ event }) => event.author === maker && standing.wasAdmin && standing.at(event).includes('admin'))
+    certificate.roles.includes('admin') && (owners.get(certificate.issuer) ?? certificate.issuer) === creator
+  return keys.filter(({ event }) => event.author === creator && history.wasAdmin && history.at(event).includes('admin'))
     .flatMap(({ invite }) => [...entries].filter(([, own]) => own.some(isGuest(invite))).map(([peer]) => peer).sort())
 }
 
 /** The roles of one peer at each position in its log. */
-class Standing {
+class RoleHistory {
   constructor (peer, entries, isAdmin, all) {
     this.peer = peer
     this.clock = all.clock
     this.isAdmin = isAdmin
-    Object.assign(this, saidOf(peer, all))
+    Object.assign(this, collectChanges(peer, all))
     const good = entries.filter((entry) => isKept(entry, all))
     this.isLate = good.length === 0
     this.invited = rolesBy(this.isLate ? entries : good)
     this.wasAdmin = !this.isLate && [this.invited, ...this.changes.map(({ roles }) => roles)].some((roles) => roles.includes('admin'))
-    this.ifItStayed = this.#roles(this.changes)
+    this.rolesIgnoringRemoval = this.#roles(this.changes)
     this.isGone = this.isLate || this.removals.length > 0
-    this.now = this.isGone ? [] : this.ifItStayed
+    this.now = this.isGone ? [] : this.rolesIgnoringRemoval
   }
 
   at (event) {
@@ -110,14 +110,14 @@ class Standing {
   }
 
   #roles (changes) {
-    const last = lastWords(changes)
+    const last = findLatestChanges(changes)
     const roles = last.length === 0 ? this.invited : FOUNDER.filter((role) => last.every((each) => each.roles.includes(role)))
     return roles.filter((role) => this.isAdmin || role !== 'admin')
   }
 }
 
 /** The admin ops accepted so far that target a peer, including its own leave ops. */
-function saidOf (peer, { about, acts, clock }) {
+function collectChanges (peer, { about, acts, clock }) {
   const removals = about.get(peer).filter(({ op }) => op === 'remove')
   const leaves = acts.filter(({ op, member, event }) => op === 'remove' && member === peer && event.author === peer &&
     removals.every((act) => isBefore(event, act, clock)))
@@ -129,9 +129,9 @@ function isKept (entry, all) {
   for (let event = entry; event.ops[0].op !== 'genesis';) {
     const { certificate } = event.ops[0]
     const issuer = all.owners.get(certificate.issuer) ?? certificate.issuer
-    const { removals, changes } = saidOf(issuer, all)
-    const ends = [...removals, ...lastWords(changes).filter(({ roles }) => !roles.includes('admin'))]
-    const name = Buffer.from(cidBytes(event.cid)).toString('hex', 4, 4 + KEPT_BYTES)
+    const { removals, changes } = collectChanges(issuer, all)
+    const ends = [...removals, ...findLatestChanges(changes).filter(({ roles }) => !roles.includes('admin'))]
+    const name = Buffer.from(cidBytes(event.cid)).toString('hex', 4, 4 + CID_PREFIX_BYTES)
     const outlasts = (end) => end.author === issuer && all.keys.some((key) =>
       key.event.author === issuer && key.invite === certificate.invite && isUpTo(all.clock, key.event, end.cid))
     if (!ends.every(({ keep, event: end }) => keep.some((each) => each.toString('hex') === name) || outlasts(end))) return false
@@ -143,7 +143,7 @@ function isKept (entry, all) {
   return true
 }
 
-function lastWords (changes) {
+function findLatestChanges (changes) {
   const replaced = new Set(changes.flatMap(({ after }) => after))
   return changes.filter(({ event }) => !replaced.has(event.cid))
 }
@@ -153,7 +153,7 @@ function isBefore (event, act, clock) {
   return isUpTo(clock, event, act.member === act.event.author ? act.event.cid : act.last)
 }
 
-function isSound ({ member, last, seq, event }, clock) {
+function isValidAct ({ member, last, seq, event }, clock) {
   if (last === null) return true
   const named = clock.events.get(last)
   return event.parents.includes(last) && named.author === member && named.seq === seq

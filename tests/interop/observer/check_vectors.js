@@ -56,16 +56,16 @@ const CHECKS = {
     }
     return [
       () => {
-        const said = decodeToken(token)
-        assert.ok(isIssued(said.certificate))
-        assert.deepEqual(Object.fromEntries(said.rawCertificate), certificate)
-        assert.equal(said.events[0].cid, certificate.coterie)
+        const decoded = decodeToken(token)
+        assert.ok(isIssued(decoded.certificate))
+        assert.deepEqual(Object.fromEntries(decoded.rawCertificate), certificate)
+        assert.equal(decoded.events[0].cid, certificate.coterie)
       },
       ...short.map((vector) => () => {
-        const said = decodeToken(vector.token)
-        assert.ok(isIssued(said.certificate))
-        assert.deepEqual(Object.fromEntries(said.rawCertificate), vector.certificate)
-        assert.deepEqual([said.entry, said.addresses, said.seed.toString('hex')], [vector.entry, vector.addresses, vector.seed])
+        const decoded = decodeToken(vector.token)
+        assert.ok(isIssued(decoded.certificate))
+        assert.deepEqual(Object.fromEntries(decoded.rawCertificate), vector.certificate)
+        assert.deepEqual([decoded.entry, decoded.addresses, decoded.seed.toString('hex')], [vector.entry, vector.addresses, vector.seed])
         assert.throws(() => decodeToken(vector.token.slice(0, -1)), BadMessage)
       }),
       () => assert.equal(over(good), 1),
@@ -91,7 +91,7 @@ const CHECKS = {
         assert.deepEqual([clock.heads, Object.fromEntries(clock.frontier)], [heads, frontier])
         const state = new State(clock)
         assert.deepEqual(Object.fromEntries([...state.members].map(([peer, { roles }]) => [peer, roles])), members)
-        for (const [run, tasks] of Object.entries(runs)) assert.deepEqual(tellTasks(state.runs.get(run)), tasks)
+        for (const [run, tasks] of Object.entries(runs)) assert.deepEqual(describeTasks(state.runs.get(run)), tasks)
       }
     ]
   },
@@ -107,25 +107,25 @@ const CHECKS = {
     const clock = new Clock(coterie)
     for (const data of events) assert.equal(clock.insert(decodeEvent(bytes(data))).length, 1, about)
     const state = new State(clock)
-    const told = [...clock.events.values()].map((event) => state.membership.rolesAt(event))
-    assert.deepEqual([rolesIn(state.membership), told, digestOf(state)], [members, roles, digest], about)
+    const actual = [...clock.events.values()].map((event) => state.membership.rolesAt(event))
+    assert.deepEqual([rolesIn(state.membership), actual, digestOf(state)], [members, roles, digest], about)
   }),
 
   rights: ({ histories }) => histories.map(({ about, coterie, events, runs, registered, digest }) => () => {
     const clock = new Clock(coterie)
     for (const data of events) assert.equal(clock.insert(decodeEvent(bytes(data))).length, 1, about)
     const state = new State(clock)
-    const told = [...state.runs].map(([id, { tasks }]) => [id, Object.fromEntries(tasks.map((task) => [task.id, task.status]))])
-    const standing = [...state.registered].filter(([, word]) => word.op === 'register').map(([name, { event }]) => [name, event.cid])
-    assert.deepEqual([Object.fromEntries(told), Object.fromEntries(standing), digestOf(state)], [runs, registered, digest], about)
+    const actual = [...state.runs].map(([id, { tasks }]) => [id, Object.fromEntries(tasks.map((task) => [task.id, task.status]))])
+    const registrations = [...state.registered].filter(([, registration]) => registration.op === 'register').map(([name, { event }]) => [name, event.cid])
+    assert.deepEqual([Object.fromEntries(actual), Object.fromEntries(registrations), digestOf(state)], [runs, registered, digest], about)
   }),
 
   messages: ({ coterie, seeds, frontier, fingerprint, frames, requests, 'bad frames': bad }) => [
     ...Object.entries(frames).map(([kind, data]) => () => assert.equal(decodeFrame(bytes(data)).kind, kind)),
     ...Object.entries(requests).map(([kind, data]) => () => assert.equal(decode(bytes(data)).get('kind'), kind)),
     () => {
-      const said = frontierOf({ frontier: Object.entries(frontier), fingerprint })
-      assert.deepEqual(Buffer.from(encode({ kind: 'want', ...said })), bytes(frames.want))
+      const decoded = frontierOf({ frontier: Object.entries(frontier), fingerprint })
+      assert.deepEqual(Buffer.from(encode({ kind: 'want', ...decoded })), bytes(frames.want))
       assert.deepEqual(frontierOf({ frontier: [], fingerprint }).have, Buffer.from(`aa${fingerprint}`, 'hex'))
     },
     () => {
@@ -158,8 +158,8 @@ const CHECKS = {
       known.forEach((event) => clock.insert(event))
       assert.deepEqual([clock.fingerprint, digestOf(new State(clock))], [before.set, before.digest])
       const [checkpoint] = checkpointsOf(known.at(-1))
-      assert.ok(clock.isRight(checkpoint))
-      clock.heed(known.at(-1))
+      assert.ok(clock.isValidCheckpoint(checkpoint))
+      clock.applyCheckpoint(known.at(-1))
       assert.deepEqual([clock.fingerprint, digestOf(new State(clock))], [after.set, after.digest])
     },
     () => { // a joining peer that receives only the unpruned events
@@ -177,8 +177,8 @@ const CHECKS = {
 
   peer_records: ({ records, bad, greeting }) => [
     ...records.map(({ peer, seq, addresses, bytes: data }) => async () => {
-      const said = PeerRecord.createFromProtobuf((await RecordEnvelope.openAndCertify(bytes(data), PeerRecord.DOMAIN)).payload)
-      assert.deepEqual([said.peerId.toString(), Number(said.seqNumber), said.multiaddrs.map(String)], [peer, seq, addresses])
+      const decoded = PeerRecord.createFromProtobuf((await RecordEnvelope.openAndCertify(bytes(data), PeerRecord.DOMAIN)).payload)
+      assert.deepEqual([decoded.peerId.toString(), Number(decoded.seqNumber), decoded.multiaddrs.map(String)], [peer, seq, addresses])
     }),
     ...Object.entries(bad).map(([why, data]) => () =>
       assert.rejects(RecordEnvelope.openAndCertify(bytes(data), PeerRecord.DOMAIN), undefined, why)),
@@ -232,16 +232,16 @@ function checkEvent (vector, identity, clock) {
   assert.equal(clock.insert(event).length, 1)
 }
 
-function tellTasks (run) {
+function describeTasks (run) {
   return Object.fromEntries(run.tasks.map(({ id, status, ready, verdict: { phase, attempt, claim, result } }) =>
     [id, { phase, attempt, claim, result: result?.event.cid ?? null, status, ready }]))
 }
 
 let failed = 0
-const folder = process.argv[2] ?? VECTORS
-for (const file of readdirSync(folder).filter((name) => name.endsWith('.json')).sort()) {
+const directory = process.argv[2] ?? VECTORS
+for (const file of readdirSync(directory).filter((name) => name.endsWith('.json')).sort()) {
   const name = basename(file, '.json')
-  const checks = CHECKS[name]?.(JSON.parse(readFileSync(join(folder, file), 'utf8'))) ??
+  const checks = CHECKS[name]?.(JSON.parse(readFileSync(join(directory, file), 'utf8'))) ??
     [() => assert.fail('there is no check for this file')]
   for (const check of checks) {
     try {

@@ -18,7 +18,7 @@ export class Clock {
   #named = new Map() // events by the hash prefix used in wire frontiers
 
   #latest = 0
-  #othersForgot = false
+  #peersHavePruned = false
 
   /** With `checkpoints` (events), the clock receives a state transfer that is pruned below their horizon. */
   constructor (coterie, checkpoints = []) {
@@ -26,7 +26,7 @@ export class Clock {
     this.events = new Map() // by CID, parents first
     this.cut = new Cut(checkpoints)
     this.takesAll = checkpoints.length > 0
-    this.#othersForgot = this.takesAll
+    this.#peersHavePruned = this.takesAll
     this.#latest = Math.max(0, ...checkpoints.map(({ lamport }) => lamport))
   }
 
@@ -40,11 +40,11 @@ export class Clock {
     this.#forked = other.#forked
     this.#named = other.#named
     this.#latest = other.#latest
-    this.#othersForgot = other.#othersForgot
+    this.#peersHavePruned = other.#peersHavePruned
   }
 
   /** Applies the checkpoints of one more event to the pruning horizon. */
-  heed (event) {
+  applyCheckpoint (event) {
     this.cut = new Cut([...this.cut.checkpoints, event])
     const counting = [...this.events.values()].filter((each) => this.#counts(each))
     this.#sum = counting.reduce((sum, each) => (sum + numberOf(each)) % MODULUS, 0n)
@@ -52,11 +52,11 @@ export class Clock {
 
   /** Whether all events that the initial checkpoints require to be retained have arrived. */
   get isWhole () {
-    return this.cut.checkpoints.every((event) => this.events.has(event.cid) && checkpointsOf(event).every((op) => this.isRight(op)))
+    return this.cut.checkpoints.every((event) => this.events.has(event.cid) && checkpointsOf(event).every((op) => this.isValidCheckpoint(op)))
   }
 
   /** Whether a checkpoint accounts for every event that must be retained. */
-  isRight ({ cut, lasting }) {
+  isValidCheckpoint ({ cut, lasting }) {
     const isBelow = ({ author, seq, prev }) => prev !== null && seq <= (cut.get(author) ?? 0)
     const below = [...this.events.values()].filter((event) => isBelow(event) && (lasts(event) || this.isForked(event.author)))
     return below.reduce((sum, each) => (sum + numberOf(each)) % MODULUS, 0n) === BigInt(`0x${lasting.toString('hex')}`)
@@ -70,8 +70,8 @@ export class Clock {
 
   /** Whether a peer that reports these tips lacks events that are pruned here. */
   isBehind ({ tips }) {
-    const told = new Map(tips.map(([author, seq]) => [author, seq]))
-    return [...this.cut.seqs].some(([author, seq]) => (told.get(shortTip({ author, seq, cid: this.coterie })[0]) ?? 0) < seq)
+    const remoteSeqs = new Map(tips.map(([author, seq]) => [author, seq]))
+    return [...this.cut.seqs].some(([author, seq]) => (remoteSeqs.get(shortTip({ author, seq, cid: this.coterie })[0]) ?? 0) < seq)
   }
 
   /** Whether an author is known to have written two events with the same seq. */
@@ -84,7 +84,7 @@ export class Clock {
   insert (event, isAnswer = false) {
     if (this.events.has(event.cid) || this.#waiting.size >= WAITING_MAX) return []
     if (this.cut.covers(event)) return this.takesAll ? [this.#accept(event)] : []
-    if (isAnswer && this.#othersForgot && this.#goesOn(event)) {
+    if (isAnswer && this.#peersHavePruned && this.#mayHavePrunedParents(event)) {
       if (!this.#isAcceptable(event)) return []
       this.#waiting.delete(event.cid)
       return [this.#accept(event), ...this.#wake()]
@@ -99,7 +99,7 @@ export class Clock {
     do {
       found = false
       for (const each of this.#waiting.values()) {
-        if (!this.#wanted(each).every((cid) => this.events.has(cid))) continue
+        if (!this.#listDependencies(each).every((cid) => this.events.has(cid))) continue
         this.#waiting.delete(each.cid)
         if (this.#isAcceptable(each)) {
           accepted.push(this.#accept(each))
@@ -110,12 +110,12 @@ export class Clock {
     return accepted
   }
 
-  #wanted (event) {
+  #listDependencies (event) {
     return this.cut.reaches(event.author, event.seq - 1) ? event.parents : before(event)
   }
 
   /** Whether an event's parents may have been pruned: its author's previous event is known or below the horizon. */
-  #goesOn (event) {
+  #mayHavePrunedParents (event) {
     if (event.prev === null) return event.coterie !== null && this.#isJoining(event)
     return this.cut.reaches(event.author, event.seq - 1) || this.events.has(event.prev)
   }
@@ -124,7 +124,7 @@ export class Clock {
     if (event.coterie === null) return event.cid === this.coterie && event.ops[0]?.op === 'genesis'
     if (event.coterie !== this.coterie) return false
     const past = before(event).flatMap((cid) => this.events.get(cid) ?? [])
-    if (this.#othersForgot) {
+    if (this.#peersHavePruned) {
       if (event.lamport > this.#latest + LEAP_MAX) return false
     } else if (event.lamport !== 1 + Math.max(...past.map((each) => each.lamport))) return false
     if (event.prev === null) return this.#isJoining(event)
@@ -152,7 +152,7 @@ export class Clock {
     this.#places.add(place)
     if (this.#counts(event)) this.#sum = (this.#sum + numberOf(event)) % MODULUS
     this.#latest = Math.max(this.#latest, event.lamport)
-    this.#othersForgot ||= checkpointsOf(event).length > 0
+    this.#peersHavePruned ||= checkpointsOf(event).length > 0
     return event
   }
 

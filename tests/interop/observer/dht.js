@@ -14,7 +14,7 @@ import { makeNode } from './session.js'
 const TIMEOUT_MS = 10_000
 
 const [seed] = process.argv.slice(2)
-const tell = (said) => console.log(JSON.stringify(said))
+const emit = (message) => console.log(JSON.stringify(message))
 const dht = kadDHT({ protocol: '/ipfs/lan/kad/1.0.0', clientMode: false, peerInfoMapper: passthroughMapper })
 const node = await makeNode(new Identity(Buffer.from(seed, 'hex')), {
   listen: ['/ip4/127.0.0.1/tcp/0'], services: { dht, identify: identify(), ping: ping() }
@@ -23,25 +23,25 @@ const node = await makeNode(new Identity(Buffer.from(seed, 'hex')), {
 const commands = {
   async dial (address, signal) {
     await node.dial(multiaddr(address), { signal })
-    tell({ dialled: address })
+    emit({ dialled: address })
   },
   async provide (cid, signal) {
     await node.contentRouting.provide(CID.parse(cid), { signal })
-    tell({ provided: cid })
+    emit({ provided: cid })
   },
   async find (cid, signal) {
     const providers = []
     for await (const provider of node.contentRouting.findProviders(CID.parse(cid), { signal })) {
       providers.push(provider.id.toString())
     }
-    tell({ providers })
+    emit({ providers })
   }
 }
 
 process.once('SIGTERM', () => node.stop().then(() => process.exit()))
-tell({ peer: node.peerId.toString(), addresses: node.getMultiaddrs().map(String) })
+emit({ peer: node.peerId.toString(), addresses: node.getMultiaddrs().map(String) })
 for await (const line of createInterface({ input: process.stdin })) {
-  for (const [what, said] of Object.entries(JSON.parse(line))) {
-    await commands[what](said, AbortSignal.timeout(TIMEOUT_MS)).catch((error) => tell({ error: error.message }))
+  for (const [command, argument] of Object.entries(JSON.parse(line))) {
+    await commands[command](argument, AbortSignal.timeout(TIMEOUT_MS)).catch((error) => emit({ error: error.message }))
   }
 }

@@ -13,15 +13,15 @@ export function digestOf (state) {
 }
 
 function summaryOf (run) {
-  const said = new Map()
-  for (const [task, { claims, releases, dones, expands }] of run.said) {
-    said.set(task, [claims, releases, dones, expands].map((ops) => [...ops.keys()].sort()))
+  const taskEntries = new Map()
+  for (const [task, { claims, releases, dones, expands }] of run.taskOps) {
+    taskEntries.set(task, [claims, releases, dones, expands].map((ops) => [...ops.keys()].sort()))
   }
   for (const { id, verdict: { phase, attempt, claim, result } } of run.tasks) {
-    said.get(id)?.push(phase, attempt, claim, result?.event.cid ?? null)
+    taskEntries.get(id)?.push(phase, attempt, claim, result?.event.cid ?? null)
   }
   const cancels = new Set([...run.cancels.values()].map((cancel) => cancel.event.cid))
-  return [run.id, run.submission?.event.cid ?? null, said, [...cancels].sort()]
+  return [run.id, run.submission?.event.cid ?? null, taskEntries, [...cancels].sort()]
 }
 
 /** Sorts lists by their first string. */

@@ -26,15 +26,15 @@ const event = record({
 /** Decodes an event and adds its `cid`; throws `BadMessage` if every peer must reject it. */
 export function decodeEvent (data) {
   if (data.length > EVENT_BYTES_MAX) refuse('an event that is too long')
-  const said = event(decode(data, 'signature'))
-  const isGenesis = said.coterie === null
-  if (isGenesis !== (said.parents.length === 0)) refuse('parents, or none, of the wrong event')
-  if (isGenesis && said.lamport !== 1) refuse('a genesis with a past')
-  if ((said.prev === null) !== (said.seq === 1)) refuse('prev and seq do not fit')
-  if (new Set(said.parents).size !== said.parents.length) refuse('a parent twice')
-  if (said.ops.filter((each) => each.op === 'claim').length > 1) refuse('two claims')
-  if (!verified(said.author, said.signature, DOMAIN, signedPart(data))) refuse('not signed by its author')
-  return { ...said, cid: eventCid(data), bytes: data }
+  const parsed = event(decode(data, 'signature'))
+  const isGenesis = parsed.coterie === null
+  if (isGenesis !== (parsed.parents.length === 0)) refuse('parents, or none, of the wrong event')
+  if (isGenesis && parsed.lamport !== 1) refuse('a genesis with a past')
+  if ((parsed.prev === null) !== (parsed.seq === 1)) refuse('prev and seq do not fit')
+  if (new Set(parsed.parents).size !== parsed.parents.length) refuse('a parent twice')
+  if (parsed.ops.filter((each) => each.op === 'claim').length > 1) refuse('two claims')
+  if (!verified(parsed.author, parsed.signature, DOMAIN, signedPart(data))) refuse('not signed by its author')
+  return { ...parsed, cid: eventCid(data), bytes: data }
 }
 
 function signedPart (data) {

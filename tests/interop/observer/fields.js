@@ -105,11 +105,11 @@ export const optional = (absent, read) => Object.assign((value) => read(value), 
 export const record = (shape, isExact = false) => (value) => {
   if (!(value instanceof Map)) refuse('no map')
   if (isExact && value.size !== Object.keys(shape).length) refuse('a key too many, or one too few')
-  const said = {}
+  const parsed = {}
   for (const [key, read] of Object.entries(shape)) {
-    if (value.has(key)) said[key] = read(value.get(key))
-    else if ('absent' in read) said[key] = read.absent
+    if (value.has(key)) parsed[key] = read(value.get(key))
+    else if ('absent' in read) parsed[key] = read.absent
     else refuse(`${key} is missing`)
   }
-  return said
+  return parsed
 }

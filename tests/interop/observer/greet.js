@@ -13,22 +13,22 @@ const TIMEOUT_MS = 10_000
 const RETRY_MS = 50
 
 const [seed, topic] = process.argv.slice(2)
-const tell = (said) => console.log(JSON.stringify(said))
+const emit = (message) => console.log(JSON.stringify(message))
 const node = await makeNode(new Identity(Buffer.from(seed, 'hex')), { listen: ['/ip4/127.0.0.1/tcp/0'] })
 const { ping, pubsub } = node.services
 
-node.addEventListener('peer:identify', ({ detail }) => tell({ agent: detail.agentVersion, protocols: detail.protocols }))
+node.addEventListener('peer:identify', ({ detail }) => emit({ agent: detail.agentVersion, protocols: detail.protocols }))
 pubsub.topicValidators.set(topic, (_, { data }) =>
   Buffer.from(data).toString().startsWith('good') ? TopicValidatorResult.Accept : TopicValidatorResult.Reject)
-pubsub.addEventListener('message', ({ detail }) => tell({ text: Buffer.from(detail.data).toString() }))
-pubsub.addEventListener('subscription-change', ({ detail }) => tell({ subscriber: detail.peerId.toString() }))
+pubsub.addEventListener('message', ({ detail }) => emit({ text: Buffer.from(detail.data).toString() }))
+pubsub.addEventListener('subscription-change', ({ detail }) => emit({ subscriber: detail.peerId.toString() }))
 pubsub.subscribe(topic)
 
 const commands = {
   async dial (address) {
     const signal = AbortSignal.timeout(TIMEOUT_MS)
     const connection = await node.dial(multiaddr(address), { signal })
-    tell({ ping_ms: await ping.ping(connection.remotePeer, { signal }) })
+    emit({ ping_ms: await ping.ping(connection.remotePeer, { signal }) })
   },
   async publish (text) { // retries until there is a subscriber
     while ((await pubsub.publish(topic, Buffer.from(text))).recipients.length === 0) await setTimeout(RETRY_MS)
@@ -36,9 +36,9 @@ const commands = {
 }
 
 process.once('SIGTERM', () => node.stop().then(() => process.exit()))
-tell({ peer: node.peerId.toString(), addresses: node.getMultiaddrs().map(String) })
+emit({ peer: node.peerId.toString(), addresses: node.getMultiaddrs().map(String) })
 for await (const line of createInterface({ input: process.stdin })) {
-  for (const [what, said] of Object.entries(JSON.parse(line))) {
-    await commands[what](said).catch((error) => tell({ error: error.message }))
+  for (const [command, argument] of Object.entries(JSON.parse(line))) {
+    await commands[command](argument).catch((error) => emit({ error: error.message }))
   }
 }

@@ -20,21 +20,21 @@ const token = record({
 })
 
 /** Whether a certificate is signed by its issuer. */
-export function isIssued (said) {
-  return verified(said.issuer, said.signature, CERTIFICATE_DOMAIN, said.signed)
+export function isIssued (certificate) {
+  return verified(certificate.issuer, certificate.signature, CERTIFICATE_DOMAIN, certificate.signed)
 }
 
 /** Whether the first op of a joining peer's first event proves that it holds the invitation. */
-export function isProven (join, newcomer) {
-  return verified(join.certificate.invite, join.proof, JOIN_DOMAIN, `${join.certificate.coterie}\n${newcomer}`)
+export function isProven (join, joiningPeer) {
+  return verified(join.certificate.invite, join.proof, JOIN_DOMAIN, `${join.certificate.coterie}\n${joiningPeer}`)
 }
 
 /**
  * Decodes a token: `certificate`, `seed`, `addresses` and the issuer's `entry` as `{cid, lamport}`. A long token also
  * has the `events` that lead to that entry, genesis first.
  */
-export function decodeToken (said) {
-  const packed = said.replace(/\s/g, '')
+export function decodeToken (tokenText) {
+  const packed = tokenText.replace(/\s/g, '')
   if (packed.startsWith(SHORT_HEAD)) return decodeShortToken(packed)
   if (!packed.startsWith(TOKEN_HEAD)) refuse('no token')
   const data = Buffer.from(packed.slice(TOKEN_HEAD.length), 'base64url')
@@ -49,12 +49,12 @@ export function decodeToken (said) {
 
 /** Encodes the event with which `identity` joins using an invitation, at the given Unix time in ms. */
 export function writeJoin (identity, invitation, { name, time }) {
-  const { entry, certificate: said, rawCertificate, seed } = invitation
-  const parents = entry.cid === said.coterie ? [said.coterie] : [entry.cid, said.coterie]
-  const proof = new Identity(seed).sign(JOIN_DOMAIN, `${said.coterie}\n${identity.peer}`)
+  const { entry, certificate, rawCertificate, seed } = invitation
+  const parents = entry.cid === certificate.coterie ? [certificate.coterie] : [entry.cid, certificate.coterie]
+  const proof = new Identity(seed).sign(JOIN_DOMAIN, `${certificate.coterie}\n${identity.peer}`)
   const join = { op: 'join', certificate: rawCertificate, proof: proof.toString('hex'), name, labels: [], slots: 0 }
   return writeEvent(identity, {
-    coterie: said.coterie,
+    coterie: certificate.coterie,
     seq: 1,
     prev: null,
     parents,

@@ -1,13 +1,13 @@
 // Section 6: membership and roles.
 
-import { actsIn, secondKeys, standingsOf } from './admins.js'
+import { actsIn, secondKeys, computeRoleHistories } from './admins.js'
 import { inOrder } from './clock.js'
 
 const FOUNDER = ['admin', 'observe', 'submit', 'work']
 
 /** The members of a clock's coterie and their role histories. `former` lists former members. */
 export class Membership {
-  #standings = new Map()
+  #roleHistories = new Map()
   former = []
 
   constructor (clock) {
@@ -15,7 +15,7 @@ export class Membership {
     const entries = events.filter(({ prev }) => prev === null).sort(inOrder)
     const rules = countingRules(events)
     if (rules.length === 0) {
-      this.members = firstComers(entries) // by peer ID: `{entry, roles}`
+      this.members = admitEarliestEntries(entries) // by peer ID: `{entry, roles}`
       return
     }
     const entered = allInvited(entries, leftOut(entries, rules))
@@ -23,8 +23,8 @@ export class Membership {
     const acts = actsIn(clock)
     const owners = secondKeys(entered, acts)
     owners.forEach((_, peer) => this.members.delete(peer))
-    this.#standings = standingsOf(entered, owners, acts, clock)
-    for (const [peer, { isGone, now }] of this.#standings) {
+    this.#roleHistories = computeRoleHistories(entered, owners, acts, clock)
+    for (const [peer, { isGone, now }] of this.#roleHistories) {
       if (isGone) this.former.push(peer)
       if (isGone) this.members.delete(peer)
       else this.members.get(peer).roles = now
@@ -33,7 +33,7 @@ export class Membership {
 
   /** The roles that the author of an event had when writing it. */
   rolesAt (event) {
-    return this.#standings.get(event.author)?.at(event) ?? this.members.get(event.author)?.roles ?? []
+    return this.#roleHistories.get(event.author)?.at(event) ?? this.members.get(event.author)?.roles ?? []
   }
 }
 
@@ -50,7 +50,7 @@ function countingRules (events) {
   return events.filter(({ author, ops }) => admins.has(author) && ops.some((each) => each.op === 'rules'))
 }
 
-function firstComers (entries) {
+function admitEarliestEntries (entries) {
   const members = new Map()
   const admitted = new Map()
   for (const event of entries) {

@@ -28,13 +28,13 @@ const ONCE_TIMEOUT_MS = 60_000
 /** This peer's identity and admission, loaded from the state file or created from a token. */
 function membership (token, file, name) {
   const saved = token === undefined ? JSON.parse(readFileSync(file, 'utf8')) : null
-  const said = saved?.token ?? token
-  const invitation = decodeToken(said)
+  const tokenText = saved?.token ?? token
+  const invitation = decodeToken(tokenText)
   const identity = new Identity(saved ? Buffer.from(saved.seed, 'hex') : randomBytes(32))
   const join = saved ? Buffer.from(saved.join, 'hex') : writeJoin(identity, invitation, { name, time: Date.now() })
   if (!saved && file) {
-    const kept = { token: said, seed: identity.seed.toString('hex'), join: join.toString('hex') }
-    writeFileSync(file, JSON.stringify(kept), { mode: 0o600, flush: true, flag: 'wx' })
+    const persisted = { token: tokenText, seed: identity.seed.toString('hex'), join: join.toString('hex') }
+    writeFileSync(file, JSON.stringify(persisted), { mode: 0o600, flush: true, flag: 'wx' })
   }
   return { identity, invitation, join }
 }
@@ -53,13 +53,13 @@ function report (clock, peer) {
   }
 }
 
-function print (said, asJson) {
-  if (asJson) return console.log(JSON.stringify(said))
-  console.log(`coterie      ${said.coterie}, seen by ${said.peer}`)
-  console.log(`digest       ${said.digest}`)
-  console.log(`fingerprint  ${said.fingerprint}`)
-  console.log(`events       ${said.events}, by ${said.members} members`)
-  console.log(`heads        ${said.heads.join('\n             ')}\n`)
+function print (summary, asJson) {
+  if (asJson) return console.log(JSON.stringify(summary))
+  console.log(`coterie      ${summary.coterie}, seen by ${summary.peer}`)
+  console.log(`digest       ${summary.digest}`)
+  console.log(`fingerprint  ${summary.fingerprint}`)
+  console.log(`events       ${summary.events}, by ${summary.members} members`)
+  console.log(`heads        ${summary.heads.join('\n             ')}\n`)
 }
 
 async function main () {
@@ -80,7 +80,7 @@ async function main () {
 
   const answered = Promise.withResolvers()
   let printing
-  const onNews = (isEqual) => {
+  const onUpdate = (isEqual) => {
     if (isEqual) answered.resolve()
     if (values.once) return
     clearTimeout(printing)
@@ -90,7 +90,7 @@ async function main () {
   refused.promise.catch(() => {}) // it may be rejected before it is awaited
   const onRefusal = (reason) => refused.reject(new Error(`not let in: ${reason}`))
   const { addresses } = invitation
-  const session = new Session({ clock, identity, join, addresses, name: values.name, onNews, onRefusal })
+  const session = new Session({ clock, identity, join, addresses, name: values.name, onUpdate, onRefusal })
   await session.start()
   const interrupted = new Promise((resolve) => ['SIGINT', 'SIGTERM'].forEach((signal) => process.once(signal, resolve)))
   const late = setTimeout(() => answered.reject(new Error('no peer has answered in time')), ONCE_TIMEOUT_MS)

@@ -36,8 +36,8 @@ const certificateFields = record({
 
 /** A certificate (section 4), with the bytes that its issuer `signed`. */
 export function certificate (value) {
-  const said = certificateFields(value)
-  return { ...said, signed: encode(new Map([...value].filter(([key]) => key !== 'signature'))) }
+  const parsed = certificateFields(value)
+  return { ...parsed, signed: encode(new Map([...value].filter(([key]) => key !== 'signature'))) }
 }
 
 const OF_A_TASK = {
@@ -78,7 +78,7 @@ const orderedTasks = (value) => {
 export function needed (need, task, before) {
   const ofJob = need === task.job ? [] : before.filter((other) => other.job === need)
   const found = ofJob.length > 0 ? ofJob : before.filter((other) => other.id === need)
-  return found.length > 0 ? found : refuse(`${task.id} needs ${need}, which does not stand before it`)
+  return found.length > 0 ? found : refuse(`${task.id} needs ${need}, which does not precede it`)
 }
 
 const OPS = {

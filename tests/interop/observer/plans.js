@@ -9,17 +9,17 @@ export function tasksOf (plan, placement) {
   if (placement === 'run') return [wholeRun(plan, jobs)]
   const asksFirst = (job) => job.if !== null && job.concurrency !== null && !job.deferred
   const asked = new Set(jobs.filter(asksFirst).map((job) => job.job))
-  const tasks = jobs.map((job) => asked.has(job.job) ? standIn(job) : taskOf(job))
+  const tasks = jobs.map((job) => asked.has(job.job) ? makePlaceholder(job) : taskOf(job))
   return [...new Map(tasks.map((task) => [task.id, task])).values()]
 }
 
 function taskOf (job) {
   const { id, labels, deferred, strategy: [failFast, , cells, parallel] } = job
   const own = { id, labels, deferred, if: job.if !== null, fail_fast: failFast && cells > 1, max_parallel: parallel }
-  return { ...standIn(job), ...own, group: groupOf(job) }
+  return { ...makePlaceholder(job), ...own, group: groupOf(job) }
 }
 
-function standIn ({ job, needs_jobs: needs, continue_on_error: coe }) {
+function makePlaceholder ({ job, needs_jobs: needs, continue_on_error: coe }) {
   return { id: `${job} (...)`, job, ...NOTHING, needs, if: true, coe: coe === true, deferred: true }
 }
 

@@ -4,9 +4,9 @@ import { inOrder } from './clock.js'
 import { compareTexts } from './values.js'
 
 /** The valid `register` and `unregister` ops by name, latest last. */
-export function countingWords (words, state) {
+export function selectValidRegistrations (registrations, state) {
   const counting = new Map()
-  for (const op of words.sort((one, other) => inOrder(one.event, other.event) || one.index - other.index)) {
+  for (const op of registrations.sort((one, other) => inOrder(one.event, other.event) || one.index - other.index)) {
     if (!state.allows(op.event, 'submit')) continue
     if (!counting.has(op.name)) counting.set(op.name, [])
     const before = counting.get(op.name)
@@ -21,7 +21,7 @@ export function countingWords (words, state) {
 export function mayCancel (cancel, submission, state) {
   const { author } = cancel.event
   return isFreeToAll(cancel.event, state) || submission.event.lamport <= state.clock.cut.lamport || author === submission.event.author || author === registrarOf(submission, state) ||
-    isForNextTime(cancel, submission) || givesWay(cancel, submission, state)
+    isForNextTick(cancel, submission) || isSuperseded(cancel, submission, state)
 }
 
 function isFreeToAll (event, state) {
@@ -29,23 +29,23 @@ function isFreeToAll (event, state) {
 }
 
 function registrarOf ({ occasion, event }, state) {
-  const words = occasion === null ? [] : state.words.get(occasion[0]) ?? []
-  return words.filter((word) => word.op === 'register' && word.event.lamport < event.lamport).at(-1)?.event.author
+  const registrations = occasion === null ? [] : state.registrations.get(occasion[0]) ?? []
+  return registrations.filter((registration) => registration.op === 'register' && registration.event.lamport < event.lamport).at(-1)?.event.author
 }
 
-function isForNextTime (cancel, submission) {
+function isForNextTick (cancel, submission) {
   const isTick = (op) => op.op === 'submit' && op.event === 'schedule' && op.occasion !== null
-  const [said] = submission.event.ops.slice(submission.index)
-  return isTick(said) && cancel.event.ops.some((op) => isTick(op) && op.occasion[0] === said.occasion[0])
+  const [submitOp] = submission.event.ops.slice(submission.index)
+  return isTick(submitOp) && cancel.event.ops.some((op) => isTick(op) && op.occasion[0] === submitOp.occasion[0])
 }
 
-function givesWay (cancel, submission, state) {
+function isSuperseded (cancel, submission, state) {
   const isKnown = ({ event }) => state.clock.isPast(event.cid, cancel.event.cid)
-  const isMeant = ({ run, task }) => run === cancel.run && task === cancel.task
+  const isTarget = ({ run, task }) => run === cancel.run && task === cancel.task
   const isRival = ({ run, task }) => run !== cancel.run || (task !== '' && cancel.task !== '' && task !== cancel.task)
   const isNewer = ({ event, run, isFixed }) =>
     !isFixed || (event.lamport - submission.event.lamport || compareTexts(run, cancel.run)) >= 0
-  const groups = state.entrants.filter((each) => isMeant(each) && (each.event === submission.event || isKnown(each)))
+  const groups = state.entrants.filter((each) => isTarget(each) && (each.event === submission.event || isKnown(each)))
   return state.entrants.some((each) => groups.some(({ group }) => group.name === each.group.name) &&
     (cancel.waiting || each.group.cancel) && isRival(each) && isNewer(each) && isKnown(each))
 }

@@ -3,7 +3,7 @@
 import { base32 } from 'multiformats/bases/base32'
 import { Membership, rulesFrom } from './members.js'
 import { needed } from './ops.js'
-import { countingWords, entrantsOf, mayCancel } from './rights.js'
+import { selectValidRegistrations, entrantsOf, mayCancel } from './rights.js'
 import { isAbout, verdictOf } from './tasks.js'
 import { compareTexts, sha256 } from './values.js'
 
@@ -23,8 +23,8 @@ export class State {
     this.entrants = [] // everything that has ever named a concurrency group
     const ops = events.flatMap((event) => event.ops.map((op, index) => ({ ...op, event, index })))
     const { cut } = clock
-    this.words = countingWords(ops.filter(({ op }) => op === 'register' || op === 'unregister'), this)
-    this.registered = new Map([...this.words].flatMap(([name, words]) => words.slice(-1).map((word) => [name, word])))
+    this.registrations = selectValidRegistrations(ops.filter(({ op }) => op === 'register' || op === 'unregister'), this)
+    this.registered = new Map([...this.registrations].flatMap(([name, registrations]) => registrations.slice(-1).map((registration) => [name, registration])))
     ops.filter((op) => !cut.covers(op.event) || cut.kept.has(runOf(op))).forEach((op) => this.#read(op))
     for (const [id, run] of this.runs) if (cut.lamport > 0 && run.submission === null) this.runs.delete(id) // pruned
     for (const run of this.runs.values()) run.look(this)
@@ -70,7 +70,7 @@ class Run {
   constructor (id) {
     this.id = id
     this.submission = null
-    this.said = new Map()
+    this.taskOps = new Map()
     this.cancels = new Map()
     this.tasks = []
     this.isReplaced = false
@@ -81,8 +81,8 @@ class Run {
     if (op.op === 'submit') this.submission = op
     else if (op.op === 'cancel') this.cancels.set(`${op.event.cid} ${op.task}`, op)
     else {
-      if (!this.said.has(op.task)) this.said.set(op.task, nothing())
-      this.said.get(op.task)[OF_TASKS[op.op]].set(op.event.cid, op)
+      if (!this.taskOps.has(op.task)) this.taskOps.set(op.task, nothing())
+      this.taskOps.get(op.task)[OF_TASKS[op.op]].set(op.event.cid, op)
     }
   }
 
@@ -90,7 +90,7 @@ class Run {
   look (state) {
     if (this.submission === null) return
     this.tasks = this.#unfolded(state)
-    this.tasks.forEach((task, place) => this.#judge(task, this.tasks.slice(0, place), state))
+    this.tasks.forEach((task, place) => this.#evaluate(task, this.tasks.slice(0, place), state))
   }
 
   get isUndecided () {
@@ -107,7 +107,7 @@ class Run {
   #unfolded (state) {
     const { event: submitted, retries, care } = this.submission
     const run = { id: this.id, submitted, retries, isOnce: care === 'at-most-once' }
-    const withVerdict = (task) => ({ ...task, verdict: verdictOf(run, task.id, this.said.get(task.id) ?? nothing(), state) })
+    const withVerdict = (task) => ({ ...task, verdict: verdictOf(run, task.id, this.taskOps.get(task.id) ?? nothing(), state) })
     const asked = this.submission.tasks
     const ids = new Set(asked.map((task) => task.id))
     const places = new Map()
@@ -115,10 +115,10 @@ class Run {
     for (const [index, spec] of asked.entries()) {
       const task = withVerdict(spec)
       const cells = this.#cellsOf(task, state)
-      const isFitting = new Set(cells.map((cell) => cell.id)).size === cells.length && !cells.some((cell) => ids.has(cell.id)) &&
+      const isWellFormed = new Set(cells.map((cell) => cell.id)).size === cells.length && !cells.some((cell) => ids.has(cell.id)) &&
         count - 1 + cells.length <= TASKS_MAX
-      places.set(spec, cells.length > 0 && isFitting ? cells.map(withVerdict) : [{ ...task, isSpoilt: !isFitting }])
-      cells.forEach((cell) => isFitting && ids.add(cell.id))
+      places.set(spec, cells.length > 0 && isWellFormed ? cells.map(withVerdict) : [{ ...task, isMalformed: !isWellFormed }])
+      cells.forEach((cell) => isWellFormed && ids.add(cell.id))
       count += places.get(spec).length - 1
       const needs = spec.needs.flatMap((need) => needed(need, spec, asked.slice(0, index)))
       for (const each of places.get(spec)) each.awaits = needs.flatMap((need) => places.get(need))
@@ -130,15 +130,15 @@ class Run {
     const { result } = task.verdict
     if (!task.deferred || result?.status !== 'success') return []
     const claim = { cid: result.claim, author: result.event.author }
-    const expands = [...this.said.get(task.id).expands.values()].filter((expand) => isAbout(expand, claim, state))
+    const expands = [...this.taskOps.get(task.id).expands.values()].filter((expand) => isAbout(expand, claim, state))
     const [first] = expands.sort((one, other) => compareTexts(one.event.cid, other.event.cid))
     return (first?.tasks ?? []).map((cell) => ({ ...cell, job: task.job, if: cell.if || task.if, deferred: false }))
   }
 
-  #judge (task, before, state) {
+  #evaluate (task, before, state) {
     const { phase, lost } = task.verdict
     const isAwaited = task.awaits.some((need) => need.status === null || need.verdict.phase === 'claimed')
-    task.status = this.#fateOf(task, state)
+    task.status = this.#computeStatus(task, state)
     if (task.status === null && !isAwaited && !task.if && !task.awaits.every(hasSucceeded)) task.status = 'skipped'
     const unfinished = before.filter((other) => other.job === task.job && other.verdict.result === null && !other.verdict.lost)
     const hasTurn = task.max_parallel === 0 || unfinished.length < task.max_parallel
@@ -146,9 +146,9 @@ class Run {
   }
 
   /** The status that a task has regardless of its needs. */
-  #fateOf (task, state) {
+  #computeStatus (task, state) {
     const { result, lost } = task.verdict
-    if (task.isSpoilt) return 'failure'
+    if (task.isMalformed) return 'failure'
     if (result !== null) return result.status
     if ([...this.cancels.values()].some((cancel) => this.#counts(cancel, task, state))) return 'cancelled'
     if (lost) return 'failure'
@@ -161,7 +161,7 @@ class Run {
     if (!isOfRun && cancel.task !== task.id) return false
     if (!state.allows(cancel.event, 'submit') && (isOfRun || !state.allows(cancel.event, 'work'))) return false
     if (!mayCancel(cancel, this.submission, state)) return false
-    return !cancel.waiting || !(isOfRun ? this.tasks : [task]).some(hasBegun)
+    return !cancel.waiting || !(isOfRun ? this.tasks : [task]).some(hasStarted)
   }
 }
 
@@ -177,7 +177,7 @@ function hasFailed ({ verdict }) {
   return verdict.lost || verdict.result?.status === 'failure'
 }
 
-function hasBegun ({ verdict }) {
+function hasStarted ({ verdict }) {
   return verdict.phase !== 'open' || verdict.failures > 0
 }
 

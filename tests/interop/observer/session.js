@@ -58,19 +58,19 @@ export function makeNode (identity, { listen = [], ...rest } = {}) {
   })
 }
 
-/** Syncs a clock with peers at these addresses. Calls `onNews` when it grows, with true once it matches a peer. */
+/** Syncs a clock with peers at these addresses. Calls `onUpdate` when it grows, with true once it matches a peer. */
 export class Session {
   #boot = Date.now()
   #announced = 0
-  #heard = new Map() // [boot, n] of each peer's last announcement
+  #lastAnnouncements = new Map() // [boot, n] of each peer's last announcement
   #outbound = new Map() // a promise of the outbound stream to each peer
-  #taking = null // the partially received clock of a state transfer
+  #resync = null // the partially received clock of a state transfer
   #offers = new Map() // the group key that each peer uses
   #timers = []
   #isStopped = false
 
-  constructor ({ clock, identity, join, addresses, name, onNews, onRefusal }) {
-    Object.assign(this, { clock, identity, join, addresses, name, onNews, onRefusal })
+  constructor ({ clock, identity, join, addresses, name, onUpdate, onRefusal }) {
+    Object.assign(this, { clock, identity, join, addresses, name, onUpdate, onRefusal })
     this.alias = clock.coterie
   }
 
@@ -78,7 +78,7 @@ export class Session {
   async start () {
     this.node = await makeNode(this.identity)
     await this.node.handle(FRAMES_PROTOCOL, (stream, connection) => this.#read(stream, connection))
-    this.node.services.pubsub.addEventListener('message', ({ detail }) => this.#hear(detail.from.toString(), decodeFrame(detail.data)))
+    this.node.services.pubsub.addEventListener('message', ({ detail }) => this.#handleAnnouncement(detail.from.toString(), decodeFrame(detail.data)))
     this.#listen()
     await this.#connect()
     this.#timers.push(setInterval(() => this.announce(), ANNOUNCE_INTERVAL_MS))
@@ -95,10 +95,10 @@ export class Session {
 
   /** Publishes a heartbeat with this member's frontier to all members. */
   async announce (leaving = false) {
-    const said = this.#announcement(leaving)
+    const announcement = this.#announcement(leaving)
     try {
-      if (this.alias !== null) await this.node.services.pubsub.publish(topicOf(this.alias), encode(said))
-      else await Promise.all(this.node.getPeers().map((peer) => this.#send(peer, said)))
+      if (this.alias !== null) await this.node.services.pubsub.publish(topicOf(this.alias), encode(announcement))
+      else await Promise.all(this.node.getPeers().map((peer) => this.#send(peer, announcement)))
     } catch (error) {
       if (!this.#isStopped) console.error(`not announced: ${error.message}`)
     }
@@ -191,9 +191,9 @@ export class Session {
   }
 
   async #take (peer, frame) {
-    const isTaking = this.#taking?.giver === peer.toString()
-    if (frame.kind === 'forgotten') this.#beginAnew(peer.toString(), frame.checkpoints.map(decodeEvent))
-    if (frame.kind === 'events' && isTaking) frame.events.forEach((data) => this.#taking.clock.insert(decodeEvent(data), true))
+    const isResyncing = this.#resync?.sourcePeer === peer.toString()
+    if (frame.kind === 'forgotten') this.#startResync(peer.toString(), frame.checkpoints.map(decodeEvent))
+    if (frame.kind === 'events' && isResyncing) frame.events.forEach((data) => this.#resync.clock.insert(decodeEvent(data), true))
     else if (frame.kind === 'events') this.#insert(frame.events, true)
     if (frame.kind === 'announce') await this.#follow(peer, frame)
     if (frame.kind === 'want') await this.#answer(peer, frame, this.clock.lacks(frame.have))
@@ -204,8 +204,8 @@ export class Session {
       this.#rename()
     }
     if (frame.kind === 'done') {
-      if (isTaking) this.#takeOver()
-      this.onNews(frame.have.set === this.clock.fingerprint)
+      if (isResyncing) this.#finishResync()
+      this.onUpdate(frame.have.set === this.clock.fingerprint)
       if (frame.reply) await this.#answer(peer, frame, false)
     }
   }
@@ -219,28 +219,28 @@ export class Session {
   }
 
   /** Receives a state transfer from a peer that pruned events we lack, then adds our events above its horizon. */
-  #beginAnew (giver, checkpoints) {
+  #startResync (sourcePeer, checkpoints) {
     if (checkpoints.flatMap(checkpointsOf).length === 0) refuse('forgotten by no checkpoint')
     const clock = new Clock(this.clock.coterie, checkpoints)
     for (const event of this.clock.events.values()) if (!clock.cut.covers(event)) clock.insert(event, true)
-    this.#taking = { giver, clock }
+    this.#resync = { sourcePeer, clock }
   }
 
-  #takeOver () {
-    const { clock } = this.#taking
-    this.#taking = null
+  #finishResync () {
+    const { clock } = this.#resync
+    this.#resync = null
     if (!clock.isWhole) refuse('a clock without all that lasts')
     for (const event of this.clock.events.values()) if (!clock.cut.covers(event)) clock.insert(event, true)
     this.clock.become(clock)
-    this.onNews(false)
+    this.onUpdate(false)
   }
 
   /** Applies admin checkpoints once all events below them are known. Daemons also wait a further week. */
-  #heed () {
+  #applyCheckpoints () {
     const { clock } = this
     for (const event of clock.events.values()) {
-      const isNew = checkpointsOf(event).some((op) => !clock.cut.includes(op) && clock.holds(op) && clock.isRight(op))
-      if (isNew && new State(clock).allows(event, 'admin')) clock.heed(event)
+      const isNew = checkpointsOf(event).some((op) => !clock.cut.includes(op) && clock.holds(op) && clock.isValidCheckpoint(op))
+      if (isNew && new State(clock).allows(event, 'admin')) clock.applyCheckpoint(event)
     }
   }
 
@@ -252,8 +252,8 @@ export class Session {
 
   #insert (events, isAnswer = false) {
     const accepted = events.flatMap((data) => this.clock.insert(decodeEvent(data), isAnswer))
-    if (accepted.some((event) => checkpointsOf(event).length > 0)) this.#heed()
-    if (accepted.length > 0) this.onNews(false)
+    if (accepted.some((event) => checkpointsOf(event).length > 0)) this.#applyCheckpoints()
+    if (accepted.length > 0) this.onUpdate(false)
     if (accepted.some(({ ops }) => ops.some(({ op }) => op === 'remove' || op === 'role'))) this.#rename()
   }
 
@@ -266,13 +266,13 @@ export class Session {
     return TopicValidatorResult.Reject
   }
 
-  #hear (author, said) {
-    const [boot, n] = this.#heard.get(author) ?? [0, 0]
-    if (said.boot < boot || (said.boot === boot && said.n <= n)) return
-    this.#heard.set(author, [said.boot, said.n])
-    this.#insert(said.events)
+  #handleAnnouncement (author, announcement) {
+    const [boot, n] = this.#lastAnnouncements.get(author) ?? [0, 0]
+    if (announcement.boot < boot || (announcement.boot === boot && announcement.n <= n)) return
+    this.#lastAnnouncements.set(author, [announcement.boot, announcement.n])
+    this.#insert(announcement.events)
     const [peer] = this.node.getPeers()
-    if (peer !== undefined) this.#follow(peer, said).catch(() => {}) // retried on the next announcement
+    if (peer !== undefined) this.#follow(peer, announcement).catch(() => {}) // retried on the next announcement
   }
 
   async #follow (peer, { heads }) {

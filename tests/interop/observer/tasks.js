@@ -6,11 +6,11 @@ import { compareTexts } from './values.js'
 const LOST_ATTEMPTS = 20
 
 /**
- * A task's state: `{phase, attempt, claim, result, failures, lost}`. `said` has its `claims`, `releases` and `dones`,
+ * A task's state: `{phase, attempt, claim, result, failures, lost}`. `taskOps` has its `claims`, `releases` and `dones`,
  * each a map from event CID to the op with its `event`; `run` has `id`, `submitted` (event), `retries` and `isOnce`.
  */
-export function verdictOf (run, task, said, state) {
-  const valid = validClaims(said.claims, state)
+export function verdictOf (run, task, taskOps, state) {
+  const valid = validClaims(taskOps.claims, state)
   let failures = 0
   let last = null // the claim that held the previous attempt
   for (let attempt = 1; ; attempt += 1) {
@@ -18,14 +18,14 @@ export function verdictOf (run, task, said, state) {
     if (claims.length === 0) return { phase: 'open', attempt, claim: last, result: null, failures, lost: false }
     const holder = claims[0]
     const hasNext = valid.some((claim) => claim.attempt === attempt + 1)
-    const result = resultOf(claims, attempt, said.dones, state)
+    const result = resultOf(claims, attempt, taskOps.dones, state)
     if (result !== null) {
       if (result.status !== 'failure' || failures >= run.retries) {
         return { phase: 'ended', attempt, claim: result.claim, result, failures, lost: false }
       }
       failures += 1
-    } else if (isReleased(holder, said.releases, state) || !state.may(holder.event.author, 'work')) {
-      const isGone = run.isOnce && !hasNext && !isReleased(holder, said.releases, state)
+    } else if (isReleased(holder, taskOps.releases, state) || !state.may(holder.event.author, 'work')) {
+      const isGone = run.isOnce && !hasNext && !isReleased(holder, taskOps.releases, state)
       if (isGone || attempt - failures >= LOST_ATTEMPTS) {
         return { phase: 'open', attempt: attempt + 1, claim: holder.event.cid, result: null, failures, lost: true }
       }
