@@ -33,10 +33,10 @@ def make_fake_forge() -> FakeForge:
     return forge
 
 
-async def measure_scans(double: FakeForge) -> Iterator[tuple[float, int]]:
+async def measure_scans(fake_forge: FakeForge) -> Iterator[tuple[float, int]]:
     """Return the duration and request count of an initial scan and of a scan with no changes."""
     async with http_client() as http:
-        api = GitHubApi(parse_host("", double.get_environment()), Token("token", "bench"), http)
+        api = GitHubApi(parse_host("", fake_forge.get_environment()), Token("token", "bench"), http)
         scanner, samples = RepositoryScanner(api, "acme"), []
         for _ in range(2):
             start_time, before = time.perf_counter(), api.requests
