@@ -24,4 +24,4 @@ PENDING_MAX: Final = 100
 MS_MAX: Final = 2**53
 
 OFFLINE_LABEL: Final = "offline"
-"""A job with this label in `runs-on` has no network access. Only peers that can enforce this offer the label."""
+"""A job with this label in `runs-on` has no network access. Only peers that can block the network offer the label."""

@@ -20,7 +20,7 @@ if TYPE_CHECKING:
 PATTERNS_MAX: Final = 64
 """The maximum number of patterns in one allowlist."""
 POLICY_BYTES_MAX: Final = 3072
-"""The maximum encoded size of a policy. This much always fits into an announcement."""
+"""The maximum encoded size of a policy. A policy of this size always fits into an announcement."""
 _FULL_COMMIT: Final = re.compile(r".*@([0-9a-f]{40}|[0-9a-f]{64})", re.DOTALL)
 _IMAGE_DIGEST: Final = re.compile(r".*@sha256:[0-9a-f]{64}", re.DOTALL)
 
@@ -65,9 +65,10 @@ class DeniedByPolicy(UserError):
 class TaskFacts:
     """The properties of a task that policies check before it runs. An empty string or None means unknown.
 
-    `owners` has the submitter and, for an automatically started run, the member that registered the workflow. A task
-    without `steps` only evaluates expressions, so it has no labels and needs no network. A task that is `for_worker`
-    goes to a program that the machine's owner runs, so only `submitters` and `events` apply to it.
+    `owners` holds the submitter and, for an automatically started run, the member that registered the workflow. If
+    `steps` is false, the task only evaluates expressions, so it has no labels and needs no network. If `for_worker` is
+    true, the task goes to a program that the machine's owner runs, so only the policy's `submitters` and `events`
+    apply.
     """
 
     owners: tuple[PeerId, ...]
@@ -108,7 +109,10 @@ def allows_discovered_workflows(allowed: Iterable[str], repository: str, ref: st
 
 
 def matches_pattern(pattern: str, text: str) -> bool:
-    """Return whether `text` matches `pattern`. This takes linear time, because patterns also come from other peers."""
+    """Return whether `text` matches `pattern`.
+
+    Matching must take linear time, because patterns also come from other peers.
+    """
     if "*" not in pattern:
         return text == pattern
     first, *middle, last = pattern.split("*")
@@ -158,8 +162,9 @@ def _check_actions(policy: Policy, facts: TaskFacts) -> str:
 
 
 def find_action_violation(policy: Policy, action: str) -> str:
-    """Return the reason why the policy denies an action, or an empty string. Also used for actions found at run
-    time.
+    """Return the reason why the policy denies an action, or an empty string if it allows the action.
+
+    This function also checks actions that are discovered at run time.
     """
     if _is_denied(policy.actions, action):
         return f"the action {action} is not allowed by `actions`"

@@ -45,9 +45,9 @@ class FormerMember:
 class Authority:
     """The members, their current and past roles, and the point from which version 2 of the rules applies.
 
-    `rules_from` is the least `lamport` of the effective `rules` ops, or None if there is none. `former` has the peers
-    that were removed or have left. `revoked_joins` has those among them that were admitted by a revoked invitation and
-    that no admin has explicitly removed yet.
+    `rules_from` is the lowest `lamport` of the effective `rules` ops, or None if there is no such op. `former` holds
+    the peers that were removed or have left. `revoked_joins` holds the former members that were admitted by a revoked
+    invitation and that no admin has explicitly removed yet.
     """
 
     __slots__ = ("_owners", "_recovery_keys", "_role_histories", "former", "members", "revoked_joins", "rules_from")

@@ -67,7 +67,7 @@ def extract_authority_ops(event: Event) -> tuple[AuthorityOp, ...]:
 def _has_last_as_parent(event: Event, op: AdminOp) -> bool:
     """Return whether the op's `last`, if required, is a parent of the event.
 
-    This ensures that every peer that has the op also has the event that `last` refers to.
+    This ensures that a peer that has the op also has the event that `last` refers to.
     """
     targets_author = op.member == event.header.author
     return isinstance(op, SetSuccessor) or targets_author or op.last is None or op.last in event.header.parents
@@ -121,7 +121,10 @@ def resolve_legacy_members(ordered: Iterable[AuthorityOp]) -> Members:
 
 
 def resolve_admissions(ordered: Sequence[AuthorityOp], rules: Sequence[tuple[Header, Rules]]) -> Admissions:
-    """Return the peers admitted to a coterie that has a `rules` op. Several entries of a peer add up their roles."""
+    """Return the peers admitted to a coterie that has a `rules` op.
+
+    A peer with several entries gets the roles of all of them.
+    """
     invalidated, admissions = _find_invalidated_entries(ordered, rules), Admissions()
     members = admissions.members
     for header, op in ordered:

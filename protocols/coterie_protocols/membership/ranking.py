@@ -1,7 +1,8 @@
 """The ranking of members, which determines the order in which admins are evaluated.
 
-No peer can choose its own rank: it depends on the chain of invitations that leads to the peer and on what the issuers
-signed. Lamport times and event hashes are not used, because an author could grind them to its advantage.
+No peer can choose its own rank. The rank depends on the chain of invitations that leads to the peer and on what the
+issuers signed. Lamport times and event hashes are not used, because an author could manipulate them to get a better
+rank.
 """
 
 from collections.abc import Mapping, Sequence

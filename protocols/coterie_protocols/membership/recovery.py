@@ -1,7 +1,8 @@
-"""Lookup of the peers that joined with an admin's recovery key. They rank directly before that admin.
+"""Lookup of the peers that joined with an admin's recovery key. These peers rank directly before that admin.
 
-A recovery key is printed once and stored on paper, for use if all admins are lost. It therefore stays valid when its
-issuer leaves, and an attacker who steals the issuer's key cannot undo the earlier event that declared it.
+A recovery key is printed once and stored on paper, for use if all admins are lost. The recovery key therefore stays
+valid when its issuer leaves. An attacker who steals the issuer's key cannot undo the earlier event that declared the
+recovery key.
 """
 
 from collections.abc import Callable, Mapping, Sequence

@@ -1,11 +1,11 @@
 """Rendezvous keys, with which members find each other on public networks without revealing who is a member.
 
 Only hashes of the coterie's *alias* are published. Initially, the alias is the coterie id, which only members and
-invited peers know. After the first removal, it is a name derived from the group key (see `group_key`). Nobody else can
-compute the hashes. They change daily, so a hash that was observed yesterday is useless today.
+invited peers know. After the first removal, the alias is derived from the group key (see `group_key`). The hashes
+cannot be computed without the alias. They change daily, so a hash that was observed yesterday is useless today.
 
 Each pair of members also has a pairwise alias, derived from their two keys. A member that was offline while the group
-key changed uses this alias to find the other member if all known addresses are stale.
+key changed uses the pairwise alias to find the other member if all known addresses are stale.
 """
 
 import base64
@@ -46,8 +46,8 @@ def derive_rendezvous_key(alias: str, epoch: int) -> Cid:
 def derive_local_name(alias: str, epoch: int, peer: PeerId) -> str:
     """Return the name under which `peer` advertises itself on the local network.
 
-    Without the alias the name looks random, and the names of different members cannot be linked, so they do not reveal
-    the size of the coterie either.
+    To anyone who lacks the alias, the name looks random. The names of different members cannot be linked to each other,
+    so they do not reveal the size of the coterie either.
     """
     return base64.b32encode(_hash(_NAME_DOMAIN, alias, str(epoch), peer)).decode().rstrip("=").lower()
 

@@ -61,9 +61,9 @@ def drop_superseded(changes: Sequence[AdminAction[SetRoles]]) -> list[AdminActio
 class RoleHistory:
     """The role history of one peer. `invited_roles` are the roles that its invitations grant.
 
-    `revoked_by` is the op that revoked the peer's invitation, if any. Such a peer is never a member, but the work that
-    it finished before an admin explicitly removed it stays effective. `in_admin_set` is true if the peer may have the
-    role `admin` at all.
+    `revoked_by` is the op that revoked the peer's invitation, if any. A peer with a revoked invitation is never a
+    member, but the work that it finished before an admin explicitly removed it stays effective. If `in_admin_set` is
+    false, the peer never has the `admin` role, whatever its invitations and role changes grant.
     """
 
     invited_roles: Roles

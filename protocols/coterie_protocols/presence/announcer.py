@@ -28,14 +28,15 @@ NO_WORKERS: Final[WorkerTags] = ((), ())
 HEARTBEATS_PER_LEASE: Final = 4
 """The number of heartbeats that a holder sends per lease, so that three may be lost."""
 GREETING_INTERVAL_S: Final = 3.0
-"""The minimum interval between announcements for new peers. Every member has to process each announcement, so peers
-that appear at the same time share one.
+"""The minimum interval between announcements for new peers.
+
+Every member has to process each announcement, so peers that appear at the same time are greeted with a single one.
 """
 JITTER_RANGE: Final = (0.8, 1.2)
 """The range of the random factor that is applied to the heartbeat interval.
 
 Without jitter, peers that started together would keep announcing at the same time, and the network drops most of a
-large burst. Two maximal intervals are still shorter than the heartbeat timeout.
+large burst. Even with the largest factor, two intervals are shorter than the heartbeat timeout.
 """
 
 
@@ -112,7 +113,8 @@ class Announcer:
     def schedule_greeting(self, now: float) -> None:
         """Schedule an announcement for a peer that does not know this peer's labels and addresses yet.
 
-        A directly connected peer has already received them. In a large coterie, a random delay staggers the greetings.
+        Directly connected peers have already received the labels and addresses. In a large coterie, a random delay
+        staggers these announcements.
         """
         delay_s = self._rng.uniform(0.0, GREETING_INTERVAL_S * (self._interval_factor - 1.0))
         self._greeting_at = min(self._greeting_at, now + delay_s)
@@ -143,7 +145,7 @@ class Announcer:
         self._announced_workers = announcement.workers, announcement.busy_workers
         if len(encode_message(announcement)) <= GOSSIP_BYTES_MAX:
             return announcement
-        # Long labels left no space for the events. Receivers detect them from the heads.
+        # Long labels left no space for the events. Receivers see from the heads that events are missing.
         return replace(announcement, events=())
 
     def _rotate_claims(self, claims: Sequence[Cid]) -> Sequence[Cid]:

@@ -14,12 +14,12 @@ from coterie_protocols.identity import PeerId
 from coterie_protocols.sync.messages import Announcement
 
 PROBE_FANOUT: Final = 3
-"""The number of members that are probed about a suspect, regardless of the size of the coterie."""
+"""The number of members that are asked to probe a suspect, regardless of the size of the coterie."""
 TOLERATED_LATENESS_S: Final = 0.25
 """The time by which a healthy peer may miss a deadline."""
 LATENESS_S_MAX: Final = 10.0
 LATENESS_WINDOW_S: Final = 10.0
-"""How long this peer's own lateness extends the timeouts of suspects."""
+"""The number of seconds for which a late timer on this peer extends the timeouts of suspects."""
 
 Liveness = Literal["alive", "suspect", "gone", "unknown"]
 HEARTBEAT_TIMEOUT_INTERVALS: Final = 2.5
@@ -60,9 +60,10 @@ class Suspicion:
 class SuspicionTracker:
     """The peers that may be offline. A suspicion lasts from `shortest_s` to `longest_s`, plus the local lateness.
 
-    Based on SWIM (Das, Gupta and Motivala, 2002) and Lifeguard (Dadgar, Phillips and Currey, 2018). An unreachable peer
-    is first suspected, and a few other members are probed about it. Each member that cannot reach it either shortens
-    the timeout. Local lateness extends the timeout, so that a slow peer does not declare healthy peers offline.
+    The algorithm is based on SWIM (Das, Gupta and Motivala, 2002) and Lifeguard (Dadgar, Phillips and Currey, 2018). An
+    unreachable peer is first suspected, and a few other members are asked to probe it. The timeout gets shorter with
+    each member that also fails to reach the suspect. Local lateness extends the timeout, so that a slow peer does not
+    declare healthy peers offline.
     """
 
     def __init__(self, shortest_s: float, longest_s: float) -> None:
@@ -82,7 +83,7 @@ class SuspicionTracker:
         return True
 
     def record_probes(self, peer: PeerId, probed_count: int) -> None:
-        """Record how many members were probed about a suspect. If there are none, the shortest timeout applies."""
+        """Record how many members were asked to probe a suspect. If none were, the shortest timeout applies."""
         self._suspicions[peer].probed_count = probed_count
 
     def confirm(self, peer: PeerId, member: PeerId) -> None:
@@ -131,7 +132,7 @@ class PeerStatus:
     offline: bool = False
     clock_skew_ms: int | None = None
     older_daemon_version: tuple[int, int] | None = None
-    """The (boot time, number) of the last announcement from a daemon that started before the current sender."""
+    """The (boot time, number) of the last announcement from an older daemon with the same key."""
 
 
 class Presence:
@@ -163,9 +164,9 @@ class Presence:
         return True
 
     def record_older_daemon(self, peer: PeerId, announcement: Announcement, now: float) -> bool:
-        """Record an announcement from a daemon that is still running although a duplicate started after it.
+        """Record an announcement from a daemon that is still running although another with the same key started later.
 
-        Return False if the announcement is not a new one from such a daemon.
+        Return False unless the announcement is new and comes from such a daemon.
         """
         status, version = self.get_status(peer), (announcement.boot_ms, announcement.number)
         if status.announcement is None or announcement.boot_ms >= status.announcement.boot_ms:
@@ -265,7 +266,8 @@ class Presence:
     def compute_interval_factor(self, peers: Iterable[PeerId]) -> float:
         """Return the factor by which the heartbeat interval is extended in a large coterie.
 
-        The factor is 1 while any online member runs an older release, which would consider slower peers offline.
+        The factor is 1 while any online member runs an older release, because that member would consider peers with a
+        longer interval offline.
         """
         announcements = [self._statuses[peer].announcement for peer in peers if self.is_alive(peer)]
         if any(

@@ -49,16 +49,14 @@ class Contacts:
             self.greet(peer, reaction)
 
     def greet_new_members(self, reaction: Reaction) -> None:
-        """Greet connected peers that have just become members, and schedule an announcement for the other new
-        members.
-        """
+        """Greet the new members that are connected, and schedule an announcement for those that are not."""
         for peer in reaction.joined:
             self.announcer.schedule_greeting(reaction.now.monotonic)
             if peer in self.state.members and self.presence.is_connected(peer):
                 self.greet(peer, reaction)
 
     def on_handshake(self, peer: PeerId, reaction: Reaction) -> None:
-        """Prove our membership to a peer after the membership handshake, unless it already knows us as a member."""
+        """Prove our membership to a peer after the handshake, unless the peer already knows us as a member."""
         if not self.presence.get_status(peer).accepts_local_peer:
             reaction.effects += [Send(peer, encode_message(message)) for message in self.credentials.present()]
 
@@ -157,8 +155,9 @@ class MemberAddresses:
         self._credentials = credentials
 
     def on_records(self, peer: PeerId, message: PeerRecords, reaction: Reaction) -> None:
-        """Ingest the peer records that a member sent, and respond to its greeting. Raise BadMessage if one is
-        invalid.
+        """Ingest the peer records that a member sent, and respond to the member's greeting.
+
+        Raise BadMessage if a record is invalid.
         """
         self._peer_exchange.receive_records(message)
         responses = self._peer_exchange.respond_to_greeting(peer, message, self._state.members)

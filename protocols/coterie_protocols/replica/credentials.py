@@ -53,7 +53,7 @@ class Credentials:
         for cid in event.header.parents if len(event.data) <= EVENTS_FRAME_BYTES else ():
             if cid in self._entries and is_witness(event, self._entries[cid]):
                 current = self._witnesses.get(cid, event)
-                # Prefer the smallest: it is sent often.
+                # Prefer the smallest witness, because it is sent often.
                 self._witnesses[cid] = min(current, event, key=lambda witness: len(witness.data))
 
     def find_invitees(self, invite: PeerId) -> Iterator[tuple[PeerId, Join]]:
@@ -130,7 +130,7 @@ class Credentials:
         return (entry, self._witnesses[entry.cid]) if entry.cid in self._witnesses else (entry,)
 
     def _collect_required_entries(self) -> list[Event]:
-        """Return all entries that ours depends on, through a certificate or a witness, dependencies first."""
+        """Return all entries that our entry depends on, through a certificate or a witness, dependencies first."""
         entries = dict[Cid, Event]()
         stack, seen = [(self._get_own_entry(), False)], set[Cid]()
         while stack:
@@ -153,7 +153,8 @@ class Credentials:
 def is_witness(event: Event, entry: Event) -> bool:
     """Return whether the event is a witness for the entry.
 
-    An author's first event is never a witness, because it always has its issuer's entry as a parent.
+    An author's first event is never a witness. That event always has the issuer's entry as a parent, so the link proves
+    nothing.
     """
     event_header, entry_header = event.header, entry.header
     is_parent = entry.cid in event_header.parents and event_header.coterie == entry_header.coterie

@@ -58,7 +58,7 @@ class SyncResponseBuffer:
 
 
 class Backlog:
-    """Changes that this peer has not processed yet, oldest first. After a start, it can cover the whole history."""
+    """Changes that this peer has not processed yet, oldest first. After startup, they can span the whole history."""
 
     def __init__(self) -> None:
         self._waiting: dict[Touched, None] = {}
@@ -85,8 +85,9 @@ def sort_changes(touched: Iterable[Touched]) -> list[Touched]:
 
 ROUNDS_MAX: Final = 16
 BACKLOG_BATCH_MAX: Final = 250
-"""The number of backlog changes processed per stimulus (about 10 ms of work). Only a tenth of this is processed while
-other stimuli are queued, because they all share one commit.
+"""The number of backlog changes processed per stimulus (about 10 ms of work).
+
+Only a tenth as many are processed while other stimuli are queued, because all queued stimuli share one commit.
 """
 
 

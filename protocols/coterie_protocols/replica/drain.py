@@ -1,7 +1,7 @@
 """Draining: a member finishes its running tasks and claims no new ones, for example before a reboot or upgrade.
 
-The local user or an admin can request it. An admin's request goes directly to the member, which confirms it in its next
-announcement.
+The local user or an admin can request a drain. An admin's request goes directly to the member, which confirms the drain
+in its next announcement.
 """
 
 from collections.abc import Callable

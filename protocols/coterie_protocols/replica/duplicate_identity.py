@@ -1,8 +1,8 @@
 """Detects another daemon that uses this machine's key, such as a cloned disk or a backup running next to the original.
 
 A peer cannot connect to its own peer id. It therefore probes itself through another member, which forwards the probe
-over each connection with that id. Any holder of the key can sign the response, and a daemon never responds to its own
-probe.
+over each of its connections to that peer id. Any holder of the key can sign the response, but a daemon never responds
+to its own probe. A valid response therefore proves that a duplicate exists.
 """
 
 import hashlib
@@ -28,8 +28,9 @@ DOMAIN: Final = b"coterie/twin/1\n"
 
 
 class DuplicateIdentityDetector:
-    """Tracks whether a duplicate of this peer exists. `describe` returns a human-readable description of this
-    machine.
+    """Tracks whether a duplicate of this peer exists.
+
+    `describe` returns a human-readable description of this machine.
     """
 
     def __init__(self, key: SigningKey, prober: Prober, describe: Callable[[], str]) -> None:

@@ -39,8 +39,9 @@ OWN_EVENTS_MAX: Final = 100
 
 
 class EventExchange:
-    """Synchronizes the clock with other peers. `SyncScheduler` decides when to send a request; this class chooses the
-    peer.
+    """Synchronizes the clock with other peers.
+
+    `SyncScheduler` decides when to send a request, and this class chooses the peer.
     """
 
     def __init__(
@@ -73,11 +74,10 @@ class EventExchange:
         self._snapshot_source: PeerId | None = None
 
     def request_events(self, peer: PeerId, reaction: Reaction, *, concurrent: bool = False) -> bool:
-        """Request missing events from a peer, unless a request is already open. For `concurrent`, see
-        `SyncScheduler.begin`.
+        """Request missing events from a peer, unless a request is already open.
 
-        A joining peer always sends a request to the first admin, because it accepts a partial snapshot only from an
-        admin.
+        For `concurrent`, see `SyncScheduler.start_request`. A joining peer sends a request to the first admin that it
+        reaches even if other requests are open, because it accepts a partial snapshot only from an admin.
         """
         if self._is_new is None:
             self._is_new = self._knows_only_entries()
@@ -144,11 +144,11 @@ class EventExchange:
             return
         is_connected = self._presence.is_connected(peer)
         requested = self.request_events(peer, reaction) if is_connected else self.request_from_any_member(reaction)
-        if not requested:  # the open request may deliver them; otherwise retry when it completes
+        if not requested:  # the open request may deliver these heads; otherwise retry when it completes
             self._unknown_heads = heads
 
     def respond(self, peer: PeerId, request: SyncRequest, reaction: Reaction) -> None:
-        """Send a peer the events that it lacks, and in the same response request the events that only it has."""
+        """Send a peer the events that it lacks. In the same response, request the events that we lack."""
         now = reaction.now.monotonic
         has_unknown_events = self._has_unknown_events(request)
         if request.have and not has_unknown_events:  # our log is complete; an empty frontier would not prove that
@@ -169,8 +169,8 @@ class EventExchange:
     ) -> None:
         """Send the events that a peer lacks, or the whole clock if some of them have been pruned.
 
-        A peer that has only a partial snapshot does not respond to members that lack events below its horizon. They
-        retry with another member.
+        If we have only a partial snapshot and the requester lacks events below our horizon, send nothing. The requester
+        then retries with another member.
         """
         if not self._clock.horizon.is_ahead_of(have):
             reaction.effects.append(
@@ -190,9 +190,10 @@ class EventExchange:
             reaction.effects.append(SendClockChunk(peer, request.after, skip_prunable=is_pruned))
 
     def _send_checkpoints(self, peer: PeerId, reaction: Reaction) -> bool:
-        """Send the checkpoints by which we pruned to a peer that lacks pruned events.
+        """Send our applied checkpoints to a peer that lacks pruned events.
 
-        Return False and send a rejection instead if the peer does not support them, or if no checkpoint is effective.
+        Return False and send a rejection instead if the peer does not support the checkpoints, or if no checkpoint is
+        effective.
         """
         announcement = self._presence.get_status(peer).announcement
         events = map(self._clock.load_event, self._state.get_effective_checkpoints(CHECKPOINTS_PER_FRAME_MAX))

@@ -44,8 +44,9 @@ class EventLog:
             self._state.unload_ended(saved=True)
 
     def ingest_encoded(self, events: Iterable[bytes], reaction: Reaction, *, from_response: bool = False) -> None:
-        """Ingest events that a member sent, optionally as part of a sync response. Raise BadMessage if one is
-        invalid.
+        """Ingest events that a member sent, optionally as part of a sync response.
+
+        Raise BadMessage if an event is invalid.
         """
         for data in events:
             cid = event_cid_from_digest(hashlib.sha256(data).digest())
@@ -53,8 +54,9 @@ class EventLog:
                 self.ingest(self.decode(data, reaction), reaction, from_response=from_response)
 
     def decode(self, data: bytes, reaction: Reaction) -> Event:
-        """Decode an event and verify its signature, unless it was already verified. Raise BadMessage if it is
-        invalid.
+        """Decode an event and verify its signature, unless the signature was already verified.
+
+        Raise BadMessage if the event is invalid.
         """
         digest = hashlib.sha256(data).digest()
         is_checked = digest in reaction.signed.digests or self._clock.is_recent_or_pending(

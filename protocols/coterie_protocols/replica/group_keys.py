@@ -3,9 +3,10 @@
 The key is never stored in an event. Members send it to each other over their connections, so a peer that was offline or
 lost the key gets it from the first member that it connects to.
 
-Each key carries a hash of the former members that it excludes. A peer uses and forwards a key only if it computes the
-same hash: any other key predates a removal, or reflects a removal that this peer has not received yet. A removed peer
-therefore never obtains a later key, even from members that still trust it.
+Each key carries a hash of the former members that it excludes. A peer uses and forwards a key only if that hash matches
+the peer's own list of former members. A key with a different hash either predates a removal or reflects a removal that
+this peer has not received yet. A removed peer therefore never obtains a later key, even from members that still trust
+it.
 """
 
 from contextlib import suppress
@@ -29,11 +30,17 @@ from coterie_protocols.sync.messages import GROUP_KEYS_VERSION, GroupKey
 
 ROTATION_INTERVAL_MS: Final = 30 * 86_400_000
 FIRST_MEMBER_DELAY_S: Final = 1.0
-"""How long the online member with the least peer id waits for a key. The remover normally creates one immediately."""
+"""How long the online member with the lowest peer id waits before creating a key.
+
+Normally, the member that performed the removal creates the key immediately.
+"""
 OTHER_MEMBER_DELAY_S: Final = 10.0
 """How long all other members wait before creating a key."""
 ALIAS_TRANSITION_S: Final = 2.0
-"""How long after an alias change announcements are also sent directly, because peers may not have subscribed yet."""
+"""How long announcements are also sent over direct connections after the alias changes.
+
+Other peers may not have subscribed to the new alias yet.
+"""
 RENDEZVOUS_PROVIDERS: Final = 3
 """The number of members that provide a pairwise rendezvous in the DHT for each offline member."""
 AWAITED_MAX: Final = 8
@@ -68,8 +75,9 @@ class GroupKeys:
         self._transition_until = float("-inf")
 
     def restore(self, stored: bytes) -> None:
-        """Restore the key saved by `SaveGroupKey`. An unreadable key is ignored, because other members can resend
-        it.
+        """Restore the key saved by `SaveGroupKey`.
+
+        An unreadable key is ignored, because other members can send the key again.
         """
         with suppress(BadMessage):
             key = decode_frame_untrusted(stored)

@@ -1,7 +1,8 @@
 """Provides the key with which this peer signs invitations.
 
 All releases require an issuer to have joined as an admin. A member that is promoted later therefore joins again with a
-secondary key. For this, the promoting admin signs an invitation for the member's own key, which no other peer can use.
+secondary key. To allow the second join, the promoting admin signs an invitation for the member's own key. No other peer
+can use that invitation.
 """
 
 import hashlib

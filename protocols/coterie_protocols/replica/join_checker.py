@@ -1,7 +1,7 @@
 """Admission control: checks the entries that a non-member sends before they are inserted into the clock.
 
-This is the only place that checks whether an invitation is used up or expired. After admitting a peer, this peer writes
-a witness for its entry, so that other members admit it without repeating the check.
+This is the only place that checks whether an invitation is used up or expired. After admitting a peer, the local peer
+writes a witness for the new entry, so that other members accept the entry without repeating the check.
 """
 
 from collections.abc import Iterable, Sequence
@@ -103,7 +103,7 @@ class JoinChecker:
         return f"the invitation was revoked when its issuer {name} lost the admin role; {NEW_INVITATION_HINT}"
 
     def _reject(self, entry: Event, reaction: Reaction) -> None:
-        """Send the reason for the rejection, but only to a peer that proves that it holds the invitation."""
+        """Send the reason for the rejection, but only if the peer has proved that it holds the invitation."""
         join, header = _get_join(entry), entry.header
         reason = self._check_invitation(entry, reaction.now.wall_ms)
         if join is not None and reason:

@@ -70,8 +70,9 @@ class LocalRequests:
         self._queued: list[LocalRequest] = []
 
     def enqueue(self, request: LocalRequest, reaction: Reaction) -> None:
-        """Queue a request, or reject it if the queue is full. `TaskEnded` is always queued: it is reported only
-        once.
+        """Queue a request, or reject it if the queue is full.
+
+        `TaskEnded` is always queued, because the runner reports it only once.
         """
         if isinstance(request, TaskEnded) or len(self._queued) < QUEUED_REQUESTS_MAX:
             self._queued.append(request)
@@ -150,7 +151,7 @@ class LocalRequests:
         reaction.effects.append(Reply(request.request, request.run))
 
     def _write(self, ops: tuple[Op, ...], reaction: Reaction) -> Event:
-        """Write the ops and, for a rerun, the reused results, so that no peer sees those tasks as open."""
+        """Write the ops. For a rerun, also write the reused results, so that no peer sees their tasks as open."""
         event = self._event_log.write_unannounced(ops, reaction)
         self._event_log.announce_together([event, *self._write_reused_results(compute_run_id(event.cid, 0), reaction)])
         return event

@@ -1,7 +1,7 @@
 """Log replacement: replaces the local clock with one received from a member.
 
-This is needed when the member has pruned events that this peer lacks. A joining peer also uses it twice: for the
-partial snapshot, and later for the full clock.
+The clock must be replaced when the member has pruned events that this peer lacks. A joining peer also replaces its
+clock twice: first with the partial snapshot, and later with the full clock.
 
 The events are collected in a staging clock, which replaces the local clock atomically once it is complete and contains
 all permanent events. A daemon that is killed in the meantime keeps its old clock, and an invalid clock leaves no trace.
@@ -52,10 +52,10 @@ class LogReplacement:
         self._credentials = Credentials(self._key.peer_id, self._state)
 
     def start(self, source: PeerId, checkpoints: Sequence[Event], reaction: Reaction) -> None:
-        """Start a staging clock at the horizon of the checkpoints. Raise BadMessage if they are invalid.
+        """Start a staging clock at the horizon of the checkpoints. Raise BadMessage if the checkpoints are invalid.
 
-        If this peer keeps pruned runs, their events are copied into it. A horizon with many parts arrives in several
-        frames, so this method may be called repeatedly.
+        If this peer keeps pruned runs, their events are copied into the staging clock. A horizon with many parts
+        arrives in several frames, so this method may be called repeatedly.
         """
         coterie = self._local[0].coterie
         if not checkpoints or not all(_is_checkpoint(event, coterie) for event in checkpoints):
@@ -80,16 +80,18 @@ class LogReplacement:
         self._clock.start_from((), snapshot)
 
     def _collect_old_events(self) -> list[Event]:
-        """Return our events below the new horizon, except for forked logs, where we cannot tell which branch is
-        valid.
+        """Return our events below the new horizon.
+
+        Events of forked logs are omitted, because we cannot tell which branch is valid.
         """
         forks, horizon = self._local[0].forks, self._clock.horizon
         events = self._walk_local_clock(lambda _: True)
         return [event for event in events if horizon.covers(event.header) and event.header.author not in forks]
 
     def _collect_new_events(self) -> list[Event]:
-        """Return our events above the new horizon. If we have a partial snapshot, omit those that are already
-        staged.
+        """Return our events above the new horizon.
+
+        If we have a partial snapshot, omit the events that are already staged.
         """
         snapshot = self._local[0].partial_snapshot
         return self._walk_local_clock(
@@ -177,7 +179,7 @@ class LogReplacement:
         self._reset()
 
     def _replay_lost_events(self, reaction: Reaction) -> Mapping[RunId, RunId]:
-        """Replay the events written since this peer lost the tail of its log, if it did. Return the new run ids."""
+        """If this peer lost the tail of its log, replay the events that it wrote afterward. Return the new run ids."""
 
         def write(ops: tuple[Op, ...], ms: int) -> Event:
             event = self._clock.write(self._key, ops, ms)

@@ -150,8 +150,9 @@ class MemberRequests:
         return invitees
 
     def _require_effect(self, op: AdminOp) -> None:
-        """Raise UserError if the op would have no effect, because its target outranks this peer or is the last
-        admin.
+        """Raise UserError if the op would have no effect.
+
+        An op has no effect if its target outranks this peer or is the last admin.
         """
         if isinstance(op, SetSuccessor) or self._takes_effect(op, self._simulate(op, self.me)):
             return

@@ -1,4 +1,4 @@
-"""Publishes this machine's name in a note if its entry does not contain that name.
+"""Publishes this machine's name in a note if the machine's entry does not contain that name.
 
 A founder's entry, for example, contains only the name of the coterie. The note lets peers that join later learn the
 name even if the machine is offline or gone by then.
@@ -14,7 +14,10 @@ from coterie_protocols.scheduling.notes import NAMES_TOPIC
 from coterie_protocols.scheduling.state import State
 
 PUBLISH_DELAY_S: Final = 10.0
-"""How long a member must be connected first. This gives a cloned machine time to detect its duplicate identity."""
+"""How long another member must be connected before the name is published.
+
+The delay gives a cloned machine time to detect its duplicate identity.
+"""
 
 
 class NamePublisher:

@@ -33,9 +33,9 @@ class PartialSnapshotBuilder:
     def build(self, peer: PeerId, wall_ms: int, *, reply_wanted: bool) -> SendPartialSnapshot | None:
         """Build a partial snapshot for `peer`.
 
-        Return None if the full clock is about as cheap, or if the state depends on events that would be omitted. A peer
-        that itself has only a partial snapshot builds one from it, so that peers can join while no other member is
-        online.
+        Return None if sending the full clock is about as cheap, or if the state depends on events that would be
+        omitted. If we have only a partial snapshot ourselves, the new snapshot is built from ours, so that peers can
+        join while no other member is online.
         """
         clock, horizon = self._clock, {author: tip.seq for author, tip in self._clock.frontier.items()}
         has_full_clock = clock.partial_snapshot is None
@@ -63,9 +63,9 @@ class PartialSnapshotBuilder:
         return SendPartialSnapshot(peer, snapshot, tuple(sorted(events)), reply_wanted)
 
     def _select_runs(self) -> list[Run]:
-        """Select the runs in progress, the runs that they repeat, and the most recently finished runs.
+        """Select the runs in progress, the originals of reruns in progress, and the most recently finished runs.
 
-        Runs that share a trigger key with any of these are included too, because the winning run for a key can still
+        Runs that share a trigger key with a selected run are included too, because the winning run for a key can still
         change.
         """
         authority = self._state.authority

@@ -26,7 +26,7 @@ class DerivedState(NamedTuple):
 
 @dataclass(frozen=True, slots=True)
 class Persistence:
-    """Exports what must survive a restart, restores it, and follows the pruning of the store.
+    """Exports and restores the state that must survive a restart, and tracks the pruning of the store.
 
     Unlike the queries, some of these methods modify the replica. None of them produces an effect.
     """
@@ -43,7 +43,7 @@ class Persistence:
         return DerivedState(self._clock.export_state(), vars(self._state), self._credentials.snapshot())
 
     def resolve_reference(self, kind: type[Clock | State]) -> object:
-        """Return the object that references to a clock or a state inside a `DerivedState` must point to once loaded."""
+        """Return this replica's clock or state, to replace references of type `kind` in a loaded `DerivedState`."""
         return self._clock if kind is Clock else self._state
 
     def restore_horizon(self, checkpoints: Iterable[Event], snapshot: PartialSnapshot | None) -> None:

@@ -1,7 +1,8 @@
-"""Indirect probing: probes suspected members through other members, and responds to and relays their probes.
+"""Indirect probing: probes suspects through other members, and answers or relays the probes of other members.
 
-Only the suspect can prove that it is alive, by signing the probe. A malicious peer therefore cannot keep a dead member
-online, and a false denial only shortens the suspicion timeout. No response takes a task away from its holder.
+Only the suspect can prove that it is alive, by signing the probe. A malicious peer therefore cannot make a dead member
+appear online. Falsely reporting a suspect as unreachable only shortens the suspicion timeout. No response takes a task
+away from its holder.
 """
 
 from collections.abc import Sequence

@@ -103,8 +103,8 @@ class Pruner:
     def apply_checkpoints(self, reaction: Reaction) -> bool:
         """Apply the known checkpoints whose events are old enough.
 
-        Return whether a checkpoint's fingerprint newly disagrees with our events. The checkpoint can still be correct
-        for other peers, if only this peer has a particular branch of a forked log.
+        Return whether a new mismatch was found between a checkpoint's fingerprint and our events. Such a checkpoint can
+        still be correct for other peers: this peer may be the only one that has a particular branch of a forked log.
         """
         inputs = self._history_age, self.state.authority, tuple(self.state.checkpoints)
         if all(new is old or new == old for new, old in zip(inputs, self._last_inputs, strict=True)):
@@ -133,8 +133,9 @@ class Pruner:
         reaction.effects.append(Prune())
 
     def _prune_and_cancel(self, op: Checkpoint, reaction: Reaction) -> list[Cancel]:
-        """Prune, and return explicit cancels for runs whose reason for ending was pruned, so that they do not
-        restart.
+        """Prune, and return explicit cancels for the runs that had ended because of events that are now pruned.
+
+        Without the cancels, these runs would restart.
         """
         authority = self.state.authority
         at_risk = [run for run in self.state.runs if self._is_near_horizon(run, op) and run.has_ended(authority)]
@@ -185,8 +186,9 @@ class Pruner:
         return bool(self.state.get_effective_checkpoints(1))
 
     def _reissue_checkpoint(self) -> Checkpoint | None:
-        """Build a checkpoint for the current horizon. Without an effective one, joining peers cannot adopt the
-        clock.
+        """Build a checkpoint for the current horizon.
+
+        Joining peers cannot adopt the clock unless it has an effective checkpoint.
         """
         horizon = self.clock.horizon
         runs = tuple((*file, count) for file, count in Counter(horizon.run_counts).most_common(RUN_COUNTS_MAX))

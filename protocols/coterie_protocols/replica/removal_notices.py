@@ -1,7 +1,7 @@
 """Removal notices: tells former members who removed them and when, then disconnects them.
 
 The notice includes the event that removed the peer. The removed peer may lack that event's ancestors and will not
-receive them, but it can still verify that the author was an admin with the right to remove it.
+receive them, but it can still verify that the author was an admin with the right to perform the removal.
 """
 
 from collections.abc import Callable, Sequence
@@ -57,8 +57,9 @@ class RemovalNotices:
         return encode_message(Events((event.data,))), encode_message(JoinRejected(reason[:512]))
 
     def on_events(self, events: Sequence[bytes], reaction: Reaction) -> None:
-        """Detect a removal notice for this peer, even if its event is still pending. Raise BadMessage if it is
-        malformed.
+        """Detect a removal notice for this peer, even if the notice's event is still pending.
+
+        Raise BadMessage if the event is malformed.
         """
         if len(events) != 1 or self._is_removed:
             return

@@ -1,7 +1,8 @@
 """Replays the events that this peer wrote in isolation after it was restored from an old backup.
 
-The other members know a different tail of its log and have already pruned it, so they cannot accept the events written
-since the restore. The runs, results and workflow registrations in those events are written again as new events.
+The other members know a different tail of this peer's log and have already pruned that tail, so they cannot accept the
+events written since the restore. The runs, results and workflow registrations in those events are written again as new
+events.
 """
 
 from collections.abc import Callable, Collection, Iterator, Sequence
@@ -32,7 +33,7 @@ class RestoreReplay:
     """Replays events, and maps the old event CIDs and run ids to the new ones.
 
     `lost` lists the events that the new clock cannot accept. `registered` lists the workflows that are already
-    registered there.
+    registered in the new clock.
     """
 
     def __init__(self, write: EventWriter, lost: Collection[Cid], registered: Collection[str]) -> None:

@@ -132,7 +132,10 @@ from coterie_protocols.sync.peer_exchange import PeerExchange
 from coterie_protocols.sync.sync import RandomSource, StartupRecovery, SyncScheduler
 
 SUSPICION_LEASE_FRACTIONS: Final = (1 / 12, 1 / 2)
-"""The minimum and maximum suspicion timeout, in leases. The leases of a suspect's claims have expired by then."""
+"""The minimum and maximum suspicion timeout, as fractions of the lease period.
+
+The leases of a suspect's claims have expired by the time the suspicion times out.
+"""
 
 
 class Replica:
@@ -262,8 +265,9 @@ class Replica:
     def start(
         self, now: Instant, addresses: tuple[str, ...], boot_ms: int | None = None, *, draining: bool = False
     ) -> list[Effect]:
-        """Start the replica. If there are other members, it first recovers the tail of its log, which it may have lost.
+        """Start the replica.
 
+        If there are other members, the replica first recovers any events that it has lost from the tail of its own log.
         `boot_ms` must be greater than at all earlier starts; it defaults to the wall clock. With `draining`, the peer
         claims no tasks.
         """

@@ -1,8 +1,8 @@
 """Removes peers that were admitted by a revoked invitation.
 
-This happens, for example, when the issuer was removed on the other side of a network partition. The events of such a
-peer have no effect until an admin removes it explicitly. The tasks that it completed then take effect, unless the
-invitation was revoked too long ago to have been used in good faith.
+A revoked invitation can admit a peer if, for example, the issuer was removed on the other side of a network partition.
+The events of such a peer have no effect until an admin removes the peer explicitly. After the removal, the tasks that
+the peer completed take effect, unless the invitation was revoked too long ago to have been used in good faith.
 """
 
 from typing import Final
@@ -17,7 +17,10 @@ from coterie_protocols.scheduling.state import State
 
 GOOD_FAITH_PERIOD_MS: Final = 7 * 86_400_000
 FALLBACK_DELAY_S: Final = 10.0
-"""How long other admins wait for the admin with the least peer id, whose release may not support this removal."""
+"""How long other admins wait for the admin with the lowest peer id to write the removal.
+
+That admin may run a release that does not support such removals.
+"""
 
 
 class RevokedJoins:

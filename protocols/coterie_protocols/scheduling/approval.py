@@ -1,8 +1,8 @@
 """Approval gates: tasks that wait for approval. Their labels name the deployment environments and the approvers.
 
-A gate is a deferred task. No machine offers its labels, so none claims it automatically, even with a release that does
-not support approvals. An approver approves by claiming the gate, and the job then replaces it like a matrix
-combination.
+A gate is a deferred task. No machine offers a gate's labels, so no machine claims a gate automatically, even if it runs
+a release that does not support approvals. An approver approves by claiming the gate. The job then replaces the gate,
+just as matrix combinations replace any other deferred task.
 """
 
 from dataclasses import dataclass
@@ -53,7 +53,7 @@ def get_pending_approvals(run: "Run", authority: "Authority") -> "tuple[tuple[Ta
 
 
 def get_approval(run: "Run", task: str, authority: "Authority") -> "tuple[Gate, DoneRecord] | None":
-    """Return the gate that a task replaced, and the result by which an approver approved it."""
+    """Return the gate that a task replaced, and the result with which an approver approved the gate."""
     gate_spec = run.replaced_tasks.get(task)
     gate = None if gate_spec is None else get_gate(gate_spec)
     if gate_spec is None or gate is None:
@@ -65,7 +65,8 @@ def get_approval(run: "Run", task: str, authority: "Authority") -> "tuple[Gate, 
 def must_evaluate_condition(run: "Run", task: "TaskView", me: PeerId, authority: "Authority") -> bool:
     """Return whether the local peer must evaluate the job's `if` before approval is requested.
 
-    The submitter of the run does this or, if the submitter lacks the `work` role, each approver.
+    The submitter of the run evaluates the condition. If the submitter lacks the `work` role, each approver does so
+    instead.
     """
     gate = get_gate(task.spec)
     if gate is None or run.submission is None or not task.spec.conditional or task.state.attempt > 1:

@@ -1,8 +1,8 @@
 """Ranks peers by their Hamming distance to a task. Every peer computes the same ranking from the submission.
 
-The ranking does not depend on a peer's current state, because the head is fixed by the submitting event. It balances
-load and breaks ties between concurrent claims. It is not a security mechanism: a submitter can generate tasks until one
-is assigned to a chosen peer.
+The ranking does not depend on a peer's current state, because the submitting event fixes the head (see `compute_head`).
+The ranking balances load and breaks ties between concurrent claims. It is not a security mechanism: a submitter can
+generate tasks until one is assigned to a chosen peer.
 
 Test vectors: `vectors/assignment.json`.
 """

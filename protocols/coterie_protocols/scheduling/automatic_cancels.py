@@ -1,7 +1,7 @@
-"""Recognizes cancels that a concurrency group or a schedule requires. Any member may write these, for any run.
+"""Recognizes cancels that a concurrency group or a schedule requires. Any member may write such a cancel for any run.
 
 A cancel is evaluated only against its causal past, so all peers agree regardless of the order in which events arrive.
-The rules here must accept every cancel that `ConcurrencyGroups.find_preemptions` produces: a cancel that had no effect
+The rules here must accept every cancel that `ConcurrencyGroups.find_preemptions` produces. A cancel that had no effect
 would be written again forever.
 """
 
@@ -134,7 +134,7 @@ class AutomaticCancels:
             and (reference.arrival is None or reference.arrival >= arrival)
             and _are_competitors(reference, op)
         ]
-        # The author has almost always just received the newest one, so trying it first keeps the graph walk short.
+        # The author has almost always just received the newest competitor. Trying it first keeps the graph walk short.
         return self._knows_any(header, competitors[-1:]) or self._knows_any(header, competitors)
 
     def _knows_any(self, header: Header, references: Sequence[_GroupReference]) -> bool:

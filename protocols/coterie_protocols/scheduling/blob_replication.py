@@ -27,11 +27,11 @@ class BlobReplication:
         """Yield the blob fetches that another member's event requires.
 
         A peer with the `work` role replicates the plans and source trees of unfinished runs and registered workflows,
-        because it may have to execute them. The results in `old` events are replicated only by the run's submitter.
+        because it may have to execute them. If `old` is set, only the run's submitter replicates the results.
 
-        A copy counts against the disk quota of the member that submitted the run or registered the workflow. Results of
-        our own runs count against the member that produced them, because we have no quota and results can have any
-        size.
+        A copy counts against the disk quota of the member that submitted the run or registered the workflow. The
+        results of our own runs count against the member that produced them instead, because no quota applies to the
+        local peer and results can have any size.
         """
         author, authority = event.header.author, self.state.authority
         for index, op in enumerate(event.ops):
@@ -57,8 +57,8 @@ class BlobReplication:
     def _select_result_blobs(self, event: Event, op: Done, submitter: PeerId, *, old: bool) -> tuple[Cid, ...]:
         """Select the blobs of a result that this peer replicates.
 
-        The run's submitter replicates the log, steps and artifacts. If it is offline or produced them itself, the
-        member nearest to the event does so instead. The nearest member also replicates the caches.
+        The run's submitter replicates the log, steps and artifacts. If the submitter is offline or produced these blobs
+        itself, the member nearest to the event replicates them instead. The nearest member also replicates the caches.
         """
         if old:
             return get_referenced_blobs(op) if submitter == self.me else ()

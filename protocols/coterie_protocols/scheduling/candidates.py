@@ -36,8 +36,9 @@ class Candidates:
         self.policy = self.settings.policy
 
     def compute_claim_delay(self, open_task: OpenTask, free: Mapping[PeerId, int]) -> float | None:
-        """Return how many seconds to wait for nearer peers before claiming, or None if this peer cannot execute the
-        task.
+        """Return how many seconds to wait for nearer peers before claiming the task.
+
+        Return None if this peer cannot execute the task.
         """
         if not self.can_execute(open_task):
             return None
@@ -69,7 +70,7 @@ class Candidates:
         return self.has_worker(peer, open_task.tags, free=peer == self.me)
 
     def has_worker(self, peer: PeerId, tags: Tags, *, free: bool = False) -> bool:
-        """Return whether a member has a worker for these tags, as far as is known. With `free`, it must be idle."""
+        """Return whether a member is known to have a worker for these tags. With `free`, the worker must be idle."""
         return any(accepts_tags(offered, tags) for offered in self._get_worker_tags(peer, free))
 
     def find_competitors(self, tags: Tags) -> frozenset[PeerId]:
@@ -131,7 +132,7 @@ class Candidates:
         return "" if facts is None or policy == ALLOW_ALL else find_policy_violation(policy, facts)
 
     def get_quota_owner(self, run: Run) -> PeerId:
-        """Return the member whose quota on this machine a run counts against, normally its submitter.
+        """Return the member whose quota on this machine a run counts against, normally the run's submitter.
 
         A run that this machine started for a registered workflow counts against the member that registered the
         workflow.

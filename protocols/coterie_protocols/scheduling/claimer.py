@@ -31,7 +31,10 @@ from coterie_protocols.stimuli import ApprovalDecided
 from coterie_protocols.sync.messages import ANNOUNCED_QUOTAS_MAX, RUNNING, MemberUsage
 
 REVOKED_JOIN_DELAY_S: Final = 15.0
-"""How long admins have to validate the work of a peer admitted by a revoked invitation before it is executed again."""
+"""How long to wait before repeating the work of a peer that was admitted by a revoked invitation.
+
+The delay gives admins time to validate that work.
+"""
 
 
 @dataclass(slots=True)
@@ -99,8 +102,9 @@ class Claimer:
         self.open_tasks.add(open_task)
 
     def _lacks_original_run(self, op: Submit) -> bool:
-        """Return whether this is a rerun whose original run has not arrived yet, so that its reused results are
-        unknown.
+        """Return whether the op submits a rerun whose original run has not arrived yet.
+
+        The results to reuse are unknown until the original run arrives.
         """
         state = self.candidates.state
         return state.is_partial and op.rerun is not None and state.run(op.rerun.run) is None
@@ -116,7 +120,7 @@ class Claimer:
         self.workers.remove(key)
 
     def drop_task(self, key: TaskKey, run: Run) -> None:
-        """Drop the local state of a finished task and, once the run is over, that of its run."""
+        """Drop the local state of a finished task. If the run is over, drop the local state of the run too."""
         self.local_attempts.pop(key, None)
         if run.id in self.ineligible and run.is_over(self.candidates.state.authority):
             del self.ineligible[run.id]

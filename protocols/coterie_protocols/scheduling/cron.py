@@ -79,7 +79,10 @@ def find_last_times(cron: str, zone: str, after_ms: int, until_ms: int, times_ma
 
 
 def _iterate_times(cron: str, zone: str, from_ms: int, *, reverse: bool) -> Iterator[int]:
-    """Yield the scheduled times forward or backward from `from_ms`. The first few may be on the wrong side of it."""
+    """Yield the scheduled times forward or backward from `from_ms`.
+
+    The first few times may be on the wrong side of `from_ms`.
+    """
     expression, tz = _normalize(cron), _load_zone(zone)
     if not _is_satisfiable(expression):
         return

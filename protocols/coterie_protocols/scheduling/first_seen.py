@@ -1,4 +1,7 @@
-"""Tracks when another member first saw each run. A run submitted during a partition is new to the others afterward."""
+"""Tracks when each run was first seen by a member other than its submitter.
+
+A run that was submitted during a partition is new to the other members when the partition ends.
+"""
 
 from collections.abc import Set as AbstractSet
 

@@ -44,7 +44,11 @@ class GroupWatcher:
         return [preemption.cancel for preemption in preemptions if self._choose_author(preemption) == self.me]
 
     def _choose_author(self, preemption: Preemption) -> PeerId:
-        """Choose who writes the cancel: the newer run's submitter or, if offline, the member with the least peer id."""
+        """Choose the member that writes the cancel.
+
+        This is the submitter of the newer run. If that submitter is offline, it is the online member with the lowest
+        peer id that may write the cancel.
+        """
         submission, authority = preemption.by.run.submission, self.state.authority
         assert submission is not None, "only submitted runs have a group"
         submitter = submission.header.author

@@ -1,11 +1,12 @@
 """Concurrency groups: only one run or task of a group may proceed at a time, across all peers.
 
-The holder is a function of the set of events. It is the participant that started first, otherwise the earliest
-submitted run, otherwise the task whose needs finished first. Partitioned peers may start several participants. Their
-running tasks continue, but only the first participant starts new ones.
+The holder of a group is a function of the set of events. The participant that started first holds the group. If none
+has started, the earliest submitted run holds it. If there is no such run, the task whose needs finished first holds it.
+Partitioned peers may start several participants. Their running tasks continue, but only the first participant starts
+new tasks.
 
-`find_preemptions` reports the participants that must be cancelled. This takes effect once a member writes the `Cancel`
-op.
+`find_preemptions` reports the participants that must be cancelled. A preemption takes effect once a member writes the
+`Cancel` op.
 """
 
 from collections.abc import Iterator
@@ -74,7 +75,7 @@ class ConcurrencyGroups:
             runs, tasks = self._get_run_participants(name, authority), self._get_task_participants(name, authority)
             contenders = [*runs, *(task for task in tasks if task.first_claim)]
             first = min(contenders, key=_get_precedence, default=None)
-            if first is None:  # a task whose run is waiting for another group must not block this one
+            if first is None:  # a task whose run is waiting for another group must not block this group
                 waiting = [task for task in tasks if not self._get_run_wait_reason(task.run, authority)]
                 first = min(waiting, key=_get_precedence, default=None)
             self._holders[name] = first

@@ -1,6 +1,7 @@
 """Cancels runs that have had no activity for 35 days, as GitHub does.
 
-Typically, no member can execute such a run. It would otherwise wait forever and prevent newer events from being pruned.
+Typically, no member can execute such a run. Without the cancel, the run would wait forever and prevent newer events
+from being pruned.
 """
 
 from collections.abc import Iterator

@@ -20,7 +20,7 @@ RECENTLY_CHANGED_MAX: Final = 256
 RELOADED_MAX: Final = 64
 """The number of runs that stay in memory after being reloaded for a query."""
 EVICTION_ATTEMPTS_MAX: Final = 4
-"""The number of runs examined per eviction pass. It is bounded because most candidates may still be in progress."""
+"""The number of runs examined per eviction pass. The limit exists because most candidates may still be in progress."""
 
 
 class UnprunedCausalOrder:
@@ -84,8 +84,9 @@ class LoadedRuns:
                 self._changed[oldest.id] = oldest
 
     def unload(self, *, saved: bool = False) -> None:
-        """Evict the records of finished runs that have not changed recently. `saved` means that all events are
-        stored.
+        """Evict the records of finished runs that have not changed recently.
+
+        `saved` means that all events are stored.
         """
         for _ in range(min(EVICTION_ATTEMPTS_MAX, len(self._changed) - self._changed_max)):
             run = self._changed.pop(next(iter(self._changed)))
@@ -101,7 +102,8 @@ class LoadedRuns:
         return [run for run in runs if not run.has_ended(self._authority())]
 
     def _is_saved(self, run: Run) -> bool:
-        """Return whether all events of the run are stored. Events are saved in order, so checking the newest
-        suffices.
+        """Return whether all events of the run are stored.
+
+        Events are saved in order, so it is enough to check the newest event.
         """
         return run.newest_event is not None and self._clock.load_event(run.newest_event) is not None

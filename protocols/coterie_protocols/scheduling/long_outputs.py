@@ -40,7 +40,10 @@ def _format_placeholder(value: str) -> str:
 
 
 def locate_long_outputs(outputs: Mapping[str, str], dones: "Sequence[DoneRecord]") -> dict[str, LargeOutputRef]:
-    """Locate the blobs that hold a job's long outputs. `dones` are its tasks' results; later ones take precedence."""
+    """Locate the blobs that hold a job's long outputs.
+
+    `dones` are the results of the job's tasks. Later results take precedence.
+    """
     locations: dict[str, LargeOutputRef] = {}
     for name, value in outputs.items():
         if _PLACEHOLDER.fullmatch(value):

@@ -1,8 +1,9 @@
 """Tracks the registered workflows. For each name, the newest effective op wins.
 
-A name belongs to the member that registered it. From version 2 of the rules on, only an admin may replace it; other
-members must wait until it is unregistered. A shared workflow has no owner, so any member with the `submit` role may
-replace it. An owned workflow takes precedence over a shared one with the same name.
+A name belongs to the member that registered it. From version 2 of the rules on, only that member or an admin may
+replace the workflow; other members must wait until the name is unregistered. A shared workflow has no owner, so any
+member with the `submit` role may replace it. An owned workflow takes precedence over a shared workflow with the same
+name.
 """
 
 from collections.abc import Mapping

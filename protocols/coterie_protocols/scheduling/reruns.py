@@ -1,8 +1,8 @@
 """Reruns: decides which tasks are executed again and which reuse their results from the previous run.
 
 A rerun is a separate run, so every peer can take part in it. Its submission names the previous run. A reused result is
-recorded like any other, with a claim and a `done`. The submitter writes these if it has the `work` role; otherwise the
-peer that claims the task does.
+recorded like any other result, with a claim and a `done`. The submitter writes both ops if it has the `work` role;
+otherwise the peer that claims the task writes them.
 """
 
 from collections.abc import Iterable, Mapping

@@ -190,9 +190,9 @@ class Run(RunRecords):
         return self.cancels[min(valid)] if valid else None
 
     def is_disputed(self, authority: Authority) -> bool:
-        """Return whether the run has an ineffective cancel or a knowingly duplicate claim.
+        """Return whether the run has an ineffective cancel, or a claim whose author already knew of a competing claim.
 
-        Evaluating either requires the causal past of the event.
+        Evaluating such a cancel or claim requires the causal past of its event.
         """
         has_duplicate_claims = self.has_competing_claims and any(
             record.prior_claims for record in self._records.values()

@@ -32,9 +32,10 @@ def find_runs(name: str, runs: "Iterable[Run]") -> "list[Run]":
 
 
 def compute_next_number(repository: str, file: str, runs: "Iterable[Run]", pruned: int = 0) -> int:
-    """Return the number of a workflow's next run: one more than its runs so far, including pruned ones but not reruns.
+    """Return the number of a workflow's next run, which is one more than the count of its runs so far.
 
-    `runs` are the runs known at submission time. Partitioned members may assign the same number twice.
+    The count includes pruned runs but not reruns. `runs` are the runs known at submission time. Partitioned members may
+    assign the same number twice.
     """
     origins = (run.origin for run in runs if run.origin is not None)
     return 1 + pruned + sum(origin.file == (repository, file) and origin.rerun is None for origin in origins)

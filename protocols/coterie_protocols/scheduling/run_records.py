@@ -178,7 +178,10 @@ class RunRecords(DroppableRecords):
                 pass
 
     def add_submission(self, submission: SubmitRecord) -> None:
-        """Record the submission, and rank any claims that preceded it, which a malicious peer can cause."""
+        """Record the submission, and rank any claims that arrived before it.
+
+        A malicious peer can write a claim that precedes the submission.
+        """
         self.submission = submission
         self.origin = self.origin or build_origin(submission.header, submission.op)
         self._head = compute_head(submission.header.parents)
@@ -347,8 +350,9 @@ class RunRecords(DroppableRecords):
         return max(authorized, key=lambda item: (item[0].lamport, item[0].cid), default=None)
 
     def get_kill_reports(self, task: str, authority: Authority) -> list[Header]:
-        """Return the events in which members report that their daemon was killed while running the task, oldest
-        first.
+        """Return the events in which members report that their daemon was killed while running the task.
+
+        The oldest event comes first.
         """
         record = self._records.get(task)
         releases = () if record is None else record.releases.values()

@@ -14,8 +14,9 @@ QUEUED_MAX: Final = 2_000
 
 @dataclass(slots=True)
 class MemberLimits:
-    """The limits that apply to each member except `me`. If `running_max` is None, only the slots limit running
-    tasks.
+    """The limits that apply to each member except `me`.
+
+    If `running_max` is None, only the number of slots limits the running tasks.
     """
 
     me: PeerId

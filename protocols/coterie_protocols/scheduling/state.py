@@ -144,7 +144,7 @@ class State:
         self._loaded.mark_changed(run)
 
     def prune(self, checkpoint: Checkpoint) -> set[Touched]:
-        """Prune the runs below a checkpoint's horizon, and return the remaining runs that this may have changed."""
+        """Prune the runs below a checkpoint's horizon, and return the remaining runs that pruning may have changed."""
         self._clock.apply_checkpoint(checkpoint)
         horizon = self._clock.horizon
         pruned = {
@@ -169,8 +169,9 @@ class State:
         return {(id, None) for id in affected} | self._propagate_changes(affected)
 
     def _reevaluate_causal_order(self) -> set[Touched]:
-        """Reevaluate everything that depends on the causal order, after an event that was assumed pruned has
-        arrived.
+        """Reevaluate everything that depends on the causal order.
+
+        This is necessary after the arrival of an event that was assumed to be pruned.
         """
         self._clock.order_changed = False
         self._registrations.clear_cache()
@@ -201,8 +202,8 @@ class State:
     def get_retained_events(self) -> set[Cid]:
         """Return the events that pruning must retain.
 
-        These contain current notes, caches, shared workflows or checkpoints, or are referenced by a removal or a role
-        change.
+        An event is retained if it contains a current note, cache, shared workflow or checkpoint, or if a removal or a
+        role change refers to it.
         """
         referenced = {op.last for _, op in self._authority_ops if isinstance(op, Remove | SetRoles) and op.last}
         referenced |= self._checkpoints.get_events()
@@ -303,7 +304,9 @@ class State:
         return {(run.id, task) for task in changes}
 
     def _reevaluate_cancels(self, workflow: str) -> set[Touched]:
-        """Reevaluate the cancels of a workflow's runs, because the member that registered it may cancel them."""
+        """Reevaluate the cancels of a workflow's runs, because the member that registered the workflow may cancel
+        runs.
+        """
         runs = [run for run in self._triggers.get_all_runs(workflow) if run.has_cancels]
         for run in runs:
             run.clear_derived()
@@ -430,8 +433,9 @@ class State:
         return self._caches.get_restorable(self.authority)
 
     def digest(self) -> str:
-        """Return the hex SHA-256 hash of the members, runs and registrations. Equal sets of events have equal
-        digests.
+        """Return the hex SHA-256 hash of the members, runs and registrations.
+
+        Equal sets of events have equal digests.
         """
         members: list[Value] = [
             [member.peer, member.entry, sorted(member.roles)]

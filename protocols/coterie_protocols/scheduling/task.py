@@ -96,11 +96,10 @@ OPEN: Final = TaskAttemptState("open", 1)
 def resolve(record: TaskRecord, retries: int, authority: "Authority", *, once: bool = False) -> TaskAttemptState:
     """Derive the state of a task: its accepted result, otherwise its holding claim, otherwise its open attempt.
 
-    Attempts are processed in order. The valid claim with the least order holds an attempt, and the result whose claim
-    has the least order wins. A failure is final only after `retries` are used up.
+    Attempts are processed in order. The valid claim with the lowest `order` holds an attempt, and the result whose
+    claim has the lowest `order` wins. A failure is final only after `retries` are used up.
 
-    If the holder loses the `work` role, the next attempt opens, unless the task may run only `once`. The task is then
-    lost.
+    If the holder loses the `work` role, the next attempt opens. If `once` is set, the task is marked as lost instead.
     """
     attempts = _find_valid_claims(record, authority)
     best_done = _find_winning_results(record, attempts, authority)
@@ -117,7 +116,7 @@ def resolve(record: TaskRecord, retries: int, authority: "Authority", *, once: b
             is_last = attempt - failures >= ATTEMPTS_LOST_MAX or (once and not released and attempt == max(attempts))
             task_state = TaskAttemptState("open", attempt + 1, winner, None, failures, lost=is_last)
             if task_state.lost:
-                return task_state  # permanently: later claims must not revive the task
+                return task_state  # the loss is permanent: later claims must not revive the task
         else:
             task_state = TaskAttemptState("claimed", attempt, winner, None, failures)
         previous = winner

@@ -1,9 +1,9 @@
 """Builds the ops that record task results, and finds results that are determined without executing the task.
 
 A job can take down every machine that runs it, by exhausting memory or starving the daemon's heartbeats. A killed
-daemon cannot report this, so its successor on the same machine releases the claim with `stopped`. Once two members have
-done so, the next peer to claim the task records a failure instead of executing it. Older releases understand that
-failure too.
+daemon cannot report that it was killed, so the next daemon on the same machine releases the claim with `stopped` set.
+Once two members have released a claim in this way, the next peer to claim the task records a failure instead of
+executing the task. Older releases understand that failure too.
 """
 
 from collections.abc import Callable, Mapping

@@ -58,7 +58,7 @@ class TriggerDeduplicator:
     def update_winner(self, run: Run, authority: Authority, horizon: Horizon) -> set[RunId]:
         """Pick the winner for the trigger key of `run` again, and return the runs whose validity changed.
 
-        An unfinished run that was submitted before the time of the horizon, and is not retained, is invalidated:
+        An unfinished run is invalidated if it was submitted before the time of the horizon and is not retained, because
         another run for its trigger key may have finished and been pruned.
         """
         trigger_key = _get_trigger_key(run)

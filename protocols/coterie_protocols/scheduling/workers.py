@@ -1,8 +1,9 @@
 """Assigns tasks to workers: user programs that request one task at a time, as `coterie task next` does.
 
-A worker task is a run with the event `task` and a single task, whose labels are `WORKER_LABEL` and its tags. No machine
-offers that label, so none executes it as a job, even with a release that does not support workers. Members announce the
-tags of their waiting workers, and these determine the candidates regardless of slots.
+A worker task is a run with the event `task` and a single task, whose labels are `WORKER_LABEL` and the task's tags. No
+machine offers `WORKER_LABEL`, so no machine executes the task as a job, even if it runs a release that does not support
+workers. Members announce the tags of their waiting workers. These tags determine which members are candidates for a
+task, regardless of slots.
 """
 
 from collections.abc import Callable, Container, Iterable, Iterator, Mapping, Sequence

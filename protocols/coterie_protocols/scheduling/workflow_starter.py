@@ -30,7 +30,7 @@ from coterie_protocols.stimuli import Instant
 MISSED_AFTER_MS: Final = 60_000
 """A scheduled time counts as missed if no peer has started its run within this time."""
 CATCH_UP_MAX: Final = 100
-"""The maximum number of most recent missed times for which `missed: all` starts runs."""
+"""The maximum number of runs that `missed: all` starts. The most recent missed times are chosen."""
 SYNC_GRACE_PERIOD_S: Final = 10.0
 """How long a peer that was offline waits for other members' events before it starts missed runs."""
 RETRY_S: Final = 30.0
@@ -38,7 +38,7 @@ ATTEMPTS_MAX: Final = 5
 CLOCK_CHECK_S_MAX: Final = 60.0
 """The maximum time between two checks of the wall clock, which can be changed at any moment."""
 TRIGGER_AGE_MS_MAX: Final = 3_600_000
-"""A status change of a run that is older than this triggers no workflows."""
+"""The maximum age at which a status change of a run still triggers workflows."""
 SNAPSHOT_GRACE_PERIOD_MS: Final = 600_000
 """How long a joining peer lets other members handle triggers after it has received a partial snapshot.
 
@@ -152,7 +152,7 @@ class WorkflowStarter:
     def _should_defer_to_others(self, now: Instant) -> bool:
         """Return whether to leave a trigger to other online members.
 
-        If our partial snapshot is recent, only they know whether the trigger already has a run.
+        If our partial snapshot is recent, only the other members know whether the trigger already has a run.
         """
         is_new = self.state.is_partial and now.wall_ms - self.state.horizon_ms < SNAPSHOT_GRACE_PERIOD_MS
         return is_new and any(self.presence.is_alive(peer) for peer in self.state.members if peer != self.me)
@@ -160,7 +160,7 @@ class WorkflowStarter:
     def _get_start_time(self, due: _DueTrigger) -> float:
         if due.unblock_delay_s is not None or not self.state.authority.has_role(self.me, "submit"):
             return _NEVER
-        if due.start.register.shared:  # only the author has the workflow file, so only it starts runs
+        if due.start.register.shared:  # only the author has the workflow file, so no other member can start runs
             return due.opens_at if due.start.author == self.me else _NEVER
         trigger_key = due.start.trigger_key
         members = [peer for peer in self.state.members if self.state.authority.has_role(peer, "submit")]

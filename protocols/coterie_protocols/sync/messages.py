@@ -104,7 +104,7 @@ MACHINE_CHARS_MAX: Final = 256
 
 @dataclass(frozen=True, slots=True)
 class SyncRequest:
-    """A request for the events that `have` does not cover, followed by the receiver's frontier.
+    """A request for the events that `have` does not cover. The response ends with the responder's frontier.
 
     A joining peer sets `accepts_snapshot` to allow a partial snapshot instead of a long clock.
     """
@@ -123,7 +123,7 @@ class Events:
 
 @dataclass(frozen=True, slots=True)
 class SyncDone:
-    """The end of a sync response. It has the sender's frontier, so that the receiver can send events in return."""
+    """The end of a sync response. It includes the sender's frontier, so that the receiver can send events in return."""
 
     have: ShortFrontier
     fingerprint: bytes
@@ -132,7 +132,7 @@ class SyncDone:
 
 @dataclass(frozen=True, slots=True)
 class EventsPruned:
-    """A notice that these checkpoints pruned events that the receiver lacks. The sender's remaining events follow."""
+    """A notice that the receiver lacks events that these checkpoints pruned. The sender's remaining events follow."""
 
     checkpoints: tuple[bytes, ...]
 
@@ -146,7 +146,10 @@ class ClockChunkRequest:
 
 @dataclass(frozen=True, slots=True)
 class ClockChunk:
-    """Events from the full clock, or none at its end. If `next` is None, the chunk continues in further frames."""
+    """Events from the full clock. `events` is empty at the end of the clock.
+
+    If `next` is None, the chunk continues in further frames.
+    """
 
     events: tuple[bytes, ...]
     next: int | None
@@ -165,7 +168,7 @@ class PeerRecords:
 
 @dataclass(frozen=True, slots=True)
 class Probe:
-    """An indirect liveness probe: `by` cannot reach `about`, and sends this to a member that forwards it to `about`.
+    """An indirect liveness probe. `by` cannot reach `about`, so it sends the probe through another member.
 
     `number` is greater than in all earlier probes of `by`.
     """
@@ -238,7 +241,8 @@ Message = (
 
 
 def hash_connected_members(peers: Iterable[PeerId]) -> bytes:
-    """Return the hash of a peer and the members that it is connected to. In a full mesh, it is the same on all
-    peers.
+    """Return the hash of a peer and the members that it is connected to.
+
+    In a full mesh, all peers compute the same hash.
     """
     return hashlib.sha256("\n".join(sorted(peers)).encode()).digest()

@@ -39,7 +39,7 @@ _PAYLOAD_TYPE: Final = b"\x03\x01"
 _KEY_PREFIX: Final = b"\x08\x01\x12\x20"  # type Ed25519, then 32 bytes
 
 PENDING_RECORDS_MAX: Final = 1024
-"""The maximum number of records of peers that are not known as members yet. Their entries may still arrive."""
+"""The maximum number of records stored for peers that are not known as members. Their entries may still arrive."""
 
 
 @dataclass(frozen=True, slots=True)

@@ -3,9 +3,9 @@
 A frontier identifies exactly the missing events as long as each author's log is a chain. If an author has forked, equal
 frontiers can hide different sets of events. Only in that case are all of the author's events sent.
 
-`StartupRecovery` prevents a peer from writing events right after it starts, because it may have lost the end of its own
+`StartupRecovery` prevents a peer from writing events right after startup. The peer may have lost the end of its own
 log, which other peers still have. Appending to an old copy of the log (a restored backup or a cloned disk) would fork
-it.
+the log.
 """
 
 from collections.abc import Sequence

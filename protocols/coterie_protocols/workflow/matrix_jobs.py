@@ -47,9 +47,10 @@ def plan_matrix_jobs(
 ) -> tuple[PlannedJob, ...]:
     """Return the tasks of `job` and report problems to `diagnostics`. A job that cannot be planned has no tasks.
 
-    `contexts` contains github, inputs and vars, and also needs once the job's dependencies have finished. Until then,
-    the job is planned as a single deferred task in two cases: if it depends on `needs`, and if its expressions evaluate
-    to invalid values. In the second case, its `if` may still skip it; otherwise only this job fails.
+    `contexts` contains `github`, `inputs` and `vars`. It also contains `needs` once the job's dependencies have
+    finished. Until then, the job is planned as a single deferred task if it uses the `needs` context or if its
+    expressions evaluate to invalid values. A job with invalid values may still be skipped by its `if`. If it is not
+    skipped, only this job fails.
     """
     job_diagnostics = Diagnostics("")
     planner = _MatrixJobPlanner(job_diagnostics, job, dependencies, contexts)

@@ -55,7 +55,10 @@ def build_pull_request_payload(
 
 
 def _choose_number(overrides: Mapping[str, Json], git: Mapping[str, str]) -> int:
-    """Return the supplied number, or else one that is stable per branch, since caches are scoped by pull request."""
+    """Return the supplied pull request number, or else a generated one.
+
+    The generated number is stable per branch, because caches are scoped by pull request.
+    """
     pull_request = overrides.get("pull_request")
     number = overrides.get("number") or (pull_request.get("number") if isinstance(pull_request, dict) else None)
     if isinstance(number, int):

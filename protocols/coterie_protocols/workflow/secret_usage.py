@@ -57,7 +57,7 @@ class SecretUsage:
 
 
 def resolve_for_environment(values: ScopedValues, environment: str) -> dict[str, str]:
-    """Return the values that a job sees: those for all jobs, overridden by those of its environment."""
+    """Return the values that a job sees: the values for all jobs, overridden by those of the job's environment."""
     general = values.get("", _NO_VALUES)
     return {**general, **values.get(environment.lower(), _NO_VALUES)} if environment else dict(general)
 
@@ -131,7 +131,7 @@ def _scan(root: Node | None, usage: SecretUsage) -> None:
 
 
 def _walk_nodes(root: Node | None) -> Iterator[MappingEntry | Scalar]:
-    """Yield all scalars and mapping entries. A node that aliases repeat is visited only once."""
+    """Yield all scalars and mapping entries. A node is visited only once, even if aliases refer to it."""
     pending: list[Node] = [] if root is None else [root]
     seen: set[int] = set()
     while pending:

@@ -1,8 +1,10 @@
-"""Decide whether an event triggers a workflow, using GitHub's `branches`, `tags`, `paths`, `types` and `workflows`
-filters.
+"""Decide whether an event triggers a workflow.
 
-Each decision includes a one-sentence reason. Sources: docs.github.com, "Events that trigger workflows" and "Workflow
-syntax", on.push, on.pull_request, on.workflow_run.
+The decision uses GitHub's `branches`, `tags`, `paths`, `types` and `workflows` filters, and includes a one-sentence
+reason.
+
+Sources: docs.github.com, "Events that trigger workflows" and "Workflow syntax", on.push, on.pull_request,
+on.workflow_run.
 """
 
 from collections.abc import Mapping, Sequence

@@ -48,7 +48,7 @@ class CapacityQueries:
         return self._scheduler.candidates.get_task_facts(run, spec)
 
     def get_policy_rejection(self, peer: PeerId, facts: TaskFacts | None) -> str:
-        """Return why a member's policy rejects a task, or "" if it accepts it."""
+        """Return why a member's policy rejects a task, or "" if the policy accepts the task."""
         return self._scheduler.candidates.get_policy_rejection(peer, facts)
 
     def get_reached_limits(self, peer: PeerId, submitter: PeerId, *limits: str) -> tuple[MemberUsage, ...]:

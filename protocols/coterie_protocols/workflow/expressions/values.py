@@ -16,7 +16,10 @@ from coterie_protocols.workflow.model import Json
 ErrorKind = Literal["lexing", "parsing", "evaluation"]
 
 RESULT_CHARS_MAX: Final = 10 * 1024 * 1024
-"""The maximum length of a string that an expression can build. Nested `format` calls can double it at each level."""
+"""The maximum length of a string that an expression can build.
+
+Without a limit, nested `format` calls could double the length at each level.
+"""
 
 _DECIMAL = re.compile(r"[+-]?(?:[0-9]+(?:\.[0-9]*)?|\.[0-9]+)(?:[eE][+-]?[0-9]+)?")
 _HEX = re.compile(r"0x[0-9a-fA-F]+")
