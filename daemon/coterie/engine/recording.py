@@ -73,7 +73,7 @@ class WorkflowBuilder:
         return Handle(self, id_)
 
     def replace_with_results(self, value: Any, needs: dict[str, None]) -> Any:
-        """Return a copy of an argument with each handle replaced by a `Result`, and add those steps to `needs`."""
+        """Return a copy of an argument with each handle replaced by a `Result`. Add the handles' steps to `needs`."""
 
         def refer(leaf: Any) -> Any:
             if not isinstance(leaf, Handle):
@@ -84,7 +84,10 @@ class WorkflowBuilder:
         return map_leaves(map_leaves(value, self._prepare_argument), refer)
 
     def replace_with_templates(self, value: Any, needs: dict[str, None], *, is_argument: bool = False) -> Json:
-        """Replace the handles in a step's config with templates. With `is_argument`, its strings are task arguments."""
+        """Replace the handles in a step's config with templates.
+
+        With `is_argument`, the strings in `value` are treated as task arguments.
+        """
 
         def write(leaf: Any) -> Json:
             if not isinstance(leaf, Handle):
@@ -98,8 +101,9 @@ class WorkflowBuilder:
         return escape_templates(document) if escape_strings else document
 
     def finish(self, returned: Any) -> Any:
-        """Finish recording and return the value for `resolve_handles`. Raise TypeError for handles that cannot be
-        replaced.
+        """Finish recording and return the value to pass to `resolve_handles`.
+
+        Raise TypeError if a handle cannot be replaced.
         """
         returned = map_leaves(returned, self._prepare_return_value)
         seen: set[int] = set()

@@ -79,7 +79,7 @@ async def _stop_on_signal(scope: anyio.CancelScope) -> None:
 
 
 def _prepare_engine(work: JobAssignment) -> tuple[WorkflowEngine, ExecutionRecord]:
-    """Return an engine preloaded with the finished steps, and the execution to run. Raise UserError."""
+    """Return an engine preloaded with the finished steps, and the execution to run. Raise UserError on failure."""
     journal = SqliteJournal(None, durability="none")
     log = StepPrinter(_print_line, work.step)
     engine = WorkflowEngine(settings=_build_settings(work), journal=journal, output=log, observers=[log])
@@ -135,7 +135,7 @@ def _build_step_report(engine: WorkflowEngine, work: JobAssignment) -> StepRepor
 
 
 def _describe_last_failure(engine: WorkflowEngine, work: JobAssignment, position: int) -> str:
-    """Describe the last failed attempt, or return "" if the step did not complete for another reason."""
+    """Describe the last failed attempt, or return "" if no attempt failed."""
     notes = [note for _, note in engine.core.journal.notes(work.run, position) if note.kind == "failed"]
     return f"{notes[-1].body['class']}: {notes[-1].body['message']}" if notes else ""
 

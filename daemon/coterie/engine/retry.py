@@ -130,7 +130,7 @@ def _check_name(name: object) -> None:
             f"retryable_errors contains the type {name.__name__} instead of its name",
             f'write "{name.__name__}"; subclasses must be listed separately',
         )
-    # Error classes are lower case and exception names conventionally are not, so this catches mistyped classes.
+    # Error classes are lowercase and exception names usually are not, so this check catches mistyped classes.
     if not isinstance(name, str) or not name.isidentifier() or name.islower():
         matches = difflib.get_close_matches(str(name), ERROR_CLASSES, 1)
         hint = f"did you mean {matches[0]!r}?" if matches else "valid classes: " + ", ".join(ERROR_CLASSES)

@@ -118,7 +118,7 @@ class _FinishedStep(dict[str, Json]):
 
 
 class _FinishedSteps(CaseSensitive):
-    """Finished steps by ID, looked up lazily because an execution may have very many."""
+    """Finished steps by ID, looked up lazily because an execution may have a very large number of steps."""
 
     __slots__ = ("_convert", "_run")
 
@@ -143,7 +143,10 @@ class _FinishedSteps(CaseSensitive):
 
 
 def evaluate(source: str, contexts: Mapping[str, Json]) -> Json:
-    """Evaluate a template. A single `${{ }}` yields any type; anything else yields a string. Raise ExpressionError."""
+    """Evaluate a template. Raise ExpressionError on failure.
+
+    A template that consists of a single `${{ }}` can yield any type. Any other template yields a string.
+    """
     if OPEN not in source:
         return source
     parts = split_template(source)
@@ -155,7 +158,7 @@ def evaluate(source: str, contexts: Mapping[str, Json]) -> Json:
 
 
 def evaluate_deep(value: Json, contexts: Mapping[str, Json]) -> Json:
-    """Evaluate every template in a nested value, leaving keys unchanged. Raise ExpressionError."""
+    """Evaluate every template in a nested value, leaving keys unchanged. Raise ExpressionError on failure."""
     if isinstance(value, str):
         return evaluate(value, contexts)
     if isinstance(value, Mapping):
@@ -167,7 +170,7 @@ def evaluate_deep(value: Json, contexts: Mapping[str, Json]) -> Json:
 
 
 def evaluate_condition(condition: str, contexts: Mapping[str, Json]) -> Json:
-    """Evaluate an `if`, with or without `${{ }}`. An empty condition is true. Raise ExpressionError."""
+    """Evaluate an `if`, with or without `${{ }}`. An empty condition is true. Raise ExpressionError on failure."""
     source = to_condition_source(condition)
     return _evaluate_source(source, contexts) if source else True
 
@@ -281,7 +284,10 @@ def _read_expressions(sources: list[str]) -> tuple[References, str]:
 
 
 def _collect_references(expression: Expression) -> tuple[References, bool]:
-    """Return the expression's references, and whether it uses `steps` without an ID. Other contexts may appear bare."""
+    """Return the expression's references, and whether it uses `steps` without a step ID.
+
+    Only `steps` requires an ID. The other contexts may be used as a whole.
+    """
     nodes = list(walk(expression.tree))
     ids: dict[str, set[str]] = {context: set() for context in References._fields}
     indexed_nodes: set[int] = set()

@@ -44,8 +44,9 @@ class EngineThreadLock:
             self._leave()
 
     def check(self) -> None:
-        """Raise UserError if another thread holds the lock, since its executions cannot be controlled from this
-        thread.
+        """Raise UserError if another thread holds the lock.
+
+        That thread's executions cannot be controlled from the current thread.
         """
         if self._uses and self._owner != get_ident():
             raise UserError(

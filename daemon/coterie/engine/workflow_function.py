@@ -78,7 +78,10 @@ class WorkflowFunction(Generic[P, R]):
         return self._record(args, kwargs)[0]
 
     def plan(self, *args: P.args, **kwargs: P.kwargs) -> "ExecutionPlan":
-        """Return the execution plan for these arguments without running it. Raise InvalidWorkflow."""
+        """Return the execution plan for these arguments without running it.
+
+        Raise InvalidWorkflow if the workflow is invalid.
+        """
         from coterie.engine.engine import WorkflowEngine
 
         engine = WorkflowEngine()
@@ -90,8 +93,8 @@ class WorkflowFunction(Generic[P, R]):
     def __call__(self, *args: P.args, **kwargs: P.kwargs) -> R:
         """Run the workflow in this process and return the function's return value, with handles replaced by results.
 
-        Inside another workflow function, add the steps to that workflow instead. Raise WorkflowFailed if it fails. In a
-        running event loop, as in notebooks and web frameworks, use `await etl.execute(...)`.
+        Inside another workflow function, add the steps to that workflow instead. Raise WorkflowFailed if the workflow
+        fails. In a running event loop, as in notebooks and web frameworks, use `await etl.execute(...)`.
         """
         if RECORDING.get() is not None:
             return self._inline(args, kwargs)

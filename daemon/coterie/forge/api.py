@@ -133,8 +133,9 @@ class GitHubApi:
         return await self._transport.send(ApiRequest(method, self._resolve_url(path), JSON, body, is_read_only=False))
 
     async def graphql(self, query: str, variables: Mapping[str, object] | None = None) -> GraphQLResponse:
-        """Run a GraphQL query. Raise ApiError if no data is returned; status 502 or 504 means the query is too
-        large.
+        """Run a GraphQL query.
+
+        Raise ApiError if no data is returned. Status 502 or 504 means that the query is too large.
         """
         if not self.host.graphql:
             raise ApiError(f"{self.host.name} does not have a GraphQL API")

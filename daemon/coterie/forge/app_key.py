@@ -45,8 +45,9 @@ class AppKey:
     _tokens: dict[str, tuple[float, Token]] = field(default_factory=dict[str, tuple[float, Token]], repr=False)
 
     async def get_token(self, repository: str, host: Host, http: httpx.AsyncClient) -> Token:
-        """Return an installation token for the repository's owner. Raise ApiError if the App is not installed for the
-        repository.
+        """Return an installation token for the repository's owner.
+
+        Raise ApiError if the App is not installed for the repository.
         """
         owner = f"{host.name}/{repository.partition('/')[0]}"
         expires_at, token = self._tokens.get(owner, (0.0, None))
@@ -70,7 +71,7 @@ class AppKey:
 
 
 def read_app_key(id_: str, path: Path, now_ms: Callable[[], int]) -> AppKey:
-    """Load the App's RSA private key from a PKCS#1, PKCS#8 or OpenSSH file. Raises UserError."""
+    """Load the App's RSA private key from a PKCS#1, PKCS#8 or OpenSSH file. Raise UserError on failure."""
     from cryptography.exceptions import UnsupportedAlgorithm
     from cryptography.hazmat.primitives.asymmetric.rsa import RSAPrivateKey
 
@@ -88,10 +89,12 @@ def read_app_key(id_: str, path: Path, now_ms: Callable[[], int]) -> AppKey:
 
 
 def _parse_private_key(data: bytes) -> object:
-    """Parse a PEM file. Raises TypeError if the key is encrypted, and ValueError or UnsupportedAlgorithm if invalid.
+    """Parse a PEM file.
 
-    cryptography's PEM parser is strict. Decoding the body here also accepts keys that were indented, rewrapped or
-    mislabeled when they were pasted into a file.
+    The PEM parser of the `cryptography` package is strict. Decoding the body here also accepts keys that were indented,
+    rewrapped or mislabeled when they were pasted into a file.
+
+    Raise TypeError if the key is encrypted, and ValueError or UnsupportedAlgorithm if it is invalid.
     """
     from cryptography.hazmat.primitives import serialization
 

@@ -15,7 +15,7 @@ from coterie.forge.responses import ApiError, GraphQLResponse, NoSuchOwner, Owne
 WORKFLOWS_DIR: Final = ".github/workflows"
 PAGE_SIZES: Final = (100, 50, 25, 10)
 POLL_SIZE: Final = 25
-"""The size of a poll's first page. A second request is needed only if more repositories than this were pushed to."""
+"""The size of a poll's first page. A second request is needed only if more repositories received pushes."""
 FILES_BATCH_SIZE: Final = 25
 """The number of repositories whose files are requested in one query."""
 FORBIDDEN: Final = 403

@@ -66,7 +66,11 @@ class ScanResult:
 
 
 ScanMode = Literal["first", "whole", "newest"]
-""""first" also fetches files because nothing is cached yet. "newest" usually needs only the first page."""
+"""The kind of scan.
+
+"first" lists all repositories with their files, because nothing is cached yet. "whole" lists all repositories. "newest"
+lists the most recently pushed repositories, and usually needs only the first page.
+"""
 
 
 class RepositorySource(Protocol):

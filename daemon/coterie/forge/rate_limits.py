@@ -92,7 +92,10 @@ class RateLimiter:
         return bucket.reset_at if bucket and bucket.remaining <= self.reserved_fraction * bucket.limit else 0.0
 
     def _get_minute_reset_time(self, now: float) -> float:
-        """Return when the per-minute limit allows another request. It applies only to hosts that report rate limits."""
+        """Return when the per-minute limit allows another request.
+
+        This limit applies only to hosts that report rate limits.
+        """
         while self._spent and self._spent[0][0] <= now - 60:
             self._spent.popleft()
         is_full = self.buckets and sum(points for _, points in self._spent) >= MINUTE_POINTS_MAX
@@ -115,7 +118,7 @@ def _is_rate_limited(status: int, headers: Mapping[str, str], message: str) -> b
 
 
 def _compute_reset_delay(headers: Mapping[str, str]) -> float | None:
-    """Return the seconds until the limit resets, using the server's clock because the local one may be wrong."""
+    """Return the seconds until the limit resets. Use the server's clock, because the local clock may be wrong."""
     try:
         date = parsedate_to_datetime(headers["date"]).timestamp()
         return max(0.0, int(headers["x-ratelimit-reset"]) - date)

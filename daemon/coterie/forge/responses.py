@@ -28,8 +28,9 @@ class ApiResponse:
     headers: Mapping[str, str] = field(default_factory=dict[str, str])
     body: bytes = b""
     is_unchanged: bool = False
-    """True if the server returned 304: this is the cached response, and the request did not count against the rate
-    limit.
+    """True if the server returned 304 and the body comes from the cache.
+
+    Such a request does not count against the rate limit.
     """
 
     def json(self) -> Any:

@@ -44,8 +44,9 @@ class RestSource:
                 yield [repository for repository in repositories if repository is not None]
 
     async def fetch_files(self, repositories: Sequence[ListedRepository]) -> dict[int, tuple[RepositoryFile, ...]]:
-        """Return the workflow files of each readable repository, by repository ID. Raise RateLimited if rate
-        limited.
+        """Return the workflow files of each readable repository, by repository ID.
+
+        Raise RateLimited if the rate limit is exceeded.
         """
         files_by_id = {}
         for repository in repositories:
@@ -53,7 +54,7 @@ class RestSource:
                 files_by_id[repository.id] = await self._list_files(repository)
             except RateLimited:
                 raise
-            except ApiError:  # omit the broken repository, which signals the failure, and continue with the others
+            except ApiError:  # the caller treats an omitted repository as unreadable
                 continue
         return files_by_id
 
@@ -65,8 +66,9 @@ class RestSource:
         return base64.b64decode((await self._api.get(path)).json_object().get("content") or "")
 
     async def _find_endpoint(self) -> tuple[str, dict[str, str | int]]:
-        """Return the path and parameters that list the owner's repositories. They differ for organizations and
-        users.
+        """Return the path and parameters that list the owner's repositories.
+
+        Organizations and users have different endpoints.
         """
         name = self._owner
         if self._api.host.kind != "github":

@@ -33,7 +33,7 @@ RETRY_S: Final = 600.0
 TAG_CACHE_MAX: Final = 100_000
 UNREADABLE_MESSAGE: Final = "cannot read the repository's workflows"
 _GRAPHQL_UNAVAILABLE: Final = (200, 400, 403, 404)
-"""GraphQL's statuses for tokens that may not use it, and 200 for a query that an older server does not support."""
+"""The statuses that GraphQL returns if the token may not use it or, for 200, if the server is too old for the query."""
 
 
 @dataclass(slots=True)
@@ -127,8 +127,9 @@ class RepositoryScanner:
         return previous is None or previous.repository != replace(repository, files=None)
 
     async def _scan_repositories(self, repositories: Sequence[ListedRepository]) -> list[ScanResult]:
-        """Read the workflows of new or changed repositories, fetching files only if the listing did not include
-        them.
+        """Read the workflows of new or changed repositories.
+
+        Files are fetched only if the listing did not include them.
         """
         files = {repository.id: repository.files for repository in repositories if repository.files is not None}
         to_fetch = []

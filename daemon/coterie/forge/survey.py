@@ -154,8 +154,9 @@ class Survey:
 
 
 async def fetch_forge_states(api: GitHubApi, result: ScanResult) -> dict[str, ForgeWorkflowState]:
-    """Return the forge's state of each workflow by path, or nothing if unavailable. Raise RateLimited if rate
-    limited.
+    """Return the state of each workflow on the forge, by path, or an empty dict if the states are unavailable.
+
+    Raise RateLimited if the rate limit is exceeded.
     """
 
     def read(workflow: Mapping[str, str]) -> tuple[str, ForgeWorkflowState]:
@@ -165,7 +166,7 @@ async def fetch_forge_states(api: GitHubApi, result: ScanResult) -> dict[str, Fo
         return dict(await api.list_all(f"/repos/{result.repository.full_name}/actions/workflows", read, "workflows"))
     except RateLimited:
         raise
-    except ApiError:  # Forgejo has no such endpoint, and some tokens may not read GitHub's
+    except ApiError:  # Forgejo has no such endpoint, and GitHub denies it to some tokens
         return {}
 
 

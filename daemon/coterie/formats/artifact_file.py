@@ -19,7 +19,7 @@ from coterie_protocols.errors import UserError
 SINGLE_FILE_COMMENT: Final = b"one file, uploaded as it is"
 """The zip comment that marks an archive as a wrapper around one uncompressed file. The value is stored in archives."""
 FORBIDDEN_PATH_CHARS: Final = '":<>|*?\r\n\0'
-"""Characters that are not allowed in an artifact path, because other operating systems could not extract it."""
+"""Characters that are not allowed in an artifact path, because some operating systems reject them in file names."""
 NAME_CHARS_MAX: Final = 255
 _NUMBER_BYTES: Final = 6  # JavaScript integers are exact up to 2^53
 _CHUNK_BYTES: Final = 1024 * 1024
@@ -63,7 +63,7 @@ def compute_artifact_digest(archive: Path) -> str:
 def check_artifact_name(name: str) -> None:
     """Raise UserError if `name` is not a valid directory name.
 
-    Readers must check too, because events from other peers can contain any string.
+    Code that reads artifacts must also call this, because events from other peers can contain any string.
     """
     for character in FORBIDDEN_PATH_CHARS + "\\/":
         if character in name:
@@ -73,7 +73,7 @@ def check_artifact_name(name: str) -> None:
 
 
 def plan_artifact_dirs(names: Iterable[str], directory: Path) -> dict[str, Path]:
-    """Return a subdirectory of `directory` for each artifact. Raise UserError if one would resolve outside it."""
+    """Return a subdirectory of `directory` for each artifact. Raise UserError if a path would escape `directory`."""
     directories: dict[str, Path] = {}
     for name in names:
         check_artifact_name(name)
@@ -87,7 +87,8 @@ def unpack_artifact(archive: Path, directory: Path, follow_links: bool = False) 
     """Extract an artifact into `directory`, overwriting existing files, and return the number of files.
 
     With `follow_links`, existing symlinks in the directory are followed. The artifact itself never creates symlinks.
-    Raise UserError if the archive is invalid or, before anything is written, if a path escapes the directory.
+    Raise UserError if the archive is invalid or a path escapes the directory. All paths are checked before anything is
+    written.
     """
     try:
         with zipfile.ZipFile(archive) as zip_file:

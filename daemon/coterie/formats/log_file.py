@@ -97,7 +97,7 @@ class LogFile:
                 self._remaining_bytes = 0
                 self._dropped_bytes += len(data)
                 self._dropped_lines += data.count(b"\n")
-            else:  # raised by close(), so that it does not affect the steps
+            else:  # close() raises the error later, so that running steps are unaffected
                 self._failure = self._failure or error
         self._wake_followers()
 

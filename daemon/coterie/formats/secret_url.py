@@ -76,7 +76,7 @@ def redact_url(text: str) -> str:
 
 
 def redact_url_parts(text: str, url: str) -> str:
-    """Remove the secret parts of `url` from a service's response. Some services echo the requested path."""
+    """Remove the secret parts of `url` from `text`, a service's response. Some services echo the requested path."""
     host, _, path = url.partition("://")[2].partition("/")
     secret = f"{host.rpartition('@')[0] if is_http(url) else host}/{path}"
     for part in sorted({spelling for token in _PART.findall(secret) for spelling in (token, unquote(token))}, key=len)[

@@ -38,7 +38,7 @@ from coterie_protocols.workflow.expressions import to_text
 from coterie_protocols.workflow.model import PlannedJob, Position, Step
 
 GRACE: Final = Grace(interrupt_s=7.5, terminate_s=2.5)
-"""The grace periods of GitHub's runner. Only the user waits for them, and can cut them short with Ctrl-C."""
+"""The grace periods of GitHub's runner. They delay only the user, who can cut them short with Ctrl-C."""
 _CLEANUP_SCRIPT: Final = """
 import sys
 from pathlib import Path
@@ -59,10 +59,10 @@ class RunExit(NamedTuple):
 def execute_local_run(
     prepared: PreparedRun, run: SavedRun, reporter: RunReporter, jobs_max: int | None, on_warning: Callable[[str], None]
 ) -> RunExit:
-    """Run all jobs that have not succeeded yet, by default one per CPU. One Ctrl-C cancels the run; a second kills it.
+    """Run all jobs that have not succeeded yet. By default, one job runs per CPU at a time.
 
-    `on_warning` is called for each file excluded from the source tree. Raise DiskFailed on a disk error, and
-    KeyboardInterrupt if the run was killed.
+    The first Ctrl-C cancels the run, and the second kills it. `on_warning` is called for each file excluded from the
+    source tree. Raise DiskFailed on a disk error, and KeyboardInterrupt if the run was killed.
     """
     settings = _build_settings(prepared, run, jobs_max or os.cpu_count() or 1)
     labels = LocalLabels(run.request.labels, settings.containers, run.request.as_act)
@@ -196,7 +196,7 @@ def lock_work_dir(parent_dir: Path) -> Generator[Path]:
 
 
 def _remove_in_background(directory: Path, parent_dir: Path) -> None:
-    """Delete large workspaces in a detached process, along with those left by interrupted cleanups."""
+    """Delete large workspaces in a detached process, including any left by interrupted cleanups."""
     directory.rename(Path(mkdtemp(prefix=f"{TRASH_DIR}-", dir=parent_dir)) / directory.name)
     null_stdio = [(os.POSIX_SPAWN_OPEN, number, os.devnull, os.O_RDWR, 0) for number in range(3)]
     command = [sys.executable, "-I", "-c", _CLEANUP_SCRIPT, *map(str, parent_dir.glob(f"{TRASH_DIR}-*"))]

@@ -57,7 +57,7 @@ class LocalArtifactStore:
         return tuple(_read_index(self._artifact_index, Artifact))
 
     def list_run_artifacts(self, run: str) -> tuple[Artifact, ...]:
-        """Return no artifacts: those of other local runs are not accessible."""
+        """Return no artifacts, because the artifacts of other local runs are not accessible."""
         return ()
 
     def has_artifact(self, name: str) -> bool:
@@ -83,7 +83,10 @@ class LocalArtifactStore:
         return [cache for cache in reversed(_read_index(self._cache_index, Cache)) if self._cache_blobs.has(cache.blob)]
 
     def add_cache(self, cache: Cache) -> None:
-        """Add a cache unless one has the same key, version and scope. Evict the least recently used if needed."""
+        """Add a cache unless the same key, version and scope already exist.
+
+        Evict the least recently used caches if space is needed.
+        """
         if self._has_cache(cache):
             return
         if self._run_blobs.has(cache.blob):

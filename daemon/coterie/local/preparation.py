@@ -31,7 +31,7 @@ from coterie_protocols.workflow.trigger_filters import DEFAULT_TYPES, match_trig
 
 
 class NotInWorkflow(UserError):
-    """The workflow does not match the user's selection. If there are several workflows, another one may match."""
+    """The workflow does not match the user's selection. Another workflow file may still match."""
 
 
 class NotTriggered(NotInWorkflow):
@@ -194,7 +194,10 @@ def _resolve_job_keys(requested: tuple[str, ...], submission: Submission) -> fro
 
 
 def _check_matrix(requested: Mapping[str, tuple[str, ...]], jobs: Sequence[PlannedJob]) -> None:
-    """Raise NotInWorkflow if --matrix matches no combination. Skipped if a matrix is only known at run time."""
+    """Raise NotInWorkflow if --matrix matches no combination.
+
+    The check is skipped if any matrix is known only at run time.
+    """
     if any(job.deferred for job in jobs):
         return
     for key, values in requested.items():

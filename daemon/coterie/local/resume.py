@@ -28,7 +28,10 @@ class ReusableOutcomes:
         return job.planned.job in self._find_stale_jobs(job.workflow)
 
     def _find_stale_jobs(self, workflow: WorkflowInstance) -> set[str]:
-        """Return the jobs that have a dependency that will run again or that ran more recently than the job itself."""
+        """Return the stale jobs and their dependents.
+
+        A job is stale if one of its dependencies will run again, or ran more recently than the job itself.
+        """
         if workflow.prefix not in self._stale:
             directly_stale = [
                 dependent
@@ -46,7 +49,7 @@ class ReusableOutcomes:
         return bool(results) and all(job.status in ("success", "skipped") for job in results)
 
     def _ran_later(self, workflow: WorkflowInstance, key: str, dependent: str) -> bool:
-        """Return whether a job was rerun in an attempt that ended before its dependent was rerun."""
+        """Return whether the job `key` succeeded in a later attempt than its dependent did."""
         dependency_attempts, dependent_attempts = (
             [job.attempt for job in self._list_results(workflow, job_key) if job.status == "success"]
             for job_key in (key, dependent)
@@ -54,6 +57,9 @@ class ReusableOutcomes:
         return bool(dependency_attempts and dependent_attempts) and max(dependency_attempts) > min(dependent_attempts)
 
     def _list_results(self, workflow: WorkflowInstance, key: str) -> list[SavedJob]:
-        """Return the results of a job, its matrix jobs and its called workflow's jobs. Their IDs start with its key."""
+        """Return the results of a job, including its matrix jobs and the jobs of the workflow that it calls.
+
+        The IDs of all these jobs start with the job's key.
+        """
         job_id = workflow.prefix + key
         return [job for job in self._jobs if job.id == job_id or job.id.startswith(f"{job_id} ")]

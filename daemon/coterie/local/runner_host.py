@@ -83,7 +83,7 @@ async def _host(
                 with trio.open_signal_receiver(*get_shutdown_signals()) as signals:
                     await anext(signals)
                 nursery.cancel_scope.cancel()
-        with trio.move_on_after(DEREGISTER_S_MAX), suppress(UserError):  # otherwise the forge removes them eventually
+        with trio.move_on_after(DEREGISTER_S_MAX), suppress(UserError):  # the forge eventually removes leftovers
             await provider.unregister_runners()
 
 

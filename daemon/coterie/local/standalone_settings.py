@@ -94,7 +94,8 @@ class LocalLabels:
     def find_rejected_outcome(self, job: PlannedJob) -> JobOutcome | None:
         """Return the outcome of a job that cannot run here, or None if it can run.
 
-        On GitHub such a job waits until it is cancelled, so its dependents do not run either. act skips it.
+        On GitHub, such a job waits until it is cancelled, so its dependents do not run either. With `as_act`, the job
+        is skipped, as in act, unless it needs a container engine.
         """
         reason = self.explain_rejection(job)
         if not reason:

@@ -143,7 +143,7 @@ def check_members(members: Sequence[MemberView]) -> CheckView:
 
 
 def check_time_sync(members: Sequence[MemberView]) -> Iterator[CheckView]:
-    """Compare the system time with that of connected members. Invitation expiry and schedules depend on it."""
+    """Compare this machine's time with that of connected members. Invitations and schedules need accurate time."""
     offsets = [member.ahead_s for member in members if member.connected and member.ahead_s is not None]
     if not offsets:
         return

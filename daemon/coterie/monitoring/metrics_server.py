@@ -31,7 +31,10 @@ log = structlog.get_logger(__name__)
 
 
 def read_token(file: Path | None, data_dir: Path) -> str:
-    """Read the token from `file`, or else from the data directory, creating it there if needed. Raise UserError."""
+    """Read the token from `file` or, if `file` is None, from the data directory. Raise UserError on failure.
+
+    The token in the data directory is generated on first use.
+    """
     path = file or data_dir / TOKEN_FILE
     if file is None and not path.exists():
         write_file_durably(path, f"{secrets.token_urlsafe(TOKEN_BYTES)}\n".encode(), mode=0o600)
@@ -50,8 +53,9 @@ _TOKEN_HINT: Final = "run `openssl rand -hex 32 > FILE`, or unset `metrics.token
 
 @dataclass(frozen=True, slots=True)
 class MetricsServer:
-    """The metrics server. `address` is HOST:PORT. `certificate` and `key` are PEM files, or both None for plain
-    HTTP.
+    """The metrics server. `address` is HOST:PORT.
+
+    `certificate` and `key` are PEM files. Both are None for plain HTTP.
     """
 
     address: str
@@ -72,7 +76,10 @@ class MetricsServer:
             ) from error
 
     async def run(self, task_status: trio.TaskStatus[int] = trio.TASK_STATUS_IGNORED) -> None:
-        """Serve until cancelled, and report the port through `task_status`. If binding fails, log it and report 0."""
+        """Serve until cancelled, and report the port through `task_status`.
+
+        If the address cannot be bound, log a warning and report port 0.
+        """
         host, _, port = self.address.rpartition(":")
         try:
             listeners = await trio.open_tcp_listeners(int(port), host=host.strip("[]"))

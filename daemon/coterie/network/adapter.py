@@ -81,7 +81,10 @@ class Libp2pNetwork:
         self.components.aliases.use(aliases)
 
     def post(self, peer: PeerId, data: bytes) -> bool:
-        """Queue a frame without blocking, or return False. Raise ValueError if it exceeds `frame_bytes_max`."""
+        """Queue a frame without blocking, and return whether it was queued.
+
+        Raise ValueError if `data` exceeds `frame_bytes_max`.
+        """
         return self.components.frames.post(peer, data)
 
     async def send_on_all_connections(self, peer: PeerId, data: bytes) -> None:
@@ -238,7 +241,7 @@ async def _flush(components: Composition) -> None:
 
 
 async def _close(components: Composition) -> None:
-    """Close the listeners, then abort all connections. Otherwise py-libp2p would wait for unresponsive peers."""
+    """Close the listeners, then abort all connections so that py-libp2p does not wait for unresponsive peers."""
     components.address_book_writer.save()
     components.nursery.cancel_scope.cancel()
     with trio.CancelScope(deadline=trio.current_time() + components.settings.close_timeout_s, shield=True):

@@ -188,8 +188,8 @@ class PeerInfo:
 def filter_untrusted_addresses(info: PeerInfo, *, local: bool) -> PeerInfo:
     """Keep up to `ADDRESSES_MAX` addresses that are safe to dial when reported by an untrusted peer.
 
-    These are the global addresses or, if `local` is set, only the non-global ones. Otherwise a DHT response could make
-    this peer scan its own network. DNS names are excluded because they can resolve to anything.
+    Only global addresses are kept, so that a DHT response cannot make this peer scan its own network. If `local` is
+    set, only non-global addresses are kept instead. DNS names are excluded because they can resolve to anything.
     """
     parsed = ((address, extract_ip(address)) for address in dict.fromkeys(info.addresses))
     allowed = (text for text, ip in parsed if ip is not None and is_global(ip) != local and not ip.is_multicast)

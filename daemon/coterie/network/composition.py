@@ -201,7 +201,7 @@ class Composition:
 
 @dataclass(frozen=True, slots=True)
 class NetworkServices:
-    """All enabled components, plus the two that are accessed by name."""
+    """All enabled components. `bootstrapper` and `exchange` are also in `all`."""
 
     bootstrapper: Bootstrapper
     exchange: Bitswap

@@ -171,7 +171,7 @@ def _check_keys(keys: set[Any]) -> None:
 
 
 def is_utf8_encodable(value: str) -> bool:
-    """Return whether a string can be encoded as UTF-8. JSON allows lone surrogates, which cannot."""
+    """Return whether a string can be encoded as UTF-8. JSON allows lone surrogates, which UTF-8 cannot encode."""
     if value.isascii():
         return True
     try:

@@ -25,7 +25,7 @@ LABEL_CHARS: Final = 20
 DETAIL_CHARS: Final = 26
 SWEEPS: Final = 8
 BENDS_MAX: Final = 3000
-"""Maximum number of bend points at which long edges cross intermediate layers. Above this, edges have no bends."""
+"""Maximum number of bend points, where long edges cross intermediate layers. If more are needed, none are drawn."""
 
 
 def render_svg(diagram: Diagram) -> str:
@@ -66,7 +66,7 @@ def _render_header(diagram: Diagram, visible: Diagram, width: float, height: flo
 
 
 def _render_edge(path: Sequence[tuple[int, float]]) -> str:
-    """Render an edge from the right side of one box to the left side of another, horizontal through each bend."""
+    """Render an edge from the right side of one box to the left side of another. It is horizontal at each bend."""
     (layer, row), *remaining = path
     x, y = MARGIN + layer * LAYER_STEP + NODE_WIDTH, _get_center_y(row)
     commands = [f"M{x} {y:.1f}"]
@@ -156,7 +156,10 @@ def _find_neighbors(count: int, routes: Sequence[Sequence[int]]) -> tuple[Neighb
 
 
 def _minimize_crossings(layers: list[list[int]], before: Neighbors, after: Neighbors) -> None:
-    """Sort each layer by the mean rank of its neighbors in alternating sweeps; keep the order with fewest crossings."""
+    """Sort each layer by the mean rank of its neighbors, sweeping forward and backward in turn.
+
+    Keep the order that has the fewest crossings.
+    """
     rank = [0.0] * len(before)
     for layer in layers:
         _assign_ranks(layer, rank)

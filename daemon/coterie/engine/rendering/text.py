@@ -83,7 +83,7 @@ def _get_lane_source(lanes: Sequence[int | None], index: int) -> int:
 
 
 def _choose_lane(lanes: list[int | None], ending: set[int], previous_lane: int | None) -> int:
-    """Choose a node's lane: one that ends at the node, or else the first free lane other than `previous_lane`."""
+    """Choose a node's lane: a lane that ends at the node, or else the first free lane other than `previous_lane`."""
     if ending:
         return min(ending)
     free = next((index for index, lane in enumerate(lanes) if lane is None and index != previous_lane), len(lanes))

@@ -26,7 +26,7 @@ SOURCE_IDLE_S: Final = 24 * 3600.0
 """Unused source trees are removed after this long. They are extracted again if needed."""
 
 BATCH_MAX: Final = 64
-"""Number of directories removed per batch. The others remain usable in the meantime."""
+"""Number of directories removed per batch. Directories in later batches remain usable in the meantime."""
 
 DELETING_PREFIX: Final = ".gone-"
 """Name prefix of a directory that is being removed."""
@@ -130,7 +130,7 @@ class ExecutionDirectories:
         return await sweep(self._sources, is_needed)
 
     async def _unpack(self, cid: Cid) -> None:
-        """Extract a source tree. Concurrent callers take turns, so only the first extracts it unless it fails."""
+        """Extract a source tree. Concurrent callers wait their turn, and extract it only if earlier callers failed."""
         while (other := self._unpacking.get(cid)) is not None:
             await other.wait()
         done = self._unpacking[cid] = trio.Event()
@@ -167,7 +167,7 @@ class ExecutionDirectories:
 async def sweep(directory: Path, is_needed: Callable[[str], bool]) -> int:
     """Remove the entries of `directory` whose names are not needed, and return their number.
 
-    Each entry is atomically renamed first, so that other users never see a partially deleted directory.
+    Each entry is atomically renamed first, so that readers never see a partially deleted directory.
     """
     names = sorted(os.listdir(directory))
     removed = 0

@@ -163,7 +163,7 @@ class ExecutionMeasurer:
 async def _sum_work_ms(
     columns: TimingColumns, planned: PlannedWorkflow, steps: ExecutionSteps, children: Mapping[int, range]
 ) -> int:
-    """Sum the durations of all last attempts, excluding idle steps and map steps, which wait for their children."""
+    """Sum the duration of each step's last attempt. Idle steps and map steps only wait, so they are excluded."""
     idle = {position for position, step in enumerate(planned.spec.steps) if step.type in IDLE_TYPES}
     idle.update(children)
     for positions in children.values():
@@ -178,7 +178,10 @@ async def _sum_work_ms(
 
 
 def _find_critical_path(columns: TimingColumns, graph: StepGraph) -> list[int]:
-    """Return the critical path: from the step that finished last, back through each latest-finishing dependency."""
+    """Return the critical path.
+
+    It is traced backward from the step that finished last, always following the dependency that finished last.
+    """
     ended = columns.ended[: len(graph.ids)]
     if not ended or (last := max(ended)) < 0:
         return []
@@ -220,7 +223,10 @@ class Timelines:
         self._journal = journal
 
     async def get_timeline(self, id_: str, start: int) -> TimelineView:
-        """Return up to about BARS_MAX attempts, starting with the step at position `start`. Raise NotFound."""
+        """Return up to about BARS_MAX attempts, starting with the step at position `start`.
+
+        Raise NotFound if the execution does not exist.
+        """
         record = self._queries.find(id_)
         bars, next_position = await self._load_bars(id_, start)
         views: list[BarView] = []
@@ -230,7 +236,10 @@ class Timelines:
         return TimelineView(record.id, record.state, format_timestamp(unix_ms()) or "", tuple(views), next_position)
 
     async def render(self, id_: str, kind: TimelineFormat, columns: int) -> str:
-        """Render the timeline as SVG, or as text that is `columns` wide. Raise NotFound."""
+        """Render the timeline as SVG, or as text that is `columns` wide.
+
+        Raise NotFound if the execution does not exist.
+        """
         record = self._queries.find(id_)
         bars, _ = await self._load_bars(id_, 0)
         now_ms = record.ended_ms or unix_ms()

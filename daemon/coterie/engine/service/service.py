@@ -178,9 +178,10 @@ class ExecutionService:
     async def submit(
         self, submission: ExecutionSubmission, submitter: str = "", tree: Path | None = None
     ) -> ExecutionView:
-        """Accept and start an execution. `tree` is a tar file with its source. Both are durable on return.
+        """Accept and start an execution. `tree` is a tar file that contains the source tree.
 
-        Raise InvalidWorkflow, ExecutionQueueFull, BadSource, DiskFailed, or UserError for invalid inputs.
+        The execution and its source tree are stored durably before this method returns. Raise InvalidWorkflow,
+        ExecutionQueueFull, BadSource, DiskFailed, or UserError for invalid inputs.
         """
         source = None if tree is None else await self.directories.store_source(tree)
         planned = await self._plan_document(submission.document)
@@ -247,7 +248,10 @@ class ExecutionService:
         return self.queries.get_view(id_)
 
     async def retry(self, id_: str, step: str | None) -> ExecutionView:
-        """Retry one step, or all failed and cancelled steps, in the same execution. Return once that is durable."""
+        """Retry one step, or all failed and cancelled steps, in the same execution.
+
+        Return once the retry has been committed to the journal.
+        """
         id_ = await self._resolve_for_command(id_)
         record, prepare = await commands.prepare_retry(self.engine.submissions, id_, step)
         if prepare is not None:
@@ -284,7 +288,7 @@ class ExecutionService:
                 f"{record.id} is paused by a disk error", "free some disk space; see the daemon's log for details"
             )
         if progress is not None and record.state in RUN_ENDED:
-            await progress.ended.wait()  # its last iteration has run, so a posted command would be ignored
+            await progress.ended.wait()  # the last iteration is over, so a new command would be ignored
         return record.id
 
 

@@ -99,7 +99,7 @@ class StepLogs:
             await writer.changed.wait()
 
     async def sweep(self, execution_exists: Callable[[str], bool]) -> int:
-        """Remove the logs of deleted executions and return the number of those executions."""
+        """Remove the logs of deleted executions. Return the number of executions whose logs were removed."""
         return await sweep(self._directory, execution_exists)
 
     async def trim(self, bytes_max: int, has_finished: Callable[[str], bool]) -> None:
@@ -149,7 +149,7 @@ def _log_write_error(path: Path, error: OSError) -> None:
 
 
 class ExecutionWatchers:
-    """An `ExecutionObserver` that notifies the watchers of an execution of the positions of changed steps."""
+    """An `ExecutionObserver` that tells an execution's watchers which steps changed, by position."""
 
     def __init__(self) -> None:
         self._changes: dict[str, ChangeNotifier[int]] = {}

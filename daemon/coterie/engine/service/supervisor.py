@@ -46,7 +46,7 @@ class ExecutionProgress:
 
 
 class ExecutionSupervisor:
-    """Runs executions in `nursery`. Cancelling it stops all steps; the executions resume at the next startup.
+    """Runs executions in `nursery`. Cancelling the nursery stops all steps, and the executions resume at next startup.
 
     Implements `ExecutionObserver`. `on_end` is called with the ID of each execution that finishes or is interrupted.
     """
@@ -130,7 +130,7 @@ class ExecutionSupervisor:
 
         try:
             if record.state in RUN_ENDED and prepare is None:
-                return True  # it finished before the disk error
+                return True  # the execution finished before the disk error
             await self._prepare_source(record)
             async with self._engine.hosting() as host:
                 await self._engine.submissions.run(record, host, begin)

@@ -180,7 +180,10 @@ class ExecutionTracer:
 
 
 def open_tracing(endpoint: str, resource: Mapping[str, str]) -> ExecutionTracer:
-    """Create a tracer that exports to `endpoint` with OTLP over HTTP. Raise TracingNotInstalled if it cannot."""
+    """Create a tracer that exports to `endpoint` with OTLP over HTTP.
+
+    Raise TracingNotInstalled if the OpenTelemetry packages cannot be imported.
+    """
     try:
         from opentelemetry.exporter.otlp.proto.http.trace_exporter import OTLPSpanExporter
         from opentelemetry.sdk.trace.export import BatchSpanProcessor

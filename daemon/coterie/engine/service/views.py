@@ -223,7 +223,10 @@ class ValidationView:
 
 
 def format_timestamp(ms: int | None) -> str | None:
-    """Format Unix milliseconds as RFC 3339. Whole seconds are cached, since an execution's timestamps share many."""
+    """Format Unix milliseconds as RFC 3339.
+
+    The text for each whole second is cached, because many timestamps of an execution fall in the same second.
+    """
     if ms is None:
         return None
     seconds, millis = divmod(ms, 1000)

@@ -24,7 +24,7 @@ TRACKED_STEPS_MAX: Final = 10_000
 
 TOKEN_LIMIT_KEY: Final = "max_tokens"
 REASONING_TOKEN_LIMIT_KEY: Final = "max_completion_tokens"
-"""The token limit's name for reasoning models. Their servers reject `max_tokens` with an error that names this key."""
+"""The token limit's key for reasoning models. Their servers reject `max_tokens` with an error that names this key."""
 
 _FENCE: Final = "```"
 _NO_LIMITS: Final = Budget.model_validate({})
@@ -145,7 +145,7 @@ class AiExecutor(StepExecutor[AiConfig]):
         return result
 
     def _get_usage(self, key: str) -> ModelUsage:
-        """Return the usage of the step's previous attempts. It is not persisted, so a restart resets the budget."""
+        """Return the usage of the step's previous attempts. Usage is not persisted, so a restart resets the budget."""
         return self._usage.get(key) or self._usage.put(key, ModelUsage())
 
     def _build_headers(self, config: AiConfig, key: str) -> dict[str, str]:
@@ -282,7 +282,7 @@ async def _build_failure(response: httpx.Response) -> StepFailed:
 
 
 def _parse_and_validate(text: str, schema: dict[str, Any]) -> tuple[Json, str]:
-    """Parse a response as JSON. Return the data and a one-line validation error, which is empty if it is valid."""
+    """Parse a response as JSON. Return the data and a one-line error, which is empty if the data is valid."""
     from coterie.engine.steps.schema_errors import find_schema_errors, summarize_errors
 
     try:

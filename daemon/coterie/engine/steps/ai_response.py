@@ -19,7 +19,10 @@ DONE: Final = "[DONE]"
 JsonObject = Mapping[str, Any]
 _LINE_END: Final = re.compile("\r\n|\r|\n")
 CHARS_PER_TOKEN: Final = 3
-"""Used if a server does not report token counts. English averages about four; three errs toward stopping early."""
+"""Used to estimate token counts if the server reports none.
+
+English averages about four characters per token. Three overestimates the usage, so a step stops early, not late.
+"""
 
 
 class EventTooLarge(ValueError):
@@ -100,7 +103,7 @@ class ChatCompletion:
 
 
 def build_malformed_error(problem: str, text: str) -> StepFailed:
-    """Build the error for a malformed response. It is retryable, since it may be a proxy's error page."""
+    """Build the error for a malformed response. The error is retryable, since a proxy may have sent an error page."""
     return StepFailed(f"the server's response {problem}", "server", detail=text[:DETAIL_CHARS_MAX])
 
 

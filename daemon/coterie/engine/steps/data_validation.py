@@ -88,7 +88,10 @@ class DataValidationExecutor(StepExecutor[DataValidationConfig]):
 
 
 def validate_with_model(name: str, data: Json) -> tuple[Json, list[dict[str, str]]]:
-    """Return the data as converted by the model, and its errors. Raise ConfigurationFailure if loading fails."""
+    """Return the data as converted by the model, and the validation errors.
+
+    Raise ConfigurationFailure if the model cannot be loaded.
+    """
     from coterie.engine.steps.schema_errors import ERRORS_MAX
 
     module, _, attribute = name.partition(":")

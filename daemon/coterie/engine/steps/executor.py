@@ -139,7 +139,10 @@ class Services(Protocol):
         ...
 
     async def run_function(self, function: Callable[..., Any], *args: Any, **kwargs: Any) -> Any:
-        """Call a function with the execution context set: async ones in this loop, others in a bounded thread pool."""
+        """Call a function with the execution context set.
+
+        Async functions run in this event loop. Other functions run in a bounded thread pool.
+        """
         ...
 
     @property
@@ -155,7 +158,10 @@ class Services(Protocol):
         ...
 
     async def wait_signal(self, call: StepCall[Any], name: str) -> Json:
-        """Return the data of the next signal named `name` that no other step has received, even if sent earlier."""
+        """Return the data of the next signal named `name` that no other step has received.
+
+        The signal may have been sent before this call.
+        """
         ...
 
     async def wait_until(self, call: StepCall[Any], seconds: float) -> None:
@@ -163,7 +169,10 @@ class Services(Protocol):
         ...
 
     async def wait_execution(self, id_: str) -> Mapping[str, Json]:
-        """Wait for another execution to finish and return its ID, state and outputs. Raise UserError if unknown."""
+        """Wait for another execution to finish and return its ID, state and outputs.
+
+        Raise UserError if the execution does not exist.
+        """
         ...
 
     async def run_workflow(self, call: StepCall[Any], workflow: Json, inputs: Mapping[str, Json]) -> Mapping[str, Json]:

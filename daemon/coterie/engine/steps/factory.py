@@ -185,7 +185,7 @@ def _check_class(type_: str, executor: object) -> None:
 @lru_cache(maxsize=1)
 def find_installed_types() -> Mapping[str, Any]:
     """Return the entry points of the step types provided by installed packages, without loading them."""
-    from importlib import metadata  # imported lazily: it takes as long as the rest of this module
+    from importlib import metadata  # imported lazily: it takes as long to load as the rest of this module
 
     return {entry.name: entry for entry in metadata.entry_points(group=ENTRY_POINTS)}
 

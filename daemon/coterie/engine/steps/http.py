@@ -284,7 +284,10 @@ async def _read_error_body(response: httpx.Response) -> str:
 
 
 def _read_retry_after_s(response: httpx.Response) -> float | None:
-    """Return the Retry-After delay. A date is compared with the `Date` header, since both use the server's clock."""
+    """Return the Retry-After delay.
+
+    If Retry-After is a date, it is compared with the `Date` header, since both come from the server's clock.
+    """
     header = response.headers.get("Retry-After")
     if header is None:
         return None

@@ -20,7 +20,7 @@ _CHILD_PREFIX: Final = f"step '{CHILD}': "
 
 
 class OpaqueIterable:
-    """An encoded value from a function process, such as a range or an array, that only such a process can iterate."""
+    """An encoded value, such as a range or an array, that came from a worker process and is iterable only there."""
 
     def __init__(self, document: Json) -> None:
         self.document = document

@@ -65,7 +65,7 @@ class ProcessConfig(BaseModel):
 
 
 class ProcessExecutor(StepExecutor[ProcessConfig]):
-    """Calls a function in this process or, with `EngineSettings.isolate_functions`, in a separate one."""
+    """Calls a function in this process or, with `EngineSettings.isolate_functions`, in a worker process."""
 
     config_model: ClassVar[type[BaseModel]] = ProcessConfig
     raw_fields: ClassVar[frozenset[str]] = frozenset({"expression"})
@@ -74,7 +74,7 @@ class ProcessExecutor(StepExecutor[ProcessConfig]):
     async def execute(self, call: StepCall[ProcessConfig]) -> Json:
         """Call the function or evaluate the expression, and return the result.
 
-        Exceptions from the function propagate. Raise ConfigurationFailure if it cannot be found or called.
+        Exceptions from the function propagate. Raise ConfigurationFailure if the function cannot be found or called.
         """
         config = call.config
         if config.expression is not None:
@@ -180,7 +180,11 @@ def _get_result(call: StepCall[ProcessConfig], step: str) -> Json:
 
 
 def _collect_results(call: StepCall[ProcessConfig]) -> dict[str, Json]:
-    """Return the results to send to a worker: those referenced by the arguments, or else those of all dependencies."""
+    """Return the step results to send to a worker.
+
+    If the step has explicit arguments, only the results that they reference are sent. Otherwise the results of all
+    dependencies are sent.
+    """
     config = call.config
     if config.args is None and config.kwargs is None:
         return dict(call.results)

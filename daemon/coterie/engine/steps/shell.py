@@ -105,8 +105,8 @@ class ShellExecutor(StepExecutor[ShellConfig]):
     async def execute(self, call: StepCall[ShellConfig]) -> Json:
         """Run the script and return its result.
 
-        Raise ExitFailed, with the end of stderr, if it fails. Raise ConfigurationFailure if the program or the working
-        directory does not exist.
+        If the script fails, raise ExitFailed with the end of stderr. Raise ConfigurationFailure if the program or the
+        working directory does not exist.
         """
         config = call.config
         if self._spawner is None:
@@ -211,7 +211,11 @@ class _ScriptOutput:
 
 
 def resolve_cwd(context: ExecutionContext, cwd: str | None) -> Path:
-    """Return a step's working directory, relative to the source tree, the execution's directory or the current one."""
+    """Return a step's working directory.
+
+    `cwd` is relative to the first of these that is set: the source tree, the execution's working directory, and this
+    process's current directory.
+    """
     base = context.source_dir or context.work_dir or Path(os.getcwd())
     return base / cwd if cwd else base
 

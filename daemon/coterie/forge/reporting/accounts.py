@@ -29,8 +29,9 @@ class ReportingAccounts:
     _apis: BoundedCache[tuple[str, str], GitHubApi] = field(default_factory=lambda: BoundedCache(TOKENS_MAX, lru=False))
 
     async def get_sender(self, owner: Owner, commit: Commit) -> ReportSender | None:
-        """Return the sender for a commit, or None if `owner` does not own its repository. Raise UserError on
-        failure.
+        """Return the sender for a commit, or None if `owner` does not own the commit's repository.
+
+        Raise UserError on failure.
         """
         name = commit.repository.partition("/")[0].lower()
         if (commit.host, name) != (owner.host.name, owner.name.lower()):

@@ -141,7 +141,7 @@ class CommitReporter:
 
 @dataclass(frozen=True, slots=True)
 class ReportingSettings:
-    """`owners` as written in the settings, and `app` if reports are sent as a GitHub App."""
+    """The reporting settings. `owners` are as written by the user. `app` is set to report as a GitHub App."""
 
     owners: tuple[str, ...]
     app: AppKey | None
@@ -163,8 +163,9 @@ class CommitReportingService:
             log.warning("commit reporting is disabled", reason=error.message, hint=error.hint)
 
     async def _run_reporters(self, http: httpx.AsyncClient) -> None:
-        """Run the reporters. Each owner has a separate singleton task, because members may configure different
-        owners.
+        """Run the reporters.
+
+        Each owner has a separate singleton task, because members may configure different owners.
         """
         accounts = ReportingAccounts(http, os.environ, self._settings.app)
         owners = [parse_owner(name, os.environ) for name in self._settings.owners]

@@ -16,7 +16,7 @@ from coterie_protocols.scheduling.run import Run
 from coterie_protocols.scheduling.step_records import Annotation
 
 JOBS_MAX: Final = 20
-"""A run with more jobs gets a single status, because GitHub allows only 500 writes per hour."""
+"""The maximum number of per-job statuses. A larger run gets one status, as GitHub allows only 500 writes per hour."""
 DESCRIPTION_CHARS_MAX: Final = 140
 CONTEXT_CHARS_MAX: Final = 200
 MARKDOWN_CHARS_MAX: Final = 60_000
@@ -44,7 +44,7 @@ class Commit:
 
     @property
     def file(self) -> str:
-        """The workflow's file name. Unlike its title, this is the same for every run."""
+        """The workflow's file name. Unlike the workflow's title, it is the same for every run."""
         return self.workflow.rpartition("/")[2]
 
 
@@ -59,7 +59,10 @@ class JobReport:
 
 
 def find_pushed_commit(run: Run, runs: RunQueries) -> Commit | None:
-    """Return the commit whose push triggered the run (or the original of a rerun), or None if no push did."""
+    """Return the commit whose push triggered the run, or None if the run was not triggered by a push.
+
+    For a rerun, return the commit of the original run.
+    """
     original = runs.get_original(run)
     if original.submission is None or (trigger_key := original.submission.op.trigger_key) is None:
         return None

@@ -72,8 +72,9 @@ class CommitStatusSender:
             await self.api.send("POST", f"/repos/{commit.repository}/statuses/{commit.sha}", body)
 
     async def _write_summary_comment(self, run_report: RunReport) -> str:
-        """Create or update the summary comment. Return its URL, or an empty string if it is unnecessary or
-        forbidden.
+        """Create or update the summary comment.
+
+        Return its URL, or an empty string if no comment is needed or the token may not write one.
         """
         is_finished = run_report.run.ended_at is not None
         if self.api.host.kind != "github" or not is_finished:

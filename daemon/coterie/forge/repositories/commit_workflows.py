@@ -1,4 +1,4 @@
-"""The workflows in a commit: starting those that match a push, and registering those on the default branch."""
+"""Starts the workflows in a pushed commit that match the push, and registers the default branch's workflows."""
 
 import hashlib
 import secrets
@@ -90,9 +90,9 @@ class CommitWorkflows:
         return shorten_name(f"{self.canonical_name or self.name}:{path}")
 
     async def register(self, commit: str) -> None:
-        """Register the workflows in `commit` that have triggers outside COMMIT_EVENTS, and unregister the removed ones.
+        """Register the workflows in `commit` that have triggers outside COMMIT_EVENTS.
 
-        `commit` is the head of the default branch.
+        `commit` is the head of the default branch. Workflows that have been removed from it are unregistered.
         """
         author = get_string_at(await read_commit(self.repository, commit), "author", "name")
         ref = BRANCH + self.default_branch

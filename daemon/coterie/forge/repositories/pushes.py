@@ -16,7 +16,7 @@ from coterie_protocols.workflow.model import Json
 
 EMPTY_TREE: Final = "4b825dc642cb6eb9a060e54bf8d69288fbee4904"
 TAGS_PER_PUSH_MAX: Final = 3
-"""If more tags appear at once, they trigger nothing: the repository's history was probably fetched."""
+"""If more tags than this appear at once, they trigger nothing: the repository's history was probably fetched."""
 BRANCH: Final = "refs/heads/"
 TAG: Final = "refs/tags/"
 
@@ -36,7 +36,7 @@ class Push:
 
 
 async def read_refs(repository: GitRepository) -> Refs:
-    """Return the commits of all branches and tags. Raise GitReadError on failure or if there are too many to watch."""
+    """Return the commits of all branches and tags. Raise GitReadError on failure or if there are too many refs."""
     ref_format = "%(refname)%00%(objectname)%00%(*objectname)"
     listing = await repository.run_git("for-each-ref", f"--count={REFS_MAX + 1}", f"--format={ref_format}", BRANCH, TAG)
     refs = await trio.to_thread.run_sync(_parse_refs, listing)  # parsing can be slow
@@ -99,8 +99,9 @@ async def read_push(repository: GitRepository, ref: str, old: Refs, new: Refs) -
 async def _list_changed_paths(
     repository: GitRepository, before: str, after: str, created: bool, commits: list[str]
 ) -> tuple[str, ...]:
-    """Return the paths that differ between two commits. A new branch is compared with its oldest new commit's
-    parent.
+    """Return the paths that differ between two commits.
+
+    A new branch is compared with the parent of its oldest new commit.
     """
     if created:
         base = await repository.query_line("rev-parse", "--verify", "-q", f"{commits[-1]}^") if commits else after

@@ -183,8 +183,9 @@ async def derive_repository_name(repository: GitRepository) -> str:
 
 
 async def find_default_branch(repository: GitRepository, refs: Refs) -> str:
-    """Return the branch that a new clone would check out: HEAD of a bare repository, or the origin's HEAD of a
-    clone.
+    """Return the branch that a new clone would check out.
+
+    For a bare repository, this is HEAD. For a clone, it is the HEAD of `origin`.
     """
     bare = await repository.is_bare()
     if not bare and (remote := await repository.query_line("symbolic-ref", "-q", "refs/remotes/origin/HEAD")):

@@ -128,7 +128,10 @@ def _build_service_error(response: ApiResponse) -> ActionsServiceError:
 
 
 def _parse_expiry(token: str, now_s: float) -> float:
-    """Return the expiry time of a JSON Web Token, or `now_s` if it has none, so that it is renewed on every use."""
+    """Return the expiry time of a JSON Web Token.
+
+    If the token has none, return `now_s`, so that the token is renewed on every use.
+    """
     try:
         payload = token.split(".")[1]
         return float(json.loads(base64.urlsafe_b64decode(payload + "=" * (-len(payload) % 4)))["exp"])

@@ -83,7 +83,7 @@ class RunnerAutoscaler:
         )
 
     def record_wait_reason(self, reason: str) -> None:
-        """Record why the queue cannot be listened to yet."""
+        """Record why this machine cannot listen to the queue yet."""
         if reason != self._problem:
             log.info("waiting for another listener to release the queue", queue=self._name_prefix, reason=reason)
         self._problem = reason

@@ -37,9 +37,10 @@ PHASES: Final[Mapping[RunStatus, Phase]] = {
 
 
 class ClusterProvisioner:
-    """The runners of one queue, on members that have its runner program. Their names start with `name_prefix`.
+    """The runners of one queue, hosted on members that have the runner program.
 
-    Their runs are indexed by the week in which they started, because the clock retains all past runs.
+    Runner names start with `name_prefix`. The runners' runs are indexed by the week in which they started, because the
+    clock retains all past runs.
     """
 
     def __init__(
@@ -54,8 +55,9 @@ class ClusterProvisioner:
         """A cache of finished runners, whose phase cannot change."""
 
     def get_capacity(self) -> RunnerCapacity:
-        """Return the slots of online members that can host a runner, and the number of other jobs competing for
-        them.
+        """Return the slots of the online members that can host a runner.
+
+        The result includes the number of other jobs that compete for those slots.
         """
         replica = self._peer.replica
         hosts = [peer for peer in replica.members if self._can_host_runner(peer)]
@@ -108,7 +110,7 @@ class ClusterProvisioner:
         return name_and_phase
 
     def find_stranded(self) -> Sequence[str]:
-        """Return the runners submitted by members that are offline. Their plans may be unavailable as a result."""
+        """Return the runners submitted by members that are now offline. The plans of such runs may be unavailable."""
         live = [run for run in self._iter_recent_runs() if run.id not in self._finished]
         orphaned = [
             run for run in live if run.origin and not self._peer.replica.members.is_online(run.origin.submitter)
@@ -116,8 +118,9 @@ class ClusterProvisioner:
         return [name for name, phase in map(self._read_phase, orphaned) if phase in ACTIVE_PHASES]
 
     async def start(self, name: str, start: RunnerLaunch) -> None:
-        """Submit the runner's run, with its secret sealed for members that have the work role. Raise UserError on
-        failure.
+        """Submit the runner's run, with its secret sealed for members that have the work role.
+
+        Raise UserError on failure.
         """
         request = SubmitRequest(
             file=FILE,

@@ -16,7 +16,7 @@ Phase = Literal["waiting", "running", "success", "failure", "stopped"]
 ACTIVE_PHASES: Final = ("waiting", "running")
 
 STARTS_MAX: Final = 32
-"""The maximum number of runners started per reconciliation. Any others are started by the next one."""
+"""The maximum number of runners started per reconciliation. The rest are started by later reconciliations."""
 SURPLUS_S: Final = 30.0
 """How long an idle runner is retained in case another job arrives."""
 BACKOFF_S_MAX: Final = 300.0
@@ -126,7 +126,7 @@ class Fleet:
         return ScalingDecision(surplus=tuple(idle[:excess]))
 
     def get_deadline(self, now: float) -> float:
-        """Return when a reconciliation could next give a different result without an update, or infinity if never."""
+        """Return the next time at which a timer may change the scaling decision, or infinity if no timer is pending."""
         times = [self._backoff_until] if self._backoff_until > now else []
         if self._surplus_since is not None and self._surplus_since + SURPLUS_S > now:
             times.append(self._surplus_since + SURPLUS_S)
@@ -158,7 +158,7 @@ class Fleet:
             if runners[name] == "success" and had_job:
                 self._reset_failures()
                 if name not in self._done:
-                    # The queue reports this later, at the latest on the next poll.
+                    # The queue reports the lower demand only later, at the latest on the next poll.
                     self.demand = max(0, self.demand - 1)
             elif runners[name] != "stopped":
                 self.record_failure(now)

@@ -45,7 +45,7 @@ class PolledJobQueue:
 
     @asynccontextmanager
     async def open_session(self) -> AsyncGenerator[QueueUpdate]:
-        """Poll once. Concurrent listeners are harmless: existing runners are counted, so none is duplicated."""
+        """Poll once. Concurrent listeners are harmless: each counts the existing runners before starting more."""
         yield await self._poll()
 
     async def receive(self, capacity: int) -> QueueUpdate | None:

@@ -65,7 +65,7 @@ def parse_assigned_jobs(statistics: Any) -> int:
 
 
 def _count_newly_assigned(by_type: Mapping[str, list[Mapping[str, Any]]]) -> int:
-    """Count the jobs that a message assigns. Its statistics may not include them yet."""
+    """Count the jobs that a message assigns. The message's statistics may not include these jobs yet."""
     completed = {job["runnerRequestId"] for job in by_type.get("JobCompleted", [])}
     return len({job["runnerRequestId"] for job in by_type.get("JobAssigned", [])} - completed)
 

@@ -32,7 +32,7 @@ class JobQueue(Protocol):
     """Whether updates name the runners that take jobs."""
 
     def open_session(self) -> AbstractAsyncContextManager[QueueUpdate]:
-        """Start listening and yield the initial state of the queue. Wait if another listener holds it."""
+        """Start listening and yield the initial state of the queue. Wait while another listener holds the queue."""
         ...
 
     async def receive(self, capacity: int) -> QueueUpdate | None:
@@ -63,7 +63,7 @@ class RunnerBackend(Protocol):
         ...
 
     def get_phases(self) -> Mapping[str, Phase]:
-        """Return the phase of each runner of this queue, whichever member requested it. Old ones may be omitted."""
+        """Return the phase of each runner of this queue, whichever member requested it. Old runners may be omitted."""
         ...
 
     def find_stranded(self) -> Sequence[str]:

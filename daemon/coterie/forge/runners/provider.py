@@ -58,7 +58,7 @@ class RunnerProvider:
         return token
 
     async def run(self, http: httpx.AsyncClient) -> None:
-        """Provide runners until cancelled. Raise UserError if that is impossible or not allowed."""
+        """Provide runners until cancelled. Raise UserError if this machine cannot or may not provide them."""
         while True:
             token = await self.require_token(http)
             try:
@@ -70,8 +70,9 @@ class RunnerProvider:
             # the old token has expired and a new one is available
 
     async def unregister_runners(self) -> None:
-        """Unregister this queue's runners. Call this only if they all exit with this process. Raise UserError on
-        failure.
+        """Unregister this queue's runners. Raise UserError on failure.
+
+        Call this only if all of the runners exit with this process.
         """
         if self._queue is not None:
             for runner in await self._queue.list_runners():

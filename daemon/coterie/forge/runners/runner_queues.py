@@ -24,13 +24,16 @@ SINGLETON_PREFIX = "github-runners/"
 RETRY_DELAY_S = 60.0
 """The delay after this machine fails to listen to a queue. Another member can take over in the meantime."""
 
-NO_CAPACITY_MESSAGE = "no online member has the runner program, slots and a policy that allows it: see `runner_dir`"
+NO_CAPACITY_MESSAGE = (
+    "no online member can host a runner: a host needs the runner program (see `runner_dir`), slots, and a policy that "
+    "allows runners"
+)
 
 log = structlog.get_logger(__name__)
 
 
 class RunnerQueues(Collector):
-    """The runner queues in this machine's settings, served together with other members that configure the same ones."""
+    """The runner queues in this machine's settings. Members that configure the same queue serve it together."""
 
     def __init__(
         self,
@@ -71,8 +74,9 @@ class RunnerQueues(Collector):
                 await trio.sleep(RETRY_DELAY_S)
 
     async def _check_prerequisites(self, provider: RunnerProvider, http: httpx.AsyncClient) -> None:
-        """Raise UserError if this machine could not serve the queue, so that another member takes the singleton
-        task.
+        """Raise UserError if this machine cannot serve the queue.
+
+        This leaves the singleton task to another member.
         """
         await provider.require_token(http)
         replica = self._peer.replica

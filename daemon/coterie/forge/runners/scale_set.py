@@ -85,7 +85,7 @@ class ScaleSet:
                 await self._close()
 
     async def receive(self, capacity: int) -> QueueUpdate | None:
-        """Wait for a message, acquire the jobs that it offers, and only then acknowledge it."""
+        """Wait for a message, acquire the jobs that it offers, and only then acknowledge the message."""
         params: Params = {"lastMessageId": self._session.last_message} if self._session.last_message else {}
         headers = {"Accept": f"application/json; api-version={API_VERSION}", "X-ScaleSetMaxCapacity": str(capacity)}
         response = await self._request_queue("GET", "", params, headers)

@@ -45,7 +45,7 @@ class RunnerScope:
 
     @property
     def web(self) -> str:
-        """The scope's web URL, which runners use to identify it."""
+        """The scope's web URL, by which runners identify the scope."""
         return f"{self.host.web}/{self.name}"
 
 
@@ -64,7 +64,7 @@ class RunnerConfig:
     allows_public: bool = False
 
     def build_name_prefix(self, coterie_id: str, environment: Mapping[str, str] = MappingProxyType({})) -> str:
-        """Return the prefix of the names of all these runners. `coterie_id` makes it unique to one coterie."""
+        """Return the name prefix of this configuration's runners. `coterie_id` makes it unique to one coterie."""
         text = f"{coterie_id}\n{parse_scope(self.owner, environment)}\n{self.label}".lower()
         return f"{PREFIX}-{hashlib.sha256(text.encode()).hexdigest()[:PREFIX_HASH_CHARS]}-"
 
@@ -99,7 +99,7 @@ async def require_private(scope: RunnerScope, api: "GitHubApi", group: int = DEF
 
 
 async def _allows_public_repositories(scope: RunnerScope, api: "GitHubApi", group: int) -> bool:
-    """Return whether public repositories may use a runner group. An unlisted group is assumed to allow them."""
+    """Return whether public repositories may use a runner group. Return True if the group is not listed."""
     groups = await api.list_all(
         f"{scope.path}/actions/runner-groups",
         lambda runner_group: (runner_group["id"], bool(runner_group.get("allows_public_repositories", True))),

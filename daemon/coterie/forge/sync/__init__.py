@@ -1,5 +1,5 @@
-"""Synchronization with repositories on a forge, on behalf of all members, so that their tagged workflows run in the
-coterie.
+"""Synchronization of forge repositories, so that their tagged workflows run in the coterie.
 
-A tag only requests a run. Nothing runs unless this machine's policy allows it.
+For each owner, one member synchronizes on behalf of all. A tag only requests a run: nothing runs unless this machine's
+policy allows it.
 """

@@ -31,7 +31,7 @@ class FetchState:
 
 @dataclass(slots=True)
 class RepositoryFetcher:
-    """The fetcher of repositories, with the result of each one's last sync by hosted name."""
+    """Fetches and syncs repositories. `states` holds the result of each repository's last sync, by hosted name."""
 
     mirrors: Mirrors
     repository_sync: RepositorySync

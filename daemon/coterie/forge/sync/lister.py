@@ -1,4 +1,4 @@
-"""Listing of an owner's repositories, with whether each has tagged workflows."""
+"""Lists an owner's repositories, and reports which of them have tagged workflows."""
 
 from collections.abc import Awaitable, Callable, Sequence
 from dataclasses import dataclass, field

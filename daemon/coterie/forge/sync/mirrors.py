@@ -42,15 +42,17 @@ class RemoteRepository:
 
     @property
     def hosted_name(self) -> str:
-        """The lower-case name including the host, such as `github.com/acme/app`, as used in policies and secret
-        bindings.
+        """The lowercase name including the host, such as `github.com/acme/app`.
+
+        Policies and secret bindings use this name.
         """
         return f"{self.host.name}/{self.full_name}".lower()
 
     @property
     def canonical_name(self) -> str:
-        """The name in the coterie. On github.com it equals the name of a watched clone, so both count as one
-        repository.
+        """The repository's name in the coterie.
+
+        On github.com, a watched clone has the same name, so the clone and the original count as one repository.
         """
         return self.full_name if self.host.name == "github.com" else self.hosted_name
 
@@ -62,7 +64,10 @@ class Mirrors:
     directory: Path
 
     async def fetch(self, repository: RemoteRepository, token: Token | None) -> GitRepository:
-        """Fetch all branches and tags into the repository's mirror, and return it. Raise GitReadError on failure."""
+        """Fetch all branches and tags into the repository's mirror and return the mirror.
+
+        Raise GitReadError on failure.
+        """
         if not all(_NAME.fullmatch(name) and name.strip(".") for name in (repository.owner, repository.name)):
             raise GitReadError(f"invalid repository name {repository.full_name!r}", "rename the repository")
         git_dir = (
@@ -101,13 +106,14 @@ class Mirrors:
         return GitRepository(git_dir)
 
     def prune_unused(self, before_s: float) -> None:
-        """Delete the mirrors not fetched since the Unix time `before_s`. They can be fetched again. Raise
-        DiskFailed.
+        """Delete the mirrors that have not been fetched since the Unix time `before_s`.
+
+        A deleted mirror is fetched again when needed. Raise DiskFailed on a disk error.
         """
         with translate_disk_errors(self.directory):
             for git_dir in self.directory.glob("*/*/*.git"):
                 if git_dir.stat().st_mtime < before_s:
-                    # atomic, so a concurrent fetch never sees a partial mirror.
+                    # Renaming is atomic, so a concurrent fetch never sees a partial mirror.
                     git_dir.rename(git_dir.with_suffix(_DELETED_SUFFIX))
             for deleted_dir in self.directory.glob(f"*/*/*{_DELETED_SUFFIX}"):
                 remove_tree(deleted_dir)

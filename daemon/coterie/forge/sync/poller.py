@@ -89,8 +89,9 @@ class OwnerPoller:
             self.access_errors = REJECTIONS_MAX
 
     async def poll(self, http: httpx.AsyncClient) -> float:
-        """List the repositories and sync those that changed. Return the seconds to wait if rate limited, otherwise
-        0.
+        """List the repositories and sync those that changed.
+
+        Return the seconds to wait if the rate limit was exceeded, otherwise 0.
         """
         problem, wait_s, is_denied = "", 0.0, False
         try:
@@ -111,9 +112,9 @@ class OwnerPoller:
         self.problem = problem
 
     async def handle_push(self, payload: Mapping[str, Any]) -> None:
-        """Sync the repository named in a webhook delivery if it belongs to this owner, even if another member polls.
+        """Sync the repository named in a webhook delivery, if the repository belongs to this owner.
 
-        If this fails, the next poll picks up the push.
+        The sync runs even if another member is the poller. If it fails, the next poll picks up the push.
         """
         repository_payload = payload["repository"]
         fields = {key: str(repository_payload.get(key, "")) for key in ("full_name", "html_url", "default_branch")}
@@ -164,8 +165,9 @@ class OwnerPoller:
                     nursery.start_soon(self._sync_repository, api, summary, limit)
 
     async def _release_others(self, active: Sequence[RemoteRepository]) -> None:
-        """Release the repositories that were deleted, archived or renamed, lost their tags, or are no longer
-        allowed.
+        """Release the owner's repositories that are not in `active`.
+
+        These were deleted, archived or renamed, have no tagged workflows left, or are no longer allowed.
         """
         prefix_by_name = {remote.hosted_name: build_name_prefix(remote.canonical_name) for remote in active}
         self.fetcher.release(

@@ -27,10 +27,10 @@ def targets_coterie(text: str) -> bool:
 
 @dataclass(slots=True)
 class RepositorySync:
-    """The handling of a freshly fetched mirror. `allow` comes from the policy; commits are archived in `staging_dir`.
+    """Syncs freshly fetched mirrors. `allow` comes from the policy. Commits are archived in `staging_dir`.
 
-    Refs are recorded in the clock only after their runs are, and each run has a trigger key for its push or scheduled
-    time. A member that takes over therefore misses nothing, and repeated work has no effect.
+    A ref is recorded in the clock only after its runs have been recorded, and each run has a trigger key for its push
+    or scheduled time. A member that takes over therefore misses nothing, and repeated work has no effect.
     """
 
     peer: Peer
@@ -75,10 +75,10 @@ class RepositorySync:
             await self.peer.write_notes(topic, {ref: commit})
 
     async def sync(self, repository: RemoteRepository, mirror: GitRepository, *, is_leader: bool = True) -> None:
-        """Start workflows for pushes that no member has handled yet. If `is_leader`, also update the registered
-        workflows.
+        """Start workflows for pushes that no member has handled yet.
 
-        Raise UserError on failure. Whatever failed is retried on the next poll.
+        If `is_leader` is true, also update the registered workflows. Raise UserError on failure. Whatever failed is
+        retried on the next poll.
         """
         recorded = self.peer.replica.coterie.get_notes(build_repository_topic(repository.hosted_name))
         changes = compare_refs(

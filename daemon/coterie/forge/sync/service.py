@@ -44,7 +44,10 @@ log = structlog.get_logger(__name__)
 
 @dataclass(frozen=True, slots=True)
 class ForgeSyncSettings:
-    """`owners` as written in the settings, `allow` from the policy, and `webhook` as HOST:PORT or empty."""
+    """The sync settings. `owners` are as written by the user, and `allow` comes from the policy.
+
+    `webhook` is HOST:PORT, or empty if the webhook is disabled.
+    """
 
     owners: tuple[str, ...]
     allow: tuple[str, ...]
@@ -102,7 +105,7 @@ class ForgeSync:
             nursery.start_soon(self._listen)
 
     async def _unregister_stale(self) -> None:
-        """Unregister the workflows that this member registered for owners that it no longer watches."""
+        """Unregister the workflows that this member registered for owners that are no longer watched here."""
         me = self._peer.replica.me
         try:
             await self._fetcher.repository_sync.unregister(

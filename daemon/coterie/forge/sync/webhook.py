@@ -53,8 +53,9 @@ class WebhookServer:
     _wakeup: trio.Event = field(default_factory=trio.Event)
 
     async def run(self, host: str, port: int, task_status: trio.TaskStatus[int] = trio.TASK_STATUS_IGNORED) -> None:
-        """Serve until cancelled, and report the port through `task_status`. Raise OSError if the address cannot be
-        bound.
+        """Serve until cancelled, and report the port through `task_status`.
+
+        Raise OSError if the address cannot be bound.
         """
         listeners = await trio.open_tcp_listeners(port, host=host)
         task_status.started(listeners[0].socket.getsockname()[1])

@@ -64,7 +64,7 @@ class LocalRun:
         return (self.directory / RUN_FILE).is_file()
 
     def find_step_log(self, step: str, attempt: int | None) -> Path:
-        """Return the log of one attempt of a `coterie: 1` step, by default the last. Raises NotFound."""
+        """Return the log of a `coterie: 1` step's attempt, by default the last. Raise NotFound if there is no log."""
         logs = (self.directory / LOGS / self.id).glob("*.log")
         attempts = {int(path.name.split(".")[-2]): path for path in logs if path.name.startswith(f"{step}.")}
         path = attempts.get(attempt or max(attempts, default=0))
@@ -75,7 +75,7 @@ class LocalRun:
 
 @contextmanager
 def lock_run(directory: Path, run_id: str) -> Generator[None]:
-    """Prevent other processes from resuming a GitHub Actions run. Raises UserError if one is running it."""
+    """Prevent other processes from resuming a GitHub Actions run. Raise UserError if the run is already locked."""
     path = directory / _LOCK
     with translate_disk_errors(path):
         file = os.open(path, os.O_RDWR | os.O_CREAT | os.O_CLOEXEC, 0o600)
@@ -89,7 +89,10 @@ def lock_run(directory: Path, run_id: str) -> Generator[None]:
 
 
 def get_runs_dir() -> Path:
-    """Return the parent of all run directories: in the state directory or, if that is read-only, a temporary one."""
+    """Return the parent of all run directories.
+
+    It is in the state directory or, if the state directory is read-only, in a temporary directory.
+    """
     default_dir = get_user_data_dir()
     use_default = os.environ.get("XDG_STATE_HOME") or (get_home_dir() != NO_HOME and is_writable_dir(default_dir))
     return (default_dir if use_default else _ensure_temporary_dir()) / "local"
@@ -150,7 +153,10 @@ def prune_runs() -> None:
 
 
 def write_run_metadata(directory: Path, execution: str, ended: bool, summary: Mapping[str, Any] | None = None) -> None:
-    """Record the run's ID, whether it finished successfully, and its summary. None keeps the existing summary."""
+    """Record the run's ID, whether it finished successfully, and its summary.
+
+    If `summary` is None, the existing summary is kept.
+    """
     if summary is None:
         existing = _read_metadata(directory)
         summary = {} if existing is None else existing.summary

@@ -90,7 +90,7 @@ class SavedRun:
         self._append({"status": status})
 
     def find_log(self, job: str, attempt: int | None) -> Path:
-        """Return the log of one attempt of a job, by default the last. Raises NotFound."""
+        """Return the log of one attempt of a job, by default the last. Raise NotFound if there is no log."""
         record: StartedJob | SavedJob | None = self.running.get(job)
         if record is None or attempt not in (None, record.attempt):
             record = self.jobs.get(job) if attempt is None else self.results.get((job, attempt))

@@ -32,7 +32,10 @@ _UNREADABLE: Final = cast("RunStatus", "unreadable")
 
 
 def describe_run(run: LocalRun) -> LocalRunDocument:
-    """Describe a run. A run that was killed is `cancelled`, as are its unfinished jobs. Raises UserError."""
+    """Describe a run. Raise UserError if the run is unreadable.
+
+    A killed run and its unfinished jobs are reported as `cancelled`.
+    """
     stored, document = load_run(run.directory), describe_unreadable_run(run)
     modified_at = document["submitted_at"]
     status = cast("RunStatus | None", stored.status) or ("running" if run.is_running() else "cancelled")
@@ -70,7 +73,10 @@ def describe_unreadable_run(run: LocalRun) -> LocalRunDocument:
 
 
 def describe_steps(run: LocalRun, summaries: bool) -> RunStepsDocument:
-    """Describe the steps of finished jobs, except those inside composite actions. Raises UserError."""
+    """Describe the steps of finished jobs, except steps inside composite actions.
+
+    Raise UserError if the run is unreadable.
+    """
     jobs = (job for job in load_run(run.directory).jobs.values() if job.steps)
     return {
         "jobs": [{"id": job.id, "steps": list(_describe_steps(run, job, summaries)), "missing": ""} for job in jobs],
@@ -100,7 +106,10 @@ def _describe_job(run: LocalRun, job: SavedJob | StartedJob, is_run_active: bool
 
 
 def _describe_steps(run: LocalRun, job: SavedJob, summaries: bool) -> Iterator[StepDocument]:
-    """Only durations are stored, so each step is taken to start when the previous one ends."""
+    """Describe a job's steps.
+
+    Only durations are stored, so each step is assumed to start when the previous one ends.
+    """
     started_at = _read_start_time(run, job.log) or ""
     for number, step in enumerate((step for step in job.steps if len(step.path) == 1), 1):
         ended_at = _add_seconds(started_at, step.seconds) if started_at else ""

@@ -41,7 +41,10 @@ class DeliveryError(UserError):
 
 
 async def send_notification(target: NotificationTarget, message: Notification) -> str:
-    """Send a message, with retries, and return the response status. Raise UserError, with secrets redacted."""
+    """Send a message, with retries, and return the response status.
+
+    Raise UserError on failure. Secrets are redacted from the error.
+    """
     if target.problem is not None:
         raise target.problem
     if target.is_webhook:

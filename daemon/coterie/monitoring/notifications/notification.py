@@ -17,7 +17,7 @@ HOURLY_MESSAGES_MAX: Final = 20
 
 @dataclass(frozen=True, slots=True)
 class FailedJob:
-    """A failed job, with its first failed step and either the error that it reported or its last lines of output."""
+    """A failed job and its first failed step, with the step's error message or its last lines of output."""
 
     job: str
     machine: str

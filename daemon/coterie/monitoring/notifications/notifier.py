@@ -46,7 +46,7 @@ BACKOFF_S: Final = 60.0
 """How long this member leaves a target to other members after a failed delivery. It doubles with each failure."""
 BACKOFF_S_MAX: Final = 900.0
 RECENT_MS: Final = 3 * DAY_MS
-"""The maximum age of a change that is still sent after all members missed it."""
+"""The maximum age at which a change that all members missed is still sent."""
 NOTE_ATTEMPTS_MAX: Final = 3
 NOTE_RETRY_S: Final = 10.0
 SINCE_KEY: Final = "since"
@@ -116,7 +116,7 @@ class Notifier:
                     await self._notify_until_failure()
                 finally:
                     self.is_leader = False
-                    self._pending.clear()  # the next holder recomputes them
+                    self._pending.clear()  # the next holder recomputes the pending changes
             if self.problem:
                 await trio.sleep(backoff_s)
                 backoff_s = increase_backoff(backoff_s, BACKOFF_S, BACKOFF_S_MAX)

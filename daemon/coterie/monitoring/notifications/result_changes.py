@@ -49,7 +49,10 @@ def build_subject(origin: RunOrigin) -> WorkflowSubject:
 
 
 class NotificationFilter(NamedTuple):
-    """Patterns that select the workflows to notify about. `*` matches any text, and no patterns match everything."""
+    """Patterns that select the workflows to notify about.
+
+    `*` matches any text. An empty tuple of patterns matches everything.
+    """
 
     repositories: tuple[str, ...] = ()
     refs: tuple[str, ...] = ()

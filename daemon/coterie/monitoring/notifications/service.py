@@ -30,8 +30,9 @@ log = structlog.get_logger(__name__)
 
 
 class NotificationService:
-    """The service that notifies targets of failed and fixed workflows. Its status also includes the views from
-    `pings`.
+    """The service that notifies targets of failed and fixed workflows.
+
+    Its status also includes the views that `pings` returns.
     """
 
     def __init__(

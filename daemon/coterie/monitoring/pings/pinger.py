@@ -15,7 +15,7 @@ from coterie.system.wall_clock import unix_ms
 from coterie_protocols.errors import UserError
 
 QUEUED_PINGS_MAX: Final = 100
-"""The queue size for an unresponsive service. Further pings are dropped."""
+"""The maximum number of pings queued for an unresponsive service. Further pings are dropped."""
 
 log = structlog.get_logger(__name__)
 

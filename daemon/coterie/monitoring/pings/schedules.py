@@ -15,7 +15,7 @@ from coterie_protocols.scheduling.run import Run
 from coterie_protocols.scheduling.workflow_starter import SCHEDULE
 
 EVENT_AGE_MS_MAX: Final = 15 * 60 * 1000
-"""Older events come from history that was just synchronized, and must not count as heartbeats."""
+"""The maximum age of an event that is pinged. Older events come from synchronized history and are not heartbeats."""
 EVENTS: Final[Mapping[str, PingEvent]] = {"running": "start", "success": "success", "failure": "failure"}
 SEEN_EVENTS_MAX: Final = 10_000
 
@@ -44,7 +44,10 @@ class ScheduledRunTracker:
     _seen: BoundedCache[tuple[RunId, PingEvent], None] = field(default_factory=lambda: BoundedCache(SEEN_EVENTS_MAX))
 
     def detect_event(self, id_: RunId, now_ms: int) -> ScheduledRunEvent | None:
-        """Return the unreported event of a changed run, if any. Cancelled runs have none, so the monitor times out."""
+        """Return the unreported event of a changed run, if any.
+
+        Cancelling a run produces no event, so the monitoring service times out.
+        """
         run = self.runs.get(id_)
         if run is None or run.origin is None or run.invalidation or run.origin.event != SCHEDULE:
             return None
@@ -63,7 +66,10 @@ class ScheduledRunTracker:
         )
 
     def _find_executor(self, run: Run) -> PeerId | None:
-        """Return the member that finished the run's last job or, if none has finished, that started the first."""
+        """Return the member that finished the run's last job.
+
+        If no job has finished, return the member that started the first job.
+        """
         states = [self.runs.get_task_state(run, task) for task in run.specs]
         completions = [
             (state.done.header.lamport, state.done.header.author) for state in states if state.done is not None

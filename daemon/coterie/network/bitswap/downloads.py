@@ -60,7 +60,7 @@ class Downloads:
         self._sources = BoundedCache[PeerId, None](SOURCES_MAX)
 
     def expects_blocks(self, peer: PeerId) -> bool:
-        """Return whether blocks were requested from `peer`. They may still arrive after a download has ended."""
+        """Return whether blocks were requested from `peer`. Such blocks may still arrive after a download has ended."""
         return peer in self._sources
 
     def receive(self, peer: PeerId, message: BitswapMessage) -> None:

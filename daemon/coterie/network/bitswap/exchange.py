@@ -40,7 +40,7 @@ STREAMS_MAX: Final = 8
 
 MESSAGE_PAUSE_S: Final = 0.01
 WANT_PAUSE_S: Final = 0.0002
-"""The delay for untrusted peers per message and per want: about 20 times the cost of responding."""
+"""The delays for untrusted peers, per message and per want. Each is about 20 times the cost of responding."""
 
 
 class Bitswap:
@@ -66,7 +66,7 @@ class Bitswap:
     def _advertise_to_reader(self, link: Link) -> None:
         """Send an unsolicited HAVE to a peer listed in `blob_readers`.
 
-        Kubo only sends wants to peers that have had a block before, to nearby peers and to those in its configuration.
+        Kubo sends wants only to peers that are nearby, are in its configuration, or are known to have had a block.
         """
         if link.peer in self._readers:
             self._server.add_wants(link, (Want(EMPTY_BLOCK, "have"),), replaces=False)

@@ -10,8 +10,9 @@ from coterie_protocols.errors import BadMessage
 from coterie_protocols.formats.protobuf import RAW_PREFIX, DagNode, decode_node_untrusted, extract_digest_untrusted
 
 READ_AHEAD_MAX: Final = 32
-"""The maximum number of requested or buffered blocks (8 MiB at the usual chunk size). The next block in order is always
-requested.
+"""The maximum number of requested or buffered blocks (8 MiB at the usual chunk size).
+
+The next block of the file is requested even if this limit has been reached.
 """
 
 
@@ -25,7 +26,7 @@ class NotAFileError(Exception):
 
 @dataclass(slots=True, eq=False)
 class _Part:
-    """A pending block with the number of file bytes it must contain, or received file bytes (`data`)."""
+    """A part of a file: a pending block with its expected number of file bytes, or received bytes (`data`)."""
 
     cid: bytes = b""
     size_bytes: int | None = None

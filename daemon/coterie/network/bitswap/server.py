@@ -24,14 +24,14 @@ if TYPE_CHECKING:
 log = structlog.get_logger(__name__)
 
 LEDGER_MAX: Final = 1024
-"""The maximum number of wants stored per peer, as in Kubo. The peer resends any that are dropped."""
+"""The maximum number of wants stored per peer, as in Kubo. The peer resends any wants that are dropped."""
 
 EMPTY_BLOCK: Final = RAW_PREFIX + hashlib.sha256().digest()
 """The CID of the empty block, which every peer has."""
 CLIENTS_MAX: Final = 64
 """The maximum number of peers served concurrently."""
 RESPONSE_BYTES: Final = 256 * 1024
-"""The size at which a response is sent."""
+"""A response is sent as soon as it reaches this size."""
 RESPONSE_ENTRIES_MAX: Final = 256
 LINGER_S: Final = 5.0
 """How long to wait for a peer's next want before closing its stream."""

@@ -1,1 +1,4 @@
-"""Finds peers at startup and when too few are connected, trying each method in turn. Does not maintain connections."""
+"""Finds peers at startup and when too few are connected, trying each method in turn.
+
+This package does not maintain connections.
+"""

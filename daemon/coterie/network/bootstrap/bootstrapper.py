@@ -36,7 +36,7 @@ class BootstrapSettings:
 
     search: SearchSettings = field(default_factory=SearchSettings)
     members_min: int = 3
-    """Search when fewer members than this are connected, unless the coterie has no more members."""
+    """The target number of connected members. In a smaller coterie, the target is all other members."""
     neighbors_min: int = 2
     """The target number of connected neighbors, if the public network is enabled."""
     check_interval_s: float = 5.0
@@ -175,4 +175,6 @@ def _format_outcome(reached: int, needs: frozenset[Need]) -> str:
     if not needs:
         return "all required peers are connected"
     missing = " and ".join(NEED_LABELS[need] for need in sorted(needs))
-    return f"reached {reached}, still too few {missing}" if reached else f"no peers reached, too few {missing}"
+    if not reached:
+        return f"no peers reached, too few {missing}"
+    return f"{reached} {'peer' if reached == 1 else 'peers'} reached, still too few {missing}"

@@ -44,7 +44,7 @@ class NodeConnector:
         self._configured_peers = frozenset(map(extract_peer_id, node.settings.bootstrap))
 
     def get_needs(self) -> frozenset[Need]:
-        """Return the kinds of peers of which too few are connected."""
+        """Return the kinds of peers that need more connections."""
         node = self._node
         connected = node.connections.peers()
         others = _exclude_self(node.members(), node.peer_id)

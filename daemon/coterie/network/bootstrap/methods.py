@@ -140,7 +140,10 @@ class RelayedPeers:
     satisfies: frozenset[Need] = frozenset({"members"})
 
     async def find_peers(self) -> Sequence[PeerInfo]:
-        """Return each missing member with a circuit address for each candidate relay, in case it has a reservation."""
+        """Return each missing member with a circuit address for each candidate relay.
+
+        The member may hold a reservation on any of these relays.
+        """
         candidates = [(peer, self.address_book.get_addresses(peer)) for peer in sorted(self.connected())]
         relays = [f"{addresses[0]}/p2p/{peer}{CIRCUIT}" for peer, addresses in candidates if addresses]
         direct = tuple(relay for relay in relays if relay.count(CIRCUIT) == 1)[:RELAYS_MAX]

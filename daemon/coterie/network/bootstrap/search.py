@@ -48,8 +48,9 @@ class BootstrapHistory:
         self._attempts: deque[BootstrapAttempt] = deque(_read_history(file), maxlen=ATTEMPTS_MAX)
         self._unsaved: deque[BootstrapAttempt] = deque(maxlen=ATTEMPTS_MAX)
         self._line_count = LINES_MAX
-        """The number of lines in the file. Starts at the limit to force a rewrite, as the last line may be
-        truncated.
+        """The number of lines in the file.
+
+        It starts at the limit to force a rewrite, because the file's last line may be truncated.
         """
 
     def add(self, attempt: BootstrapAttempt) -> None:
@@ -104,7 +105,7 @@ class PeerConnector(Protocol):
     """The connection state and dialing that a search needs. See `connector.py`."""
 
     def get_needs(self) -> frozenset[Need]:
-        """Return the kinds of peers of which too few are connected."""
+        """Return the kinds of peers that need more connections."""
         ...
 
     def is_connected(self, peer: PeerId) -> bool:

@@ -44,7 +44,10 @@ class AddressBookChanges:
 
 
 class AddressBook:
-    """Peer data that is not in the Merkle clock. Times are Unix milliseconds. Limits evict the worst entries first."""
+    """Peer data that is not in the Merkle clock.
+
+    Times are Unix milliseconds. When a size limit is reached, the worst entries are evicted first.
+    """
 
     def __init__(self, entries: Iterable[KnownPeer] = ()) -> None:
         self._peers = {entry.peer: entry for entry in entries}
@@ -223,7 +226,7 @@ class AddressBookWriter:
             return
         try:
             self._peer_store.save_peers(changes.updated, changes.removed)
-        except UserError as error:  # Retried at the next save. Components that need the disk report the error.
+        except UserError as error:  # The next save retries. Other components report disk errors to the user.
             log.warning("cannot save the address book", reason=error.message)
         else:
             self._address_book.mark_saved()

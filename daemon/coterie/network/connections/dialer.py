@@ -147,7 +147,7 @@ class Dialer:
 
     def _notify_watchers(self, attempt: DialAttempt) -> None:
         if attempt.outcome in ("failed", "timeout"):
-            log.debug("dial attempt ended", peer=attempt.peer, address=str(attempt.address), reason=attempt.reason)
+            log.debug("dial attempt failed", peer=attempt.peer, address=str(attempt.address), reason=attempt.reason)
             self._counters.dial_failures += 1
         for watcher in self.watchers:
             watcher(attempt)
