@@ -21,7 +21,7 @@ if __name__ == "__main__":
 from bench.figures import Effort, Figure, main
 from coterie.store.database import BUSY_TIMEOUT_S
 from coterie.store.sqlite import SqliteStore
-from coterie_protocols.clock.event import Event, Tip, decode_event_untrusted, shorten_frontier, write_event
+from coterie_protocols.clock.event import Event, Tip, create_signed_event, decode_event_untrusted, shorten_frontier
 from coterie_protocols.clock.ops import Claim, Genesis, RunId
 from coterie_protocols.identity import PeerId, SigningKey
 
@@ -51,7 +51,7 @@ def make_history(count: int) -> list[Event]:
 
 def _make_event(key: SigningKey, genesis: Event | None, prev: Event | None, parents: Sequence[Event]) -> Event:
     claim = Claim(RunId("r4k7q2m9x1c8"), "test (3.12, linux)", 1, None, {})
-    return write_event(
+    return create_signed_event(
         key,
         coterie=None if genesis is None else genesis.cid,
         seq=1 if prev is None else prev.header.seq + 1,

@@ -5,7 +5,7 @@ from dataclasses import dataclass
 from random import Random
 from typing import Final
 
-from coterie_protocols.clock.event import PARENTS_MAX, Event, Header, write_event
+from coterie_protocols.clock.event import PARENTS_MAX, Event, Header, create_signed_event
 from coterie_protocols.clock.genesis_and_join import build_join_op, create_entry, create_genesis, issue_certificate
 from coterie_protocols.clock.ops import Claim, Done, Op, RunId, Submit, TaskSpec
 from coterie_protocols.encoding import Cid, blob_cid_from_digest
@@ -149,7 +149,7 @@ class _EventWriter:
         if len(heads) > 1 and self.random.random() < STALE_HEADS_RATIO:
             heads.pop()
         parents = sorted(heads, key=lambda head: (-head.lamport, head.cid))[:PARENTS_MAX]
-        event = write_event(
+        event = create_signed_event(
             self._keys[author],
             coterie=self._coterie,
             seq=prev.seq + 1,

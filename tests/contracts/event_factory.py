@@ -3,7 +3,7 @@
 from collections.abc import Sequence
 from random import Random
 
-from coterie_protocols.clock.event import Event, Tip, write_event
+from coterie_protocols.clock.event import Event, Tip, create_signed_event
 from coterie_protocols.clock.ops import Cancel, Genesis, RunId
 from coterie_protocols.encoding import Cid
 from coterie_protocols.identity import PeerId, SigningKey
@@ -16,7 +16,7 @@ def make_signing_key(number: int) -> SigningKey:
 
 def make_genesis(number: int = 1) -> Event:
     """Return a genesis event signed by author `number`."""
-    return write_event(
+    return create_signed_event(
         make_signing_key(number),
         coterie=None,
         seq=1,
@@ -36,7 +36,7 @@ def make_next_event(
     Pass different values of `reason` to get different events.
     """
     past = [*parents, *([prev] if prev else [])]
-    return write_event(
+    return create_signed_event(
         make_signing_key(number),
         coterie=genesis.cid,
         seq=prev.header.seq + 1 if prev else 1,

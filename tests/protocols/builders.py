@@ -3,7 +3,7 @@
 from collections.abc import Mapping, Sequence
 from functools import lru_cache
 
-from coterie_protocols.clock.event import DOMAIN, Event, decode_event_untrusted, write_event
+from coterie_protocols.clock.event import DOMAIN, Event, create_signed_event, decode_event_untrusted
 from coterie_protocols.clock.genesis_and_join import build_join_op, create_genesis, issue_certificate
 from coterie_protocols.clock.ops import (
     Cancel,
@@ -136,7 +136,7 @@ def cancel(run: RunId, task: str = "") -> Cancel:
 def _make_legacy_genesis(founder: SigningKey) -> Event:
     """Build a genesis event without the `rules` op."""
     ops = (Genesis("home", bytes(16)),)
-    return write_event(founder, coterie=None, seq=1, prev=None, parents=(), lamport=1, time_ms=0, ops=ops)
+    return create_signed_event(founder, coterie=None, seq=1, prev=None, parents=(), lamport=1, time_ms=0, ops=ops)
 
 
 class EventBuilder:
@@ -174,7 +174,7 @@ class EventBuilder:
         prev = prev or self.last.get(signer.peer_id)
         parent_cids = list(dict.fromkeys(event.cid for event in (self.heads() if parents is None else parents)))
         past = [*(self.heads() if parents is None else parents), *([prev] if prev else [])]
-        event = write_event(
+        event = create_signed_event(
             signer,
             coterie=self.coterie,
             seq=prev.header.seq + 1 if prev else 1,

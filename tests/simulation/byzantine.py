@@ -7,7 +7,14 @@ from typing import Final
 import trio
 
 from coterie_protocols.clock.clock import Clock
-from coterie_protocols.clock.event import Event, Header, Tip, decode_event_untrusted, shorten_frontier, write_event
+from coterie_protocols.clock.event import (
+    Event,
+    Header,
+    Tip,
+    create_signed_event,
+    decode_event_untrusted,
+    shorten_frontier,
+)
 from coterie_protocols.clock.ops import Cancel, Claim, Done, Op, Release, RunId, Submit
 from coterie_protocols.effects import Aliases
 from coterie_protocols.encoding import Cid, compute_event_cid
@@ -191,7 +198,7 @@ class ByzantinePeer:
         prev = self._clock.header(tip.cid)
         heads = self._clock.heads[:8]
         lamport = 1 + max(0 if prev is None else prev.lamport, *(head.lamport for head in heads))
-        return write_event(
+        return create_signed_event(
             self._key,
             coterie=coterie or self._clock.coterie,
             seq=tip.seq + 1 + seq_more,

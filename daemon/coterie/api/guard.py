@@ -29,20 +29,20 @@ log = structlog.get_logger(__name__)
 class RequestGuard:
     """Enforces request limits and handles errors.
 
-    A POST to a path in `streamed` is passed through, and its route enforces its own limits. `large` maps paths to body
-    size limits above BODY_BYTES_MAX. The text that `warning` returns is added as a header to every response.
+    A POST to a path in `streamed` is passed through, and its route enforces its own limits. `body_limits` maps paths to
+    body size limits above BODY_BYTES_MAX. The text that `warning` returns is added as a header to every response.
     """
 
     def __init__(
         self,
         app: Application,
         streamed: frozenset[str],
-        large: Mapping[str, int],
+        body_limits: Mapping[str, int],
         warning: Callable[[], str] = lambda: "",
     ) -> None:
         self._inner = app
         self._streamed_paths = streamed
-        self._body_limits = large
+        self._body_limits = body_limits
         self._get_warning = warning
 
     async def __call__(self, scope: Scope, receive: Receive, send: Send) -> None:

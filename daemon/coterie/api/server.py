@@ -103,7 +103,7 @@ def _create_placeholder_app(
         return Response(encode_problem(problem, data_dir=str(data_dir)), problem.status, media_type=MEDIA_TYPE)
 
     routes = [Route("/v1/stop", begin_stop, methods=["POST"]), Route("/{path:path}", reject, methods=_METHODS)]
-    return RequestGuard(Starlette(routes=routes), streamed=frozenset(), large={})
+    return RequestGuard(Starlette(routes=routes), streamed=frozenset(), body_limits={})
 
 
 class ControlServer(HttpServer):

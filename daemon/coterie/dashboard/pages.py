@@ -60,7 +60,7 @@ def build_pages_app(files: Callable[[], StaticFiles], sessions: SessionStore) ->
             Route("/{path:path}", serve_index),
         ]
     )
-    return RequestGuard(cast("Any", router), streamed=frozenset(), large={})
+    return RequestGuard(cast("Any", router), streamed=frozenset(), body_limits={})
 
 
 async def _read_token(request: Request) -> str:

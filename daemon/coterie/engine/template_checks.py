@@ -95,7 +95,7 @@ class _ReferenceChecker:
                 yield f"step {quote_name(id_)} in a template, but does not depend on it: add it to its needs"
 
     def _describe_unknown_step(self, id_: str) -> str:
-        return f"step {quote_name(id_)} in a template, which does not exist{format_suggestion(id_, self._index)}"
+        return f"unknown step {quote_name(id_)} in a template{format_suggestion(id_, self._index)}"
 
     def _check_inputs_and_variables(self, refs: References) -> list[str]:
         """Describe references to unknown inputs and variables. A workflow that declares no inputs accepts any."""

@@ -60,7 +60,7 @@ class Libp2pNetwork:
         """Return the bound TCP ports in `listen` order, so that a restarted daemon can reuse them."""
         return tuple(int(split_multiaddr(str(address))[3]) for address in self.components.bound)
 
-    async def look_for_peers(self) -> Sequence[BootstrapAttempt]:
+    async def discover_peers(self) -> Sequence[BootstrapAttempt]:
         """Run every discovery method for missing peers and return the attempts."""
         return await self.components.services.bootstrapper.search_now()
 

@@ -125,12 +125,12 @@ TRASH_DIR: Final = "removed"
 class WorkspaceCleaner:
     """Removes workspaces. Within `run_in_background`, jobs do not wait for large workspaces to be removed.
 
-    If `leaves_large` is true, large workspaces are left in TRASH_DIR for a later process to remove.
+    If `defer_large_removals` is true, large workspaces are left in TRASH_DIR for a later process to remove.
     """
 
-    def __init__(self, work_dir: Path, leaves_large: bool = False) -> None:
+    def __init__(self, work_dir: Path, defer_large_removals: bool = False) -> None:
         self._trash_dir = work_dir / TRASH_DIR
-        self._leaves_large = leaves_large
+        self._defer_large_removals = defer_large_removals
         self._background: trio.Nursery | None = None
 
     @asynccontextmanager
@@ -170,7 +170,7 @@ class WorkspaceCleaner:
     async def remove(self, workspace: Workspace) -> None:
         """Remove a workspace. The call is shielded from cancellation."""
         with trio.CancelScope(shield=True):
-            can_wait = self._leaves_large or self._background is not None
+            can_wait = self._defer_large_removals or self._background is not None
             if not can_wait or await trio.to_thread.run_sync(is_small_tree, workspace.root):
                 await trio.to_thread.run_sync(remove_tree, workspace.root)
                 return

@@ -21,8 +21,8 @@ from coterie_protocols.clock.event import (
     Header,
     ShortFrontier,
     Tip,
+    create_signed_event,
     shorten_frontier,
-    write_event,
 )
 from coterie_protocols.clock.genesis_and_join import EventRef, check_join_untrusted
 from coterie_protocols.clock.horizon import Horizon, has_permanent_op
@@ -480,7 +480,7 @@ class Clock:
         parents = self._choose_parents(required_parents)
         prev = cast(Header, self.header(tip.cid))
         lamport = 1 + max(prev.lamport, *(head.lamport for head in parents))
-        event = write_event(
+        event = create_signed_event(
             key,
             coterie=self.coterie,
             seq=tip.seq + 1,

@@ -91,7 +91,7 @@ class Event:
         return self.header.cid
 
 
-def write_event(
+def create_signed_event(
     key: SigningKey,
     *,
     coterie: Cid | None,

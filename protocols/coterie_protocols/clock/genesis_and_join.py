@@ -5,7 +5,7 @@ import binascii
 from dataclasses import dataclass
 from typing import Final, Protocol
 
-from coterie_protocols.clock.event import Event, decode_event_untrusted, write_event
+from coterie_protocols.clock.event import Event, create_signed_event, decode_event_untrusted
 from coterie_protocols.clock.op_decoding import parse_certificate_untrusted
 from coterie_protocols.clock.op_encoding import build_certificate_body, certificate_to_value
 from coterie_protocols.clock.ops import Certificate, Genesis, Join, RecoveryKey, Role, Rules
@@ -28,7 +28,7 @@ def create_genesis(key: SigningKey, name: str, nonce: bytes, time_ms: int, recov
     A peer that joins with the invitation key `recovery` outranks the founder.
     """
     recovery_keys = () if recovery is None else (RecoveryKey(recovery),)
-    return write_event(
+    return create_signed_event(
         key,
         coterie=None,
         seq=1,
@@ -57,7 +57,7 @@ class EventRef(Protocol):
 def create_entry(key: SigningKey, genesis: Cid, issuer_entry: EventRef, join: Join, time_ms: int) -> Event:
     """Return the first event of a joining peer. Its parents are the issuer's entry and the genesis."""
     parents = (issuer_entry.cid,) if issuer_entry.cid == genesis else (issuer_entry.cid, genesis)
-    return write_event(
+    return create_signed_event(
         key,
         coterie=genesis,
         seq=1,

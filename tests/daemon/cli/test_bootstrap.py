@@ -28,7 +28,7 @@ class FakeSearcher:
     def tries(self) -> Sequence[BootstrapAttempt]:
         return self.before
 
-    async def look_for_peers(self) -> Sequence[BootstrapAttempt]:
+    async def discover_peers(self) -> Sequence[BootstrapAttempt]:
         return self.now
 
 

@@ -12,8 +12,8 @@ from coterie.engine.distributed.document import (
     CONDITION_NEEDS_MAX,
     EVENT,
     JOB_TIMEOUT_MINUTES,
-    CannotDistribute,
     DistributedPlan,
+    NotDistributableError,
     Placement,
     add_outputs_step,
     build_job_condition,
@@ -340,7 +340,7 @@ UNSUPPORTED: list[tuple[StepSpec, str]] = [
 
 @pytest.mark.parametrize(("step", "reported"), UNSUPPORTED, ids=[message for _, message in UNSUPPORTED])
 def test_job_placement_rejects_unsupported_steps(step: StepSpec, reported: str) -> None:
-    with pytest.raises(CannotDistribute) as caught:
+    with pytest.raises(NotDistributableError) as caught:
         plan_distribution(flow(value("a"), value("b"), step), {}, placement="job", source=False)
     assert reported in caught.value.message
     assert "placement local" in caught.value.hint
@@ -354,27 +354,27 @@ def test_run_placement_supports_more_steps() -> None:
     below = StepSpec("s", "workflow", config={"document": inner})
     plan_distribution(flow(below), {}, placement="run", source=False)
     for step, reported in UNSUPPORTED[:3]:
-        with pytest.raises(CannotDistribute, match=reported):
+        with pytest.raises(NotDistributableError, match=reported):
             plan_distribution(flow(step), {}, placement="run", source=False)
-    with pytest.raises(CannotDistribute, match="provide its document"):
+    with pytest.raises(NotDistributableError, match="provide its document"):
         plan_distribution(flow(UNSUPPORTED[3][0]), {}, placement="run", source=False)
 
 
 @pytest.mark.parametrize("placement", get_args(Placement))
 def test_rejects_a_workflow_without_steps(placement: Placement) -> None:
-    with pytest.raises(CannotDistribute, match="no steps"):
+    with pytest.raises(NotDistributableError, match="no steps"):
         plan_distribution(flow(), {}, placement=placement, source=False)
 
 
 def test_rejects_too_many_steps() -> None:
     steps = [value(f"s{number}") for number in range(TASKS_MAX)]
     plan_distribution(flow(*steps), {}, placement="job", source=False)
-    with pytest.raises(CannotDistribute, match=f"{TASKS_MAX} jobs"):
+    with pytest.raises(NotDistributableError, match=f"{TASKS_MAX} jobs"):
         plan_distribution(flow(*steps, outputs={"x": "1"}), {}, placement="job", source=False)
 
 
 def test_reports_all_reasons_at_once() -> None:
-    with pytest.raises(CannotDistribute) as caught:
+    with pytest.raises(NotDistributableError) as caught:
         plan_distribution(
             flow(value("a", key="k"), StepSpec("b", "wait", config={"signal": "x"})), {}, placement="job", source=False
         )

@@ -266,7 +266,7 @@ outputs:
         "43:3: step 'six': exactly one of seconds, duration, until, signal, execution must be",
         "45:3: step 'seven' references step 'six' in a template, but does not depend on it: add it to its needs",
         "47:12: step 'seven': max_attempts must be",
-        "50:6: the output 'x' references step 'nope' in a template, which does not exist",
+        "50:6: the output 'x' references unknown step 'nope' in a template",
         "53:11: Unrecognized named-value: 'foo'",
     ]
     for line, start in zip(messages, expected, strict=False):

@@ -174,7 +174,7 @@ def test_accepts_references_to_finished_steps(last: StepSpec) -> None:
         (step("c", (), "${{ steps.c.result }}"), "step 'c' references itself in a template, before it has a result"),
         (
             step("fetch", (), "${{ steps.fetsh.result }}"),
-            "step 'fetch' references step 'fetsh' in a template, which does not exist; did you mean 'fetch'?",
+            "step 'fetch' references unknown step 'fetsh' in a template; did you mean 'fetch'?",
         ),
         (step("c", (), type="process", config={"expression": "steps.a.result"}), early("c", "a")),
         (step("c", type="conditional", config={"branches": [{"name": "x", "if": "steps.a"}]}), early("c", "a")),
@@ -201,7 +201,7 @@ def test_inputs_must_be_declared_where_any_is() -> None:
 def test_outputs_may_reference_any_step() -> None:
     outputs = {"good": "${{ steps.a.result }}", "bad": "${{ steps.z.result }}", "odd": "${{ needs.a.result }}"}
     assert find_problems(A, B, outputs=outputs) == [
-        "the output 'bad' references step 'z' in a template, which does not exist",
+        "the output 'bad' references unknown step 'z' in a template",
         "the output 'odd' references needs.a, but outputs have no needs: write steps.a",
     ]
 

@@ -54,7 +54,7 @@ async def test_offline_bootstrap_peer_is_reported_and_retried(logs: list[EventDi
         address = format_bootstrap_address(remote)
     async with open_libp2p_node(2, replace(SETTINGS, bootstrap=(address,))) as local:
         with trio.fail_after(SEARCH_S_MAX):
-            attempts = await local.libp2p.look_for_peers()
+            attempts = await local.libp2p.discover_peers()
         assert {(attempt.peer, attempt.outcome, attempt.reason) for attempt in attempts} == {
             (remote.peer, "failed", "Connection refused")
         }
@@ -63,7 +63,7 @@ async def test_offline_bootstrap_peer_is_reported_and_retried(logs: list[EventDi
         assert (report.state, report.last) == ("waiting", "no peers reached, too few peers listed in `bootstrap`")
         assert report.next_in_s is not None
         with trio.fail_after(SEARCH_S_MAX):
-            await local.libp2p.look_for_peers()
+            await local.libp2p.discover_peers()
         first, *later = [attempt["log_level"] for attempt in logs if attempt["event"] == "peer search finished"]
         assert first == "info"
         assert set(later) == {"debug"}  # A persistent failure is logged at info level only once.
@@ -112,7 +112,7 @@ async def test_reports_a_peer_that_is_not_connected_to_its_relay() -> None:
         settings = replace(SETTINGS, bootstrap=(f"{format_bootstrap_address(relay)}/p2p-circuit/p2p/{away.peer}",))
         async with open_libp2p_node(2, settings) as local:
             with trio.fail_after(SEARCH_S_MAX):
-                attempts = await local.libp2p.look_for_peers()
+                attempts = await local.libp2p.discover_peers()
             assert [attempt.reason for attempt in attempts if attempt.peer == away.peer] == [
                 "the peer has no reservation on this relay"
             ]

@@ -425,7 +425,7 @@ async def test_port_conflict_on_a_shared_network_gets_a_hint(harness: RunnerHarn
 
 
 def test_docker_hint_requires_an_existing_socket(tmp_path: Path) -> None:
-    confinement = Confinement(level="bwrap", gateway="slirp4netns")
+    confinement = Confinement(level="bwrap", slirp_program="slirp4netns")
     assert build_failure_hints(confinement, str(tmp_path / "none")) == {}
     (explanation,) = build_failure_hints(confinement, str(tmp_path)).values()
     assert "--isolation host" in explanation

@@ -8,7 +8,13 @@ from hypothesis import given, settings
 from hypothesis import strategies as st
 from multiformats import CID
 
-from coterie_protocols.clock.event import DOMAIN, EVENT_BYTES_MAX, PARENTS_MAX, decode_event_untrusted, write_event
+from coterie_protocols.clock.event import (
+    DOMAIN,
+    EVENT_BYTES_MAX,
+    PARENTS_MAX,
+    create_signed_event,
+    decode_event_untrusted,
+)
 from coterie_protocols.clock.genesis_and_join import CERTIFICATE_DOMAIN
 from coterie_protocols.clock.ops import OPS_MAX, Cancel, RunId, Unknown
 from coterie_protocols.encoding import Value, encode, encode_link
@@ -179,7 +185,7 @@ def test_rejects_signed_non_canonical_encoding() -> None:
 
 def test_writing_an_oversized_event_fails() -> None:
     with pytest.raises(ValueError, match="the limit is 65536"):
-        write_event(
+        create_signed_event(
             key(1),
             coterie=None,
             seq=1,

@@ -102,7 +102,10 @@ def create_app(daemon: Daemon, services: ApiServices, uploads: Uploads, version:
     warning = services.membership.get_warning if services.membership is not None else str
     body_limits = {EXECUTIONS_PATH: DOCUMENT_BYTES_MAX}
     app.add_middleware(
-        cast("Any", RequestGuard), streamed=frozenset({SOURCES_PATH, BLOBS_PATH}), large=body_limits, warning=warning
+        cast("Any", RequestGuard),
+        streamed=frozenset({SOURCES_PATH, BLOBS_PATH}),
+        body_limits=body_limits,
+        warning=warning,
     )
     app.add_exception_handler(RequestValidationError, _handle_validation_error)
     app.add_exception_handler(HTTPException, _handle_http_error)

@@ -54,7 +54,7 @@ class PeerDiscovery(Protocol):
         """Return the recent discovery attempts, oldest first."""
         ...
 
-    async def look_for_peers(self) -> Sequence[BootstrapAttempt]:
+    async def discover_peers(self) -> Sequence[BootstrapAttempt]:
         """Search for missing peers with every discovery method, and return the attempts."""
         ...
 
@@ -92,7 +92,7 @@ def build_bootstrap_router(discovery: PeerDiscovery) -> APIRouter:
     @router.post("/v1/bootstrap", **describe_response(TriesView))
     async def run() -> Response:
         """Search for missing peers for up to 30 seconds, and return the attempts."""
-        return build_json_response(_build_attempts_view(await discovery.look_for_peers()))
+        return build_json_response(_build_attempts_view(await discovery.discover_peers()))
 
     mark_used(history, run)
     return router

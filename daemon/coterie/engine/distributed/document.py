@@ -75,7 +75,7 @@ def plan_distribution(
     """Translate a workflow into a run with one job per step or, with placement `run`, a single job.
 
     If `source` is true, the jobs check out the submitted source tree. Raise InvalidWorkflow, BadInputs, or
-    CannotDistribute listing all features that distributed runs do not support.
+    NotDistributableError listing all features that distributed runs do not support.
     """
     make_plan(spec, check_step=StepExecutorFactory.check_step)
     problems = find_reference_problems(spec)
@@ -220,7 +220,7 @@ def read_outputs(run: Mapping[str, Any], spec: WorkflowSpec, placement: Placemen
     return outputs
 
 
-class CannotDistribute(UserError):
+class NotDistributableError(UserError):
     """The workflow uses features that require all steps to run in one engine."""
 
     code = "cannot-spread"
@@ -228,10 +228,10 @@ class CannotDistribute(UserError):
 
 
 def check_distributable(spec: WorkflowSpec, placement: Placement) -> None:
-    """Raise CannotDistribute, listing all reasons, if the workflow cannot run with this placement."""
+    """Raise NotDistributableError, listing all reasons, if the workflow cannot run with this placement."""
     problems = list(_check_run_placement(spec) if placement == "run" else _check_job_placement(spec))
     if problems:
-        raise CannotDistribute(
+        raise NotDistributableError(
             f"{spec.id} cannot be distributed with placement {placement}: {'; '.join(dict.fromkeys(problems))}",
             "submit it with placement local to run all steps in one engine",
         )

@@ -42,7 +42,7 @@ def build_scheduled_workflow(
     GitHub Actions expressions, which is how secrets are passed.
 
     A schedule event has no payload, so the script embeds the workflow and substitutes it for the event file. This works
-    on peers of every release. Raise InvalidWorkflow, BadInputs or CannotDistribute.
+    on peers of every release. Raise InvalidWorkflow, BadInputs or NotDistributableError.
     """
     plan = plan_distribution(spec, inputs, placement="run", source=source)
     document: dict[str, Any] = json.loads(plan.text)

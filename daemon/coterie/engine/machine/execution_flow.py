@@ -168,7 +168,7 @@ class ExecutionFlow(StepGroups):
         self.gathering.discard(group.owner)
         if group.unfinished:
             for child in group.members:
-                self.halt(child, StepEnding(CANCELLED, f"{self.get_name(group.owner)} has finished"))
+                self.halt(child, StepEnding(CANCELLED, f"{self.get_step_id(group.owner)} has finished"))
 
     def halt(self, position: int, ending: StepEnding) -> None:
         """Force a step and its children to end: immediately if not running, otherwise by emitting `Stop`."""
@@ -218,7 +218,7 @@ class ExecutionFlow(StepGroups):
     def apply_fail_fast(self, position: int) -> None:
         """On the first failure, cancel the rest of the step's group or of the execution, if fail-fast is enabled."""
         group = self.get_group(position)
-        reason = f"{self.get_name(position)} failed"
+        reason = f"{self.get_step_id(position)} failed"
         if group is not None and group.fail_fast and not group.failed:
             group.failed = True
             for member in group.members:

@@ -91,7 +91,7 @@ class StepGroups:
         assert group is not None
         return group.owner
 
-    def get_name(self, position: int) -> str:
+    def get_step_id(self, position: int) -> str:
         """Return the step's ID, such as `resize[3]` for the fourth child of `resize`."""
         indices = ""
         while (owner := self.get_owner(position)) is not None:

@@ -84,7 +84,7 @@ class ExecutionReport:
 
     def name(self, position: int) -> str:
         """Return the step's ID, such as `resize[3]` for the fourth child of `resize`. Raise IndexError."""
-        return self._flow.get_name(position)
+        return self._flow.get_step_id(position)
 
     def get_expansion(self, position: int) -> tuple[int, int]:
         """Return the position of a map step's first child and the child count, or (0, 0) before expansion."""
@@ -196,7 +196,7 @@ def _describe_outcomes(flow: ExecutionFlow, needs: list[int] | tuple[int, ...]) 
 def _explain_pending(flow: ExecutionFlow, position: int) -> str:
     owner = flow.get_owner(position)
     if owner is not None:
-        return f"waiting for {flow.get_name(owner)} to resume"
+        return f"waiting for {flow.get_step_id(owner)} to resume"
     needs = flow.table.get_unfinished_needs(position)
     description = f"waiting for {_format_names(flow, needs)}" if needs else "waiting for the execution to start"
     return f"{description}, then will be skipped: {flow.waived[position]}" if position in flow.waived else description
@@ -223,7 +223,7 @@ def _explain_running(flow: ExecutionFlow, position: int) -> str:
 
 
 def _format_names(flow: ExecutionFlow, positions: list[int] | tuple[int, ...]) -> str:
-    return format_names([flow.get_name(position) for position in positions])
+    return format_names([flow.get_step_id(position) for position in positions])
 
 
 def _append_detail(summary: str, detail: str) -> str:

@@ -98,7 +98,7 @@ def _restore_counters(flow: ExecutionFlow) -> None:
                 if code[child] < COMPLETED:
                     table.due.pop(child, None)
                     table.set_code(child, CANCELLED)
-                    table.reason[child] = f"{flow.get_name(group.owner)} has finished"
+                    table.reason[child] = f"{flow.get_step_id(group.owner)} has finished"
                     table.changed[child] = None
         group.unfinished = sum(1 for child in group.members if code[child] < COMPLETED)
     for position in range(flow.size):

@@ -33,7 +33,7 @@ def skip(flow: ExecutionFlow, position: int, reason: str) -> None:
     were skipped or cancelled because this one failed are reopened. Raise UserError if the step cannot be skipped.
     """
     code = flow.table.code[position]
-    name = flow.get_name(position)
+    name = flow.get_step_id(position)
     if code in (COMPLETED, WAIVED, SKIPPED):
         raise UserError(f"{name} {_describe_state(code)}: only a failed or unfinished step can be skipped")
     ending = StepEnding(WAIVED, reason or "skipped by a user")
@@ -61,7 +61,7 @@ def retry(flow: ExecutionFlow, position: int | None) -> None:
     """
     stopping = [step for step, ending in flow.stopping.items() if ending.code == CANCELLED]
     if stopping:
-        raise UserError(f"{flow.get_name(stopping[0])} is still being stopped", "try again when it has stopped")
+        raise UserError(f"{flow.get_step_id(stopping[0])} is still being stopped", "try again when it has stopped")
     if position is None:
         seeds = _find_failed_steps(flow)
         if not seeds:
@@ -75,7 +75,7 @@ def retry(flow: ExecutionFlow, position: int | None) -> None:
         return
     if code not in CAN_RETRY:
         raise UserError(
-            f"{flow.get_name(position)} {_describe_state(code)}: only a failed or cancelled step can be retried"
+            f"{flow.get_step_id(position)} {_describe_state(code)}: only a failed or cancelled step can be retried"
         )
     _check_parents_can_resume(flow, position)
     reopen(flow, [position, *_find_fail_fast_cancellations(flow, position)])
@@ -187,7 +187,7 @@ def _find_fail_fast_cancellations(flow: ExecutionFlow, position: int) -> list[in
 def _check_parents_can_resume(flow: ExecutionFlow, position: int) -> None:
     owner = flow.get_owner(position)
     while owner is not None:
-        code, name = flow.table.code[owner], flow.get_name(owner)
+        code, name = flow.table.code[owner], flow.get_step_id(owner)
         if code in SUCCESSFUL or owner in flow.stopping:
             raise UserError(f"{name} {_describe_state(code)}, so its children can no longer run")
         if owner in flow.gathering:

@@ -23,13 +23,13 @@ _PLACEHOLDER: Final = re.compile(r"\{(\w*)\}")
 
 @dataclass(frozen=True, slots=True)
 class Ping:
-    """One ping. `id` identifies the run and is the same for its start and its result. `lasted_ms` is its run time."""
+    """One ping. `id` identifies the run and is the same for its start and its result. `duration_ms` is its run time."""
 
     event: PingEvent
     workflow: str = ""
     id: str = ""
     message: str = ""
-    lasted_ms: int = 0
+    duration_ms: int = 0
 
 
 @dataclass(frozen=True, slots=True)
@@ -48,7 +48,7 @@ def build_ping_request(ping: Ping, address: str) -> PingRequest | None:
     """Build the request for a ping. Return None for a start event if the URL cannot represent start events."""
     workflow = re.sub(r"[^a-z0-9]+", "-", ping.workflow.lower()).strip("-")
     message = ping.message.partition("\n")[0][:PLACEHOLDER_CHARS_MAX]
-    replacements = workflow, STATES[ping.event], STATUSES[ping.event], message, ping.id, str(ping.lasted_ms)
+    replacements = workflow, STATES[ping.event], STATUSES[ping.event], message, ping.id, str(ping.duration_ms)
     values = dict(zip(PLACEHOLDERS, replacements, strict=True))
     filled = _PLACEHOLDER.sub(lambda placeholder: quote(values.get(placeholder[1], placeholder[0]), safe=""), address)
     placeholders = set(_PLACEHOLDER.findall(address))

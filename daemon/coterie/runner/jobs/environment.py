@@ -60,7 +60,7 @@ def prepare_job_environment(workspace: Workspace, env: Mapping[str, str], confin
     }
     if level != "host" or os.geteuid() != 0:
         job_env["PIP_BREAK_SYSTEM_PACKAGES"] = "1"  # safe: pip installs for the job's user only
-    if level != "host" and not confinement.layered:
+    if level != "host" and not confinement.overlay_dirs:
         job_env |= _link_toolchains(workspace)
     _copy_asdf_versions(workspace)
     return job_env

@@ -114,21 +114,21 @@ _STATUS_PHRASES: Final[Mapping[Status, str]] = {
 class JobRunner:
     """Runs jobs under `work_dir`.
 
-    If `leaves_large` is true, large workspaces are left for a later process to remove. `probe_cache` stores the result
-    of the isolation probe.
+    If `defer_large_removals` is true, large workspaces are left for a later process to remove. `probe_cache` stores the
+    result of the isolation probe.
     """
 
     def __init__(
         self,
         work_dir: Path,
         settings: RunnerSettings,
-        leaves_large: bool = False,
+        defer_large_removals: bool = False,
         probe_cache: ProbeCache | None = None,
     ) -> None:
         self.settings = settings
         self._work_dir = work_dir
         self._workspaces = Workspaces(work_dir)
-        self._removal = WorkspaceCleaner(work_dir, leaves_large)
+        self._removal = WorkspaceCleaner(work_dir, defer_large_removals)
         self._groups = ControlGroups({}) if settings.job_limits == ResourceLimits() else find_control_groups()
         self.tracking = make_tracking_prefix(work_dir)
         self.supervisors = Supervisors(self.tracking, settings.niceness)
@@ -235,7 +235,7 @@ class JobRunner:
             confinement = replace(confinement, groups=group.procs_files, events=group.oom_event_files)
             # The container engine's clients are subject to the job's disk quota, but are otherwise trusted.
             engine_confinement = Confinement(
-                folder=confinement.folder, limits=ResourceLimits(disk=settings.job_limits.disk)
+                job_dir=confinement.job_dir, limits=ResourceLimits(disk=settings.job_limits.disk)
             )
             setup = ContainerJobConfig(
                 repository=repository,
@@ -245,7 +245,7 @@ class JobRunner:
                 level=isolation.level,
                 limits=settings.job_limits,
                 network=confinement.network,
-                has_private_network=confinement.network and confinement.gateway is not None,
+                has_private_network=confinement.network and confinement.slirp_program is not None,
             )
             async with (
                 job_processes(self.supervisors, settings.grace, confinement) as processes,

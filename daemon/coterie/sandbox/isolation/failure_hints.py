@@ -19,7 +19,7 @@ _DOCKER_HINT: Final = (
 def build_failure_hints(confinement: Confinement, docker_socket: str = DOCKER_SOCKET) -> Mapping[str, str]:
     """Return a mapping from substrings of step output to the hints that explain them."""
     hints: dict[str, str] = {}
-    if confinement.network and confinement.gateway is None:
+    if confinement.network and confinement.slirp_program is None:
         hints["ddress already in use"] = _PORT_HINT
     if confinement.level != "host" and os.path.exists(docker_socket):
         hints["connect to the Docker daemon"] = _DOCKER_HINT

@@ -84,21 +84,22 @@ class ResourceLimits:
 class Confinement:
     """The sandbox and limits that a job's supervisor applies to itself: the arguments of `fork_server.confine`.
 
-    `gateway` is the path of slirp4netns, an empty string if it is required but not installed, or None if it is not
-    needed. `layered` lists the directories that get a private writable overlay. `owned` is the directory that holds
-    user-owned copies of the system directories. `subordinate` holds the subordinate IDs for the job's other users.
+    `slirp_program` is the path of slirp4netns, an empty string if it is required but not installed, or None if it is
+    not needed. `overlay_dirs` lists the directories that get a private writable overlay. `skeleton_dir` is the
+    directory that holds user-owned copies of the system directories. `subordinate` holds the subordinate IDs for the
+    job's other users.
     """
 
     level: Level = "host"
-    folder: str = "/nonexistent"
+    job_dir: str = "/nonexistent"
     tmp: str = ""
     shown: tuple[str, ...] = ()
     hidden: tuple[str, ...] = ()
-    layered: tuple[str, ...] = ()
-    owned: str = ""
+    overlay_dirs: tuple[str, ...] = ()
+    skeleton_dir: str = ""
     subordinate: tuple[int, ...] = ()
     network: bool = True
-    gateway: str | None = None
+    slirp_program: str | None = None
     groups: tuple[str, ...] = ()
     events: tuple[str, ...] = ()
     limits: ResourceLimits = ResourceLimits()
@@ -112,7 +113,7 @@ class Confinement:
         """A description of the steps' network, including whether the host's abstract sockets are reachable."""
         if not self.network:
             return "none"
-        if self.gateway is not None:
+        if self.slirp_program is not None:
             return f"private to the job, with outbound access through {SLIRP_PROGRAM}"
         has_scoped_sockets = self.level != "host" and can_scope_abstract_sockets()
         return "shared with the host" + (
@@ -182,10 +183,10 @@ class Isolation:
         if not self.rejected:
             return ""
         fallback = "have the permissions of the daemon's user: `isolation: host`"
-        if self.confinement.gateway is not None:
+        if self.confinement.slirp_program is not None:
             fallback = "share the host's network: `job_network: true`"
         alternative = f". Or accept that jobs {fallback}" if self.problem else ""
-        return f"{format_slirp_hint(self.confinement.gateway)}; then restart the daemon{alternative}"
+        return f"{format_slirp_hint(self.confinement.slirp_program)}; then restart the daemon{alternative}"
 
     @property
     def labels(self) -> tuple[str, ...]:
@@ -199,10 +200,11 @@ class Isolation:
         base, job_dir = self.confinement, os.path.realpath(workspace.root)
         tmp = os.path.join(job_dir, workspace.system_temp.name)
         hidden = tuple(path for path in base.hidden if os.path.isdir(path))  # may have been created since startup
-        overlay_dirs = tuple(path for path in base.layered if os.path.isdir(path))  # a toolchain may have been removed
+        # A toolchain may have been removed since startup.
+        overlay_dirs = tuple(path for path in base.overlay_dirs if os.path.isdir(path))
         online = base.network and network
         return replace(
-            base, folder=job_dir, tmp=tmp, hidden=hidden, layered=overlay_dirs, limits=limits, network=online
+            base, job_dir=job_dir, tmp=tmp, hidden=hidden, overlay_dirs=overlay_dirs, limits=limits, network=online
         )
 
 
@@ -247,9 +249,9 @@ def build_confinement(settings: IsolationSettings, work_dir: Path, search_path: 
     return Confinement(
         shown=tuple(sorted(shown)),
         hidden=tuple(sorted(hidden)),
-        layered=tuple(sorted(overlay_dirs)),
+        overlay_dirs=tuple(sorted(overlay_dirs)),
         network=bool(settings.network),
-        gateway=shutil.which(SLIRP_PROGRAM, path=search_path) or "" if settings.network == "own" else None,
+        slirp_program=shutil.which(SLIRP_PROGRAM, path=search_path) or "" if settings.network == "own" else None,
     )
 
 
@@ -275,7 +277,7 @@ def _is_below(path: str, directories: Iterable[str]) -> bool:
 def format_slirp_hint(slirp_program: str | None) -> str:
     """Return a hint for enabling the sandbox, such as the sysctls to change.
 
-    `slirp_program` is the value of `Confinement.gateway`.
+    `slirp_program` is the value of `Confinement.slirp_program`.
     """
     if slirp_program == "":
         return "apt install slirp4netns"

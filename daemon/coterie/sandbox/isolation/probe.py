@@ -53,8 +53,8 @@ async def find_isolation(
     if settings.level == "walled":
         return Isolation(confinement, rejected, "walled", accepts_jobs=False)
     hint = "set `isolation: auto` to use the strongest available level; `coterie doctor` shows which one that is"
-    if confinement.gateway is not None:
-        hint = f"{format_slirp_hint(confinement.gateway)}; or set `job_network: true`"
+    if confinement.slirp_program is not None:
+        hint = f"{format_slirp_hint(confinement.slirp_program)}; or set `job_network: true`"
     raise IsolationFailed(
         "; ".join(f"isolation {level} is not available: {reason}" for level, reason in rejected.items()), hint
     )
@@ -66,9 +66,9 @@ def _list_candidates(confinement: Confinement, requested: RequestedLevel) -> Ite
     Some file systems, such as a container's, do not support overlay mounts, so `bwrap` is also tried without them.
     """
     for level in list_candidate_levels(requested):
-        if level == "bwrap" and confinement.layered:
+        if level == "bwrap" and confinement.overlay_dirs:
             yield replace(confinement, level=level)
-        yield replace(confinement, level=level, layered=())
+        yield replace(confinement, level=level, overlay_dirs=())
 
 
 async def probe_isolation(isolation: Isolation, supervisors: Supervisors, work_dir: Path) -> str | None:
@@ -76,9 +76,9 @@ async def probe_isolation(isolation: Isolation, supervisors: Supervisors, work_d
     confinement = isolation.confinement
     if isolation.level != "bwrap" and not confinement.network:
         return "it cannot block network access, which job_network requires"
-    if isolation.level != "bwrap" and confinement.gateway is not None:
+    if isolation.level != "bwrap" and confinement.slirp_program is not None:
         return "it cannot give jobs a private network, which job_network requires"
-    if confinement.gateway == "":
+    if confinement.slirp_program == "":
         return f"`job_network: own` requires {SLIRP_PROGRAM}, which is not installed"
     if isolation.level == "host":
         return None
@@ -90,7 +90,7 @@ async def probe_isolation(isolation: Isolation, supervisors: Supervisors, work_d
         try:
             exit_status = await _run_probe(
                 supervisors,
-                replace(job_confinement, layered=_sample_file_systems(job_confinement.layered)),
+                replace(job_confinement, overlay_dirs=_sample_file_systems(job_confinement.overlay_dirs)),
                 workspace.source,
             )
         except NotConfined as error:

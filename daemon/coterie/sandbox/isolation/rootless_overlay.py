@@ -61,8 +61,10 @@ class RootlessOverlay:
         if os.geteuid() == 0 or isolation.level != "bwrap" or not _DPKG_STATUS.exists():
             return isolation
         base = isolation.confinement
-        overlay_dirs = tuple(sorted({*base.layered, *find_dirs_without_mounts()}))
-        overlaid = replace(isolation, confinement=replace(base, layered=overlay_dirs, owned=str(self._directory)))
+        overlay_dirs = tuple(sorted({*base.overlay_dirs, *find_dirs_without_mounts()}))
+        overlaid = replace(
+            isolation, confinement=replace(base, overlay_dirs=overlay_dirs, skeleton_dir=str(self._directory))
+        )
         async with self._lock:
             if self._is_usable is None:
                 if not self._directory.exists():
