@@ -117,7 +117,7 @@ class StartTask:
     status of every direct or indirect dependency, which `failure()` examines.
 
     `run_attempt` is 1 for the first run and increases with each rerun. `approved` lists the environments that the task
-    may use. A `gate` represents a job that is waiting for approval, and runs no steps whatever the local user decides.
+    may use. If `gate` is set, the task only waits for the local user to approve or reject a job. It runs no steps.
 
     Files that the task stores count toward the quota of the member `account`; None means the local user. `owners` has
     the submitter and, if different, the member that registered the workflow. `worker` identifies the worker that
@@ -273,8 +273,8 @@ class DiscardStagedEvents:
 class ReplaceLog:
     """Atomically replace all stored events with the staged events, before the next stimulus.
 
-    `checkpoints` define the horizon of the new clock. `rewritten_runs` maps the old ids of runs that had to be written
-    again to their new ids. `partial_snapshot` is set if the new clock is only a partial snapshot.
+    `checkpoints` define the horizon of the new clock. For each run that had to be rewritten, `rewritten_runs` maps its
+    old ID to its new ID. `partial_snapshot` is set if the new clock is only a partial snapshot.
     """
 
     checkpoints: tuple[Cid, ...]
@@ -284,7 +284,7 @@ class ReplaceLog:
 
 @dataclass(frozen=True, slots=True)
 class Prune:
-    """Persist the applied checkpoints, and delete the stored events below the horizon that need not be retained."""
+    """Persist the applied checkpoints, and delete stored events below the horizon unless they must be retained."""
 
 
 @dataclass(frozen=True, slots=True)

@@ -18,7 +18,7 @@ EXIT_INTERRUPTED = 130
 EXIT_BROKEN_PIPE = 141
 EXIT_INTERNAL_ERROR = 70  # EX_SOFTWARE of sysexits.h
 GC_THRESHOLD = 100_000
-"""Container allocations between garbage collections. Python's default of 700 suits machines with less memory."""
+"""Container allocations between garbage collections. Higher than Python's default of 700, for speed."""
 
 COMMANDS = {
     "Workflows": {

@@ -29,7 +29,7 @@ class TaskFailed(Exception):
 
 
 class WorkerTask:
-    """A handle to a worker task. Its properties come from `document` (coterie.task/1), which commands update.
+    """A handle to a worker task. Its properties read `document` (coterie.task/1), the last fetched task state.
 
     A worker finishes the task with `complete` or `fail`, or uses it as a context manager. A normal exit from the block
     completes the task. An exception fails the task, and is printed and suppressed so that the worker can continue. If

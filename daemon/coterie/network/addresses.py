@@ -131,8 +131,8 @@ def _parse_listen_address(text: str) -> Multiaddr:
 def require_free(address: Multiaddr) -> None:
     """Raise UserError if `address` cannot be bound.
 
-    py-libp2p only logs a failed bind, and its SO_REUSEPORT lets a second daemon take half of the first daemon's
-    connections. A socket without that option fails to bind while any process is listening.
+    py-libp2p only logs a failed bind. It also sets SO_REUSEPORT, so a second daemon could bind the same port and take
+    half of the connections. This check omits that option, so it fails if any process is listening on the port.
     """
     _, host, _, port, *_ = split_multiaddr(str(address))
     family = socket.AF_INET6 if ":" in host else socket.AF_INET

@@ -4,7 +4,7 @@
     settings.yaml     the settings file, if there is one
     data/...          files of the data directory, under their relative paths
 
-Databases are copied before blobs, so every blob that a copied database references already existed.
+Databases are copied before blobs, so every blob that a copied database references exists when blobs are copied.
 """
 
 import os
@@ -95,8 +95,8 @@ def list_databases(data_dir: Path) -> list[str]:
 def iter_files(data_dir: Path, with_files: bool) -> Iterator[str]:
     """Yield the top-level files other than databases and, if `with_files` is set, the files in subdirectories.
 
-    Nested databases come last, so data that moves from a file into a database during the backup is in either the copied
-    file or the copied database.
+    Databases in subdirectories come last. If data moves from a file into a database during the backup, at least one of
+    the two copies then contains it.
     """
     directories: list[str] = []
     for name in sorted(os.listdir(data_dir)):

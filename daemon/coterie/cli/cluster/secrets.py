@@ -307,7 +307,7 @@ def load_workflow_variables(
 
 
 def _build_secret_hints(workflow: str) -> Mapping[str, str]:
-    """Return a hint for each secret that only jobs with an environment read: set it for that environment only."""
+    """Return hints that suggest limiting a secret to an environment, if every job that reads it uses one."""
     from coterie_protocols.workflow.secret_usage import find_environments_by_secret
 
     prefix = "; to limit it to the job's environment: coterie secret set"

@@ -63,8 +63,9 @@ class AttemptRecord:
 class Totals:
     """Totals over step rows. Times are in milliseconds.
 
-    `ran_ms` covers only the last attempt of each step, and `waited_ms` the time from ready to the start of that
-    attempt. `retries` counts attempts that followed a failure, and `lost` those interrupted by an engine crash.
+    `ran_ms` covers only the last attempt of each step. `waited_ms` is the time from when the step became ready until
+    that attempt started. `retries` counts attempts that followed a failure. `lost` counts attempts that an engine crash
+    interrupted.
     """
 
     steps: int

@@ -1,4 +1,4 @@
-"""Starts the workflows in a pushed commit that match the push, and registers the default branch's workflows."""
+"""Starts the workflows that a push triggers, and registers the default branch's workflows."""
 
 import hashlib
 import secrets
@@ -41,10 +41,11 @@ log = structlog.get_logger(__name__)
 class CommitWorkflows:
     """The workflows of the repository `name`.
 
-    Secrets and variables may be bound to `bound_names`. Commits are archived in `staging_dir`. Workflows are read from
-    the first existing directory of `workflow_dirs`, and run only if `is_enabled` accepts their text. The coterie
-    identifies the repository by `canonical_name`, or by `name` if that is empty. If `shared` is true, other members may
-    register its workflows again.
+    `bound_names` are the repository names under which secrets and variables are looked up.
+
+    Commits are archived in `staging_dir`. Workflows are read from the first existing directory of `workflow_dirs`, and
+    run only if `is_enabled` accepts their text. The coterie identifies the repository by `canonical_name`, which
+    defaults to `name`. If `shared` is true, other members may also register this repository's workflows.
     """
 
     repository: GitRepository

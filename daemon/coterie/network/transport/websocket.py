@@ -1,7 +1,7 @@
 """The WebSocket transport, for peers behind a reverse proxy and networks that allow only web traffic.
 
 It is built on wsproto because py-libp2p's transport needs two tasks per connection and crashes on some malformed input.
-The handshake and muxer run over it as over TCP, so a proxy sees no more than a router does.
+Connections use the same encrypted handshake and muxer as TCP connections, so a proxy cannot read the traffic.
 """
 
 import ssl
@@ -38,8 +38,8 @@ PINGS_MAX: Final = 64
 MESSAGE_BYTES_MIN: Final = 12
 """The minimum average message size, enforced after `SMALL_MESSAGES_MAX` messages.
 
-Processing a message costs as much CPU time as processing several kilobytes of data. No muxer frame is smaller than this
-size.
+Tiny messages waste CPU time, because the overhead of one message equals the cost of several kilobytes of data. Valid
+traffic always meets this minimum, because no muxer frame is smaller.
 """
 SMALL_MESSAGES_MAX: Final = 64
 CLOSE_TIMEOUT_S: Final = 1.0
@@ -58,7 +58,7 @@ class WebSocket(ReadWriteCloser):
         self._unread = bytearray()
         self._pings = 0
         self.messages = 0
-        """The number of messages received. Each is charged like a muxer frame."""
+        """The number of messages received. For rate limiting, each message counts as a muxer frame."""
         self._payload_bytes = 0
         self._closed = False
         self._upgraded = False

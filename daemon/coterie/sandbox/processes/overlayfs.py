@@ -18,8 +18,9 @@ _MOUNTINFO = "/proc/self/mountinfo"
 def create_overlay(path: str, scratch_dir: str, skeleton_dir: str = "") -> int:
     """Return a descriptor for a writable overlay to mount on `path`. Changes are stored in `scratch_dir`.
 
-    If another user owns `path`, the user-owned copy under `skeleton_dir` is added as a layer to make it writable. Raise
-    OSError on failure, for example if `scratch_dir` is itself on an overlay file system.
+    If `skeleton_dir` contains a copy of `path`, that copy is layered over `path`. The current user owns the copy, so
+    the overlay is writable even if another user owns `path`. Raise OSError on failure, for example if `scratch_dir` is
+    itself on an overlay file system.
     """
     lower_dirs = [path] if not skeleton_dir or not os.path.isdir(skeleton_dir + path) else [skeleton_dir + path, path]
     options = {"lowerdir": ":".join(lower_dir.replace("\\", "\\\\").replace(":", "\\:") for lower_dir in lower_dirs)}

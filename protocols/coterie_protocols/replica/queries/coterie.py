@@ -52,11 +52,11 @@ class CoterieQueries:
 
     @property
     def removable_caches(self) -> tuple[Cache, ...]:
-        """All saved caches whose blobs nothing else references."""
+        """All saved caches whose blobs are referenced only as caches."""
         return self._state.removable_caches
 
     def references(self, blob: Cid) -> bool:
-        """Return whether any event references a blob other than as a cache."""
+        """Return whether any event references `blob`, ignoring references from caches."""
         return self._state.references_blob(blob)
 
     @property
