@@ -117,7 +117,7 @@ class StartTask:
     status of every direct or indirect dependency, which `failure()` examines.
 
     `run_attempt` is 1 for the first run and increases with each rerun. `approved` lists the environments that the task
-    may use. If `gate` is set, the task only waits for the local user to approve or reject a job. It runs no steps.
+    may use. If `gate` is set, the task is a placeholder for a job that needs approval, and never runs any steps.
 
     Files that the task stores count toward the quota of the member `account`; None means the local user. `owners` has
     the submitter and, if different, the member that registered the workflow. `worker` identifies the worker that
