@@ -5,6 +5,7 @@ from contextlib import asynccontextmanager
 from dataclasses import replace
 from typing import Any
 
+from coterie.cluster.tasks.fencing import ANY_CALLER, Caller
 from coterie.cluster.tasks.tasks import TaskNotHeld
 from coterie.cluster.tasks.views import NextRequest, TaskRequest, TaskView
 from coterie_protocols.errors import NotFound
@@ -65,17 +66,17 @@ class FakeTasks:
         task = next((task for task in self.tasks.values() if task.status == "queued" and offered >= {*task.tags}), None)
         yield None if task is None else self._update(task, status="running", worker=PEER, worker_name="here")
 
-    def heartbeat(self, name: str) -> TaskView:
+    def heartbeat(self, name: str, caller: Caller = ANY_CALLER) -> TaskView:
         task = self._find(name)
-        if task.status != "running":
+        if task.status != "running" or caller.attempt not in (None, task.attempt):
             raise TaskNotHeld("the task has ended", "ask for the next one")
         return task
 
-    async def complete(self, name: str, output: object) -> TaskView:
-        return self._update(self.heartbeat(name), status="success", output=output, ended_at=ENDED_AT)
+    async def complete(self, name: str, output: object, caller: Caller = ANY_CALLER) -> TaskView:
+        return self._update(self.heartbeat(name, caller), status="success", output=output, ended_at=ENDED_AT)
 
-    async def fail(self, name: str, reason: str, retry: bool) -> TaskView:
-        task = self.heartbeat(name)
+    async def fail(self, name: str, reason: str, retry: bool, caller: Caller = ANY_CALLER) -> TaskView:
+        task = self.heartbeat(name, caller)
         if retry:
             return self._update(task, status="queued", attempt=task.attempt + 1, worker=None, worker_name=None)
         return self._update(task, status="failure", reason=reason, ended_at=ENDED_AT)

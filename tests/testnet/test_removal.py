@@ -1,5 +1,7 @@
 """Tests leaving a coterie and removing members, on real daemons."""
 
+import os
+import signal
 import socket
 from pathlib import Path
 
@@ -100,3 +102,17 @@ def test_machine_removed_during_a_job_can_rejoin_with_a_new_invitation(office: D
             assert other.run_command("leave", "--yes").code == 0
             until(office.client.members, lambda it: other.data_dir.name not in get_member_names(it), 10)
             until(lambda: other.run_command("status"), lambda it: "this machine left the coterie" in it.stderr, 30)
+
+
+def test_sigterm_stops_a_daemon_that_is_learning_of_its_removal(office: DaemonProcess) -> None:
+    with kill_on_exit(office):
+        office.start().wait_until_ready()
+        desk = invite_member(office, "desk")
+        with kill_on_exit(desk):
+            desk.start().wait_until_ready()
+            until(desk.client.status, lambda status: status["connected"] == 1, 30)
+            os.kill(desk.pid, signal.SIGSTOP)
+            assert office.run_command("peer", "remove", "desk", "--yes").code == 0
+            os.kill(desk.pid, signal.SIGTERM)
+            os.kill(desk.pid, signal.SIGCONT)
+            assert desk.wait_for_exit(30).code == 0

@@ -28,7 +28,6 @@ from coterie.cluster.audit_log import JobAuditLog
 from coterie.network.adapter import Libp2pNetwork, open_network
 from coterie.network.identity_file import load_or_create_identity
 from coterie.peer.fetch_server import create_fetch_handler, create_log_finder
-from coterie.peer.peer import Peer
 from coterie.runner.job_helpers.runner_program import detect_runner_labels
 from coterie.runner.runner import LocalRunner
 from coterie.sandbox.processes.client import STEP_NICENESS
@@ -68,7 +67,7 @@ def run_daemon(settings: Settings) -> int:
 
 
 async def _run(settings: Settings, key: SigningKey, membership: MembershipRecord) -> None:
-    notify = SystemdNotifier.from_environment()
+    notify, stop_requested = SystemdNotifier.from_environment(), trio.Event()
     if removal_notice := read_removal_notice(settings.data_dir):
         await serve_removed(settings, removal_notice, notify)
         return
@@ -103,12 +102,13 @@ async def _run(settings: Settings, key: SigningKey, membership: MembershipRecord
             runner_labels = detect_runner_labels(settings.github.runner_dir)
             labels = (*isolation.labels, *((CONTAINERS_LABEL,) if engine else ()), *runner_labels)
             components = build_components(settings, key, membership, store, blobs, runner, labels, isolation_status)
-            await _open_resources(settings, key, membership, components, notify)
+            await _open_resources(settings, key, membership, components, notify, stop_requested)
             components.snapshot.write(components.peer.replica)
             removal_notice = components.peer.removal
         if removal_notice:
             write_removal_notice(settings.data_dir, removal_notice)
-            await serve_removed(settings, removal_notice, notify)
+            if not stop_requested.is_set():
+                await serve_removed(settings, removal_notice, notify)
     finally:
         notify.close()
         blobs.close()
@@ -122,6 +122,7 @@ async def _open_resources(
     membership: MembershipRecord,
     components: DaemonComponents,
     notify: SystemdNotifier,
+    stop_requested: trio.Event,
 ) -> None:
     replica = components.peer.replica
     index = BlockIndex(settings.data_dir / "blocks.db")
@@ -151,7 +152,7 @@ async def _open_resources(
             ) as network,
         ):
             save_port(settings, network, components.store)
-            await _serve(settings, key, components, network, listener, notify)
+            await _serve(settings, key, components, network, listener, notify, stop_requested)
 
 
 async def _serve(
@@ -161,9 +162,11 @@ async def _serve(
     network: Libp2pNetwork,
     listener: socket.socket,
     notify: SystemdNotifier,
+    stop_requested: trio.Event,
 ) -> None:
+    """Run the peer until the user stops it, which sets `stop_requested`, or until it is removed from the coterie."""
     peer, stopping = components.peer, trio.Event()
-    assembled = build_services(settings, key, components, network, stopping)
+    assembled = build_services(settings, key, components, network, stop_requested)
     control = partial(
         serve_control,
         incoming_dir=settings.data_dir / "incoming",
@@ -172,8 +175,9 @@ async def _serve(
         has_group=bool(settings.socket_group),
     )
     async with trio.open_nursery() as nursery:
-        nursery.start_soon(stop_on_signal, stopping)
-        nursery.start_soon(_stop_when_removed, peer, stopping)
+        nursery.start_soon(stop_on_signal, stop_requested)
+        for cause in (stop_requested, peer.removed):
+            nursery.start_soon(_forward_event, cause, stopping)
         for work in assembled.background_tasks:
             nursery.start_soon(work)
         nursery.start_soon(control, listener, assembled.daemon, assembled.services)
@@ -183,7 +187,7 @@ async def _serve(
         notify.ready(f"{settings.name} in {name}")
         log.info("ready", peer=key.peer_id, coterie=name, socket=str(settings.socket))
         await stopping.wait()
-        if peer.removal:
+        if peer.removal and not stop_requested.is_set():
             notify.status(peer.removal)  # the process keeps running to report the removal
         else:
             notify.stopping("releasing running jobs")
@@ -194,6 +198,6 @@ async def _serve(
         nursery.cancel_scope.cancel()
 
 
-async def _stop_when_removed(peer: Peer, stopping: trio.Event) -> None:
-    await peer.removed.wait()
-    stopping.set()
+async def _forward_event(source: trio.Event, target: trio.Event) -> None:
+    await source.wait()
+    target.set()

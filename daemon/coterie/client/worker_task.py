@@ -36,8 +36,9 @@ class WorkerTask:
     the task was cancelled or reassigned meanwhile, the block exits silently.
     """
 
-    def __init__(self, calls: Client, document: TaskDocument) -> None:
+    def __init__(self, calls: Client, document: TaskDocument, attempt: int | None = None) -> None:
         self._calls = calls
+        self._attempt = attempt  # the attempt that this worker took, which `refresh` must not change
         self.document = document
 
     def __repr__(self) -> str:
@@ -127,14 +128,15 @@ class WorkerTask:
 
         Raise RequestRejected if this worker no longer holds the task. The worker should then stop.
         """
-        self._calls.heartbeat_task(self.id)
+        self._calls.heartbeat_task(self.id, self._attempt)
 
     def complete(self, output: Any = None) -> "WorkerTask":
         """Complete the task with a JSON-serializable `output` and return self.
 
         Raise RequestRejected if this worker no longer holds the task.
         """
-        self.document = {**self._calls.complete_task(self.id, output), "input": self.input, "output": output}
+        completed = self._calls.complete_task(self.id, output, self._attempt)
+        self.document = {**completed, "input": self.input, "output": output}
         return self
 
     def fail(self, reason: str = "", *, retry: bool = False) -> "WorkerTask":
@@ -142,7 +144,7 @@ class WorkerTask:
 
         Raise RequestRejected if this worker no longer holds the task.
         """
-        self.document = {**self._calls.fail_task(self.id, reason, retry), "input": self.input}
+        self.document = {**self._calls.fail_task(self.id, reason, retry, self._attempt), "input": self.input}
         return self
 
 
@@ -173,6 +175,6 @@ def next_task(
             )  # the daemon may be restarting, and polling is the only way to detect its return
             continue
         if document is not None:
-            return WorkerTask(calls, document)
+            return WorkerTask(calls, document, document["attempt"])
         if remaining_s < REQUEST_WAIT_S_MAX:
             return None

@@ -8,7 +8,7 @@ from itertools import islice
 from pathlib import Path
 from typing import TYPE_CHECKING, Final, Self
 
-from coterie.system.disk import translate_disk_errors, write_file_durably
+from coterie.system.disk import append_lines, translate_disk_errors, write_file_durably
 from coterie.system.wall_clock import format_rfc3339
 from coterie_protocols.workflow.static_contexts import ORIGIN_KEY
 
@@ -96,8 +96,7 @@ class JobAuditLog:
                 yield ServedJob(**{**record, "owners": tuple(record["owners"]), "secrets": tuple(record["secrets"])})
 
     def _append(self, data: bytes) -> None:
-        with self._file.open("ab") as file:
-            file.write(data)
+        append_lines(self._file, data)
 
     def _drop_older_half(self) -> None:
         data = self._file.read_bytes()

@@ -119,6 +119,16 @@ def write_file_durably(path: Path, data: bytes, mode: int = 0o600) -> None:
             os.close(directory)
 
 
+def append_lines(path: Path, lines: bytes) -> None:
+    """Append complete lines to a file, replacing the partial line that an interrupted write may have left."""
+    with path.open("a+b") as file:
+        size = file.seek(0, os.SEEK_END)
+        if size and os.pread(file.fileno(), 1, size - 1) != b"\n":
+            file.seek(0)
+            file.truncate(file.read().rfind(b"\n") + 1)
+        file.write(lines)
+
+
 VERSION_FILE: Final = "version"
 """The file in the data directory that records the version of the last daemon to use it."""
 _VERSION: Final = re.compile(r"[\w.+-]{1,64}")

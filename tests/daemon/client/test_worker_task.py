@@ -32,15 +32,24 @@ class FakeCalls:
     def task(self, name: str, wait_s: float = 0.0) -> Any:
         return self._respond("task", name)
 
-    def complete_task(self, name: str, output: Any) -> Any:
+    def complete_task(self, name: str, output: Any, attempt: int | None) -> Any:
         return self._respond("complete", output)
 
-    def fail_task(self, name: str, reason: str, retry: bool) -> Any:
+    def fail_task(self, name: str, reason: str, retry: bool, attempt: int | None) -> Any:
         return self._respond("fail", reason)
 
 
 def make_task_document(status: str = "running", **overrides: Any) -> dict[str, Any]:
-    return {"task": "t", "name": "n", "status": status, "input": 2, "output": None, "reason": "", **overrides}
+    return {
+        "task": "t",
+        "name": "n",
+        "status": status,
+        "input": 2,
+        "output": None,
+        "reason": "",
+        "attempt": 1,
+        **overrides,
+    }
 
 
 def make_worker_task(*responses: Any) -> tuple[WorkerTask, FakeCalls]:

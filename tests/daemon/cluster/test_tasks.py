@@ -2,14 +2,16 @@
 
 import os
 from collections.abc import AsyncGenerator
-from contextlib import asynccontextmanager
+from contextlib import ExitStack, asynccontextmanager
 from pathlib import Path
+from subprocess import PIPE, Popen
 
 import pytest
 import trio
 from trio.testing import MockClock
 
 from coterie.cluster.requests import RerunRequest
+from coterie.cluster.tasks.fencing import Caller
 from coterie.cluster.tasks.tasks import INLINE_CHARS_MAX, TaskNotHeld, TaskService
 from coterie.cluster.tasks.views import NextRequest, TaskRequest, TaskView
 from coterie_protocols.clock.ops import OUTPUT_CHARS_MAX
@@ -220,3 +222,47 @@ async def test_a_client_that_cannot_be_monitored_must_use_a_lease(
     with pytest.raises(UserError) as error:
         await claim_next(tasks, NextRequest(), 0)
     assert "--lease" in error.value.hint
+
+
+async def test_a_worker_whose_lease_expired_cannot_affect_the_next_attempt(
+    autojump_clock: MockClock, tasks: TaskService
+) -> None:
+    task = (await tasks.submit(TaskRequest("render"))).task
+    late, holder = await claim_next(tasks), await claim_next(tasks)
+    assert late is not None
+    assert holder is not None
+    with pytest.raises(TaskNotHeld, match="another worker, in attempt 2"):
+        tasks.heartbeat(task, Caller(late.attempt))
+    for retry in (False, True):
+        with pytest.raises(TaskNotHeld):
+            await tasks.fail(task, "too slow", retry, Caller(late.attempt))
+    with pytest.raises(TaskNotHeld):
+        await tasks.complete(task, "late", Caller(late.attempt))
+    await tasks.complete(task, "in time", Caller(holder.attempt))
+    assert (await tasks.show(task)).output == "in time"
+
+
+async def test_a_worker_that_names_no_attempt_is_identified_by_its_process(
+    autojump_clock: MockClock, tasks: TaskService
+) -> None:
+    task = (await tasks.submit(TaskRequest("render"))).task
+    with ExitStack() as stack:
+        late, holder, other = (stack.enter_context(Popen(["cat"], stdin=PIPE)).pid for _ in range(3))  # noqa: ASYNC220
+        await claim_next(tasks, client=late)
+        await claim_next(tasks, client=holder)
+        with pytest.raises(TaskNotHeld, match="yours was attempt 1"):
+            tasks.heartbeat(task, Caller(pid=late))
+        assert [tasks.heartbeat(task, Caller(pid=pid)).attempt for pid in (holder, other, os.getpid())] == [2, 2, 2]
+
+
+@pytest.mark.parametrize("value", [float("nan"), float("-inf"), "\ud800"], ids=["nan", "infinity", "surrogate"])
+async def test_values_that_json_forbids_are_rejected(
+    autojump_clock: MockClock, tasks: TaskService, value: float | str
+) -> None:
+    with pytest.raises(UserError, match="input is not valid"):
+        await tasks.submit(TaskRequest("train", {"loss": value}))
+    task = (await tasks.submit(TaskRequest("train"))).task
+    await claim_next(tasks)
+    with pytest.raises(UserError, match="output is not valid"):
+        await tasks.complete(task, [value])
+    assert tasks.heartbeat(task).status == "running"

@@ -135,13 +135,15 @@ async def test_a_malformed_request_affects_only_its_connection(data: bytes) -> N
         nursery.cancel_scope.cancel()
 
 
-async def test_idle_connections_are_limited_and_time_out(mock_clock: trio.testing.MockClock) -> None:
+async def test_idle_connections_are_displaced_and_time_out(mock_clock: trio.testing.MockClock) -> None:
     hook = WebhookServer(SECRET, fail_on_push, lambda: 1)
     async with trio.open_nursery() as nursery:
         port = await nursery.start(hook.run, "127.0.0.1", 0)
         clients = [await trio.open_tcp_stream("127.0.0.1", port) for _ in range(UNTRUSTED_CONNECTIONS_MAX)]
         await trio.testing.wait_all_tasks_blocked(0.05)
-        assert await is_closed(await trio.open_tcp_stream("127.0.0.1", port)), "the connection limit has been reached"
+        async with httpx.AsyncClient() as http:
+            assert (await http.post(f"http://127.0.0.1:{port}/", content=b"{}")).status_code == 401
+        assert await is_closed(clients.pop(0)), "the request displaced the oldest idle connection"
         mock_clock.jump(UNTRUSTED_CONNECTION_S_MAX + 1)
-        assert [await is_closed(client) for client in clients] == [True] * UNTRUSTED_CONNECTIONS_MAX
+        assert [await is_closed(client) for client in clients] == [True] * len(clients)
         nursery.cancel_scope.cancel()

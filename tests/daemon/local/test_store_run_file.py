@@ -47,3 +47,20 @@ def test_log_is_found_by_attempt(run: SavedRun, attempt: int | None, name: str) 
 def test_job_that_did_not_run_has_no_log(run: SavedRun, job: str, attempt: int | None) -> None:
     with pytest.raises(NotFound):
         load_run(run.directory).find_log(job, attempt)
+
+
+@pytest.mark.parametrize("partial", [b'{"job": {"id": "te', '{"job": {"id": "ä'.encode()[:-1]])
+def test_run_with_a_partial_last_line_can_be_resumed(run: SavedRun, partial: bytes) -> None:
+    path = run.directory / "run.jsonl"
+    path.write_bytes(path.read_bytes() + partial)
+    assert load_run(run.directory) == run
+    run.attempt = 3
+    run.record_attempt()
+    assert load_run(run.directory).attempt == 3
+
+
+def test_attempt_that_an_earlier_release_appended_to_a_partial_line_is_read(run: SavedRun) -> None:
+    path = run.directory / "run.jsonl"
+    *earlier, attempt, job_start = path.read_bytes().splitlines(keepends=True)
+    path.write_bytes(b"".join([*earlier, b'{"job": {"id', attempt, job_start]))
+    assert load_run(run.directory) == run

@@ -57,6 +57,8 @@ async def test_failing_step_fails_the_job_and_skips_later_steps(harness: RunnerH
 async def test_reports_termination_by_signal(harness: RunnerHarness) -> None:
     result = await harness.run_steps("- run: kill -SEGV $$")
     assert result.reason == "step 'Run kill -SEGV $$': Process terminated by signal 11 (SIGSEGV)."
+    result = await harness.run_steps("- run: kill -35 $$")
+    assert result.reason == "step 'Run kill -35 $$': Process terminated by signal 35."
 
 
 async def test_outcome_and_conclusion(harness: RunnerHarness) -> None:

@@ -14,10 +14,13 @@ from coterie.api.peer_credentials import PEER_PID
 from coterie.api.responses import build_json_response, describe_response, mark_used
 from coterie.api.streams import StreamResponse
 from coterie.cluster.tasks import views
+from coterie.cluster.tasks.fencing import Caller
 from coterie.cluster.tasks.tasks import TaskService
 
 LONG_POLL_S_MAX: Final = 20.0
 """The maximum time that one request waits for a task to finish. To wait longer, a client repeats the request."""
+
+Attempt = Annotated[int | None, Query(ge=1, description="The attempt that the worker received from /v1/tasks/next.")]
 
 
 def build_task_router(tasks: TaskService) -> APIRouter:
@@ -66,22 +69,26 @@ def _add_worker_routes(router: APIRouter, tasks: TaskService) -> None:
         return StreamResponse(claim_task, "application/json")
 
     @router.post("/v1/tasks/{task}/heartbeat", **describe_response(views.TaskView))
-    async def heartbeat(task: str, body: bodies.NoBody) -> Response:
+    async def heartbeat(task: str, body: bodies.NoBody, attempt: Attempt = None) -> Response:
         """Report that the worker is still working on the task. Rejected if the worker no longer holds the task."""
         del body
-        return build_json_response(tasks.heartbeat(task))
+        return build_json_response(tasks.heartbeat(task, _identify_caller(attempt)))
 
     @router.post("/v1/tasks/{task}/complete", **describe_response(views.TaskView))
-    async def complete(task: str, body: bodies.CompleteBody) -> Response:
+    async def complete(task: str, body: bodies.CompleteBody, attempt: Attempt = None) -> Response:
         """Report that the task succeeded. Responds once the result is durable."""
-        return build_json_response(await tasks.complete(task, body.output))
+        return build_json_response(await tasks.complete(task, body.output, _identify_caller(attempt)))
 
     @router.post("/v1/tasks/{task}/fail", **describe_response(views.TaskView))
-    async def fail(task: str, body: bodies.FailBody) -> Response:
+    async def fail(task: str, body: bodies.FailBody, attempt: Attempt = None) -> Response:
         """Report that the task failed. With `retry`, another worker may attempt it."""
-        return build_json_response(await tasks.fail(task, body.reason, body.retry))
+        return build_json_response(await tasks.fail(task, body.reason, body.retry, _identify_caller(attempt)))
 
     mark_used(take, heartbeat, complete, fail)
+
+
+def _identify_caller(attempt: int | None) -> Caller:
+    return Caller(attempt, PEER_PID.get(None))
 
 
 async def _yield_chunk(chunk: bytes) -> AsyncGenerator[bytes]:

@@ -33,6 +33,13 @@ class Tag(click.ParamType[str, str]):
         return value
 
 
+attempt_option = click.option(
+    "--attempt",
+    type=click.IntRange(1),
+    help="The attempt that `task next --json` reported. By default, the worker is identified by its process.",
+)
+
+
 @click.group("task", cls=CommandGroup)
 def task() -> None:
     """Submit tasks to your own worker programs on any machine."""
@@ -138,9 +145,10 @@ def next_(socket: Path | None, as_json: bool, wait: float, tags: tuple[str, ...]
 @task.command(epilog="Example:  coterie task heartbeat 3kq0x7v2m9tb || exit")
 @daemon_options
 @text_argument("name", metavar="TASK")
-def heartbeat(socket: Path | None, as_json: bool, name: str) -> None:
+@attempt_option
+def heartbeat(socket: Path | None, as_json: bool, name: str, attempt: int | None) -> None:
     """Renew the lease on a task. Fails if this worker no longer holds it."""
-    document = get_client(socket).heartbeat_task(name)
+    document = get_client(socket).heartbeat_task(name, attempt)
     if as_json:
         print_json(document)
 
@@ -149,9 +157,10 @@ def heartbeat(socket: Path | None, as_json: bool, name: str) -> None:
 @daemon_options
 @text_argument("name", metavar="TASK")
 @click.option("--output", "json_text", default="null", metavar="JSON", help="Result of the task; use - for stdin.")
-def complete(socket: Path | None, as_json: bool, name: str, json_text: str) -> None:
+@attempt_option
+def complete(socket: Path | None, as_json: bool, name: str, json_text: str, attempt: int | None) -> None:
     """Record the result of a task held by a worker on this machine."""
-    document = get_client(socket).complete_task(name, _parse_json(json_text, "--output"))
+    document = get_client(socket).complete_task(name, _parse_json(json_text, "--output"), attempt)
     if as_json:
         print_json(document)
 
@@ -161,9 +170,10 @@ def complete(socket: Path | None, as_json: bool, name: str, json_text: str) -> N
 @text_argument("name", metavar="TASK")
 @click.option("--reason", default="", help="Reason, shown to the submitter.")
 @click.option("--retry", is_flag=True, help="Let another worker retry the task.")
-def fail(socket: Path | None, as_json: bool, name: str, reason: str, retry: bool) -> None:
+@attempt_option
+def fail(socket: Path | None, as_json: bool, name: str, reason: str, retry: bool, attempt: int | None) -> None:
     """Mark a task as failed."""
-    document = get_client(socket).fail_task(name, reason, retry)
+    document = get_client(socket).fail_task(name, reason, retry, attempt)
     if as_json:
         print_json(document)
 
@@ -247,8 +257,8 @@ def _parse_json(text: str, option: str) -> Any:
     if text == "-":
         text = sys.stdin.read()
     try:
-        return json.loads(text)
-    except ValueError as error:
+        return json.loads(text.removeprefix("\ufeff"))
+    except (ValueError, RecursionError) as error:
         raise UserError(
             f"{option} is not valid JSON: {error}", f"""a JSON string needs double quotes: {option} '"text"'"""
         ) from None

@@ -6,7 +6,7 @@
 from collections.abc import Mapping
 from typing import Final
 
-from coterie.client.calls.connection import REQUEST_TIMEOUT_S, Connection, quote_segment
+from coterie.client.calls.connection import REQUEST_TIMEOUT_S, Connection, add_query, quote_segment
 from coterie.formats.documents import TaskDocument, TasksDocument
 from coterie_protocols.errors import NotFound
 
@@ -34,21 +34,26 @@ class TaskCalls(Connection):
         response = self._post("/v1/tasks/next", {**request, "wait_s": wait_s}, wait_s + REQUEST_TIMEOUT_S)
         return response["task"]
 
-    def heartbeat_task(self, name: str) -> TaskDocument:
+    def heartbeat_task(self, name: str, attempt: int | None = None) -> TaskDocument:
         """Renew the worker's lease. Raise RequestRejected if the worker no longer holds the task."""
-        return self._post(f"{_build_path(name)}/heartbeat", {})
+        return self._post(_build_worker_path(name, "heartbeat", attempt), {})
 
-    def complete_task(self, name: str, output: object) -> TaskDocument:
+    def complete_task(self, name: str, output: object, attempt: int | None = None) -> TaskDocument:
         """Complete a task with its output."""
-        return self._post(f"{_build_path(name)}/complete", {"output": output})
+        return self._post(_build_worker_path(name, "complete", attempt), {"output": output})
 
-    def fail_task(self, name: str, reason: str, retry: bool) -> TaskDocument:
+    def fail_task(self, name: str, reason: str, retry: bool, attempt: int | None = None) -> TaskDocument:
         """Report that a task failed. With `retry`, another worker may attempt it."""
-        return self._post(f"{_build_path(name)}/fail", {"reason": reason, "retry": retry})
+        return self._post(_build_worker_path(name, "fail", attempt), {"reason": reason, "retry": retry})
 
     def cancel_task(self, name: str, reason: str) -> TaskDocument:
         """Cancel a task. This has no effect on a finished task."""
         return self._post(f"{_build_path(name)}/cancel", {"reason": reason})
+
+
+def _build_worker_path(name: str, action: str, attempt: int | None) -> str:
+    """Return the path of a worker's call. The attempt is in the query, because older daemons reject unknown keys."""
+    return add_query(f"{_build_path(name)}/{action}", {"attempt": attempt})
 
 
 def _build_path(name: str) -> str:

@@ -3,19 +3,20 @@
 import json
 from collections.abc import AsyncGenerator
 from contextlib import asynccontextmanager
-from dataclasses import dataclass, replace
+from dataclasses import dataclass, field, replace
 from typing import Final
 
 import trio
 from pydantic import JsonValue
 
 from coterie.cluster.diagnosis.scheduling import explain_queued
+from coterie.cluster.tasks.fencing import ANY_CALLER, Caller, WorkerFence
 from coterie.cluster.tasks.views import NextRequest, TaskRequest, TaskStatus, TaskView
 from coterie.peer.blob_fetcher import BlobFetcher
 from coterie.peer.peer import Peer
 from coterie.peer.worker_tasks import INPUT, NO_PLAN, AssignedTask
 from coterie.ports.blobs import Blobs
-from coterie.sandbox.processes.worker_process import watch
+from coterie.sandbox.processes.worker_process import read_lineage, watch
 from coterie.system.wall_clock import format_rfc3339
 from coterie_protocols.clock.ops import OUTPUT_CHARS_MAX, RunId, Submit, TriggerKey
 from coterie_protocols.errors import NotFound, UserError
@@ -46,12 +47,13 @@ class TaskService:
     peer: Peer
     blobs: Blobs
     blob_fetcher: BlobFetcher
+    _fence: WorkerFence = field(default_factory=WorkerFence, init=False)
 
     # -- for submitters -------------------------------------------------------------------------------------------
 
     async def submit(self, request: TaskRequest) -> TaskView:
         """Submit a task, and return once it is durable. May raise UserError."""
-        text = json.dumps(request.input, separators=(",", ":"), ensure_ascii=False)
+        text = _encode_json(request.input, "input")
         is_inline = len(text) <= INLINE_CHARS_MAX
         op = Submit(
             workflow=request.name,
@@ -103,45 +105,53 @@ class TaskService:
             yield None
             return
         try:
-            yield replace(self._build_view(self._find(task.start.run)), input=json.loads(task.input))
+            run, attempt = task.start.run, task.start.attempt
+            self._fence.record(run, attempt, read_lineage(client, is_command=request.for_parent))
+            yield replace(self._build_view(self._find(run)), attempt=attempt, input=_decode_json(task.input))
         except BaseException:
             task.release("the worker disconnected before receiving the task")
             raise
 
-    def heartbeat(self, name: str) -> TaskView:
+    def heartbeat(self, name: str, caller: Caller = ANY_CALLER) -> TaskView:
         """Record a heartbeat from the task's worker. Raise TaskNotHeld if the worker no longer holds the task."""
-        run, task = self._get_held_task(name)
+        run, task = self._get_held_task(name, caller)
         task.record_heartbeat()
         return self._build_view(run)
 
-    async def complete(self, name: str, output: JsonValue) -> TaskView:
+    async def complete(self, name: str, output: JsonValue, caller: Caller = ANY_CALLER) -> TaskView:
         """Record that a task succeeded, and return once the result is durable. May raise UserError."""
-        text = json.dumps(output, separators=(",", ":"), ensure_ascii=False)
+        text = _encode_json(output, "output")
         if len(text) <= OUTPUT_CHARS_MAX:
-            return await self._finish(name, TaskResult("success", {OUTPUT: text}))
-        return await self._finish(name, TaskResult("success", log=self.blobs.put(text.encode())))
+            return await self._finish(name, caller, TaskResult("success", {OUTPUT: text}))
+        return await self._finish(name, caller, TaskResult("success", log=self.blobs.put(text.encode())))
 
-    async def fail(self, name: str, reason: str, retry: bool) -> TaskView:
+    async def fail(self, name: str, reason: str, retry: bool, caller: Caller = ANY_CALLER) -> TaskView:
         """Fail a task or, with `retry`, release it to another worker. May raise UserError."""
         if retry:
-            run, task = self._get_held_task(name)
+            run, task = self._get_held_task(name, caller)
             task.release(reason or "released by the worker")
             return self._build_view(run)
-        return await self._finish(name, TaskResult("failure", reason=reason))
+        return await self._finish(name, caller, TaskResult("failure", reason=reason))
 
-    async def _finish(self, name: str, result: TaskResult) -> TaskView:
-        run, task = self._get_held_task(name)
+    async def _finish(self, name: str, caller: Caller, result: TaskResult) -> TaskView:
+        run, task = self._get_held_task(name, caller)
         with self.peer.changes.watch() as changes:
             task.complete(result)
             while self.peer.replica.local.holds(task.start.claim):
                 await anext(changes)
         return self._build_view(run)
 
-    def _get_held_task(self, name: str) -> tuple[Run, AssignedTask]:
+    def _get_held_task(self, name: str, caller: Caller) -> tuple[Run, AssignedTask]:
         run = self._find(name)
         task = self.peer.workers.get_assigned(run.id)
         if task is None or task.finished.is_set():
             raise TaskNotHeld(*self._explain_not_held(run))
+        attempt = self._fence.identify_attempt(run.id, task.start.attempt, caller)
+        if attempt != task.start.attempt:
+            raise TaskNotHeld(
+                f"the task is held by another worker, in attempt {task.start.attempt}; yours was attempt {attempt}",
+                "stop working on it, and request the next task",
+            )
         return run, task
 
     def _explain_not_held(self, run: Run) -> tuple[str, str]:
@@ -187,7 +197,7 @@ class TaskService:
         if done is not None and done.op.log is not None:
             await self.blob_fetcher.require((done.op.log,), (done.header.author,))
             output_json = self.blobs.read_bytes(done.op.log).decode()
-        return replace(view, input=json.loads(input_json), output=json.loads(output_json))
+        return replace(view, input=_decode_json(input_json), output=_decode_json(output_json))
 
     def _get_task_state(self, run: Run) -> Standing:
         return self.peer.replica.runs.get_task(run, next(iter(run.specs)))
@@ -232,6 +242,24 @@ def get_task_status(run: Run, runs: RunQueries) -> TaskStatus:
         return run_status
     view = runs.get_task(run, next(iter(run.specs)))
     return "running" if view.state.phase == "claimed" else "queued"
+
+
+def _encode_json(value: JsonValue, description: str) -> str:
+    """Encode a task's input or output. Raise UserError for values that Python's parser accepts but JSON forbids."""
+    try:
+        return json.dumps(value, separators=(",", ":"), ensure_ascii=False, allow_nan=False).encode().decode()
+    except UnicodeEncodeError:
+        raise UserError(f"the task's {description} is not valid Unicode", "encode binary data as Base64") from None
+    except ValueError:
+        raise UserError(
+            f"the task's {description} is not valid JSON: it contains NaN or an infinite number", "use null or a string"
+        ) from None
+
+
+def _decode_json(text: str | bytes) -> JsonValue:
+    """Decode a task's input or output. NaN and Infinity, which earlier releases accept, become null."""
+    value: JsonValue = json.loads(text, parse_constant=lambda _: None)
+    return value
 
 
 def _get_submitted_ms(run: Run) -> int:

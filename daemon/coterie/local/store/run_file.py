@@ -13,7 +13,7 @@ from typing import Any, Final
 from coterie.local.request import RunRequest, request_from_json, request_to_json
 from coterie.local.store.directories import LOGS, RUN_FILE
 from coterie.runner.output.step_records import StepResult
-from coterie.system.disk import require_known_format, translate_disk_errors
+from coterie.system.disk import append_lines, require_known_format, translate_disk_errors
 from coterie_protocols.errors import NotFound, UserError
 from coterie_protocols.names import Status
 from coterie_protocols.scheduling.step_records import Annotation
@@ -113,8 +113,8 @@ class SavedRun:
 
     def _append(self, line: Mapping[str, Any]) -> None:
         path = self.directory / RUN_FILE
-        with translate_disk_errors(path), path.open("a", encoding="utf-8") as file:
-            file.write(json.dumps(line, ensure_ascii=False) + "\n")
+        with translate_disk_errors(path):
+            append_lines(path, json.dumps(line, ensure_ascii=False).encode() + b"\n")
 
 
 def load_run(directory: Path) -> SavedRun:
@@ -122,8 +122,8 @@ def load_run(directory: Path) -> SavedRun:
     run: SavedRun | None = None
     try:
         # A killed run may leave a partial line.
-        for line in (directory / RUN_FILE).read_text(encoding="utf-8").split("\n")[:-1]:
-            entry: dict[str, Any] = json.loads(line)
+        for line in (directory / RUN_FILE).read_bytes().split(b"\n")[:-1]:
+            entry = _parse_line(line)
             if "request" in entry:
                 require_known_format(directory / RUN_FILE, entry.get("schema"), SCHEMA)
                 request = request_from_json(entry["request"])
@@ -140,6 +140,15 @@ def load_run(directory: Path) -> SavedRun:
     if run is None:
         raise UserError(f"{directory}: the run was stopped before its first job", "start a new run")
     return run
+
+
+def _parse_line(line: bytes) -> dict[str, Any]:
+    """Parse a line. Earlier releases appended the first line of a new attempt directly to a partial line."""
+    try:
+        entry: dict[str, Any] = json.loads(line)
+    except ValueError:
+        entry = json.loads(line[max(0, line.rfind(b'{"schema": "coterie.local-run/')) :])
+    return entry
 
 
 def _parse_job(values: Mapping[str, Any]) -> SavedJob:

@@ -15,7 +15,7 @@ import trio
 
 from coterie.network.addresses import PeerInfo
 from coterie.network.bootstrap.methods import BootstrapMethod, DiscoveryError, Need
-from coterie.system.disk import translate_disk_errors, write_file_durably
+from coterie.system.disk import append_lines, translate_disk_errors, write_file_durably
 from coterie_protocols.identity import PeerId
 
 ATTEMPTS_MAX: Final = 1000
@@ -69,8 +69,8 @@ class BootstrapHistory:
             write_file_durably(self._file, _encode_lines(self._attempts))
             self._line_count = len(self._attempts)
         else:
-            with translate_disk_errors(self._file), self._file.open("ab") as file:
-                file.write(_encode_lines(self._unsaved))
+            with translate_disk_errors(self._file):
+                append_lines(self._file, _encode_lines(self._unsaved))
             self._line_count += len(self._unsaved)
         self._unsaved.clear()
 

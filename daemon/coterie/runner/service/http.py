@@ -14,7 +14,7 @@ import trio
 CHUNK_BYTES: Final = 256 * 1024
 BODY_BYTES_MAX: Final = 1024 * 1024
 IDLE_S_MAX: Final = 300.0
-UNTRUSTED_CONNECTIONS_MAX: Final = 16
+UNTRUSTED_CONNECTIONS_MAX: Final = 64
 UNTRUSTED_CONNECTION_S_MAX: Final = 30.0
 
 
@@ -88,18 +88,32 @@ async def serve_untrusted(
 ) -> None:
     """Serve untrusted clients until cancelled, limiting the number and duration of connections.
 
-    `wrap_stream` adds TLS. If it returns None, the connection is closed.
+    At the limit, a new connection displaces the oldest one that has sent no request, or else the oldest of all. Idle or
+    slow clients therefore cannot lock others out. `wrap_stream` adds TLS. If it returns None, the connection is closed.
     """
-    slots = trio.Semaphore(UNTRUSTED_CONNECTIONS_MAX)
+    has_request: dict[trio.CancelScope, bool] = {}  # by connection, oldest first
 
     async def serve(stream: trio.SocketStream) -> None:
-        wrapped = wrap_stream(stream) if slots.value else None
+        wrapped = wrap_stream(stream)
         if wrapped is None:
             await trio.aclose_forcefully(stream)
             return
-        async with slots:
-            with trio.move_on_after(UNTRUSTED_CONNECTION_S_MAX):
-                await serve_connection(wrapped, handler)
+        if len(has_request) >= UNTRUSTED_CONNECTIONS_MAX:
+            displaced = min(has_request, key=has_request.__getitem__)
+            displaced.cancel()
+            del has_request[displaced]
+
+        async def handle(request: HttpRequest) -> Response:
+            if scope in has_request:
+                has_request[scope] = True
+            return await handler(request)
+
+        with trio.move_on_after(UNTRUSTED_CONNECTION_S_MAX) as scope:
+            has_request[scope] = False
+            try:
+                await serve_connection(wrapped, handle)
+            finally:
+                has_request.pop(scope, None)
 
     await trio.serve_listeners(serve, listeners)
 

@@ -57,7 +57,10 @@ class Exit:
     def __str__(self) -> str:
         if self.signal is None:
             return f"exit code {self.code}"
-        return f"signal {self.signal} ({signal.Signals(self.signal).name})"
+        try:
+            return f"signal {self.signal} ({signal.Signals(self.signal).name})"
+        except ValueError:  # real-time signals have no names
+            return f"signal {self.signal}"
 
 
 class CannotStart(Exception):

@@ -1,6 +1,8 @@
 """Watches the worker process that requested a task, or the script whose CLI command requested it."""
 
 import os
+from collections.abc import Sequence
+from dataclasses import dataclass
 from typing import Final
 
 import trio
@@ -48,6 +50,39 @@ class WatchedProcess:
 
     def close(self) -> None:
         os.close(self._descriptor)
+
+
+@dataclass(frozen=True, slots=True)
+class Lineage:
+    """The process that requested a task, followed by its ancestors. The first `own` of them make up the worker."""
+
+    pids: tuple[int, ...]
+    own: int
+
+    def measure_distance(self, ancestry: Sequence[int]) -> tuple[int, bool]:
+        """Return a key that is smaller the closer the process with this `ancestry` is to the worker.
+
+        The key is the number of generations up to a common ancestor, and whether that ancestor is outside the worker.
+        """
+        innermost = next((pid for pid in self.pids[: self.own] if read_process_state(pid) is not None), None)
+        common = ((generations, pid != innermost) for generations, pid in enumerate(ancestry) if pid in self.pids)
+        return next(common, (len(ancestry), True))
+
+
+def read_lineage(client: int, *, is_command: bool) -> Lineage:
+    """Return the lineage of the worker for which `client` requests a task. The arguments are those of `watch`."""
+    pids = list_ancestry(client)
+    worker = _find_calling_script(client) if is_command else client
+    return Lineage(pids, pids.index(worker) + 1 if worker in pids else 0)
+
+
+def list_ancestry(pid: int) -> tuple[int, ...]:
+    """Return a process and its ancestors, nearest first, without the init process."""
+    pids: list[int] = []
+    while pid > INIT_PID and len(pids) < FORKS_MAX:
+        pids.append(pid)
+        pid = _get_parent_pid(pid)
+    return tuple(pids)
 
 
 def _find_calling_script(command: int) -> int:
