@@ -29,6 +29,7 @@ from coterie_protocols.clock.ops import (
     Unknown,
     Unregister,
 )
+from coterie_protocols.clock.provenance import provenance_to_value
 from coterie_protocols.encoding import Value
 from coterie_protocols.identity import PeerId
 
@@ -239,6 +240,8 @@ def _facts_to_value(facts: RunFacts) -> dict[str, Value]:
         }
     if facts.tags:
         value["tags"] = {job: list(tags) for job, tags in facts.tags.items()}
+    if facts.provenance:
+        value["provenance"] = {**provenance_to_value(facts.provenance)}
     return value
 
 

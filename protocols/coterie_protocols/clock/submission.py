@@ -4,6 +4,7 @@ from collections.abc import Mapping
 from dataclasses import dataclass, field
 from typing import Final, Literal
 
+from coterie_protocols.clock.provenance import Provenance
 from coterie_protocols.names import Cid, Placement, RunId
 
 ExecutionGuarantee = Literal["normal", "careful", "at-most-once"]
@@ -86,6 +87,7 @@ class RunFacts:
     actions: Mapping[str, tuple[str, ...]] | None = None
     tags: Mapping[str, tuple[str, ...]] = field(default_factory=dict[str, tuple[str, ...]])
     workflow: str = ""
+    provenance: Provenance | None = None
 
 
 @dataclass(frozen=True, slots=True)

@@ -27,6 +27,7 @@ from coterie_protocols.clock.ops import (
     TaskSpec,
     TriggerKey,
 )
+from coterie_protocols.clock.provenance import parse_provenance_untrusted
 from coterie_protocols.encoding import blob_cid_from_text_untrusted, event_cid_from_text_untrusted
 from coterie_protocols.errors import BadMessage
 from coterie_protocols.fields import Fields
@@ -146,6 +147,7 @@ def _parse_optional_facts(value: object) -> RunFacts | None:
                 "tags", TASKS_MAX, lambda tags: Fields({"tags": tags}, "facts").strings("tags", RUN_TAGS_MAX)
             ),
             workflow=fields.optional_text("workflow") or "",
+            provenance=parse_provenance_untrusted(fields.raw("provenance")),
         )
     except BadMessage:
         return None

@@ -2,7 +2,7 @@
 
 The holder of a singleton task records its progress in notes, such as the last seen commit of a branch, so that the next
 holder can resume. The newest note by any member with the `submit` role wins, and an empty string deletes the key. Every
-member may publish its own name, regardless of its roles.
+member may publish its own name, regardless of its roles. Only authorized pollers may write about repositories.
 """
 
 from collections.abc import Mapping
@@ -13,6 +13,7 @@ from coterie_protocols.clock.ops import Note, Op
 from coterie_protocols.encoding import Cid
 from coterie_protocols.identity import PeerId
 from coterie_protocols.membership.authority import Authority
+from coterie_protocols.scheduling.repositories import TOPIC_PREFIX as REPOSITORY_TOPIC_PREFIX
 
 NAMES_TOPIC: Final = "names"
 """The topic under which each member publishes its name, keyed by its own peer id."""
@@ -20,6 +21,16 @@ NAMES_TOPIC: Final = "names"
 
 def is_name_note(op: Op) -> bool:
     return isinstance(op, Note) and op.topic == NAMES_TOPIC
+
+
+def is_authorized_poller(header: Header, authority: Authority) -> bool:
+    """Return whether an event's author may record repositories and vouch for their commits.
+
+    Besides `submit`, this takes the `work` or the `admin` role: those members can already read the secrets of jobs.
+    """
+    return authority.had_role(header, "submit") and (
+        authority.had_role(header, "work") or authority.had_role(header, "admin")
+    )
 
 
 class NoteValue(NamedTuple):
@@ -67,4 +78,6 @@ def _is_authorized(header: Header, topic: str, key: str, authority: Authority) -
     """Return whether the author was allowed to write this note."""
     if topic == NAMES_TOPIC:
         return key == header.author and not authority.is_after_removal(header)
+    if topic.startswith(REPOSITORY_TOPIC_PREFIX):
+        return is_authorized_poller(header, authority)
     return authority.had_role(header, "submit")

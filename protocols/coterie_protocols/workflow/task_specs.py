@@ -15,6 +15,7 @@ from coterie_protocols.clock.ops import (
     RunFacts,
     TaskSpec,
 )
+from coterie_protocols.clock.provenance import read_provenance
 from coterie_protocols.errors import InvalidWorkflow
 from coterie_protocols.workflow.action_reference import iter_action_names
 from coterie_protocols.workflow.calls import resolve_call
@@ -170,6 +171,7 @@ def build_run_facts(submission: Submission, placement: Placement) -> RunFacts:
         actions={job: tuple(sorted(used)) for job, used in actions.items() if used},
         tags=group_tags_by_job(submission.files.get(submission.plan.file, ""), placement),
         workflow=_drop_if_too_long(submission.plan.file),
+        provenance=read_provenance(git),
     )
 
 

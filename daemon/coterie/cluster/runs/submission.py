@@ -17,6 +17,7 @@ from coterie.runner.actions.action_finder import load_called_workflows
 from coterie.runner.actions.action_sources import ActionSources
 from coterie_protocols.clock.op_limits import find_op_error
 from coterie_protocols.clock.ops import Submit, TaskSpec, TriggerKey
+from coterie_protocols.clock.provenance import Provenance, replace_provenance
 from coterie_protocols.encoding import Cid
 from coterie_protocols.errors import TryLater, UserError
 from coterie_protocols.identity import PeerId
@@ -84,13 +85,27 @@ class Submitter:
         self._work_dir = work_dir
 
     async def build_op(
-        self, request: SubmitRequest, source: Cid | None, trigger_key: TriggerKey | None = None
+        self,
+        request: SubmitRequest,
+        source: Cid | None,
+        trigger_key: TriggerKey | None = None,
+        provenance: Provenance | None = None,
     ) -> Submit:
-        """Build the op that submits a run. May raise InvalidWorkflow or UserError."""
-        request = await self.resolve_called_workflows(apply_event_context(request))
+        """Build the op that submits a run. Only a poller passes `provenance`.
+
+        May raise InvalidWorkflow or UserError.
+        """
+        request = await self.resolve_called_workflows(apply_event_context(self.attach_provenance(request, provenance)))
         return plan_submission(
             request, source, self._blobs, self.collect_values(request), self._replica.runs, trigger_key
         )
+
+    def attach_provenance(self, request: SubmitRequest, provenance: Provenance | None = None) -> SubmitRequest:
+        """Replace any provenance that a client supplied, by default with that of the repository that it names."""
+        if provenance is None:
+            repository = self._replica.coterie.repositories.find(request.repositories, self._replica.me)
+            provenance = repository.build_provenance() if repository else None
+        return replace(request, git=replace_provenance(request.git, provenance))
 
     async def resolve_called_workflows(self, request: SubmitRequest) -> SubmitRequest:
         """Add all called reusable workflows to the request, including remote ones. May raise UserError."""

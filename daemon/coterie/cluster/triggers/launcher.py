@@ -2,6 +2,7 @@
 
 import secrets
 from collections.abc import Mapping
+from dataclasses import replace
 from typing import Final
 
 import structlog
@@ -12,6 +13,7 @@ from coterie.cluster.triggers.listeners import ListenerCache
 from coterie.ports.blobs import Blobs
 from coterie.system.wall_clock import format_rfc3339
 from coterie_protocols.clock.ops import RunId, Submit
+from coterie_protocols.clock.provenance import read_provenance, replace_provenance
 from coterie_protocols.effects import StartWorkflow
 from coterie_protocols.encoding import Cid
 from coterie_protocols.errors import NotFound
@@ -53,7 +55,8 @@ class WorkflowLauncher:
             log.info("registered workflow not started", workflow=start.trigger_key.workflow, reason=decision.reason)
             return None
         workflow = read_registration(self._blobs, start.register.workflow)
-        request = build_request(workflow, start.event, payload, workflow.inputs)
+        is_fetched = replica.coterie.repositories.is_poller(start.author)
+        request = build_request(workflow, start.event, payload, workflow.inputs, is_fetched=is_fetched)
         run_values = reseal_values(workflow, request, start.author, self._key, replica)
         return plan_submission(request, start.register.source, self._blobs, run_values, replica.runs, start.trigger_key)
 
@@ -89,9 +92,20 @@ def reseal_values(
 
 
 def build_request(
-    workflow: RegisteredWorkflow, event: str, payload: Mapping[str, Json], inputs: Mapping[str, str]
+    workflow: RegisteredWorkflow,
+    event: str,
+    payload: Mapping[str, Json],
+    inputs: Mapping[str, str],
+    *,
+    is_fetched: bool,
 ) -> SubmitRequest:
-    """Build the request to run a registered workflow for an event, as if the user had submitted it."""
+    """Build the request to run a registered workflow for an event, as if the user had submitted it.
+
+    Unless `is_fetched` is true, the run does not inherit the poller's word for the commit and the event.
+    """
+    provenance = read_provenance(workflow.git)
+    if provenance is not None and not is_fetched:
+        provenance = replace(provenance, is_fetched=False)
     request = SubmitRequest(
         file=workflow.file,
         text=workflow.text,
@@ -102,7 +116,7 @@ def build_request(
         placement=workflow.placement,
         care=workflow.care,
         retries=workflow.retries,
-        git=workflow.git,
+        git=replace_provenance(workflow.git, provenance),
         files=workflow.files,
     )
     return apply_event_context(request)

@@ -17,6 +17,7 @@ from coterie.peer.peer import Peer
 from coterie.ports.blobs import Blobs
 from coterie.system.wall_clock import format_rfc3339, unix_ms
 from coterie_protocols.clock.ops import MissedRunPolicy, OverlapPolicy, Register, RunId, TriggerKey, Unregister
+from coterie_protocols.clock.provenance import Provenance
 from coterie_protocols.encoding import Cid
 from coterie_protocols.errors import BadMessage, NotFound, UserError
 from coterie_protocols.identity import SigningKey
@@ -86,13 +87,14 @@ class WorkflowRegistry:
         overlap: OverlapPolicy = "allow",
         *,
         shared: bool = False,
+        provenance: Provenance | None = None,
     ) -> str:
         """Register a workflow whose source tree is a blob, unless it is already registered identically.
 
         Return its name. A `shared` registration belongs to whichever member currently polls the repository, and this
         call transfers it to the local peer.
         """
-        submit = await self._submitter.resolve_called_workflows(submit)
+        submit = await self._submitter.resolve_called_workflows(self._submitter.attach_provenance(submit, provenance))
         plan = _validate_registration(submit)
         name = name or plan.name
         schedules = tuple(dict.fromkeys(pair for trigger in plan.triggers for pair in trigger.schedules))
@@ -128,12 +130,14 @@ class WorkflowRegistry:
             if name.startswith(prefix) and name not in names and may_change and existing.op.shared == shared:
                 await self._peer.register(Unregister(name, shared))
 
-    async def submit(self, request: SubmitRequest, source: Cid, trigger_key: TriggerKey) -> RunId:
+    async def submit(
+        self, request: SubmitRequest, source: Cid, trigger_key: TriggerKey, provenance: Provenance | None = None
+    ) -> RunId:
         """Submit a run for a trigger key unless one exists, and return its ID. May raise UserError."""
         existing = self._peer.replica.runs.find_by_trigger(trigger_key)
         if existing is not None:
             return existing.id
-        return await self._peer.submit(await self._submitter.build_op(request, source, trigger_key))
+        return await self._peer.submit(await self._submitter.build_op(request, source, trigger_key, provenance))
 
     async def trigger(self, request: TriggerRequest) -> tuple[OutcomeView, ...]:
         """Start every registered workflow whose triggers and filters match the event."""
@@ -196,7 +200,7 @@ class WorkflowRegistry:
                 return OutcomeView(op.name, None, decision.reason)
             workflow = await self._fetch_workflow(registration)
             submit_request = build_request(
-                workflow, request.event, request.payload, {**workflow.inputs, **request.inputs}
+                workflow, request.event, request.payload, {**workflow.inputs, **request.inputs}, is_fetched=False
             )
             run_values = reseal_values(
                 workflow, submit_request, registration.header.author, self._key, self._peer.replica

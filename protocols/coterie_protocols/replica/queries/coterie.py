@@ -12,6 +12,7 @@ from coterie_protocols.identity import PeerId, SigningKey
 from coterie_protocols.membership.entries import Member
 from coterie_protocols.replica.group_keys import GroupKeys
 from coterie_protocols.replica.issuer_key import IssuerKey
+from coterie_protocols.replica.queries.repositories import RepositoryQueries
 from coterie_protocols.scheduling.notes import NoteValue
 from coterie_protocols.scheduling.registrations import Registration
 from coterie_protocols.scheduling.state import State
@@ -40,6 +41,11 @@ class CoterieQueries:
     def registrations(self) -> Mapping[str, Registration]:
         """The registered workflows by name."""
         return self._state.registrations
+
+    @property
+    def repositories(self) -> RepositoryQueries:
+        """The recorded repositories."""
+        return RepositoryQueries(self._state)
 
     def get_notes(self, topic: str) -> Mapping[str, NoteValue]:
         """Return the notes (replicated key-value entries) of a topic by key."""

@@ -1,0 +1,54 @@
+"""Writes the replicated state of repositories. It is read through `replica.coterie.repositories`."""
+
+import hashlib
+from collections.abc import Mapping
+from typing import Final
+
+from coterie.peer.peer import Peer
+from coterie_protocols.scheduling.repositories import (
+    INDEX_TOPIC,
+    NOTE_CHARS_MAX,
+    Repository,
+    build_topic,
+    repository_to_notes,
+)
+
+JOB_PUSHES: Final = "job-pushes"
+"""The subject of the topic that lists the pushes made with a job's token."""
+
+
+def read_notes(peer: Peer, topic: str) -> dict[str, str]:
+    return {key: note.text for key, note in peer.replica.coterie.get_notes(topic).items()}
+
+
+async def update_notes(peer: Peer, topic: str, notes: Mapping[str, str]) -> None:
+    """Write those notes that differ from the recorded ones. Raise UserError on failure."""
+    recorded = read_notes(peer, topic)
+    notes = {key: text[:NOTE_CHARS_MAX] for key, text in notes.items()}
+    await peer.write_notes(topic, {key: text for key, text in notes.items() if recorded.get(key, "") != text})
+
+
+async def save_repository(peer: Peer, repository: Repository) -> None:
+    """Create or update a repository's record. Raise UserError on failure."""
+    await update_notes(peer, build_topic(repository.id), repository_to_notes(repository))
+    await update_notes(peer, INDEX_TOPIC, {repository.id: repository.bound_name})
+
+
+async def delete_repository(peer: Peer, repository_id: str) -> None:
+    """Delete a repository's record. Raise UserError on failure."""
+    await update_notes(peer, INDEX_TOPIC, {repository_id: ""})
+    topic = build_topic(repository_id)
+    await update_notes(peer, topic, dict.fromkeys(read_notes(peer, topic), ""))
+
+
+def build_job_push_key(ref: str, after: str) -> str:
+    """Return the note key for a push that left `ref` at the commit `after`."""
+    return f"{hashlib.sha256(ref.encode(errors='surrogateescape')).hexdigest()[:16]}/{after}"
+
+
+async def record_job_push(peer: Peer, repository_id: str, ref: str, before: str, after: str) -> None:
+    """Record that a job is about to move `ref`, so that the push starts no workflows. Raise UserError on failure.
+
+    Call this before the host sees the push. `before` is all zeros for a new ref, and `after` for a deleted one.
+    """
+    await peer.write_notes(build_topic(repository_id, JOB_PUSHES), {build_job_push_key(ref, after): before})

@@ -1,0 +1,55 @@
+"""Queries about the recorded repositories."""
+
+from collections.abc import Iterable, Iterator
+from dataclasses import dataclass, replace
+
+from coterie_protocols.clock.provenance import Provenance
+from coterie_protocols.identity import PeerId
+from coterie_protocols.scheduling.notes import is_authorized_poller
+from coterie_protocols.scheduling.repositories import INDEX_TOPIC, Repository, build_topic, parse_repository_untrusted
+from coterie_protocols.scheduling.run import Run
+from coterie_protocols.scheduling.state import State
+
+
+@dataclass(frozen=True, slots=True)
+class RepositoryQueries:
+    """The repositories that are recorded in the clock. Iteration is in order of name."""
+
+    _state: State
+
+    def __iter__(self) -> Iterator[Repository]:
+        records = (self._read(repository_id) for repository_id in self._state.get_notes(INDEX_TOPIC))
+        return iter(sorted(filter(None, records), key=lambda repository: (repository.name, repository.id)))
+
+    def get(self, repository_id: str) -> Repository | None:
+        """Return the repository with an ID, or None if it is not recorded."""
+        return self._read(repository_id)
+
+    def find(self, names: Iterable[str], member: PeerId) -> Repository | None:
+        """Return the repository that has one of the names to which secrets are bound.
+
+        A name is either hosted, as in `github.com/acme/app`, or the path of a directory on `member`. An added
+        repository takes precedence.
+        """
+        wanted = set(names)
+        index = self._state.get_notes(INDEX_TOPIC) if wanted else {}
+        candidates = (self._read(id) for id, note in sorted(index.items()) if note.text in wanted)
+        matches = [repository for repository in candidates if repository and repository.member in ("", member)]
+        return min(matches, key=lambda repository: (repository.mode != "added", repository.state), default=None)
+
+    def get_provenance(self, run: Run) -> Provenance | None:
+        """Return a run's provenance, with `is_fetched` set only if an authorized poller submitted the run."""
+        submission = run.submission
+        provenance = submission.op.facts.provenance if submission and submission.op.facts else None
+        if submission is None or provenance is None or is_authorized_poller(submission.header, self._state.authority):
+            return provenance
+        return replace(provenance, is_fetched=False)
+
+    def is_poller(self, peer: PeerId) -> bool:
+        """Return whether a member's current roles make it an authorized poller."""
+        has_role = self._state.authority.has_role
+        return has_role(peer, "submit") and (has_role(peer, "work") or has_role(peer, "admin"))
+
+    def _read(self, repository_id: str) -> Repository | None:
+        notes = self._state.get_notes(build_topic(repository_id))
+        return parse_repository_untrusted(repository_id, {key: note.text for key, note in notes.items()})

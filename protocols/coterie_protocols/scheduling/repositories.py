@@ -1,0 +1,79 @@
+"""The record of a repository, stored as notes so that older peers replicate it without interpreting it.
+
+The topic INDEX_TOPIC maps the ID of each repository to its `bound_name`. Each repository has its own topic, with one
+note per field of its record. Only authorized pollers can write these topics (see `notes`).
+"""
+
+import hashlib
+from collections.abc import Mapping
+from dataclasses import asdict, dataclass, fields
+from typing import Any, Final, Literal
+
+from coterie_protocols.clock.provenance import HOST_TYPES, HostType, Provenance
+
+TOPIC_PREFIX: Final = "repositories/"
+INDEX_TOPIC: Final = f"{TOPIC_PREFIX}index"
+NOTE_CHARS_MAX: Final = 256
+_ID_CHARS: Final = 16
+
+RepositoryMode = Literal["added", "discovered", "watched"]
+"""What recorded a repository: `repository add`, the `github.owners` setting or `repository watch`."""
+_MODES: Final = frozenset({"added", "discovered", "watched"})
+
+
+@dataclass(frozen=True, slots=True)
+class Repository:
+    """A recorded repository. Its `id` never changes, even if the repository is renamed."""
+
+    id: str
+    name: str
+    """The unique name in the coterie, such as `github.com/acme/app`. A directory's name has no host."""
+    mode: RepositoryMode
+    host_type: HostType
+    full_name: str = ""
+    """The value of `github.repository`, such as `Acme/app`."""
+    url: str = ""
+    """The clone URL, or the path of a directory. The path of a watched directory is not published."""
+    server_url: str = ""
+    api_url: str = ""
+    host_id: str = ""
+    """The forge's numeric ID for the repository."""
+    member: str = ""
+    """The peer ID of the member whose disk holds a directory."""
+    default_branch: str = ""
+    visibility: str = ""
+    """`public` or `private`, or empty if the host does not say."""
+    state: str = ""
+    """`archived` or `deleted`, or empty while the repository is active."""
+
+    @property
+    def bound_name(self) -> str:
+        """The name to which secrets are bound: the hosted name, or the path of an added directory."""
+        return self.url if self.host_type == "directory" and self.url else self.name
+
+    def build_provenance(self) -> Provenance:
+        """Return the provenance of a run whose commit no poller has vouched for."""
+        return Provenance(self.id, self.host_type, self.url, self.server_url, self.api_url, self.mode == "added")
+
+
+def derive_repository_id(*identity: str) -> str:
+    """Return the ID for whatever identifies a repository permanently, so that all members derive the same ID."""
+    return hashlib.sha256("\0".join(identity).encode(errors="surrogateescape")).hexdigest()[:_ID_CHARS]
+
+
+def build_topic(repository_id: str, subject: str = "record") -> str:
+    """Return the topic of a repository's record, or of other state that only authorized pollers can write."""
+    return f"{TOPIC_PREFIX}{repository_id}/{subject}"
+
+
+def repository_to_notes(repository: Repository) -> dict[str, str]:
+    """Return the notes of a repository's topic."""
+    return {name: value[:NOTE_CHARS_MAX] for name, value in asdict(repository).items() if name != "id"}
+
+
+def parse_repository_untrusted(repository_id: str, notes: Mapping[str, str]) -> Repository | None:
+    """Return the record in a repository's topic, or None if it is incomplete or of a kind that is unknown here."""
+    if not notes.get("name") or notes.get("mode") not in _MODES or notes.get("host_type") not in HOST_TYPES:
+        return None
+    values: dict[str, Any] = {field.name: notes.get(field.name, "") for field in fields(Repository)}
+    return Repository(**{**values, "id": repository_id})
