@@ -1,4 +1,4 @@
-"""Runs a small self-checking workflow for each feature in the table of `workflow/README.md`.
+"""Runs a small self-checking workflow for each feature in the table of `docs/compatibility.md`.
 
 The first comment in each `features/*.yml` states GitHub's rule. Optional directives follow: `event:` (the trigger),
 `options:` (command-line options), `ends:` (statuses of jobs that do not succeed), `run:` (the status of the run),
@@ -18,7 +18,7 @@ from support.container_engine import require_container_engine
 
 HERE = Path(__file__).parent
 ROOT = HERE.parents[1]
-README = ROOT / "protocols/coterie_protocols/workflow/README.md"
+TABLE = ROOT / "docs/compatibility.md"
 KEYS = "event|options|ends|run|hides|shows|needs|setting"
 FEATURES = {path.stem: path for path in sorted((HERE / "features").glob("*.yml"))}
 
@@ -81,7 +81,7 @@ def test_feature(
     assert "shows" not in directives or re.search(directives["shows"], output)
 
 
-def test_readme_table_lists_every_feature() -> None:
-    links = re.findall(r"\]\(([^)]*tests/conformance/features/([^)/]+)\.yml)\)", README.read_text())
+def test_compatibility_table_lists_every_feature() -> None:
+    links = re.findall(r"\]\(([^)]*tests/conformance/features/([^)/]+)\.yml)\)", TABLE.read_text())
     assert {name for _, name in links} == set(FEATURES)
-    assert all((README.parent / link).is_file() for link, _ in links)
+    assert all((TABLE.parent / link).is_file() for link, _ in links)
