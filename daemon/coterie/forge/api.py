@@ -74,7 +74,7 @@ class GitHubApi:
     ) -> None:
         self.host = host
         self.token = token
-        self.limits = limits or RateLimiter()
+        self.limits = limits or RateLimiter(is_unlimited_by_default=host.kind != "github")
         self._transport = ApiTransport(host, token, http, self.limits, max_wait_s, clock, rng)
 
     @property

@@ -42,13 +42,15 @@ class RateLimiter:
     buckets: dict[str, Bucket] = field(default_factory=dict[str, Bucket])
     blocked_until: float = 0.0
     rejections: int = 0
+    is_unlimited_by_default: bool = False
+    """Whether writes are throttled only after the host has reported a limit. Gitea and Forgejo have no limits."""
     _spent: deque[tuple[float, int]] = field(default_factory=deque[tuple[float, int]])
     _writes: deque[float] = field(default_factory=deque[float])
 
     def compute_wait_s(self, bucket: str, now: float, writes: bool = False) -> float:
         """Return the seconds until a request may be sent, or 0 if it may be sent now."""
         ready = max(self.blocked_until, self._get_refill_time(bucket), self._get_minute_reset_time(now))
-        if writes and self._writes:
+        if writes and self._writes and (self.buckets or not self.is_unlimited_by_default):
             ready = max(ready, self._writes[-1] + WRITE_INTERVAL_S)
             ready = max(ready, self._writes[0] + 3600) if len(self._writes) >= HOUR_WRITES_MAX else ready
         return max(0.0, round(ready - now, 3))  # the clock may not be able to advance by less than 1 ms

@@ -27,7 +27,7 @@ from coterie.network.report import ConnectionsReport, NetworkCounters, NetworkRe
 from coterie.network.settings import NetworkSettings
 from coterie.network.transport.private_network import KEY_MISMATCH_REASON
 from coterie.ports.blobs import Blocks
-from coterie.ports.network import Deliver, FileDownloader, KnownPeer, PeerStore, Serve
+from coterie.ports.network import Deliver, FileDownloader, KnownPeer, MemberStreams, PeerStore, Serve
 from coterie.system.exception_groups import unwrap_single
 from coterie_protocols.effects import Aliases
 from coterie_protocols.errors import UserError
@@ -51,6 +51,11 @@ class Libp2pNetwork:
     def exchange(self) -> FileDownloader:
         """The client that downloads files from IPFS nodes."""
         return self.components.services.exchange
+
+    @property
+    def streams(self) -> MemberStreams:
+        """The byte streams between members."""
+        return self.components.streams
 
     def addresses(self) -> tuple[str, ...]:
         """Return this peer's addresses, best first, with actual ports, wildcards expanded and no /p2p suffix."""

@@ -44,6 +44,7 @@ from coterie.network.host.inbound_streams import StreamDispatcher
 from coterie.network.messaging.fetches import FETCH_PROTOCOL, FetchProtocol
 from coterie.network.messaging.frames import FRAMES_PROTOCOL, FrameProtocol
 from coterie.network.messaging.gossip import Gossip
+from coterie.network.messaging.member_streams import STREAM_PROTOCOL, StreamProtocol
 from coterie.network.node import NetworkComponent, Node
 from coterie.network.own_addresses import OwnAddresses, OwnAliases
 from coterie.network.reachability.monitor import ReachabilityMonitor
@@ -140,11 +141,13 @@ class Composition:
         settings, callbacks, counters = self.settings, self.callbacks, self.counters
         self.frames = FrameProtocol(settings, self.connections, callbacks.deliver, self.is_member, counters)
         self.fetches = FetchProtocol(settings, self.connections, callbacks.serve, self.is_member, counters)
+        self.streams = StreamProtocol(settings, self.connections, self.reconnector, self.is_member)
         self.gossip = Gossip(settings, self.aliases, self.host, self.is_member, counters)
         self.connections.on_session = self._start_session
         self.swarm.register_notifee(self.connections)
         self._dispatcher.register(FRAMES_PROTOCOL, self._read_frames, "broken frame")
         self._dispatcher.register(FETCH_PROTOCOL, self.fetches.handle_stream, "broken request")
+        self._dispatcher.register(STREAM_PROTOCOL, self.streams.handle_stream, "broken stream")
 
     def _build_node(self, rng: Random) -> Node:
         return Node(

@@ -8,6 +8,8 @@ from dataclasses import dataclass, field
 from typing import TYPE_CHECKING, Literal, Protocol
 
 if TYPE_CHECKING:
+    from trio.abc import HalfCloseableStream
+
     from coterie_protocols.effects import Aliases
     from coterie_protocols.encoding import Cid
     from coterie_protocols.identity import PeerId
@@ -129,6 +131,25 @@ class Network(Protocol):
 
     def drop(self, peer: PeerId, reason: str) -> None:
         """Close all connections to `peer` and reject new ones for `penalty_s`."""
+        ...
+
+
+StreamHandler = Callable[["PeerId", "HalfCloseableStream"], Awaitable[None]]
+"""Serves a member's stream. Any exception other than `trio.BrokenResourceError` stops the network."""
+
+
+class MemberStreams(Protocol):
+    """Authenticated, encrypted byte streams between members, addressed by service name."""
+
+    def register(self, service: str, handler: StreamHandler) -> None:
+        """Serve `service` to all members. The handler checks any further authorization."""
+        ...
+
+    def connect(self, peer: PeerId, service: str) -> AbstractAsyncContextManager[HalfCloseableStream]:
+        """Open a stream to a member's service, or raise `Unreachable`. Leaving the context discards unread data.
+
+        The stream raises `trio.BrokenResourceError` if the member lacks the service or the connection fails.
+        """
         ...
 
 

@@ -126,13 +126,30 @@ ON: Final = one_or_more(lenient(one_of(*EVENTS))) | record(EVENTS)
 
 
 _PERMISSION_LEVELS: Final = one_of("read", "write", "none")
-_PERMISSION_SCOPES: Final = (
-    "actions artifact-metadata attestations checks code-quality contents copilot-requests deployments discussions "
-    "drives id-token issues models packages pages pull-requests repository-projects security-events statuses "
-    "vulnerability-alerts"
-)
+PERMISSION_SCOPES: Final = [
+    "actions",
+    "artifact-metadata",
+    "attestations",
+    "checks",
+    "code-quality",
+    "contents",
+    "copilot-requests",
+    "deployments",
+    "discussions",
+    "drives",
+    "id-token",
+    "issues",
+    "models",
+    "packages",
+    "pages",
+    "pull-requests",
+    "repository-projects",
+    "security-events",
+    "statuses",
+    "vulnerability-alerts",
+]
 _PERMISSIONS_SHAPE: Final = one_of("read-all", "write-all") | lenient(
-    record(dict.fromkeys(_PERMISSION_SCOPES.split(), _PERMISSION_LEVELS))
+    record(dict.fromkeys(PERMISSION_SCOPES, _PERMISSION_LEVELS))
 )
 _SHELL: Final = {"shell": NON_EMPTY, "working-directory": NON_EMPTY}
 _CONCURRENCY: Final = {"group": NON_EMPTY, "cancel-in-progress": BOOLEAN, "queue": one_of("single", "max")}

@@ -10,7 +10,11 @@ from collections.abc import Iterable, Mapping
 from typing import Final
 
 from coterie_protocols.workflow.model import Json, Trigger
-from coterie_protocols.workflow.static_contexts import SERVER_URL, build_repository_payload, build_user_payload
+from coterie_protocols.workflow.static_contexts import (
+    build_repository_payload,
+    build_repository_url,
+    build_user_payload,
+)
 from coterie_protocols.workflow.trigger_filters import DEFAULT_TYPES, get_string_at
 
 EVENTS: Final = frozenset({*DEFAULT_TYPES, "pull_request_review", "pull_request_review_comment"})
@@ -44,7 +48,7 @@ def build_pull_request_payload(
         "draft": False,
         "merged": False,
         "labels": [],
-        "html_url": f"{SERVER_URL}/{name}/pull/{number}",
+        "html_url": f"{build_repository_url(git)}/pull/{number}",
         "user": build_user_payload(git.get("actor", "")),
         "merge_commit_sha": None,
         "head": _build_branch_payload(branch, git["sha"], repository),

@@ -20,11 +20,30 @@ PLACEHOLDER_RUN_NUMBERS: Final[Mapping[str, Json]] = {"run_id": "1", "run_number
 """Placeholder run numbers for planning, since concurrency groups and names often use them before the run exists."""
 
 
+def get_host_urls(git: Mapping[str, str]) -> dict[str, str]:
+    """Return the `server_url`, `api_url` and `graphql_url` of the repository's host, which defaults to github.com.
+
+    If only the server is known, assume the URL layout of GitHub's products, as GitHub's own tools do.
+    """
+    server = git.get("server_url") or SERVER_URL
+    if api := git.get("api_url"):
+        return {"server_url": server, "api_url": api, "graphql_url": git.get("graphql_url", "")}
+    if server == SERVER_URL or server.endswith(".ghe.com"):
+        api = server.replace("://", "://api.", 1)
+        return {"server_url": server, "api_url": api, "graphql_url": f"{api}/graphql"}
+    return {"server_url": server, "api_url": f"{server}/api/v3", "graphql_url": f"{server}/api/graphql"}
+
+
+def build_repository_url(git: Mapping[str, str]) -> str:
+    return f"{get_host_urls(git)['server_url']}/{git.get('repository', '')}"
+
+
 def build_static_github_context(event: str, payload: Mapping[str, Json], git: Mapping[str, str]) -> dict[str, Json]:
     """Return the part of the `github` context that is available at planning time. `git` is `Submission.git`."""
     return {
         **PLACEHOLDER_RUN_NUMBERS,
         **git,
+        **get_host_urls(git),
         "repository_owner": git.get("repository", "").partition("/")[0],
         "triggering_actor": git.get("actor", ""),
         "event_name": event,
@@ -80,8 +99,8 @@ def build_repository_payload(git: Mapping[str, str]) -> dict[str, Json]:
         "full_name": full_name,
         "owner": {"login": owner, "name": owner},
         "default_branch": git.get("default_branch", "") or git.get("ref_name", ""),
-        "html_url": f"{SERVER_URL}/{full_name}",
-        "clone_url": f"{SERVER_URL}/{full_name}.git",
+        "html_url": build_repository_url(git),
+        "clone_url": f"{build_repository_url(git)}.git",
     }
 
 

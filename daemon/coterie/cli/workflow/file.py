@@ -11,7 +11,7 @@ from typing import Final
 
 from coterie.cli.render.output import colorize, print_message
 from coterie.source.git.git_command import parse_repository_slug, query_git
-from coterie.source.git.repository_names import build_repository_facts, list_repository_names
+from coterie.source.git.repository_names import build_host_facts, build_repository_facts, list_repository_names
 from coterie.system.input_files import read_workflow_bytes, read_workflow_in_tree
 from coterie_protocols.workflow.calls import LOCAL_PREFIXES, CalledWorkflowCollector
 from coterie_protocols.workflow.diagnostics import format_problem
@@ -124,7 +124,7 @@ def read_git_facts(directory: Path) -> dict[str, str]:
     root = results.get("folder") or root
     config = dict(line.partition(" ")[::2] for line in results["config"].splitlines())  # the last value of a key wins
     url = config.get("remote.origin.url", "")
-    names = build_repository_facts(list_repository_names(root, url))
+    names = build_repository_facts(list_repository_names(root, url)) | build_host_facts(url)
     if not results["commit"]:
         return {name: value for name, value in names.items() if value}
     sha, parents, title = (*results["commit"].split("\n"), "", "")[:3]

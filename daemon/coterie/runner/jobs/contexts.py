@@ -18,7 +18,7 @@ from coterie_protocols.scheduling.run_numbers import to_numeric_id
 from coterie_protocols.workflow.calls import format_workflow_ref
 from coterie_protocols.workflow.model import Json, PlannedJob, Submission
 from coterie_protocols.workflow.secret_validation import TOKEN_NAME
-from coterie_protocols.workflow.static_contexts import SERVER_URL, build_strategy_context
+from coterie_protocols.workflow.static_contexts import build_strategy_context, get_host_urls
 
 if TYPE_CHECKING:  # standalone runs do not need this import
     from coterie_protocols.effects import StartTask
@@ -98,15 +98,16 @@ def build_github_context(config: JobConfig, job: str) -> dict[str, Json]:
     submission, task = config.submission, config.task
     git = submission.git
     repository, ref = git.get("repository", ""), git.get("ref", "")
+    urls = get_host_urls(git)
     return {
         "actor": git.get("actor", ""),
         "actor_id": git.get("actor_id", ""),
-        "api_url": "https://api.github.com",
+        "api_url": urls["api_url"],
         "base_ref": git.get("base_ref", ""),
         "event": cast(Json, submission.payload),
         "event_name": submission.event,
         "event_path": str(config.workspace.files / "event.json"),
-        "graphql_url": "https://api.github.com/graphql",
+        "graphql_url": urls["graphql_url"],
         "head_ref": git.get("head_ref", ""),
         "job": job,
         "ref": ref,
@@ -117,13 +118,13 @@ def build_github_context(config: JobConfig, job: str) -> dict[str, Json]:
         "repository_id": git.get("repository_id", ""),
         "repository_owner": repository.partition("/")[0],
         "repository_owner_id": git.get("repository_owner_id", ""),
-        "repositoryUrl": f"git://github.com/{repository}.git" if repository else "",
+        "repositoryUrl": f"git://{urls['server_url'].partition('://')[2]}/{repository}.git" if repository else "",
         "retention_days": "0",
         "run_attempt": str(task.run_attempt + task.attempt - 1),
         "run_id": str(to_numeric_id(task.run)),
         "run_number": git.get("run_number", "1"),
         "secret_source": "Actions" if config.secrets else "None",
-        "server_url": SERVER_URL,
+        "server_url": urls["server_url"],
         "sha": git.get("sha", ""),
         "token": config.secrets.get(TOKEN_NAME, ""),
         "triggering_actor": git.get("actor", ""),

@@ -17,6 +17,7 @@ _DIRECTORY_HASH_CHARS: Final = 16
 _DEFAULT_PORTS: Final = {"https": 443, "http": 80, "ssh": 22, "git+ssh": 22, "git": 9418}
 _WITH_USER: Final = re.compile(r"[^@/]*@(\[[^]/]+\]|[^:/]+):(.+)")
 _WITH_HOST: Final = re.compile(r"((?:\[[^]/]+\]|[^:/]+)(?::\d+(?=/))?)[:/](.+)")
+_GITHUB_ALIAS: Final = re.compile(r"(?:www\.|ssh\.)?github(?:\.com)?(?:[-_][\w-]+)?")
 _HINT: Final = "include the host, as in github.com/acme/app, or give the path of the watched directory"
 _EXPLICIT_BARE_ONLY: Final = ("-c", "safe.bareRepository=explicit")
 """Stops git from discovering embedded bare repositories, which a commit can contain with an arbitrary origin.
@@ -95,6 +96,25 @@ def build_repository_facts(names: Iterable[str]) -> dict[str, str]:
         "" if hosted or not names else hashlib.sha256(os.fsencode(names[0])).hexdigest()[:_DIRECTORY_HASH_CHARS]
     )
     return {ORIGIN_KEY: hosted, DIRECTORY_KEY: directory_hash}
+
+
+def build_host_facts(origin: str) -> dict[str, str]:
+    """Return the URLs of the server in a clone URL, or nothing for a local path or github.com, which is the default.
+
+    An SSH URL implies HTTPS on the default port.
+    """
+    origin = origin.strip()
+    host, path = _split_host_and_path(origin) if ":" in origin.partition("/")[0] else ("", "")
+    scheme = origin.partition("://")[0].lower()
+    if scheme in ("http", "https"):
+        server = "/".join((f"{scheme}://{host.lower()}", *path.strip("/").split("/")[:-2]))
+    else:
+        server = f"https://{re.sub(r':[0-9]+$', '', host.lower())}"
+    # SSH aliases such as `github-work` and `github.com-work` select a key for github.com.
+    if not host or _GITHUB_ALIAS.fullmatch(server.partition("://")[2]):
+        return {}
+    is_gitea = host.lower() in ("codeberg.org", "gitea.com")
+    return {"server_url": server, **({"api_url": f"{server}/api/v1"} if is_gitea else {})}
 
 
 def _is_valid_name(text: str) -> bool:
