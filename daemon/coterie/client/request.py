@@ -5,7 +5,7 @@ import os
 import sys
 import tempfile
 import warnings
-from collections.abc import Callable, Iterable, Iterator, Mapping
+from collections.abc import Callable, Collection, Iterable, Iterator, Mapping
 from dataclasses import dataclass, replace
 from pathlib import Path
 from types import ModuleType
@@ -212,11 +212,18 @@ def _warn(text: str) -> None:
     warnings.warn(text, stacklevel=2)
 
 
-def upload_tree(client: Client, root: Path, on_warning: Callable[[str], None] = _warn, workflow: str = "") -> str:
+def upload_tree(
+    client: Client,
+    root: Path,
+    on_warning: Callable[[str], None] = _warn,
+    workflow: str = "",
+    value_files: Collection[Path] = (),
+) -> str:
     """Archive and upload the tree at `root`, and return the name to use in the submission.
 
     `workflow` is the workflow's text, which may request more Git history than the latest commit. `on_warning` is called
-    for each excluded file. Raise UserError if the tree is too large or is the root or home directory.
+    for each excluded file. `value_files` are the files from which secrets and variables were read. Raise UserError if
+    the tree is too large or is the root or home directory.
     """
     from coterie.source.tree import pack_for_run, pack_source
 
@@ -225,7 +232,7 @@ def upload_tree(client: Client, root: Path, on_warning: Callable[[str], None] = 
     client.health()  # fail before archiving a large tree if the daemon is not running
     with tempfile.TemporaryDirectory(prefix="coterie-") as directory:
         tar = Path(directory) / "source.tar"
-        excluded = pack_for_run(root, tar, workflow, True) if workflow else pack_source(root, tar).skipped
+        excluded = pack_for_run(root, tar, workflow, True, value_files) if workflow else pack_source(root, tar).skipped
         for name in excluded:
             on_warning(f"excluded from the source tree: {name}")
         return client.upload(tar)

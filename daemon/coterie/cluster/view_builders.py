@@ -57,6 +57,7 @@ def build_run_view(replica: Replica, run: Run, steps: Mapping[Cid, str], now: fl
         rerun_of=submission.op.rerun.run if submission.op.rerun is not None else None,
         run_attempt=get_run_attempt(run),
         limits={} if has_finished else _describe_limits(replica, submission.header.author),
+        is_trial=run.origin is not None and run.origin.is_trial,
     )
 
 

@@ -62,6 +62,7 @@ class RunView:
 
     `rerun_of` is the original run of a rerun, and `run_attempt` is the initial value of `github.run_attempt`. `limits`
     describes, by machine, the limits that the submitter has reached; those machines do not claim the run's jobs.
+    `is_trial` is true if the source tree has uncommitted changes.
     """
 
     run: str
@@ -78,6 +79,7 @@ class RunView:
     rerun_of: str | None = None
     run_attempt: int = 1
     limits: Mapping[str, str] = field(default_factory=dict[str, str])
+    is_trial: bool = False
     schema: Literal["coterie.run/1"] = "coterie.run/1"
 
 

@@ -382,6 +382,7 @@ class RunDocument(TypedDict):
     rerun_of: NotRequired[str | None]
     run_attempt: NotRequired[int]
     limits: NotRequired[dict[str, str]]
+    is_trial: NotRequired[bool]
     schema: Literal["coterie.run/1"]
 
 

@@ -13,6 +13,7 @@ class RunRequest:
     - `matrix`: the values to run for each matrix key.
     - `env`: variables that override those in the workflow.
     - `secrets`: secret names only, never values.
+    - `value_files`: the files from which secrets and variables were read. They stay out of the source tree.
     - `labels`: labels in addition to this machine's own.
     - `actions`: a local directory for each `owner/repo@ref`.
     - `action_mirrors`: a directory of Git repositories, laid out as owner/repo or owner/repo.git.
@@ -38,6 +39,7 @@ class RunRequest:
     isolation: Literal["auto", "walled", "bwrap", "landlock", "host"] | None = None
     git: Mapping[str, str] = field(default_factory=dict[str, str])
     as_act: bool = False
+    value_files: tuple[str, ...] = ()
 
 
 def request_to_json(request: RunRequest) -> dict[str, Any]:
@@ -50,6 +52,7 @@ def request_from_json(document: Mapping[str, Any]) -> RunRequest:
     values = {name: value for name, value in document.items() if name in field_names}
     for name in ("jobs", "secrets", "labels"):
         values[name] = tuple(values[name])
+    values["value_files"] = tuple(values.get("value_files", ()))
     matrix = cast(dict[str, list[str]], values["matrix"])
     values["matrix"] = {key: tuple(allowed) for key, allowed in matrix.items()}
     return RunRequest(**values)

@@ -10,7 +10,7 @@ import os
 import re
 import tarfile
 import tempfile
-from collections.abc import Callable, Iterable, Iterator, Mapping
+from collections.abc import Callable, Collection, Iterable, Iterator, Mapping
 from dataclasses import asdict, dataclass
 from pathlib import Path
 from tempfile import TemporaryFile
@@ -108,11 +108,12 @@ def append_history(
     origin: str = "",
     add_extra: Callable[[Path, WorkTree, Mapping[str, str]], None] = lambda *_: None,
     steps_fetch: bool = False,
+    value_files: Collection[str] = (),
 ) -> AppendedHistory | None:
     """Append the history of `commit` to its tree's tar file. With `full_history`, include all branches and tags.
 
     Steps that fetch need the full history, because the remote may lack unpushed commits or may not exist. For a work
-    tree, uncommitted changes are included.
+    tree, uncommitted changes are included, except for those to `value_files`.
 
     `ref` is the commit's branch or tag, or empty for none, and defaults to the one that is checked out. `origin` is the
     remote's URL and defaults to the repository's. `add_extra` can add more entries to the tar file; it receives the
@@ -141,7 +142,7 @@ def append_history(
         tempfile.TemporaryDirectory(prefix="objects-", dir=tar.parent) as staging_dir,
         TemporaryFile(dir=staging_dir) as pack,
     ):
-        recorder = WorkTreeRecorder(Path(staging_dir))
+        recorder = WorkTreeRecorder(Path(staging_dir), value_files)
         if _query_git(repository, "rev-parse", "--is-inside-work-tree") == "true":
             tree = recorder.record(repository, commit_id)
         else:

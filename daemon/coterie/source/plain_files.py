@@ -64,6 +64,7 @@ def add_plain_files(out: Path, tree: WorkTree, environment: Mapping[str, str]) -
 
 def _list_files(tree: WorkTree, environment: Mapping[str, str], prefix: str) -> Iterator[_File]:
     converted = {*query_work_tree(tree.directory, environment, "ls-files", "-z", *_CONVERTED_PATHSPECS).split("\0")}
+    converted -= tree.value_files
     number = 0
     for entry in query_work_tree(tree.directory, environment, "ls-tree", "-r", "-z", tree.files).split("\0")[:-1]:
         metadata, _, name = entry.partition("\t")

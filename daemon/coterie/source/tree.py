@@ -3,8 +3,8 @@
 import os
 import stat
 import tarfile
-from collections.abc import Iterator, Mapping
-from dataclasses import dataclass
+from collections.abc import Collection, Iterator, Mapping
+from dataclasses import dataclass, replace
 from pathlib import Path
 from typing import Final, Literal
 
@@ -18,6 +18,7 @@ from coterie.source.history import (
     needs_full_history,
 )
 from coterie.source.plain_files import add_plain_files
+from coterie.source.value_files import EXCLUSION_REASON, find_value_files
 from coterie.source.work_tree import BYTES_MAX, FILES_MAX, SUBMODULE_DEPTH_MAX, build_file_count_error, build_size_error
 from coterie_protocols.errors import UserError
 
@@ -36,32 +37,38 @@ class PackResult:
     skipped: tuple[str, ...]
 
 
-def pack_for_run(root: Path, out: Path, workflows: str, for_others: bool) -> tuple[str, ...]:
+def pack_for_run(
+    root: Path, out: Path, workflows: str, for_others: bool, value_files: Collection[Path] = ()
+) -> tuple[str, ...]:
     """Write the tree at `root` and its git history to the new tar file `out`, and return the skipped paths.
 
     `workflows` is the source of the run's workflows. Content that git has is normally stored only in the git pack. If
     `for_others` is true, or if actions are referenced as `$/path`, that content is also stored as plain files, the only
-    form that older releases read. Raise UserError on failure.
+    form that older releases read. `value_files` and the default files of secrets and variables are included only as
+    they were committed. Raise UserError on failure.
     """
     sources = [*collect_workflow_sources(root, workflows)]
     steps_fetch = has_fetch_steps(sources)
     full_history = steps_fetch or needs_full_history(sources)
+    excluded = find_value_files(root, value_files)
     if for_others or _uses_self_references(root, workflows):
-        history = append_history(out, root, full_history, add_extra=add_plain_files, steps_fetch=steps_fetch)
+        history = append_history(
+            out, root, full_history, add_extra=add_plain_files, steps_fetch=steps_fetch, value_files=excluded
+        )
     else:
-        history = append_history(out, root, full_history, steps_fetch=steps_fetch)
+        history = append_history(out, root, full_history, steps_fetch=steps_fetch, value_files=excluded)
         if history and history.has_files and "lfs" in workflows:
             lfs_files = run_git_if_repository(root, "ls-files", "-z", LFS_PATHSPEC) or ""
             _pack(
                 root,
-                (name for name in lfs_files.split("\0") if (root / name).is_file()),
+                (name for name in lfs_files.split("\0") if (root / name).is_file() and name not in excluded),
                 out,
                 FILES_MAX,
                 BYTES_MAX,
                 "a",
             )
     if history is None or not history.has_files:
-        return pack_source(root, out, mode="a").skipped
+        return pack_source(root, out, mode="a", value_files=value_files).skipped
     return history.skipped
 
 
@@ -82,14 +89,30 @@ def _uses_self_references(root: Path, workflows: str) -> bool:
 
 
 def pack_source(
-    root: Path, out: Path, files_max: int = FILES_MAX, bytes_max: int = BYTES_MAX, mode: Mode = "w"
+    root: Path,
+    out: Path,
+    files_max: int = FILES_MAX,
+    bytes_max: int = BYTES_MAX,
+    mode: Mode = "w",
+    value_files: Collection[Path] = (),
 ) -> PackResult:
     """Write or append the tree at `root`, without `.git`, to the tar file `out`.
 
-    In a git work tree, include the current content of tracked files and of untracked files that are not ignored. Raise
+    In a git work tree, include the current content of tracked files and of untracked files that are not ignored. Omit
+    `value_files` and the default files of secrets and variables, unless they are committed and unchanged. Raise
     UserError if the tree is too large.
     """
-    return _pack(root, list_source_files(root), out, files_max, bytes_max, mode, _read_index_modes(root))
+    names = set(list_source_files(root))
+    excluded = sorted(name for name in names & find_value_files(root, value_files) if not _is_committed(root, name))
+    result = _pack(root, iter(names.difference(excluded)), out, files_max, bytes_max, mode, _read_index_modes(root))
+    return replace(result, skipped=(*result.skipped, *(f"{name}: {EXCLUSION_REASON}" for name in excluded)))
+
+
+def _is_committed(root: Path, name: str) -> bool:
+    """Return whether HEAD contains the file with its current content."""
+    pathspec = ("--", f":(literal){name}")
+    is_in_head = query_git(root, "ls-tree", "HEAD", *pathspec) != ""
+    return is_in_head and not query_git(root, "diff", "--name-only", "HEAD", *pathspec)
 
 
 def pack_directory(

@@ -7,12 +7,13 @@ import os
 import shutil
 import stat
 from collections import Counter
-from collections.abc import Iterable, Iterator, Mapping
+from collections.abc import Collection, Iterable, Iterator, Mapping
 from dataclasses import dataclass
 from pathlib import Path
 from typing import IO, Final
 
 from coterie.source.git.git_command import GitFailed, run_git
+from coterie.source.value_files import EXCLUSION_REASON
 from coterie_protocols.errors import UserError
 
 FILES_MAX: Final = 200_000
@@ -29,19 +30,25 @@ _GITLINK: Final = "160000"
 class WorkTree:
     """A snapshot of a repository. `files` is the ID of a tree object, and `commit` is the ID of HEAD.
 
-    `modules` holds the checked-out submodules, keyed by their index among all gitlinks.
+    `modules` holds the checked-out submodules, keyed by their index among all gitlinks. `value_files` are recorded as
+    they were committed, regardless of their content on disk.
     """
 
     directory: Path
     commit: str
     files: str
     modules: Mapping[int, "WorkTree"]
+    value_files: frozenset[str] = frozenset()
 
 
 class WorkTreeRecorder:
-    """A recorder of work trees. `skipped` lists the paths that were not recorded, with reasons."""
+    """A recorder of work trees. `skipped` lists the paths that were not recorded, with reasons.
 
-    def __init__(self, staging_dir: Path) -> None:
+    Uncommitted changes to `value_files`, which are paths in the top-level tree, are not recorded.
+    """
+
+    def __init__(self, staging_dir: Path, value_files: Collection[str] = ()) -> None:
+        self._value_files = value_files
         self._staging_dir = staging_dir
         self._object_dirs: list[str] = []
         self._bytes = self._files = self._indexes = 0
@@ -69,9 +76,24 @@ class WorkTreeRecorder:
         # A job reads these objects only once, so use the fastest compression.
         update = ("-c", "core.looseCompression=1", "update-index", "--add", "--remove", "--replace", "-z", "--stdin")
         query_work_tree(directory, environment, *update, stdin=names)
+        value_files = frozenset(name.removeprefix(prefix) for name in self._value_files if name.startswith(prefix))
+        if value_files:
+            self._restore_committed(directory, environment, commit, prefix, value_files)
         files = query_work_tree(directory, environment, "write-tree", "--missing-ok").strip()
         modules = dict(self._record_modules(directory, environment, prefix, depth_max)) if depth_max else {}
-        return WorkTree(directory, commit, files, modules)
+        return WorkTree(directory, commit, files, modules, value_files)
+
+    def _restore_committed(
+        self, directory: Path, environment: Mapping[str, str], commit: str, prefix: str, names: Iterable[str]
+    ) -> None:
+        """Reset the index entries of `names` to their state in `commit`, which also undoes staged changes."""
+        pathspecs = ("--", *(f":(literal){name}" for name in names))
+        changed = query_work_tree(
+            directory, environment, "diff-index", "--cached", "--name-only", "-z", commit, *pathspecs
+        )
+        if changed:
+            query_work_tree(directory, environment, "reset", "--quiet", commit, *pathspecs)
+            self.skipped += [f"{prefix}{name}: {EXCLUSION_REASON}" for name in changed.split("\0") if name]
 
     def record_commit(self, repository: Path, commit: str) -> WorkTree:
         """Record a commit of a bare repository. Raise UserError on failure."""

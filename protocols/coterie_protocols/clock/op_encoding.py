@@ -240,6 +240,8 @@ def _facts_to_value(facts: RunFacts) -> dict[str, Value]:
         }
     if facts.tags:
         value["tags"] = {job: list(tags) for job, tags in facts.tags.items()}
+    if facts.is_trial:
+        value["trial"] = True
     if facts.provenance:
         value["provenance"] = {**provenance_to_value(facts.provenance)}
     return value

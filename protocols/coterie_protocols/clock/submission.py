@@ -88,6 +88,8 @@ class RunFacts:
     tags: Mapping[str, tuple[str, ...]] = field(default_factory=dict[str, tuple[str, ...]])
     workflow: str = ""
     provenance: Provenance | None = None
+    is_trial: bool = False
+    """Whether the source tree has uncommitted changes, so that the run is not a result of its ref."""
 
 
 @dataclass(frozen=True, slots=True)

@@ -147,6 +147,7 @@ def _parse_optional_facts(value: object) -> RunFacts | None:
                 "tags", TASKS_MAX, lambda tags: Fields({"tags": tags}, "facts").strings("tags", RUN_TAGS_MAX)
             ),
             workflow=fields.optional_text("workflow") or "",
+            is_trial=fields.has("trial") and fields.flag("trial"),
             provenance=parse_provenance_untrusted(fields.raw("provenance")),
         )
     except BadMessage:

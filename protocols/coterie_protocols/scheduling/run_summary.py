@@ -28,6 +28,7 @@ class RunOrigin:
     labels: tuple[str, ...]
     file: tuple[str, str]
     seq: int
+    is_trial: bool = False
 
 
 RunStatus = Literal["queued", "running", "success", "failure", "cancelled"]
@@ -53,7 +54,17 @@ def build_origin(header: Header, op: Submit) -> RunOrigin:
     file = _intern((facts.repository, facts.workflow))
     workflow, event, ref = map(sys.intern, (op.workflow, op.event, facts.ref))
     return RunOrigin(
-        submitter, header.time_ms, workflow, event, ref, op.trigger_key, op.rerun, labels, file, header.seq
+        submitter,
+        header.time_ms,
+        workflow,
+        event,
+        ref,
+        op.trigger_key,
+        op.rerun,
+        labels,
+        file,
+        header.seq,
+        facts.is_trial,
     )
 
 

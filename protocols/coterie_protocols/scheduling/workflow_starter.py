@@ -274,6 +274,8 @@ class WorkflowStarter:
             run = self.state.run(id)
             if run is None or run.invalidation or is_for_workers(run) or self._get_chain_length(run) >= CHAIN_MAX:
                 continue
+            if run.origin is not None and run.origin.is_trial:
+                continue
             for action, at_ms in self._get_activities(run):
                 for registration in self._listeners:
                     since_ms = max(registration.header.time_ms, self.state.horizon_ms)

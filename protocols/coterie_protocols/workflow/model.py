@@ -13,6 +13,8 @@ Severity = Literal["error", "warning"]
 
 JOBS_MAX: Final = 10_000
 """The maximum number of jobs in a plan, counting each matrix combination."""
+TRIAL_KEY: Final = "uncommitted"
+"""The git metadata key that marks a trial run, whose source tree has uncommitted changes."""
 
 
 class Position(NamedTuple):
@@ -239,6 +241,7 @@ class Submission:
     - `variables` holds the configuration variables by environment. The environment "" applies to all jobs.
     - `secrets` has the same structure, sealed for the members.
     - `environments` maps each restricted environment to the reason why it is denied, or to "" if it requires approval.
+    - `shared_secrets` names the secrets, by environment, that are copies of shared secrets.
     """
 
     plan: Plan
@@ -250,3 +253,4 @@ class Submission:
     variables: Mapping[str, Mapping[str, str]] = field(default_factory=dict[str, Mapping[str, str]])
     secrets: str = ""
     environments: Mapping[str, str] = field(default_factory=dict[str, str])
+    shared_secrets: Mapping[str, tuple[str, ...]] = field(default_factory=dict[str, tuple[str, ...]])

@@ -20,7 +20,7 @@ from coterie_protocols.errors import InvalidWorkflow
 from coterie_protocols.workflow.action_reference import iter_action_names
 from coterie_protocols.workflow.calls import resolve_call
 from coterie_protocols.workflow.matrix_jobs import DEFERRED
-from coterie_protocols.workflow.model import Call, Concurrency, Plan, PlannedJob, Step, Submission
+from coterie_protocols.workflow.model import TRIAL_KEY, Call, Concurrency, Plan, PlannedJob, Step, Submission
 from coterie_protocols.workflow.parser import parse_workflow_untrusted
 from coterie_protocols.workflow.static_contexts import ORIGIN_KEY
 from coterie_protocols.workflow.tags import group_tags_by_job
@@ -172,6 +172,7 @@ def build_run_facts(submission: Submission, placement: Placement) -> RunFacts:
         tags=group_tags_by_job(submission.files.get(submission.plan.file, ""), placement),
         workflow=_drop_if_too_long(submission.plan.file),
         provenance=read_provenance(git),
+        is_trial=TRIAL_KEY in git,
     )
 
 

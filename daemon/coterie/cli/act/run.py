@@ -119,6 +119,9 @@ def _build_request(event: str, directory: Path, options: Mapping[str, Any], valu
         git=read_git_overrides(options, directory, env),
         checked_out=options["bind"],
         as_act=True,
+        value_files=tuple(
+            str(directory / Path(options[name]).expanduser()) for name in ("secret_file", "var_file", "env_file")
+        ),
     )
 
 

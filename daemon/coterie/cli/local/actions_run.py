@@ -20,6 +20,7 @@ from coterie.cli.workflow.secret_options import (
     read_value_options,
     warn_unset_secrets,
 )
+from coterie.cli.workflow.trial_runs import find_trial_changes, warn_if_workflow_pushes
 from coterie.cli.workflow.typed_values import parse_pairs
 from coterie.local.execute import execute_local_run
 from coterie.local.preparation import NotTriggered, PreparedRun, prepare_local_run
@@ -40,7 +41,7 @@ from coterie.source.git.git_command import find_source_root
 from coterie.system.wall_clock import unix_ms
 from coterie_protocols.errors import UserError
 from coterie_protocols.workflow.diagnostics import format_problem
-from coterie_protocols.workflow.model import Submission
+from coterie_protocols.workflow.model import TRIAL_KEY, Submission
 from coterie_protocols.workflow.secret_validation import TOKEN_NAME
 
 EXIT_FAILED = 1
@@ -89,7 +90,8 @@ def resume_actions_run(
         raise UserError(
             f"the run needs secrets, which are not saved: {', '.join(missing)}", f"pass them again: {secret_options}"
         )
-    run.request = replace(run.request, labels=(*run.request.labels, *options["labels"]))
+    value_files = (*run.request.value_files, *_list_value_files(options, "secret_file"))
+    run.request = replace(run.request, labels=(*run.request.labels, *options["labels"]), value_files=value_files)
     run.attempt += 1
     run.status = None
     return run_request(run.request, values, as_json, options, run)
@@ -133,7 +135,12 @@ def _build_request(file: Path, tree: Path, options: Mapping[str, Any], values: S
         actor=options["actor"],
         checked_out=options["checked_out"],
         isolation=options["isolation"],
+        value_files=_list_value_files(options, "secret_file", "var_file", "env_file"),
     )
+
+
+def _list_value_files(options: Mapping[str, Any], *names: str) -> tuple[str, ...]:
+    return tuple(str(Path(path).absolute()) for name in names for path in options[name])
 
 
 def parse_matrix_values(assignments: Iterable[str]) -> dict[str, tuple[str, ...]]:
@@ -186,6 +193,9 @@ def run_request(
     if run is None and not request.as_act:
         request = replace(request, git={RUN_NUMBER_KEY: str(get_next_run_number(request.file)), **request.git})
     git = {**read_git_facts(Path(request.tree)), **request.git}
+    changes = find_trial_changes(Path(request.tree), map(Path, request.value_files)) if "sha" in git else []
+    if changes:
+        request = replace(request, git={**request.git, TRIAL_KEY: "true"})
     prepared = prepare_local_run(request, git, values.secrets, get_runs_dir().parent, print_message)
     if prepared.filter_reason:
         if options.get("only_triggered"):
@@ -202,6 +212,9 @@ def run_request(
 
         show_dry_run(prepared, run, request, as_json)
         return 0
+    if changes and not request.as_act:
+        print_message("trial run: the work tree has uncommitted changes")
+    warn_if_workflow_pushes(prepared.workflow.submission.files.values(), changes)
     if run is None:
         run = SavedRun(create_run_dir(), str(unix_ms()), request)
     started_at = time.monotonic()

@@ -66,7 +66,7 @@ def _format_run(run: RunDocument) -> list[str]:
     finished = sum(job["ended_at"] is not None or job["status"] == "skipped" for job in jobs)
     return [
         shorten_run_id(run["run"]),
-        "local" if "folder" in run else "run",
+        "local" if "folder" in run else "trial" if run.get("is_trial") else "run",
         format_status("waiting for approval" if is_waiting_for_approval(run) else run["status"]),
         f"{run['workflow']} (attempt {run['run_attempt']})" if run.get("rerun_of") else run["workflow"],
         run["event"],

@@ -80,7 +80,7 @@ def register(
         raise UserError("--cron applies only to `coterie: 1` files", f"add the schedule to {file} under `on: schedule`")
     else:
         # Required workflow_dispatch inputs are supplied at dispatch time.
-        submit = build_submission(client, file, require_inputs=False, **options)
+        submit = build_submission(client, file, for_registration=True, **options)
         document = client.register({"name": name, "missed": missed, "overlap": overlap, "submit": submit})
     if as_json:
         print_json(document)

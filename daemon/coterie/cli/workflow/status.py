@@ -99,6 +99,8 @@ def print_run(run: RunDocument, names: Mapping[str, str]) -> None:
     )
     details = f"{event} {submitter}, {format_age(run['submitted_at'])}{elapsed}"
     print_text(f"  {colorize(wrap_to_terminal(details, 2), 'dim')}")
+    if run.get("is_trial"):
+        print_text(colorize("  trial run with uncommitted changes; it is not a result of the branch", "dim"))
     if original := run.get("rerun_of"):
         print_text(colorize(f"  attempt {run['run_attempt']}: rerun of {shorten_run_id(original)}", "dim"))
     print()

@@ -36,7 +36,7 @@ def build_submission(
     retries: int = 0,
     care: str = "normal",
     no_source: bool = False,
-    require_inputs: bool = True,
+    for_registration: bool = False,
     secret: Sequence[str] = (),
     secret_file: Sequence[Path] = (),
     var: Sequence[str] = (),
@@ -44,13 +44,16 @@ def build_submission(
 ) -> dict[str, object]:
     """Plan a workflow file and build its run request, uploading the source tree if a step needs it.
 
-    Raise UserError if the workflow or an option is invalid.
+    Unless it is built `for_registration`, the request must have all required inputs, and is marked as a trial run if
+    the work tree has uncommitted changes. Raise UserError if the workflow or an option is invalid.
     """
     from coterie.cli.cluster.secrets import load_workflow_variables
     from coterie.cli.workflow.file import needs_source, read_called_workflows, read_git_facts, read_workflow
+    from coterie.cli.workflow.trial_runs import find_trial_changes, warn_if_workflow_pushes
     from coterie.client.request import upload_tree
     from coterie.source.git.git_command import find_source_root
     from coterie.system.input_files import read_workflow_text
+    from coterie_protocols.workflow.model import TRIAL_KEY
     from coterie_protocols.workflow.static_contexts import merge_git_metadata
 
     input_values = parse_pairs(inputs, "--input ")
@@ -59,10 +62,16 @@ def build_submission(
     stored_variables, repositories = load_workflow_variables(
         client, file.absolute().parent, read_workflow_text(file), values
     )
-    workflow = read_workflow(file, event, input_values, require_inputs, git, {**stored_variables, **values.variables})
+    workflow = read_workflow(
+        file, event, input_values, not for_registration, git, {**stored_variables, **values.variables}
+    )
     root, path = find_source_root(file), file.resolve()
     called = read_called_workflows(root, workflow.text)
     event_payload = _build_payload(workflow, root, called, git, payload or {})
+    value_files = (*secret_file, *var_file)
+    changes = find_trial_changes(root, value_files) if "sha" in git else []
+    if changes and not for_registration:
+        git[TRIAL_KEY] = "true"
     request: dict[str, object] = {
         "file": path.relative_to(root).as_posix() if path.is_relative_to(root) else path.name,
         "text": workflow.text,
@@ -80,7 +89,8 @@ def build_submission(
         **({"repositories": repositories} if repositories else {}),
     }
     if needs_source(workflow.plan, called.values()) and not no_source:
-        request["source"] = upload_tree(client, root, print_message, workflow.text)
+        warn_if_workflow_pushes((workflow.text, *called.values()), changes)
+        request["source"] = upload_tree(client, root, print_message, workflow.text, value_files)
     return request
 
 

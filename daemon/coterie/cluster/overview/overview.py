@@ -209,14 +209,17 @@ def partition_machines(
 def find_unresolved_failures(newest: Iterable[IndexEntry], failing: Container[str] = ()) -> Iterator[IndexEntry]:
     """Yield the failed runs that have no newer success or failure of the same workflow on the same branch or tag.
 
-    `failing` contains the IDs of unfinished runs that already have a failed job.
+    `failing` contains the IDs of unfinished runs that already have a failed job. A trial run resolves only the
+    failures of other trial runs.
     """
     seen: set[tuple[tuple[str, str], str, str, str]] = set()
+    seen_in_trials: set[tuple[tuple[str, str], str, str, str]] = set()
     for entry in newest:
         assert entry.run.origin is not None, "only submitted runs are listed"
         key = (entry.run.origin.file, entry.workflow, entry.branch, entry.tag)
         has_failed = entry.status == "failure" or entry.run.id in failing
-        if has_failed and key not in seen:
+        seen_alike = seen_in_trials if entry.run.origin.is_trial else seen
+        if has_failed and key not in seen and key not in seen_alike:
             yield entry
         if has_failed or entry.status == "success":
-            seen.add(key)
+            seen_alike.add(key)

@@ -60,6 +60,7 @@ class RunRowBuilder:
             jobs=Counter(job.status for job in run.jobs),
             failure=self._failures.get(run),
             why=next((job.reason for job in waiting if job.reason), None),
+            is_trial=run.is_trial,
         )
         if run.ended_at is not None and self._failures.is_resolved(run):
             entry.row = row

@@ -44,6 +44,7 @@ class RunRow:
     jobs: Mapping[str, int]
     failure: FailureView | None
     why: str | None
+    is_trial: bool = False
     schema: Literal["coterie.run-row/1"] = "coterie.run-row/1"
 
 

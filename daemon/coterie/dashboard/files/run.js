@@ -67,7 +67,7 @@ function RunHeader({ run, row, getPeerName }) {
     </div>
     <ul class="facts">
       ${row?.workflow && row.workflow !== name ? html`<li><a href=${withQuery("/runs", { workflow: row.workflow })}>${row.workflow}</a></li>` : null}
-      <li>${run.event}</li>
+      <li>${run.is_trial ? `trial ${run.event} with uncommitted changes` : run.event}</li>
       ${ref ? html`<li><a href=${withQuery("/runs", { [row.branch ? "branch" : "tag"]: ref })}>${ref}</a></li>` : null}
       ${row?.commit ? html`<li><code title=${row.commit}>${row.commit.slice(0, 8)}</code></li>` : null}
       <li><${RelativeTime} at=${run.submitted_at} /> by ${getPeerName(run.submitter)}</li>

@@ -17,6 +17,7 @@ from coterie.system.disk import append_lines, require_known_format, translate_di
 from coterie_protocols.errors import NotFound, UserError
 from coterie_protocols.names import Status
 from coterie_protocols.scheduling.step_records import Annotation
+from coterie_protocols.workflow.model import TRIAL_KEY
 
 SCHEMA: Final = "coterie.local-run/1"
 
@@ -99,6 +100,11 @@ class SavedRun:
             raise NotFound(f"{job} has no log{attempt_text}: it did not run", f"see: coterie status {self.id}")
         return self.directory / LOGS / record.log
 
+    @property
+    def is_trial(self) -> bool:
+        """Whether the work tree had uncommitted changes when the run started."""
+        return TRIAL_KEY in self.request.git
+
     def to_document(self) -> dict[str, Any]:
         """Return the run as a JSON document with stable keys."""
         return {
@@ -108,6 +114,7 @@ class SavedRun:
             "status": self.status,
             "file": self.request.file,
             "folder": str(self.directory),
+            "is_trial": self.is_trial,
             "jobs": [asdict(job) for job in self.jobs.values()],
         }
 

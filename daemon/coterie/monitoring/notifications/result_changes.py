@@ -87,6 +87,7 @@ class ResultChangeTracker:
     """A tracker of the workflows in `scope` that finished since `since_ms`. `notes` records what has been sent.
 
     A workflow without history counts as successful. A run's result is ignored if a newer run has already finished.
+    Trial runs are ignored.
     """
 
     runs: RunQueries
@@ -108,7 +109,7 @@ class ResultChangeTracker:
     def process_run(self, id_: RunId) -> ResultChange | None:
         """Process a run that has new events. Return the change of result that it causes, if any."""
         run = self.runs.get(id_)
-        if run is None or run.origin is None or run.invalidation or is_for_workers(run):
+        if run is None or run.origin is None or run.invalidation or run.origin.is_trial or is_for_workers(run):
             return None
         result = RESULTS.get(self.runs.get_status(run))
         if result is None or (self.runs.get_ended_ms(run) or 0) < self.since_ms:

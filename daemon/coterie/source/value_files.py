@@ -1,0 +1,27 @@
+"""Identifies the files from which Coterie reads secrets and variables, so that they stay out of source trees.
+
+A workflow that commits its results usually adds every file in its workspace, and would push these files to the remote.
+"""
+
+import os
+from collections.abc import Iterable
+from pathlib import Path
+from typing import Final
+
+DEFAULT_VALUE_FILES: Final = (".secrets", ".vars", ".env")
+EXCLUSION_REASON: Final = "a file of secrets or variables is included only as it was committed"
+
+
+def find_value_files(root: Path, explicit: Iterable[Path] = ()) -> frozenset[str]:
+    """Return the paths, relative to `root`, of the default and `explicit` value files that exist in that tree.
+
+    For a symlink, both the link and its target are returned.
+    """
+    top = Path(os.path.realpath(root))
+    files = [path for path in (*(root / name for name in DEFAULT_VALUE_FILES), *explicit) if os.path.isfile(path)]
+    locations = [
+        location
+        for path in files
+        for location in (Path(os.path.realpath(path.parent), path.name), Path(os.path.realpath(path)))
+    ]
+    return frozenset(location.relative_to(top).as_posix() for location in locations if location.is_relative_to(top))

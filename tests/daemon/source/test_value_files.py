@@ -1,0 +1,81 @@
+"""Files of secrets and variables enter a source tree only as they were committed."""
+
+import subprocess
+import tarfile
+from pathlib import Path
+
+import pytest
+
+from coterie.cli.workflow.trial_runs import find_trial_changes, warn_if_workflow_pushes
+from coterie.source.tree import pack_for_run
+
+
+def git(root: Path, *arguments: str) -> None:
+    subprocess.run(["git", "-c", "user.name=t", "-c", "user.email=t@example.org", *arguments], cwd=root, check=True)
+
+
+def create_tree(root: Path, *, in_git: bool = True) -> Path:
+    root.mkdir()
+    (root / ".env").write_text("A=committed\n")
+    (root / ".gitattributes").write_text(".env eol=crlf\n")
+    if in_git:
+        git(root, "init", "-q")
+        git(root, "add", "-A")
+        git(root, "commit", "-qm", "Start")
+    for name in (".env", ".secrets", ".vars", "prod [1].env"):
+        (root / name).write_text("A=private\n")
+    return root
+
+
+def pack(root: Path) -> dict[str, bytes]:
+    out = root.parent / "source.tar"
+    pack_for_run(root, out, "on: push", for_others=True, value_files=[root / "prod [1].env"])
+    with tarfile.open(out) as tar:
+        return {entry.name: file.read() for entry in tar if entry.isreg() and (file := tar.extractfile(entry))}
+
+
+def test_value_files_enter_a_source_tree_only_as_committed(tmp_path: Path) -> None:
+    root = create_tree(tmp_path / "app")
+    git(root, "add", ".vars")
+    (root / "notes.txt").write_text("draft")
+    files = pack(root)
+    assert files.keys() == {".env", ".gitattributes", "notes.txt", ".git/facts", ".git/pack"}
+    assert files[".env"] == b"A=committed\n"
+    git(tmp_path, "init", "-q", "unpacked")
+    subprocess.run(["git", "unpack-objects", "-q"], cwd=tmp_path / "unpacked", input=files[".git/pack"], check=True)
+    objects = subprocess.check_output(["git", "cat-file", "--batch", "--batch-all-objects"], cwd=tmp_path / "unpacked")
+    assert b"draft" in objects
+    assert b"private" not in objects
+
+
+def test_value_files_and_their_link_targets_are_excluded_outside_git(tmp_path: Path) -> None:
+    root = create_tree(tmp_path / "app", in_git=False)
+    (root / ".secrets").rename(root / "actual")
+    (root / ".secrets").symlink_to("actual")
+    assert pack(root).keys() == {".gitattributes"}
+
+
+def test_value_files_alone_do_not_make_a_trial_run(tmp_path: Path) -> None:
+    root = create_tree(tmp_path / "app")
+    assert find_trial_changes(root, [root / "prod [1].env"]) == []
+    assert find_trial_changes(root, []) == ["prod [1].env"]
+
+
+@pytest.mark.parametrize(
+    ("step", "warns"),
+    [
+        ("- run: git commit -am Update && git push", True),
+        ("  git -c user.name=bot push origin HEAD", True),
+        ("- uses: stefanzweifel/git-auto-commit-action@v5", True),
+        ("- run: git status; docker push app", False),
+        ("- run: git stash push", False),
+        ("# git push", False),
+    ],
+)
+def test_warns_before_a_workflow_pushes_from_a_dirty_tree(
+    step: str, warns: bool, capsys: pytest.CaptureFixture[str]
+) -> None:
+    warn_if_workflow_pushes([f"on: push\n{step}\n"], [])
+    assert capsys.readouterr().err == ""
+    warn_if_workflow_pushes([f"on: push\n{step}\n"], ["notes.txt"])
+    assert ("notes.txt" in capsys.readouterr().err) == warns
