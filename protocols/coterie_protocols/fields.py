@@ -71,6 +71,14 @@ class Fields:
             raise self._build_error(name, f"an integer from {low} to {high}")
         return value
 
+    def lenient_integer(self, name: str, low: int, high: int) -> int:
+        """Return an integer from `low` to `high`, or `low` if the field is absent or malformed.
+
+        Use this for fields that older releases ignore, because all peers must reject the same events.
+        """
+        value = self._map.get(name)
+        return value if type(value) is int and low <= value <= high else low
+
     def number(self, name: str, low: float, high: float) -> float:
         """Return a finite number from `low` to `high`, inclusive."""
         value = self._map.get(name)

@@ -30,7 +30,7 @@ from coterie_protocols.sync.message_encoding import (
     encode_events,
     encode_message,
 )
-from coterie_protocols.sync.messages import Announcement, MemberUsage, Message, SyncDone
+from coterie_protocols.sync.messages import HORIZON_PARTS_VERSION, Announcement, MemberUsage, Message, SyncDone
 from protocols.builders import EventBuilder, key
 from protocols.naive import ReferenceState
 
@@ -87,12 +87,13 @@ class ReplicaHarness:
         killed_during: Iterable[Cid] = (),
         keeps_all: bool = False,
         forgotten_by: Sequence[Event] = (),
+        version: int = HORIZON_PARTS_VERSION,
     ) -> None:
         self.pen, self.me, self.peer = pen, me, key(me).peer_id
         self.saved: dict[Cid, Event] = {}
         self.now, self._wall_ms = 0.0, wall_ms
         self.settings = ReplicaSettings(
-            f"peer {me}", scheduling, recover_timeout_s=recover_timeout_s, keeps_pruned_runs=keeps_all
+            f"peer {me}", scheduling, recover_timeout_s=recover_timeout_s, keeps_pruned_runs=keeps_all, version=version
         )
         self.staged_log = StagedEventStore()
         self.replica = Replica(key(me), pen.coterie, self, self.settings, Random(0), self.staged_log)

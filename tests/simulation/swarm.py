@@ -18,6 +18,7 @@ from coterie_protocols.encoding import Cid
 from coterie_protocols.identity import PeerId, SigningKey
 from coterie_protocols.replica.settings import ReplicaSettings
 from coterie_protocols.scheduling.settings import SchedulerSettings
+from coterie_protocols.sync.messages import HORIZON_PARTS_VERSION
 from simulation.checkers import Checkers, CheckFailed
 from simulation.faults import (
     Crash,
@@ -56,6 +57,7 @@ class Member:
     joins_at_s: float = 0.0
     keep_s: float | None = 30 * 86_400.0
     known_s: float = 7 * 86_400.0
+    version: int = HORIZON_PARTS_VERSION
 
 
 @dataclass(frozen=True, slots=True)
@@ -103,7 +105,13 @@ class NewCoterie:
         )
         labels = tuple(sorted(member.labels))
         join = build_join_op(
-            invite, certificate, joining_peer=key.peer_id, name=member.name, labels=labels, slots=member.slots
+            invite,
+            certificate,
+            joining_peer=key.peer_id,
+            name=member.name,
+            labels=labels,
+            slots=member.slots,
+            version=member.version,
         )
         return create_entry(key, coterie, self.genesis.header, join, WALL_MS_AT_START)
 
@@ -165,6 +173,7 @@ class Swarm:
             when_isolated="stop" if self.settings.stop_when_isolated else "continue",
         )
         return ReplicaSettings(
+            version=member.version,
             name=member.name,
             scheduler=scheduler,
             presence_interval_s=self.settings.presence_interval_s,

@@ -24,7 +24,7 @@ from coterie_protocols.replica.settings import ReplicaSettings
 from coterie_protocols.scheduling.settings import SchedulerSettings
 from coterie_protocols.stimuli import TaskResult
 from coterie_protocols.sync.message_encoding import decode_announcement_untrusted, decode_frame_untrusted
-from coterie_protocols.sync.messages import Announcement, Events, Message
+from coterie_protocols.sync.messages import HORIZON_PARTS_VERSION, Announcement, Events, Message
 from protocols.builders import EventBuilder, key
 from simulation.memory_files import MemoryFiles, UnlimitedQuotas
 from simulation.memory_store import MemoryStore
@@ -197,6 +197,7 @@ class PeerHarness:
         blobs: Blobs | None = None,
         logs: Logs | None = None,
         runner: Runner | None = None,
+        version: int = HORIZON_PARTS_VERSION,
     ) -> None:
         self.author = author or EventBuilder()
         self.key = key(number)
@@ -206,7 +207,7 @@ class PeerHarness:
         self.files = MemoryFiles()
         self.runner = FakeRunner()
         self.network = FakeNetwork(self.key.peer_id)
-        settings = ReplicaSettings("home", scheduler or SchedulerSettings(frozenset(labels), slots))
+        settings = ReplicaSettings("home", scheduler or SchedulerSettings(frozenset(labels), slots), version=version)
         self.replica = Replica(self.key, self.author.coterie, self.store, settings, Random(1))
         self.replica.load(self.store.replay())
         members = self.replica.state

@@ -36,6 +36,7 @@ from coterie_protocols.membership.invitation import (
     invitation_to_text,
 )
 from coterie_protocols.merkle_clock import MerkleClock
+from coterie_protocols.sync.messages import VERSION
 
 NEW_INVITATION_HINT: Final = "ask an admin for a new one: coterie invite"
 
@@ -49,7 +50,7 @@ def init_coterie(data_dir: Path, name: str, recovery_secret: bytes | None = None
     nonce = secrets.token_bytes(16)
     _validate_op(Genesis(name, nonce))
     key = _prepare_data_dir(data_dir)
-    genesis = create_genesis(key, name, nonce, unix_ms(), recovery)
+    genesis = create_genesis(key, name, nonce, unix_ms(), recovery, VERSION)
     membership = build_membership((genesis,), key, "", (), None, {})
     write_membership(data_dir, membership)
     return membership
@@ -178,7 +179,13 @@ class _JoiningPeer:
 
     def _build_join_event(self, certificate: Certificate, invite: SigningKey, issuer_entry: EventRef) -> Event:
         join = build_join_op(
-            invite, certificate, joining_peer=self.key.peer_id, name=self.name, labels=self.labels, slots=self.slots
+            invite,
+            certificate,
+            joining_peer=self.key.peer_id,
+            name=self.name,
+            labels=self.labels,
+            slots=self.slots,
+            version=VERSION,
         )
         _validate_op(join)
         return create_entry(self.key, certificate.coterie, issuer_entry, join, unix_ms())

@@ -22,7 +22,9 @@ ADDRESSES_MAX: Final = 16
 TOKEN_EVENTS_MAX: Final = 32
 
 
-def create_genesis(key: SigningKey, name: str, nonce: bytes, time_ms: int, recovery: PeerId | None = None) -> Event:
+def create_genesis(
+    key: SigningKey, name: str, nonce: bytes, time_ms: int, recovery: PeerId | None = None, version: int = 1
+) -> Event:
     """Return the genesis of a new coterie. Its CID is the coterie id. `nonce` is 16 random bytes.
 
     A peer that joins with the invitation key `recovery` outranks the founder.
@@ -36,7 +38,7 @@ def create_genesis(key: SigningKey, name: str, nonce: bytes, time_ms: int, recov
         parents=(),
         lamport=1,
         time_ms=time_ms,
-        ops=(Genesis(name=name, nonce=nonce), Rules(), *recovery_keys),
+        ops=(Genesis(name=name, nonce=nonce, version=version), Rules(), *recovery_keys),
     )
 
 
@@ -93,10 +95,11 @@ def build_join_op(
     name: str,
     labels: tuple[str, ...],
     slots: int,
+    version: int = 1,
 ) -> Join:
     """Return the `join` op for `joining_peer`. It proves that this specific peer holds the invitation key."""
     proof = invite_key.sign(_build_proof_message(certificate.coterie, joining_peer))
-    return Join(certificate, proof, name, labels, slots)
+    return Join(certificate, proof, name, labels, slots, version)
 
 
 def check_join_untrusted(join: Join, coterie: Cid, joining_peer: PeerId, time_ms: int) -> None:

@@ -107,7 +107,12 @@ def parse_op_untrusted(value: object) -> Op:
 
 
 def _parse_genesis(fields: Fields) -> Genesis:
-    return Genesis(fields.text("name", 64), fields.hex("nonce", 16), fields.string_map("policy", 32, 256))
+    return Genesis(
+        fields.text("name", 64),
+        fields.hex("nonce", 16),
+        fields.string_map("policy", 32, 256),
+        fields.lenient_integer("version", 1, MS_MAX),
+    )
 
 
 def _parse_join(fields: Fields) -> Join:
@@ -117,6 +122,7 @@ def _parse_join(fields: Fields) -> Join:
         name=fields.text("name", 64),
         labels=fields.strings("labels", LABELS_MAX),
         slots=fields.integer("slots", 0, 10_000),
+        version=fields.lenient_integer("version", 1, MS_MAX),
     )
 
 

@@ -3,6 +3,7 @@
 from collections.abc import Iterable, Mapping
 
 from coterie_protocols.clock.ops import (
+    RULES_VERSION,
     Cancel,
     Certificate,
     Checkpoint,
@@ -56,7 +57,13 @@ def op_to_value(op: Op) -> dict[str, Value]:
     """Return the wire representation of an op."""
     match op:
         case Genesis():
-            return {"op": "genesis", "name": op.name, "nonce": op.nonce.hex(), "policy": dict(op.policy)}
+            return {
+                "op": "genesis",
+                "name": op.name,
+                "nonce": op.nonce.hex(),
+                "policy": dict(op.policy),
+                **({"version": op.version} if op.version != 1 else {}),
+            }
         case Join():
             return {
                 "op": "join",
@@ -65,6 +72,7 @@ def op_to_value(op: Op) -> dict[str, Value]:
                 "name": op.name,
                 "labels": list(op.labels),
                 "slots": op.slots,
+                **({"version": op.version} if op.version != 1 else {}),
             }
         case Rules():
             return {"op": "rules", "version": op.version, "void": list(op.invalidated_entries)}
@@ -192,6 +200,7 @@ def _task_to_value(task: TaskSpec) -> dict[str, Value]:
         "fail_fast": task.fail_fast,
         "max_parallel": task.max_parallel,
         "deferred": task.deferred,
+        "protected": task.protected,
         "group": _group_to_value(task.group) if task.group else None,
     }
 
@@ -213,6 +222,7 @@ def _submit_to_value(op: Submit) -> dict[str, Value]:
         **({"occasion": [op.trigger_key.workflow, op.trigger_key.key]} if op.trigger_key else {}),
         **({"rerun": _rerun_to_value(op.rerun)} if op.rerun else {}),
         **({"facts": _facts_to_value(op.facts)} if op.facts else {}),
+        **({"rules": op.rules} if op.rules != RULES_VERSION else {}),
     }
 
 

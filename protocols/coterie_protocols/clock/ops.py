@@ -10,6 +10,8 @@ from typing import Final, Literal
 from coterie_protocols.clock.job_files import Artifact as Artifact
 from coterie_protocols.clock.job_files import Cache as Cache
 from coterie_protocols.clock.submission import EXECUTION_GUARANTEES as EXECUTION_GUARANTEES
+from coterie_protocols.clock.submission import FINALITY_RULES as FINALITY_RULES
+from coterie_protocols.clock.submission import RULES_VERSION as RULES_VERSION
 from coterie_protocols.clock.submission import ConcurrencyGroup as ConcurrencyGroup
 from coterie_protocols.clock.submission import ExecutionGuarantee as ExecutionGuarantee
 from coterie_protocols.clock.submission import Expand as Expand
@@ -48,7 +50,6 @@ INVALIDATED_ENTRIES_MAX = 512
 RETAINED_ENTRIES_MAX = 1_024
 ENTRY_PREFIX_BYTES = 16
 SUPERSEDED_ROLE_OPS_MAX = 64
-RULES_VERSION = 2
 ACTIONS_MAX = 64
 RUN_TAGS_MAX = 16
 NOTES_MAX = 256
@@ -65,6 +66,8 @@ class Genesis:
     name: str
     nonce: bytes
     policy: Mapping[str, str] = field(default_factory=dict[str, str])
+    version: int = 1
+    """The protocol version of the author (see `Announcement.version`)."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -90,6 +93,8 @@ class Join:
     name: str
     labels: tuple[str, ...]
     slots: int
+    version: int = 1
+    """The protocol version of the author (see `Announcement.version`)."""
 
 
 @dataclass(frozen=True, slots=True)

@@ -9,6 +9,10 @@ from coterie_protocols.names import Cid, Placement, RunId
 
 ExecutionGuarantee = Literal["normal", "careful", "at-most-once"]
 EXECUTION_GUARANTEES: Final[frozenset[str]] = frozenset({"normal", "careful", "at-most-once"})
+RULES_VERSION: Final = 2
+"""The version of the rules that a `rules` op selects. It also applies to every run that names no version."""
+FINALITY_RULES: Final = 3
+"""The first version of the rules under which runs become final. A run selects it in its `submit` op."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -32,7 +36,8 @@ class TaskSpec:
     key, which refers to all tasks of that job, or a task id. `conditional` means that the job has an `if`, which a peer
     must evaluate. With `fail_fast`, the failure of another task of the same job cancels this one. A `max_parallel` of 0
     means no limit. A `deferred` task runs no steps: its holder evaluates the job's matrix, and the tasks in the
-    resulting `Expand` op replace it.
+    resulting `Expand` op replace it. A `protected` task starts at most once, and only with the consent of a quorum.
+    Matrix combinations inherit `protected` from their deferred task.
     """
 
     id: str
@@ -45,6 +50,7 @@ class TaskSpec:
     max_parallel: int = 0
     deferred: bool = False
     group: ConcurrencyGroup | None = None
+    protected: bool = False
 
 
 @dataclass(frozen=True, slots=True)
@@ -113,6 +119,8 @@ class Submit:
     trigger_key: TriggerKey | None = None
     rerun: Rerun | None = None
     facts: RunFacts | None = None
+    rules: int = RULES_VERSION
+    """The version of the rules that the run follows. The replica sets it when it records the submission."""
 
 
 @dataclass(frozen=True, slots=True)

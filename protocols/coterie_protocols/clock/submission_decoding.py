@@ -14,6 +14,7 @@ from coterie_protocols.clock.ops import (
     OUTPUT_CHARS_MAX,
     PENDING_MAX,
     PLACEMENTS,
+    RULES_VERSION,
     RUN_TAGS_MAX,
     TASKS_MAX,
     ConcurrencyGroup,
@@ -60,6 +61,7 @@ def parse_submit_untrusted(fields: Fields) -> Submit:
         trigger_key=TriggerKey(*parse_pair_untrusted(fields.raw("occasion"))) if fields.has("occasion") else None,
         rerun=_parse_optional_rerun(fields.raw("rerun")),
         facts=_parse_optional_facts(fields.raw("facts")),
+        rules=fields.lenient_integer("rules", RULES_VERSION, MS_MAX),
     )
 
 
@@ -102,6 +104,7 @@ def _parse_task(fields: Fields, defaults: TaskSpec) -> TaskSpec:
         else defaults.max_parallel,
         deferred=fields.flag("deferred") if fields.has("deferred") else defaults.deferred,
         group=_parse_optional_group(fields.raw("group")) if fields.has("group") else defaults.group,
+        protected=fields.raw("protected") is True if fields.has("protected") else defaults.protected,
     )
 
 

@@ -31,6 +31,8 @@ class Member:
     slots: int
     invite: PeerId | None = None
     uses: int = 0
+    version: int = 1
+    """The protocol version with which the peer joined."""
 
 
 Members = dict[PeerId, Member]
@@ -165,11 +167,13 @@ def _is_admin(members: Mapping[PeerId, Member], peer: PeerId) -> bool:
 
 
 def _member_from_genesis(header: Header, op: Genesis) -> Member:
-    return Member(header.author, header.cid, op.name, FOUNDER_ROLES, (), 0)
+    return Member(header.author, header.cid, op.name, FOUNDER_ROLES, (), 0, version=op.version)
 
 
 def _member_from_join(header: Header, op: Join) -> Member:
     certificate = op.certificate
     labels = tuple(dict.fromkeys((*certificate.labels, *op.labels)))
     roles = frozenset(certificate.roles)
-    return Member(header.author, header.cid, op.name, roles, labels, op.slots, certificate.invite, certificate.uses)
+    return Member(
+        header.author, header.cid, op.name, roles, labels, op.slots, certificate.invite, certificate.uses, op.version
+    )

@@ -52,10 +52,12 @@ class Announcer:
         presence_interval_s: float,
         rng: RandomSource,
         policy: Policy = ALLOW_ALL,
+        version: int = VERSION,
     ) -> None:
         if len("".join(labels).encode()) > LABELS_BYTES_MAX:
             raise ValueError(f"labels: the total size must not exceed {LABELS_BYTES_MAX} bytes")
         self._name = name
+        self._version = version
         self._labels = tuple(labels)
         self._slots = slots
         self._policy = policy
@@ -178,6 +180,6 @@ class Announcer:
             busy_workers=busy,
             connected_hash=self.get_connected_hash(),
             every_s=math.ceil(self._presence_interval_s * self._interval_factor) if self._interval_factor > 1 else 0,
-            version=VERSION,
+            version=self._version,
             draining=self.draining,
         )

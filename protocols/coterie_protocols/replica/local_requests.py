@@ -1,6 +1,7 @@
 """Records or rejects the requests of the local user and runner. Requests are queued while the peer is recovering."""
 
 from collections.abc import Callable, Iterator, Mapping
+from dataclasses import replace
 from typing import Final, assert_never
 
 from coterie_protocols.clock.event import Event
@@ -13,6 +14,7 @@ from coterie_protocols.replica.drain import DrainController
 from coterie_protocols.replica.event_log import EventLog
 from coterie_protocols.replica.member_requests import MemberRequest, MemberRequests
 from coterie_protocols.replica.reaction import Reaction
+from coterie_protocols.replica.versions import MemberVersions
 from coterie_protocols.scheduling.approval import format_decision
 from coterie_protocols.scheduling.permissions import may_change
 from coterie_protocols.scheduling.reruns import get_reused_results
@@ -59,6 +61,7 @@ class LocalRequests:
         event_log: EventLog,
         members: MemberRequests,
         drain: DrainController,
+        versions: MemberVersions,
     ) -> None:
         self._me = me
         self._state = state
@@ -67,6 +70,7 @@ class LocalRequests:
         self._event_log = event_log
         self._members = members
         self._drain = drain
+        self._versions = versions
         self._queued: list[LocalRequest] = []
 
     def enqueue(self, request: LocalRequest, reaction: Reaction) -> None:
@@ -104,6 +108,8 @@ class LocalRequests:
             self._members.handle_request(request, reaction)
             return
         op = _build_op(request)
+        if isinstance(op, Submit):
+            op = replace(op, rules=self._versions.get_rules_version())
         try:
             _check(op, self._me, self._state, self._scheduler.get_name)
         except UserError as error:

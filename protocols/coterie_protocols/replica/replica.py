@@ -71,6 +71,7 @@ from coterie_protocols.replica.removal_notices import RemovalNotices
 from coterie_protocols.replica.revoked_joins import RevokedJoins
 from coterie_protocols.replica.settings import ReplicaSettings
 from coterie_protocols.replica.state_transfer import StateTransfer
+from coterie_protocols.replica.versions import MemberVersions
 from coterie_protocols.scheduling.blob_replication import BlobReplication
 from coterie_protocols.scheduling.idle_runs import IdleRunCanceller
 from coterie_protocols.scheduling.run import Run
@@ -169,6 +170,7 @@ class Replica:
             settings.presence_interval_s,
             rng,
             settings.scheduler.policy,
+            settings.version,
         )
         self.announcer.get_reached_quotas = self.scheduler.claimer.get_local_reached_limits
         self.announcer.get_worker_tags = self.scheduler.claimer.get_announced_workers
@@ -190,8 +192,9 @@ class Replica:
         self._drain = DrainController(
             self.me, self.state, self.presence, self.scheduler, self.announcer, self.scheduler.get_name
         )
+        self._versions = MemberVersions(self.me, settings.version, self.state, self.presence)
         self._requests = LocalRequests(
-            self.me, self.state, self.scheduler, self.starter, self._event_log, members, self._drain
+            self.me, self.state, self.scheduler, self.starter, self._event_log, members, self._drain, self._versions
         )
         self._removal_notices = RemovalNotices(
             self.me, self.state, self.presence, self._credentials, self.scheduler.get_name
@@ -237,7 +240,7 @@ class Replica:
         )
         self.runs = RunQueries(self.state)
         self.members = MemberQueries(
-            self.me, self.state, self.presence, self.scheduler, self.announcer, self._credentials
+            self.me, self.state, self.presence, self.scheduler, self.announcer, self._credentials, self._versions
         )
         self.coterie = CoterieQueries(self.clock, self.state, self.group_keys, self.issuer_key)
         self.capacity = CapacityQueries(self.scheduler)
@@ -470,6 +473,7 @@ class Replica:
             if (rules := self.state.build_missing_rules(self.me)) is not None:
                 reaction.ops.append(rules)
             self._name_publisher.publish_when_due(reaction, has_duplicate=self.scheduler.candidates.has_duplicate)
+            reaction.ops += self._versions.build_missing_note()
             reaction.ops += self._idle_runs.build_cancels(reaction.now)
             self._event_log.write(reaction.ops, reaction)
             if self.clock.partial_snapshot is None and self._pruner.apply_checkpoints(reaction):

@@ -3,6 +3,7 @@
 from dataclasses import dataclass
 
 from coterie_protocols.scheduling.settings import SchedulerSettings
+from coterie_protocols.sync.messages import VERSION
 
 
 @dataclass(frozen=True, slots=True)
@@ -18,3 +19,5 @@ class ReplicaSettings:
     recover_timeout_s: float = 3.0
     keeps_pruned_runs: bool = False
     """Whether this peer still shows runs that other members have pruned."""
+    version: int = VERSION
+    """The protocol version that this peer announces. With a lower one, it keeps the coterie on the older rules."""

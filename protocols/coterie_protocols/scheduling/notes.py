@@ -2,7 +2,7 @@
 
 The holder of a singleton task records its progress in notes, such as the last seen commit of a branch, so that the next
 holder can resume. The newest note by any member with the `submit` role wins, and an empty string deletes the key. Every
-member may publish its own name, regardless of its roles. Only authorized pollers may write about repositories.
+member may publish its own name and version, whatever its roles. Only authorized pollers may write about repositories.
 """
 
 from collections.abc import Mapping
@@ -17,6 +17,8 @@ from coterie_protocols.scheduling.repositories import TOPIC_PREFIX as REPOSITORY
 
 NAMES_TOPIC: Final = "names"
 """The topic under which each member publishes its name, keyed by its own peer id."""
+VERSIONS_TOPIC: Final = "versions"
+"""The topic under which each member publishes its protocol version after an upgrade, keyed by its own peer id."""
 
 
 def is_name_note(op: Op) -> bool:
@@ -76,7 +78,7 @@ class NoteIndex:
 
 def _is_authorized(header: Header, topic: str, key: str, authority: Authority) -> bool:
     """Return whether the author was allowed to write this note."""
-    if topic == NAMES_TOPIC:
+    if topic in (NAMES_TOPIC, VERSIONS_TOPIC):
         return key == header.author and not authority.is_after_removal(header)
     if topic.startswith(REPOSITORY_TOPIC_PREFIX):
         return is_authorized_poller(header, authority)

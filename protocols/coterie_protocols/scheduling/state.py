@@ -418,6 +418,10 @@ class State:
         """Return the notes of a topic by key."""
         return self._notes.get_topic(topic, self.authority)
 
+    def get_note(self, topic: str, key: str) -> NoteValue | None:
+        """Return the note for one key."""
+        return self._notes.get(topic, key, self.authority)
+
     def references_blob(self, blob: Cid) -> bool:
         """Return whether any event references a blob other than as a cache."""
         return self._caches.has_other_reference(blob)

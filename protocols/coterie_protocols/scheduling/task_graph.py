@@ -86,7 +86,12 @@ def _inherit_from_job(combination: TaskSpec, deferred_task: TaskSpec) -> TaskSpe
     """Return the combination with the fields that it inherits from its deferred task."""
     conditional = deferred_task.conditional or combination.conditional
     return replace(
-        combination, job=deferred_task.job, needs=deferred_task.needs, conditional=conditional, deferred=False
+        combination,
+        job=deferred_task.job,
+        needs=deferred_task.needs,
+        conditional=conditional,
+        deferred=False,
+        protected=deferred_task.protected or combination.protected,
     )
 
 

@@ -42,7 +42,9 @@ CHECKPOINTS_VERSION: Final = 3
 """The first announcement version whose senders apply checkpoints. Older peers need the full history."""
 HORIZON_PARTS_VERSION: Final = 4
 """The first announcement version whose senders apply checkpoints with a horizon that is split into parts."""
-VERSION: Final = 4
+FINALITY_VERSION: Final = 5
+"""The first announcement version whose senders follow version 3 of the rules, and vote."""
+VERSION: Final = 5
 GROUP_KEY_BYTES: Final = 16
 DISK: Final = "disk"
 QUEUED: Final = "queued"

@@ -10,6 +10,7 @@ from coterie_protocols.membership.entries import Member
 from coterie_protocols.presence.announcer import Announcer
 from coterie_protocols.presence.presence import Liveness, Presence
 from coterie_protocols.replica.credentials import Credentials
+from coterie_protocols.replica.versions import MemberVersions
 from coterie_protocols.scheduling.scheduler import Scheduler
 from coterie_protocols.scheduling.state import State
 
@@ -40,6 +41,7 @@ class MemberQueries(Mapping[PeerId, Member]):
     _scheduler: Scheduler
     _announcer: Announcer
     _credentials: Credentials
+    _versions: MemberVersions
 
     def __getitem__(self, peer: PeerId) -> Member:
         return self._state.members[peer]
@@ -59,6 +61,16 @@ class MemberQueries(Mapping[PeerId, Member]):
     def online(self) -> list[PeerId]:
         """The members that are online, including this peer."""
         return [peer for peer in self if self.is_online(peer)]
+
+    @property
+    def rules_version(self) -> int:
+        """The version of the rules for a run that is submitted now: the newest one that all members support."""
+        return self._versions.get_rules_version()
+
+    @property
+    def outdated(self) -> list[PeerId]:
+        """The members that must be upgraded before new runs can become final."""
+        return self._versions.find_outdated()
 
     def may(self, peer: PeerId, role: Role) -> bool:
         """Return whether a peer may act in a role."""

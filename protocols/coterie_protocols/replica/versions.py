@@ -1,0 +1,51 @@
+"""Tracks the protocol version of each member, which determines the rules that new runs follow.
+
+A member records its version in its entry, and in a note after an upgrade, so that the version is also known while the
+member is offline. A run keeps the rules under which it was submitted.
+"""
+
+from dataclasses import dataclass
+
+from coterie_protocols.clock.ops import FINALITY_RULES, RULES_VERSION, Note
+from coterie_protocols.identity import PeerId
+from coterie_protocols.presence.presence import Presence
+from coterie_protocols.scheduling.notes import VERSIONS_TOPIC
+from coterie_protocols.scheduling.state import State
+from coterie_protocols.sync.messages import FINALITY_VERSION
+
+
+@dataclass(slots=True)
+class MemberVersions:
+    """The versions of the members. `version` is the version of the local peer `me`."""
+
+    me: PeerId
+    version: int
+    state: State
+    presence: Presence
+    _is_published: bool = False
+
+    def build_missing_note(self) -> list[Note]:
+        """Return the note that records this peer's version, unless the clock already has that version."""
+        if self._is_published or self.version < FINALITY_VERSION or self.me not in self.state.members:
+            return []
+        self._is_published = True
+        is_recorded = self._get_recorded(self.me) == self.version
+        return [] if is_recorded else [Note(VERSIONS_TOPIC, {self.me: str(self.version)})]
+
+    def find_outdated(self) -> list[PeerId]:
+        """Return the members that must be upgraded before new runs can follow the newest rules."""
+        return [peer for peer in self.state.members if self._get_version(peer) < FINALITY_VERSION]
+
+    def get_rules_version(self) -> int:
+        """Return the version of the rules for a run that is submitted now."""
+        return RULES_VERSION if self.find_outdated() else FINALITY_RULES
+
+    def _get_version(self, peer: PeerId) -> int:
+        if peer == self.me:
+            return self.version
+        announcement = self.presence.get_status(peer).announcement
+        return self._get_recorded(peer) if announcement is None else announcement.version
+
+    def _get_recorded(self, peer: PeerId) -> int:
+        note = self.state.get_note(VERSIONS_TOPIC, peer)
+        return int(note.text) if note is not None and note.text.isdecimal() else self.state.members[peer].version
