@@ -1,0 +1,169 @@
+"""A real Gitea server on loopback. Tests that use it need the marker `@pytest.mark.needs_tool("gitea")`."""
+
+import os
+import re
+import shutil
+import socket
+import subprocess
+import tempfile
+from collections.abc import Generator
+from contextlib import contextmanager
+from dataclasses import dataclass, field
+from pathlib import Path
+from typing import Any
+
+import httpx
+
+from support.git_repository import WorkTree
+from support.real_daemon import until
+from support.tools import require_tool
+
+ADMIN = "ada"
+ORGANIZATION = "acme"
+PASSWORD = "only-for-tests"
+NOBODY = 65534
+START_S_MAX = 120.0
+REQUEST_S_MAX = 60.0
+CONFIG = """\
+WORK_PATH = {directory}
+[server]
+HTTP_ADDR = 127.0.0.1
+HTTP_PORT = {port}
+ROOT_URL = http://127.0.0.1:{port}/
+OFFLINE_MODE = true
+DISABLE_SSH = true
+[database]
+DB_TYPE = sqlite3
+SQLITE_JOURNAL_MODE = WAL
+[security]
+INSTALL_LOCK = true
+PASSWORD_HASH_ALGO = pbkdf2_v1
+[picture]
+DISABLE_GRAVATAR = true
+[cron]
+ENABLED = false
+[cron.update_checker]
+ENABLED = false
+[actions]
+ENABLED = false
+[indexer]
+ISSUE_INDEXER_TYPE = db
+[webhook]
+ALLOWED_HOST_LIST = loopback
+[log]
+LEVEL = Warn
+"""
+
+
+@dataclass(slots=True)
+class GiteaServer:
+    """A running server with the administrator ADMIN, who owns the organization ORGANIZATION."""
+
+    url: str
+    tokens: dict[str, str] = field(default_factory=dict[str, str])
+    """An API token with all scopes for each user."""
+
+    @property
+    def host(self) -> str:
+        """The host and port, as they appear in repository names and policies."""
+        return self.url.removeprefix("http://")
+
+    def get_environment(self) -> dict[str, str]:
+        """Return the variables that give a daemon the administrator's token."""
+        return {"GITEA_TOKEN": self.tokens[ADMIN]}
+
+    def request(self, method: str, path: str, body: object = None, *, user: str = ADMIN) -> Any:
+        """Call the API, assert that the call succeeds, and return the parsed response."""
+        return self._send(method, path, json=body, headers={"Authorization": f"token {self.tokens[user]}"})
+
+    def _send(self, method: str, path: str, **options: Any) -> Any:
+        url = f"{self.url}/api/v1{path}"
+        response = httpx.request(method, url, timeout=REQUEST_S_MAX, trust_env=False, **options)
+        assert response.is_success, f"{method} {path}: {response.status_code} {response.text}"
+        return response.json() if response.content else None
+
+    def create_user(self, name: str) -> None:
+        user = {"username": name, "email": f"{name}@example.org", "password": PASSWORD, "must_change_password": False}
+        self.request("POST", "/admin/users", user)
+        token = {"name": "tests", "scopes": ["all"]}
+        self.tokens[name] = self._send("POST", f"/users/{name}/tokens", json=token, auth=(name, PASSWORD))["sha1"]
+
+    def create_repository(self, name: str, directory: Path, *, private: bool = True) -> WorkTree:
+        """Create an empty repository in the organization, and a work tree from which ADMIN can push to it."""
+        self.request("POST", f"/orgs/{ORGANIZATION}/repos", {"name": name, "private": private})
+        work = WorkTree.create(directory)
+        work.git("remote", "add", "origin", self.get_push_url(f"{ORGANIZATION}/{name}"))
+        return work
+
+    def fork(self, full_name: str, user: str, directory: Path) -> WorkTree:
+        """Fork a repository that `user` can read, and clone the fork."""
+        fork = self.request("POST", f"/repos/{full_name}/forks", {}, user=user)
+        WorkTree(directory.parent).git("clone", "--quiet", self.get_push_url(fork["full_name"], user), str(directory))
+        return WorkTree(directory)
+
+    def get_push_url(self, full_name: str, user: str = ADMIN) -> str:
+        """Return a clone URL that contains the user's token."""
+        return f"http://{user}:{self.tokens[user]}@{self.host}/{full_name}.git"
+
+    def open_pull_request(self, full_name: str, head: str, *, base: str = "main", user: str = ADMIN) -> int:
+        """Open a pull request and return its number. For a fork, `head` is USER:BRANCH."""
+        pull_request = {"title": f"Merge {head}", "head": head, "base": base}
+        number: int = self.request("POST", f"/repos/{full_name}/pulls", pull_request, user=user)["number"]
+        return number
+
+    def get_statuses(self, full_name: str, commit: str) -> dict[str, str]:
+        """Return the latest state of each status context of a commit."""
+        combined = self.request("GET", f"/repos/{full_name}/commits/{commit}/status")
+        return {status["context"]: status["status"] for status in combined["statuses"] or ()}
+
+
+@contextmanager
+def serve_gitea() -> Generator[GiteaServer]:
+    """Run an empty Gitea within the context. It takes a few seconds to start, so share it among a module's tests."""
+    program, port = require_tool("gitea"), _find_free_port()
+    # Gitea refuses to run as root, and no other user can enter pytest's temporary directories.
+    directory = Path(tempfile.mkdtemp(prefix="gitea-"))
+    try:
+        (directory / "app.ini").write_text(CONFIG.format(directory=directory, port=port))
+        options: dict[str, Any] = {"cwd": directory, "env": {"HOME": str(directory), "PATH": os.environ["PATH"]}}
+        if os.geteuid() == 0:
+            options |= {"user": NOBODY, "group": NOBODY, "extra_groups": []}
+            for path in (directory, directory / "app.ini"):
+                os.chown(path, NOBODY, NOBODY)
+        command = [program, "--config", str(directory / "app.ini"), "--work-path", str(directory)]
+        server = GiteaServer(f"http://127.0.0.1:{port}", {ADMIN: _create_admin(command, options)})
+        with (directory / "web.log").open("wb") as log:
+            process = subprocess.Popen([*command, "web"], stdout=log, stderr=log, **options)
+        try:
+            until(lambda: _is_listening(port) or process.poll() is not None, bool, START_S_MAX)
+            assert process.poll() is None, (directory / "web.log").read_text()
+            server.request("POST", "/orgs", {"username": ORGANIZATION})
+            yield server
+        finally:
+            process.kill()
+            process.wait()
+    finally:
+        shutil.rmtree(directory, ignore_errors=True)  # a Git process of the killed server may still be writing
+
+
+def _create_admin(command: list[str], options: dict[str, Any]) -> str:
+    """Create the database and the administrator, and return the administrator's token."""
+    user = ["--username", ADMIN, "--password", PASSWORD, "--email", f"{ADMIN}@example.org", "--admin"]
+    token = ["--must-change-password=false", "--access-token", "--access-token-scopes", "all"]
+    output = ""
+    for arguments in (["migrate"], ["admin", "user", "create", *user, *token]):
+        process = subprocess.run([*command, *arguments], capture_output=True, text=True, timeout=START_S_MAX, **options)
+        assert process.returncode == 0, process.stdout + process.stderr
+        output = process.stdout
+    return re.findall(r"\b[0-9a-f]{40}\b", output)[-1]
+
+
+def _find_free_port() -> int:
+    with socket.create_server(("127.0.0.1", 0)) as listener:
+        port: int = listener.getsockname()[1]
+        return port
+
+
+def _is_listening(port: int) -> bool:
+    with socket.socket() as client:
+        return client.connect_ex(("127.0.0.1", port)) == 0
