@@ -34,6 +34,12 @@ class MemoryFiles:
     def touch(self, cid: Cid) -> bool:
         return self.has(cid)
 
+    async def verify(self, cid: Cid) -> bool:
+        return self.has(cid)
+
+    def list_cids(self) -> list[Cid]:
+        return list(self._blobs)
+
     def get_path(self, cid: Cid) -> Path:
         """Return a placeholder path for the blob."""
         if cid not in self._blobs:

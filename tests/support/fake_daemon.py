@@ -21,6 +21,7 @@ from coterie.cluster.triggers.views import TriggerServices
 from coterie.cluster.views import (
     ArtifactView,
     ClockView,
+    CopiesView,
     EnvironmentView,
     FormerMemberView,
     InviteView,
@@ -198,6 +199,10 @@ class FakeDaemon:
         await trio.lowlevel.checkpoint()
         self.run(prefix)
         return self.job_steps if summaries else strip_summaries(self.job_steps)
+
+    async def wait_for_copy(self, prefix: str) -> CopiesView:
+        self.run(prefix)
+        return CopiesView(is_needed=False, online=0, size_bytes=0, sent_bytes=0)
 
     def list_artifacts(self, prefix: str) -> tuple[ArtifactView, ...]:
         self.run(prefix)

@@ -32,7 +32,7 @@ RESPONSES = {
     "coterie.cluster.triggers.polling_views": "DiscoveryView",
     "coterie.cluster.triggers.views": "RegistrationsView OutcomesView RepositoriesView",
     "coterie.cluster.views": "RunsView RunStepsView ArtifactsView MembersView ClockView StatusView VerifyView "
-    "InviteView ValuesView EnvironmentsView",
+    "CopiesView InviteView ValuesView EnvironmentsView",
     "coterie.engine.service.views": "ExecutionView StepsView ExplanationView MetricsView",
     "coterie.monitoring.health_checks": "ChecksView",
     "coterie.monitoring.notifications.views": "NotificationsView NotificationTestView",

@@ -142,7 +142,9 @@ async def _open_resources(
                     aliases=replica.coterie.get_aliases(),
                 ),
                 components.peer.deliver,
-                create_fetch_handler(components.blobs, components.logs, create_log_finder(replica.runs)),
+                create_fetch_handler(
+                    components.blobs, components.logs, create_log_finder(replica.runs), components.uploads
+                ),
                 lambda peer: peer in replica.members,
                 random.Random(secrets.randbits(64)),
                 lambda: replica.members,

@@ -3,7 +3,7 @@
 import gc
 import random
 import secrets
-from dataclasses import dataclass, replace
+from dataclasses import dataclass, field, replace
 from importlib.metadata import version
 from typing import Final
 
@@ -20,6 +20,7 @@ from coterie.engine.service.service import ExecutionService
 from coterie.engine.service.tracing import ExecutionTracer, open_tracing
 from coterie.peer.checks.signature_checks import SubprocessVerifier
 from coterie.peer.disk_quotas import DiskQuotas
+from coterie.peer.fetch_server import UploadProgress
 from coterie.peer.named_submitters import SubmitterResolver
 from coterie.peer.peer import Peer, PeerSettings
 from coterie.peer.task_log import ExecutionLog
@@ -53,6 +54,7 @@ class DaemonComponents:
     submitters: SubmitterResolver
     quotas: DiskQuotas
     snapshot: SnapshotFile
+    uploads: UploadProgress = field(default_factory=UploadProgress)
 
 
 def build_components(

@@ -251,5 +251,6 @@ def _build_service(
         find_peer=network.find_peer,
         isolation=components.isolation,
         get_legacy_bytes=legacy_bytes,
+        uploads=components.uploads,
         get_dashboard_address=lambda: dashboard.address,
     )

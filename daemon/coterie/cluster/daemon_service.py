@@ -3,7 +3,7 @@
 import os
 from collections.abc import AsyncGenerator, AsyncIterator, Callable, Mapping
 from contextlib import AbstractAsyncContextManager, AbstractContextManager, aclosing, asynccontextmanager
-from dataclasses import dataclass, replace
+from dataclasses import dataclass, field, replace
 from importlib.metadata import version
 from pathlib import Path
 from typing import Final, Literal, cast, get_args
@@ -15,19 +15,22 @@ from coterie.cluster.members.invitations import InvitationTerms, make_invitation
 from coterie.cluster.members.lagging_members import describe_outdated_members, describe_pruning_blocker
 from coterie.cluster.requests import RerunRequest, SubmitRequest
 from coterie.cluster.runs.approvals import EnvironmentService, find_runs_awaiting_approval, find_tasks_to_approve
+from coterie.cluster.runs.artifacts import find_artifact_conflicts
+from coterie.cluster.runs.copies import wait_for_copy
 from coterie.cluster.runs.logs import RunLogs
 from coterie.cluster.runs.missing_blobs import MissingBlobErrors
 from coterie.cluster.runs.reruns import RerunPlanner, list_reused_blobs
 from coterie.cluster.runs.steps import fetch_run_steps, strip_summaries
 from coterie.cluster.runs.submission import Submitter, require_capacity
 from coterie.cluster.secrets.value_store import ValueStores
-from coterie.cluster.store_verification import verify
+from coterie.cluster.store_verification import verify, verify_blobs
 from coterie.cluster.tasks.tasks import get_task_status
 from coterie.cluster.tasks.views import TaskStatus
 from coterie.cluster.view_builders import add_address_book_data, build_clock_view, build_member_view, build_run_view
 from coterie.cluster.views import (
     ArtifactView,
     ClockView,
+    CopiesView,
     FormerMemberView,
     InviteView,
     IsolationView,
@@ -42,7 +45,7 @@ from coterie.cluster.views import (
 from coterie.formats.artifact_file import compute_artifact_id
 from coterie.network.report import NetworkCounters
 from coterie.peer.blob_fetcher import BlobFetcher
-from coterie.peer.fetch_server import read_blob
+from coterie.peer.fetch_server import UploadProgress, read_blob
 from coterie.peer.peer import Peer
 from coterie.ports.blobs import Blobs
 from coterie.ports.events import Store
@@ -92,6 +95,7 @@ class DaemonService:
     That data is not deleted until the machine's owner enables retention limits for it.
     """
     get_dashboard_address: Callable[[], str] = lambda: ""
+    uploads: UploadProgress = field(default_factory=UploadProgress)
 
     @property
     def _replica(self) -> Replica:
@@ -200,6 +204,10 @@ class DaemonService:
         jobs = await fetch_run_steps(self._find_run(prefix), self._replica.runs, self.blobs, self.blob_fetcher)
         return jobs if summaries else strip_summaries(jobs)
 
+    async def wait_for_copy(self, prefix: str) -> CopiesView:
+        """Wait briefly for another member to store a run's plan and source tree. May raise NotFound."""
+        return await wait_for_copy(self._find_run(prefix), self._replica, self.blobs, self.network, self.uploads)
+
     def list_artifacts(self, prefix: str) -> tuple[ArtifactView, ...]:
         """Return the artifacts that a run has produced so far. May raise NotFound."""
         return tuple(
@@ -219,12 +227,15 @@ class DaemonService:
             await self.blob_fetcher.require((artifacts[name].blob,), sorted(workers))
         except TryLater:
             missing_blobs = MissingBlobErrors(self._replica, self.blobs, self.network)
-            raise missing_blobs.build_error(f"the artifact {name}", artifacts[name].blob, sorted(workers)) from None
+            raise missing_blobs.build_error(
+                run, f"the artifact {name}", artifacts[name].blob, sorted(workers)
+            ) from None
         async with aclosing(read_blob(self.blobs, artifacts[name].blob, 0)) as chunks:
             yield chunks
 
     def _find_artifacts(self, run: Run) -> tuple[Artifact, ...]:
-        artifacts = self._replica.runs.get_artifacts(run)
+        renamed = (conflict.renamed for conflict in find_artifact_conflicts(run, self._replica.runs))
+        artifacts = (*self._replica.runs.get_artifacts(run), *renamed)
         return tuple(artifact for artifact in artifacts if artifact.size_bytes)
 
     def _build_view(self, run: Run) -> RunView:
@@ -335,8 +346,10 @@ class DaemonService:
         return make_invitation(key, self._replica, terms, contacts, invitee)
 
     async def verify(self) -> VerifyView:
-        """Verify every stored event and compare the state digests."""
-        return await verify(self._replica, self.store)
+        """Verify every stored event and blob, and compare the state digests."""
+        count, damaged = await verify_blobs(self.blobs, self.blob_fetcher)
+        view = await verify(self._replica, self.store)
+        return replace(view, problems=view.problems + damaged, blobs=count, damaged_blobs=len(damaged))
 
     def render_metrics(self) -> bytes:
         """Return the daemon's metrics in the Prometheus text format."""

@@ -9,6 +9,7 @@ from coterie.cluster.requests import RerunRequest, SubmitRequest
 from coterie.cluster.views import (
     ArtifactView,
     ClockView,
+    CopiesView,
     EnvironmentView,
     FormerMemberView,
     InviteView,
@@ -94,6 +95,10 @@ class Daemon(Protocol):
 
     async def fetch_steps(self, prefix: str, summaries: bool) -> tuple[JobStepsView, ...]:
         """Fetch the step results of finished jobs from the peers that have them. May raise NotFound."""
+        ...
+
+    async def wait_for_copy(self, prefix: str) -> CopiesView:
+        """Wait briefly for another member to store a run's plan and source tree. May raise NotFound."""
         ...
 
     def list_artifacts(self, prefix: str) -> tuple[ArtifactView, ...]:

@@ -95,7 +95,7 @@ class SharedBlobs:
         """
         cid = parse_user_cid(text)
         async with AsyncExitStack() as exit_stack:
-            if self._blobs.has(cid):
+            if await self._blobs.verify(cid):
                 yield Download(self._blobs.get_size(cid), read_blob(self._blobs, cid, 0))
             elif source is not None:
                 yield await self._download_from_node(cid, source, exit_stack)

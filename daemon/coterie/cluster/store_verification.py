@@ -1,15 +1,17 @@
-"""Verifies the stored events, and checks that replaying them reproduces the live state."""
+"""Verifies the stored events and blobs, and checks that replaying the events reproduces the live state."""
 
 from typing import Final
 
 import trio
 
 from coterie.cluster.views import VerifyView
+from coterie.peer.blob_fetcher import BlobFetcher
+from coterie.ports.blobs import Blobs
 from coterie.ports.events import Store
 from coterie_protocols.clock.clock import Clock, EmptyEventReader
 from coterie_protocols.clock.event import Event, decode_event_untrusted, shorten_frontier
 from coterie_protocols.encoding import Cid
-from coterie_protocols.errors import BadMessage
+from coterie_protocols.errors import BadMessage, UserError
 from coterie_protocols.replica.replica import Replica
 from coterie_protocols.scheduling.state import State
 from coterie_protocols.sync.messages import EVENTS_FRAME_BYTES
@@ -79,6 +81,20 @@ async def verify(replica: Replica, store: Store) -> VerifyView:
     if live != rebuilt:
         problems.append("the live state differs from the state rebuilt from the stored events")
     return VerifyView(replayed.clock.count, live, rebuilt, tuple(problems[:PROBLEMS_MAX]))
+
+
+async def verify_blobs(blobs: Blobs, fetcher: BlobFetcher) -> tuple[int, tuple[str, ...]]:
+    """Verify every blob, and replace damaged ones from other members. Return the count and the problems."""
+    cids, problems = await trio.to_thread.run_sync(blobs.list_cids), list[str]()
+    for cid in cids:
+        await trio.lowlevel.checkpoint()
+        if blobs.has(cid) and not await blobs.verify(cid):
+            try:
+                await fetcher.require((cid,), ())
+                problems.append(f"blob {cid} was damaged, and has been replaced with another member's copy")
+            except UserError as error:
+                problems.append(f"blob {cid} was damaged, and has been deleted: {error.message}")
+    return len(cids), tuple(problems)
 
 
 def _apply_recent_events(replayed: RebuiltState, store: Store) -> None:

@@ -1,11 +1,13 @@
 """Builds API views from the state of the replica."""
 
-from collections.abc import Callable, Mapping
+from collections.abc import Callable, Mapping, Sequence
 from dataclasses import replace
 from typing import Final
 
 from coterie.cluster.diagnosis.scheduling import explain_queued, find_rejections, format_limits
-from coterie.cluster.views import ClockView, JobStatus, JobView, MemberView, RunView
+from coterie.cluster.runs.artifacts import find_artifact_conflicts
+from coterie.cluster.runs.attempts import build_attempt_views
+from coterie.cluster.views import AttemptView, ClockView, JobStatus, JobView, MemberView, RunView
 from coterie.ports.network import KnownPeer
 from coterie.system.wall_clock import format_rfc3339, unix_ms
 from coterie_protocols.clock.ops import JobReport, TaskSpec
@@ -57,6 +59,7 @@ def build_run_view(replica: Replica, run: Run, steps: Mapping[Cid, str], now: fl
         rerun_of=submission.op.rerun.run if submission.op.rerun is not None else None,
         run_attempt=get_run_attempt(run),
         limits={} if has_finished else _describe_limits(replica, submission.header.author),
+        warnings=tuple(map(str, find_artifact_conflicts(run, replica.runs))),
         is_trial=run.origin is not None and run.origin.is_trial,
     )
 
@@ -103,6 +106,7 @@ def _build_job_view(view: TaskView, replica: Replica, run: Run, steps: Mapping[C
     visible_claim = claim if running or done is not None else None
     approvers, approval_reason = _describe_pending_approval(view, replica, run)
     rejections = () if running or view.status is not None else find_rejections(view.spec, replica, run)
+    attempts = build_attempt_views(run, view, replica.runs)
     return JobView(
         id=view.spec.id,
         job=view.spec.job,
@@ -117,7 +121,8 @@ def _build_job_view(view: TaskView, replica: Replica, run: Run, steps: Mapping[C
         reason=_describe_end_reason(view)
         or concurrency_reason
         or approval_reason
-        or explain_queued(view, replica, run, is_rejected=bool(rejections)),
+        or explain_queued(view, replica, run, is_rejected=bool(rejections))
+        or (_describe_retry(attempts, replica) if view.ready else ""),
         log=done.op.log if done else None,
         outputs=done.op.outputs if done else {},
         kept_from=reused_run.id if reused_run is not None else None,
@@ -125,7 +130,17 @@ def _build_job_view(view: TaskView, replica: Replica, run: Run, steps: Mapping[C
         approvers=approvers,
         approval=_describe_approval(view, replica, run),
         priority_now=replica.capacity.get_current_priority((run.id, view.spec.id), now),
+        attempts=attempts,
     )
+
+
+def _describe_retry(attempts: Sequence[AttemptView], replica: Replica) -> str:
+    """Return why a job is queued again, or an empty string if it has not been attempted."""
+    if not attempts:
+        return ""
+    last = attempts[-1]
+    machine = replica.members.get_name(PeerId(last.peer))
+    return f"waiting for a retry; attempt {last.attempt} on {machine}: {last.reason or last.status}"
 
 
 def _describe_end_reason(view: TaskView) -> str:
@@ -156,6 +171,7 @@ def _build_reported_job_view(report: JobReport, task_job: JobView) -> JobView:
         status=report.status,
         peer=task_job.peer,
         attempt=task_job.attempt,
+        attempts=task_job.attempts,
         started_at=format_rfc3339(report.started_ms) if has_started else None,
         ended_at=format_rfc3339(report.ended_ms) if has_started else None,
         needs=(),

@@ -12,6 +12,7 @@ from coterie_protocols.scheduling.run import RunStatus
 from coterie_protocols.scheduling.step_records import Annotation
 
 JobStatus = Literal["waiting", "queued", "running"] | Status
+AttemptStatus = Literal["running", "released", "lost"] | Status
 
 
 @dataclass(frozen=True, slots=True)
@@ -24,6 +25,22 @@ class ObstacleView:
     why: str
     peers: tuple[str, ...]
     count: int
+
+
+@dataclass(frozen=True, slots=True)
+class AttemptView:
+    """An attempt at a job. It is `released` if its machine gave it up, and `lost` if that machine reported nothing.
+
+    `superseded` means that the attempt is over and does not determine the job's result.
+    """
+
+    attempt: int
+    peer: str
+    status: AttemptStatus
+    reason: str
+    started_at: str
+    ended_at: str | None
+    superseded: bool
 
 
 @dataclass(frozen=True, slots=True)
@@ -54,6 +71,7 @@ class JobView:
     approval: str = ""
     priority_now: float | None = None
     """The effective priority of a queued job, which rises as the job waits."""
+    attempts: tuple[AttemptView, ...] = ()
 
 
 @dataclass(frozen=True, slots=True)
@@ -80,7 +98,22 @@ class RunView:
     run_attempt: int = 1
     limits: Mapping[str, str] = field(default_factory=dict[str, str])
     is_trial: bool = False
+    warnings: tuple[str, ...] = ()
     schema: Literal["coterie.run/1"] = "coterie.run/1"
+
+
+@dataclass(frozen=True, slots=True)
+class CopiesView:
+    """The progress of copying a run's plan and source tree to another member.
+
+    `is_needed` is true while the run depends on this machine's copy. `online` counts the members that could take one.
+    """
+
+    is_needed: bool
+    online: int
+    size_bytes: int
+    sent_bytes: int
+    schema: Literal["coterie.copies/1"] = "coterie.copies/1"
 
 
 @dataclass(frozen=True, slots=True)
@@ -303,12 +336,14 @@ class StatusView:
 
 @dataclass(frozen=True, slots=True)
 class VerifyView:
-    """The result of rebuilding the state from the stored events. `problems` is empty if verification succeeded."""
+    """The result of verifying the stored events and blobs. `problems` is empty if verification succeeded."""
 
     events: int
     live_digest: str
     rebuilt_digest: str
     problems: tuple[str, ...]
+    blobs: int = 0
+    damaged_blobs: int = 0
     schema: Literal["coterie.verify/1"] = "coterie.verify/1"
 
 

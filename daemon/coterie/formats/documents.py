@@ -346,6 +346,16 @@ class ObstacleDocument(TypedDict):
     count: int
 
 
+class AttemptDocument(TypedDict):
+    attempt: int
+    peer: str
+    status: Literal["running", "released", "lost", "success", "failure", "cancelled", "skipped"]
+    reason: str
+    started_at: str
+    ended_at: str | None
+    superseded: bool
+
+
 class JobDocument(TypedDict):
     id: str
     job: str
@@ -365,6 +375,7 @@ class JobDocument(TypedDict):
     approvers: NotRequired[list[str]]
     approval: NotRequired[str]
     priority_now: NotRequired[float | None]
+    attempts: NotRequired[list[AttemptDocument]]
 
 
 class RunDocument(TypedDict):
@@ -383,6 +394,7 @@ class RunDocument(TypedDict):
     run_attempt: NotRequired[int]
     limits: NotRequired[dict[str, str]]
     is_trial: NotRequired[bool]
+    warnings: NotRequired[list[str]]
     schema: Literal["coterie.run/1"]
 
 
@@ -543,7 +555,17 @@ class VerifyDocument(TypedDict):
     live_digest: str
     rebuilt_digest: str
     problems: list[str]
+    blobs: NotRequired[int]
+    damaged_blobs: NotRequired[int]
     schema: Literal["coterie.verify/1"]
+
+
+class CopiesDocument(TypedDict):
+    is_needed: bool
+    online: int
+    size_bytes: int
+    sent_bytes: int
+    schema: Literal["coterie.copies/1"]
 
 
 class InviteDocument(TypedDict):

@@ -6,6 +6,8 @@ from typing import Final
 TIMESTAMP_CHARS: Final = len("2026-11-21T14:31:00.123Z ")
 GROUP: Final = "##[group]"
 END_GROUP: Final = "##[endgroup]"
+ARTIFACT_UNAVAILABLE: Final = "Unable to download the artifact"
+"""The start of the error of a step that needs an artifact that no reachable member has."""
 
 
 def extract_step_lines(log: Iterable[str], started_at: str, ended_at: str, prefix: str = "") -> list[str]:

@@ -106,17 +106,19 @@ class LocalArtifactStore:
         return self._run_blobs.put_file(path)
 
     def path(self, artifact: Artifact) -> Path:
-        """Return the path of an artifact's zip file."""
+        """Return the path of an artifact's zip file. Raise UserError if it is missing or damaged."""
+        if not self._run_blobs.verify_sync(artifact.blob):
+            raise UserError(f"the artifact {artifact.name} no longer exists or is damaged", "run the workflow again")
         return self._run_blobs.get_path(artifact.blob)
 
     async def fetch(self, blob: Cid) -> Path:
         """Return the path of a blob. Raise UserError if it no longer exists."""
         await trio.lowlevel.checkpoint()
         for blobs in (self._run_blobs, self._cache_blobs):
-            if blobs.has(blob):
+            if await blobs.verify(blob):
                 mark_used(blobs.get_path(blob))
                 return blobs.get_path(blob)
-        raise UserError(f"blob {blob} no longer exists", "rerun the job that created it")
+        raise UserError(f"blob {blob} no longer exists or is damaged", "rerun the job that created it")
 
     @contextmanager
     def _locked(self) -> Generator[None]:

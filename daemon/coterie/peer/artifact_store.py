@@ -95,7 +95,7 @@ class BlobArtifactStore:
 
     async def fetch(self, blob: Cid) -> Path:
         """Return the local path of a blob, fetching it if needed. Raise UserError if no peer has it."""
-        if not self._blobs.has(blob):
+        if not await self._blobs.verify(blob):
             if self._fetch is None:
                 self._unavailable.add(blob)
                 raise UserError(f"blob {blob} is no longer stored on this machine")

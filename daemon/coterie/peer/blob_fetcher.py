@@ -73,7 +73,7 @@ class BlobFetcher:
     async def require(
         self, blobs: Sequence[Cid], sources: Sequence[PeerId], return_s: float = 0.0, member: PeerId | None = None
     ) -> None:
-        """Wait until all the blobs are stored locally.
+        """Wait until all the blobs are stored locally and intact.
 
         Wait up to `return_s` seconds for disconnected members, because a member that is restarting may have the only
         copy. Sources that are online always get at least REJOIN_S_MAX to reconnect.
@@ -139,8 +139,8 @@ class BlobFetcher:
                     self._next_warning_at = trio.current_time() + WARNING_INTERVAL_S
 
     async def _ensure_present(self, cid: Cid, sources: tuple[PeerId, ...], member: PeerId | None) -> bool:
-        """Fetch a blob unless it is present, sharing one transfer among concurrent callers."""
-        while not self._blobs.touch(cid):
+        """Fetch a blob unless an intact copy is present, sharing one transfer among concurrent callers."""
+        while not (self._blobs.touch(cid) and await self._blobs.verify(cid)):
             in_progress = self._fetching.get(cid)
             if in_progress is None:
                 return await self._fetch_from_any(cid, sources, member)

@@ -11,6 +11,7 @@ from coterie.formats.lines import resolve_log_offset
 from coterie.ports.blobs import Blobs
 from coterie.ports.network import Serve
 from coterie.ports.tasks import Logs
+from coterie_protocols.bounded_cache import BoundedCache
 from coterie_protocols.encoding import Cid
 from coterie_protocols.errors import BadMessage, NotFound
 from coterie_protocols.identity import PeerId
@@ -18,6 +19,22 @@ from coterie_protocols.replica.queries.runs import RunQueries
 from coterie_protocols.sync.requests import BlobRequest, LogRequest, decode_request_untrusted
 
 CHUNK_BYTES: Final = 64 * 1024
+UPLOADS_MAX: Final = 256
+
+
+class UploadProgress(BoundedCache[Cid, int]):
+    """For each recently requested blob, the most bytes that any member has been sent."""
+
+    def __init__(self) -> None:
+        super().__init__(UPLOADS_MAX)
+
+    async def track(self, request: BlobRequest, chunks: AsyncIterator[bytes]) -> AsyncGenerator[bytes]:
+        """Yield the chunks of a response, recording the progress."""
+        position = request.offset
+        async for chunk in chunks:
+            yield chunk
+            position += len(chunk)
+            self.put(request.blob, max(position, self.get(request.blob, 0)))
 
 
 FindLogBlob = Callable[[LogRequest], Cid | None]
@@ -28,11 +45,14 @@ def _find_no_log(request: LogRequest) -> None:
     del request
 
 
-def create_fetch_handler(blobs: Blobs, logs: Logs, find_log: FindLogBlob = _find_no_log) -> Serve:
+def create_fetch_handler(
+    blobs: Blobs, logs: Logs, find_log: FindLogBlob = _find_no_log, uploads: UploadProgress | None = None
+) -> Serve:
     """Return a handler for fetch requests.
 
     `find_log` returns the blob of a finished log, whose file may have been deleted.
     """
+    progress = UploadProgress() if uploads is None else uploads
 
     @asynccontextmanager
     async def serve(peer: PeerId, data: bytes) -> AsyncGenerator[AsyncIterator[bytes]]:
@@ -40,13 +60,17 @@ def create_fetch_handler(blobs: Blobs, logs: Logs, find_log: FindLogBlob = _find
         request = decode_request_untrusted(data)
         match request:
             case BlobRequest():
-                if not blobs.has(request.blob):
+                is_resumed = request.offset != 0  # the blob was verified when the transfer began
+                if not (blobs.has(request.blob) if is_resumed else await blobs.verify(request.blob)):
                     raise BadMessage("blob not found")
-                async with aclosing(read_blob(blobs, request.blob, request.offset)) as chunks:
-                    yield chunks
+                async with (
+                    aclosing(read_blob(blobs, request.blob, request.offset)) as chunks,
+                    aclosing(progress.track(request, chunks)) as tracked,
+                ):
+                    yield tracked
             case LogRequest():
                 log_blob = find_log(request)
-                is_stored = log_blob is not None and blobs.has(log_blob)
+                is_stored = log_blob is not None and await blobs.verify(log_blob)
                 log = read_blob(blobs, log_blob, request.offset) if log_blob and is_stored else _read_log(logs, request)
                 async with aclosing(log) as chunks:
                     yield chunks

@@ -22,7 +22,7 @@ from coterie.system.exception_groups import find_user_error, unwrap_single
 from coterie_protocols.clock.ops import Artifact, RunId
 from coterie_protocols.effects import StartTask, StopTask
 from coterie_protocols.encoding import Cid
-from coterie_protocols.errors import UserError
+from coterie_protocols.errors import TryLater, UserError
 from coterie_protocols.identity import PeerId
 from coterie_protocols.policy import DeniedByPolicy
 from coterie_protocols.replica.replica import Replica
@@ -162,8 +162,11 @@ class RunningTasks:
     async def _execute(self, task: StartTask, blob_fetcher: BlobFetcher, store: BlobArtifactStore) -> TaskResult:
         blobs = (task.plan,) if task.source is None else (task.plan, task.source)
         if INPUT not in task.inputs or task.worker is None:
-            await blob_fetcher.require(blobs, (task.submitter,), member=task.account)
             for blob in blobs:
+                try:
+                    await blob_fetcher.require((blob,), (task.submitter,), member=task.account)
+                except TryLater as error:
+                    raise TryLater(self._describe_missing_input(task, blob, error), error.hint) from None
                 await self.blobs.materialize(blob)  # this may have to reassemble the file, which can be slow
         for stored_output in (stored_output for need in task.needs.values() for stored_output in need.kept.values()):
             await blob_fetcher.require((stored_output.blob,), (stored_output.peer, task.submitter), member=task.account)
@@ -176,6 +179,16 @@ class RunningTasks:
 
         async with self.logs.open(task.run, task.task, task.attempt) as writer:
             return await self.runner.run(task, writer, report, store)
+
+    def _describe_missing_input(self, task: StartTask, blob: Cid, error: TryLater) -> str:
+        """Say which file of the submission is missing, and how to get it back."""
+        submitter, is_source = self.get_name(task.submitter), blob == task.source
+        remedy = (
+            "submit the workflow again"
+            if task.submitter == self.replica.me
+            else f"{submitter} submitted it, and must be online until it has been copied"
+        )
+        return f"the {'source tree' if is_source else 'plan'} is missing ({error.message}); {remedy}"
 
     async def _complete(self, task: StartTask, result: TaskResult, started_ms: int, quotas: DiskQuotas) -> TaskResult:
         path = self.logs.find_finished(task.run, task.task, task.attempt)

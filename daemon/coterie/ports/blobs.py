@@ -34,7 +34,11 @@ class StoredBlob(NamedTuple):
 
 
 class Blobs(Protocol):
-    """A store of content-addressed files. A blob that is present is complete and matches its hash."""
+    """A store of content-addressed files.
+
+    A blob matches its hash when it is stored, but the disk can damage it later. Call `verify` before using its path or
+    opening it.
+    """
 
     def has(self, cid: Cid) -> bool:
         """Return whether the blob is stored locally."""
@@ -42,6 +46,10 @@ class Blobs(Protocol):
 
     def touch(self, cid: Cid) -> bool:
         """Return whether the blob is stored locally and, if so, protect it from eviction for a while."""
+        ...
+
+    async def verify(self, cid: Cid) -> bool:
+        """Like `has`, but also check the content against the CID, and delete the blob if it is damaged."""
         ...
 
     def get_path(self, cid: Cid) -> Path:
@@ -57,7 +65,7 @@ class Blobs(Protocol):
         ...
 
     def read_bytes(self, cid: Cid) -> bytes:
-        """Return the content of a small blob. Raise KeyError if it is not stored."""
+        """Return the content of a small blob. Raise KeyError if it is not stored, or BadMessage if it is damaged."""
         ...
 
     def get_size(self, cid: Cid) -> int:
@@ -82,6 +90,10 @@ class Blobs(Protocol):
 
     def remove(self, cid: Cid) -> None:
         """Delete a blob if it is stored. Readers that have it open can continue."""
+        ...
+
+    def list_cids(self) -> list[Cid]:
+        """Return the CIDs of all stored blobs."""
         ...
 
     def get_removal(self, cid: Cid) -> BlobRemoval | None:

@@ -80,13 +80,14 @@ class LogReplacement:
         self._clock.start_from((), snapshot)
 
     def _collect_old_events(self) -> list[Event]:
-        """Return our events below the new horizon.
+        """Return our events below the new horizon, with their authors' entries, without which they would be dropped.
 
         Events of forked logs are omitted, because we cannot tell which branch is valid.
         """
         forks, horizon = self._local[0].forks, self._clock.horizon
         events = self._walk_local_clock(lambda _: True)
-        return [event for event in events if horizon.covers(event.header) and event.header.author not in forks]
+        old = [event for event in events if horizon.covers_seq(event.header.author, event.header.seq)]
+        return [event for event in old if event.header.author not in forks]
 
     def _collect_new_events(self) -> list[Event]:
         """Return our events above the new horizon.

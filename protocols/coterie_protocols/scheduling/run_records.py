@@ -339,6 +339,19 @@ class RunRecords(DroppableRecords):
         record = self._records.get(task)
         return () if record is None else tuple(record.claims.values())
 
+    def get_claim_outcome(
+        self, claim: ClaimRecord, authority: Authority
+    ) -> tuple[DoneRecord | None, tuple[Header, Release] | None]:
+        """Return the result and the release that the author of a claim wrote for it, whether or not they count."""
+        record = self._records[claim.op.task]
+
+        def is_own(header: Header, op: Done | Release) -> bool:
+            return op.claim == claim.cid and header.author == claim.author and authority.had_role(header, "work")
+
+        dones = (done for _, done in sorted(record.dones.items()) if is_own(done.header, done.op))
+        releases = (release for _, release in sorted(record.releases.items()) if is_own(*release))
+        return next(dones, None), next(releases, None)
+
     def get_last_failed_attempt(self, task: str, authority: Authority) -> tuple[Header, str] | None:
         """Return the newest event by which an attempt was released or failed, and the reason."""
         record = self._records.get(task)

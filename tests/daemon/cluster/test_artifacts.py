@@ -69,3 +69,30 @@ async def test_an_unavailable_artifact_is_reported_immediately(
         harness.blobs.remove(blob)
         with pytest.raises(TryLater, match="no reachable machine has the artifact report"):
             await read_artifact(harness, run, "report")
+
+
+async def test_store_verify_reports_a_damaged_blob(harness: ServiceHarness, autojump_clock: MockClock) -> None:
+    harness.blobs.put(b"intact")
+    damaged = harness.blobs.put(b"price=100")
+    harness.blobs.get_path(damaged).write_bytes(b"price=900")
+    async with harness.peer_harness.start():
+        view = await harness.service.verify()
+        assert (view.blobs, view.damaged_blobs) == (2, 1)
+        assert view.problems[0].startswith(f"blob {damaged} was damaged, and has been deleted")
+        assert (await harness.service.verify()).problems == ()
+
+
+async def test_concurrent_uploads_with_one_name_are_both_kept(tmp_path: Path, autojump_clock: MockClock) -> None:
+    harness = ServiceHarness(tmp_path, slots=2)
+    runner = harness.peer_harness.runner
+    async with harness.peer_harness.start():
+        run = (await harness.service.submit(REQUEST)).run
+        for started, tasks in ((1, ["build"]), (3, ["test (a)", "test (b)"])):
+            await runner.wait_until_started(started)
+            for task in tasks:
+                runner.stores[task].add_artifact(Artifact("report", harness.blobs.put(task.encode()), 5))
+                runner.finish(task, TaskResult("success"))
+        [warning] = (await harness.wait_for_status(run, "success")).warnings  # replacing that of `build` is deliberate
+        assert "with the same name, 'report'" in warning
+        contents = {await read_artifact(harness, run, name) for name in ("report", "report.2")}
+        assert contents == {b"test (a)", b"test (b)"}

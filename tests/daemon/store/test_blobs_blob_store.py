@@ -5,16 +5,17 @@ import random
 import sqlite3
 import threading
 from collections.abc import Iterator
-from contextlib import AbstractContextManager
+from contextlib import AbstractContextManager, closing
 from pathlib import Path
 
 import pytest
 
 from coterie.ports.blobs import BlobRemoval, StoredBlob
 from coterie.store.blobs import BlobStore
-from coterie.store.blobs.blob_database import BlobDatabase
+from coterie.store.blobs.blob_database import FILE_NAME, BlobDatabase
 from coterie.store.errors import StoreFailed
 from coterie_protocols.encoding import Cid
+from coterie_protocols.errors import BadMessage
 from coterie_protocols.formats.unixfs import compute_file_cid
 
 LOG = b"".join(b"2026-11-21T14:31:00.123Z line %d\n" % number for number in range(40_000))
@@ -268,3 +269,47 @@ def test_concurrent_compress_read_and_evict(blobs: BlobStore) -> None:
         thread.join()
     assert not errors
     assert [blobs.has(cid) for cid in cids] == [number % 3 != 0 for number in range(24)]
+
+
+def flip_bit(path: Path) -> None:
+    data = bytearray(path.read_bytes())
+    data[len(data) // 2] ^= 1
+    path.write_bytes(data)
+
+
+@pytest.mark.parametrize("data", [b"price=100", LOG], ids=["small", "large"])
+async def test_damaged_blob_is_deleted_when_it_is_verified(blobs: BlobStore, data: bytes) -> None:
+    cid = blobs.put(data)
+    assert await blobs.verify(cid)
+    flip_bit(blobs.get_path(cid))
+    assert (await blobs.verify(cid), blobs.has(cid)) == (False, False)
+
+
+def test_damaged_blob_is_never_read(blobs: BlobStore) -> None:
+    cid = blobs.put(b"price=100")
+    flip_bit(blobs.get_path(cid))
+    with pytest.raises(BadMessage, match="damaged"):
+        blobs.read_bytes(cid)
+
+
+def test_next_upload_replaces_a_damaged_blob(blobs: BlobStore) -> None:
+    cid = blobs.put(LOG)
+    flip_bit(blobs.get_path(cid))
+    assert blobs.get_path(blobs.put(LOG)).read_bytes() == LOG
+
+
+def test_compressed_copy_replaces_a_damaged_file(blobs: BlobStore) -> None:
+    cid = put(blobs, LOG)
+    blobs.compress(find_blob(blobs, cid))
+    flip_bit(blobs.get_path(cid))
+    assert blobs.read_bytes(cid) == LOG
+
+
+def test_intact_file_is_not_replaced_with_a_damaged_compressed_copy(blobs: BlobStore, tmp_path: Path) -> None:
+    cid = put(blobs, LOG)
+    blobs.compress(find_blob(blobs, cid))
+    with closing(sqlite3.connect(tmp_path / "blobs" / FILE_NAME)) as connection, connection:
+        connection.execute("UPDATE content SET data = x'00'")
+    put(blobs, LOG)
+    assert blobs.compress(find_blob(blobs, cid)) is None
+    assert blobs.read_bytes(cid) == LOG

@@ -324,6 +324,17 @@ def test_state_transfer_replaces_the_whole_log() -> None:
     assert set(stage.replica.state.registrations) == {"nightly"}
 
 
+def test_archiving_machine_keeps_its_old_runs_in_a_state_transfer() -> None:
+    pen, sender = make_pruned_peer()
+    stage = ReplicaHarness(pen, 3, known=pen.events[:9], settled=False, keeps_all=True)
+    stage.connect(1)
+    assert runs(stage) == 2
+    assert any(isinstance(effect, ReplaceLog) for effect in transfer_state(stage, sender, kept(sender)))
+    state = stage.replica.state
+    assert [run.get_status(state.authority) for run in state.runs] == ["success"] * 2
+    assert state.digest() == sender.replica.state.digest()
+
+
 def test_state_transfer_without_permanent_events_is_discarded() -> None:
     pen, sender = make_pruned_peer()
     stage = make_stale_peer(pen)

@@ -152,6 +152,11 @@ def _build_query_router(daemon: Daemon) -> APIRouter:
         """List the artifacts that a run has produced so far."""
         return build_json_response(views.ArtifactsView(daemon.list_artifacts(run)))
 
+    @router.get("/v1/workflows/{run}/copies", **describe_response(views.CopiesView))
+    async def copies(run: str) -> Response:
+        """Wait up to a second for another member to store the run's plan and source tree, and report the progress."""
+        return build_json_response(await daemon.wait_for_copy(run))
+
     @router.get("/v1/health", **describe_response(Health))
     async def health() -> Response:
         """Check that the daemon is serving requests."""
@@ -162,7 +167,7 @@ def _build_query_router(daemon: Daemon) -> APIRouter:
         """Return counters and gauges in the Prometheus text format."""
         return Response(daemon.render_metrics(), media_type=CONTENT_TYPE_LATEST)
 
-    mark_used(status, members, clock, runs, run, steps, artifacts, health, metrics)
+    mark_used(status, members, clock, runs, run, steps, artifacts, copies, health, metrics)
     return router
 
 

@@ -62,9 +62,9 @@ def store() -> None:
 @daemon_options
 @click.pass_context
 def verify(context: click.Context, socket: Path | None, as_json: bool) -> None:
-    """Verify every stored event, rebuild the derived state, and compare digests.
+    """Verify every stored event and blob, rebuild the derived state, and compare digests.
 
-    Exits with 1 if a problem is found.
+    A damaged blob is deleted, and fetched again if another member has it. Exits with 1 if a problem is found.
     """
     document = get_client(socket).verify()
     problems: list[str] = document["problems"]
@@ -73,10 +73,15 @@ def verify(context: click.Context, socket: Path | None, as_json: bool) -> None:
     elif not problems:
         events = format_count(document["events"], "event")
         print_text(f"{colorize('✓', 'green')} {events}, all valid; digest {shorten_digest(document['rebuilt_digest'])}")
+        if blobs := document.get("blobs"):  # older daemons do not verify blobs
+            print_text(f"{colorize('✓', 'green')} {format_count(blobs, 'blob')}, all intact")
     else:
         for problem in problems:
             print_text(f"{colorize('✗', 'red')} {problem}")
-        print_message(
-            f"{colorize('hint:', 'cyan')} stop the daemon and restore coterie.db, or rejoin and sync from other members"
+        hint = (
+            "stop the daemon and restore coterie.db, or rejoin and sync from other members"
+            if len(problems) > document.get("damaged_blobs", 0)
+            else "check the disk with `dmesg`; to recreate a deleted blob, submit or rerun its workflow"
         )
+        print_message(f"{colorize('hint:', 'cyan')} {hint}")
     context.exit(EXIT_DAMAGED if problems else 0)

@@ -11,6 +11,7 @@ from coterie.cli.render.execution_table import get_first_line
 from coterie.cli.render.formatting import format_clock_time, map_peer_names
 from coterie.cli.render.output import colorize, format_status, print_json, print_text, wrap_to_terminal
 from coterie.cli.render.terminal_text import sanitize_document
+from coterie.cli.workflow.status import format_attempts, has_superseded_attempts
 from coterie.cli.workflow.targets import find_job, find_run, is_execution
 from coterie.client.calls.client import Document
 from coterie.cluster.diagnosis.waiting import explain_skipped, explain_waiting
@@ -50,17 +51,21 @@ def explain_run(run: RunDocument, members: MembersDocument, job_name: str | None
         name = find_job(run, job_name)
         selected = [job for job in jobs if job["id"] == name]
     else:
-        selected = [job for job in jobs if job["status"] != "success" or job["attempt"] > 1]
+        selected = [
+            job for job in jobs if job["status"] != "success" or job["attempt"] > 1 or has_superseded_attempts(job)
+        ]
     steps = [_explain_job(job, jobs, members, run["priority"]) for job in selected]
     return {"schema": "coterie.run-explanation/1", "run": run["run"], "steps": steps}
 
 
 def _explain_job(job: JobDocument, jobs: Sequence[JobDocument], members: MembersDocument, priority: float) -> Document:
+    attempts = format_attempts(job, map_peer_names(members)) if has_superseded_attempts(job) else ()
     return {
         "step": job["id"],
         "state": job["status"],
         "attempt": job["attempt"],
-        "why": _format_reason(job, jobs, members) + _format_priority_change(job, priority),
+        "why": "\n".join((_format_reason(job, jobs, members) + _format_priority_change(job, priority), *attempts)),
+        "attempts": job.get("attempts", []),
         "history": [],
     }
 

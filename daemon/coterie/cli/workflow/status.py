@@ -10,6 +10,7 @@ import click
 from coterie.cli.options import daemon_options, run_argument
 from coterie.cli.render.formatting import (
     format_age,
+    format_clock_time,
     format_count,
     format_duration,
     format_run_time,
@@ -34,6 +35,7 @@ from coterie.client.calls.client import Client
 from coterie.cluster.diagnosis.waiting import describe_rejections
 from coterie.formats.documents import AnnotationDocument, ExecutionDocument, JobDocument, JobStepsDocument, RunDocument
 from coterie.formats.humanize import format_names
+from coterie.formats.log_lines import ARTIFACT_UNAVAILABLE
 
 STEPS_SHOWN = 50
 ANNOTATIONS_SHOWN = 20
@@ -108,6 +110,27 @@ def print_run(run: RunDocument, names: Mapping[str, str]) -> None:
     print_table(headings, [_format_row(job, names) for job in run["jobs"]], spare=["attempt", "peer"])
     for line in format_rejected_jobs(run, names):
         print_text(line)
+    for job in filter(has_superseded_attempts, run["jobs"]):
+        print_text(f"\n{colorize(job['id'], 'bold')}")
+        for line in format_attempts(job, names):
+            print_text(f"  {wrap_to_terminal(line, 4)}")
+    for warning in run.get("warnings", ()):
+        print_text(f"\n{colorize('warning:', 'yellow')} {wrap_to_terminal(warning, 2)}")
+
+
+def has_superseded_attempts(job: JobDocument) -> bool:
+    return any(attempt["superseded"] for attempt in job.get("attempts", ()))  # older daemons report no attempts
+
+
+def format_attempts(job: JobDocument, names: Mapping[str, str]) -> Iterator[str]:
+    """Yield one line for each attempt at a job."""
+    for attempt in job["attempts"]:
+        machine = names.get(attempt["peer"], shorten_peer_id(attempt["peer"]))
+        has_result = attempt["status"] not in ("released", "lost")
+        outcome = attempt["status"] + (" (superseded)" if attempt["superseded"] and has_result else "")
+        reason = ": " + attempt["reason"].partition("\n")[0] if attempt["reason"] else ""
+        started = format_clock_time(attempt["started_at"])
+        yield f"attempt {attempt['attempt']} on {machine} at {started}, {outcome}{reason}"
 
 
 def format_rejected_jobs(run: RunDocument, names: Mapping[str, str]) -> Iterator[str]:
@@ -218,7 +241,9 @@ def format_rerun_command(run: RunDocument) -> str:
     """Return the command that reruns the failed jobs."""
     if "folder" in run:  # a local run
         return f"coterie workflow run --resume {run['run']}"
-    return f"coterie workflow rerun {shorten_run_id(run['run'])}" + (" --failed" if run["placement"] == "job" else "")
+    lacks_artifact = any(ARTIFACT_UNAVAILABLE in job["reason"] for job in run["jobs"])  # its producer must run too
+    only_failed = run["placement"] == "job" and not lacks_artifact
+    return f"coterie workflow rerun {shorten_run_id(run['run'])}" + (" --failed" if only_failed else "")
 
 
 def print_hints(run: RunDocument, jobs: Sequence[JobStepsDocument]) -> None:

@@ -92,8 +92,11 @@ def task_options(command: Command) -> Command:
 @click.option("--retry", is_flag=True, help="With --key, resume a failed execution using the current workflow.")
 @click.option("--no-source", is_flag=True, help="Do not upload the source tree, even if a step checks it out.")
 @click.option("--watch", "watching", is_flag=True, help="Watch the run until it finishes, and exit with its result.")
+@click.option("--no-wait", is_flag=True, help="Do not wait until another machine has a copy of the source tree.")
 @click.pass_context
-def submit(context: click.Context, /, socket: Path | None, as_json: bool, watching: bool, **options: Any) -> None:
+def submit(
+    context: click.Context, /, socket: Path | None, as_json: bool, watching: bool, no_wait: bool, **options: Any
+) -> None:
     """Submit a run of the workflow FILE.
 
     Prints the run's ID. The source tree is uploaded if a step needs it. Validation errors are reported immediately,
@@ -124,6 +127,12 @@ def submit(context: click.Context, /, socket: Path | None, as_json: bool, watchi
         code = process_triggered_workflows(path, options["event"], options["payload"], submit_one, as_json)
     else:
         code = submit_one(path)
+    if not watching and not no_wait:
+        from coterie.cli.workflow.copies import wait_for_copy
+
+        sys.stdout.flush()  # a script can use the ID during the wait
+        for run in (name for name in names if not is_execution_name(name)):
+            wait_for_copy(client, run)
     context.exit(max([code, *(watch(client, name, as_json) for name in names if watching)]))
 
 

@@ -27,6 +27,7 @@ from coterie.formats.documents import (
     BlobDocument,
     ChecksDocument,
     ClockDocument,
+    CopiesDocument,
     DashboardDocument,
     DiscoveryDocument,
     DiskDocument,
@@ -134,6 +135,10 @@ class Client(ExecutionCalls, TaskCalls):
         return self._call(
             "GET", f"/v1/workflows/{quote_segment(prefix)}/steps?summaries={'true' if summaries else 'false'}"
         )
+
+    def wait_for_copy(self, prefix: str) -> CopiesDocument:
+        """Wait up to a second for another member to store a run's plan and source tree, and return the progress."""
+        return self._call("GET", f"/v1/workflows/{quote_segment(prefix)}/copies")
 
     def artifacts(self, prefix: str) -> ArtifactsDocument:
         """Return the artifacts of a run's jobs."""

@@ -4,6 +4,8 @@ from collections.abc import AsyncGenerator, AsyncIterator
 from contextlib import aclosing, asynccontextmanager
 from dataclasses import dataclass
 
+import trio
+
 from coterie.cluster.runs.missing_blobs import MissingBlobErrors
 from coterie.cluster.view_builders import find_task_specs
 from coterie.peer.blob_fetcher import BlobFetcher
@@ -11,6 +13,7 @@ from coterie.peer.fetch_server import closing, read_blob
 from coterie.ports.blobs import Blobs
 from coterie.ports.network import Network, Unreachable
 from coterie.ports.tasks import Logs
+from coterie.store.blobs.file_blobs import matches_cid
 from coterie_protocols.encoding import Cid
 from coterie_protocols.errors import NotFound, TryLater, format_truncated_list, suggest_names
 from coterie_protocols.identity import PeerId
@@ -47,7 +50,7 @@ class RunLogs:
             and get_gate(spec) is not None
         ):
             raise NotFound(f"{spec.job} has no log because it never ran: {done.op.reason}")
-        if self._is_in_file(run, claim, log):
+        if self._is_in_file(run, claim, log) and await self._is_file_intact(run, claim, log):
             async with closing(self.local_logs.read(run.id, task, number, offset, follow)) as chunks:
                 yield chunks
         elif log is not None:
@@ -71,13 +74,18 @@ class RunLogs:
             return False
         return log is None or self.local_logs.find_finished(run.id, claim.op.task, claim.op.attempt) is not None
 
+    async def _is_file_intact(self, run: Run, claim: ClaimRecord, log: Cid | None) -> bool:
+        """Return whether the local log file matches the log's CID. The log of an unfinished attempt has none."""
+        path = self.local_logs.find_finished(run.id, claim.op.task, claim.op.attempt)
+        return log is None or path is None or await trio.to_thread.run_sync(matches_cid, log, lambda: path.open("rb"))
+
     async def _fetch_log(self, log: Cid, task: str, worker: PeerId, run: Run) -> None:
         submitter = () if run.submission is None else (run.submission.header.author,)
         try:
             await self.blob_fetcher.require((log,), (worker, *submitter))
         except TryLater:
             missing_blobs = MissingBlobErrors(self.replica, self.blobs, self.network)
-            raise missing_blobs.build_error(f"the log of {task}", log, (worker, *submitter)) from None
+            raise missing_blobs.build_error(run, f"the log of {task}", log, (worker, *submitter)) from None
 
     def _ran_locally(self, run: Run, claim: ClaimRecord) -> bool:
         return claim.author == self.replica.me and self.replica.runs.find_result_source(run, claim.op.task) is None

@@ -3,6 +3,7 @@
 from collections.abc import Iterable
 from dataclasses import dataclass
 
+from coterie.cluster.view_builders import format_run_command
 from coterie.peer.blob_fetcher import format_removal
 from coterie.ports.blobs import Blobs
 from coterie.ports.network import Network
@@ -10,6 +11,7 @@ from coterie_protocols.encoding import Cid
 from coterie_protocols.errors import NotFound, TryLater, UserError
 from coterie_protocols.identity import PeerId
 from coterie_protocols.replica.replica import Replica
+from coterie_protocols.scheduling.run import Run
 
 
 class FileGone(NotFound):
@@ -26,7 +28,7 @@ class MissingBlobErrors:
     blobs: Blobs
     network: Network
 
-    def build_error(self, description: str, blob: Cid, holders: Iterable[PeerId]) -> UserError:
+    def build_error(self, run: Run, description: str, blob: Cid, holders: Iterable[PeerId]) -> UserError:
         """Return the error for a missing blob.
 
         `description` names the blob, as in "the log of build". `holders` are the peers that once had it, according to
@@ -42,8 +44,7 @@ class MissingBlobErrors:
         if offline:
             names = " and ".join(self.replica.members.get_name(peer) or peer for peer in offline)
             return TryLater(f"{message}; {names} (offline) may still have it", "see: coterie peer list")
+        recreate = f"to create it again: {format_run_command('rerun', run)}"
         if removal is None:
-            return TryLater(
-                message, "it may have expired, or the machines that have it may be busy: try again in a moment"
-            )
-        return FileGone(message, "to retain the files of a run for longer, pin it: coterie workflow keep RUN")
+            return TryLater(message, f"the machines that have it may be busy, or it may be lost; {recreate}")
+        return FileGone(message, f"{recreate}; to retain the files of a run for longer: coterie workflow keep RUN")

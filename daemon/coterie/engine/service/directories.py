@@ -41,6 +41,10 @@ class SourceBlobs(Protocol):
         """Store a file's content durably. Raise UserError on failure."""
         ...
 
+    def verify_sync(self, cid: Cid) -> bool:
+        """Return whether the blob is stored and intact. Delete it if it is damaged."""
+        ...
+
     def get_path(self, cid: Cid) -> Path:
         """Return the path of a blob. Raise KeyError if it is missing."""
         ...
@@ -149,6 +153,8 @@ class ExecutionDirectories:
                 return
             staging_dir = self._sources / f"{_STAGING_PREFIX}{secrets.token_hex(8)}"
             try:
+                if not self._blobs.verify_sync(cid):
+                    raise KeyError(cid)
                 unpack_source(self._blobs.get_path(cid), staging_dir)
                 os.utime(staging_dir)
                 staging_dir.rename(target)

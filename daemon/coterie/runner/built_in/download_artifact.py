@@ -12,6 +12,7 @@ import regex
 from wcmatch import fnmatch
 
 from coterie.formats.artifact_file import check_artifact_name, compute_artifact_id
+from coterie.formats.log_lines import ARTIFACT_UNAVAILABLE
 from coterie.runner.built_in.action import ActionCall, ActionFailed, BuiltInAction, get_boolean_input, get_input
 from coterie.runner.built_in.helper_process import copy_to_job, generate_file_name, run_helper
 from coterie.runner.built_in.upload_artifact import upload_files
@@ -140,7 +141,9 @@ async def unpack_artifact(call: ActionCall, artifact: Artifact, directory: str, 
     try:
         blob = await call.store.fetch(artifact.blob)
     except UserError as error:
-        raise ActionFailed(f"Unable to download the artifact '{artifact.name}': {error.message}") from None
+        raise ActionFailed(
+            f"{ARTIFACT_UNAVAILABLE} '{artifact.name}': {error.message}. To create it again, rerun the whole workflow."
+        ) from None
     archive = await copy_to_job(call, blob, "artifact")
     await run_helper(call, "artifact.unpack", archive=archive, directory=directory, name=artifact.name, unpack=unpack)
 

@@ -4,16 +4,18 @@ import os
 import threading
 from collections.abc import Callable, Iterable, Iterator, Sequence
 from contextlib import suppress
+from functools import partial
 from io import BufferedReader
 from pathlib import Path
 from typing import Final
 
+import structlog
 import trio
 
 from coterie.ports.blobs import BlobRemoval, StoredBlob
 from coterie.store.blobs.blob_database import FILE_NAME, BlobDatabase
 from coterie.store.blobs.compressed_blobs import HEAD_BYTES, CompressedBlobs, is_worth_compressing
-from coterie.store.blobs.file_blobs import INCOMING, FileBlobs
+from coterie.store.blobs.file_blobs import INCOMING, FileBlobs, matches_cid
 from coterie.store.errors import StoreFailed
 from coterie.system.disk import translate_disk_errors, write_with_reserve
 from coterie.system.wall_clock import unix_ms
@@ -28,6 +30,8 @@ DELETE FROM removed WHERE at_ms < (SELECT at_ms FROM removed ORDER BY at_ms DESC
 """
 _CHUNK_BYTES: Final = 1024 * 1024
 _NS_PER_MS: Final = 1_000_000
+
+log = structlog.get_logger(__name__)
 
 
 class BlobStore(FileBlobs):
@@ -57,6 +61,23 @@ class BlobStore(FileBlobs):
             if is_compressed:
                 self._used_ms[cid] = unix_ms()
             return is_compressed
+
+    def verify_sync(self, cid: Cid) -> bool:
+        """Return whether an intact copy of the blob is stored. Delete any damaged copy that would be read instead."""
+        return self._verify_file(cid) or self._verify_compressed(cid)
+
+    def _verify_compressed(self, cid: Cid) -> bool:
+        try:
+            if matches_cid(cid, partial(self._compressed.open, cid)):
+                return True
+        except KeyError:
+            return False
+        self._compressed.remove(cid)
+        self._report_damage(cid)
+        return False
+
+    def _report_damage(self, cid: Cid) -> None:
+        log.warning("deleted a damaged copy of a blob", blob=cid, hint="check the disk, and run: coterie store verify")
 
     def get_path(self, cid: Cid) -> Path:
         """Return the path of the blob's file, decompressing the blob if necessary, and mark the blob as used.
@@ -114,6 +135,10 @@ class BlobStore(FileBlobs):
         self._incompressible &= blobs.keys()
         return list(blobs.values())
 
+    def list_cids(self) -> list[Cid]:
+        """Return the CIDs of all stored blobs."""
+        return list({*super().list_cids(), *(blob.cid for blob in self._compressed.list_blobs())})
+
     def _scan_files(self) -> Iterator[StoredBlob]:
         with translate_disk_errors(self._directory):
             for shard_dir in filter(os.DirEntry.is_dir, os.scandir(self._directory)):
@@ -141,6 +166,10 @@ class BlobStore(FileBlobs):
             else:
                 self._incompressible.add(blob.cid)
                 return None
+        if not self._verify_compressed(blob.cid):  # the file is damaged, or a chunk that it shares with another blob
+            if self._verify_file(blob.cid):
+                self._incompressible.add(blob.cid)
+            return None
         self._remove_file(blob)
         return StoredBlob(blob.cid, self._compressed.get_added_bytes(blob.cid), blob.used_ms, is_file=False)
 

@@ -1,17 +1,19 @@
 """Stores blobs as files named `blobs/ab/<cid>`, where `ab` is the end of the CID (all CIDs have a similar prefix).
 
-A blob is fsynced and then renamed into place, so a file with its final name is always complete.
+A blob is fsynced and then renamed into place, so a file with its final name is always complete. The disk can still
+damage it later. A damaged blob is deleted when it is noticed, so that a peer or the next upload can replace it.
 """
 
+import errno
 import os
 import secrets
 import tempfile
-from collections.abc import AsyncIterator, Generator, Iterator
-from contextlib import contextmanager
+from collections.abc import AsyncIterator, Callable, Generator, Iterator
+from contextlib import contextmanager, suppress
 from functools import partial
 from io import BufferedReader
 from pathlib import Path
-from typing import Final
+from typing import BinaryIO, Final
 
 import trio
 
@@ -54,6 +56,32 @@ class FileBlobs:
         """Return whether the complete blob is stored, and mark it as recently used to delay its eviction."""
         return self._touch(cid)
 
+    async def verify(self, cid: Cid) -> bool:
+        """Like `has`, but also check the content against the CID, and delete the blob if it is damaged."""
+        with suppress(KeyError, OSError):  # `verify_sync` handles a blob that has vanished or is unreadable
+            if self.get_size(cid) > INLINE_HASH_BYTES_MAX:
+                return await trio.to_thread.run_sync(self.verify_sync, cid)
+        return self.verify_sync(cid)
+
+    def verify_sync(self, cid: Cid) -> bool:
+        """Return whether an intact copy of the blob is stored. Delete any damaged copy that would be read instead."""
+        return self._verify_file(cid)
+
+    def _verify_file(self, cid: Cid) -> bool:
+        path = self._get_blob_path(cid)
+        try:
+            if matches_cid(cid, lambda: path.open("rb")):
+                return True
+        except FileNotFoundError:
+            return False
+        with translate_disk_errors(self._directory):
+            path.unlink(missing_ok=True)
+        self._report_damage(cid)
+        return False
+
+    def _report_damage(self, cid: Cid) -> None:
+        """Called after a damaged copy has been deleted."""
+
     def get_path(self, cid: Cid) -> Path:
         """Return the path of the blob's file. Raise KeyError if the blob is not stored."""
         blob_path = self._get_blob_path(cid)
@@ -66,13 +94,19 @@ class FileBlobs:
         return self.get_path(cid).open("rb")
 
     def read_bytes(self, cid: Cid) -> bytes:
-        """Return the content of a small blob. Raise KeyError if it is not stored."""
+        """Return the content of a small blob. Raise KeyError if it is not stored, or BadMessage if it is damaged."""
+        if self.has(cid) and not self.verify_sync(cid):
+            raise BadMessage(f"the stored copy of blob {cid} was damaged, and has been deleted")
         with self.open_blob(cid) as file:
             return file.read()
 
     def get_size(self, cid: Cid) -> int:
         """Return a blob's size in bytes. Raise KeyError if it is not stored."""
         return self.get_path(cid).stat().st_size
+
+    def list_cids(self) -> list[Cid]:
+        """Return the CIDs of all stored blobs."""
+        return [Cid(path.name) for path in self._directory.glob("??/*")]
 
     def get_removal(self, cid: Cid) -> BlobRemoval | None:
         """Return None, because this store does not record evictions."""
@@ -107,7 +141,7 @@ class FileBlobs:
         """Store a stream that must hash to `cid`. Raise BadMessage if the hash differs or the size limit is
         exceeded.
         """
-        if not self.has(cid):
+        if not await self.verify(cid):
             await self._store_stream(chunks, create_hasher_for(cid), cid)
 
     async def add(self, chunks: AsyncIterator[bytes]) -> Cid:
@@ -127,8 +161,7 @@ class FileBlobs:
             cid = hasher.cid()
             if expected not in (cid, None):
                 raise BadMessage(f"the {size} bytes received do not hash to {expected}")
-            if not self._touch(cid):
-                await trio.to_thread.run_sync(self._commit, file, name, cid)
+            await trio.to_thread.run_sync(self._commit_unless_stored, file, name, cid)
         return cid
 
     def _put(self, chunks: Iterator[bytes], description: str) -> Cid:
@@ -138,8 +171,7 @@ class FileBlobs:
                 hasher.update(chunk)
                 write_with_reserve(file, chunk)
             cid = hasher.cid()
-            if not self._touch(cid):
-                self._commit(file, name, cid)
+            self._commit_unless_stored(file, name, cid)
         return cid
 
     def _limit_size(self, chunks: Iterator[bytes], description: str) -> Iterator[bytes]:
@@ -164,8 +196,7 @@ class FileBlobs:
             for chunk in self._limit_size(iter(partial(file.read, LEAF_BYTES), b""), str(path)):
                 hasher.update(chunk)
             cid = hasher.cid()
-            if not self._touch(cid):
-                self._commit(file.fileno(), name, cid)
+            self._commit_unless_stored(file.fileno(), name, cid)
         return cid
 
     @contextmanager
@@ -196,6 +227,10 @@ class FileBlobs:
             return False
         return True
 
+    def _commit_unless_stored(self, file: int, name: Path, cid: Cid) -> None:
+        if not (self._touch(cid) and self._verify_file(cid)):
+            self._commit(file, name, cid)
+
     def _commit(self, file: int, name: Path, cid: Cid) -> None:
         blob_path = self._get_blob_path(cid)
         with translate_disk_errors(self._directory):
@@ -211,6 +246,20 @@ class FileBlobs:
         if len(cid) != _CID_CHARS or not cid.isalnum():
             raise KeyError(cid)
         return self._directory / cid[-2:] / cid
+
+
+def matches_cid(cid: Cid, open_file: Callable[[], BinaryIO]) -> bool:
+    """Return whether a file's content hashes to `cid`. A file that the disk cannot read does not."""
+    hasher = create_hasher_for(cid)
+    try:
+        with open_file() as file:
+            while chunk := file.read(LEAF_BYTES):
+                hasher.update(chunk)
+    except OSError as error:
+        if error.errno != errno.EIO:
+            raise
+        return False
+    return hasher.cid() == cid
 
 
 def _get_file_size(path: Path) -> int:

@@ -4,14 +4,14 @@ from collections.abc import Iterable, Mapping
 from dataclasses import dataclass
 
 from coterie_protocols.clock.event import Header
-from coterie_protocols.clock.ops import Artifact, Cancel, Rerun, RunId, TaskSpec, TriggerKey
+from coterie_protocols.clock.ops import Artifact, Cancel, Release, Rerun, RunId, TaskSpec, TriggerKey
 from coterie_protocols.results import NeedResult
 from coterie_protocols.scheduling import reruns
 from coterie_protocols.scheduling.approval import Gate, get_approval, get_pending_approvals
 from coterie_protocols.scheduling.run import Run, RunStatus
 from coterie_protocols.scheduling.run_numbers import compute_next_number, find_runs
 from coterie_protocols.scheduling.state import State
-from coterie_protocols.scheduling.task import DoneRecord, TaskAttemptState, TaskView
+from coterie_protocols.scheduling.task import ClaimRecord, DoneRecord, TaskAttemptState, TaskView
 from coterie_protocols.scheduling.workers import is_for_workers
 
 
@@ -100,6 +100,16 @@ class RunQueries:
     def get_need_results(self, run: Run, spec: TaskSpec) -> Mapping[str, NeedResult]:
         """Return the `needs` context of a task."""
         return run.get_need_results(spec, self._state.authority)
+
+    def get_ancestor_jobs(self, run: Run, task: str) -> Iterable[str]:
+        """Return the jobs that a task depends on, directly or indirectly."""
+        return run.get_ancestor_results(run.specs[task], self._state.authority).keys()
+
+    def get_claim_outcome(
+        self, run: Run, claim: ClaimRecord
+    ) -> tuple[DoneRecord | None, tuple[Header, Release] | None]:
+        """Return the result and the release that the author of a claim wrote for it, whether or not they count."""
+        return run.get_claim_outcome(claim, self._state.authority)
 
     def get_last_failed_attempt(self, run: Run, task: str) -> tuple[Header, str] | None:
         """Return the latest event by which an attempt was abandoned or failed, and the reason."""

@@ -1,0 +1,36 @@
+"""Waits until a submitted run no longer depends on this machine for its files."""
+
+import sys
+from time import monotonic
+from typing import Final
+
+from coterie.cli.render.output import colorize, print_message
+from coterie.client.calls.client import Client
+from coterie.client.calls.connection import RequestRejected
+
+STALL_S_MAX: Final = 10.0
+PROGRESS_INTERVAL_S: Final = 5.0
+STAY_ONLINE: Final = "this machine has the only copy of the run's files, and must stay on until they are copied"
+
+
+def wait_for_copy(client: Client, run: str) -> None:
+    """Wait until another member has the run's files. If none is receiving them, say that this machine must stay on."""
+    sent_bytes, progress_at, report_at = 0, monotonic(), 0.0
+    while True:
+        try:
+            copies = client.wait_for_copy(run)
+        except RequestRejected as error:
+            if error.code != "bad-request":
+                raise
+            return  # an older daemon lacks the route
+        if not copies["is_needed"]:
+            return
+        if copies["sent_bytes"] > sent_bytes:
+            sent_bytes, progress_at = copies["sent_bytes"], monotonic()
+        if not copies["online"] or monotonic() - progress_at > STALL_S_MAX:
+            cause = "no other machine is fetching them" if copies["online"] else "no other machine is online"
+            print_message(f"{colorize('note:', 'yellow', sys.stderr)} {STAY_ONLINE}: {cause}")
+            return
+        if monotonic() >= report_at:
+            share, report_at = sent_bytes / copies["size_bytes"], monotonic() + PROGRESS_INTERVAL_S
+            print_message(f"copying the run's files to another machine: {share:.0%}; this machine must stay on")
