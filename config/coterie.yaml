@@ -75,6 +75,7 @@ dns_server: null
 labels: []
 # Labels of GitHub-hosted runners whose jobs this machine also accepts. Remove them if steps written for those runners
 # would not work here. If the list contains ubuntu-24.04, a machine with an ARM CPU also accepts ubuntu-24.04-arm.
+# ubuntu-latest includes ubuntu-slim and ubuntu-26.04.
 stands_in_for:
   - ubuntu-latest
   - ubuntu-24.04
@@ -247,6 +248,11 @@ action_mirrors: null
 action_url: https://github.com
 # Directory in which fetched actions are cached for reuse and for offline use. null: actions/ in data_dir.
 action_cache: null
+# Actions that this machine skips, in any version, such as [codecov/*, github/codeql-action]. `*` matches any text.
+skip_actions: []
+# Whether runs that start on this machine skip the Windows and macOS jobs that no member can run. null: only runs of
+# repositories that were added with `coterie repository add`.
+skip_other_platforms: null
 
 # The engine, which runs Python workflows and `coterie: 1` files on this machine. One such run is called an execution.
 

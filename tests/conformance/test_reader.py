@@ -8,6 +8,7 @@ import pytest
 
 from conformance.adapter import parse
 from conformance.shared_data import CONFORMANCE_DIR, list_data_files, needs_shared_data
+from coterie_protocols.workflow.parser import parse_workflow_untrusted
 
 pytestmark = needs_shared_data
 
@@ -59,9 +60,15 @@ def test_parse_result_matches_github(name: str) -> None:
     if file_name in OBSOLETE_CASES:
         assert errors == []
         return
+    # GitHub rejects an unknown key. Coterie only warns, because the key may be newer than this release.
+    reported = errors + [
+        f"(Line: {problem.position.line}, Col: {problem.position.column}): {problem.message}"
+        for problem in parse_workflow_untrusted(text)[1].problems
+        if problem.message.endswith("has no effect")
+    ]
     for error in expected.get("errors", []):
         message = error["Message"].split(": ", 1)[-1]
-        assert any(message in actual_error for actual_error in errors), errors
+        assert any(message in actual_error for actual_error in reported), errors
     if not expected.get("errors"):
         assert errors == []
         assert summarize_jobs(actual["jobs"]) == summarize_jobs(expected["jobs"])

@@ -41,7 +41,7 @@ KEYS: Final = st.sampled_from(["a", "b", "c", "name", "uses", "${{ insert }}"])
 DEPTH_MAX: Final = 9
 EMPTY_VECTOR_ERROR: Final = "does not contain any values"
 """GitHub parses an empty matrix vector without error and fails the job later. Coterie reports it while parsing."""
-EXCLUDED_KEYS: Final = frozenset({"background", "wait", "wait-all", "cancel", "parallel", "permissions"})
+EXCLUDED_KEYS: Final = frozenset({"background", "wait", "wait-all", "cancel", "parallel", "permissions", "cache-mode"})
 """Keys that GitHub's parser rejects without a feature flag, and keys whose values Coterie ignores."""
 
 

@@ -43,6 +43,7 @@ def build_runner_settings(settings: Settings) -> RunnerSettings:
             url=settings.action_url,
             cache=settings.action_cache or settings.data_dir / "actions",
             runner_dir=settings.github.runner_dir,
+            skipped=settings.skip_actions,
         ),
         isolation=IsolationSettings(
             level=settings.isolation,

@@ -30,7 +30,7 @@ from coterie.system.machine import get_architecture, get_default_labels, parse_l
 from coterie_protocols.workflow.model import PlannedJob
 from coterie_protocols.workflow.parser import CONTAINERS_LABEL
 
-_JOB_SETTING_PREFIXES: Final = ("ISOLATION", "JOB_", "ACTION_", "CONTAINER_")
+_JOB_SETTING_PREFIXES: Final = ("ISOLATION", "JOB_", "ACTION_", "CONTAINER_", "SKIP_")
 _VARIABLES: Final = (CONFIG_VARIABLE, *(f"{ENVIRONMENT_PREFIX}{name}" for name in _JOB_SETTING_PREFIXES))
 
 

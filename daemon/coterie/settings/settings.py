@@ -26,6 +26,7 @@ from coterie.settings.settings_fields import (
     NAME_CHARS_MAX,
     AbsolutePath,
     ActionDirectories,
+    ActionPatterns,
     Amounts,
     AnnounceAddresses,
     BlobReaders,
@@ -85,6 +86,8 @@ IP_SERVICES: Final = (
 
 The first two are the IPv4 and IPv6 endpoints of the same service.
 """
+LATEST_UBUNTU_ALIASES: Final = ("ubuntu-slim", "ubuntu-26.04")
+"""The labels that a machine also accepts if it stands in for ubuntu-latest."""
 NETWORK_KEY_FILE: Final = "swarm.key"
 """The file name that Kubo uses."""
 _LOOPBACK: Final = re.compile(r"/ip4/127\.|/ip6/::1/")
@@ -169,6 +172,8 @@ class Settings(BaseSettings):
     action_mirrors: AbsolutePath | None = None
     action_url: GitAddress = ACTION_URL
     action_cache: AbsolutePath | None = None
+    skip_actions: ActionPatterns = ()
+    skip_other_platforms: bool | None = None
 
     engine_steps: Integer = Field(default_factory=_get_default_engine_steps, ge=1, le=ENGINE_STEPS_MAX)
     engine_queue_max: Integer = Field(default=1000, ge=1, le=1_000_000)
@@ -209,9 +214,10 @@ class Settings(BaseSettings):
         These are the default labels, the `stands_in_for` and `labels` settings, and the policy's tags.
         """
         tags = strip_routing_tags(tag for tag in self.policy.tags or () if tag in TAGS)
+        hosted = (*(LATEST_UBUNTU_ALIASES if "ubuntu-latest" in self.stands_in_for else ()), *self.stands_in_for)
         # GitHub's ARM runners have separate labels.
-        arm_labels = (f"{label}-arm" for label in self.stands_in_for if re.fullmatch(r"ubuntu-[\d.]+", label))
-        stands_in_for = (*(arm_labels if get_architecture() == "arm64" else ()), *self.stands_in_for)
+        arm_labels = (f"{label}-arm" for label in hosted if re.fullmatch(r"ubuntu-[\d.]+", label))
+        stands_in_for = (*(arm_labels if get_architecture() == "arm64" else ()), *hosted)
         return deduplicate((*get_default_labels(), *stands_in_for, *self.labels, *tags))
 
     @classmethod

@@ -69,6 +69,15 @@ def _split(value: object) -> object:
     return value
 
 
+def _normalize_action_pattern(text: str) -> str:
+    pattern = text.strip().lower().removeprefix("https://github.com/").rstrip("/")
+    if "@" in pattern:
+        raise ValueError(f"{text!r} names a version, but all versions are skipped; write {pattern.partition('@')[0]}")
+    if not re.fullmatch(r"[\w.*-]+(/[\w.*-]+)+", pattern):
+        raise ValueError(f"{text!r} is not an action; write it like codecov/codecov-action or codecov/*")
+    return pattern
+
+
 def _make_absolute(path: Path) -> Path:
     absolute = path.expanduser().absolute()
     return absolute.resolve() if ".." in absolute.parts else absolute  # containment is checked by path prefix
@@ -232,6 +241,12 @@ Labels = Annotated[
     BeforeValidator(_split),
     Field(max_length=ITEMS_MAX),
     AfterValidator(deduplicate),
+]
+ActionPatterns = Annotated[
+    tuple[Annotated[str, AfterValidator(_normalize_action_pattern)], ...],
+    NoDecode,
+    BeforeValidator(_split),
+    Field(max_length=ITEMS_MAX),
 ]
 AnnounceAddresses = Annotated[
     tuple[Annotated[str, AfterValidator(_validate_address)], ...],

@@ -18,6 +18,7 @@ from coterie_protocols.workflow.expressions.template import (
 )
 from coterie_protocols.workflow.expressions.values import ExpressionError, to_text
 from coterie_protocols.workflow.shapes import ANYTHING, BOOLEAN, NUMBER, Shape
+from coterie_protocols.workflow.typos import find_intended_key, is_plausible_key
 from coterie_protocols.workflow.yaml_errors import MERGE_KEY_ERROR, describe_unicode_space, is_merge
 from coterie_protocols.workflow.yaml_nodes import Mapping, MappingEntry, Node, Scalar, resolve_plain
 
@@ -161,6 +162,8 @@ def _check_mapping(diagnostics: Diagnostics, node: Mapping, shape: Shape, scope:
             diagnostics.warning(entry.key, shape.extensions[name])
         elif shape.others is not None and name:
             check(diagnostics, entry.value, shape.others, scope)
+        elif shape.extensible and is_plausible_key(name):
+            _report_unknown_key(diagnostics, entry.key, name, shape)
         else:
             _report_unexpected(diagnostics, entry.key, name, shape.fields, shape)
     if variants & (variants - 1):
@@ -185,6 +188,19 @@ def _check_key(diagnostics: Diagnostics, entry: MappingEntry, scope: ExpressionS
 def is_insert(key: str) -> bool:
     """Return whether a key is `${{ insert }}`, which merges its value into the enclosing mapping."""
     return key.startswith(OPEN) and key.endswith("}}") and key[3:-2].strip() == INSERT
+
+
+def _report_unknown_key(diagnostics: Diagnostics, node: Node, name: str, shape: Shape) -> None:
+    """Report a likely mistake as an error, and any other unknown key as a warning."""
+    intended = find_intended_key(name, shape.fields)
+    if intended is not None and intended != name:
+        diagnostics.error(node, f"Unexpected value '{name}'; did you mean '{intended}'?")
+    elif name in shape.fields:  # it belongs to another kind of job or step
+        diagnostics.error(node, f"Unexpected value '{name}'")
+    elif name in shape.misplaced:
+        diagnostics.error(node, f"Unexpected value '{name}': this key is not allowed here; check its indentation")
+    else:
+        diagnostics.warning(node, f"Unexpected value '{name}': it is not recognized and has no effect")
 
 
 def _report_unexpected(

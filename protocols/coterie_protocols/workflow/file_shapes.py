@@ -16,6 +16,7 @@ from coterie_protocols.workflow.shapes import (
     NUMBER,
     TEXT,
     Shape,
+    allow_new_keys,
     condition,
     lenient,
     list_of,
@@ -151,6 +152,7 @@ PERMISSION_SCOPES: Final = [
 _PERMISSIONS_SHAPE: Final = one_of("read-all", "write-all") | lenient(
     record(dict.fromkeys(PERMISSION_SCOPES, _PERMISSION_LEVELS))
 )
+_CACHE_MODE: Final = one_of("read", "write", "write-only", "none")
 _SHELL: Final = {"shell": NON_EMPTY, "working-directory": NON_EMPTY}
 _CONCURRENCY: Final = {"group": NON_EMPTY, "cancel-in-progress": BOOLEAN, "queue": one_of("single", "max")}
 
@@ -207,6 +209,7 @@ _COMMON_JOB_KEYS: Final = {
     "if": condition(scopes.JOB_IF),
     "strategy": _STRATEGY,
     "permissions": _PERMISSIONS_SHAPE,
+    "cache-mode": _CACHE_MODE,
     "concurrency": (NON_EMPTY | record(_CONCURRENCY, required=["group"])).with_scope(scopes.MATRIX_JOB),
 }
 _REGULAR_JOB_KEYS: Final = {
@@ -244,9 +247,11 @@ WORKFLOW: Final = record(
         "defaults": record({"run": record(_SHELL)}),
         "env": map_of(TEXT).with_scope(scopes.WORKFLOW_ENV),
         "permissions": _PERMISSIONS_SHAPE,
+        "cache-mode": _CACHE_MODE,
         "concurrency": (TEXT | record(_CONCURRENCY, required=["group"])).with_scope(scopes.RUN),
         "jobs": map_of(JOB),
     },
     required=["on", "jobs"],
 )
 WORKFLOW.extensions = {"labels": LABELS_KEY_WARNING}
+allow_new_keys(WORKFLOW, misplaced=FILTERS)

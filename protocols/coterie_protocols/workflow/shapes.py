@@ -21,7 +21,9 @@ class Shape:
 
     `scope` is the expression scope for this value and its descendants; None inherits the enclosing scope. `hidden` keys
     are accepted but not suggested. If `lenient` is set, an unknown key or value is only a warning, unless it resembles
-    a valid one. `extensions` maps the keys that Coterie accepts but GitHub rejects to their warnings.
+    a valid one. `extensible` is similar, but applies only to keys, and still rejects the keys in `misplaced`, which
+    belong elsewhere in the file. `extensions` maps the keys that Coterie accepts but GitHub rejects to their
+    warnings.
     """
 
     scalars: frozenset[type] = frozenset()
@@ -36,6 +38,8 @@ class Shape:
     scope: ExpressionScope | None = None
     hidden: frozenset[str] = frozenset()
     lenient: bool = False
+    extensible: bool = False
+    misplaced: frozenset[str] = frozenset()
     extensions: Mapping[str, str] = field(default_factory=dict[str, str])
 
     def __or__(self, other: "Shape") -> "Shape":
@@ -80,6 +84,23 @@ def one_of(*choices: str) -> Shape:
 def lenient(shape: Shape) -> Shape:
     """Return a copy of the shape that only warns about unknown keys and values, since GitHub may add new ones."""
     return replace(shape, lenient=True)
+
+
+def allow_new_keys(root: Shape, misplaced: Iterable[str]) -> None:
+    """Make every mapping with fixed keys below `root` extensible, so that GitHub's next addition is only a warning.
+
+    The keys of these mappings, and those in `misplaced`, remain errors where they do not belong.
+    """
+    shapes, pending = set[Shape](), [root]
+    while pending:
+        if (shape := pending.pop()) not in shapes:
+            shapes.add(shape)
+            pending += filter(None, (shape.items, shape.others, *(value for _, value in shape.fields.values())))
+    # The keys of lenient mappings, such as permission scopes, are common words that GitHub may reuse elsewhere.
+    structural_keys = frozenset(misplaced).union(*(shape.fields for shape in shapes if not shape.lenient))
+    for shape in shapes:
+        if shape.fields and not shape.lenient:
+            shape.extensible, shape.misplaced = True, structural_keys
 
 
 def condition(scope: ExpressionScope) -> Shape:

@@ -41,7 +41,7 @@ def test_example_file_lists_every_setting_with_its_default() -> None:
     assert load_settings(CONFIG / "coterie.yaml") == Settings()
     machine_dependent = {"data_dir", "socket", "name", "slots", "engine_steps", "engine_resources"}
     machine_dependent |= {"job_memory", "job_disk"}
-    others = {"action_mirrors", "action_cache", "public_network", "dns_server", "network_key"}
+    others = {"action_mirrors", "action_cache", "public_network", "dns_server", "network_key", "skip_other_platforms"}
     assert {key for key, value in documented.items() if value is None} == machine_dependent | others
 
 
@@ -87,7 +87,14 @@ def test_offered_labels_include_platform_and_runner_aliases() -> None:
     offered = Settings(labels=("gpu",)).list_offered_labels()
     assert offered[:2] == ("self-hosted", "linux")
     assert offered[-4:] == ("ubuntu-latest", "ubuntu-24.04", "ubuntu-22.04", "gpu")
-    assert "ubuntu-latest" not in Settings(stands_in_for=()).list_offered_labels()
+    assert {"ubuntu-slim", "ubuntu-26.04"} <= set(offered)
+    assert not any(label.startswith("ubuntu") for label in Settings(stands_in_for=()).list_offered_labels())
+
+
+def test_skip_actions_accepts_patterns_as_typed_and_rejects_versions() -> None:
+    assert Settings(skip_actions=(" Codecov/* ", "a/b/")).skip_actions == ("codecov/*", "a/b")
+    with pytest.raises(ValueError, match="write codecov/codecov-action"):
+        Settings(skip_actions=("codecov/codecov-action@v5",))
 
 
 def test_arm_machine_offers_github_arm_labels(monkeypatch: pytest.MonkeyPatch) -> None:

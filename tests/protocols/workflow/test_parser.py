@@ -302,3 +302,43 @@ def test_invalid_pattern_is_reported_at_its_position() -> None:
     (problem,) = reading.problems
     assert (problem.message, problem.severity) == ("invalid pattern 'v[': '[' has no closing ']'", "warning")
     assert (problem.position.line, problem.position.column) == (3, 22)
+
+
+@pytest.mark.parametrize(
+    "text",
+    [
+        f"on: push\ntelemetry: {{level: high}}\n{JOB}",
+        HEAD + "    retry-policy: 3\n    steps: [{run: a}]",
+        HEAD + "    strategy: {shuffle: true, matrix: {v: [1]}}\n    steps: [{run: a}]",
+        HEAD + "    concurrency: {group: g, priority: 1}\n    steps: [{run: a}]",
+        HEAD + "    steps: [{run: a, timeout-seconds: 5}]",
+    ],
+)
+def test_key_that_github_may_add_is_only_a_warning(text: str) -> None:
+    workflow, reading = parse_workflow_untrusted(text)
+    assert workflow is not None
+    assert [problem.severity for problem in reading.problems] == ["warning"]
+
+
+@pytest.mark.parametrize(
+    ("key", "advice"),
+    [
+        ("need", "did you mean 'needs'?"),
+        ("enviroment", "did you mean 'environment'?"),
+        ("fi", "did you mean 'if'?"),
+        ("timeout", "did you mean 'timeout-minutes'?"),
+        ("Continue_On_Error", "did you mean 'continue-on-error'?"),
+        ("depends_on", "did you mean 'needs'?"),
+        ("matrix", "check its indentation"),
+        ("branches", "check its indentation"),
+    ],
+)
+def test_likely_mistake_in_a_key_is_an_error(key: str, advice: str) -> None:
+    workflow, reading = parse_workflow_untrusted(HEAD + f"    {key}: a\n    steps: [{{run: a}}]")
+    assert workflow is None
+    assert reading.problems[0].message.endswith(advice)
+
+
+def test_cache_mode_is_accepted_for_workflows_jobs_and_calls() -> None:
+    jobs = "{a: {runs-on: x, cache-mode: write-only, steps: [{run: a}]}, b: {uses: o/r/w.yml@v1, cache-mode: none}}"
+    assert problems(f"on: push\ncache-mode: read\njobs: {jobs}") == []

@@ -13,6 +13,7 @@ from typing import Final
 import trio
 
 from coterie.runner.actions.action_sources import ActionNotFound, ActionSources, ActionUnreachable
+from coterie.runner.actions.reporting_actions import find_matching_pattern
 from coterie.runner.built_in import is_built_in, load_built_in
 from coterie.runner.steps.step_use import JobStepFailed, ResolvedAction, StepInstance
 from coterie.sandbox.untrusted_files import move_directory_into, read_guarded
@@ -101,6 +102,8 @@ class ActionFinder:
             reference = replace(parent, path=reference.path)
         if not isinstance(reference, RepositoryAction):
             return StepInstance(step)
+        if find_matching_pattern(self.sources.skipped, reference):
+            return StepInstance(step, skip_reason=f"{reference.key} is listed in the setting skip_actions")
         try:
             action = await self._resolve_remote(reference)
         except _ActionUnavailable as error:

@@ -62,7 +62,8 @@ class ActionSources:
 
     `overrides` maps `owner/name@ref` to directories. `mirrors` contains Git repositories as owner/name or
     owner/name.git. `url` is the base URL to which `/owner/name` is appended; nothing is fetched unless both `url` and
-    `cache` are set. `runner_dir` contains the runner program for `coterie/runner`.
+    `cache` are set. `runner_dir` contains the runner program for `coterie/runner`. Steps whose action matches a pattern
+    in `skipped` do not run.
     """
 
     overrides: Mapping[str, Path] = field(default_factory=dict[str, Path])
@@ -70,6 +71,7 @@ class ActionSources:
     url: str = ""
     cache: Path | None = None
     runner_dir: Path | None = None
+    skipped: tuple[str, ...] = ()
 
     def find_override(self, action: RepositoryAction) -> Path | None:
         """Return the directory that overrides the action's repository, if any."""

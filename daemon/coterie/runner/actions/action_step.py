@@ -50,7 +50,7 @@ async def run_action(step: StepContext, action: ResolvedAction, run_step: RunSte
             await run_composite(step, definition.outputs, action.directory, inputs, run_step)
         case JavaScript():
             try:
-                await run_javascript(step, definition.runs, action.directory, inputs)
+                await run_javascript(step, definition.runs, action.directory, _add_placeholder_token(remote, inputs))
             except JobStepFailed as error:
                 raise JobStepFailed(f"{error}{_format_token_hint(definition, inputs)}", error.already_logged) from None
         case Docker():
@@ -67,6 +67,17 @@ def evaluate_inputs(step: StepContext, definition: ActionFile | BuiltInAction) -
         defaults = {name: spec.default for name, spec in definition.inputs.items() if name.lower() not in supplied}
         inputs.update(step.render_all(defaults))
     return inputs
+
+
+def _add_placeholder_token(action: RepositoryAction | None, inputs: Mapping[str, str]) -> Mapping[str, str]:
+    """Let `github-script` start without a token, which it demands even if the script never calls the API.
+
+    Other actions get no placeholder, because it would turn their anonymous API calls into rejected ones.
+    """
+    if action is None or action.key != "actions/github-script":
+        return inputs
+    name = next((name for name in inputs if name.lower() == "github-token"), "github-token")
+    return {**inputs, name: inputs.get(name) or "no-token-was-provided"}
 
 
 def _format_token_hint(definition: ActionFile, inputs: Mapping[str, str]) -> str:

@@ -11,6 +11,7 @@ from typing import Final
 
 import trio
 
+from coterie.runner.actions.reporting_actions import REPORTING_ACTIONS, find_matching_pattern, format_skip_hint
 from coterie.runner.jobs.job_state import JobRuntimeState
 from coterie.runner.output.step_records import StepResult, mask_annotation
 from coterie.runner.steps.conditions import Decision, decide_step
@@ -18,6 +19,7 @@ from coterie.runner.steps.script_step import run_script
 from coterie.runner.steps.step_context import StepContext, evaluate_title, format_raw_title
 from coterie.runner.steps.step_use import JobStepFailed, ResolvedAction, Stage, StepInstance, StepScope, StepStopped
 from coterie_protocols.names import Status
+from coterie_protocols.workflow.action_reference import RepositoryAction, read_reference
 from coterie_protocols.workflow.expressions import ExpressionError
 from coterie_protocols.workflow.model import Expr, Json
 
@@ -55,9 +57,20 @@ async def run_step(job: JobRuntimeState, scope: StepScope, use: StepInstance, st
             await step.log_start()
         if not (isinstance(error, JobStepFailed) and error.already_logged):
             step.output.error(str(error))
+        _suggest_skipping(step)
     finally:
         conclusion = _conclude(step, state)
         job.resources.on_step(_build_result(step, state, conclusion, trio.current_time() - started_at))
+
+
+def _suggest_skipping(step: StepContext) -> None:
+    """If the failed action only reports to an outside service, say how to leave it out."""
+    action = read_reference(step.use.step.uses or "")
+    if isinstance(action, RepositoryAction) and find_matching_pattern(REPORTING_ACTIONS, action):
+        step.output.warning(
+            f"{action.key} reports to an outside service, which usually requires a token. To skip it, "
+            f"{format_skip_hint([action.repository.lower()])}"
+        )
 
 
 def _build_result(step: StepContext, state: _StageState, conclusion: Status, seconds: float) -> StepResult:
@@ -88,6 +101,10 @@ async def _decide_and_run(step: StepContext, state: _StageState) -> None:
         state.outcome, state.reason = "skipped", decision.reason
         if step.job.progress == "success":
             step.job.write(f"Skipped {step.title}: {decision.reason}")
+        return
+    if step.use.skip_reason:
+        state.outcome, state.reason = "skipped", step.use.skip_reason
+        step.output.warning(f"Skipped {step.title}: {state.reason}")
         return
     step.job.resources.report(step.job.masker.mask(step.title), len(step.scope.path))
     state.has_started = True

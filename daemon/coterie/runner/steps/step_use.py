@@ -108,9 +108,9 @@ class StepInstance:
     """The state of one step across the `pre`, `main` and `post` stages of its action.
 
     `state` is passed between the stages. A composite action has `inner` steps and, once started, a scope for them.
-    `missing` explains why the action is unavailable, which matters only if the step runs. `image` is the image of a
-    Docker action, once it has been pulled or built. `post_due` is set when the action starts, because an action that
-    never started needs no cleanup.
+    `missing` explains why the action is unavailable, which matters only if the step runs. `skip_reason` is set if this
+    machine's settings leave the action out. `image` is the image of a Docker action, once it has been pulled or built.
+    `post_due` is set when the action starts, because an action that never started needs no cleanup.
 
     For a background step, `publish_results` makes its results visible to other steps, and `conclusion` is its status.
     """
@@ -118,6 +118,7 @@ class StepInstance:
     step: Step
     action: ResolvedAction | None = None
     missing: str = ""
+    skip_reason: str = ""
     inner: "tuple[StepInstance, ...]" = ()
     inner_scope: StepScope | None = None
     state: dict[str, str] = field(default_factory=dict[str, str])
