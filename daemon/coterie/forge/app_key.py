@@ -6,7 +6,7 @@ An installation token covers one owner's repositories, and is required to write 
 import base64
 import json
 import re
-from collections.abc import Callable
+from collections.abc import Callable, Mapping
 from dataclasses import dataclass, field
 from datetime import datetime
 from pathlib import Path
@@ -56,6 +56,13 @@ class AppKey:
             expires_at, token = await _request_installation_token(api, repository)
             self._tokens[owner] = expires_at, token
         return token
+
+    async def create_scoped_token(
+        self, repository: str, permissions: Mapping[str, str], host: Host, http: httpx.AsyncClient
+    ) -> Token:
+        """Return a new token for one repository, with those of `permissions` that the App has. Raise ApiError."""
+        api = GitHubApi(host, Token(self._sign_jwt(), SOURCE), http)
+        return (await _request_installation_token(api, repository, permissions))[1]
 
     def _sign_jwt(self) -> str:
         """Return a JSON Web Token that authenticates the App."""
@@ -108,10 +115,12 @@ def _parse_private_key(data: bytes) -> object:
     return serialization.load_der_private_key(base64.b64decode(block["body"]), password=None)
 
 
-async def _request_installation_token(api: GitHubApi, repository: str) -> tuple[float, Token]:
+async def _request_installation_token(
+    api: GitHubApi, repository: str, permissions: Mapping[str, str] | None = None
+) -> tuple[float, Token]:
     try:
         with (await api.get(f"/repos/{repository}/installation")).read() as document:
-            installation = int(document["id"])
+            installation, available = int(document["id"]), dict(document.get("permissions") or {})
     except ApiError as error:
         if error.status == 404:
             error = ApiError(
@@ -120,7 +129,12 @@ async def _request_installation_token(api: GitHubApi, repository: str) -> tuple[
                 error.response,
             )
         raise error from None
-    with (await api.send("POST", f"/app/installations/{installation}/access_tokens", {})).read() as grant:
+    limits: dict[str, object] = {}
+    if permissions is not None:
+        # GitHub rejects a request for more than the App has, and grants everything if no permission is named.
+        granted = {scope: min(level, available[scope]) for scope, level in permissions.items() if scope in available}
+        limits = {"repositories": [repository.partition("/")[2]], "permissions": {"metadata": "read", **granted}}
+    with (await api.send("POST", f"/app/installations/{installation}/access_tokens", limits)).read() as grant:
         return datetime.fromisoformat(grant["expires_at"]).timestamp(), Token(grant["token"], SOURCE)
 
 

@@ -24,6 +24,7 @@ from coterie.runner.containers.factory import (
 )
 from coterie.runner.containers.job_container import HOME, map_action_paths
 from coterie.runner.containers.spec import ContainerSpec
+from coterie.runner.jobs.contexts import NODE_HOOK_VARIABLE
 from coterie.runner.steps.step_context import StepContext, format_section
 from coterie.runner.steps.step_process import open_files, run_process
 from coterie.runner.steps.step_use import JobStepFailed
@@ -58,7 +59,8 @@ async def run_javascript(step: StepContext, action: JavaScript, directory: Path,
     if not script.is_file():
         raise JobStepFailed(f"File not found: '{script}'")
     node = await find_node(step, action.node, env) if container is None else await container.find_node()
-    command = JobCommand((node, str(script)), env, step.job.config.workspace.source)
+    preload = ("--require", env[NODE_HOOK_VARIABLE]) if container is None and NODE_HOOK_VARIABLE in env else ()
+    command = JobCommand((node, *preload, str(script)), env, step.job.config.workspace.source)
     await run_process(step, files, command, step.job.write)  # the action reports its own errors
 
 

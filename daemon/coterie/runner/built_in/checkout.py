@@ -21,10 +21,13 @@ from coterie.runner.built_in.action import (
 )
 from coterie.runner.built_in.helper_process import copy_to_job, run_helper
 from coterie.runner.job_helpers.git_program import KEY_VARIABLE, TOKEN_VARIABLE
+from coterie.runner.jobs.contexts import REMOTE_VARIABLE
 from coterie.source.git.git_view import git_view
 from coterie.source.history import append_history, find_ref
+from coterie_protocols.clock.provenance import read_provenance
 from coterie_protocols.errors import UserError
 from coterie_protocols.workflow.model import Json
+from coterie_protocols.workflow.static_contexts import get_host_urls
 
 
 async def _check_out(call: ActionCall) -> None:
@@ -40,24 +43,38 @@ async def _check_out(call: ActionCall) -> None:
         archive = await copy_to_job(call, call.source, "source")
     else:
         archive = await _export_mirror(call, mirror, url, ref) if mirror is not None else ""
-    token = get_input(call, "token", str(call.github.get("token") or ""))
+    provenance = read_provenance(call.submission.git)
+    is_fetched = provenance is not None and provenance.is_fetched
+    options = _build_options(call, "" if is_run_repository and _is_submitted(call, ref, is_fetched) else ref)
+    if is_run_repository:
+        hosted_url = provenance.url if provenance and provenance.host_type != "directory" and is_fetched else ""
+        options |= {"origin": call.variables.get(REMOTE_VARIABLE) or hosted_url, "fetched": is_fetched, "own": True}
     response = await run_helper(
         call,
         "checkout",
-        env={TOKEN_VARIABLE: token, KEY_VARIABLE: get_input(call, "ssh-key")},
+        env={TOKEN_VARIABLE: _select_token(call, url), KEY_VARIABLE: get_input(call, "ssh-key")},
         directory=directory,
         archive=archive,
         url=url,
-        inputs=_build_options(call, "" if is_run_repository and _is_submitted(call, ref) else ref),
+        inputs=options,
     )
     call.outputs["commit"] = str(response.get("commit") or "")
     call.outputs["ref"] = ref or (str(call.github.get("ref") or "") if is_run_repository else "")
 
 
-def _is_submitted(call: ActionCall, ref: str) -> bool:
-    """Return whether `ref` names the run's pull request, whose merge commit is the submitted tree."""
+def _select_token(call: ActionCall, url: str) -> str:
+    """Return the token for `url`, or for the run's repository if it is empty. `github.token` stays on its host."""
+    job_token = str(call.github.get("token") or "")
+    token = get_input(call, "token", job_token)
+    is_other_host = url and not url.lower().startswith(f"{call.github.get('server_url')}/".lower())
+    return "" if is_other_host and token == job_token else token
+
+
+def _is_submitted(call: ActionCall, ref: str, is_fetched: bool) -> bool:
+    """Return whether `ref` names the submitted tree of a pull request. A simulated one has no separate head."""
     run_ref = str(call.github.get("ref") or "")
-    return run_ref.startswith("refs/pull/") and ref in (run_ref, f"{run_ref.removesuffix('merge')}head")
+    names = (run_ref,) if is_fetched else (run_ref, f"{run_ref.removesuffix('merge')}head")
+    return run_ref.startswith("refs/pull/") and ref in names
 
 
 async def _export_mirror(call: ActionCall, mirror: Path, url: str, ref: str) -> str:
@@ -110,7 +127,7 @@ def _build_url(call: ActionCall, repository: str) -> str:
     """Return the URL of another repository."""
     if repository.count("/") != 1 or not all(repository.split("/")):
         raise ActionFailed(f"Invalid repository '{repository}'. Expected format {{owner}}/{{repo}}.")
-    server = get_input(call, "github-server-url", str(call.github.get("server_url") or "https://github.com"))
+    server = get_input(call, "github-server-url", get_host_urls(call.submission.git)["server_url"])
     return f"{server.rstrip('/')}/{repository}"
 
 

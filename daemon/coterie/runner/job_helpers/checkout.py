@@ -6,13 +6,20 @@ Source: actions/checkout, src/{git-source-provider,ref-helper,git-directory-help
 import os
 import re
 import shutil
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from pathlib import Path
 from tempfile import TemporaryFile
 from typing import Any, Final
 
 from coterie.runner.job_helpers import log_line
-from coterie.runner.job_helpers.git_program import Git, configure_ssh_key, configure_token, remove_token, to_ssh_url
+from coterie.runner.job_helpers.git_program import (
+    TOKEN_VARIABLE,
+    Git,
+    configure_ssh_key,
+    configure_token,
+    remove_token,
+    to_ssh_url,
+)
 from coterie.runner.job_helpers.submitted_source import (
     check_out_submodules,
     compute_depth_to_remote,
@@ -50,6 +57,12 @@ class _CheckoutOptions:
     ssh_user: str
     ssh_hosts: str
     ssh_strict: bool
+    own: bool = False
+    """Whether this is the run's repository, as opposed to a local mirror of another one."""
+    origin: str = ""
+    """The remote to use instead of the one in the archive."""
+    fetched: bool = False
+    """Whether the archive came from the remote, and so has no commits that the remote lacks."""
 
 
 def run(directory: str, archive: str, url: str, inputs: dict[str, Any]) -> dict[str, str]:
@@ -71,6 +84,7 @@ def _check_out_archive(archive: Path, dest: Path, options: _CheckoutOptions) -> 
     try:
         facts = _read_history(archive, staging_dir)
         if facts is not None and facts.commit:
+            facts = replace(facts, origin=options.origin or facts.origin)
             return _check_out_submitted(archive, dest, staging_dir / "pack", facts, options)
         _prepare_directory(dest, options.clean)
         if facts is not None:
@@ -119,13 +133,20 @@ def _check_out_submitted(archive: Path, dest: Path, pack: Path, facts: HistoryFa
     _prepare_directory(dest, options.clean)
     git = _init(dest, facts.commit, facts.origin, options)
     import_pack(git, pack, facts.shallow)
+    if options.own and options.ref and facts.origin and (target := _find_newer_target(git, options)):
+        (dest / ".git" / "shallow").unlink(missing_ok=True)
+        for pack_file in (dest / ".git" / "objects" / "pack").iterdir():  # their history would not match the depth
+            pack_file.unlink()
+        _fetch(git, *target, options)
+        _switch(git, *target, options)
+        return _finish(git, options)
     ref, commit = _resolve_target(git, facts, options.ref)
     refs = {name.removeprefix(COTERIE_REFS): id_ for name, id_ in facts.refs.items() if name.startswith(COTERIE_REFS)}
     depth = max(options.depth, compute_depth_to_remote(git, commit, refs)) if options.depth else 0
     import_refs(
         git, commit, select_fetched_refs(facts.refs, ref, commit, options.depth, options.tags), facts.shallow, depth
     )
-    if REMOTE in refs and not facts.origin:
+    if (REMOTE in refs or options.fetched) and not facts.origin:
         create_origin(git, facts.refs)
     if commit != facts.commit:
         _switch(git, ref, commit, options)
@@ -146,6 +167,22 @@ def _check_out_submitted(archive: Path, dest: Path, pack: Path, facts: HistoryFa
     if options.sparse:
         _make_sparse(git, options)
     return _finish(git, options)
+
+
+def _find_newer_target(git: Git, options: _CheckoutOptions) -> tuple[str, str] | None:
+    """Ask the remote for the requested ref. Return its name and commit, or None to use the submitted objects.
+
+    A submitted working tree may be ahead of the remote, or have refs that were never pushed.
+    """
+    try:
+        ref, commit = _resolve_remote_ref(git, options.ref)
+    except UserError as error:
+        if options.fetched and os.environ.get(TOKEN_VARIABLE):
+            raise
+        log_line(f"Cannot get '{options.ref}' from origin, so the submitted version is used: {error}")
+        return None
+    is_submitted = git.query("rev-parse", "--verify", "--quiet", f"{commit}^{{commit}}")
+    return None if is_submitted and not (ref and options.fetched) else (ref, commit)
 
 
 def _resolve_target(git: Git, facts: HistoryFacts, requested: str) -> tuple[str, str]:
@@ -173,8 +210,9 @@ def _init(dest: Path, commit: str, origin: str, options: _CheckoutOptions) -> Gi
     if origin:
         git.run("remote", "add", "origin", to_ssh_url(origin, options.ssh_user))
         configure_ssh_key(git, options.ssh_hosts, options.ssh_strict, options.persist)
-        configure_token(git, origin)
-        if os.path.isabs(origin) and options.persist and not _is_writable(origin):
+        url = git.query("ls-remote", "--get-url", "origin")  # a gateway may rewrite it
+        configure_token(git, url)
+        if os.path.isabs(url) and options.persist and not _is_writable(origin):
             log_line(f"Steps cannot push to origin ({origin}): the host is read-only unless you use --isolation host")
     return git
 
@@ -274,9 +312,8 @@ def _resolve_remote_ref(git: Git, requested: str) -> tuple[str, str]:
 
 
 def _finish(git: Git, options: _CheckoutOptions) -> str:
-    url = git.query("config", "--get", "remote.origin.url")
-    if url and not options.persist:
-        remove_token(git, url)
+    if not options.persist:
+        remove_token(git, git.query("ls-remote", "--get-url", "origin"))
     if options.lfs:
         _fetch_large_files(git)
     commit = git.run("rev-parse", "HEAD").strip()

@@ -19,6 +19,7 @@ _PACK: Final = "pack-submitted"
 _ORIGIN: Final = ".git/origin.git"
 _REJECT_PUSH_HOOK: Final = """#!/bin/sh
 echo "cannot push: the submitted repository has no remote" >&2
+echo "jobs can push to a repository after 'coterie repository add', or with the setting github.job_tokens" >&2
 exit 1
 """
 

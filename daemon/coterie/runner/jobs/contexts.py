@@ -26,6 +26,10 @@ if TYPE_CHECKING:  # standalone runs do not need this import
 DEBUG_SETTING: Final = "ACTIONS_STEP_DEBUG"
 """The secret or configuration variable that enables debug logging."""
 NEEDS_FILE: Final = "needs.json"
+REMOTE_VARIABLE: Final = "COTERIE_REMOTE"
+"""The URL or path of the repository, if the job has a gateway to it."""
+NODE_HOOK_VARIABLE: Final = "COTERIE_NODE_HOOK"
+"""The script to preload into JavaScript actions, if the job has a gateway."""
 HOST_ONLY_VARIABLES: Final = frozenset({"COTERIE_PYTHON", "TEMP", "TMP", "TMPDIR"})
 """Variables that are not passed to containers."""
 # The keys of the `github` context that are exported as GITHUB_ variables, per job and per step.
@@ -80,7 +84,7 @@ class JobConfig:
     """The configuration that all steps of one attempt share.
 
     `secrets` and `variables` are those visible to the job, including those of its environment. `masker` is initialized
-    with all secrets of the run.
+    with all secrets of the run. If the job has a gateway, `host_urls` replaces the URLs in the `github` context.
     """
 
     task: JobAttempt
@@ -91,6 +95,7 @@ class JobConfig:
     secrets: Mapping[str, str] = field(default_factory=dict[str, str], repr=False)
     variables: Mapping[str, str] = field(default_factory=dict[str, str])
     masker: Masker = field(default_factory=Masker)
+    host_urls: Mapping[str, str] = field(default_factory=dict[str, str])
 
 
 def build_github_context(config: JobConfig, job: str) -> dict[str, Json]:
@@ -98,7 +103,7 @@ def build_github_context(config: JobConfig, job: str) -> dict[str, Json]:
     submission, task = config.submission, config.task
     git = submission.git
     repository, ref = git.get("repository", ""), git.get("ref", "")
-    urls = get_host_urls(git)
+    urls = config.host_urls or get_host_urls(git)
     return {
         "actor": git.get("actor", ""),
         "actor_id": git.get("actor_id", ""),

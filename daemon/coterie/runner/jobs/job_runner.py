@@ -4,7 +4,7 @@ import json
 import platform
 import re
 from collections.abc import AsyncGenerator, Awaitable, Callable, Mapping
-from contextlib import AbstractAsyncContextManager, asynccontextmanager, nullcontext
+from contextlib import AbstractAsyncContextManager, AsyncExitStack, asynccontextmanager, nullcontext
 from dataclasses import dataclass, field, replace
 from functools import partial
 from pathlib import Path
@@ -12,6 +12,7 @@ from typing import TYPE_CHECKING, Final
 
 import trio
 
+from coterie.ports.relay import TokenIssuer
 from coterie.ports.tasks import ArtifactStore, LogWriter
 from coterie.runner.actions.action_finder import ActionFinder, may_use_toolkit
 from coterie.runner.actions.action_sources import ActionSources
@@ -54,6 +55,7 @@ from coterie_protocols.names import OFFLINE_LABEL, Status
 from coterie_protocols.policy import ALLOW_ALL, Policy
 from coterie_protocols.workflow.expressions import ExpressionError
 from coterie_protocols.workflow.model import PlannedJob, Submission
+from coterie_protocols.workflow.secret_validation import TOKEN_NAME
 
 if TYPE_CHECKING:
     from coterie.runner.service import ToolkitService
@@ -102,6 +104,7 @@ class JobRequest:
     report: Callable[[str, int], None]
     on_step: Callable[[StepResult], None] = ignore_step_result
     cancellation: Cancellation = field(default_factory=Cancellation)
+    get_permissions: Callable[[], Mapping[str, str]] = dict[str, str]
 
 
 _STATUS_PHRASES: Final[Mapping[Status, str]] = {
@@ -137,6 +140,8 @@ class JobRunner:
         self._isolation: Isolation | None = None
         self._probe_cache = probe_cache
         self._overlay = RootlessOverlay()
+        self.tokens: TokenIssuer | None = None
+        """The source of `github.token`. Only a daemon has one, and sets it once its network is up."""
         self._env = build_base_environment(settings.env)
 
     @asynccontextmanager
@@ -249,6 +254,7 @@ class JobRunner:
             )
             async with (
                 job_processes(self.supervisors, settings.grace, confinement) as processes,
+                self._grant_token(request, processes, log.handle_line, online) as config,
                 _open_toolkit_service(request, settings, partial(_open_port, processes), isolation.level) as service,
                 job_containers(
                     self.engines,
@@ -271,13 +277,40 @@ class JobRunner:
                     cancellation=request.cancellation,
                     failure_hints=build_failure_hints(confinement),
                 )
-                outcome = await JobRun(request.config, request.job, tools, settings.limits).run()
+                outcome = await JobRun(config, request.job, tools, settings.limits).run()
         if self._probe_cache is not None and self._isolation is not None and not self._isolation.rejected:
             self._probe_cache.save(self._isolation.confinement)
         outcome.reason = request.config.masker.mask(outcome.reason)
         if processes.orphans_killed:
             log.handle_line(f"Killed {processes.orphans_killed} orphaned processes.")
         return outcome
+
+    @asynccontextmanager
+    async def _grant_token(
+        self, request: JobRequest, processes: JobProcesses, write: Callable[[str], None], online: bool
+    ) -> AsyncGenerator[JobConfig]:
+        """Yield the job's configuration, with a token and a gateway if its repository provides them.
+
+        A GITHUB_TOKEN secret takes precedence, and a job without network access gets no gateway.
+        """
+        config, task = request.config, request.config.task
+        async with AsyncExitStack() as stack:
+            token = None
+            if self.tokens is not None and online and not config.secrets.get(TOKEN_NAME):
+                token = await stack.enter_async_context(
+                    self.tokens.issue(task.run, task.claim, request.get_permissions)
+                )
+            if token is not None:
+                from coterie.runner.service.gateway import open_gateway
+
+                actions = (step.uses for step in request.job.steps if step.uses)
+                runs_actions = any(may_use_toolkit(action, self.settings.actions) for action in actions)
+                gateway = await stack.enter_async_context(open_gateway(token, config, request.job, runs_actions))
+                await _open_port(processes, gateway.port)
+                config = gateway.config
+                granted = ", ".join(f"{scope}: {level}" for scope, level in sorted(token.permissions.items()))
+                write(f"##[warning]{token.problem}" if token.problem else f"Token permissions: {granted or 'none'}")
+            yield config
 
 
 def _may_need_root(job: PlannedJob, sources: ActionSources) -> bool:

@@ -2,6 +2,7 @@
 
 from collections.abc import Callable, Sequence
 from dataclasses import dataclass, replace
+from functools import partial
 from pathlib import Path
 from typing import Protocol, cast
 
@@ -20,6 +21,7 @@ from coterie_protocols.workflow.deferred_jobs import evaluate_call_arguments, ex
 from coterie_protocols.workflow.expressions import ExpressionError, interpolate
 from coterie_protocols.workflow.model import Json, PlannedJob
 from coterie_protocols.workflow.static_contexts import build_strategy_context
+from coterie_protocols.workflow.token_permissions import Permissions, resolve_permissions
 
 
 class RunObserver(Protocol):
@@ -127,6 +129,7 @@ class WorkflowRun:
             report=lambda title, depth: self._observer.on_step_started(job, title, depth),
             on_step=lambda end: self._observer.on_step_finished(job, end),
             cancellation=self._cancellations[job],
+            get_permissions=partial(_resolve_permissions, job),
         )
 
     def interrupt(self, job: MatrixJob, reason: str) -> None:
@@ -191,6 +194,13 @@ class WorkflowRun:
         config = self._jobs.build_config(task, workflow.submission)
         config = replace(config, secrets=secrets, variables=variables, masker=masker)
         return workflow.values.apply_environment(config, job)
+
+
+def _resolve_permissions(job: MatrixJob) -> Permissions:
+    caller = job.workflow.caller
+    return resolve_permissions(
+        job.workflow.submission, job.planned.job, _resolve_permissions(caller) if caller else None
+    )
 
 
 def _build_call_contexts(config: JobConfig, job: PlannedJob) -> dict[str, Json]:

@@ -3,7 +3,7 @@
 import json
 import os
 from collections.abc import AsyncIterator, Awaitable, Callable, Mapping
-from dataclasses import dataclass, field
+from dataclasses import dataclass, field, replace
 from pathlib import Path
 from typing import Any, Final, cast
 from urllib.parse import parse_qsl, unquote, urlsplit
@@ -35,15 +35,19 @@ class HttpRequest:
     query: Mapping[str, str]
     headers: Mapping[str, str]
     body: AsyncIterator[bytes]
+    raw_query: str = ""
 
-    async def read_body(self) -> bytes:
-        """Read the whole body. Raise ToolkitHttpError if it exceeds BODY_BYTES_MAX."""
-        data = b""
+    def with_query(self, raw_query: str) -> "HttpRequest":
+        return replace(self, query=dict(parse_qsl(raw_query, keep_blank_values=True)), raw_query=raw_query)
+
+    async def read_body(self, bytes_max: int = BODY_BYTES_MAX) -> bytes:
+        """Read the whole body. Raise ToolkitHttpError if it exceeds `bytes_max`."""
+        data = bytearray()
         async for chunk in self.body:
             data += chunk
-            if len(data) > BODY_BYTES_MAX:
-                raise ToolkitHttpError(413, "resource_exhausted", f"the request body exceeds {BODY_BYTES_MAX} bytes")
-        return data
+            if len(data) > bytes_max:
+                raise ToolkitHttpError(413, "resource_exhausted", f"the request body exceeds {bytes_max} bytes")
+        return bytes(data)
 
     async def read_json(self) -> dict[str, Any]:
         """Parse the body as a JSON object, allowing unknown keys. Raise ToolkitHttpError if it is invalid."""
@@ -67,11 +71,11 @@ class FilePart:
 
 @dataclass(frozen=True, slots=True)
 class Response:
-    """An HTTP response. The body is either bytes or part of a file."""
+    """An HTTP response. The body is bytes, part of a file, or a stream that raises ConnectionError if it fails."""
 
     status: int = 200
     headers: Mapping[str, str] = field(default_factory=dict[str, str])
-    body: bytes | FilePart = b""
+    body: bytes | FilePart | AsyncIterator[bytes] = b""
 
 
 RequestHandler = Callable[[HttpRequest], Awaitable[Response]]
@@ -137,6 +141,8 @@ async def serve_connection(stream: trio.abc.Stream, handler: RequestHandler) -> 
                 connection.start_next_cycle()
         except (h11.RemoteProtocolError, trio.BrokenResourceError, trio.ClosedResourceError, trio.TooSlowError):
             return
+        except ConnectionError:  # the client notices that the response is incomplete
+            return
         except Exception:  # noqa: BLE001  # a handler bug must not let a client crash the daemon
             import structlog  # lazy: the import takes longer than many jobs
 
@@ -167,25 +173,34 @@ async def _handle_request(
         raise h11.RemoteProtocolError(f"invalid request target: {error}") from None
     headers = {name.decode("ascii").lower(): value.decode("latin-1") for name, value in event.headers}
     body = _iter_body(connection, stream)
-    query = dict(parse_qsl(target.query, keep_blank_values=True))
-    request = HttpRequest(event.method.decode("ascii"), unquote(target.path), query, headers, body)
+    request = HttpRequest(event.method.decode("ascii"), unquote(target.path), {}, headers, body).with_query(
+        target.query
+    )
     try:
         response = await handler(request)
     except ToolkitHttpError as error:
         response = build_json_response({"code": error.code, "msg": str(error)}, error.status)
     async for _ in body:  # drain the unread body
         pass
-    length = response.body.length if isinstance(response.body, FilePart) else len(response.body)
-    head = {"content-length": str(length), **response.headers}
+    head = dict(response.headers)
+    if isinstance(response.body, bytes | FilePart):
+        length = response.body.length if isinstance(response.body, FilePart) else len(response.body)
+        head.setdefault("content-length", str(length))
     await _send(connection, stream, h11.Response(status_code=response.status, headers=list(head.items())))
     if request.method != "HEAD":
         await _send_body(connection, stream, response.body)
     await _send(connection, stream, h11.EndOfMessage())
 
 
-async def _send_body(connection: h11.Connection, stream: trio.abc.Stream, body: bytes | FilePart) -> None:
+async def _send_body(
+    connection: h11.Connection, stream: trio.abc.Stream, body: bytes | FilePart | AsyncIterator[bytes]
+) -> None:
     if isinstance(body, bytes):
         await _send(connection, stream, h11.Data(data=body))
+        return
+    if not isinstance(body, FilePart):
+        async for chunk in body:
+            await _send(connection, stream, h11.Data(data=chunk))
         return
     file = os.open(body.path, os.O_RDONLY | os.O_CLOEXEC)
     try:

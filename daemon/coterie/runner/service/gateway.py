@@ -1,0 +1,158 @@
+"""A job's gateway to its repository: a loopback port whose connections are forwarded to a relay.
+
+Git uses the gateway as its proxy for the forge, so that remote URLs stay unchanged. For HTTPS, the gateway terminates
+TLS with a certificate that only this job's git trusts.
+"""
+
+import re
+import ssl
+from collections.abc import AsyncGenerator, Mapping
+from contextlib import asynccontextmanager, suppress
+from dataclasses import dataclass, replace
+from datetime import UTC, datetime, timedelta
+from functools import partial
+from ipaddress import ip_address
+from pathlib import Path
+from socket import MSG_PEEK
+from tempfile import NamedTemporaryFile
+from typing import Final
+from urllib.parse import urlsplit
+from urllib.request import proxy_bypass_environment  # type: ignore[attr-defined]  # missing from typeshed
+
+import trio
+
+from coterie.ports.relay import API_PATH, REPOSITORY_PATH, JobToken
+from coterie.runner.jobs.contexts import NODE_HOOK_VARIABLE, REMOTE_VARIABLE, JobConfig
+from coterie.runner.service.service import LOOPBACK, TOKEN_S
+from coterie_protocols.workflow.model import PlannedJob
+from coterie_protocols.workflow.secret_validation import TOKEN_NAME
+from coterie_protocols.workflow.static_contexts import get_host_urls
+
+CONNECTIONS_MAX: Final = 24
+HEAD_BYTES_MAX: Final = 8192
+HANDSHAKE_S_MAX: Final = 30.0
+_READS_TOKEN: Final = re.compile(r"github\W+token|GITHUB_TOKEN|toJSON\(\s*(?:github|secrets)\s*\)", re.IGNORECASE)
+_NODE_HOOK: Final = Path(__file__).with_name("gateway_hook.cjs")
+
+
+@dataclass(frozen=True, slots=True)
+class Gateway:
+    """A running gateway. `config` is the job's configuration with the token and the gateway applied."""
+
+    port: int
+    config: JobConfig
+
+
+@asynccontextmanager
+async def open_gateway(
+    token: JobToken, config: JobConfig, job: PlannedJob, runs_actions: bool
+) -> AsyncGenerator[Gateway]:
+    """Serve the job's connections until the context exits. `runs_actions` is true if it uses third-party actions."""
+    [listener] = await trio.open_tcp_listeners(0, host=LOOPBACK)
+    port: int = listener.socket.getsockname()[1]
+    url, urls = f"http://{LOOPBACK}:{port}", get_host_urls(config.submission.git)
+    env, remote, tls = {**config.base_env, REMOTE_VARIABLE: token.remote}, urlsplit(token.remote), None
+    if remote.scheme in ("http", "https"):
+        tls = _route_git(env, f"{remote.scheme}://{remote.netloc}", url, config.workspace.files)
+    else:
+        _add_git_config(env, f"url.{url}{REPOSITORY_PATH}.insteadOf", token.remote)
+    if not token.has_forge:  # any other address would send the token to an unrelated host
+        server = urls["server_url"] if token.remote.startswith(f"{urls['server_url']}/") else url
+        urls = {"server_url": server, "api_url": url + API_PATH, "graphql_url": ""}
+    else:
+        env |= _install_node_hook(urls["api_url"], port, config.workspace.files) if runs_actions else {}
+        workflow = config.submission.files.get(config.submission.plan.file, "")
+        if job.container is None and (runs_actions or _READS_TOKEN.search(workflow)):
+            urls["api_url"] = url + API_PATH
+    config.masker.add(token.value)
+    job_config = replace(config, base_env=env, secrets={**config.secrets, TOKEN_NAME: token.value}, host_urls=urls)
+    async with listener, trio.open_nursery() as nursery:
+        nursery.start_soon(
+            trio.serve_listeners, partial(_forward, token, tls, trio.Semaphore(CONNECTIONS_MAX)), [listener]
+        )
+        yield Gateway(port, job_config)
+        nursery.cancel_scope.cancel()
+
+
+async def _forward(
+    token: JobToken, tls: ssl.SSLContext | None, slots: trio.Semaphore, stream: trio.SocketStream
+) -> None:
+    with suppress(trio.BrokenResourceError, trio.TooSlowError, ConnectionError):  # the client has gone away
+        with trio.fail_after(HANDSHAKE_S_MAX):
+            is_tunnel = await stream.socket.recv(1, MSG_PEEK) == b"C"  # CONNECT is the only method with this initial
+            connection = await _accept_tunnel(stream, tls) if is_tunnel and tls else stream
+        async with slots, connection:
+            await token.forward(connection)
+
+
+async def _accept_tunnel(stream: trio.SocketStream, tls: ssl.SSLContext) -> trio.abc.Stream:
+    head = b""
+    while not head.endswith(b"\r\n\r\n"):
+        data = await stream.receive_some(HEAD_BYTES_MAX)
+        head += data
+        if not data or len(head) > HEAD_BYTES_MAX:
+            raise trio.BrokenResourceError("invalid CONNECT request")
+    await stream.send_all(b"HTTP/1.1 200 OK\r\n\r\n")
+    return trio.SSLStream(stream, tls, server_side=True, https_compatible=True)
+
+
+def _route_git(env: dict[str, str], server: str, gateway: str, directory: Path) -> ssl.SSLContext | None:
+    """Make git reach `server` through the gateway. Return the context for terminating TLS, if that is needed."""
+    parts = urlsplit(server)
+    if proxy_bypass_environment(parts.netloc, {"no": env.get("no_proxy") or env.get("NO_PROXY", "")}):
+        # Git ignores every proxy for hosts in `no_proxy`, so rewrite its URLs instead.
+        _add_git_config(env, f"url.{gateway}/.insteadOf", f"{server}/")
+        return None
+    _add_git_config(env, f"http.{server}/.proxy", gateway)
+    if parts.scheme != "https":
+        return None
+    certificate, tls = _create_certificate(parts.hostname or "")
+    trusted = directory / "gateway.pem"
+    bundle = Path(env.get("GIT_SSL_CAINFO", ""))
+    trusted.write_bytes(certificate + (bundle.read_bytes() if bundle.is_file() else b""))
+    if "GIT_SSL_CAINFO" in env:  # the variable overrides git's configuration
+        env["GIT_SSL_CAINFO"] = str(trusted)
+    _add_git_config(env, f"http.{server}/.sslCAInfo", str(trusted))
+    return tls
+
+
+def _add_git_config(env: dict[str, str], key: str, value: str) -> None:
+    index = int(env.get("GIT_CONFIG_COUNT", "0"))
+    env |= {"GIT_CONFIG_COUNT": str(index + 1), f"GIT_CONFIG_KEY_{index}": key, f"GIT_CONFIG_VALUE_{index}": value}
+
+
+def _install_node_hook(api_url: str, port: int, directory: Path) -> Mapping[str, str]:
+    """Return the variables that redirect JavaScript actions which ignore GITHUB_API_URL."""
+    api = urlsplit(api_url)
+    hosts = [f"{api.hostname}:{api.port or (443 if api.scheme == 'https' else 80)}"]
+    hosts += [f"uploads.{hosts[0].removeprefix('api.')}"] if not api.path else []
+    hook = directory / _NODE_HOOK.name
+    hook.write_text(f"{_NODE_HOOK.read_text()}\nredirect({hosts!r}, {port});\n")
+    return {NODE_HOOK_VARIABLE: str(hook)}
+
+
+def _create_certificate(hostname: str) -> tuple[bytes, ssl.SSLContext]:
+    """Return a new self-signed certificate in PEM format, and a server context that presents it."""
+    from cryptography import x509  # slow to import
+    from cryptography.hazmat.primitives import hashes, serialization
+    from cryptography.hazmat.primitives.asymmetric import ec
+
+    alternative_name: x509.GeneralName
+    try:
+        alternative_name = x509.IPAddress(ip_address(hostname))
+    except ValueError:
+        alternative_name = x509.DNSName(hostname.encode("idna").decode())
+    key, now = ec.generate_private_key(ec.SECP256R1()), datetime.now(UTC)
+    name = x509.Name([x509.NameAttribute(x509.NameOID.COMMON_NAME, "Coterie job gateway")])
+    validity = now - timedelta(hours=1), now + timedelta(seconds=TOKEN_S)
+    builder = x509.CertificateBuilder(name, name, key.public_key(), x509.random_serial_number(), *validity)
+    signed = builder.add_extension(x509.SubjectAlternativeName([alternative_name]), False).sign(key, hashes.SHA256())
+    pem = serialization.Encoding.PEM
+    certificate = signed.public_bytes(pem)
+    context = ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER)
+    with NamedTemporaryFile(buffering=0) as file:  # the ssl module loads keys only from files
+        file.write(
+            certificate + key.private_bytes(pem, serialization.PrivateFormat.PKCS8, serialization.NoEncryption())
+        )
+        context.load_cert_chain(file.name)
+    return certificate, context
