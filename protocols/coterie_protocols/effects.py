@@ -7,6 +7,7 @@ from typing import Literal, NamedTuple
 from coterie_protocols.clock.event import Event, ShortFrontier
 from coterie_protocols.clock.ops import Placement, Register, RunId, Status, TriggerKey
 from coterie_protocols.clock.partial_snapshot import PartialSnapshot
+from coterie_protocols.clock.submission import TaskRole, TaskSpec
 from coterie_protocols.names import Cid, PeerId
 from coterie_protocols.results import LargeOutputRef as LargeOutputRef
 from coterie_protocols.results import NeedResult as NeedResult
@@ -122,6 +123,10 @@ class StartTask:
     Files that the task stores count toward the quota of the member `account`; None means the local user. `owners` has
     the submitter and, if different, the member that registered the workflow. `worker` identifies the worker that
     receives a worker task (see `WorkerWaiting`), and is None for jobs, which the runner executes.
+
+    `approver` granted `approved`. `first_run` determines `github.run_id`. `callers` has the calling jobs that the task
+    belongs to, outermost first. `cancellation` is the reason why the task's workflow was cancelled, if it was.
+    `omissions` has the dependencies that were wholly or partly left out (see `results.OMISSIONS`).
     """
 
     run: RunId
@@ -144,6 +149,12 @@ class StartTask:
     account: PeerId | None = None
     owners: tuple[PeerId, ...] = ()
     worker: int | None = None
+    approver: PeerId | None = None
+    first_run: RunId | None = None
+    role: TaskRole = ""
+    callers: tuple[TaskSpec, ...] = ()
+    cancellation: str | None = None
+    omissions: Mapping[str, str] = field(default_factory=dict[str, str])
 
 
 @dataclass(frozen=True, slots=True)

@@ -25,3 +25,7 @@ MS_MAX: Final = 2**53
 
 OFFLINE_LABEL: Final = "offline"
 """A job with this label in `runs-on` has no network access. Only peers that can block the network offer the label."""
+RELEASE_LABEL: Final = "coterie-0.3"
+"""The label of tasks that older releases would execute incorrectly. Every newer member offers it implicitly."""
+CALL_SEPARATOR: Final = " / "
+"""Joins the ID of a calling job to the IDs and keys of the jobs that it calls."""

@@ -61,14 +61,12 @@ def test_parse_result_matches_github(name: str) -> None:
         assert errors == []
         return
     # GitHub rejects an unknown key. Coterie only warns, because the key may be newer than this release.
-    reported = errors + [
-        f"(Line: {problem.position.line}, Col: {problem.position.column}): {problem.message}"
-        for problem in parse_workflow_untrusted(text)[1].problems
-        if problem.message.endswith("has no effect")
-    ]
+    # A repeated warning is reported only once, so its position is not compared.
+    warnings = {problem.message for problem in parse_workflow_untrusted(text)[1].problems}
     for error in expected.get("errors", []):
         message = error["Message"].split(": ", 1)[-1]
-        assert any(message in actual_error for actual_error in reported), errors
+        is_warning = f"{message.rpartition('): ')[2]}: it is not recognized and has no effect" in warnings
+        assert is_warning or any(message in actual_error for actual_error in errors), errors
     if not expected.get("errors"):
         assert errors == []
         assert summarize_jobs(actual["jobs"]) == summarize_jobs(expected["jobs"])

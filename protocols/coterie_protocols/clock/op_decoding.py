@@ -311,6 +311,7 @@ def _parse_cancel(fields: Fields) -> Cancel:
         reason=fields.text("reason", REASON_CHARS_MAX),
         task=fields.text("task") if fields.has("task") else "",
         waiting=fields.has("waiting") and fields.flag("waiting"),
+        force=fields.raw("force") is True,
     )
 
 

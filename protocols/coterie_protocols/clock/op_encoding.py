@@ -111,6 +111,7 @@ def op_to_value(op: Op) -> dict[str, Value]:
                 "reason": op.reason,
                 **({"task": op.task} if op.task else {}),
                 **({"waiting": True} if op.waiting else {}),
+                **({"force": True} if op.force else {}),
             }
         case Expand():
             return {
@@ -200,6 +201,8 @@ def _task_to_value(task: TaskSpec) -> dict[str, Value]:
         "fail_fast": task.fail_fast,
         "max_parallel": task.max_parallel,
         "deferred": task.deferred,
+        "always": task.always,
+        "role": task.role,
         "protected": task.protected,
         "group": _group_to_value(task.group) if task.group else None,
     }
@@ -232,6 +235,7 @@ def _rerun_to_value(rerun: Rerun) -> dict[str, Value]:
         "attempt": rerun.attempt,
         **({"failed": True} if rerun.failed else {}),
         **({"job": rerun.job} if rerun.job else {}),
+        **({"first": rerun.first} if rerun.first else {}),
     }
 
 

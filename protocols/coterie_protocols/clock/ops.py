@@ -223,13 +223,15 @@ class Done:
 class Cancel:
     """The cancellation of a run or, if `task` is set, of that task only.
 
-    If `waiting` is set, the cancellation applies only as long as its target has not started.
+    If `waiting` is set, the cancellation applies only as long as its target has not started. With `force`, it also
+    applies to `always` tasks.
     """
 
     run: RunId
     reason: str
     task: str = ""
     waiting: bool = False
+    force: bool = False
 
 
 MissedRunPolicy = Literal["skip", "latest", "all"]

@@ -14,6 +14,15 @@ RULES_VERSION: Final = 2
 FINALITY_RULES: Final = 3
 """The first version of the rules under which runs become final. A run selects it in its `submit` op."""
 
+TaskRole = Literal["", "nested", "open", "lock", "close"]
+"""The part that a deferred task plays in the call of a reusable workflow.
+
+- `nested` represents a matrix of calls. It is replaced by an `open` and a `close` task for each call.
+- `open` is replaced by the jobs of the called workflow. It belongs to the `close` task that follows it.
+- `lock` holds a concurrency group until the tasks that need it have finished.
+- `close` is the calling job itself. It combines the results and outputs of the called workflow.
+"""
+
 
 @dataclass(frozen=True, slots=True)
 class ConcurrencyGroup:
@@ -38,6 +47,9 @@ class TaskSpec:
     means no limit. A `deferred` task runs no steps: its holder evaluates the job's matrix, and the tasks in the
     resulting `Expand` op replace it. A `protected` task starts at most once, and only with the consent of a quorum.
     Matrix combinations inherit `protected` from their deferred task.
+
+    An `always` task is not cancelled with its workflow, because its `if` may still hold. `callers` is derived and not
+    transmitted: it has the `close` tasks of the calls that enclose the task, outermost first.
     """
 
     id: str
@@ -51,6 +63,14 @@ class TaskSpec:
     deferred: bool = False
     group: ConcurrencyGroup | None = None
     protected: bool = False
+    always: bool = False
+    role: TaskRole = ""
+    callers: tuple[str, ...] = ()
+
+    @property
+    def is_expandable(self) -> bool:
+        """Whether other tasks can replace this one."""
+        return self.deferred and self.role not in ("lock", "close")
 
 
 @dataclass(frozen=True, slots=True)
@@ -70,13 +90,14 @@ class Rerun:
 
     If `failed` is set, only unsuccessful tasks are executed again. If `job` is set to a job key or a task id, only that
     job is executed again. In both cases, dependent tasks are executed again too. All other tasks keep their results
-    (see `reruns`).
+    (see `reruns`). `first` is the run whose `github.run_id` the rerun keeps.
     """
 
     run: RunId
     attempt: int
     failed: bool = False
     job: str = ""
+    first: RunId | None = None
 
 
 @dataclass(frozen=True, slots=True)

@@ -1,6 +1,6 @@
 """Parsing and validation of `submit` and `expand` ops. Malformed input raises only BadMessage."""
 
-from typing import cast
+from typing import Final, cast, get_args
 
 from coterie_protocols.clock.ops import (
     ACTIONS_MAX,
@@ -29,9 +29,12 @@ from coterie_protocols.clock.ops import (
     TriggerKey,
 )
 from coterie_protocols.clock.provenance import parse_provenance_untrusted
+from coterie_protocols.clock.submission import TaskRole
 from coterie_protocols.encoding import blob_cid_from_text_untrusted, event_cid_from_text_untrusted
 from coterie_protocols.errors import BadMessage
 from coterie_protocols.fields import Fields
+
+_RUN_ID_CHARS_MAX: Final = 32
 
 
 def parse_submit_untrusted(fields: Fields) -> Submit:
@@ -105,7 +108,14 @@ def _parse_task(fields: Fields, defaults: TaskSpec) -> TaskSpec:
         deferred=fields.flag("deferred") if fields.has("deferred") else defaults.deferred,
         group=_parse_optional_group(fields.raw("group")) if fields.has("group") else defaults.group,
         protected=fields.raw("protected") is True if fields.has("protected") else defaults.protected,
+        always=fields.raw("always") is True if fields.has("always") else defaults.always,
+        role=_parse_role(fields.raw("role")) if fields.has("role") else defaults.role,
     )
+
+
+def _parse_role(value: object) -> TaskRole:
+    """Treat an unknown role as absent, because older releases accept any value."""
+    return cast(TaskRole, value) if value in get_args(TaskRole) else ""
 
 
 def _parse_optional_group(value: object) -> ConcurrencyGroup | None:
@@ -133,9 +143,14 @@ def _parse_optional_rerun(value: object) -> Rerun | None:
             attempt=fields.integer("attempt", 2, MS_MAX),
             failed=fields.has("failed") and fields.flag("failed"),
             job=fields.text("job") if fields.has("job") else "",
+            first=_parse_first_run(fields.raw("first")),
         )
     except BadMessage:
         return None
+
+
+def _parse_first_run(value: object) -> RunId | None:
+    return RunId(value) if isinstance(value, str) and 0 < len(value) <= _RUN_ID_CHARS_MAX else None
 
 
 def _parse_optional_facts(value: object) -> RunFacts | None:
@@ -183,4 +198,4 @@ def parse_pair_untrusted(value: object) -> tuple[str, str]:
 
 def parse_run_id_untrusted(fields: Fields) -> RunId:
     """Parse the `run` field of an op. Raise BadMessage if it is malformed."""
-    return RunId(fields.text("run", 32))
+    return RunId(fields.text("run", _RUN_ID_CHARS_MAX))

@@ -107,7 +107,7 @@ class LocalRequests:
         if isinstance(request, MemberRequest):
             self._members.handle_request(request, reaction)
             return
-        op = _build_op(request)
+        op = _build_op(request, self._state)
         if isinstance(op, Submit):
             op = replace(op, rules=self._versions.get_rules_version())
         try:
@@ -186,12 +186,15 @@ class LocalRequests:
                 yield self._event_log.write_unannounced(batch, reaction)
 
 
-def _build_op(request: RunSubmitted | RunCancelled | RegistrationChanged | NoteWritten) -> RequestOp:
+def _build_op(request: RunSubmitted | RunCancelled | RegistrationChanged | NoteWritten, state: State) -> RequestOp:
     match request:
         case RunSubmitted():
             return request.submit
         case RunCancelled():
-            return Cancel(request.run, truncate_reason(request.reason))
+            run, reason = state.run(request.run), truncate_reason(request.reason)
+            if run is not None and run.get_cancel_op(state.authority) is not None:
+                return run.build_forced_cancel(reason)
+            return Cancel(request.run, reason)
         case RegistrationChanged():
             return request.op
         case NoteWritten():

@@ -143,7 +143,9 @@ class Pruner:
         for run in at_risk:
             run.clear_derived()
         remaining = [run for run in at_risk if self.state.run(run.id) is run]
-        return [Cancel(run.id, PRUNED_CAUSE_REASON) for run in remaining if not run.has_ended(self.state.authority)]
+        return [
+            run.build_forced_cancel(PRUNED_CAUSE_REASON) for run in remaining if not run.has_ended(self.state.authority)
+        ]
 
     def _is_near_horizon(self, run: Run, op: Checkpoint) -> bool:
         """Return whether a run may have ended because of events that the checkpoint prunes."""

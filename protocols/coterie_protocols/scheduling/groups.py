@@ -16,7 +16,8 @@ from dataclasses import dataclass
 from coterie_protocols.clock.ops import Cancel, ConcurrencyGroup, RunId, TaskSpec
 from coterie_protocols.encoding import Cid
 from coterie_protocols.membership.authority import Authority
-from coterie_protocols.scheduling.run import Run
+from coterie_protocols.scheduling.run import Run, blocks_dependents
+from coterie_protocols.scheduling.task import TaskView
 
 ArrivalOrder = tuple[int, RunId, int]
 """(Lamport time, run, position in the run). The greatest value is the newest."""
@@ -146,7 +147,7 @@ def _find_task_participants(run: Run, name: str, authority: Authority) -> Iterat
     for position, spec in enumerate(run.specs.values(), 1):
         if spec.group is not None and spec.group.name == name:
             view = run.get_view(spec.id, authority)
-            if view.ready or view.state.phase == "claimed":
+            if view.ready or view.state.phase == "claimed" or _is_held_lock(run, view, authority):
                 yield Participant(
                     run,
                     spec.id,
@@ -154,6 +155,13 @@ def _find_task_participants(run: Run, name: str, authority: Authority) -> Iterat
                     (run.get_ready_lamport(spec, authority), run.id, position),
                     view.state.first_claim,
                 )
+
+
+def _is_held_lock(run: Run, view: TaskView, authority: Authority) -> bool:
+    """Return whether a task has acquired its group for a called workflow that has not finished."""
+    if view.spec.role != "lock" or view.status != "success":
+        return False
+    return any(blocks_dependents(run.get_view(task, authority)) for task in run.get_dependents(view.spec.id))
 
 
 def _get_group_name(run: Run) -> str | None:

@@ -37,7 +37,7 @@ class IdleRunCanceller:
         since = now.wall_ms - IDLE_DAYS_MAX * DAY_MS
         reason = f"no activity for {IDLE_DAYS_MAX} days"
         idle = [run for run in self.scheduler.state.unfinished if self._is_idle(run, since, now)]
-        return [Cancel(run.id, reason) for run in idle if self._choose_author(run) == self.scheduler.me]
+        return [run.build_forced_cancel(reason) for run in idle if self._choose_author(run) == self.scheduler.me]
 
     def _is_idle(self, run: Run, since_ms: int, now: Instant) -> bool:
         if run.origin is None or run.origin.submitted_ms > since_ms or run.id in self._get_running_run_ids():

@@ -20,7 +20,11 @@ from coterie_protocols.stimuli import TaskResult
 def select_tasks_to_rerun(previous: Run, rerun: Rerun, authority: Authority) -> set[str]:
     """Return the tasks of a finished run that the rerun executes again."""
     if rerun.job:
-        chosen = [spec.id for spec in previous.specs.values() if rerun.job in (spec.id, spec.job)]
+        chosen = [
+            spec.id
+            for spec in previous.specs.values()
+            if any(rerun.job in (owner.id, owner.job) for owner in (spec, *previous.get_callers(spec)))
+        ]
     elif rerun.failed:
         chosen = [
             task for task in previous.specs if previous.get_view(task, authority).status not in ("success", "skipped")
@@ -42,18 +46,13 @@ def get_reused_results(run: Run, state: State) -> Mapping[str, TaskResult]:
         return {}
     rerun_tasks = select_tasks_to_rerun(previous, rerun, state.authority)
     reused: dict[str, TaskResult] = {}
-    submitted = {spec.id: spec for spec in previous.submission.op.tasks}
-    for task in previous.deferred:
-        done, combinations = (
-            previous.get_task_state(task, state.authority).done,
-            previous.get_combinations(task, state.authority),
-        )
-        if done is None or not combinations or task in previous.specs:
-            continue  # not replaced by combinations; handled in the next loop
-        needs_approval = get_gate(submitted[task]) is not None and any(
-            combination.id in rerun_tasks for combination in combinations
-        )
-        if not needs_approval and not rerun_tasks.intersection(previous.get_needs(combinations[0].id)):
+    for task, placeholder in previous.deferred.items():
+        done, replacements = previous.get_task_state(task, state.authority).done, previous.get_replacements(task)
+        if done is None or not replacements:
+            continue  # not replaced; handled in the next loop
+        needs_approval = get_gate(placeholder) is not None and not rerun_tasks.isdisjoint(replacements)
+        if not needs_approval and rerun_tasks.isdisjoint(previous.get_needs(replacements[0])):
+            combinations = previous.get_combinations(task, state.authority)
             reused[task] = replace(
                 _to_task_result(done.op), combinations=build_rerun_specs(combinations, previous, rerun, state.authority)
             )

@@ -9,7 +9,7 @@ from coterie_protocols.clock.ops import Artifact, Cancel, RunId, Status, TaskSpe
 from coterie_protocols.encoding import Cid
 from coterie_protocols.identity import PeerId
 from coterie_protocols.membership.authority import Authority
-from coterie_protocols.results import NeedResult, merge_matrix_results
+from coterie_protocols.results import NO_MACHINE, NeedResult, is_all_omitted, merge_matrix_results
 from coterie_protocols.scheduling.long_outputs import locate_long_outputs
 from coterie_protocols.scheduling.permissions import RunPermissions
 from coterie_protocols.scheduling.run_records import RunRecords
@@ -83,7 +83,8 @@ class Run(RunRecords):
 
     def _invalidate_task(self, task: str) -> None:
         super()._invalidate_task(task)
-        if self.cancels:  # some cancels apply only while no task has started
+        # Some cancels apply only while no task has started, and a call affects tasks that do not depend on it.
+        if self.cancels or self._graph.has_calls:
             self._derived = DerivedTasks()
         self._derived.stale.append(task)
 
@@ -161,7 +162,9 @@ class Run(RunRecords):
             return TaskView(
                 spec, task_state, False, task_state.done.op.status, task_state.done, task_state.done.op.reason
             )
-        cancel = self.get_cancel_op(authority) or self.get_cancel_op(authority, spec.id) if self.cancels else None
+        cancel = self.get_workflow_cancel(spec, authority)
+        if cancel is None or self._survives(spec, cancel, authority):
+            cancel = self.get_cancel_op(authority, spec.id) if self.cancels else None
         if cancel is not None:
             return TaskView(spec, task_state, False, "cancelled", None, cancel.reason or "the run was cancelled")
         if task_state.lost:
@@ -175,6 +178,40 @@ class Run(RunRecords):
         if spec.fail_fast and (failed := self._get_matrix(spec.job, authority).failed):
             return TaskView(spec, task_state, False, "cancelled", None, f"fail-fast: {failed} failed")
         return self._derive_from_needs(spec, task_state, authority)
+
+    def get_workflow_cancel(self, spec: TaskSpec, authority: Authority) -> Cancel | None:
+        """Return the cancellation of the run or called workflow that contains a task, if any.
+
+        A call that survives the cancellation of its own workflow continues as if nothing had happened.
+        """
+        cancel = self.get_cancel_op(authority) if self.cancels else None
+        for depth, call in enumerate(spec.callers, 1):
+            if cancel is None or self._survives(self.specs[call], cancel, authority):
+                cancel = self._get_call_cancel(self.specs[call], spec.callers[:depth], authority)
+        return cancel
+
+    def _get_call_cancel(self, call: TaskSpec, scope: tuple[str, ...], authority: Authority) -> Cancel | None:
+        for task in (call.id, *self._graph.locks.get(scope, ())) if self.cancels else ():
+            if (cancel := self.get_cancel_op(authority, task)) is not None:
+                return cancel
+        if call.fail_fast and (failed := self._get_matrix(call.job, authority).failed):
+            return Cancel(self.id, f"fail-fast: {failed} failed")
+        return None
+
+    def _survives(self, spec: TaskSpec, cancel: Cancel, authority: Authority) -> bool:
+        """Return whether a task outlives the cancellation of its workflow. An unstarted run has nothing to clean up."""
+        if not spec.always or cancel.waiting or self._is_force_cancelled(authority):
+            return False
+        return any(self.get_task_state(task, authority).claim is not None for task in (*self.specs, *self.deferred))
+
+    def _is_force_cancelled(self, authority: Authority) -> bool:
+        return any(
+            op.force and self._is_effective_cancel(header, op, authority) for header, op in self.cancels.values()
+        )
+
+    def build_forced_cancel(self, reason: str) -> Cancel:
+        """Return a cancel that ends all tasks, including `always` tasks."""
+        return Cancel(self.id, reason, force=any(spec.always for spec in self.specs.values()))
 
     def get_cancel_op(self, authority: Authority, task: str = "") -> Cancel | None:
         """Return the effective cancel op of the run or, if `task` is set, of only that task."""
@@ -238,17 +275,31 @@ class Run(RunRecords):
     def _derive_from_needs(self, spec: TaskSpec, task_state: TaskAttemptState, authority: Authority) -> TaskView:
         needs = self._graph.needs[spec.id]
         # Wait for the last unfinished need. Needs finish roughly in order, so this rarely has to be recomputed.
-        awaited = next((need for need in reversed(needs) if _blocks_dependents(self._derived.views[need])), None)
+        awaited = next((need for need in reversed(needs) if blocks_dependents(self._derived.views[need])), None)
+        if awaited is None and (spec.always or spec.role == "close") and (self.cancels or self._graph.has_calls):
+            awaited = self._find_stopping_ancestor(spec)
         if awaited is not None:
             self._derived.awaited[spec.id] = awaited
             return TaskView(spec, task_state, False, None, None, "waiting for its dependencies")
         self._derived.awaited.pop(spec.id, None)
-        unmet = [need for need in needs if get_effective_status(self._derived.views[need]) != "success"]
+        unmet = [view for need in needs if not _is_met(view := self._derived.views[need])]
+        if spec.role != "close" and (lock := next((view for view in unmet if view.spec.role == "lock"), None)):
+            return TaskView(spec, task_state, False, "cancelled", None, lock.reason)
+        # The needs of the calling job only provide context, since its own `if` has already allowed the call.
+        unmet = [view for view in unmet if view.spec.callers == spec.callers]
         if unmet and not spec.conditional:
-            return TaskView(spec, task_state, False, "skipped", None, f"needs {unmet[0]}, which did not succeed")
-        if spec.max_parallel and spec.id not in self._get_matrix(spec.job, authority).runnable:
-            return TaskView(spec, task_state, False, None, None, f"max-parallel is {spec.max_parallel}")
+            reason = f"needs {unmet[0].spec.id}, which did not succeed"
+            return TaskView(spec, task_state, False, "skipped", None, reason)
+        limited = self.specs[self._graph.opened_calls.get(spec.id, spec.id)]
+        if limited.max_parallel and limited.id not in self._get_matrix(limited.job, authority).runnable:
+            return TaskView(spec, task_state, False, None, None, f"max-parallel is {limited.max_parallel}")
         return TaskView(spec, task_state, task_state.phase == "open", None, None)
+
+    def _find_stopping_ancestor(self, spec: TaskSpec) -> str | None:
+        """Return an indirect dependency that is still running although the tasks between them were cancelled."""
+        tasks = (task for job in self._graph.get_ancestors(spec.id) for task in self._graph.jobs[job])
+        views = (self._derived.views.get(task) for task in tasks)
+        return next((view.spec.id for view in views if view is not None and blocks_dependents(view)), None)
 
     def get_status(self, authority: Authority) -> RunStatus:
         """Return the status of the run by GitHub's rules. A failure with `continue-on-error` counts as a success."""
@@ -260,12 +311,13 @@ class Run(RunRecords):
         outcomes = {get_effective_status(view) for view in views}
         if None in outcomes:
             has_started = any(view.status or view.state.claim is not None for view in views)
-            return "running" if has_started or self._graph.has_combinations else "queued"
+            return "running" if has_started or self._graph.combinations else "queued"
         if "cancelled" in outcomes and self.get_cancel_op(authority):
             return "cancelled"
         if "failure" in outcomes:
             return "failure"
-        return "cancelled" if "cancelled" in outcomes else "success"
+        jobs = ((view.status, view.reason) for view in views if view.spec.role not in ("lock", "close"))
+        return "cancelled" if "cancelled" in outcomes or is_all_omitted(jobs) else "success"
 
     def get_ended_ms(self, authority: Authority) -> int | None:
         """Return when the run ended (Unix milliseconds, by the clocks of the peers that ended it), or None."""
@@ -300,7 +352,9 @@ class Run(RunRecords):
         dones = [view.done for view in views if view.done is not None]
         dones.sort(key=lambda done: (done.header.lamport, done.header.cid))
         result = merge_matrix_results(
-            {get_effective_status(view) for view in views}, [done.op.outputs for done in dones]
+            {get_effective_status(view) for view in views},
+            [done.op.outputs for done in dones],
+            (view.reason for view in views),
         )
         long_outputs = locate_long_outputs(result.outputs, dones)
         return replace(result, kept=long_outputs) if long_outputs else result
@@ -309,6 +363,11 @@ class Run(RunRecords):
         """Return the result of every job that the task depends on, directly or indirectly."""
         jobs = self._graph.get_ancestors(spec.id)
         return {job: self._get_job_result(job, authority).result for job in jobs}
+
+    def get_omissions(self, spec: TaskSpec, authority: Authority) -> Mapping[str, str]:
+        """Return the omission of every direct or indirect dependency that has one."""
+        results = {job: self._get_job_result(job, authority) for job in self._graph.get_ancestors(spec.id)}
+        return {job: result.omission for job, result in results.items() if result.omission}
 
     def get_consumed(self, spec: TaskSpec, authority: Authority) -> Mapping[str, Cid]:
         """Return the events of the results that a claim made now would consume."""
@@ -342,13 +401,17 @@ def _get_matrix_inputs(view: TaskView) -> tuple[bool, bool]:
     return has_failed(view.spec, view.state), bool(view.spec.max_parallel) and is_finished(view.state)
 
 
-def _blocks_dependents(view: TaskView) -> bool:
+def _is_met(need: TaskView) -> bool:
+    return get_effective_status(need) == "success" or (need.status, need.reason) == ("skipped", NO_MACHINE)
+
+
+def blocks_dependents(view: TaskView) -> bool:
     """Return whether a task blocks its dependents. A cancelled task may still be cleaning up and produce outputs."""
     return view.status is None or view.state.phase == "claimed"
 
 
 def _get_dependent_inputs(view: TaskView) -> tuple[Status | None, bool]:
-    return get_effective_status(view), _blocks_dependents(view)
+    return get_effective_status(view), blocks_dependents(view)
 
 
 def get_effective_status(view: TaskView) -> Status | None:

@@ -7,6 +7,8 @@ import hashlib
 from collections.abc import Iterable
 from typing import TYPE_CHECKING, Final
 
+from coterie_protocols.names import RunId
+
 if TYPE_CHECKING:  # standalone runs need only the number
     from coterie_protocols.scheduling.run import Run
 
@@ -22,13 +24,25 @@ def to_numeric_id(run: str) -> int:
     return int.from_bytes(hashlib.sha256(run.encode()).digest()[:_HASH_BYTES]) % _ID_LIMIT
 
 
+def get_first_run(run: "Run") -> RunId:
+    """Return the run from which `github.run_id` is derived. Reruns under older rules have their own."""
+    rerun = run.origin.rerun if run.origin is not None else None
+    return (rerun and rerun.first) or run.id
+
+
 def find_runs(name: str, runs: "Iterable[Run]") -> "list[Run]":
-    """Return the runs whose ids start with `name` or, if there are none, the run with that numeric id."""
+    """Return the runs whose ids start with `name` or, if there are none, the newest attempt with that numeric id."""
     runs = tuple(runs)
     matches = [run for run in runs if run.id.startswith(name)] if name else []
     if matches or not (name.isascii() and name.isdecimal()):
         return matches
-    return [run for run in runs if to_numeric_id(run.id) == int(name)]
+    attempts = [run for run in runs if to_numeric_id(get_first_run(run)) == int(name)]
+    return sorted(attempts, key=_get_attempt_order)[-1:]
+
+
+def _get_attempt_order(run: "Run") -> tuple[int, RunId]:
+    rerun = run.origin.rerun if run.origin is not None else None
+    return 1 if rerun is None else rerun.attempt, run.id
 
 
 def compute_next_number(repository: str, file: str, runs: "Iterable[Run]", pruned: int = 0) -> int:

@@ -96,10 +96,10 @@ class RunRecords(DroppableRecords):
         """The concurrency groups that the run or its tasks name."""
         self._records: dict[str, TaskRecord] = {}
         self._graph = NO_TASKS
-        self.deferred: tuple[str, ...] = ()
-        """The submitted tasks that are to be replaced by matrix combinations."""
+        self.deferred: Mapping[str, TaskSpec] = {}
+        """The tasks that other tasks replace or are to replace, including those that an expansion created."""
         self.replaced_tasks: dict[str, TaskSpec] = {}
-        """For each matrix combination, the submitted task that it replaces."""
+        """For each task of an expansion, the deferred task that it replaces."""
         self._combinations: dict[str, tuple[TaskSpec, ...]] = {}
         self._expansion_errors: dict[str, str] = {}
         self._artifact_tasks: set[str] = set()  # tasks whose results list artifacts
@@ -185,7 +185,7 @@ class RunRecords(DroppableRecords):
         self.submission = submission
         self.origin = self.origin or build_origin(submission.header, submission.op)
         self._head = compute_head(submission.header.parents)
-        self.deferred = tuple(task.id for task in submission.op.tasks if task.deferred)
+        self.deferred = {task.id: task for task in submission.op.tasks if task.is_expandable}
         self._set_graph(TaskGraph(submission.op.tasks, {}))
         for task, record in self._records.items():
             for cid, claim in record.claims.items():
@@ -230,15 +230,10 @@ class RunRecords(DroppableRecords):
         combinations = {task: self.get_combinations(task, authority) for task in self.deferred}
         if combinations == self._combinations:
             return False
-        self._combinations = combinations
-        expanded = expand_tasks(self.submission.op.tasks, combinations)
+        expanded = expand_tasks(self.submission.op.tasks, lambda task: self.get_combinations(task, authority))
+        self.deferred, self.replaced_tasks = expanded.placeholders, expanded.replaced
+        self._combinations = {task: self.get_combinations(task, authority) for task in self.deferred}
         self._expansion_errors = expanded.errors
-        submitted = {task.id: task for task in self.submission.op.tasks}
-        self.replaced_tasks = {
-            combination_id: submitted[task]
-            for task, combination_ids in expanded.combinations.items()
-            for combination_id in combination_ids
-        }
         self._set_graph(TaskGraph(expanded.tasks, expanded.combinations))
         self.clear_derived()
         return True
@@ -289,6 +284,15 @@ class RunRecords(DroppableRecords):
     def get_needs(self, task: str) -> tuple[str, ...]:
         """Return the tasks that `task` depends on."""
         return self._graph.needs[task]
+
+    def get_replacements(self, task: str) -> tuple[str, ...]:
+        """Return the tasks that have finally replaced a deferred task."""
+        return self._graph.combinations.get(task, ())
+
+    def get_callers(self, spec: TaskSpec) -> tuple[TaskSpec, ...]:
+        """Return the calling jobs that a task belongs to, outermost first. An `open` task belongs to its own call."""
+        own_call = self._graph.opened_calls.get(spec.id)
+        return tuple(self.specs[call] for call in (*spec.callers, own_call) if call is not None)
 
     def get_dependents(self, task: str) -> tuple[str, ...]:
         """Return the tasks that depend on `task`."""

@@ -7,16 +7,22 @@ from coterie_protocols.policy import TaskFacts
 
 def collect_task_facts(run: Submit, owners: tuple[PeerId, ...], task: TaskSpec) -> TaskFacts:
     run_facts = run.facts or RunFacts()
+    job = get_top_level_job(task.job) if task.role or task.callers else task.job
     return TaskFacts(
         owners=owners,
         event=run.event,
         labels=frozenset(label.lower() for label in task.labels),
         repository=run_facts.repository,
         ref=run_facts.ref,
-        actions=None if run_facts.actions is None else run_facts.actions.get(task.job, ()),
+        actions=None if run_facts.actions is None else run_facts.actions.get(job, ()),
         steps=not task.deferred,
-        tags=get_job_tags(run_facts, task.job),
+        tags=get_job_tags(run_facts, job),
     )
+
+
+def get_top_level_job(job: str) -> str:
+    """Return the key of the top-level job to which a job of a called workflow belongs. Keys contain no spaces."""
+    return job.partition(" ")[0]
 
 
 def get_job_tags(run: RunFacts, job: str) -> tuple[str, ...]:

@@ -1,19 +1,28 @@
 """The dependency graph of a run's tasks, and the expansion of deferred tasks into matrix combinations."""
 
-from collections.abc import Iterable, Mapping
+from collections.abc import Callable, Iterable, Mapping, Sequence
 from dataclasses import dataclass, field, replace
+from itertools import pairwise
+from typing import Final
 
 from coterie_protocols.clock.ops import TASKS_MAX, TaskSpec
+
+EXPANSION_DEPTH_MAX: Final = 32
+"""Each of the 10 levels of reusable workflows takes up to two nested expansions."""
 
 
 class TaskGraph:
     """Tasks in topological order. `combinations` maps the id of each expanded task to the ids that replace it."""
 
-    __slots__ = ("_dependents", "has_combinations", "jobs", "needs", "specs")
+    __slots__ = ("_dependents", "combinations", "has_calls", "jobs", "locks", "needs", "opened_calls", "specs")
 
-    def __init__(self, tasks: Iterable[TaskSpec], combinations: Mapping[str, tuple[str, ...]]) -> None:
+    def __init__(self, tasks: Sequence[TaskSpec], combinations: Mapping[str, tuple[str, ...]]) -> None:
         self.specs = {spec.id: spec for spec in tasks}
-        self.has_combinations = bool(combinations)
+        self.combinations = combinations
+        self.has_calls = any(spec.role for spec in tasks)
+        self.opened_calls = _pair_calls(tasks)
+        self.locks: dict[tuple[str, ...], list[str]] = {}
+        """The `lock` tasks of each call, by the `callers` of its tasks."""
         self.needs: dict[str, tuple[str, ...]] = {}
         jobs: dict[str, list[str]] = {}
         dependents: dict[str, list[str]] = {}
@@ -24,7 +33,10 @@ class TaskGraph:
                 for need in spec.needs
                 # A job never depends on itself, but one of its tasks may have the job's name as its id.
                 for task in (need != spec.job and jobs.get(need)) or combinations.get(need) or (need,)
+                if task in self.needs  # a malicious expansion may have removed the job
             )
+            if spec.role == "lock":
+                self.locks.setdefault(spec.callers, []).append(spec.id)
             self.needs[spec.id] = shared.setdefault(needs, needs)  # share one tuple among the tasks of a matrix
             for need in needs:
                 dependents.setdefault(need, []).append(spec.id)
@@ -50,36 +62,65 @@ class TaskGraph:
         return jobs
 
 
+def _pair_calls(tasks: Sequence[TaskSpec]) -> dict[str, str]:
+    """Map each `open` task to its `close` task."""
+    return {first.id: second.id for first, second in pairwise(tasks) if (first.role, second.role) == ("open", "close")}
+
+
 NO_TASKS = TaskGraph((), {})
 
 
 @dataclass(slots=True)
 class ExpandedTasks:
-    """The tasks of a run after matrix expansion. `errors` has the reason for each task that could not be expanded."""
+    """The tasks of a run after expansion.
+
+    `placeholders` has every task that could be expanded, and `replaced` the placeholder that produced each new task.
+    `combinations` has the tasks that finally replace each placeholder, and `errors` the reason for each placeholder
+    that could not be expanded.
+    """
 
     tasks: list[TaskSpec] = field(default_factory=list[TaskSpec])
+    placeholders: dict[str, TaskSpec] = field(default_factory=dict[str, TaskSpec])
+    replaced: dict[str, TaskSpec] = field(default_factory=dict[str, TaskSpec])
     combinations: dict[str, tuple[str, ...]] = field(default_factory=dict[str, tuple[str, ...]])
     errors: dict[str, str] = field(default_factory=dict[str, str])
 
 
-def expand_tasks(tasks: Iterable[TaskSpec], expansions: Mapping[str, tuple[TaskSpec, ...]]) -> ExpandedTasks:
-    """Replace each task in `expansions` with its combinations, if their ids are unique and the task limit allows."""
-    tasks = tuple(tasks)
+def expand_tasks(tasks: Sequence[TaskSpec], get_expansion: Callable[[str], tuple[TaskSpec, ...]]) -> ExpandedTasks:
+    """Replace each deferred task with its expansion, if the new ids are unique and the task limit allows."""
     expanded, ids, count = ExpandedTasks(), {task.id for task in tasks}, len(tasks)
-    for task in tasks:
-        combinations = tuple(_inherit_from_job(combination, task) for combination in expansions.get(task.id, ()))
-        new_ids = {combination.id for combination in combinations}
-        if not combinations:
-            expanded.tasks.append(task)
-        elif error := _check_expansion(combinations, new_ids, ids, count - 1):
-            expanded.tasks.append(task)
-            expanded.errors[task.id] = error
-        else:
-            expanded.tasks += combinations
-            expanded.combinations[task.id] = tuple(combination.id for combination in combinations)
-            ids |= new_ids
-            count += len(combinations) - 1
+
+    def add_tasks(siblings: Sequence[TaskSpec], depth: int) -> None:
+        nonlocal count
+        calls = _pair_calls(siblings)
+        for task in siblings:
+            children: tuple[TaskSpec, ...] = ()
+            if task.is_expandable and depth < EXPANSION_DEPTH_MAX:
+                expanded.placeholders[task.id] = task
+                children = tuple(_adopt(child, task, calls.get(task.id)) for child in get_expansion(task.id))
+            new_ids = {child.id for child in children}
+            if children and (error := _check_expansion(children, new_ids, ids, count - 1)):
+                expanded.errors[task.id], children = error, ()
+            if not children:
+                expanded.tasks.append(task)
+                continue
+            ids.update(new_ids)
+            count += len(children) - 1
+            expanded.replaced |= dict.fromkeys(new_ids, task)
+            start = len(expanded.tasks)
+            add_tasks(children, depth + 1)
+            expanded.combinations[task.id] = tuple(leaf.id for leaf in expanded.tasks[start:])
+
+    add_tasks(tasks, 0)
     return expanded
+
+
+def _adopt(child: TaskSpec, placeholder: TaskSpec, call: str | None) -> TaskSpec:
+    """Place a task of an expansion in the graph. It also needs everything that its placeholder needed."""
+    if not placeholder.role:
+        return _inherit_from_job(child, placeholder)
+    callers = placeholder.callers if call is None else (*placeholder.callers, call)
+    return replace(child, needs=tuple(dict.fromkeys((*placeholder.needs, *child.needs))), callers=callers)
 
 
 def _inherit_from_job(combination: TaskSpec, deferred_task: TaskSpec) -> TaskSpec:
@@ -91,6 +132,9 @@ def _inherit_from_job(combination: TaskSpec, deferred_task: TaskSpec) -> TaskSpe
         needs=deferred_task.needs,
         conditional=conditional,
         deferred=False,
+        always=deferred_task.always,
+        role="",
+        callers=deferred_task.callers,
         protected=deferred_task.protected or combination.protected,
     )
 

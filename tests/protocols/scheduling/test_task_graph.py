@@ -15,7 +15,7 @@ DEFERRED = (spec("list"), spec("test", "list", deferred=True), spec("report", "t
 def test_matrix_task_inherits_the_job_of_its_placeholder() -> None:
     placeholder = spec("test", "list", deferred=True, conditional=True)
     wrong = spec("test (1)", "report", job="other", labels=("arm",), fail_fast=True, max_parallel=2, deferred=True)
-    placed = expand_tasks([spec("list"), placeholder], {"test": (wrong,)})
+    placed = expand_tasks([spec("list"), placeholder], lambda _: (wrong,))
     assert placed.tasks[1] == spec(
         "test (1)", "list", job="test", labels=("arm",), fail_fast=True, max_parallel=2, conditional=True
     )
@@ -23,7 +23,7 @@ def test_matrix_task_inherits_the_job_of_its_placeholder() -> None:
 
 def test_rejects_too_many_matrix_tasks() -> None:
     combinations = tuple(spec(f"test ({number})") for number in range(TASKS_MAX))
-    placed = expand_tasks([spec("list"), spec("test", deferred=True)], {"test": combinations})
+    placed = expand_tasks([spec("list"), spec("test", deferred=True)], lambda _: combinations)
     assert len(placed.tasks) == 2
     assert "--placement run" in placed.errors["test"]
 
