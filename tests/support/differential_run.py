@@ -118,7 +118,7 @@ async def _run_distributed(case: WorkflowCase, directory: Path) -> RunOutcome:
     scheduler_settings = SchedulerSettings(frozenset({"ubuntu-latest"}), 4, settle_s=0, group_settle_s=0)
     harness = PeerHarness(scheduler=scheduler_settings, blobs=blobs, logs=logs, runner=runner)
     secret_store = ValueStores.in_directory(directory, unix_ms)
-    submitter = Submitter(harness.replica, blobs, secret_store, ActionSources(), directory / "called")
+    submitter = Submitter(harness.replica, blobs, secret_store, ActionSources(), directory / "called", harness.key)
     files = {f"./{Path(FILE).parent}/{name}": text for name, text in case.files.items()}
     request = SubmitRequest(
         FILE,

@@ -48,7 +48,9 @@ class ServiceHarness:
         self.peer_harness = PeerHarness(author, number, slots=slots, labels=labels, blobs=blobs, logs=logs)
         self.blobs, self.logs, self.stopping = blobs, logs, trio.Event()
         secret_store = ValueStores.in_directory(tmp_path, unix_ms)
-        self.submitter = Submitter(self.peer_harness.replica, blobs, secret_store, ActionSources(), tmp_path / "called")
+        self.submitter = Submitter(
+            self.peer_harness.replica, blobs, secret_store, ActionSources(), tmp_path / "called", self.peer_harness.key
+        )
         self.service = DaemonService(
             key=self.peer_harness.key,
             name="home",

@@ -24,8 +24,12 @@ class _Body(BaseModel):
 
 
 class ValueBody(_Body):
-    """A secret or variable to store. It applies to runs of `repository`, or to all runs if that is empty."""
+    """A secret or variable to store. It applies to runs of `repository`, or to all runs if that is empty.
 
+    By default, it is `shared` only if the repository was added.
+    """
+
+    shared: bool | None = None
     value: str
     environment: ShortString = ""
     repository: Annotated[str, Field(max_length=4096)] = ""
@@ -34,9 +38,11 @@ class ValueBody(_Body):
 class EnvironmentBody(_Body):
     """The protection rules of an environment. They apply to runs of `repository`, or to all runs if that is empty.
 
-    `branches` and `tags` are patterns. `approvers` are member names or IDs.
+    `branches` and `tags` are patterns. `approvers` are member names or IDs. By default, the rules are `shared` only if
+    the repository was added.
     """
 
+    shared: bool | None = None
     repository: Annotated[str, Field(max_length=4096)] = ""
     branches: Annotated[tuple[PathText, ...], Field(max_length=BRANCHES_MAX)] = ()
     tags: Annotated[tuple[PathText, ...], Field(max_length=BRANCHES_MAX)] = ()

@@ -7,6 +7,7 @@ from coterie.api.routes.network import NetworkReporter, PeerDiscovery
 from coterie.cluster.audit_log import JobAuditLog
 from coterie.cluster.members.membership import MembershipService
 from coterie.cluster.overview.overview import OverviewQueries
+from coterie.cluster.secrets.shared_service import SharedValueService
 from coterie.cluster.shared_blobs import SharedBlobs
 from coterie.cluster.tasks.tasks import TaskService
 from coterie.cluster.triggers.views import TriggerServices
@@ -31,3 +32,4 @@ class ApiServices:
     notifications: NotificationsApi | None = None
     membership: MembershipService | None = None
     disk: DiskService | None = None
+    shared_values: SharedValueService | None = None

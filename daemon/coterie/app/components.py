@@ -13,6 +13,8 @@ from coterie.app.init_and_join import MembershipRecord
 from coterie.app.peer_settings import build_engine_settings, build_replica_settings, resolve_retention_days
 from coterie.app.pending_join import store_invitation_contacts
 from coterie.app.snapshot_file import SnapshotFile
+from coterie.cluster.secrets.job_values import JobValueResolver
+from coterie.cluster.secrets.shared_store import SharedStore
 from coterie.cluster.triggers.launcher import WorkflowLauncher
 from coterie.cluster.views import IsolationView
 from coterie.engine.service.prometheus import EngineMetrics
@@ -92,6 +94,7 @@ def build_components(
     )
     logs = FileLogs(settings.data_dir / "logs", settings.log_bytes_max, unix_ms)
     launcher, peer_settings = WorkflowLauncher(blobs, key), PeerSettings(inbox_max=settings.inbox_max, keep_days=days)
+    runner.resolve_shared_values = JobValueResolver(SharedStore(replica, key), replica).resolve
     checks = SubprocessVerifier()
     peer = Peer(replica, store, runner, blobs, logs, launcher, unix_ms, peer_settings, checks, unfinished)
     executions, tracing = _build_executions(settings, blobs, peer)

@@ -17,6 +17,8 @@ from coterie.cluster.members.older_releases import OldReleaseTracker
 from coterie.cluster.members.secret_resealer import SecretResealer
 from coterie.cluster.overview.overview import OverviewService
 from coterie.cluster.runs.submission import Submitter
+from coterie.cluster.secrets.shared_service import SharedValueService
+from coterie.cluster.secrets.shared_store import SharedStore
 from coterie.cluster.secrets.value_store import ValueStores
 from coterie.cluster.shared_blobs import SharedBlobs
 from coterie.cluster.singleton_tasks import ClusterSingletonTasks
@@ -91,6 +93,7 @@ def build_services(
     for metrics in (ReachabilityMetrics(network.report), coterie_metrics, DiskMetrics(inventory), queues):
         peer.metrics.register(metrics)
     older_releases = OldReleaseTracker(peer, components.store)
+    shared_store = SharedStore(peer.replica, key)
     services = ApiServices(
         executions=components.executions,
         triggers=TriggerServices(registered, repositories, discovery),
@@ -104,6 +107,7 @@ def build_services(
         membership=MembershipService(peer, components.blobs, key, settings.data_dir, daemon.invite, older_releases),
         notifications=notifications,
         dashboard=dashboard,
+        shared_values=SharedValueService(peer, shared_store, daemon.values, unix_ms),
     )
     port = _build_metrics_port(settings, daemon)
     background_tasks: list[BackgroundTask] = [
@@ -114,6 +118,7 @@ def build_services(
         partial(components.quotas.report_changes, peer.deliver, peer.replica.members.get_name),
         older_releases.run,
         SecretResealer(peer, components.blobs, key).run,
+        partial(shared_store.reseal_forever, peer),
         repositories.run,
         discovery.run,
         queues.run,
@@ -243,7 +248,7 @@ def _build_service(
         blob_fetcher=blob_fetcher,
         values=secret_store,
         submitter=Submitter(
-            components.peer.replica, components.blobs, secret_store, actions, settings.data_dir / "called"
+            components.peer.replica, components.blobs, secret_store, actions, settings.data_dir / "called", key
         ),
         stopping=stopping,
         started_at=trio.current_time(),

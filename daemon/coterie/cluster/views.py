@@ -362,9 +362,10 @@ class InviteView:
 
 @dataclass(frozen=True, slots=True)
 class ValueView:
-    """A secret or variable that is stored on this machine. The `value` of a secret is null.
+    """A secret or variable. Unless it `is_shared`, it is stored only on this machine.
 
-    An empty `environment` means all jobs, and an empty `repository` means all repositories.
+    The `value` of a secret is null. An empty `environment` means all jobs, and an empty `repository` means all
+    repositories.
     """
 
     name: str
@@ -372,11 +373,12 @@ class ValueView:
     updated_at: str
     value: str | None
     repository: str = ""
+    is_shared: bool = False
 
 
 @dataclass(frozen=True, slots=True)
 class ValuesView:
-    """The secrets or the variables that are stored on this machine."""
+    """The secrets or the variables that are stored on this machine or shared."""
 
     values: tuple[ValueView, ...]
     schema: Literal["coterie.values/1"] = "coterie.values/1"
@@ -395,12 +397,13 @@ class EnvironmentView:
     branches: tuple[str, ...]
     tags: tuple[str, ...]
     approvers: tuple[str, ...]
+    is_shared: bool = False
     schema: Literal["coterie.environment/1"] = "coterie.environment/1"
 
 
 @dataclass(frozen=True, slots=True)
 class EnvironmentsView:
-    """The environments that have protection rules on this machine."""
+    """The environments that have protection rules, on this machine or shared."""
 
     environments: tuple[EnvironmentView, ...]
     schema: Literal["coterie.environments/1"] = "coterie.environments/1"

@@ -584,6 +584,7 @@ class ValueDocument(TypedDict):
     updated_at: str
     value: str | None
     repository: NotRequired[str]
+    is_shared: NotRequired[bool]
 
 
 class ValuesDocument(TypedDict):
@@ -597,6 +598,7 @@ class EnvironmentDocument(TypedDict):
     branches: list[str]
     tags: list[str]
     approvers: list[str]
+    is_shared: NotRequired[bool]
     schema: Literal["coterie.environment/1"]
 
 

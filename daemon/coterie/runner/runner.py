@@ -33,8 +33,11 @@ from coterie_protocols.scheduling.task_facts import get_job_tags
 from coterie_protocols.stimuli import TaskResult
 from coterie_protocols.workflow.calls import get_declared_outputs
 from coterie_protocols.workflow.deferred_jobs import expand_job
-from coterie_protocols.workflow.model import Expr, PlannedJob
+from coterie_protocols.workflow.model import Expr, PlannedJob, Submission
+from coterie_protocols.workflow.secret_usage import ScopedValues
 from coterie_protocols.workflow.task_specs import build_task_spec, format_placeholder_id
+
+SharedValueResolver = Callable[[StartTask, Submission, ScopedValues], tuple[Submission, ScopedValues]]
 
 
 class LocalRunner:
@@ -54,6 +57,8 @@ class LocalRunner:
         self._jobs = JobRunner(work_dir, settings)
         self._wall_ms = wall_ms
         self._key = key
+        self.resolve_shared_values: SharedValueResolver = lambda _, submission, secrets: (submission, secrets)
+        """Applies the shared secrets and environment rules. The daemon sets it once its replica exists."""
         self._running: dict[Cid, WorkflowRun] = {}
 
     def ready(self) -> AbstractAsyncContextManager[Isolation]:
@@ -93,7 +98,7 @@ class LocalRunner:
         started_ms = self._wall_ms()
         try:
             plan = self._plans.read(task.plan)
-            workflow = WorkflowInstance(plan.submission, self._load_values(task, plan))
+            workflow = self._load_workflow(task, plan)
         except BadMessage as error:
             result = TaskResult("failure", reason=f"cannot read the plan: {error}")
         else:
@@ -108,15 +113,17 @@ class LocalRunner:
             result = replace(result, steps=self._store_records(observer.records, log))
         return replace(result, started_ms=started_ms, ended_ms=self._wall_ms())
 
-    def _load_values(self, task: StartTask, plan: CachedPlan) -> RunValues:
-        """Check the policy and return the task's secrets and variables.
+    def _load_workflow(self, task: StartTask, plan: CachedPlan) -> WorkflowInstance:
+        """Check the policy and return the workflow with the task's secrets and variables.
 
         A gate task, which represents a job that is waiting for approval, skips the policy check and gets no secrets.
         """
         if task.gate:
-            return RunValues(variables=plan.submission.variables)
+            return WorkflowInstance(plan.submission, RunValues(variables=plan.submission.variables))
         self._enforce_policy(task, plan)
-        return decrypt_run_values(plan.submission, task.submitter, self._key)
+        values = decrypt_run_values(plan.submission, task.submitter, self._key)
+        submission, secrets = self.resolve_shared_values(task, plan.submission, values.secrets)
+        return WorkflowInstance(submission, replace(values, secrets=secrets))
 
     def _enforce_policy(self, task: StartTask, plan: CachedPlan) -> None:
         """Check the policy against the plan, and raise DeniedByPolicy if the policy denies the task.

@@ -19,6 +19,10 @@ NAMES_TOPIC: Final = "names"
 """The topic under which each member publishes its name, keyed by its own peer id."""
 VERSIONS_TOPIC: Final = "versions"
 """The topic under which each member publishes its protocol version after an upgrade, keyed by its own peer id."""
+SHARED_TOPIC_PREFIX: Final = "shared/"
+"""The topics of shared secrets, variables and environment rules, which only admins may write."""
+RESEALED_TOPIC_PREFIX: Final = "resealed/"
+"""The topics of re-encrypted copies of shared secrets, which the members that can decrypt them may write."""
 
 
 def is_name_note(op: Op) -> bool:
@@ -80,6 +84,8 @@ def _is_authorized(header: Header, topic: str, key: str, authority: Authority) -
     """Return whether the author was allowed to write this note."""
     if topic in (NAMES_TOPIC, VERSIONS_TOPIC):
         return key == header.author and not authority.is_after_removal(header)
-    if topic.startswith(REPOSITORY_TOPIC_PREFIX):
+    if topic.startswith(SHARED_TOPIC_PREFIX):
+        return authority.had_role(header, "admin") and authority.had_role(header, "submit")
+    if topic.startswith((REPOSITORY_TOPIC_PREFIX, RESEALED_TOPIC_PREFIX)):
         return is_authorized_poller(header, authority)
     return authority.had_role(header, "submit")

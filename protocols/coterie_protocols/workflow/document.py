@@ -104,6 +104,11 @@ def parse_submission_untrusted(value: object) -> Submission:
         variables=fields.mapping("variables", ENTRIES_MAX, _parse_variables),
         secrets=fields.text("secrets", SEALED_CHARS_MAX),
         environments=fields.string_map("environments", ENTRIES_MAX, TEXT_CHARS_MAX),
+        shared_secrets=fields.mapping(
+            "shared_secrets",
+            ENTRIES_MAX,
+            lambda names: Fields({"names": names}, "secrets").strings("names", ENTRIES_MAX),
+        ),
     )
 
 

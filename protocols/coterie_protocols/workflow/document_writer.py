@@ -31,6 +31,7 @@ TRIGGER_FILTERS: Final = (
 
 
 def serialize_submission(submission: Submission) -> JsonObject:
+    shared_secrets: JsonObject = {environment: list(names) for environment, names in submission.shared_secrets.items()}
     return {
         "plan": _serialize_plan(submission.plan),
         "event": submission.event,
@@ -41,6 +42,7 @@ def serialize_submission(submission: Submission) -> JsonObject:
         "variables": {environment: dict(variables) for environment, variables in submission.variables.items()},
         "secrets": submission.secrets,
         **({"environments": dict(submission.environments)} if submission.environments else {}),
+        **({"shared_secrets": shared_secrets} if shared_secrets else {}),
     }
 
 

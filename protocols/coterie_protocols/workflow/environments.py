@@ -7,6 +7,7 @@ from collections.abc import Iterable, Mapping
 from dataclasses import dataclass, field, replace
 from typing import Final, cast
 
+from coterie_protocols.clock.provenance import read_provenance
 from coterie_protocols.errors import BadMessage, InvalidWorkflow, UserError
 from coterie_protocols.fields import Fields
 from coterie_protocols.names import PeerId
@@ -102,6 +103,10 @@ class EnvironmentAccess:
     denied: Mapping[str, str] = field(default_factory=dict[str, str])
     approvers: Mapping[str, tuple[PeerId, ...]] = field(default_factory=dict[str, tuple[PeerId, ...]])
 
+    def allows_secrets(self, environment: str) -> bool:
+        """Return whether the run can read the secrets of an environment."""
+        return not self.from_fork and environment not in self.denied
+
     def filter_secrets(self, values: ScopedValues) -> ScopedValues:
         """Return the secrets that the run can read. A run from a fork gets none."""
         return {} if self.from_fork else self._drop_denied(values)
@@ -132,11 +137,16 @@ class EnvironmentAccess:
 
 
 def evaluate_access(
-    rules: Rules, event: str, payload: Mapping[str, object], git: Mapping[str, str]
+    rules: Rules,
+    event: str,
+    payload: Mapping[str, object],
+    git: Mapping[str, str],
+    withheld: Mapping[str, str] | None = None,
 ) -> EnvironmentAccess:
-    """Evaluate the environment rules for a run."""
-    from_fork, ref = is_from_fork(event, payload), _get_effective_ref(event, git)
-    denied: dict[str, str] = {}
+    """Evaluate the environment rules for a run. `withheld` has the reasons for environments that are denied anyway."""
+    provenance, ref = read_provenance(git), _get_effective_ref(event, git)
+    from_fork = is_from_fork(event, payload) or (event in FORK_EVENTS and provenance is not None and provenance.is_fork)
+    denied = dict(withheld or {})
     for name, rule in rules.items():
         if from_fork:
             denied[name] = f"the environment {name} is not available to pull requests from forks"

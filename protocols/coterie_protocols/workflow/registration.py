@@ -22,6 +22,9 @@ ENVIRONMENTS_MAX: Final = 256
 VARIABLES_MAX: Final = 1_000
 RETRIES_MAX: Final = 100
 PRIORITY_MAX: Final = 1_000.0
+PRECEDENCE_ENTRIES_MAX: Final = 100_000
+PASSED_EXPLICITLY: Final = "explicit"
+BOUND_TO_REPOSITORY: Final = "repository"
 
 
 @dataclass(frozen=True, slots=True)
@@ -31,6 +34,10 @@ class RegisteredWorkflow:
     `files`, `variables` and `secrets` have the same meaning as in `model.Submission`. `git` is the metadata of the
     source tree, and `inputs` apply to `workflow_dispatch` runs. `environments` holds the rules of the environments that
     its jobs can use.
+
+    `precedence` marks the values that shared values do not simply replace, by the key from `build_precedence_key`. A
+    value that was PASSED_EXPLICITLY is never replaced. One that is BOUND_TO_REPOSITORY is replaced only by a value that
+    is shared for that repository.
     """
 
     file: str
@@ -45,6 +52,12 @@ class RegisteredWorkflow:
     care: ExecutionGuarantee = "normal"
     retries: int = 0
     environments: Rules = field(default_factory=dict[str, EnvironmentRules])
+    precedence: Mapping[str, str] = field(default_factory=dict[str, str])
+
+
+def build_precedence_key(kind: str, name: str) -> str:
+    """Return the key in `precedence` for a value. `kind` is `secret` or `variable`."""
+    return f"{kind}/{name.upper()}"
 
 
 def encode_registration(workflow: RegisteredWorkflow) -> bytes:
@@ -66,6 +79,7 @@ def encode_registration(workflow: RegisteredWorkflow) -> bytes:
         "care": workflow.care,
         "retries": workflow.retries,
         **({"environments": serialize_rules(workflow.environments)} if workflow.environments else {}),
+        **({"precedence": dict(workflow.precedence)} if workflow.precedence else {}),
     }
     try:
         data = json.dumps(value, sort_keys=True, ensure_ascii=False, allow_nan=False, separators=(",", ":")).encode()
@@ -104,6 +118,7 @@ def decode_registration_untrusted(data: bytes) -> RegisteredWorkflow:
         care=cast(ExecutionGuarantee, fields.choice("care", EXECUTION_GUARANTEES)),
         retries=fields.integer("retries", 0, RETRIES_MAX),
         environments=fields.mapping("environments", ENVIRONMENTS_MAX, parse_rules_untrusted),
+        precedence=fields.string_map("precedence", PRECEDENCE_ENTRIES_MAX, TEXT_CHARS_MAX),
     )
 
 

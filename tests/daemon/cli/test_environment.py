@@ -19,7 +19,7 @@ def test_rules_are_set_shown_and_removed(cli: Cli, fake_daemon: FakeDaemon) -> N
     assert (result.code, fake_daemon.environments.entries["", "prod"].branches) == (0, ("main", "v*"))
     assert "allows the branches main, v*" in result.err
     assert "require approval from beta" in result.err
-    assert cli("environment", "list").lines[1].split() == ["prod", "main,", "v*", "(none)", "beta", "(all)"]
+    assert cli("environment", "list").lines[1].split() == ["prod", "main,", "v*", "(none)", "beta", "(all)", "local"]
     assert cli("environment", "list", "--json").json()["environments"][0]["approvers"] == [OTHER]
     assert cli("environment", "remove", "prod").code == 0
     assert cli("environment", "remove", "prod").code == 5

@@ -169,6 +169,8 @@ FILE_COMMANDS = {
     "policy check": "ci.yml",
     "act": "push --list",
 }
+SHARE_COMMANDS = frozenset({"secret share", "variable share", "environment share"})
+"""Commands that print their result with the same function as the corresponding `set` command."""
 LOCAL_COMMANDS = frozenset(
     (
         *("backup", "restore", "completion", "config", "doctor", "init", "join", "up", "down", "workflow schema"),
@@ -272,7 +274,9 @@ def assert_no_codes(result: CliResult) -> None:
 
 
 def test_every_command_is_covered() -> None:
-    assert {*DAEMON_COMMANDS, *EXECUTION_COMMANDS, *FILE_COMMANDS, *LOCAL_COMMANDS} == set(iter_commands(coterie))
+    assert {*DAEMON_COMMANDS, *EXECUTION_COMMANDS, *FILE_COMMANDS, *LOCAL_COMMANDS} == set(
+        iter_commands(coterie)
+    ) - SHARE_COMMANDS
 
 
 @pytest.mark.usefixtures("terminal")

@@ -70,9 +70,9 @@ def create_app(daemon: Daemon, services: ApiServices, uploads: Uploads, version:
     app.include_router(_build_query_router(daemon))
     app.include_router(_build_action_router(daemon, uploads))
     app.include_router(_build_stream_router(daemon))
-    app.include_router(build_value_router(daemon, "secrets"))
-    app.include_router(build_value_router(daemon, "variables"))
-    app.include_router(build_environment_router(daemon))
+    app.include_router(build_value_router(daemon, services.shared_values, "secrets"))
+    app.include_router(build_value_router(daemon, services.shared_values, "variables"))
+    app.include_router(build_environment_router(daemon, services.shared_values))
     report = None if services.network_reporter is None else services.network_reporter.report
     app.include_router(build_check_router(HealthChecks(daemon, report, services.triggers, services.notifications)))
     if services.executions is not None:

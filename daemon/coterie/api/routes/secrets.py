@@ -1,4 +1,8 @@
-"""The routes for secrets, variables and environment protection rules."""
+"""The routes for secrets, variables and environment protection rules.
+
+Each is either stored on this machine or shared with the coterie. A request that does not say which kind it means
+changes the shared value if there is one or if its repository was added, and this machine's value otherwise.
+"""
 
 from typing import Literal
 
@@ -8,54 +12,106 @@ from starlette.responses import Response
 from coterie.api.bodies import EnvironmentBody, ValueBody
 from coterie.api.responses import build_json_response, describe_response, mark_used
 from coterie.cluster.interface import Daemon
+from coterie.cluster.secrets.shared_service import SharedValueService
+from coterie.cluster.secrets.value_file import ValueKind
 from coterie.cluster.views import EnvironmentsView, EnvironmentView, ValuesView, ValueView
+from coterie_protocols.errors import UserError
+from coterie_protocols.workflow.shared_values import SharedKind
 
 
-def build_value_router(daemon: Daemon, kind: Literal["secrets", "variables"]) -> APIRouter:
-    """Create the routes that list, set and remove secrets or variables. Secret values are write-only."""
-    router = APIRouter(prefix=f"/v1/{kind}", tags=[kind])
+def build_value_router(
+    daemon: Daemon, sharing: SharedValueService | None, plural: Literal["secrets", "variables"]
+) -> APIRouter:
+    """Create the routes that list, set, share and remove secrets or variables. Secret values are write-only."""
+    router = APIRouter(prefix=f"/v1/{plural}", tags=[plural])
+    kind: ValueKind = "secret" if plural == "secrets" else "variable"
 
     async def list_() -> Response:
-        """List the secrets or variables that are stored on this machine, by environment and name."""
-        return build_json_response(ValuesView(daemon.get_value_store(kind).list()))
+        """List the secrets or variables that are stored on this machine, followed by the shared ones."""
+        shared = sharing.list_values(kind) if sharing else ()
+        return build_json_response(ValuesView((*daemon.get_value_store(plural).list(), *shared)))
 
     async def set_(name: str, body: ValueBody) -> Response:
         """Add or replace a secret or variable. Responds once the change is durable."""
-        return build_json_response(
-            daemon.get_value_store(kind).set(name, body.environment, body.value, body.repository)
-        )
+        scope = body.repository, body.environment, name
+        if _selects_shared(sharing, body.shared, kind, *scope, is_new=True):
+            return build_json_response(await _require(sharing).set_value(kind, *scope, body.value))
+        local = daemon.get_value_store(plural)
+        return build_json_response(local.set(name, body.environment, body.value, body.repository))
 
-    async def remove(name: str, environment: str = "", repository: str = "") -> Response:
+    async def share(name: str, environment: str = "", repository: str = "") -> Response:
+        """Turn a secret or variable that is stored on this machine into a shared one."""
+        return build_json_response(await _require(sharing).share_value(kind, repository, environment, name))
+
+    async def remove(name: str, environment: str = "", repository: str = "", shared: bool | None = None) -> Response:
         """Delete a secret or variable, and list the remaining ones."""
-        daemon.get_value_store(kind).remove(name, environment, repository)
-        return build_json_response(ValuesView(daemon.get_value_store(kind).list()))
+        if _selects_shared(sharing, shared, kind, repository, environment, name):
+            await _require(sharing).remove(kind, repository, environment, name)
+        else:
+            daemon.get_value_store(plural).remove(name, environment, repository)
+        return await list_()
 
-    router.add_api_route("", list_, methods=["GET"], name=f"list {kind}", **describe_response(ValuesView))
-    router.add_api_route("/{name}", set_, methods=["PUT"], name=f"set {kind}", **describe_response(ValueView))
-    router.add_api_route("/{name}", remove, methods=["DELETE"], name=f"remove {kind}", **describe_response(ValuesView))
+    value, values = describe_response(ValueView), describe_response(ValuesView)
+    router.add_api_route("", list_, methods=["GET"], name=f"list {plural}", **values)
+    router.add_api_route("/{name}", set_, methods=["PUT"], name=f"set {plural}", **value)
+    router.add_api_route("/{name}/share", share, methods=["POST"], name=f"share {plural}", **value)
+    router.add_api_route("/{name}", remove, methods=["DELETE"], name=f"remove {plural}", **values)
     return router
 
 
-def build_environment_router(daemon: Daemon) -> APIRouter:
+def build_environment_router(daemon: Daemon, sharing: SharedValueService | None) -> APIRouter:
     """Create the routes under /v1/environments."""
     router = APIRouter()
 
     @router.get("/v1/environments", **describe_response(EnvironmentsView))
     async def environments() -> Response:
-        """List the environments that have protection rules on this machine."""
-        return build_json_response(EnvironmentsView(daemon.environments.list()))
+        """List the environments that have protection rules on this machine, followed by those with shared rules."""
+        shared = sharing.list_environments() if sharing else ()
+        return build_json_response(EnvironmentsView((*daemon.environments.list(), *shared)))
 
     @router.put("/v1/environments/{name}", **describe_response(EnvironmentView))
     async def set_environment(name: str, body: EnvironmentBody) -> Response:
         """Replace the rules of an environment. Responds once the change is durable."""
         environment = EnvironmentView(name, body.repository, body.branches, body.tags, body.approvers)
+        if _selects_shared(sharing, body.shared, "environment", body.repository, name, is_new=True):
+            return build_json_response(await _require(sharing).set_environment(environment))
         return build_json_response(daemon.environments.set(environment))
 
-    @router.delete("/v1/environments/{name}", **describe_response(EnvironmentsView))
-    async def remove_environment(name: str, repository: str = "") -> Response:
-        """Delete the rules of an environment, and list the remaining environments."""
-        daemon.environments.remove(name, repository)
-        return build_json_response(EnvironmentsView(daemon.environments.list()))
+    @router.post("/v1/environments/{name}/share", **describe_response(EnvironmentView))
+    async def share_environment(name: str, repository: str = "") -> Response:
+        """Turn the rules that are stored on this machine into shared ones."""
+        return build_json_response(await _require(sharing).share_environment(repository, name))
 
-    mark_used(environments, set_environment, remove_environment)
+    @router.delete("/v1/environments/{name}", **describe_response(EnvironmentsView))
+    async def remove_environment(name: str, repository: str = "", shared: bool | None = None) -> Response:
+        """Delete the rules of an environment, and list the remaining environments."""
+        if _selects_shared(sharing, shared, "environment", repository, name):
+            await _require(sharing).remove("environment", repository, name)
+        else:
+            daemon.environments.remove(name, repository)
+        return await environments()
+
+    mark_used(environments, set_environment, share_environment, remove_environment)
     return router
+
+
+def _selects_shared(
+    sharing: SharedValueService | None,
+    requested: bool | None,
+    kind: SharedKind,
+    repository: str,
+    environment: str,
+    name: str = "",
+    *,
+    is_new: bool = False,
+) -> bool:
+    """Return whether a request applies to the shared value. `is_new` means that the request may create the value."""
+    if requested is not None or sharing is None:
+        return bool(requested)
+    return sharing.has(kind, repository, environment, name) or (is_new and sharing.is_shared_by_default(repository))
+
+
+def _require(sharing: SharedValueService | None) -> SharedValueService:
+    if sharing is None:
+        raise UserError("this daemon does not support shared values", "omit --shared")
+    return sharing

@@ -1,10 +1,12 @@
 """`coterie environment`: protection rules for deployment environments."""
 
+import shlex
 import sys
 from pathlib import Path
 
 import click
 
+from coterie.cli.cluster.secrets import format_scope_options, format_sharing, sharing_option, warn_about_registrations
 from coterie.cli.lazy import CommandGroup
 from coterie.cli.options import (
     AdvisedCommand,
@@ -16,6 +18,7 @@ from coterie.cli.options import (
 )
 from coterie.cli.render.formatting import map_peer_names, shorten_peer_id
 from coterie.cli.render.output import colorize, print_json, print_message, print_table
+from coterie.client.calls.client import Client
 from coterie.formats.documents import EnvironmentDocument
 
 
@@ -23,8 +26,8 @@ from coterie.formats.documents import EnvironmentDocument
 def environment() -> None:
     """Manage branch and approval rules for deployment environments.
 
-    The rules apply to runs submitted from this machine, manually or by a push to a watched repository. Any run can use
-    an environment that has no rules.
+    Shared rules apply to all runs in the coterie. Local rules apply to the runs that this machine starts. Any run can
+    use an environment that has no rules.
     """
 
 
@@ -39,6 +42,7 @@ Example:   coterie environment set production --branch main --tag 'v*'
 )
 @daemon_options
 @repository_option
+@sharing_option
 @click.option("--branch", "branches", multiple=True, metavar="PATTERN", help="Allow matching branches (repeatable).")
 @click.option("--tag", "tags", multiple=True, metavar="PATTERN", help="Allow matching tags (repeatable).")
 @click.option(
@@ -53,6 +57,7 @@ def set_(
     socket: Path | None,
     as_json: bool,
     repository: str | None,
+    shared: bool | None,
     branches: tuple[str, ...],
     tags: tuple[str, ...],
     approvers: tuple[str, ...],
@@ -70,20 +75,37 @@ def set_(
         "tags": tags,
         "approvers": approvers,
     }
-    document = client.set_environment(name, rules)
+    document = client.set_environment(name, rules if shared is None else {**rules, "shared": shared})
+    _report_rules(client, document, as_json)
+
+
+@environment.command("share", epilog="Example:  coterie environment share production")
+@daemon_options
+@repository_option
+@text_argument("name")
+def share(socket: Path | None, as_json: bool, repository: str | None, name: str) -> None:
+    """Share the local rules of the environment NAME, so that they apply to all runs in the coterie."""
+    client = get_client(socket)
+    _report_rules(client, client.share_environment(name, parse_repository_option(repository)), as_json)
+
+
+def _report_rules(client: Client, document: EnvironmentDocument, as_json: bool) -> None:
     if as_json:
         print_json(document)
         return
-    members = client.members()
-    local_peer = members["members"][0]["peer"]
-    refs, approver_names = _format_refs(document), _format_approvers(document, map_peer_names(members))
+    refs, approver_names = _format_refs(document), _format_approvers(document, map_peer_names(client.members()))
     scope = f" of {document['repository']}" if document["repository"] else ""
     print_message(f"{colorize('✓', 'green', sys.stderr)} environment {document['name']}{scope} allows {refs}")
     if approver_names:
         print_message(f"  its jobs require approval from {approver_names}")
-    if any(registration["registered_by"] == local_peer for registration in client.registrations()["registrations"]):
-        print_message("  registered workflows still use the previous rules; to update them:")
-        print_message("  coterie repository watch DIRECTORY, or coterie workflow register FILE")
+    if document.get("is_shared"):
+        print_message("  shared: the rules apply to all runs, on any machine")
+        return
+    command = (
+        f"coterie environment share {shlex.quote(document['name'])}{format_scope_options('', document['repository'])}"
+    )
+    print_message(f"  local: the rules apply only to runs that this machine starts; to share them: {command}")
+    warn_about_registrations(client)
 
 
 def _format_refs(environment: EnvironmentDocument) -> str:
@@ -103,7 +125,7 @@ def _format_approvers(environment: EnvironmentDocument, names: dict[str, str]) -
 @environment.command("list", epilog="Example:  coterie environment list")
 @daemon_options
 def list_(socket: Path | None, as_json: bool) -> None:
-    """List the environments that have rules on this machine."""
+    """List the environments that have local or shared rules."""
     client = get_client(socket)
     document = client.environments()
     if as_json:
@@ -120,19 +142,21 @@ def list_(socket: Path | None, as_json: bool) -> None:
             ", ".join(rules["tags"]) or ("(none)" if rules["branches"] else "(all)"),
             _format_approvers(rules, names) or "(none)",
             rules["repository"] or "(all)",
+            format_sharing(rules),
         ]
         for rules in document["environments"]
     ]
-    print_table(["environment", "branches", "tags", "approvers", "repository"], rows)
+    print_table(["environment", "branches", "tags", "approvers", "repository", "kind"], rows)
 
 
 @environment.command("remove", epilog="Example:  coterie environment remove production")
 @daemon_options
 @repository_option
+@sharing_option
 @text_argument("name")
-def remove(socket: Path | None, as_json: bool, repository: str | None, name: str) -> None:
+def remove(socket: Path | None, as_json: bool, repository: str | None, shared: bool | None, name: str) -> None:
     """Remove the rules of the environment NAME, so that any branch can use it. Its secrets are kept."""
-    document = get_client(socket).remove_environment(name, parse_repository_option(repository))
+    document = get_client(socket).remove_environment(name, parse_repository_option(repository), shared)
     if as_json:
         print_json(document)
     else:

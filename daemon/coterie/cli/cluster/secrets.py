@@ -1,4 +1,4 @@
-"""`coterie secret` and `coterie variable`: manage the secrets and variables stored on this machine."""
+"""`coterie secret` and `coterie variable`: manage this machine's own values and the shared ones."""
 
 import shlex
 import sys
@@ -38,7 +38,14 @@ SECRET_ARGUMENT_ERROR = (
 environment_option = click.option(
     "--environment", "-e", default="", metavar="ENV", help="Apply only to jobs that use this environment."
 )
+sharing_option = click.option(
+    "--shared/--local",
+    default=None,
+    help="Apply to the whole coterie, or only to runs that this machine starts  "
+    "[default: shared for an added repository or if already shared]",
+)
 VALUE_CHARS_SHOWN = 60
+REGISTRATIONS_SHOWN_MAX = 5
 
 
 @click.group("secret", cls=CommandGroup)
@@ -68,12 +75,19 @@ Example:   coterie secret set TOKEN                              prompts for the
 @daemon_options
 @environment_option
 @repository_option
+@sharing_option
 @click.option(
     "--file", type=click.Path(path_type=Path), metavar="FILE", help="Read the value from FILE; use - for stdin."
 )
 @text_argument("name")
 def set_secret(
-    socket: Path | None, as_json: bool, environment: str, repository: str | None, file: Path | None, name: str
+    socket: Path | None,
+    as_json: bool,
+    environment: str,
+    repository: str | None,
+    shared: bool | None,
+    file: Path | None,
+    name: str,
 ) -> None:
     """Set the secret NAME from a file, stdin or a hidden prompt."""
     if "=" in name:
@@ -83,7 +97,7 @@ def set_secret(
         from coterie.source.git.repository_names import normalize_repository_name
 
         normalize_repository_name(scope[1])
-    _set_value("secret", socket, as_json, scope, name, _read_value(validate_name(name), file))
+    _set_value("secret", socket, as_json, scope, shared, name, _read_value(validate_name(name), file))
 
 
 @variable.command(
@@ -101,6 +115,7 @@ def set_secret(
 @click.option(
     "--file", type=click.Path(path_type=Path), metavar="FILE", help="Read the value from FILE; use - for stdin."
 )
+@sharing_option
 @text_argument("name")
 @click.argument("value", required=False)
 def set_variable(
@@ -108,6 +123,7 @@ def set_variable(
     as_json: bool,
     environment: str,
     repository: str | None,
+    shared: bool | None,
     file: Path | None,
     name: str,
     value: str | None,
@@ -119,20 +135,69 @@ def set_variable(
         raise UserError("VALUE and --file cannot be used together", "pass only one of them")
     scope = environment, parse_repository_option(repository)
     _set_value(
-        "variable", socket, as_json, scope, name, _read_value(validate_name(name), file) if value is None else value
+        "variable",
+        socket,
+        as_json,
+        scope,
+        shared,
+        name,
+        _read_value(validate_name(name), file) if value is None else value,
     )
 
 
-def _set_value(kind: Kind, socket: Path | None, as_json: bool, scope: tuple[str, str], name: str, value: str) -> None:
+def _set_value(
+    kind: Kind, socket: Path | None, as_json: bool, scope: tuple[str, str], shared: bool | None, name: str, value: str
+) -> None:
     environment, repository = scope
     client = get_client(socket)
-    document = client.set_value(kind, name, environment, value, repository)
+    document = client.set_value(kind, name, environment, value, repository, shared)
+    _report_value(client, kind, document, as_json)
+
+
+def _report_value(client: Client, kind: Kind, document: ValueDocument, as_json: bool) -> None:
     if as_json:
         print_json(document)
         return
     print_message(f"{colorize('✓', 'green', sys.stderr)} {kind} {document['name']}{_format_scope(document)} is set")
+    if document.get("is_shared"):
+        print_message("  shared: every run that starts from now on uses it, on any machine")
+    else:
+        options = format_scope_options(document["environment"], document.get("repository", ""))
+        print_message(
+            "  local: only runs that this machine starts use it; to share it: "
+            f"coterie {kind} share {document['name']}{options}"
+        )
+        warn_about_registrations(client)
     if kind == "secret":
         _warn_repository_access(client, document)
+
+
+def format_scope_options(environment: str, repository: str) -> str:
+    """Return the options that select a scope, each preceded by a space."""
+    options = (("environment", environment), ("repository", repository))
+    return "".join(f" --{option} {shlex.quote(value)}" for option, value in options if value)
+
+
+def format_sharing(entry: ValueDocument | EnvironmentDocument) -> str:
+    return "shared" if entry.get("is_shared") else "local"
+
+
+def warn_about_registrations(client: Client) -> None:
+    """Name the workflows that this machine registered, which hold a copy of its local values and rules."""
+    local_peer = client.members()["members"][0]["peer"]
+    try:
+        registrations = client.registrations()["registrations"]
+    except RequestRejected as error:
+        if error.problem.get("status") != HTTP_NOT_FOUND:
+            raise
+        return
+    names = [registration["name"] for registration in registrations if registration["registered_by"] == local_peer]
+    if names:
+        listed = ", ".join(names[:REGISTRATIONS_SHOWN_MAX]) + (", …" if len(names) > REGISTRATIONS_SHOWN_MAX else "")
+        print_message(f"  registered workflows hold a copy of the previous local values and rules: {listed}")
+        print_message(
+            "  those of a repository are updated at its next poll; for others: coterie workflow register FILE"
+        )
 
 
 def _warn_repository_access(client: Client, secret: ValueDocument) -> None:
@@ -143,7 +208,7 @@ def _warn_repository_access(client: Client, secret: ValueDocument) -> None:
         return
     for existing in client.list_values("secret")["values"]:
         if existing["name"] == secret["name"] and not existing["repository"]:
-            option = f" --environment {shlex.quote(existing['environment'])}" if existing["environment"] else ""
+            option = format_scope_options(existing["environment"], "")
             print_message(
                 "  other repositories can still read an older value; to remove it: coterie secret remove "
                 f"{existing['name']}{option}"
@@ -154,10 +219,13 @@ def _warn_branch_access(client: Client, secret: ValueDocument) -> None:
     """Warn if the secret belongs to an environment that has no rules."""
     environment = secret["environment"]
     protected_repositories = [
-        rules["repository"] for rules in list_protected_environments(client) if rules["name"] == environment
+        rules["repository"]
+        for rules in list_protected_environments(client)
+        if rules["name"] == environment and (rules.get("is_shared") or not secret.get("is_shared"))
     ]
     if environment and not {"", secret.get("repository", "")}.intersection(protected_repositories):
         command = f"coterie environment set {shlex.quote(environment)} --branch main"
+        command += " --shared" if secret.get("is_shared") else ""
         print_message(f"  jobs of any branch can read it; to restrict it: {command}")
 
 
@@ -172,7 +240,7 @@ def _read_value(name: str, file: Path | None) -> str:
         else:
             with file.open("rb") as stream:
                 data = stream.read(VALUE_BYTES_MAX + 3)
-        return data.decode().removesuffix("\n").removesuffix("\r")
+        return data.decode("utf-8-sig").removesuffix("\n").removesuffix("\r")
     except OSError as error:
         raise UserError(
             f"cannot read {file}: {error.strerror}", "pass a readable file that contains the value"
@@ -184,13 +252,50 @@ def _read_value(name: str, file: Path | None) -> str:
 
 
 def _remove_value(
-    kind: Kind, socket: Path | None, as_json: bool, environment: str, repository: str | None, name: str
+    kind: Kind,
+    socket: Path | None,
+    as_json: bool,
+    environment: str,
+    repository: str | None,
+    shared: bool | None,
+    name: str,
 ) -> None:
-    document = get_client(socket).remove_value(kind, name, environment, parse_repository_option(repository))
+    client = get_client(socket)
+    previous = client.list_values(kind)["values"]
+    document = client.remove_value(kind, name, environment, parse_repository_option(repository), shared)
     if as_json:
         print_json(document)
+        return
+    print_message(f"{colorize('✓', 'green', sys.stderr)} removed {kind} {validate_name(name)}")
+    if any(entry.get("is_shared") and entry not in document["values"] for entry in previous):
+        print_message("  it was shared, so it is removed on all machines")
     else:
-        print_message(f"{colorize('✓', 'green', sys.stderr)} removed {kind} {validate_name(name)}")
+        warn_about_registrations(client)
+
+
+@secret.command("share", epilog="Example:  coterie secret share DEPLOY_KEY --repository github.com/acme/app")
+@daemon_options
+@environment_option
+@repository_option
+@text_argument("name")
+def share_secret(socket: Path | None, as_json: bool, environment: str, repository: str | None, name: str) -> None:
+    """Share the local secret NAME with the coterie. Every member that runs jobs can then decrypt it."""
+    client = get_client(socket)
+    _report_value(
+        client, "secret", client.share_value("secret", name, environment, parse_repository_option(repository)), as_json
+    )
+
+
+@variable.command("share", epilog="Example:  coterie variable share REGION")
+@daemon_options
+@environment_option
+@repository_option
+@text_argument("name")
+def share_variable(socket: Path | None, as_json: bool, environment: str, repository: str | None, name: str) -> None:
+    """Share the local variable NAME with the coterie. Every member can then read it."""
+    client = get_client(socket)
+    document = client.share_value("variable", name, environment, parse_repository_option(repository))
+    _report_value(client, "variable", document, as_json)
 
 
 def _format_scope(value: ValueDocument) -> str:
@@ -202,7 +307,7 @@ def _format_scope(value: ValueDocument) -> str:
 @daemon_options
 @repository_option
 def list_secrets(socket: Path | None, as_json: bool, repository: str | None) -> None:
-    """List the secrets on this machine, without their values."""
+    """List the local and the shared secrets, without their values."""
     list_values("secret", socket, as_json, repository)
 
 
@@ -210,7 +315,7 @@ def list_secrets(socket: Path | None, as_json: bool, repository: str | None) -> 
 @daemon_options
 @repository_option
 def list_variables(socket: Path | None, as_json: bool, repository: str | None) -> None:
-    """List the variables on this machine."""
+    """List the local and the shared variables."""
     list_values("variable", socket, as_json, repository)
 
 
@@ -218,27 +323,33 @@ def list_variables(socket: Path | None, as_json: bool, repository: str | None) -
 @daemon_options
 @environment_option
 @repository_option
+@sharing_option
 @text_argument("name")
-def remove_secret(socket: Path | None, as_json: bool, environment: str, repository: str | None, name: str) -> None:
+def remove_secret(
+    socket: Path | None, as_json: bool, environment: str, repository: str | None, shared: bool | None, name: str
+) -> None:
     """Remove the secret NAME.
 
     Without --repository, removes the secret that applies to all repositories. Runs that are already submitted keep
-    their copy.
+    their copy of a local secret.
     """
-    _remove_value("secret", socket, as_json, environment, repository, name)
+    _remove_value("secret", socket, as_json, environment, repository, shared, name)
 
 
 @variable.command("remove", epilog="Example:  coterie variable remove REGION --environment prod")
 @daemon_options
 @environment_option
 @repository_option
+@sharing_option
 @text_argument("name")
-def remove_variable(socket: Path | None, as_json: bool, environment: str, repository: str | None, name: str) -> None:
+def remove_variable(
+    socket: Path | None, as_json: bool, environment: str, repository: str | None, shared: bool | None, name: str
+) -> None:
     """Remove the variable NAME.
 
     Without --repository, removes the variable that applies to all repositories.
     """
-    _remove_value("variable", socket, as_json, environment, repository, name)
+    _remove_value("variable", socket, as_json, environment, repository, shared, name)
 
 
 def list_values(kind: ValueKind, socket: Path | None, as_json: bool, repository: str | None) -> None:
@@ -267,10 +378,13 @@ def list_values(kind: ValueKind, socket: Path | None, as_json: bool, repository:
             *_format_value_cells(entry),
             format_age(entry["updated_at"]),
             entry.get("repository") or "(all)",
+            format_sharing(entry),
         ]
         for entry in values
     ]
-    print_table(["name", "environment", *(["value"] if kind == "variable" else []), "updated", "repository"], rows)
+    print_table(
+        ["name", "environment", *(["value"] if kind == "variable" else []), "updated", "repository", "kind"], rows
+    )
 
 
 def _format_value_cells(value: ValueDocument) -> list[str]:
@@ -319,7 +433,7 @@ def _build_secret_hints(workflow: str) -> Mapping[str, str]:
 
 
 def list_protected_environments(client: Client) -> list[EnvironmentDocument]:
-    """Return the environments that have rules on this machine."""
+    """Return the environments that have local or shared rules."""
     try:
         return list(client.environments()["environments"])
     except RequestRejected as error:

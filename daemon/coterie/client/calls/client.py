@@ -175,7 +175,7 @@ class Client(ExecutionCalls, TaskCalls):
         return self._post(f"/v1/workflows/{quote_segment(prefix)}/approval", request)
 
     def environments(self) -> EnvironmentsDocument:
-        """Return the environments that have protection rules on this machine."""
+        """Return the environments that have local or shared protection rules."""
         return self._call("GET", "/v1/environments")
 
     def set_environment(self, name: str, rules: Mapping[str, object]) -> EnvironmentDocument:
@@ -183,9 +183,13 @@ class Client(ExecutionCalls, TaskCalls):
         headers = {"Content-Type": "application/json"}
         return self._call("PUT", f"/v1/environments/{quote_segment(name)}", json.dumps(rules).encode(), headers)
 
-    def remove_environment(self, name: str, repository: str) -> EnvironmentsDocument:
+    def share_environment(self, name: str, repository: str) -> EnvironmentDocument:
+        """Turn an environment's local rules into shared ones."""
+        return self._post(f"/v1/environments/{quote_segment(name)}/share?{urlencode({'repository': repository})}", {})
+
+    def remove_environment(self, name: str, repository: str, shared: bool | None = None) -> EnvironmentsDocument:
         """Remove an environment's rules and return the remaining environments."""
-        query = urlencode({"repository": repository})
+        query = urlencode({"repository": repository, **_encode_sharing(shared)})
         return self._call("DELETE", f"/v1/environments/{quote_segment(name)}?{query}")
 
     def invite(self, request: Mapping[str, object]) -> InviteDocument:
@@ -226,20 +230,30 @@ class Client(ExecutionCalls, TaskCalls):
         return self._post("/v1/members/leave", {"reason": reason})
 
     def list_values(self, kind: ValueKind) -> ValuesDocument:
-        """Return the secrets or variables stored on this machine."""
+        """Return the secrets or variables, both local and shared."""
         return self._call("GET", f"/v1/{kind}s")
 
     def set_value(
-        self, kind: ValueKind, name: str, environment: str, value: str, repository: str = ""
+        self, kind: ValueKind, name: str, environment: str, value: str, repository: str = "", shared: bool | None = None
     ) -> ValueDocument:
-        """Set a secret or variable. An empty `environment` or `repository` matches all."""
+        """Set a secret or variable. An empty `environment` or `repository` matches all.
+
+        By default, the value is shared if it already is, or if its repository was added.
+        """
         scope = {"repository": repository} if repository else {}
-        body = json.dumps({"environment": environment, "value": value, **scope}).encode()
+        body = json.dumps({"environment": environment, "value": value, **scope, **_encode_sharing(shared)}).encode()
         return self._call("PUT", f"/v1/{kind}s/{quote_segment(name)}", body, {"Content-Type": "application/json"})
 
-    def remove_value(self, kind: ValueKind, name: str, environment: str, repository: str = "") -> ValuesDocument:
-        """Remove a secret or variable and return the remaining ones."""
+    def share_value(self, kind: ValueKind, name: str, environment: str, repository: str = "") -> ValueDocument:
+        """Turn a local secret or variable into a shared one."""
         query = urlencode({"environment": environment, "repository": repository})
+        return self._post(f"/v1/{kind}s/{quote_segment(name)}/share?{query}", {})
+
+    def remove_value(
+        self, kind: ValueKind, name: str, environment: str, repository: str = "", shared: bool | None = None
+    ) -> ValuesDocument:
+        """Remove a secret or variable and return the remaining ones."""
+        query = urlencode({"environment": environment, "repository": repository, **_encode_sharing(shared)})
         return self._call("DELETE", f"/v1/{kind}s/{quote_segment(name)}?{query}")
 
     def verify(self) -> VerifyDocument:
@@ -345,3 +359,8 @@ def find_client(explicit: Path | None, environ: Mapping[str, str] = os.environ) 
     tried = list_client_sockets(explicit, environ)
     path = next((path for path in tried if may_exist(path)), tried[0])
     return Client(path, tried)
+
+
+def _encode_sharing(shared: bool | None) -> dict[str, bool]:
+    """Return the `shared` field of a request. It is omitted by default, because older daemons reject it."""
+    return {} if shared is None else {"shared": shared}

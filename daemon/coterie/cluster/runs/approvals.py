@@ -22,18 +22,22 @@ class EnvironmentService:
 
     def list(self) -> tuple[EnvironmentView, ...]:
         """Return all environments that have rules."""
-        return tuple(_build_view(*entry) for entry in self.store.list())
+        return tuple(build_environment_view(*entry) for entry in self.store.list())
 
     def set(self, environment: EnvironmentView) -> EnvironmentView:
         """Replace the rules of an environment. May raise UserError or DiskFailed."""
-        approvers = tuple(dict.fromkeys(self._resolve_approver(text) for text in environment.approvers))
-        rules = EnvironmentRules(environment.branches, environment.tags, approvers)
+        rules = self.resolve_rules(environment)
         repository, name = self.store.set(environment.name, environment.repository, rules)
-        return _build_view(repository, name, rules)
+        return build_environment_view(repository, name, rules)
 
     def remove(self, name: str, repository: str = "") -> None:
         """Delete the rules of an environment. May raise NotFound or DiskFailed."""
         self.store.remove(name, repository)
+
+    def resolve_rules(self, environment: EnvironmentView) -> EnvironmentRules:
+        """Return the rules of an environment, with its approvers as IDs. May raise UserError."""
+        approvers = tuple(dict.fromkeys(self._resolve_approver(text) for text in environment.approvers))
+        return EnvironmentRules(environment.branches, environment.tags, approvers)
 
     def _resolve_approver(self, text: str) -> PeerId:
         """Resolve a member's name or ID to its ID. Rules store IDs, because any machine can adopt another's name."""
@@ -49,7 +53,7 @@ class EnvironmentService:
         return matches[0]
 
 
-def _build_view(repository: str, name: str, rules: EnvironmentRules) -> EnvironmentView:
+def build_environment_view(repository: str, name: str, rules: EnvironmentRules) -> EnvironmentView:
     return EnvironmentView(name, repository, rules.branches, rules.tags, rules.approvers)
 
 

@@ -2,8 +2,7 @@
 
 import secrets
 import tempfile
-from collections.abc import Mapping
-from dataclasses import dataclass, field, replace
+from dataclasses import replace
 from pathlib import Path
 from typing import Final
 
@@ -11,7 +10,9 @@ import structlog
 
 from coterie.cluster.diagnosis.scheduling import format_limits
 from coterie.cluster.requests import SubmitRequest
-from coterie.cluster.secrets.value_store import ValueStores
+from coterie.cluster.secrets.run_values import OwnValues, RunValues, resolve_run_values
+from coterie.cluster.secrets.shared_store import SharedStore
+from coterie.cluster.secrets.value_store import ValueStores, apply_overrides
 from coterie.ports.blobs import Blobs
 from coterie.runner.actions.action_finder import load_called_workflows
 from coterie.runner.actions.action_sources import ActionSources
@@ -20,7 +21,7 @@ from coterie_protocols.clock.ops import Submit, TaskSpec, TriggerKey
 from coterie_protocols.clock.provenance import Provenance, replace_provenance
 from coterie_protocols.encoding import Cid
 from coterie_protocols.errors import TryLater, UserError
-from coterie_protocols.identity import PeerId
+from coterie_protocols.identity import PeerId, SigningKey
 from coterie_protocols.replica.queries.runs import RunQueries
 from coterie_protocols.replica.replica import Replica
 from coterie_protocols.scheduling.task_facts import collect_task_facts
@@ -29,9 +30,6 @@ from coterie_protocols.workflow.calls import WORKFLOWS_DIR
 from coterie_protocols.workflow.deferred_jobs import add_called_labels
 from coterie_protocols.workflow.document import encode_submission
 from coterie_protocols.workflow.environments import (
-    EnvironmentAccess,
-    EnvironmentRules,
-    Rules,
     build_gates,
     evaluate_access,
 )
@@ -40,7 +38,13 @@ from coterie_protocols.workflow.inputs import DISPATCH, resolve_inputs
 from coterie_protocols.workflow.model import Json, Submission
 from coterie_protocols.workflow.plan import plan_jobs, read_workflow, resolve_event
 from coterie_protocols.workflow.pull_requests import build_pull_request_payload
-from coterie_protocols.workflow.secret_usage import ALL, ScopedValues, find_secret_usage, resolve_for_environment
+from coterie_protocols.workflow.registration import (
+    BOUND_TO_REPOSITORY,
+    PASSED_EXPLICITLY,
+    RegisteredWorkflow,
+    build_precedence_key,
+)
+from coterie_protocols.workflow.secret_usage import ALL, SecretUsage, find_secret_usage, resolve_for_environment
 from coterie_protocols.workflow.static_contexts import build_static_github_context, complete_payload, merge_git_metadata
 from coterie_protocols.workflow.task_specs import (
     build_group,
@@ -59,28 +63,26 @@ LIMIT_HINTS: Final = {
 log = structlog.get_logger(__name__)
 
 
-@dataclass(frozen=True, slots=True)
-class RunValues:
-    """The variables (by environment) and the sealed secrets that are sent with a run.
-
-    `rules` are the protection rules of the environments that the workflow references.
-    """
-
-    variables: ScopedValues = field(default_factory=dict[str, Mapping[str, str]])
-    secrets: str = field(default="", repr=False)
-    rules: Rules = field(default_factory=dict[str, EnvironmentRules])
-
-
 class Submitter:
     """Assembles the workflow files, secrets and variables of the runs that are submitted on this machine."""
 
     def __init__(
-        self, replica: Replica, blobs: Blobs, values: ValueStores, sources: ActionSources, work_dir: Path
+        self,
+        replica: Replica,
+        blobs: Blobs,
+        values: ValueStores,
+        sources: ActionSources,
+        work_dir: Path,
+        key: SigningKey,
     ) -> None:
-        """`sources` provides reusable workflows from other repositories, which are extracted under `work_dir`."""
+        """`sources` provides reusable workflows from other repositories, which are extracted under `work_dir`.
+
+        `key` is the local peer's signing key, which decrypts shared secrets.
+        """
         self._replica = replica
         self._blobs = blobs
         self._values = values
+        self._shared = SharedStore(replica, key)
         self._sources = sources
         self._work_dir = work_dir
 
@@ -118,30 +120,57 @@ class Submitter:
             )
         return replace(request, files=files)
 
-    def collect_values(self, request: SubmitRequest, *, for_registration: bool = False) -> RunValues:
-        """Return only the variables and secrets that the run can read, excluding those of other repositories.
+    @property
+    def values_revision(self) -> int:
+        """A number that increases whenever this machine's own secrets, variables or environment rules change."""
+        return self._values.revision
 
-        Secrets are sealed for the members with the `work` role. With `for_registration`, they are also sealed for the
-        members with the `submit` role, which may start the workflow later.
+    def collect_values(self, request: SubmitRequest) -> RunValues:
+        """Return the variables and secrets that a run can read. May raise UserError."""
+        used = find_secret_usage((request.text, *request.files.values()))
+        return resolve_run_values(self._read_own_values(request, used), request, used, self._shared, self._replica)
+
+    def build_registration(self, request: SubmitRequest) -> RegisteredWorkflow:
+        """Return a workflow with this machine's own values. Shared values are added whenever a run starts.
+
+        Secrets are sealed for the members with the `work` role, and for those with the `submit` role, which may start
+        the workflow later.
         """
         used = find_secret_usage((request.text, *request.files.values()))
-        members = self._replica.members
-        readers = members.find_with_role("work", "submit") if for_registration else members.find_with_role("work")
-        stores, names = self._values, used.environments
-        all_rules = stores.environments.get_rules(request.repositories)
-        rules = {name: all_rules[name] for name in all_rules if name in names or ALL in names}
-        # For a registered workflow, the ref and the event are not known until a run starts.
-        access = (
-            EnvironmentAccess()
-            if for_registration
-            else evaluate_access(rules, request.event, request.payload, request.git)
+        own, readers = self._read_own_values(request, used), self._replica.members.find_with_role("work", "submit")
+        return RegisteredWorkflow(
+            file=request.file,
+            text=request.text,
+            git=request.git,
+            inputs=request.inputs,
+            files=request.files,
+            variables=used.select_variables(apply_overrides(own.variables, request.variables)),
+            secrets=self._values.seal_secrets(used, request.secrets, self._replica.me, readers, own.secrets),
+            environments=own.rules,
+            precedence=own.precedence,
+            priority=request.priority,
+            placement=request.placement,
+            care=request.care,
+            retries=request.retries,
         )
-        variables = access.filter_variables(stores.merge_variables(request.variables, request.repositories))
-        secrets = access.filter_secrets(stores.secrets.get_values(request.repositories))
-        return RunValues(
-            used.select_variables(variables),
-            stores.seal_secrets(used, request.secrets, self._replica.me, readers, secrets),
-            rules,
+
+    def _read_own_values(self, request: SubmitRequest, used: SecretUsage) -> OwnValues:
+        """Return the values that this machine stores for a workflow, excluding those of other repositories."""
+        stores, repositories = self._values, request.repositories
+        rules = stores.environments.get_rules(repositories)
+        precedence: dict[str, str] = {}
+        for kind, store, referenced, overrides in (
+            ("secret", stores.secrets, used.secrets, request.secrets),
+            ("variable", stores.variables, used.variables, request.variables),
+        ):
+            marks = dict.fromkeys(store.get_repository_scoped_names(repositories), BOUND_TO_REPOSITORY)
+            marks |= dict.fromkeys(map(str.upper, overrides), PASSED_EXPLICITLY)
+            precedence |= {build_precedence_key(kind, name): marks[name] for name in marks if referenced & {name, ALL}}
+        return OwnValues(
+            stores.secrets.get_values(repositories),
+            stores.variables.get_values(repositories),
+            {name: rules[name] for name in rules if used.environments & {name, ALL}},
+            precedence,
         )
 
 
@@ -163,7 +192,7 @@ def plan_submission(
 
     Inputs normally require `workflow_dispatch`, but a registered workflow gets its registered inputs on every event.
     """
-    access = evaluate_access(run_values.rules, request.event, request.payload, request.git)
+    access = evaluate_access(run_values.rules, request.event, request.payload, request.git, run_values.denied)
     file = get_repository_name(request.git), request.file
     number = runs.get_next_number(*file)
     request = replace(request, git={"run_number": str(number), **request.git})
@@ -225,6 +254,7 @@ def _build_submission(request: SubmitRequest, run_values: RunValues, *, allow_in
         files={**request.files, plan.file: request.text},
         variables=run_values.variables,
         secrets=run_values.secrets,
+        shared_secrets=run_values.shared_secrets,
     )
     jobs = tuple(add_called_labels(submission, job) for job in plan.jobs)
     return replace(submission, plan=replace(plan, jobs=jobs))

@@ -37,6 +37,8 @@ class EnvironmentStore:
         """Load the file. Raise UserError if it exists but cannot be read."""
         self._path = path
         self._rules = _read(path)
+        self.revision = 0
+        """The number of changes since the file was loaded."""
 
     def list(self) -> tuple[tuple[str, str, EnvironmentRules], ...]:
         """Return (repository, name, rules) for each environment, starting with those for all repositories."""
@@ -56,6 +58,10 @@ class EnvironmentStore:
             merged.update(self._rules.get(repository, _NO_RULES))
         return merged
 
+    def get(self, name: str, repository: str = ALL_REPOSITORIES) -> EnvironmentRules | None:
+        """Return the rules with exactly this scope, or None if there are none. May raise BadValue."""
+        return self._rules.get(self._normalize_repository(repository), _NO_RULES).get(validate_environment(name))
+
     def get_names(self) -> frozenset[str]:
         """Return the names of the environments that have rules in any repository."""
         return frozenset(name for environments in self._rules.values() for name in environments)
@@ -65,7 +71,7 @@ class EnvironmentStore:
 
         Return the normalized names of the repository and the environment.
         """
-        name, repository = _validate_environment(name, rules), self._normalize_repository(repository)
+        name, repository = validate_rules(name, rules), self._normalize_repository(repository)
         environments = self._rules.get(repository, _NO_RULES)
         if name not in environments and len(environments) >= ENVIRONMENTS_MAX:
             raise BadValue(
@@ -107,9 +113,11 @@ class EnvironmentStore:
         }
         write_file_durably(self._path, json.dumps(document, indent=1).encode())
         self._rules = rules_by_repository
+        self.revision += 1
 
 
-def _validate_environment(name: str, rules: EnvironmentRules) -> str:
+def validate_rules(name: str, rules: EnvironmentRules) -> str:
+    """Return the normalized name of an environment. Raise BadValue if the name or the rules are invalid."""
     name = validate_environment(name)
     if not name or len(name) > NAME_CHARS_MAX:
         raise BadValue(f"invalid environment name {name[:80]!r}", f"use 1 to {NAME_CHARS_MAX} characters")

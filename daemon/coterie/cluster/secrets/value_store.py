@@ -50,6 +50,8 @@ class ValueStore:
         self._kind: ValueKind = kind
         self._wall_ms = wall_ms
         self._stored = read_values(path, kind)
+        self.revision = 0
+        """The number of changes since the file was loaded."""
 
     def list(self) -> tuple[ValueView, ...]:
         """Return all entries, starting with those for all repositories and jobs. The values of secrets are omitted."""
@@ -71,10 +73,18 @@ class ValueStore:
                 merged.setdefault(environment, {}).update({name: entry.value for name, entry in values.items()})
         return merged
 
-    def get_repository_scoped_names(self) -> frozenset[str]:
-        """Return the names that have a repository-scoped value in any repository."""
+    def get(self, name: str, environment: str, repository: str = ALL_REPOSITORIES) -> str | None:
+        """Return the value with exactly this scope, or None if there is none. May raise BadValue."""
+        environments = self._stored.get(self._normalize_repository(repository), NO_VALUES)
+        entry = environments.get(validate_environment(environment), {}).get(validate_name(name))
+        return None if entry is None else entry.value
+
+    def get_repository_scoped_names(self, repositories: Collection[str] | None = None) -> frozenset[str]:
+        """Return the names that have a repository-scoped value in one of `repositories`, by default in any."""
         repository_scoped = (
-            environments for repository, environments in self._stored.items() if repository != ALL_REPOSITORIES
+            environments
+            for repository, environments in self._stored.items()
+            if repository != ALL_REPOSITORIES and (repositories is None or repository in repositories)
         )
         return frozenset(
             name for environments in repository_scoped for values in environments.values() for name in values
@@ -144,6 +154,7 @@ class ValueStore:
         stored = {repository: environments for repository, environments in non_empty.items() if environments}
         write_file_durably(self._path, json.dumps(to_document(self._kind, stored), indent=1).encode())
         self._stored = stored
+        self.revision += 1
 
 
 @dataclass(frozen=True, slots=True)
@@ -163,9 +174,10 @@ class ValueStores:
             EnvironmentStore(directory / "environments.json"),
         )
 
-    def merge_variables(self, overrides: Mapping[str, str], repositories: Iterable[str] = ()) -> ScopedValues:
-        """Return a repository's variables with the overrides of one submission applied."""
-        return _apply_overrides(self.variables.get_values(repositories), overrides)
+    @property
+    def revision(self) -> int:
+        """A number that increases with every change to any of the stores."""
+        return self.secrets.revision + self.variables.revision + self.environments.revision
 
     def seal_secrets(
         self,
@@ -180,15 +192,19 @@ class ValueStores:
         `overrides` are applied on top of `base`, which defaults to the stored secrets for all repositories.
         """
         stored = self.secrets.get_values() if base is None else base
-        needed = used.select_secrets(_apply_overrides(stored, overrides))
-        if not needed:
-            return ""
-        if not workers:
-            raise UserError("cannot seal the run's secrets: no member has the `work` role", "see: coterie peer list")
-        return seal(needed, submitter, workers, secrets.token_bytes(RANDOM_BYTES))
+        return seal_for_members(used.select_secrets(apply_overrides(stored, overrides)), submitter, workers)
 
 
-def _apply_overrides(stored: ScopedValues, overrides: Mapping[str, str]) -> ScopedValues:
+def seal_for_members(values: ScopedValues, submitter: PeerId, members: Collection[PeerId]) -> str:
+    """Seal the secrets of a run. Return an empty string if there are none. May raise UserError."""
+    if not values:
+        return ""
+    if not members:
+        raise UserError("cannot seal the run's secrets: no member has the `work` role", "see: coterie peer list")
+    return seal(values, submitter, members, secrets.token_bytes(RANDOM_BYTES))
+
+
+def apply_overrides(stored: ScopedValues, overrides: Mapping[str, str]) -> ScopedValues:
     """Apply the overrides of one run. They take precedence in every environment."""
     validated = {validate_name(name): validate_value(name, value) for name, value in overrides.items()}
     scopes = {

@@ -1,6 +1,5 @@
 """Implements the `Launcher` port: builds the submission for a registered workflow that has been triggered."""
 
-import secrets
 from collections.abc import Mapping
 from dataclasses import replace
 from typing import Final
@@ -8,7 +7,9 @@ from typing import Final
 import structlog
 
 from coterie.cluster.requests import SubmitRequest
-from coterie.cluster.runs.submission import RunValues, apply_event_context, plan_submission
+from coterie.cluster.runs.submission import apply_event_context, plan_submission
+from coterie.cluster.secrets.run_values import OwnValues, RunValues, resolve_run_values
+from coterie.cluster.secrets.shared_store import SharedStore
 from coterie.cluster.triggers.listeners import ListenerCache
 from coterie.ports.blobs import Blobs
 from coterie.system.wall_clock import format_rfc3339
@@ -22,10 +23,10 @@ from coterie_protocols.replica.queries.runs import RunQueries
 from coterie_protocols.replica.replica import Replica
 from coterie_protocols.scheduling.reruns import get_run_attempt
 from coterie_protocols.workflow.document import decode_submission_untrusted
-from coterie_protocols.workflow.environments import evaluate_access
 from coterie_protocols.workflow.model import Json
 from coterie_protocols.workflow.registration import RegisteredWorkflow, decode_registration_untrusted
-from coterie_protocols.workflow.sealed_secrets import RANDOM_BYTES, open_sealed_untrusted, seal
+from coterie_protocols.workflow.sealed_secrets import open_sealed_untrusted
+from coterie_protocols.workflow.secret_usage import find_secret_usage
 from coterie_protocols.workflow.trigger_filters import decide
 
 SCHEDULE: Final = "schedule"
@@ -76,19 +77,15 @@ def read_registration(blobs: Blobs, cid: Cid) -> RegisteredWorkflow:
 def reseal_values(
     workflow: RegisteredWorkflow, request: SubmitRequest, author: PeerId, key: SigningKey, replica: Replica
 ) -> RunValues:
-    """Return the secrets and variables that `author` registered, resealed for a run that this peer submits.
+    """Return the values that `author` registered and the current shared ones, sealed for a run that this peer submits.
 
     Values of environments that the run may not use are omitted. Raise NotARecipient if this peer joined after the
     registration, in which case another peer must start the run.
     """
-    access = evaluate_access(workflow.environments, request.event, request.payload, request.git)
-    variables = access.filter_variables(workflow.variables)
-    values = access.filter_secrets(open_sealed_untrusted(workflow.secrets, author, key) if workflow.secrets else {})
-    if not values:
-        return RunValues(variables, rules=workflow.environments)
-    workers = replica.members.find_with_role("work")
-    sealed = seal(values, key.peer_id, workers, secrets.token_bytes(RANDOM_BYTES))
-    return RunValues(variables, sealed, workflow.environments)
+    secrets = open_sealed_untrusted(workflow.secrets, author, key) if workflow.secrets else {}
+    own = OwnValues(secrets, workflow.variables, workflow.environments, workflow.precedence)
+    used = find_secret_usage((workflow.text, *workflow.files.values()))
+    return resolve_run_values(own, request, used, SharedStore(replica, key), replica)
 
 
 def build_request(

@@ -8,7 +8,7 @@ from typing import Final
 import trio
 
 from coterie.cluster.requests import RegisterRequest, SubmitRequest, TriggerRequest
-from coterie.cluster.runs.submission import RunValues, Submitter, plan_submission
+from coterie.cluster.runs.submission import Submitter, plan_submission
 from coterie.cluster.triggers.launcher import build_request, read_registration, reseal_values
 from coterie.cluster.triggers.listeners import Listener, ListenerCache
 from coterie.cluster.triggers.views import InputsView, InputView, OutcomeView, RegistrationView, ScheduleView
@@ -47,6 +47,11 @@ class WorkflowRegistry:
         self._key = key
         self._submitter = submitter
         self._listeners = ListenerCache(blobs)
+
+    @property
+    def values_revision(self) -> int:
+        """A number that increases when this machine's own values change, which outdates its registrations."""
+        return self._submitter.values_revision
 
     def list_registrations(self) -> tuple[RegistrationView, ...]:
         """Return all registered workflows, ordered by name."""
@@ -103,11 +108,7 @@ class WorkflowRegistry:
                 f"the name is limited to {NAME_CHARS_MAX} characters, and each schedule to {CRON_CHARS_MAX}",
                 "use --name",
             )
-        blob = self._blobs.put(
-            encode_registration(
-                _build_registered_workflow(submit, self._submitter.collect_values(submit, for_registration=True))
-            )
-        )
+        blob = self._blobs.put(encode_registration(self._submitter.build_registration(submit)))
         op = Register(name, blob, source, plan.events, schedules, missed, overlap, shared)
         existing = self._peer.replica.coterie.registrations.get(name)
         if existing is None or existing.op != op or (shared and existing.header.author != self._peer.replica.me):
@@ -226,23 +227,6 @@ def _validate_registration(request: SubmitRequest) -> Plan:
     if request.inputs:
         resolve_inputs(plan.inputs, request.inputs)
     return plan
-
-
-def _build_registered_workflow(submit: SubmitRequest, run_values: RunValues) -> RegisteredWorkflow:
-    return RegisteredWorkflow(
-        file=submit.file,
-        text=submit.text,
-        git=submit.git,
-        inputs=submit.inputs,
-        files=submit.files,
-        variables=run_values.variables,
-        secrets=run_values.secrets,
-        environments=run_values.rules,
-        priority=submit.priority,
-        placement=submit.placement,
-        care=submit.care,
-        retries=submit.retries,
-    )
 
 
 def _build_input_view(name: str, spec: InputSpec, registered_inputs: Mapping[str, str]) -> InputView:

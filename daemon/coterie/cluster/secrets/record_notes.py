@@ -1,0 +1,81 @@
+"""Stores shared records in the clock as notes, which members of all releases replicate and never prune.
+
+A record is longer than a note, so it is split into chunks under its own topic. An index note, which is written after
+the chunks, names them. Each author alternates between two sets of keys, so readers never see a partly written record.
+"""
+
+import hashlib
+from collections.abc import Awaitable, Callable, Mapping
+from typing import Final
+
+import structlog
+
+from coterie_protocols.errors import BadMessage
+from coterie_protocols.replica.replica import Replica
+from coterie_protocols.scheduling.repositories import NOTE_CHARS_MAX
+from coterie_protocols.workflow.shared_values import SharedRecord, decode_record_untrusted, encode_record
+
+NoteWriter = Callable[[str, Mapping[str, str]], Awaitable[None]]
+_AUTHOR_CHARS: Final = 8
+
+log = structlog.get_logger(__name__)
+
+
+class RecordNotes:
+    """The records under the topics that start with `prefix`. Writes of one record must not overlap."""
+
+    def __init__(self, replica: Replica, prefix: str) -> None:
+        self._replica = replica
+        self._prefix = prefix
+        self._index_topic = f"{prefix}index"
+        self._decoded: dict[tuple[str, str], SharedRecord | None] = {}
+        """The records by the key and text of their index note. An invalid record is None."""
+
+    def read_all(self) -> dict[str, SharedRecord]:
+        """Return the valid records by ID."""
+        entries = [(id_, note.text) for id_, note in self._replica.coterie.get_notes(self._index_topic).items()]
+        self._decoded = {
+            entry: self._decoded[entry] if entry in self._decoded else self._decode(*entry) for entry in entries
+        }
+        return {record.id: record for record in self._decoded.values() if record is not None}
+
+    def _decode(self, id_: str, index_note: str) -> SharedRecord | None:
+        slot, _, checksum = index_note.partition(" ")
+        chunks = self._read_chunks(id_, slot)
+        text = "".join(chunks[key] for key in sorted(chunks))
+        try:
+            if _compute_checksum(text) != checksum:
+                raise BadMessage("shared value: the chunks do not match their checksum")
+            return decode_record_untrusted(text)
+        except BadMessage as error:
+            log.warning("ignoring an invalid shared value", record=id_, reason=str(error))
+            return None
+
+    def _read_chunks(self, id_: str, key_prefix: str) -> dict[str, str]:
+        notes = self._replica.coterie.get_notes(self._prefix + id_)
+        return {key: note.text for key, note in notes.items() if key.startswith(key_prefix)}
+
+    async def write(self, record: SharedRecord, write_notes: NoteWriter) -> None:
+        """Add or replace a record. Raise UserError on failure, in which case the previous record stays intact."""
+        text, author = encode_record(record), self._replica.me[-_AUTHOR_CHARS:]
+        current = self._replica.coterie.get_notes(self._index_topic).get(record.id)
+        slot = f"{author}b" if current and current.text.startswith(f"{author}a") else f"{author}a"
+        starts = range(0, len(text), NOTE_CHARS_MAX)
+        chunks = {f"{slot}{number:05}": text[start : start + NOTE_CHARS_MAX] for number, start in enumerate(starts)}
+        await write_notes(self._prefix + record.id, dict.fromkeys(self._read_chunks(record.id, slot), "") | chunks)
+        await write_notes(self._index_topic, {record.id: f"{slot} {_compute_checksum(text)}"})
+        await self._delete_own_chunks(record.id, write_notes, keep=chunks)
+
+    async def delete(self, id_: str, write_notes: NoteWriter) -> None:
+        """Delete a record. Raise UserError on failure."""
+        await write_notes(self._index_topic, {id_: ""})
+        await self._delete_own_chunks(id_, write_notes, keep={})
+
+    async def _delete_own_chunks(self, id_: str, write_notes: NoteWriter, keep: Mapping[str, str]) -> None:
+        """Delete superseded chunks, so that the events that contain them can be pruned."""
+        own_keys = self._read_chunks(id_, self._replica.me[-_AUTHOR_CHARS:])
+        await write_notes(self._prefix + id_, {key: "" for key in own_keys if key not in keep})
+
+
+def _compute_checksum(text: str) -> str:
+    return hashlib.sha256(text.encode()).hexdigest()

@@ -1,0 +1,125 @@
+"""Combines a submitter's own secrets, variables and environment rules with the shared ones when a run starts."""
+
+from collections.abc import Iterable, Iterator, Mapping
+from dataclasses import dataclass, field, replace
+
+import structlog
+
+from coterie.cluster.requests import SubmitRequest
+from coterie.cluster.secrets.shared_store import SharedStore
+from coterie.cluster.secrets.value_store import apply_overrides, seal_for_members
+from coterie_protocols.clock.provenance import read_provenance
+from coterie_protocols.replica.replica import Replica
+from coterie_protocols.workflow.environments import EnvironmentAccess, EnvironmentRules, Rules, evaluate_access
+from coterie_protocols.workflow.registration import BOUND_TO_REPOSITORY, PASSED_EXPLICITLY, build_precedence_key
+from coterie_protocols.workflow.secret_usage import ALL, ScopedValues, SecretUsage
+from coterie_protocols.workflow.secret_validation import TOKEN_NAME
+from coterie_protocols.workflow.shared_values import SharedRecord, select_records
+
+log = structlog.get_logger(__name__)
+
+
+@dataclass(frozen=True, slots=True)
+class OwnValues:
+    """The values that are stored on the submitting machine or in a registered workflow.
+
+    `precedence` has the same meaning as in `RegisteredWorkflow`.
+    """
+
+    secrets: ScopedValues = field(repr=False)
+    variables: ScopedValues
+    rules: Rules
+    precedence: Mapping[str, str]
+
+
+@dataclass(frozen=True, slots=True)
+class RunValues:
+    """The variables (by environment) and the sealed secrets that are sent with a run.
+
+    `rules` are the protection rules of the environments that the workflow references, and `denied` has the reason for
+    each environment that the run may not use although its rules allow the ref. `shared_secrets` has the same meaning
+    as in `Submission`.
+    """
+
+    variables: ScopedValues = field(default_factory=dict[str, Mapping[str, str]])
+    secrets: str = field(default="", repr=False)
+    rules: Rules = field(default_factory=dict[str, EnvironmentRules])
+    denied: Mapping[str, str] = field(default_factory=dict[str, str])
+    shared_secrets: Mapping[str, tuple[str, ...]] = field(default_factory=dict[str, tuple[str, ...]])
+
+
+def resolve_run_values(
+    own: OwnValues, request: SubmitRequest, used: SecretUsage, shared: SharedStore, replica: Replica
+) -> RunValues:
+    """Return only the values that the run can read, with the secrets sealed for the members that run jobs.
+
+    A shared secret that this machine cannot decrypt is left to the machine that runs the job. May raise UserError.
+    """
+    provenance = read_provenance(request.git)
+    selection = select_records(shared.records.read_all().values(), used, provenance)
+    rules = _merge_rules(own.rules, selection.rules, request)
+    access = evaluate_access(rules, request.event, request.payload, request.git, selection.denied)
+    shared_variables = {record: record.content for record in _filter_outranked(selection.variables, own, own.variables)}
+    variables = apply_overrides(_overlay(own.variables, shared_variables), request.variables)
+    shared_secrets = {
+        record: shared.decrypt(record)
+        for record in _filter_outranked(selection.secrets, own, own.secrets)
+        if access.allows_secrets(record.environment)
+    }
+    values = apply_overrides(access.filter_secrets(_overlay(own.secrets, shared_secrets)), request.secrets)
+    if provenance is not None and provenance.is_fetched:
+        _log_unset_secrets(request, used, access, {record.name for record in shared_secrets}.union(*values.values()))
+    return RunValues(
+        used.select_variables(access.filter_variables(variables)),
+        seal_for_members(used.select_secrets(values), replica.me, replica.members.find_with_role("work")),
+        rules,
+        selection.denied,
+        {
+            environment: tuple(sorted(record.name for record in shared_secrets if record.environment == environment))
+            for environment in sorted({record.environment for record in shared_secrets})
+        },
+    )
+
+
+def _merge_rules(own: Rules, shared: Rules, request: SubmitRequest) -> Rules:
+    """Return rules under which a run needs to satisfy both kinds. Shared approvers replace the submitter's."""
+    denied_by_own = evaluate_access(own, request.event, request.payload, request.git).denied
+    merged = dict(own)
+    for name, rules in shared.items():
+        if name not in own:
+            merged[name] = rules
+        elif name not in denied_by_own:
+            merged[name] = replace(rules, approvers=rules.approvers or own[name].approvers)
+    return merged
+
+
+def _filter_outranked(records: Iterable[SharedRecord], own: OwnValues, values: ScopedValues) -> Iterator[SharedRecord]:
+    """Yield the records over which none of the submitter's `values` takes precedence."""
+    for record in records:
+        precedence = own.precedence.get(build_precedence_key(record.kind, record.name))
+        is_less_specific = not record.repository_id and record.name in values.get(record.environment, {})
+        if precedence != PASSED_EXPLICITLY and not (precedence == BOUND_TO_REPOSITORY and is_less_specific):
+            yield record
+
+
+def _overlay(values: ScopedValues, shared: Mapping[SharedRecord, str | None]) -> ScopedValues:
+    """Replace values with shared ones. A shared value of None removes the value."""
+    merged = {environment: dict(entries) for environment, entries in values.items()}
+    for record, value in shared.items():
+        entries = merged.setdefault(record.environment, {})
+        if value is None:
+            entries.pop(record.name, None)
+        else:
+            entries[record.name] = value
+    return merged
+
+
+def _log_unset_secrets(request: SubmitRequest, used: SecretUsage, access: EnvironmentAccess, names: set[str]) -> None:
+    """Warn about missing secrets of a run that no user submitted. They may be stored on the previous poller."""
+    if not access.from_fork and not access.denied and (unset := used.secrets - names - {ALL, TOKEN_NAME}):
+        log.warning(
+            "a workflow uses secrets that are neither shared nor stored on this machine; they will be empty",
+            workflow=request.file,
+            names=", ".join(sorted(unset)),
+            hint="on the machine that stores them, run: coterie secret share NAME",
+        )

@@ -1,0 +1,213 @@
+"""Lists and changes the shared secrets, variables and environment rules."""
+
+import secrets
+from collections.abc import Callable
+from dataclasses import dataclass, field, replace
+from typing import Final
+
+import trio
+
+from coterie.cluster.runs.approvals import EnvironmentService, build_environment_view
+from coterie.cluster.secrets.environment_store import validate_rules
+from coterie.cluster.secrets.shared_store import SharedStore
+from coterie.cluster.secrets.value_file import ALL_REPOSITORIES, ValueKind
+from coterie.cluster.secrets.value_store import ValueStore, ValueStores
+from coterie.cluster.views import EnvironmentView, ValueView
+from coterie.peer.peer import Peer
+from coterie.source.git.repository_names import normalize_repository_name
+from coterie.system.wall_clock import format_rfc3339
+from coterie_protocols.errors import NotAllowed, NotFound, UserError
+from coterie_protocols.scheduling.repositories import Repository
+from coterie_protocols.workflow.environments import EnvironmentRules
+from coterie_protocols.workflow.secret_validation import BadValue, validate_environment, validate_name, validate_value
+from coterie_protocols.workflow.shared_values import (
+    SECRET_RANDOM_BYTES,
+    SharedKind,
+    SharedRecord,
+    encode_rules,
+    read_rules,
+    seal_secret,
+)
+
+RECORDS_MAX: Final = 2_000
+
+
+@dataclass(slots=True)
+class SharedValueService:
+    """Changes the shared values through `peer`. A shared value replaces the one in `local` that has the same scope.
+
+    A repository can be given in any form that `normalize_repository_name` accepts, or as ALL_REPOSITORIES. Every change
+    is durable when the call returns, and may raise UserError.
+    """
+
+    peer: Peer
+    store: SharedStore
+    local: ValueStores
+    wall_ms: Callable[[], int]
+    _lock: trio.Lock = field(default_factory=trio.Lock)
+
+    def is_shared_by_default(self, repository: str) -> bool:
+        """Return whether new values for a repository are shared, which they are if it was added."""
+        recorded = self._find_repository(repository)
+        return recorded is not None and recorded.mode == "added"
+
+    def has(self, kind: SharedKind, repository: str, environment: str, name: str = "") -> bool:
+        """Return whether a value is shared. `name` is empty for the rules of an environment."""
+        return self._find_record(kind, repository, environment, name) is not None
+
+    def list_values(self, kind: ValueKind) -> tuple[ValueView, ...]:
+        """Return the shared secrets or variables, by repository, environment and name."""
+        return tuple(map(self._build_value_view, self._list_records(kind)))
+
+    def list_environments(self) -> tuple[EnvironmentView, ...]:
+        """Return the environments that have shared rules."""
+        return tuple(map(self._build_environment_view, self._list_records("environment")))
+
+    async def set_value(self, kind: ValueKind, repository: str, environment: str, name: str, value: str) -> ValueView:
+        """Add or replace a shared secret or variable."""
+        record = self._create_record(kind, repository, validate_environment(environment), validate_name(name))
+        validate_value(record.name, value)
+        if not _is_encodable(value):
+            raise BadValue(f"the value of {record.name} is not valid UTF-8", "encode it as base64")
+        if kind == "secret":
+            self._require_shared_rules(record)
+            sealed, digest = seal_secret(value, self.store.list_readers(), secrets.token_bytes(SECRET_RANDOM_BYTES))
+            record = replace(record, content=sealed, digest=digest)
+        else:
+            record = replace(record, content=value)
+        await self._write(record)
+        local = self._get_local_store(kind)
+        if local.get(record.name, record.environment, record.repository_name) is not None:
+            local.remove(record.name, record.environment, record.repository_name)
+        return self._build_value_view(record)
+
+    async def share_value(self, kind: ValueKind, repository: str, environment: str, name: str) -> ValueView:
+        """Turn a secret or variable that is stored on this machine into a shared one."""
+        value = self._get_local_store(kind).get(name, environment, repository)
+        if value is None:
+            raise NotFound(
+                f"this machine stores no {kind} {validate_name(name)} with that environment and repository",
+                f"see: coterie {kind} list",
+            )
+        return await self.set_value(kind, repository, environment, name, value)
+
+    async def set_environment(self, environment: EnvironmentView) -> EnvironmentView:
+        """Replace the shared rules of an environment. Approvers may be given by name."""
+        rules = EnvironmentService(self.local.environments, self.peer.replica).resolve_rules(environment)
+        return await self._set_rules(environment.repository, environment.name, rules)
+
+    async def share_environment(self, repository: str, name: str) -> EnvironmentView:
+        """Turn the rules that are stored on this machine into shared ones."""
+        rules = self.local.environments.get(name, repository)
+        if rules is None:
+            raise NotFound(
+                f"this machine stores no rules for the environment {validate_environment(name)} with that repository",
+                "see: coterie environment list",
+            )
+        return await self._set_rules(repository, name, rules)
+
+    async def _set_rules(self, repository: str, name: str, rules: EnvironmentRules) -> EnvironmentView:
+        record = self._create_record("environment", repository, validate_rules(name, rules), "")
+        record = replace(record, content=encode_rules(rules))
+        await self._write(record)
+        if self.local.environments.get(record.environment, record.repository_name) is not None:
+            self.local.environments.remove(record.environment, record.repository_name)
+        return self._build_environment_view(record)
+
+    async def remove(self, kind: SharedKind, repository: str, environment: str, name: str = "") -> None:
+        """Delete a shared value. `name` is empty for the rules of an environment."""
+        record = self._find_record(kind, repository, environment, name)
+        if record is None:
+            raise NotFound(f"no shared {kind} {name or environment} with that scope", f"see: coterie {kind} list")
+        self._require_admin(kind)
+        async with self._lock:
+            await self.store.records.delete(record.id, self.peer.write_notes)
+
+    async def _write(self, record: SharedRecord) -> None:
+        async with self._lock:
+            records = self.store.records.read_all()
+            if record.id not in records and len(records) >= RECORDS_MAX:
+                raise BadValue(
+                    f"the limit of {RECORDS_MAX} shared values has been reached", f"see: coterie {record.kind} list"
+                )
+            await self.store.records.write(record, self.peer.write_notes)
+
+    def _create_record(self, kind: SharedKind, repository: str, environment: str, name: str) -> SharedRecord:
+        self._require_admin(kind)
+        record = SharedRecord(kind, "", environment, name, updated_ms=self.wall_ms())
+        if repository == ALL_REPOSITORIES:
+            return record
+        recorded = self._find_repository(repository)
+        if recorded is None:
+            raise NotFound(
+                f"cannot share values for {normalize_repository_name(repository)}: the repository has not been added",
+                "add it with `coterie repository add`, or omit --repository to share with all repositories",
+            )
+        return replace(record, repository_id=recorded.id, repository_name=recorded.bound_name)
+
+    def _require_admin(self, kind: SharedKind) -> None:
+        if not self.peer.replica.local.may("admin"):
+            subject = "environment rules" if kind == "environment" else f"{kind}s"
+            raise NotAllowed(
+                f"only an admin can change shared {subject}",
+                "run the command on an admin's machine, or add --local to affect only runs that this machine starts",
+            )
+
+    def _require_shared_rules(self, secret: SharedRecord) -> None:
+        """Raise UserError if the secret would lose the protection of rules that only this machine has."""
+        environment = secret.environment
+        scopes = dict.fromkeys((secret.repository_name, ALL_REPOSITORIES))
+        for repository in scopes:
+            if self.has("environment", repository, environment):
+                return
+            if self.local.environments.get(environment, repository) is not None:
+                option = f" --repository {repository}" if repository else ""
+                raise UserError(
+                    f"the rules of the environment {environment} are stored only on this machine, so they would not "
+                    f"protect {secret.name} on other machines",
+                    f"share them first: coterie environment share {environment}{option}",
+                )
+
+    def _find_repository(self, text: str) -> Repository | None:
+        if text == ALL_REPOSITORIES:
+            return None
+        repositories = self.peer.replica.coterie.repositories
+        exact = next((item for item in repositories if text in (item.name, item.bound_name)), None)
+        return exact or repositories.find((normalize_repository_name(text),), self.peer.replica.me)
+
+    def _find_record(self, kind: SharedKind, repository: str, environment: str, name: str) -> SharedRecord | None:
+        scope = validate_environment(environment), validate_name(name) if name else ""
+        candidates = [record for record in self._list_records(kind) if (record.environment, record.name) == scope]
+        by_name = {self._get_repository_name(record): record for record in candidates}
+        if repository in by_name or repository == ALL_REPOSITORIES or not candidates:
+            return by_name.get(repository)
+        recorded = self._find_repository(repository)
+        return by_name.get(recorded.bound_name if recorded else normalize_repository_name(repository))
+
+    def _list_records(self, kind: SharedKind) -> list[SharedRecord]:
+        records = (record for record in self.store.records.read_all().values() if record.kind == kind)
+        return sorted(records, key=lambda record: (record.repository_name, record.environment, record.name))
+
+    def _get_repository_name(self, record: SharedRecord) -> str:
+        recorded = self.peer.replica.coterie.repositories.get(record.repository_id)
+        return recorded.bound_name if recorded else record.repository_name
+
+    def _get_local_store(self, kind: ValueKind) -> ValueStore:
+        return self.local.secrets if kind == "secret" else self.local.variables
+
+    def _build_value_view(self, record: SharedRecord) -> ValueView:
+        visible_value = record.content if record.kind == "variable" else None
+        updated_at, repository = format_rfc3339(record.updated_ms), self._get_repository_name(record)
+        return ValueView(record.name, record.environment, updated_at, visible_value, repository, is_shared=True)
+
+    def _build_environment_view(self, record: SharedRecord) -> EnvironmentView:
+        view = build_environment_view(self._get_repository_name(record), record.environment, read_rules(record))
+        return replace(view, is_shared=True)
+
+
+def _is_encodable(text: str) -> bool:
+    try:
+        text.encode()
+    except UnicodeEncodeError:
+        return False
+    return True

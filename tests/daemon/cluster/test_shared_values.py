@@ -1,0 +1,263 @@
+"""Tests for shared secrets, variables and environment rules: who can change them, and which runs receive them."""
+
+from collections.abc import AsyncGenerator
+from contextlib import asynccontextmanager
+from dataclasses import dataclass, replace
+from pathlib import Path
+
+import pytest
+import trio
+
+from coterie.cluster.repository_records import save_repository
+from coterie.cluster.requests import RegisterRequest, SubmitRequest, TriggerRequest
+from coterie.cluster.secrets.job_values import JobValueResolver
+from coterie.cluster.secrets.record_notes import RecordNotes
+from coterie.cluster.secrets.shared_service import SharedValueService
+from coterie.cluster.secrets.shared_store import SharedStore
+from coterie.cluster.triggers.registry import WorkflowRegistry
+from coterie.cluster.views import EnvironmentView
+from coterie.runner.plans import decrypt_run_values
+from coterie_protocols.clock.event import decode_event_untrusted
+from coterie_protocols.clock.ops import Note, RunId
+from coterie_protocols.clock.provenance import Provenance
+from coterie_protocols.effects import StartTask
+from coterie_protocols.encoding import Cid
+from coterie_protocols.errors import BadMessage, NotAllowed, NotFound, UserError
+from coterie_protocols.identity import PeerId
+from coterie_protocols.scheduling.notes import RESEALED_TOPIC_PREFIX, SHARED_TOPIC_PREFIX
+from coterie_protocols.scheduling.repositories import Repository
+from coterie_protocols.workflow.document import decode_submission_untrusted
+from coterie_protocols.workflow.model import Submission
+from coterie_protocols.workflow.sealed_secrets import open_sealed_untrusted, seal
+from coterie_protocols.workflow.secret_usage import resolve_for_environment
+from coterie_protocols.workflow.secret_validation import VALUE_BYTES_MAX
+from protocols.builders import EventBuilder, key
+from support.peer_harness import RecordingStore
+from support.service_harness import ServiceHarness
+
+pytestmark = pytest.mark.usefixtures("autojump_clock")
+
+ADMIN, WORKER, SUBMITTER, NEWCOMER = 1, 2, 3, 4
+APP = Repository("app-id", "git.example.org/acme/app", "added", "gitea")
+FETCHED = replace(APP.build_provenance(), is_fetched=True)
+DEPLOY = """
+on: [push, pull_request, workflow_dispatch]
+jobs:
+  deploy:
+    runs-on: nowhere
+    environment: prod
+    steps: [{run: 'echo "${{ secrets.KEY }} ${{ secrets.TOKEN }} ${{ vars.REGION }}"'}]
+"""
+PUSH = SubmitRequest("ci.yml", DEPLOY, "push", git={"ref": "refs/heads/main"}, repositories=(APP.name,))
+
+
+@dataclass
+class Member:
+    """A running member with its shared value service."""
+
+    harness: ServiceHarness
+    store: SharedStore
+    shared: SharedValueService
+
+    def decrypt_all(self) -> dict[str, str | None]:
+        return {record.name: self.store.decrypt(record) for record in self.store.records.read_all().values()}
+
+    async def submit(self, request: SubmitRequest = PUSH, provenance: Provenance | None = None) -> RunId:
+        op = await self.harness.submitter.build_op(request, None, provenance=provenance)
+        return await self.harness.service.peer.submit(op)
+
+    def read_plan(self, run_id: str) -> Submission:
+        run = self.harness.peer_harness.replica.runs.get(RunId(run_id))
+        assert run is not None
+        assert run.submission is not None
+        return decode_submission_untrusted(self.harness.blobs.read_bytes(run.submission.op.plan))
+
+    def start_job(
+        self, run_id: str, plan: Submission | None = None, submitter: int = ADMIN
+    ) -> tuple[str, dict[str, str]]:
+        """Return why the deploy job may not use its environment, and the secrets that it would see here."""
+        peer, plan, author = self.harness.peer_harness, plan or self.read_plan(run_id), key(submitter).peer_id
+        task = StartTask(
+            RunId(run_id), "deploy", "deploy", 1, Cid(""), "job", "", "push", author, Cid(""), None, {}, {}
+        )
+        sealed = decrypt_run_values(plan, author, peer.key).secrets
+        plan, secrets = JobValueResolver(self.store, peer.replica).resolve(task, plan, sealed)
+        return plan.environments.get("prod", ""), resolve_for_environment(secrets, "prod")
+
+
+class Team:
+    """A coterie whose members run one at a time, each with all events that the others have written."""
+
+    def __init__(self, directory: Path) -> None:
+        self._directory = directory
+        self.history = EventBuilder()
+        self.history.join(WORKER, "submit", "work")
+        self.history.join(SUBMITTER, "submit")
+
+    @asynccontextmanager
+    async def start(self, number: int) -> AsyncGenerator[Member]:
+        (directory := self._directory / str(number)).mkdir(exist_ok=True)
+        harness = ServiceHarness(directory, self.history, number)
+        peer, recorder = harness.peer_harness, harness.peer_harness.store
+        store = SharedStore(peer.replica, peer.key)
+        async with peer.start() as nursery:
+            nursery.start_soon(store.reseal_forever, peer.peer)
+            yield Member(harness, store, SharedValueService(peer.peer, store, harness.service.values, lambda: 1))
+        self._adopt(recorder)
+
+    def _adopt(self, store: RecordingStore) -> None:
+        known = {event.cid for event in self.history.events}
+        for event in map(decode_event_untrusted, store.replay()):
+            if event.cid not in known:
+                self.history.events.append(event)
+                self.history.last[event.header.author] = event
+
+
+@pytest.fixture
+async def team(tmp_path: Path) -> Team:
+    team = Team(tmp_path)
+    async with team.start(ADMIN) as admin:
+        await save_repository(admin.harness.service.peer, APP)
+        await admin.shared.set_value("secret", APP.name, "", "token", "first")
+    return team
+
+
+async def test_shared_secrets_are_readable_only_by_workers_and_admins(team: Team) -> None:
+    assert not any(b"first" in event.data for event in team.history.events)
+    for number, value in ((WORKER, "first"), (SUBMITTER, None)):
+        async with team.start(number) as member:
+            assert member.decrypt_all() == {"TOKEN": value}
+            (view,) = member.shared.list_values("secret")
+            assert (view.repository, view.value, view.is_shared) == (APP.name, None, True)
+
+
+async def test_only_an_admin_can_change_shared_values(team: Team) -> None:
+    async with team.start(WORKER) as worker:
+        with pytest.raises(NotAllowed, match="only an admin"):
+            await worker.shared.set_environment(EnvironmentView("prod", "", ("main",), (), ()))
+        with pytest.raises(NotAllowed, match="only an admin"):
+            await worker.shared.remove("secret", APP.name, "", "TOKEN")
+        (record_id,) = worker.store.records.read_all()
+    team.history.write(WORKER, Note(f"{SHARED_TOPIC_PREFIX}index", {record_id: ""}))
+    async with team.start(ADMIN) as admin:
+        assert admin.decrypt_all() == {"TOKEN": "first"}
+
+
+async def test_secrets_are_reencrypted_when_membership_changes(team: Team) -> None:
+    team.history.join(NEWCOMER, "work")
+    async with team.start(NEWCOMER) as newcomer:
+        assert newcomer.decrypt_all() == {"TOKEN": None}
+    async with team.start(WORKER):  # no admin is online
+        await trio.sleep(5)
+    async with team.start(NEWCOMER) as newcomer:
+        assert newcomer.decrypt_all() == {"TOKEN": "first"}
+    team.history.remove(ADMIN, NEWCOMER)
+    async with team.start(ADMIN) as admin:
+        await trio.sleep(5)
+        (record,) = admin.store.records.read_all().values()
+        assert admin.store.get_recipients(record) == {key(ADMIN).peer_id, key(WORKER).peer_id}
+
+
+async def test_a_reencrypted_copy_cannot_change_a_secret(team: Team) -> None:
+    async with team.start(WORKER) as worker:
+        (record,) = worker.store.records.read_all().values()
+        altered = seal(
+            {"": {"salt": "", "value": "other"}}, PeerId(record.digest), worker.store.list_readers(), bytes(88)
+        )
+        peer = worker.harness.service.peer
+        await RecordNotes(peer.replica, RESEALED_TOPIC_PREFIX).write(replace(record, content=altered), peer.write_notes)
+        assert worker.decrypt_all() == {"TOKEN": "first"}
+        with pytest.raises(BadMessage, match="not sealed by the peer that submitted"):
+            open_sealed_untrusted(record.content, key(SUBMITTER).peer_id, key(WORKER))
+
+
+async def test_values_of_any_size_replace_each_other(team: Team) -> None:
+    async with team.start(ADMIN) as admin:
+        for value in ("😀" * (VALUE_BYTES_MAX // 4), "", "\0" * VALUE_BYTES_MAX, "short"):
+            await admin.shared.set_value("secret", "https://Git.example.org/Acme/app.git", "", "TOKEN", value)
+            await admin.shared.set_value("variable", "", "", "REGION", value)
+            assert admin.decrypt_all()["TOKEN"] == admin.shared.list_values("variable")[0].value == value
+        await admin.shared.remove("secret", APP.name, "", "token")
+        assert admin.shared.list_values("secret") == ()
+        with pytest.raises(NotFound, match="has not been added"):
+            await admin.shared.set_value("secret", "git.example.org/acme/other", "", "TOKEN", "x")
+
+
+async def test_a_job_sees_the_value_that_is_current_when_it_starts(team: Team) -> None:
+    async with team.start(ADMIN) as admin:
+        run = await admin.submit()
+        assert admin.start_job(run) == ("", {"TOKEN": "first"})
+        await admin.shared.set_value("secret", APP.name, "", "TOKEN", "second")
+        await admin.shared.set_value("secret", "", "prod", "KEY", "new")
+        assert admin.start_job(run) == ("", {"TOKEN": "second", "KEY": "new"})
+        assert admin.start_job(await admin.submit(replace(PUSH, repositories=()))) == ("", {"KEY": "new"})
+        await admin.shared.remove("secret", APP.name, "", "TOKEN")
+        assert admin.start_job(run) == ("", {"KEY": "new"})
+
+
+async def test_a_registered_workflow_uses_current_shared_values_in_order_of_precedence(team: Team) -> None:
+    async with team.start(ADMIN) as admin:
+        harness, local = admin.harness, admin.harness.service.values
+        peer = harness.peer_harness
+        registry = WorkflowRegistry(peer.peer, harness.blobs, peer.blob_fetcher, peer.key, harness.submitter)
+        local.secrets.set("TOKEN", "", "stale")
+        local.variables.set("REGION", "", "bound", APP.name)
+        await registry.register(RegisterRequest(replace(PUSH, secrets={"key": "explicit"})))
+        await admin.shared.set_value("secret", APP.name, "", "TOKEN", "second")
+        await admin.shared.set_value("secret", APP.name, "prod", "KEY", "shared")
+        await admin.shared.set_value("variable", "", "", "REGION", "everywhere")
+        (outcome,) = await registry.trigger(TriggerRequest("workflow_dispatch"))
+        assert outcome.run is not None
+        assert admin.start_job(outcome.run) == ("", {"TOKEN": "second", "KEY": "explicit"})
+        assert admin.read_plan(outcome.run).variables == {"": {"REGION": "bound"}}
+
+
+async def test_protected_secrets_require_a_commit_that_a_poller_fetched(team: Team) -> None:
+    async with team.start(ADMIN) as admin:
+        await admin.shared.set_environment(EnvironmentView("prod", APP.name, ("main",), (), ()))
+        await admin.shared.set_value("secret", APP.name, "prod", "KEY", "protected")
+        assert admin.start_job(await admin.submit(provenance=FETCHED)) == ("", {"TOKEN": "first", "KEY": "protected"})
+        for run, reason in (
+            (await admin.submit(), "that Coterie fetched"),
+            (await admin.submit(replace(PUSH, git={"ref": "refs/heads/side"}), FETCHED), "restricted to the branch"),
+        ):
+            denial, secrets = admin.start_job(run)
+            assert (reason in denial, secrets) == (True, {"TOKEN": "first"})
+        fork = await admin.submit(replace(PUSH, event="pull_request"), replace(FETCHED, is_fork=True))
+        assert admin.start_job(fork)[1] == {}
+    async with team.start(SUBMITTER) as submitter:
+        run = await submitter.submit(provenance=FETCHED)
+        plan = submitter.read_plan(run)
+    async with team.start(WORKER) as worker:
+        denial, secrets = worker.start_job(run, plan, SUBMITTER)
+        assert ("that Coterie fetched" in denial, secrets) == (True, {"TOKEN": "first"})
+
+
+async def test_a_submit_from_another_machine_cannot_bypass_an_approval(team: Team) -> None:
+    async with team.start(SUBMITTER) as submitter:  # like an older release, it knows no rules
+        ungated = await submitter.submit()
+        plan = submitter.read_plan(ungated)
+    async with team.start(ADMIN) as admin:
+        await admin.shared.set_environment(EnvironmentView("prod", "", (), (), (key(WORKER).peer_id,)))
+        await admin.shared.set_value("secret", "", "prod", "KEY", "protected")
+        denial, secrets = admin.start_job(ungated, plan, SUBMITTER)
+        assert ("requires approval from peer 2" in denial, secrets) == (True, {"TOKEN": "first"})
+    async with team.start(WORKER) as worker:
+        own_rules = EnvironmentView("prod", "", ("main",), (), ())
+        worker.harness.service.environments.set(own_rules)
+        (job,) = worker.harness.service.run(await worker.submit()).jobs
+        assert (job.status, job.approvers) == ("waiting", (key(WORKER).peer_id,))
+
+
+async def test_local_values_stay_local_until_they_are_shared_with_their_rules(team: Team) -> None:
+    async with team.start(ADMIN) as admin:
+        local = admin.harness.service.values
+        local.secrets.set("KEY", "prod", "protected")
+        admin.harness.service.environments.set(EnvironmentView("prod", "", ("main",), (), ()))
+        assert not admin.shared.has("secret", "", "prod", "KEY")
+        with pytest.raises(UserError, match="stored only on this machine"):
+            await admin.shared.share_value("secret", "", "prod", "KEY")
+        await admin.shared.share_environment("", "Prod")
+        await admin.shared.share_value("secret", "", "prod", "key")
+        assert (local.secrets.list(), local.environments.list()) == ((), ())
+        assert admin.decrypt_all()["KEY"] == "protected"
