@@ -10,8 +10,9 @@ if TYPE_CHECKING:
     from coterie.client.execution import Execution
     from coterie.client.run import Run, RunFailed
     from coterie.client.worker_task import TaskFailed, WorkerTask
+    from coterie.client.workflow_function import workflow
     from coterie.engine.context import ExecutionContext, current_context, heartbeat
-    from coterie.engine.decorators import step, task, workflow
+    from coterie.engine.decorators import step, task
     from coterie.engine.definition import Result, Task, Workflow
     from coterie.engine.engine import WorkflowEngine
     from coterie.engine.error_classes import (
@@ -70,8 +71,9 @@ _NAMES = {
     "coterie.client.execution": ("Execution",),
     "coterie.client.run": ("Run", "RunFailed"),
     "coterie.client.worker_task": ("TaskFailed", "WorkerTask"),
+    "coterie.client.workflow_function": ("workflow",),
     "coterie.engine.context": ("ExecutionContext", "current_context", "heartbeat"),
-    "coterie.engine.decorators": ("step", "task", "workflow"),
+    "coterie.engine.decorators": ("step", "task"),
     "coterie.engine.definition": ("Result", "Task", "Workflow"),
     "coterie.engine.engine": ("WorkflowEngine",),
     "coterie.engine.error_classes": (

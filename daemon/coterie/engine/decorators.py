@@ -10,19 +10,19 @@
     etl("https://example.org")        # runs the workflow and returns the result of summarize
 
 Inside a workflow function, calling a task only records a step and returns a `Handle` for its result. The whole plan
-is therefore known before the first step starts, and `etl.plan(...)` shows it.
+is therefore known before the first step starts, and `etl.plan(...)` shows it. `@workflow` is in
+`coterie.client.workflow_function`, because a workflow function can also be submitted to a daemon.
 """
 
 from collections.abc import Callable, Mapping
-from inspect import iscoroutinefunction, signature
+from inspect import signature
 from typing import TYPE_CHECKING, Any, Final, ParamSpec, TypeVar, Unpack, overload
 
-from coterie.engine.definition import Task, Workflow
+from coterie.engine.definition import Task
 from coterie.engine.functions.values import as_json
 from coterie.engine.handle import Handle
 from coterie.engine.recording import RECORDING, sanitize_id
 from coterie.engine.task_function import TaskFunction, check_options
-from coterie.engine.workflow_function import WorkflowFunction
 from coterie_protocols.errors import UserError
 
 if TYPE_CHECKING:
@@ -32,7 +32,6 @@ P = ParamSpec("P")
 R = TypeVar("R")
 
 _STEP_OPTIONS: Final = frozenset(signature(Task).parameters) - {"id", "type", "config", "dependencies"}
-_WORKFLOW_OPTIONS: Final = frozenset(signature(Workflow).parameters) - {"id", "name"}
 
 
 @overload
@@ -51,40 +50,7 @@ def task(fn: Callable[P, R] | None = None, /, *, name: str = "", **options: "Unp
     def decorate(function: Any) -> Any:
         if isinstance(function, staticmethod | classmethod):
             return type(function)(decorate(function.__func__))
-        return TaskFunction(function, _derive_id("task", function, name) or "task", options)
-
-    return decorate if fn is None else decorate(fn)
-
-
-@overload
-def workflow(fn: Callable[P, R], /) -> WorkflowFunction[P, R]: ...
-@overload
-def workflow(
-    *, id: str = "", name: str = "", max_parallel: int = 0, fail_fast: bool = False, timeout: float | None = None
-) -> Callable[[Callable[P, R]], WorkflowFunction[P, R]]: ...
-def workflow(fn: Callable[P, R] | None = None, /, *, id: str = "", name: str = "", **words: Any) -> Any:
-    """Turn a function into a workflow whose steps are the tasks that it calls.
-
-    `id` defaults to the function's name and `name` to the ID. Other keyword arguments are passed to `Workflow`. Raise
-    UserError for an unknown option or an async function.
-    """
-
-    unknown = sorted(set(words) - _WORKFLOW_OPTIONS)
-    if unknown:
-        raise UserError(f"unknown workflow option {unknown[0]!r}", f"options: {', '.join(sorted(_WORKFLOW_OPTIONS))}")
-
-    def decorate(function: Callable[P, R]) -> WorkflowFunction[P, R]:
-        id_ = id or _derive_id("workflow", function, "")
-        if not id_:
-            raise UserError(
-                f"cannot derive a workflow ID from the name {function.__name__!r}", 'write @workflow(id="etl")'
-            )
-        if iscoroutinefunction(function):
-            raise UserError(
-                f"workflow function {function.__name__} cannot be async, because it only records steps",
-                "define it with plain `def`; its tasks may be async",
-            )
-        return WorkflowFunction(function, id_, name or id_, words)
+        return TaskFunction(function, derive_id("task", function, name) or "task", options)
 
     return decorate if fn is None else decorate(fn)
 
@@ -116,7 +82,7 @@ def step(type: str, id: str = "", *, after: Any = (), config: Mapping[str, Any] 
     return Handle(builder, id_)
 
 
-def _derive_id(decorator: str, function: Any, name: str) -> str:
+def derive_id(decorator: str, function: Any, name: str) -> str:
     """Derive an ID from the name of the decorated function. Raise UserError if it is not callable."""
     if not callable(function):
         raise UserError(f"@{decorator} takes a function, not {function!r}", f"write @{decorator}(name=...)")

@@ -72,9 +72,13 @@ class EngineThreadLock:
         with self._lock:
             self._uses -= 1
             if not self._uses and self._waiting:
-                self._owner, event = self._waiting.popleft()
-                self._uses = 1
-                event.set()
+                # Admit all calls of the next thread together, because they run concurrently in its event loop.
+                self._owner = self._waiting[0][0]
+                granted = [event for thread, event in self._waiting if thread == self._owner]
+                self._waiting = deque(waiter for waiter in self._waiting if waiter[0] != self._owner)
+                self._uses = len(granted)
+                for event in granted:
+                    event.set()
 
     def _cancel_wait(self, event: Event) -> None:
         """Remove a cancelled waiter, releasing the lock if it had just been granted."""

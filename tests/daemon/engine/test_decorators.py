@@ -13,8 +13,9 @@ from typing import Any
 import anyio
 import pytest
 
+from coterie.client.workflow_function import workflow
 from coterie.engine.context import current_context
-from coterie.engine.decorators import step, task, workflow
+from coterie.engine.decorators import step, task
 from coterie.engine.engine import WorkflowEngine
 from coterie.engine.outcome import WorkflowFailed
 from coterie_protocols.errors import UserError

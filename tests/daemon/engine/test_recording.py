@@ -19,7 +19,8 @@ from hypothesis import given, settings
 from hypothesis import strategies as some
 from pydantic import BaseModel
 
-from coterie.engine.decorators import step, task, workflow
+from coterie.client.workflow_function import workflow
+from coterie.engine.decorators import step, task
 from coterie.engine.engine import WorkflowEngine
 from coterie.engine.model import InputSpec
 from coterie.engine.outcome import WorkflowFailed

@@ -15,8 +15,9 @@ import anyio
 import anyio.lowlevel
 import pytest
 
+from coterie.client.workflow_function import workflow
 from coterie.engine.context import current_context
-from coterie.engine.decorators import task, workflow
+from coterie.engine.decorators import task
 from coterie.engine.definition import Task
 from coterie.engine.engine import WorkflowEngine
 from coterie.engine.executor.results import CACHED_BYTES_MAX, ResultStore
@@ -385,3 +386,23 @@ def test_interrupted_key_warns_that_it_keeps_its_arguments(tmp_path: Path, caplo
     assert not caplog.text
     assert nightly("tuesday") == "monday"
     assert "key 'night' belongs to a different plan of nightly" in caplog.text
+
+
+def test_calls_that_waited_for_another_thread_run_concurrently() -> None:
+    engine, is_holding, barrier = WorkflowEngine(), threading.Event(), threading.Barrier(3, timeout=20)
+
+    async def hold() -> None:
+        is_holding.set()
+        while len(engine._thread_lock._waiting) < barrier.parties:
+            await anyio.lowlevel.checkpoint()
+
+    async def execute_together() -> list[str]:
+        results = await asyncio.gather(*(engine.execute_workflow("meet") for _ in range(barrier.parties)))
+        return [result.status for result in results]
+
+    engine.create_workflow("hold").add_task(Task("hold", hold))
+    engine.create_workflow("meet").add_task(Task("meet", lambda: barrier.wait()))
+    with closing(engine), ThreadPoolExecutor(1) as threads:
+        threads.submit(asyncio.run, engine.execute_workflow("hold"))
+        assert is_holding.wait(20)
+        assert asyncio.run(execute_together()) == ["completed"] * barrier.parties

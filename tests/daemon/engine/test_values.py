@@ -23,7 +23,8 @@ from hypothesis import given, settings
 from hypothesis import strategies as some
 from pydantic import BaseModel
 
-from coterie.engine.decorators import task, workflow
+from coterie.client.workflow_function import workflow
+from coterie.engine.decorators import task
 from coterie.engine.definition import Task
 from coterie.engine.engine import WorkflowEngine
 from coterie.engine.failures import ConfigurationFailure

@@ -1,18 +1,19 @@
-"""The wrapper that `@workflow` returns, which records a workflow and runs, plans, submits or registers it."""
+"""`@workflow` and the wrapper that it returns, which records a workflow and runs, plans, submits or registers it."""
 
 import os
 from collections.abc import Callable, Mapping
 from copy import copy
 from functools import partial, update_wrapper
-from inspect import signature
-from typing import TYPE_CHECKING, Any, Concatenate, Generic, ParamSpec, TypeVar, Unpack, cast, overload
+from inspect import iscoroutinefunction, signature
+from typing import TYPE_CHECKING, Any, Concatenate, Final, Generic, ParamSpec, TypeVar, Unpack, cast, overload
 
+from coterie.engine.decorators import derive_id
 from coterie.engine.definition import Workflow
 from coterie.engine.recording import RECORDING, WorkflowBuilder, resolve_handles
 from coterie_protocols.errors import UserError
 
 if TYPE_CHECKING:
-    from coterie import Execution
+    from coterie.client.execution import Execution
     from coterie.client.schedule import ScheduleOptions
     from coterie.engine.engine import ExecutionKey, WorkflowEngine
     from coterie.engine.outcome import WorkflowResult
@@ -21,6 +22,8 @@ if TYPE_CHECKING:
 P = ParamSpec("P")
 R = TypeVar("R")
 Rest = ParamSpec("Rest")
+
+_WORKFLOW_OPTIONS: Final = frozenset(signature(Workflow).parameters) - {"id", "name"}
 
 
 class WorkflowFunction(Generic[P, R]):
@@ -153,7 +156,8 @@ class WorkflowFunction(Generic[P, R]):
 
         See `coterie.Client` for more options. Raise DaemonNotRunning if there is no daemon.
         """
-        from coterie import Client, Execution
+        from coterie.client.client import Client
+        from coterie.client.execution import Execution
 
         built, returned = self._record(args, kwargs)
         client = Client()
@@ -165,7 +169,7 @@ class WorkflowFunction(Generic[P, R]):
         For `timezone`, `runs_on`, `python`, `env`, `missed` and `overlap`, see `coterie.Client.register`. Use that
         method for workflows that take arguments. Raise DaemonNotRunning or UserError.
         """
-        from coterie import Client
+        from coterie.client.client import Client
 
         try:
             signature(self.fn).bind()
@@ -205,6 +209,39 @@ class WorkflowFunction(Generic[P, R]):
         def __getattr__(self, name: str) -> Any:
             attributes = ", ".join(attribute for attribute in vars(WorkflowFunction) if not attribute.startswith("_"))
             raise AttributeError(f"a workflow has no attribute {name!r}; available: {attributes}", name=name, obj=self)
+
+
+@overload
+def workflow(fn: Callable[P, R], /) -> WorkflowFunction[P, R]: ...
+@overload
+def workflow(
+    *, id: str = "", name: str = "", max_parallel: int = 0, fail_fast: bool = False, timeout: float | None = None
+) -> Callable[[Callable[P, R]], WorkflowFunction[P, R]]: ...
+def workflow(fn: Callable[P, R] | None = None, /, *, id: str = "", name: str = "", **words: Any) -> Any:
+    """Turn a function into a workflow whose steps are the tasks that it calls.
+
+    `id` defaults to the function's name and `name` to the ID. Other keyword arguments are passed to `Workflow`. Raise
+    UserError for an unknown option or an async function.
+    """
+
+    unknown = sorted(set(words) - _WORKFLOW_OPTIONS)
+    if unknown:
+        raise UserError(f"unknown workflow option {unknown[0]!r}", f"options: {', '.join(sorted(_WORKFLOW_OPTIONS))}")
+
+    def decorate(function: Callable[P, R]) -> WorkflowFunction[P, R]:
+        id_ = id or derive_id("workflow", function, "")
+        if not id_:
+            raise UserError(
+                f"cannot derive a workflow ID from the name {function.__name__!r}", 'write @workflow(id="etl")'
+            )
+        if iscoroutinefunction(function):
+            raise UserError(
+                f"workflow function {function.__name__} cannot be async, because it only records steps",
+                "define it with plain `def`; its tasks may be async",
+            )
+        return WorkflowFunction(function, id_, name or id_, words)
+
+    return decorate if fn is None else decorate(fn)
 
 
 def _resolve_from_result(value: Any, result: "WorkflowResult") -> Any:
