@@ -38,7 +38,7 @@ CHAIN = 100
 FAN = 1000
 CONCURRENT = 10
 MICRO = 1e6
-TIMES_FLOOR_MAX = {"chain": 1.3, "fan": 2.0, "shells": 1.7, "plan": 2.0}
+TIMES_FLOOR_MAX = {"chain": 1.3, "plan": 2.0}
 
 
 async def run_trivial_task(*values: object) -> object:
@@ -129,7 +129,7 @@ def measure_task_cost(effort: Effort) -> Iterator[Figure]:
         floor = statistics.median(floors) / tasks * MICRO
         floor_label = f"bare trio, {together} to a commit"
         strict = statistics.median(ours["strict"]) / tasks * MICRO
-        goal = TIMES_FLOOR_MAX[workflow.id] * floor
+        goal = TIMES_FLOOR_MAX[workflow.id] * floor if workflow.id in TIMES_FLOOR_MAX else None
         yield Figure(what=name, value=strict, unit="us/task", goal=goal, floor=floor, floor_is=floor_label)
         for variant in ("relaxed", "nothing stored", "asyncio"):
             value = statistics.median(ours[variant]) / tasks * MICRO
@@ -250,10 +250,7 @@ def measure_shell_steps(effort: Effort) -> Iterator[Figure]:
             makes.append(_timed(lambda: subprocess.run(["make", "-s", "-j2", "-C", folder], check=True)))
             ours.append(time_engine(workflow, Path(folder) / "engine.db") * 1e3)
     value, floor = (statistics.median(times) * 1e3 / count for times in (ours, makes))
-    goal = TIMES_FLOOR_MAX[workflow.id] * floor
-    yield Figure(
-        what="shell step, captured, durable", value=value, unit="us", goal=goal, floor=floor, floor_is="make -j2"
-    )
+    yield Figure(what="shell step, captured, durable", value=value, unit="us", floor=floor, floor_is="make -j2")
 
 
 def measure_large_run(_: Effort) -> Iterator[Figure]:

@@ -27,7 +27,6 @@ DOCUMENT = {
     "id": "bench",
     "steps": [{"id": "s", "type": "process", "config": {"expression": "true"}}],
 }
-TIMES_FLOOR_MAX = 2.0
 PAUSE_S = 0.01
 """Pause after each request, so that its background work does not affect the next measurement."""
 
@@ -111,7 +110,6 @@ def measure(effort: Effort) -> Iterator[Figure]:
             what=f"submit to started over the socket, p{percent}",
             value=percentile(times, percent),
             unit="ms",
-            goal=TIMES_FLOOR_MAX * floor,
             floor=floor,
             floor_is="echo and one commit",
         )

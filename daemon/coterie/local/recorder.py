@@ -6,7 +6,7 @@ from typing import Protocol
 
 from coterie.formats.log_file import LOCAL_LOG_BYTES_MAX, LogFile, open_log
 from coterie.local.store.directories import LOGS
-from coterie.local.store.run_file import SavedJob, SavedRun
+from coterie.local.store.run_file import JobDefinition, SavedJob, SavedRun
 from coterie.ports.tasks import LogWriter
 from coterie.runner.output.step_records import StepResult
 from coterie.runner.runs.workflow_instance import MatrixJob
@@ -54,6 +54,7 @@ class LocalRunRecorder:
         self._started_ms[job] = self._wall_ms()
         self._steps[job] = []
         log = self._logs[job] = self._open(job)
+        self._record_definition(job)
         self._run.record_job_start(job.id, log.name)
         self._reporter.on_job_started(job.id)
 
@@ -90,8 +91,12 @@ class LocalRunRecorder:
                 log=None if log is None else log.name,
                 steps=self._steps.pop(job, []),
             )
+            self._record_definition(job)
             self._run.record_job_result(result)
         self._reporter.on_job_finished(result)
+
+    def _record_definition(self, job: MatrixJob) -> None:
+        self._run.definitions[job.id] = JobDefinition(job.planned.needs_jobs, job.planned.labels)
 
     def _open(self, job: MatrixJob) -> "_JobLog":
         name = f"{self._run.attempt}-{len(self._started_ms)}.log"

@@ -179,7 +179,7 @@ def test_serves_plans_and_validates_dependencies(client: Client) -> None:
     for name in ("flow", started["id"], "@last"):
         assert client.execution_plan(name)["batches"] == [["a"], ["b"]]
     assert client.execution_plan(RUN)["batches"] == [["build"]]
-    valid_result = client._post("/v1/workflows/flow/validate-dependencies", {})
+    valid_result = client._call("POST", "/v1/workflows/flow/validate-dependencies")
     assert (valid_result["valid"], valid_result["batches"]) == (True, [["a"], ["b"]])
     cyclic = {"document": make_workflow_document(make_step("a", "b"), make_step("b", "a"))}
     cyclic_result = client._post("/v1/workflows/any/validate-dependencies", cyclic)

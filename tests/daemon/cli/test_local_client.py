@@ -82,6 +82,8 @@ def test_inspects_a_stored_run_without_a_daemon(local_cli: Cli, tmp_path: Path) 
     assert [(item["id"], item["status"]) for item in document["jobs"]] == [
         ("build", "success"), ("test", "failure"), ("last", "skipped"),
     ]  # fmt: skip
+    assert [item["needs"] for item in document["jobs"]] == [[], ["build"], ["test"]]
+    assert [item["labels"] for item in document["jobs"]] == [["ubuntu-latest"]] * 3
     assert [item["id"] for item in document["steps"]] == ["build", "test"]
 
 

@@ -122,6 +122,18 @@ async def test_unfinished_execution_resumes_after_restart(tmp_path: Path) -> Non
     assert [(step.id, step.attempt) for step in steps] == [("a", 1), ("b", 2)]
 
 
+@pytest.mark.parametrize("suffix", ["", "/a", "/report"])
+async def test_execution_whose_key_names_another_execution_resumes(tmp_path: Path, suffix: str) -> None:
+    document = make_workflow_document(make_shell_step("a", "sleep 60"))
+    first = make_executions(tmp_path)
+    async with first.open():
+        other = await first.submit(ExecutionSubmission(document))
+        keyed = await first.submit(ExecutionSubmission(document, key=other.id + suffix))
+    restarted = make_executions(tmp_path)
+    async with restarted.open():
+        assert restarted.supervisor.get_progress(keyed.id) is not None
+
+
 async def test_child_execution_resumes_with_its_parent_step(tmp_path: Path) -> None:
     marks = tmp_path / "marks"
     script = f'echo "$COTERIE_ATTEMPT" >> {marks}; echo; test "$COTERIE_ATTEMPT" = 2 || sleep 60'

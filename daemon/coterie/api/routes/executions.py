@@ -221,9 +221,9 @@ def _add_plan_routes(router: APIRouter, daemon: Daemon, executions: ExecutionSer
             return build_json_response(build_run_plan(_find_run(daemon, workflow, error)))
 
     @router.post("/v1/workflows/{workflow}/validate-dependencies", **describe_response(views.ValidationView))
-    async def validate_dependencies(workflow: str, body: bodies.ValidateBody) -> Response:
+    async def validate_dependencies(workflow: str, body: bodies.ValidateBody | None = None) -> Response:
         """Validate the workflow in the body, or else the one named in the path. Reports all problems and cycles."""
-        if body.document is not None:
+        if body is not None and body.document is not None:
             return build_json_response(await validate(partial(spec_from_json, body.document)))
         try:
             spec = await plans.get_spec(workflow)

@@ -164,10 +164,25 @@ class ExecutionService:
     def _resume(self) -> None:
         unfinished = {record.id: record for record in self.journal.unfinished()}
         for record in unfinished.values():
-            if get_parent_id(record) not in unfinished:  # a child execution is resumed by its parent step
+            if not self._is_resumed_by_parent(record, unfinished):
                 self.supervisor.start(record)
         if unfinished:
             log.info("executions resumed", count=len(unfinished))
+
+    def _is_resumed_by_parent(self, record: ExecutionRecord, unfinished: Mapping[str, ExecutionRecord]) -> bool:
+        """Return whether a `workflow` step of an unfinished execution started this one.
+
+        A child's key is that step's idempotency key, PARENT/STEP. Users may choose keys of the same form.
+        """
+        parent_id, _, step_id = (record.key or "").partition("/")
+        if not step_id or parent_id not in unfinished:
+            return False
+        steps = self.engine.submissions.plans.get_for_execution(unfinished[parent_id]).spec.steps
+        return any(
+            (step.config["step"].get("type") if step.type == "map" else step.type) == "workflow"
+            for step in steps
+            if step.id == step_id.partition("[")[0]
+        )
 
     def _on_execution_end(self, id_: str) -> None:
         self._cleanup.on_execution_finished()
@@ -290,11 +305,6 @@ class ExecutionService:
         if progress is not None and record.state in RUN_ENDED:
             await progress.ended.wait()  # the last iteration is over, so a new command would be ignored
         return record.id
-
-
-def get_parent_id(record: ExecutionRecord) -> str | None:
-    """Return the parent execution's ID. A child's key is the idempotency key of the parent's step."""
-    return None if record.key is None else record.key.partition("/")[0]
 
 
 def _count_steps(document: object) -> int:

@@ -31,6 +31,14 @@ class StartedJob:
     attempt: int
 
 
+@dataclass(frozen=True, slots=True)
+class JobDefinition:
+    """The keys of the jobs that a job needs, and its `runs-on` labels."""
+
+    needs: tuple[str, ...] = ()
+    labels: tuple[str, ...] = ()
+
+
 @dataclass(slots=True)
 class SavedJob:
     """The record of a finished job. `log` is a file name in `logs`, and `attempt` is the attempt in which it ran."""
@@ -63,6 +71,7 @@ class SavedRun:
     jobs: dict[str, SavedJob] = field(default_factory=dict[str, SavedJob])
     results: dict[tuple[str, int], SavedJob] = field(default_factory=dict[tuple[str, int], SavedJob])
     running: dict[str, StartedJob] = field(default_factory=dict[str, StartedJob])
+    definitions: dict[str, JobDefinition] = field(default_factory=dict[str, JobDefinition])
 
     def record_attempt(self) -> None:
         """Record the start of an attempt."""
@@ -73,12 +82,12 @@ class SavedRun:
     def record_job_start(self, job: str, log: str) -> None:
         """Record a job's start and its log file, so that other processes can read the log while it runs."""
         self.running[job] = StartedJob(job, log, self.attempt)
-        self._append({"began": asdict(self.running[job])})
+        self._append({"began": asdict(self.running[job]), **self._describe_definition(job)})
 
     def record_job_result(self, job: SavedJob) -> None:
         """Record a job's result."""
         self.add_result(job)
-        self._append({"job": asdict(job)})
+        self._append({"job": asdict(job), **self._describe_definition(job.id)})
 
     def add_result(self, job: SavedJob) -> None:
         """Record a job's result in memory only."""
@@ -118,6 +127,10 @@ class SavedRun:
             "jobs": [asdict(job) for job in self.jobs.values()],
         }
 
+    def _describe_definition(self, job: str) -> dict[str, Any]:
+        """Return the keys to add next to a job's record. Earlier releases reject unknown keys inside the record."""
+        return {"defined": job, **asdict(self.definitions[job])} if job in self.definitions else {}
+
     def _append(self, line: Mapping[str, Any]) -> None:
         path = self.directory / RUN_FILE
         with translate_disk_errors(path):
@@ -131,6 +144,8 @@ def load_run(directory: Path) -> SavedRun:
         # A killed run may leave a partial line.
         for line in (directory / RUN_FILE).read_bytes().split(b"\n")[:-1]:
             entry = _parse_line(line)
+            if run is not None and "defined" in entry:
+                run.definitions[entry["defined"]] = JobDefinition(tuple(entry["needs"]), tuple(entry["labels"]))
             if "request" in entry:
                 require_known_format(directory / RUN_FILE, entry.get("schema"), SCHEMA)
                 request = request_from_json(entry["request"])

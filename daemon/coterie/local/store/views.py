@@ -13,7 +13,7 @@ from typing import TYPE_CHECKING, Final, cast
 
 from coterie.formats.log_lines import TIMESTAMP_CHARS
 from coterie.local.store.directories import LOGS, RUN_FILE, LocalRun
-from coterie.local.store.run_file import SavedJob, StartedJob, load_run
+from coterie.local.store.run_file import JobDefinition, SavedJob, StartedJob, load_run
 from coterie.system.wall_clock import format_rfc3339
 
 if TYPE_CHECKING:
@@ -47,7 +47,10 @@ def describe_run(run: LocalRun) -> LocalRunDocument:
         "event": document["event"] or stored.request.event or "push",
         "submitted_at": _read_start_time(run, f"{stored.attempt}-1.log") or format_rfc3339(int(run.id)),
         "ended_at": None if status == "running" else modified_at,
-        "jobs": [_describe_job(run, job, status == "running", modified_at) for job in jobs.values()],
+        "jobs": [
+            _describe_job(run, job, stored.definitions.get(job.id, JobDefinition()), status == "running", modified_at)
+            for job in jobs.values()
+        ],
     }
 
 
@@ -84,7 +87,9 @@ def describe_steps(run: LocalRun, summaries: bool) -> RunStepsDocument:
     }
 
 
-def _describe_job(run: LocalRun, job: SavedJob | StartedJob, is_run_active: bool, modified_at: str) -> JobDocument:
+def _describe_job(
+    run: LocalRun, job: SavedJob | StartedJob, definition: JobDefinition, is_run_active: bool, modified_at: str
+) -> JobDocument:
     started_at = _read_start_time(run, job.log)
     result = job if isinstance(job, SavedJob) else None
     ended_at = _add_seconds(started_at, result.seconds) if result and started_at else modified_at
@@ -96,8 +101,8 @@ def _describe_job(run: LocalRun, job: SavedJob | StartedJob, is_run_active: bool
         "attempt": job.attempt if job.log else 0,
         "started_at": started_at,
         "ended_at": None if is_run_active and not result else ended_at,
-        "needs": [],
-        "labels": [],
+        "needs": list(definition.needs),
+        "labels": list(definition.labels),
         "step": None,
         "reason": result.reason if result else "",
         "log": None,
