@@ -54,7 +54,7 @@ class TaskOptions:
             raise UserError(f"max_retries must be an integer, got {self.max_retries!r}")
         if self.max_retries is not None:
             return RetryConfig(max_attempts=self.max_retries + 1)
-        return self.retry or NO_RETRY
+        return (self.retry or NO_RETRY).normalize()
 
 
 @dataclass(frozen=True, slots=True)

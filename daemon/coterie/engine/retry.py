@@ -58,6 +58,10 @@ class RetryConfig:
         for name in sorted(self.retryable_errors, key=repr):
             _check_name(name)
 
+    def normalize(self) -> "RetryConfig":
+        """Return the policy in the form that is stored in plans. Subclasses that accept other values convert them."""
+        return self
+
     def delay_s(self, failures: int, random: Callable[[], float], retry_after_s: float | None = None) -> float:
         """Return the delay in seconds after failure number `failures`, counted from 1.
 

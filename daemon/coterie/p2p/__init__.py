@@ -8,13 +8,17 @@ from coterie import load_name
 TYPE_CHECKING = False  # Recognized by type checkers; see coterie/__init__.py.
 
 if TYPE_CHECKING:
+    from coterie.p2p.batches import TopologicalExecutor
     from coterie.p2p.bootstrap import (
         BootstrapMethod,
         BootstrapNode,
         BootstrapSystem,
+        DiscoveredPeer,
         NATHelper,
+        PeerDiscoveryCoordinator,
         PublicIPDetector,
         get_bootstrap_system,
+        get_peer_discovery_coordinator,
     )
     from coterie.p2p.clock import MerkleClock, MerkleClockNode
     from coterie.p2p.coordinator import P2PWorkflowCoordinator
@@ -22,17 +26,27 @@ if TYPE_CHECKING:
     from coterie.p2p.engine import Task, TaskStatus, Workflow, WorkflowEngine, get_workflow_engine
     from coterie.p2p.owners import calculate_hamming_distance, create_task_hash, hamming_distance, select_task_owner
     from coterie.p2p.queues import FibonacciHeap, WorkflowPriorityQueue
+    from coterie.p2p.retries import RetryConfig, RetryManager
     from coterie.p2p.scheduler import P2PTask, P2PWorkflowScheduler, WorkflowTag
-    from coterie.p2p.step_metrics import WorkflowMetrics
-    from coterie.p2p.steps import (
-        BaseStepExecutor,
+    from coterie.p2p.step_errors import (
+        AuthenticationError,
+        ConfigurationError,
         ErrorClassifier,
-        ExecutionPlan,
-        RetryConfig,
-        RetryManager,
-        StepExecutorFactory,
-        TopologicalExecutor,
+        HTTPServerError,
+        TemporaryFailure,
+        ValidationError,
     )
+    from coterie.p2p.step_metrics import WorkflowMetrics
+    from coterie.p2p.step_model import (
+        ExecutionContext,
+        ExecutionError,
+        ExecutionPlan,
+        StepExecutionResult,
+        WorkflowData,
+        WorkflowEdge,
+        WorkflowNode,
+    )
+    from coterie.p2p.steps import BaseStepExecutor, StepExecutorFactory
     from coterie.p2p.tools import (
         MCP_TOOLS,
         P2PWorkflowTools,
@@ -48,13 +62,19 @@ if TYPE_CHECKING:
 
 __all__ = [
     "MCP_TOOLS",
+    "AuthenticationError",
     "BaseStepExecutor",
     "BootstrapMethod",
     "BootstrapNode",
     "BootstrapSystem",
+    "ConfigurationError",
+    "DiscoveredPeer",
     "ErrorClassifier",
+    "ExecutionContext",
+    "ExecutionError",
     "ExecutionPlan",
     "FibonacciHeap",
+    "HTTPServerError",
     "MerkleClock",
     "MerkleClockNode",
     "NATHelper",
@@ -63,17 +83,24 @@ __all__ = [
     "P2PWorkflowDiscoveryService",
     "P2PWorkflowScheduler",
     "P2PWorkflowTools",
+    "PeerDiscoveryCoordinator",
     "PublicIPDetector",
     "RetryConfig",
     "RetryManager",
+    "StepExecutionResult",
     "StepExecutorFactory",
     "Task",
     "TaskStatus",
+    "TemporaryFailure",
     "TopologicalExecutor",
+    "ValidationError",
     "Workflow",
+    "WorkflowData",
     "WorkflowDiscovery",
+    "WorkflowEdge",
     "WorkflowEngine",
     "WorkflowMetrics",
+    "WorkflowNode",
     "WorkflowPriorityQueue",
     "WorkflowStatus",
     "WorkflowTag",
@@ -81,6 +108,7 @@ __all__ = [
     "calculate_hamming_distance",
     "create_task_hash",
     "get_bootstrap_system",
+    "get_peer_discovery_coordinator",
     "get_workflow_engine",
     "hamming_distance",
     "p2p_check_workflow_tags",
@@ -94,19 +122,28 @@ __all__ = [
 ]
 
 _NAMES = {
-    "bootstrap": ("BootstrapMethod BootstrapNode BootstrapSystem NATHelper PublicIPDetector get_bootstrap_system"),
+    "batches": "TopologicalExecutor",
+    "bootstrap": (
+        "BootstrapMethod BootstrapNode BootstrapSystem DiscoveredPeer NATHelper "
+        "PeerDiscoveryCoordinator PublicIPDetector get_bootstrap_system "
+        "get_peer_discovery_coordinator"
+    ),
     "clock": "MerkleClock MerkleClockNode",
     "coordinator": "P2PWorkflowCoordinator",
     "discovery": "P2PWorkflowDiscoveryService WorkflowDiscovery",
     "engine": "Task TaskStatus Workflow WorkflowEngine get_workflow_engine",
     "owners": "calculate_hamming_distance create_task_hash hamming_distance select_task_owner",
     "queues": "FibonacciHeap WorkflowPriorityQueue",
+    "retries": "RetryConfig RetryManager",
     "scheduler": "P2PTask P2PWorkflowScheduler WorkflowTag",
-    "step_metrics": "WorkflowMetrics",
-    "steps": (
-        "BaseStepExecutor ErrorClassifier ExecutionPlan RetryConfig RetryManager StepExecutorFactory "
-        "TopologicalExecutor"
+    "step_errors": (
+        "AuthenticationError ConfigurationError ErrorClassifier HTTPServerError TemporaryFailure ValidationError"
     ),
+    "step_metrics": "WorkflowMetrics",
+    "step_model": (
+        "ExecutionContext ExecutionError ExecutionPlan StepExecutionResult WorkflowData WorkflowEdge WorkflowNode"
+    ),
+    "steps": "BaseStepExecutor StepExecutorFactory",
     "tools": (
         "MCP_TOOLS P2PWorkflowTools p2p_check_workflow_tags p2p_get_merkle_clock p2p_get_next_task "
         "p2p_mark_task_complete p2p_scheduler_status p2p_submit_task p2p_update_peer_state"

@@ -1,39 +1,20 @@
 """`BootstrapSystem`, `PublicIPDetector` and `NATHelper`: peer discovery and network details from the daemon."""
 
-from collections.abc import Generator
+from contextlib import suppress
 from dataclasses import dataclass, field
 from enum import StrEnum
 from functools import cache
 from time import perf_counter
-from typing import Any, Final, cast
+from typing import Any, ClassVar, cast
 
 import anyio
+import trio
 from anyio.to_thread import run_sync
 
 from coterie.client.calls.client import DaemonNotRunning, find_client
+from coterie.p2p.awaitables import AwaitableResult
+from coterie.settings.settings import IP_SERVICES, IPFS_NODES
 from coterie_protocols.errors import UserError
-
-HOST_PROTOCOLS: Final = ("ip4", "ip6", "dns", "dns4", "dns6")
-
-
-class AwaitableResult(str):
-    """A result that works with or without `await`.
-
-    Used directly, it is a string that is empty if the result is unknown. Awaiting it returns `value`.
-    """
-
-    __slots__ = ("value",)
-    value: str | bool | None
-
-    def __new__(cls, value: str | bool | None) -> "AwaitableResult":
-        result = super().__new__(cls, value or "")
-        result.value = value
-        return result
-
-    def __await__(self) -> Generator[Any, None, Any]:
-        """Return `value` without suspending."""
-        return self.value
-        yield  # Makes this method a generator.
 
 
 class BootstrapMethod(StrEnum):
@@ -60,8 +41,11 @@ class BootstrapNode:
 class BootstrapSystem:
     """Peer discovery that triggers the daemon's own search and probes custom nodes with limited concurrency.
 
-    Probing only checks that a node is reachable. To make the daemon use a node, add it to the `bootstrap` setting.
+    A probe is a libp2p handshake that verifies the node's peer ID. To make the daemon use a node, add it to the
+    `bootstrap` setting. `DEFAULT_IPFS_BOOTSTRAP` lists the public nodes that the daemon uses by default.
     """
+
+    DEFAULT_IPFS_BOOTSTRAP: ClassVar[list[str]] = list(IPFS_NODES)
 
     def __init__(self, max_concurrent_attempts: int = 3) -> None:
         self.nodes: list[BootstrapNode] = []
@@ -77,19 +61,28 @@ class BootstrapSystem:
         self.nodes.append(node)
 
     async def bootstrap(self, max_nodes: int | None = 5, timeout: float = 30.0) -> dict[str, Any]:  # noqa: ASYNC109 - required for compatibility
-        """Search for peers for at most `timeout` seconds, probing up to `max_nodes` of the added nodes."""
+        """Search for peers for at most `timeout` seconds, probing up to `max_nodes` of the added nodes.
+
+        Return `success`, `public_ip`, `nat_type`, `successful_nodes`, `total_attempts` and `execution_time`. `success`
+        is true if a peer answered or the daemon is connected to one.
+        """
         start_time, first_attempt = perf_counter(), len(self._attempts)
         semaphore = anyio.Semaphore(self._max_concurrent)
         with anyio.move_on_after(timeout):
-            await self._bootstrap_daemon()
             async with anyio.create_task_group() as tasks:
+                tasks.start_soon(self._bootstrap_daemon)
                 for node in sorted(self.nodes, key=lambda node: node.priority)[:max_nodes]:
                     tasks.start_soon(self._probe_node, node, semaphore)
+        reached = {attempt["multiaddr"] for attempt in self._attempts[first_attempt:] if attempt["status"] == "success"}
+        for peer in await run_sync(_list_members):
+            if peer.connected and not any(address.endswith(peer.peer_id) for address in reached):
+                reached.add(peer.multiaddr)
+                self._record_attempt(peer.multiaddr, "existing connection", "success", 0.0, "")
         return {
-            "success": self._count_successes(first_attempt) > 0,
+            "success": bool(reached or _get_network_report("connections").get("strangers")),
             "public_ip": PublicIPDetector().get_public_ip().value,
             "nat_type": str(NATHelper.detect_nat_type()),
-            "successful_nodes": self._count_successes(first_attempt),
+            "successful_nodes": len(reached),
             "total_attempts": len(self._attempts) - first_attempt,
             "execution_time": perf_counter() - start_time,
         }
@@ -101,32 +94,23 @@ class BootstrapSystem:
         """
         return [dict(attempt) for attempt in self._attempts]
 
-    def _count_successes(self, since: int) -> int:
-        return sum(attempt["status"] == "success" for attempt in self._attempts[since:])
-
     async def _bootstrap_daemon(self) -> None:
-        client = find_client(None)
         try:
-            report = await run_sync(client.bootstrap, abandon_on_cancel=True)
+            report = await run_sync(find_client(None).bootstrap, abandon_on_cancel=True)
         except UserError:
             return  # Without a daemon, only the custom nodes are probed.
         for attempt in report["tries"]:
             if attempt["address"]:
-                status = "success" if attempt["outcome"] == "connected" else "failed"
-                self._record_attempt(
-                    attempt["address"], attempt["method"], status, attempt["duration_s"], attempt["reason"]
-                )
+                status = {"connected": "success", "timeout": "timeout"}.get(attempt["outcome"], "failed")
+                address = _join_address(attempt["address"], attempt["peer"])
+                self._record_attempt(address, attempt["method"], status, attempt["duration_s"], attempt["reason"])
 
     async def _probe_node(self, node: BootstrapNode, semaphore: anyio.Semaphore) -> None:
         async with semaphore:
-            start_time, status, error = perf_counter(), "timeout", ""
+            start_time, status, error = perf_counter(), "timeout", "the search ended before the node answered"
             try:
-                host, port = _parse_tcp_multiaddr(node.multiaddr)
-                with anyio.move_on_after(node.timeout):
-                    async with await anyio.connect_tcp(host, port):
-                        status = "success"
-            except (OSError, ValueError) as connect_error:
-                status, error = "failed", str(connect_error)
+                # py-libp2p needs trio, and the caller may use asyncio.
+                status, error = await run_sync(trio.run, _probe, node, abandon_on_cancel=True)
             finally:
                 self._record_attempt(node.multiaddr, str(node.method), status, perf_counter() - start_time, error)
 
@@ -135,14 +119,60 @@ class BootstrapSystem:
         self._attempts.append(attempt)
 
 
+async def _probe(node: BootstrapNode) -> tuple[str, str]:
+    """Return the status and the error of a handshake with the node."""
+    from coterie.network.probe import DiscoveryError, probe_peer  # py-libp2p takes a second to import
+
+    with trio.move_on_after(node.timeout):
+        try:
+            await probe_peer(str(node.multiaddr).strip())
+        except DiscoveryError as error:
+            return "failed", str(error)
+        return "success", ""
+    return "timeout", f"no libp2p peer answered within {node.timeout:g} s"
+
+
 @cache
 def get_bootstrap_system() -> BootstrapSystem:
     """Return the process-wide instance."""
     return BootstrapSystem()
 
 
+@dataclass(frozen=True, slots=True)
+class DiscoveredPeer:
+    """Another member of the coterie. `multiaddr` is its best known address, including its peer ID."""
+
+    peer_id: str
+    name: str
+    multiaddr: str
+    connected: bool
+
+
+class PeerDiscoveryCoordinator:
+    """Access to the peers that the daemon has found with any discovery method."""
+
+    async def discover_peers(self) -> list[DiscoveredPeer]:
+        """Return the other members, after a search for those that are not connected. Without a daemon, return []."""
+        peers = await run_sync(_list_members)
+        if all(peer.connected for peer in peers):
+            return peers
+        await run_sync(find_client(None).bootstrap, abandon_on_cancel=True)
+        return await run_sync(_list_members)
+
+
+@cache
+def get_peer_discovery_coordinator() -> PeerDiscoveryCoordinator:
+    """Return the process-wide instance."""
+    return PeerDiscoveryCoordinator()
+
+
 class PublicIPDetector:
-    """Access to this machine's public IP address, which the daemon looks up using the configured services."""
+    """Access to this machine's public IP address, which the daemon looks up using the configured services.
+
+    `DEFAULT_SERVICES` is the default of the daemon's `ip_services` setting.
+    """
+
+    DEFAULT_SERVICES: ClassVar[list[str]] = list(IP_SERVICES)
 
     def get_public_ip(self, prefer_ipv6: bool = False, force_refresh: bool = False) -> AwaitableResult:
         """Return the address last detected by the daemon, which refreshes it automatically.
@@ -159,14 +189,14 @@ class NATHelper:
 
     @staticmethod
     def detect_nat_type() -> AwaitableResult:
-        """Return the NAT type: open, cone, symmetric or unknown."""
+        """Return the NAT type, with or without `await`: open, cone, symmetric or unknown."""
         return AwaitableResult(_get_network_report("nat").get("nat", "unknown"))
 
     @staticmethod
     def request_port_mapping(
         internal_port: int, external_port: int, protocol: str = "tcp", lifetime: int = 3600
     ) -> AwaitableResult:
-        """Return whether the router forwards this port.
+        """Return whether the router forwards this port: True or False when awaited, else a true or false value.
 
         No mapping is created: the daemon only maps and renews its own port.
         """
@@ -182,9 +212,21 @@ def _get_network_report(section: str) -> dict[str, Any]:
         return {}
 
 
-def _parse_tcp_multiaddr(multiaddr: str) -> tuple[str, int]:
-    """Return the host and port. Raise ValueError if `multiaddr` is not a TCP address."""
-    parts = str(multiaddr).strip("/").split("/")
-    if len(parts) < 4 or parts[0] not in HOST_PROTOCOLS or parts[2] != "tcp":
-        raise ValueError(f"{multiaddr!r} is not of the form /ip4/HOST/tcp/PORT")
-    return parts[1], int(parts[3])
+def _list_members() -> list[DiscoveredPeer]:
+    """Return the other members, or an empty list if no daemon is running."""
+    with suppress(DaemonNotRunning):
+        return [
+            DiscoveredPeer(
+                member["peer"],
+                member["name"],
+                _join_address(member.get("reached_at") or next(iter(member["addresses"]), ""), member["peer"]),
+                member["connected"],
+            )
+            for member in find_client(None).members()["members"]
+            if member["state"] != "self"
+        ]
+    return []
+
+
+def _join_address(address: str, peer: str | None) -> str:
+    return address if not peer or address.endswith(peer) else f"{address}/p2p/{peer}"

@@ -9,11 +9,13 @@ from typing import Any, Final
 
 from coterie.client.client import Client
 from coterie.p2p.clock import MerkleClock, to_encodable_str
+from coterie.p2p.keywords import accept_aliases
 from coterie.p2p.ledger import Ledger
 from coterie.p2p.metadata import PeerNames
 from coterie.p2p.queues import WorkflowPriorityQueue, normalize_priority
 from coterie.p2p.registry import WorkflowRegistry
 from coterie.p2p.workflows import (
+    COORDINATOR_STATUSES,
     WorkflowStatus,
     WorkflowTask,
     is_p2p_workflow,
@@ -116,6 +118,7 @@ class P2PWorkflowCoordinator:
         """Claim pending workflows for this program and return the IDs assigned since the last call."""
         return self._registry.collect_new_assignments()
 
+    @accept_aliases(id="workflow_id")
     def get_workflow_status(self, workflow_id: str) -> dict[str, Any] | None:
         """Return the workflow as a dict, or None if the ID is unknown."""
         workflow = self._registry.find(workflow_id)
@@ -133,10 +136,14 @@ class P2PWorkflowCoordinator:
         return [workflow.to_dict() for workflow in workflows if peer_id is None or workflow.assigned_peer == peer_id]
 
     def get_my_workflows(self) -> list[WorkflowTask]:
-        """Return this peer's workflows. The program is expected to execute those with the status ASSIGNED."""
-        self._registry.claim()
-        return [workflow for workflow in self._registry.list_workflows() if workflow.assigned_peer == self.peer_id]
+        """Return the workflows assigned to this program, which should execute those with the status ASSIGNED.
 
+        Workflows that the coterie runs are not included, even if they run on this machine.
+        """
+        self._registry.claim()
+        return self._registry.list_claimed()
+
+    @accept_aliases(id="workflow_id")
     def update_workflow_status(
         self, workflow_id: str, status: WorkflowStatus | str, result: Any = None, error: str | None = None
     ) -> bool:
@@ -159,13 +166,15 @@ class P2PWorkflowCoordinator:
         """The names of this peer, the other members, and added peers that are not members yet, in that order."""
         return self.peers.names()
 
+    @accept_aliases(name="peer_id")
     def add_peer(self, peer_id: str) -> bool:
         """Record a peer's name. Warn and return False if the peer is not a member of the coterie yet."""
         advice = self.peers.add(str(peer_id))
         if advice:
-            warnings.warn(advice, stacklevel=2)
+            warnings.warn(advice, stacklevel=3)
         return not advice
 
+    @accept_aliases(name="peer_id")
     def remove_peer(self, peer_id: str) -> bool:
         """Remove an added name. Return False for unknown names and for members, which cannot be removed here."""
         return self.peers.remove(str(peer_id))
@@ -200,8 +209,8 @@ class P2PWorkflowCoordinator:
             "queue_size": counts[WorkflowStatus.PENDING.value],
             "peer_count": len(self.peer_list),
             "merkle_clock_height": self._client.clock()["events"] if runs else self.merkle_clock.logical_clock,
-            "status_counts": {status.value: counts[status.value] for status in WorkflowStatus},
-            "my_workflows": sum(workflow.assigned_peer == self.peer_id for workflow in workflows),
+            "status_counts": {status.value: counts[status.value] for status in COORDINATOR_STATUSES},
+            "my_workflows": len(self._registry.list_claimed()),
         }
 
     parse_workflow_file = staticmethod(parse_workflow_file)

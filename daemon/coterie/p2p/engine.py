@@ -3,19 +3,25 @@
 Task functions receive only their task's arguments, not the results of their dependencies.
 """
 
-from collections.abc import Callable, Collection
-from dataclasses import dataclass, field
+from collections.abc import Callable, Collection, Iterable, Mapping, Sequence
+from contextlib import closing
+from dataclasses import KW_ONLY, dataclass, field
 from enum import StrEnum
 from functools import cache
-from itertools import count
-from typing import Any
+from typing import Any, Final
 
-from coterie.engine import definition
+from coterie.engine import commands, definition
 from coterie.engine import engine as engines
-from coterie.engine.outcome import WorkflowResult, WorkflowStatus
+from coterie.engine.executor.state import EngineCore, ExecutionState
+from coterie.engine.journal.port import ExecutionChange, JournalNote, StepRow
 from coterie.engine.planning.plan import make_plan
 from coterie.engine.planning.spec_values import ID
+from coterie.engine.thread_lock import EngineThreadLock
+from coterie.p2p.keywords import accept_aliases
+from coterie.p2p.workflows import WorkflowStatus
 from coterie_protocols.errors import InvalidWorkflow, UserError
+
+_DEFAULT_ID: Final = "workflow"
 
 
 class TaskStatus(StrEnum):
@@ -34,8 +40,11 @@ class TaskStatus(StrEnum):
 class Task:
     """A call of `function` (a callable or a registered name) with `args` and `kwargs`.
 
-    `max_retries` is the number of attempts after the first, and `timeout` limits each attempt, in seconds. Execution
-    fills in `status`, `result`, `error` and `retry_count`.
+    `max_retries` is the number of attempts after the first, and `timeout` limits each attempt, in seconds. To run
+    another step type instead of a function, set `type` and `config`.
+
+    The engine keeps `status`, `result`, `error`, `retry_count`, `start_time` and `end_time` (Unix seconds) current, so
+    a task can read `workflow.tasks[id].result` of its dependencies.
     """
 
     task_id: str
@@ -51,6 +60,11 @@ class Task:
     result: Any = None
     error: str | None = None
     retry_count: int = 0
+    start_time: float | None = None
+    end_time: float | None = None
+    _: KW_ONLY
+    type: str = "process"
+    config: dict[str, Any] = field(default_factory=dict[str, Any])
 
     def is_ready(self, completed_tasks: Collection[str]) -> bool:
         """Return whether all dependencies have completed."""
@@ -58,16 +72,31 @@ class Task:
 
 
 class Workflow:
-    """A set of tasks, indexed by ID."""
+    """A set of tasks, indexed by ID. `status` is CREATED, RUNNING, and then COMPLETED, FAILED or CANCELLED."""
 
     def __init__(
-        self, workflow_id: str, name: str = "", description: str = "", metadata: dict[str, Any] | None = None
+        self,
+        workflow_id: str,
+        name: str = "",
+        tasks: Mapping[str, Task] | Iterable[Task] | str | None = None,
+        status: WorkflowStatus | str | dict[str, Any] | None = WorkflowStatus.CREATED,
+        *,
+        description: str = "",
+        metadata: dict[str, Any] | None = None,
     ) -> None:
+        # Scripts may also call Workflow(workflow_id, name, description, metadata).
+        if isinstance(tasks, str):
+            description = tasks
+            tasks = None
+        if isinstance(status, dict):
+            metadata = status
+            status = None
         self.workflow_id = workflow_id
         self.name = name or workflow_id
         self.description = description
         self.metadata = metadata or {}
-        self.tasks: dict[str, Task] = {}
+        self.tasks = dict(tasks) if isinstance(tasks, Mapping) else {task.task_id: task for task in tasks or ()}
+        self.status = WorkflowStatus(status or WorkflowStatus.CREATED)
 
     def add_task(self, task: Task) -> Task:
         """Add a task, replacing any task with the same ID."""
@@ -90,7 +119,7 @@ class Workflow:
         """Map task IDs to engine step IDs. Tasks whose ID is not a valid step ID get a numbered one."""
         return {id: id if ID.fullmatch(id) else f"_{index}" for index, id in enumerate(self.tasks)}
 
-    def definition(self, id: str = "workflow") -> definition.Workflow:
+    def definition(self, id: str = _DEFAULT_ID) -> definition.Workflow:
         """Convert this workflow to the engine's workflow definition."""
         ids = self.step_ids()
         built = definition.Workflow(id, self.name)
@@ -99,7 +128,9 @@ class Workflow:
                 definition.Task(
                     ids[name],
                     name=task.name or name,
-                    function=task.function,
+                    function=task.function if task.type == "process" and not task.config else None,
+                    type=task.type,
+                    config=task.config,
                     args=task.args,
                     kwargs=task.kwargs,
                     dependencies=[ids.get(need, need) for need in task.dependencies],
@@ -110,77 +141,126 @@ class Workflow:
         return built
 
 
+class _TaskUpdater:
+    """Copies each commit of an execution to a workflow's tasks. The engine commits before it starts dependent tasks."""
+
+    def __init__(self, workflow: Workflow) -> None:
+        self._tasks = list(workflow.tasks.values())
+        for task in self._tasks:
+            task.status, task.retry_count = TaskStatus.PENDING, 0
+            task.result = task.error = task.start_time = task.end_time = None
+
+    def committed(
+        self,
+        live: ExecutionState,
+        rows: Sequence[StepRow],
+        notes: Sequence[JournalNote],
+        change: ExecutionChange | None,
+    ) -> None:
+        for row in rows:
+            if row.position >= len(self._tasks):  # a child of a map step
+                continue
+            task = self._tasks[row.position]
+            task.result = live.results.get(row.position) if row.state == "completed" else None
+            task.error = row.reason if row.state == "failed" else None
+            task.retry_count = max(row.attempt - 1, 0)
+            if task.start_time is None and row.started_ms is not None:
+                task.start_time = row.started_ms / 1000
+            task.end_time = None if row.ended_ms is None else row.ended_ms / 1000
+            task.status = TaskStatus(row.state)  # last, because other threads may be polling it
+
+
 class WorkflowEngine:
     """Workflow engine for asyncio or trio that runs at most `max_concurrent_tasks` tasks at a time."""
 
     def __init__(self, max_concurrent_tasks: int = 10) -> None:
         self.workflows: dict[str, Workflow] = {}
-        self._engine = engines.WorkflowEngine(max_concurrent_tasks)
-        self._execution_counter = count()
-        self._execution_ids: dict[str, str] = {}
-        """The ID of each workflow's latest execution."""
+        self.max_concurrent_tasks = max_concurrent_tasks
+        with closing(engines.WorkflowEngine(max_concurrent_tasks)) as engine:
+            self._shared: EngineCore = engine.core
+        self._thread_lock = EngineThreadLock()
+        self._running: dict[engines.WorkflowEngine, Workflow] = {}
 
-    def register_function(self, name: str, func: Callable[[], Any]) -> None:
+    def register_function(self, name: str, func: Callable[..., Any]) -> None:
         """Register a function under a name that tasks can refer to."""
-        self._engine.register_function(name, func)
+        self._shared.registered[name] = func
 
     def create_workflow(
         self, workflow_id: str, name: str = "", description: str = "", metadata: dict[str, Any] | None = None
     ) -> Workflow:
         """Create an empty workflow, replacing any workflow with the same ID."""
-        self.workflows[workflow_id] = Workflow(workflow_id, name, description, metadata)
+        self.workflows[workflow_id] = Workflow(workflow_id, name, description=description, metadata=metadata)
         return self.workflows[workflow_id]
 
     async def execute_workflow(self, workflow_id: str) -> dict[str, Any]:
-        """Run a workflow to completion. Failures are reported in the result's `error` and in each task's `error`."""
+        """Run a workflow to completion.
+
+        Return `workflow_id`, `status`, `completed_tasks`, `failed_tasks`, `total_tasks` and `execution_time`. Failures
+        are reported under the key `error` and in each task's `error`.
+        """
         workflow = self.workflows.get(workflow_id)
         if workflow is None:
-            return _build_summary(Workflow(str(workflow_id)), "failed", error=f"workflow {workflow_id!r} not found")
-        execution_id = self._execution_ids[workflow_id] = f"w{next(self._execution_counter)}"
-        self._engine.add_workflow(workflow.definition(execution_id))
-        try:
-            result = await self._engine.execute_workflow(execution_id)
-        except UserError as error:
-            del self._execution_ids[workflow_id]
-            return _build_summary(workflow, "failed", error=error.message)
-        self._update_tasks(workflow, result)
+            missing = Workflow(str(workflow_id), status=WorkflowStatus.FAILED)
+            return _build_summary(missing, error=f"workflow {workflow_id!r} not found")
+        built = workflow.definition(workflow_id if ID.fullmatch(str(workflow_id)) else _DEFAULT_ID)
+        async with self._thread_lock.hold():
+            with closing(self._create_engine(workflow)) as engine:
+                self._running[engine], workflow.status = workflow, WorkflowStatus.RUNNING
+                status = WorkflowStatus.CANCELLED  # applies if the caller is cancelled
+                try:
+                    result = await engine.execute_built(built)
+                    status = WorkflowStatus(result.status)
+                except UserError as error:
+                    workflow.status = status = WorkflowStatus.FAILED
+                    return _build_summary(workflow, error=error.message)
+                finally:
+                    del self._running[engine]
+                    _finish(workflow, status)
+        for id, step_id in workflow.step_ids().items():
+            workflow.tasks[id].error = result.errors.get(step_id)
         errors = [f"{id}: {task.error}" for id, task in workflow.tasks.items() if task.error]
-        return _build_summary(workflow, result.status, result.execution_time, "; ".join(errors))
+        return _build_summary(workflow, result.execution_time, "; ".join(errors))
 
+    def _create_engine(self, workflow: Workflow) -> engines.WorkflowEngine:
+        """Create an engine for one execution, so that its journal and results are freed when the execution ends.
+
+        All these engines share one set of task slots and registered functions.
+        """
+        slots, shared = self.max_concurrent_tasks, self._shared
+        engine = engines.WorkflowEngine(slots, max_threads=slots, observers=[_TaskUpdater(workflow)])
+        engine.core.admission, engine.core.starters = shared.admission, shared.starters
+        engine.core.registered = shared.registered
+        return engine
+
+    @accept_aliases(id="workflow_id")
     async def cancel_workflow(self, workflow_id: str) -> bool:
-        """Cancel a workflow. Return False if it is not running."""
-        current = self._get_execution_status(workflow_id)
-        if current is None or current.done:
-            return False
-        await self._engine.cancel_workflow(current.execution_id)
-        return True
+        """Cancel a workflow and wait until its tasks have stopped. Return False if it is not running."""
+        was_running = False
+        for engine, workflow in list(self._running.items()):
+            if workflow.workflow_id == workflow_id:
+                self._thread_lock.check()
+                for execution in list(engine.submissions.live.values()):
+                    was_running = True
+                    await commands.cancel(engine.submissions, execution.record.id, "")
+                    _finish(workflow, WorkflowStatus(execution.state))
+        return was_running
 
+    @accept_aliases(id="workflow_id")
     def get_workflow_status(self, workflow_id: str) -> dict[str, Any] | None:
         """Return the result format of `execute_workflow` plus each task's status, or None if the ID is unknown."""
         workflow = self.workflows.get(workflow_id)
         if workflow is None:
             return None
-        current = self._get_execution_status(workflow_id)
-        if current is not None:
-            self._update_tasks(workflow, self._engine.result(current.execution_id))
         tasks = {id: task.status for id, task in workflow.tasks.items()}
-        return {
-            **_build_summary(workflow, "pending" if current is None else current.status),
-            "name": workflow.name,
-            "tasks": tasks,
-        }
+        return {**_build_summary(workflow), "name": workflow.name, "tasks": tasks}
 
-    def _get_execution_status(self, workflow_id: str) -> WorkflowStatus | None:
-        execution_id = self._execution_ids.get(workflow_id)
-        return None if execution_id is None else self._engine.get_workflow_status(execution_id)
 
-    def _update_tasks(self, workflow: Workflow, result: WorkflowResult) -> None:
-        """Copy the execution's results into the workflow's tasks."""
-        rows = self._engine.core.journal.rows(result.execution_id, limit=len(workflow.tasks))
-        for row, id, task in zip(rows, workflow.step_ids().values(), workflow.tasks.values(), strict=False):
-            task.status, task.error = TaskStatus(row.state), result.errors.get(id)
-            task.retry_count = max(row.attempt - 1, 0)
-            task.result = result.results.get(id)
+def _finish(workflow: Workflow, status: WorkflowStatus) -> None:
+    workflow.status = status
+    if status is WorkflowStatus.CANCELLED:
+        for task in workflow.tasks.values():
+            if task.status in (TaskStatus.PENDING, TaskStatus.READY, TaskStatus.RUNNING):
+                task.status = TaskStatus.CANCELLED
 
 
 @cache
@@ -189,11 +269,11 @@ def get_workflow_engine() -> WorkflowEngine:
     return WorkflowEngine()
 
 
-def _build_summary(workflow: Workflow, status: str, seconds: float = 0.0, error: str = "") -> dict[str, Any]:
+def _build_summary(workflow: Workflow, seconds: float = 0.0, error: str = "") -> dict[str, Any]:
     states = [task.status for task in workflow.tasks.values()]
     return {
         "workflow_id": workflow.workflow_id,
-        "status": status,
+        "status": workflow.status.value,
         "completed_tasks": states.count(TaskStatus.COMPLETED),
         "failed_tasks": states.count(TaskStatus.FAILED),
         "total_tasks": len(states),

@@ -6,6 +6,7 @@ from itertools import zip_longest
 from typing import Any
 
 from coterie.p2p.clock import to_canonical_json
+from coterie.p2p.keywords import accept_aliases
 from coterie_protocols.identity import PeerId
 from coterie_protocols.scheduling.assignment import combine_hashes, compute_distance, rank
 
@@ -22,6 +23,7 @@ def calculate_hamming_distance(hash1: str, hash2: str) -> int:
     return (_to_int(hash1) ^ _to_int(hash2)).bit_count()
 
 
+@accept_aliases(mapping="task")
 def create_task_hash(task: Mapping[str, Any]) -> str:
     """Return the hex SHA-256 of a task, independent of key order."""
     return hashlib.sha256(to_canonical_json(task).encode()).hexdigest()

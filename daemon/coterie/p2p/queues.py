@@ -4,6 +4,7 @@ import math
 from time import monotonic
 from typing import Any, Final
 
+from coterie.p2p.keywords import accept_aliases
 from coterie_protocols import fibonacci_heap, priority_queue
 from coterie_protocols.fibonacci_heap import Node
 
@@ -86,6 +87,7 @@ class WorkflowPriorityQueue:
         self._queue.age(monotonic())
         return self._data[self._queue.peek().task] if len(self._queue) else None
 
+    @accept_aliases(id="workflow_id")
     def update_priority(self, workflow_id: str, new_priority: float) -> bool:
         """Raise or lower a workflow's priority. Return False if it is not queued."""
         if workflow_id not in self._queue:

@@ -26,6 +26,8 @@ _STATUS_BY_TASK_STATE: Final = {
     "cancelled": WorkflowStatus.CANCELLED,
 }
 
+SUBMITTED_FIELD: Final = "workflow_file"
+"""The metadata field that a run has only if this program submitted it."""
 
 _OVERRIDABLE_FIELDS: Final = frozenset({"name", "workflow_file", "inputs", "tags", "result", "error"})
 """Fields of a run that are overridden by metadata recorded by the program."""
@@ -51,7 +53,7 @@ class WorkflowRegistry:
         except DaemonNotRunning as error:
             self.standalone_reason = error.message
             return None
-        return DaemonRuns(self._client, self._name)
+        return DaemonRuns(self._client, self._name, lambda id: SUBMITTED_FIELD in self.metadata.get_fields(id))
 
     def submit(self, workflow: str | Path, details: Mapping[str, Any], problem: str, strict: bool) -> tuple[str, str]:
         """Submit a workflow and return its ID and a warning, which may be empty.
@@ -97,6 +99,11 @@ class WorkflowRegistry:
         workflows = [*map(self._to_workflow, self._tasks.list_tasks(TAG)), *daemon_workflows]
         return sorted(workflows, key=lambda workflow: workflow.created_at or 0.0)
 
+    def list_claimed(self) -> list[WorkflowTask]:
+        """Return the workflows that this program is executing or has executed, oldest first."""
+        tasks = sorted(self._tasks.list_tasks(TAG), key=lambda task: task.created_at)
+        return [self._to_workflow(task) for task in tasks if task.is_held_locally]
+
     def find(self, id: object) -> WorkflowTask | None:
         task = self._tasks.find(str(id), TAG)
         if task is not None:
@@ -139,7 +146,7 @@ class WorkflowRegistry:
         """Return the last known state of the runs that this program submitted, for use while the daemon is down."""
         if self._client is None:
             return []
-        submitted = [id for id, fields in self.metadata.get_all().items() if "workflow_file" in fields]
+        submitted = [id for id, fields in self.metadata.get_all().items() if SUBMITTED_FIELD in fields]
         return [self._last_seen.get(id) or self._apply_metadata(WorkflowTask(id)) for id in submitted]
 
     def _to_workflow(self, task: WorkerTask) -> WorkflowTask:

@@ -1,7 +1,7 @@
 """Workflows that run on the coterie of a running daemon."""
 
 import json
-from collections.abc import Mapping
+from collections.abc import Callable, Mapping
 from datetime import datetime
 from pathlib import Path
 from typing import Any, Final
@@ -9,7 +9,7 @@ from typing import Any, Final
 from coterie.client.calls.client import Client
 from coterie.client.calls.connection import RequestRejected
 from coterie.client.client import Client as Handles
-from coterie.formats.documents import RunDocument
+from coterie.formats.documents import MemberDocument, RunDocument
 from coterie.p2p.workflows import WorkflowStatus, WorkflowTask, ensure_workflow_file
 from coterie.system.input_files import read_workflow_text
 from coterie_protocols.clock.op_limits import truncate_reason
@@ -28,9 +28,13 @@ _STATUS: Final = {
 
 
 class DaemonRuns:
-    """Access to the runs of a daemon's coterie. `local_name` is this program's name for the daemon's machine."""
+    """Access to the runs of a daemon's coterie.
 
-    def __init__(self, client: Client, local_name: str) -> None:
+    `local_name` is this program's name for the daemon's machine. It applies only to runs for which `is_own` is true.
+    """
+
+    def __init__(self, client: Client, local_name: str, is_own: Callable[[str], bool]) -> None:
+        self._is_own = is_own
         self._client = client
         self._local_name = local_name
 
@@ -58,8 +62,8 @@ class DaemonRuns:
     def list_workflows(self) -> list[WorkflowTask]:
         """Return the latest LISTED_MAX runs, oldest first."""
         runs = [run for run in self._client.runs(LISTED_MAX)["runs"] if run["event"] != TASK_EVENT]
-        names = self.get_peer_names() if runs else {}
-        return [self._to_workflow(run, names) for run in reversed(runs)]
+        members = self._client.members()["members"] if runs else []
+        return [self._to_workflow(run, members) for run in reversed(runs)]
 
     def find(self, id: str) -> WorkflowTask | None:
         """Find a run by its full ID."""
@@ -69,9 +73,8 @@ class DaemonRuns:
             run = self._client.run(id)
         except RequestRejected:
             return None
-        return (
-            self._to_workflow(run, self.get_peer_names()) if run["run"] == id and run["event"] != TASK_EVENT else None
-        )
+        is_match = run["run"] == id and run["event"] != TASK_EVENT
+        return self._to_workflow(run, self._client.members()["members"]) if is_match else None
 
     def cancel(self, id: str, reason: str) -> None:
         """Request cancellation of a run."""
@@ -79,10 +82,10 @@ class DaemonRuns:
 
     def get_peer_names(self) -> dict[str, str]:
         """Return the members' names by peer ID, this machine first."""
-        members = self._client.members()["members"]
-        return {member["peer"]: self._local_name if member["state"] == "self" else member["name"] for member in members}
+        return _index_names(self._client.members()["members"], self._local_name)
 
-    def _to_workflow(self, run: RunDocument, names: Mapping[str, str]) -> WorkflowTask:
+    def _to_workflow(self, run: RunDocument, members: list[MemberDocument]) -> WorkflowTask:
+        names = _index_names(members, self._local_name if self._is_own(run["run"]) else "")
         jobs = run["jobs"]
         peers = [job["peer"] for job in jobs if job["peer"]]
         start_times = [job["started_at"] for job in jobs if job["started_at"]]
@@ -100,6 +103,10 @@ class DaemonRuns:
             result=outputs or None,
             error="; ".join(failed) or None,
         )
+
+
+def _index_names(members: list[MemberDocument], local_name: str) -> dict[str, str]:
+    return {member["peer"]: (member["state"] == "self" and local_name) or member["name"] for member in members}
 
 
 def format_input(value: object) -> str:

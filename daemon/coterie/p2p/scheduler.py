@@ -41,7 +41,10 @@ class WorkflowTag(StrEnum):
 
 @dataclass(slots=True)
 class P2PTask:
-    """A scheduler task. `priority` ranges from 1 to 10 (higher runs first); `created_at` is in Unix seconds."""
+    """A scheduler task. `priority` ranges from 1 to 10 (higher runs first); `created_at` is in Unix seconds.
+
+    `assigned_peer` is the name of the worker that holds or completed the task.
+    """
 
     task_id: str
     workflow_id: str = ""
@@ -49,6 +52,7 @@ class P2PTask:
     tags: list[Any] = field(default_factory=list[Any])
     priority: int = URGENCY_DEFAULT
     created_at: float = field(default_factory=lambda: unix_ms() / 1000)
+    assigned_peer: str | None = field(default=None, compare=False)
 
     @property
     def task_hash(self) -> str:
@@ -97,7 +101,9 @@ class P2PWorkflowScheduler:
         if not isinstance(task, P2PTask) or self._tasks.find(_build_task_key(task.task_id), TAG) is not None:
             return False
         name, priority = str(task.name or task.task_id), urgency_to_priority(task.priority)
-        self._tasks.submit(name, task.to_dict(), [TAG], priority, _build_task_key(task.task_id))
+        # Workers of earlier releases reject unknown fields.
+        fields = {key: value for key, value in task.to_dict().items() if key != "assigned_peer"}
+        self._tasks.submit(name, fields, [TAG], priority, _build_task_key(task.task_id))
         return True
 
     def get_next_task(self) -> P2PTask | None:
@@ -200,4 +206,5 @@ def normalize_tags(tags: Iterable[Any] | None) -> list[str]:
 def _to_p2p_task(worker_task: WorkerTask) -> P2PTask:
     tags_by_value = {tag.value: tag for tag in WorkflowTag}
     fields: Mapping[str, Any] = worker_task.input
-    return P2PTask(**{**fields, "tags": [tags_by_value.get(tag, tag) for tag in fields["tags"]]})
+    tags = [tags_by_value.get(tag, tag) for tag in fields["tags"]]
+    return P2PTask(**{**fields, "tags": tags, "assigned_peer": worker_task.peer})

@@ -31,8 +31,68 @@ def tool(function: Callable[ToolParams, ToolResult]) -> Callable[ToolParams, Too
     return wrapper
 
 
+@cache
+def _get_scheduler() -> P2PWorkflowScheduler:
+    return P2PWorkflowScheduler(os.environ.get("P2P_PEER_ID") or NAME_DEFAULT)
+
+
+@tool
+def p2p_scheduler_status() -> ToolResult:
+    """Get the worker task counts."""
+    return _get_scheduler().get_status()
+
+
+@tool
+def p2p_submit_task(
+    task_id: str, workflow_id: str, name: str, tags: list[str] | None = None, priority: int = 5
+) -> ToolResult:
+    """Submit a worker task. Priority ranges from 1 to 10; higher runs first."""
+    if not _get_scheduler().submit_task(P2PTask(task_id, workflow_id, name, list(tags or ()), priority)):
+        raise ValueError(f"task {task_id!r} already exists")
+    return {"task_id": task_id}
+
+
+@tool
+def p2p_get_next_task() -> ToolResult:
+    """Claim the most urgent task. `task` is null if none is pending."""
+    task = _get_scheduler().get_next_task()
+    return {"task": None if task is None else {**task.to_dict(), "task_hash": task.task_hash}}
+
+
+@tool
+def p2p_mark_task_complete(task_id: str) -> ToolResult:
+    """Mark a task that you claimed as complete."""
+    if not _get_scheduler().mark_task_complete(task_id):
+        raise ValueError(f"task {task_id!r} is not held by this worker")
+    return {"task_id": task_id}
+
+
+@tool
+def p2p_check_workflow_tags(tags: list[str]) -> ToolResult:
+    """Check whether a workflow with these tags may, or must, run peer to peer."""
+    scheduler = _get_scheduler()
+    bypass, p2p_only = scheduler.should_bypass_github(tags), scheduler.is_p2p_only(tags)
+    return {"tags": tags, "should_bypass_github": bypass, "is_p2p_only": p2p_only}
+
+
+@tool
+def p2p_get_merkle_clock() -> ToolResult:
+    """Get this worker's clock, which another worker can merge with `p2p_update_peer_state`."""
+    return _get_scheduler().merkle_clock.to_dict()
+
+
+@tool
+def p2p_update_peer_state(peer_id: str, clock_data: dict[str, Any] | None = None) -> ToolResult:
+    """Record a heartbeat from a peer and merge its clock, as returned by `p2p_get_merkle_clock` on that peer."""
+    _get_scheduler().update_peer_state(peer_id, MerkleClock.from_dict(clock_data) if clock_data else None)
+    return {"peer_id": peer_id}
+
+
 class P2PWorkflowTools:
-    """Workflow tools. The default `coordinator` is named after P2P_PEER_ID, or "mcp-peer" if that is unset."""
+    """One method for each entry of `MCP_TOOLS`.
+
+    The default `coordinator` is named after P2P_PEER_ID, or "mcp-peer" if that is unset.
+    """
 
     def __init__(self, coordinator: P2PWorkflowCoordinator | None = None) -> None:
         self.coordinator = coordinator or P2PWorkflowCoordinator(os.environ.get("P2P_PEER_ID") or NAME_DEFAULT)
@@ -115,73 +175,13 @@ class P2PWorkflowTools:
         workflows = [workflow.to_dict() for workflow in self.coordinator.get_my_workflows()]
         return {"count": len(workflows), "workflows": workflows}
 
-
-@cache
-def _get_scheduler() -> P2PWorkflowScheduler:
-    return P2PWorkflowScheduler(os.environ.get("P2P_PEER_ID") or NAME_DEFAULT)
-
-
-@tool
-def p2p_scheduler_status() -> ToolResult:
-    """Get the worker task counts."""
-    return _get_scheduler().get_status()
-
-
-@tool
-def p2p_submit_task(
-    task_id: str, workflow_id: str, name: str, tags: list[str] | None = None, priority: int = 5
-) -> ToolResult:
-    """Submit a worker task. Priority ranges from 1 to 10; higher runs first."""
-    if not _get_scheduler().submit_task(P2PTask(task_id, workflow_id, name, list(tags or ()), priority)):
-        raise ValueError(f"task {task_id!r} already exists")
-    return {"task_id": task_id}
-
-
-@tool
-def p2p_get_next_task() -> ToolResult:
-    """Claim the most urgent task. `task` is null if none is pending."""
-    task = _get_scheduler().get_next_task()
-    return {"task": None if task is None else {**task.to_dict(), "task_hash": task.task_hash}}
-
-
-@tool
-def p2p_mark_task_complete(task_id: str) -> ToolResult:
-    """Mark a task that you claimed as complete."""
-    if not _get_scheduler().mark_task_complete(task_id):
-        raise ValueError(f"task {task_id!r} is not held by this worker")
-    return {"task_id": task_id}
-
-
-@tool
-def p2p_check_workflow_tags(tags: list[str]) -> ToolResult:
-    """Check whether a workflow with these tags may, or must, run peer to peer."""
-    scheduler = _get_scheduler()
-    bypass, p2p_only = scheduler.should_bypass_github(tags), scheduler.is_p2p_only(tags)
-    return {"tags": tags, "should_bypass_github": bypass, "is_p2p_only": p2p_only}
-
-
-@tool
-def p2p_get_merkle_clock() -> ToolResult:
-    """Get this worker's clock, which another worker can merge with `p2p_update_peer_state`."""
-    return _get_scheduler().merkle_clock.to_dict()
-
-
-@tool
-def p2p_update_peer_state(peer_id: str, clock_data: dict[str, Any] | None = None) -> ToolResult:
-    """Record a heartbeat from a peer and merge its clock, as returned by `p2p_get_merkle_clock` on that peer."""
-    _get_scheduler().update_peer_state(peer_id, MerkleClock.from_dict(clock_data) if clock_data else None)
-    return {"peer_id": peer_id}
-
-
-_SCHEDULER_TOOLS: Final = (
-    p2p_scheduler_status,
-    p2p_submit_task,
-    p2p_get_next_task,
-    p2p_mark_task_complete,
-    p2p_check_workflow_tags,
-    p2p_get_merkle_clock,
-    p2p_update_peer_state,
-)
+    p2p_scheduler_status = staticmethod(p2p_scheduler_status)
+    p2p_submit_task = staticmethod(p2p_submit_task)
+    p2p_get_next_task = staticmethod(p2p_get_next_task)
+    p2p_mark_task_complete = staticmethod(p2p_mark_task_complete)
+    p2p_check_workflow_tags = staticmethod(p2p_check_workflow_tags)
+    p2p_get_merkle_clock = staticmethod(p2p_get_merkle_clock)
+    p2p_update_peer_state = staticmethod(p2p_update_peer_state)
 
 
 def _describe_tool(function: Callable[..., ToolResult]) -> dict[str, Any]:
@@ -200,10 +200,6 @@ def _describe_tool(function: Callable[..., ToolResult]) -> dict[str, Any]:
 
 
 MCP_TOOLS: Final[list[Mapping[str, Any]]] = [
-    _describe_tool(function)
-    for function in (
-        *(method for method in vars(P2PWorkflowTools).values() if hasattr(method, "__wrapped__")),
-        *_SCHEDULER_TOOLS,
-    )
+    _describe_tool(getattr(P2PWorkflowTools, name)) for name in vars(P2PWorkflowTools) if not name.startswith("_")
 ]
 """Definitions of all tools, each with `name`, `description` and `inputSchema`."""

@@ -123,6 +123,8 @@ def check_tags(as_json: bool, tags: tuple[str, ...], more: tuple[str, ...]) -> N
     else:
         descriptions = {"p2p": "peer to peer", "github": "on GitHub", "either": "peer to peer or on GitHub"}
         print_raw(f"{descriptions[route]}: {reason}")
+        print_raw(f"Should Bypass GitHub: {'No' if route == 'github' else 'Yes'}")
+        print_raw(f"P2P Only: {'Yes' if route == 'p2p' else 'No'}")
 
 
 @p2p_workflow.command("clock", epilog="Example:  coterie p2p-workflow clock --json")

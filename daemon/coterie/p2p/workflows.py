@@ -8,6 +8,7 @@ from enum import StrEnum
 from pathlib import Path
 from typing import Any, Final
 
+from coterie.p2p.keywords import accept_aliases
 from coterie.system.input_files import read_workflow_text
 from coterie_protocols.workflow.node_values import get_fields, read_literals
 from coterie_protocols.workflow.tags import choose_route, read_tags_untrusted
@@ -21,7 +22,7 @@ class WorkflowStatus(StrEnum):
     """The state of a workflow.
 
     Workflows that the coterie runs go directly from PENDING to IN_PROGRESS. ASSIGNED means that a client program has
-    claimed the workflow but not started it.
+    claimed the workflow but not started it. CREATED and RUNNING apply only to a `Workflow` of the engine.
     """
 
     PENDING = "pending"
@@ -30,12 +31,19 @@ class WorkflowStatus(StrEnum):
     COMPLETED = "completed"
     FAILED = "failed"
     CANCELLED = "cancelled"
+    CREATED = "created"
+    RUNNING = "running"
 
     @classmethod
     def _missing_(cls, value: object) -> "WorkflowStatus | None":
         """Match case-insensitively, treating hyphens and spaces as underscores."""
         normalized = str(value).strip().lower().replace("-", "_").replace(" ", "_")
         return next((status for status in cls if status.value == normalized), None)
+
+
+COORDINATOR_STATUSES: Final = tuple(
+    status for status in WorkflowStatus if status not in (WorkflowStatus.CREATED, WorkflowStatus.RUNNING)
+)
 
 
 @dataclass(slots=True)
@@ -63,11 +71,12 @@ class WorkflowTask:
 
 
 def parse_status(value: object) -> WorkflowStatus | None:
-    """Return the matching status, or None if the value is not a valid status."""
+    """Return the matching status of a coordinator's workflow, or None if there is none."""
     try:
-        return WorkflowStatus(value)  # type: ignore[arg-type]
+        status = WorkflowStatus(value)  # type: ignore[arg-type]
     except ValueError:
         return None
+    return status if status in COORDINATOR_STATUSES else None
 
 
 def parse_workflow_path(workflow: object) -> Path | None:
@@ -89,6 +98,7 @@ def ensure_workflow_file(workflow: str | Path) -> Generator[Path]:
         yield file
 
 
+@accept_aliases(path="workflow")
 def parse_workflow_file(workflow: str | Path) -> dict[str, Any]:
     """Return the `name`, `tags`, `jobs` and `triggers` of a workflow, even if it is otherwise invalid.
 

@@ -83,6 +83,8 @@ def test_worker_loop(local_cli: Cli) -> None:
 
 def test_tags_say_where_a_workflow_runs(local_cli: Cli) -> None:
     assert local_cli("p2p-workflow", "check-tags", "--tags", "p2p-only", "unit-test").out.startswith("peer to peer: ")
+    lines = local_cli("p2p-workflow", "check-tags", "--tags", "p2p-eligible").out.splitlines()
+    assert lines[1:] == ["Should Bypass GitHub: Yes", "P2P Only: No"]
     document = local_cli("p2p-workflow", "check-tags", "--json", "--tags", "unit-test").json()
     assert (document["should_bypass_github"], document["is_p2p_only"]) == (False, False)
 

@@ -15,7 +15,7 @@ ROOT = Path(__file__).resolve().parents[3]
 MANUAL = (ROOT / "docs/p2p.md").read_text()
 PYTHON = dict(re.findall(r"```python\n# (\S+\.py)\n(.*?)```", MANUAL, re.DOTALL))
 SHELL = re.findall(r"```sh\n(.*?)```", MANUAL, re.DOTALL)
-PRINTED = {"scrape.py": "completed\n", "worker.py": "doing Page 1\n"}
+PRINTED = {"scrape.py": "completed\n", "worker.py": "doing Page 1\n", "steps.py": "42\n"}
 
 
 def run_example(command: list[str], directory: Path) -> str:
