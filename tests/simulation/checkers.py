@@ -14,6 +14,7 @@ from coterie_protocols.scheduling.task import Order
 from coterie_protocols.stimuli import DeadlineReached, FrameReceived, GossipReceived, Instant, Stimulus
 from simulation.machine import Machine, WatchedReplica
 from simulation.runner import Attempt, Journal
+from simulation.single_start import SingleStartChecker
 
 ROUNDS_AT_ONCE_MAX: Final = 50
 """The number of consecutive immediate deadlines at which a replica is considered to be busy-looping."""
@@ -54,6 +55,7 @@ class Checkers:
         self._accepted: dict[tuple[str, str, str], tuple[int, Order, Cid]] = {}
         self._rounds: dict[str, tuple[float, int]] = {}
         self._questions: dict[tuple[PeerId, PeerId, int], int] = {}
+        self._single_start = SingleStartChecker()
         journal.on_start = self._started
 
     def watch(
@@ -74,6 +76,10 @@ class Checkers:
             self._log_replaced.add(machine.name)
             self.forget(machine.name)
         self._not_spinning(machine.name, stimulus, now.monotonic)
+        if stimulus is None:
+            self._single_start.forget(replica.me)
+        duplicate = self._single_start.find_duplicate(replica, effects, now.monotonic)
+        require(duplicate is None, machine.name, "started an attempt that a connected member has also started")
         events = [effect.event for effect in effects if isinstance(effect, Save)]
         if events:
             self._take(machine.name, events)

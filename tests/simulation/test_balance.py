@@ -6,7 +6,9 @@ from typing import Final
 
 import pytest
 
+from coterie_protocols.sync.messages import FINALITY_VERSION
 from simulation.end import check_final_state
+from simulation.faults import Delay, Slow
 from simulation.runner import Attempt, Work
 from simulation.swarm import Member, Swarm, SwarmSettings
 from simulation.workloads import independent_submit
@@ -62,3 +64,21 @@ def test_no_duplicates_with_spare_capacity(runs: int) -> None:
     attempts = simulate_runs(seed=2, runs=runs, tasks=2, every_s=2.0)
     assert len(attempts) == 2 * runs
     assert count_duplicates(attempts) == 0
+
+
+@pytest.mark.parametrize("seed", [1, 2, *mark_nightly(range(3, 50))])
+def test_every_job_starts_once_however_slow_the_healthy_members_are(seed: int) -> None:
+    members = [Member(name, version=FINALITY_VERSION) for name in ("founder", "m1", "m2", "m3")]
+    faults = [Delay(0.001, 1.5, SUBMITTED_AT_S), Slow("m1", 2.0, SUBMITTED_AT_S, 60.0)]
+    swarm = Swarm(SwarmSettings(seed=seed, lease_s=30.0), members, faults)
+
+    async def scenario(swarm: Swarm) -> None:
+        await swarm.until(SUBMITTED_AT_S)
+        for name in ("m1", "m2", "m3"):
+            swarm.submit(name, independent_submit(swarm.blob(name), 8))
+        await swarm.until(SUBMITTED_AT_S + 10)
+        await swarm.wait_for_quiescence()
+        check_final_state(swarm)
+
+    swarm.run(scenario)
+    assert len(swarm.journal.attempts) == 3 * 8

@@ -114,6 +114,8 @@ from coterie_protocols.sync.message_encoding import (
 )
 from coterie_protocols.sync.messages import (
     Announcement,
+    ClaimAck,
+    ClaimQuery,
     ClockChunk,
     ClockChunkRequest,
     DrainCommand,
@@ -410,6 +412,11 @@ class Replica:
                 reaction.effects += self._prober.on_probe(peer, message)
             case ProbeAck():
                 reaction.effects += self._prober.on_acknowledgement(peer, message, reaction.now)
+            case ClaimQuery():
+                if self.scheduler.acknowledger.add_query(peer, message.claim, reaction.now.monotonic):
+                    self._event_exchange.request_missing_heads((message.claim,), peer, reaction)
+            case ClaimAck():
+                self.scheduler.held.record_ack(message.claim, peer)
             case DrainCommand():
                 self._drain.on_remote_request(peer, message, reaction)
             case GroupKey():

@@ -7,14 +7,17 @@ from coterie_protocols.clock.ops import TaskSpec
 from coterie_protocols.identity import PeerId
 from coterie_protocols.policy import ALLOW_ALL, Policy, TaskFacts, find_policy_violation
 from coterie_protocols.presence.presence import Presence
-from coterie_protocols.scheduling.assignment import rank
+from coterie_protocols.scheduling.approval import get_gate
+from coterie_protocols.scheduling.assignment import compute_claim_order, rank
+from coterie_protocols.scheduling.claim_acks import is_reachable
 from coterie_protocols.scheduling.open_tasks import OpenTask
 from coterie_protocols.scheduling.run import Run
 from coterie_protocols.scheduling.settings import SchedulerSettings
 from coterie_protocols.scheduling.state import State
+from coterie_protocols.scheduling.task import ClaimRecord
 from coterie_protocols.scheduling.task_facts import collect_task_facts
 from coterie_protocols.scheduling.workers import LocalWorkers, Tags, accepts_tags, get_worker_tags, is_singleton_task
-from coterie_protocols.sync.messages import DISK, RUNNING, MemberUsage
+from coterie_protocols.sync.messages import DISK, FINALITY_VERSION, RUNNING, MemberUsage
 
 
 @dataclass(slots=True)
@@ -46,6 +49,34 @@ class Candidates:
         nearer = [peer for peer in self._get_nearer_peers(open_task) if self._is_eligible(peer, open_task)]
         open_task.is_nearest = not nearer
         return stagger * sum(1 for peer in nearer if self._is_free(peer, open_task.tags, free))
+
+    def find_nearer_rivals(self, run: Run, claim: ClaimRecord) -> set[PeerId]:
+        """Return the members that must acknowledge our claim: the nearer ones that could claim the same attempt.
+
+        Busy and draining members are included, because they may become available at any moment. A member whose lease on
+        the previous attempt has expired is not.
+        """
+        assert run.submission is not None, "only submitted runs have claims"
+        authority, spec = self.state.authority, run.specs[claim.op.task]
+        if get_gate(spec) is not None:  # a gate runs no steps
+            return set()
+        combined, tags = run.compute_ranking_hash(spec.id, claim.op.attempt), get_worker_tags(run.submission.op)
+        labels, facts = frozenset(label.lower() for label in spec.labels), self.get_task_facts(run, spec)
+        superseded = (previous for previous in run.get_claims(spec.id) if previous.cid == claim.op.supersedes)
+        lost = {previous.author for previous in superseded if not any(run.get_claim_outcome(previous, authority))}
+
+        def is_rival(peer: PeerId) -> bool:
+            announcement = self.presence.get_status(peer).announcement
+            if announcement is None or announcement.version < FINALITY_VERSION or not authority.has_role(peer, "work"):
+                return False
+            if compute_claim_order(combined, peer) >= claim.order or self.get_policy_rejection(peer, facts):
+                return False
+            if tags is not None:
+                return self.has_worker(peer, tags)
+            return (announcement.slots > 0 or announcement.draining) and self.offers(peer, labels)
+
+        reachable = (peer for peer in authority.members if peer not in lost and is_reachable(self.presence, peer))
+        return set(filter(is_rival, reachable))
 
     def can_execute(self, open_task: OpenTask) -> bool:
         """Return whether this peer's role, labels and policy allow it to execute the task."""

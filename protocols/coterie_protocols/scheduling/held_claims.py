@@ -1,4 +1,4 @@
-"""Manages this peer's own claims: starts their tasks after the settling delay, stops them, and records the results."""
+"""Manages this peer's own claims: starts their tasks once they are uncontested, stops them, and records the results."""
 
 from collections.abc import Iterator, Mapping
 from dataclasses import dataclass, replace
@@ -6,8 +6,10 @@ from dataclasses import dataclass, replace
 from coterie_protocols.clock.ops import REASON_CHARS_MAX, Op, Release
 from coterie_protocols.effects import Effect, StartTask, StopCause, StopTask
 from coterie_protocols.encoding import Cid
+from coterie_protocols.identity import PeerId
 from coterie_protocols.scheduling.approval import get_approval, get_gate
 from coterie_protocols.scheduling.candidates import Candidates
+from coterie_protocols.scheduling.claim_acks import ACK_WAIT_S_MAX, AwaitedAcks
 from coterie_protocols.scheduling.open_tasks import TaskKey
 from coterie_protocols.scheduling.reruns import get_run_attempt
 from coterie_protocols.scheduling.run import Run
@@ -25,6 +27,7 @@ class HeldClaim:
     claim: ClaimRecord
     start_at: float | None
     lease_until: float
+    acks: AwaitedAcks
     stop: StopCause | None = None
     reason: str = ""
     worker: int | None = None
@@ -71,7 +74,14 @@ class HeldClaims(Mapping[Cid, HeldClaim]):
         delay = settings.careful_settle_s if is_careful else 0.0 if settled else settings.settle_s
         if has_competitors and self._acquires_group(run, key[1], claim):
             delay = max(delay, settings.group_settle_s)
-        self._held[claim.cid] = HeldClaim(key, claim, now + delay, now + settings.lease_s, worker=worker)
+        rivals = self._candidates.find_nearer_rivals(run, claim) if self._results.get(key) is None else set[PeerId]()
+        acks = AwaitedAcks(claim.cid, rivals, now + ACK_WAIT_S_MAX)
+        self._held[claim.cid] = HeldClaim(key, claim, now + delay, now + settings.lease_s, acks, worker=worker)
+
+    def record_ack(self, claim: Cid, peer: PeerId) -> None:
+        """Record that a member has acknowledged a claim."""
+        if claim in self._held:
+            self._held[claim].acks.peers.discard(peer)
 
     def _acquires_group(self, run: Run, task: str, claim: ClaimRecord) -> bool:
         """Return whether this claim acquires a concurrency group."""
@@ -91,7 +101,9 @@ class HeldClaims(Mapping[Cid, HeldClaim]):
         """Start the tasks whose claims have settled. Record predetermined results instead of executing their tasks."""
         ops: list[Op] = []
         for cid, held in list(self._held.items()):
-            if held.start_at is not None and held.start_at <= now and held.stop is None:
+            if held.acks.peers and held.stop is None:
+                effects += held.acks.poll(self._candidates.presence, now)
+            if held.start_at is not None and held.start_at <= now and held.stop is None and not held.acks.peers:
                 result = self._results.get(held.key)
                 if result is not None:
                     del self._held[cid]
@@ -177,7 +189,9 @@ class HeldClaims(Mapping[Cid, HeldClaim]):
     def get_deadlines(self) -> list[float]:
         """Return the times at which claims settle and leases expire."""
         live = [held for held in self._held.values() if held.stop is None]
-        starts = [held.start_at for held in live if held.start_at is not None]
+        starts = [
+            held.acks.query_at if held.acks.peers else held.start_at for held in live if held.start_at is not None
+        ]
         return starts + [held.lease_until for held in live if self._must_stop_when_isolated(held)]
 
     def on_task_ended(self, stimulus: TaskEnded) -> list[Op]:
@@ -187,8 +201,8 @@ class HeldClaims(Mapping[Cid, HeldClaim]):
             return []
         result = self._apply_approval(held, stimulus.result)
         match held.stop:
-            case "lost":
-                return []
+            case "lost":  # the release has no effect on the task, but shows in its history that the attempt started
+                return [] if self._state.run(held.key[0]) is None else [held.build_release()]
             case "released" if result is not None and result.status != "cancelled":
                 return build_result_ops(held.claim, result)  # it finished before it could be stopped
             case "released":

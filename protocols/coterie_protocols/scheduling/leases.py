@@ -39,6 +39,10 @@ class Leases(Mapping[TaskKey, Lease]):
     def __len__(self) -> int:
         return len(self._leases)
 
+    def has_claim(self, claim: Cid) -> bool:
+        """Return whether a claim has a lease that has not expired."""
+        return claim in self._by_claim and not self._leases[self._by_claim[claim]].expired
+
     def start(self, key: TaskKey, claim: ClaimRecord, now: float) -> None:
         """Start the lease of a new claim."""
         self.drop(key)

@@ -1,7 +1,7 @@
 """Decides which tasks this peer claims, starts and stops, based on the replicated state and the status of other peers.
 
 The nearest candidate claims immediately, and the candidate at rank r waits r times `stagger_s`. Peers that appear to be
-offline or full are not waited for, but may still claim.
+offline or full are not waited for, but may still claim. `claim_acks` ensures that only one claimant starts.
 
 A claim stays valid while its holder sends heartbeats. The holder's own lease expires before any observer's timeout,
 without synchronized clocks. The result of a task is determined by the replicated state, not by the scheduler.
@@ -18,6 +18,7 @@ from coterie_protocols.identity import PeerId
 from coterie_protocols.presence.presence import Presence
 from coterie_protocols.scheduling.approval import must_evaluate_condition
 from coterie_protocols.scheduling.candidates import Candidates
+from coterie_protocols.scheduling.claim_acks import ClaimAcknowledger
 from coterie_protocols.scheduling.claimer import Claimer
 from coterie_protocols.scheduling.group_watcher import GroupWatcher
 from coterie_protocols.scheduling.held_claims import HeldClaims
@@ -45,6 +46,7 @@ class Scheduler:
     group_watcher: GroupWatcher = field(init=False)
     held: HeldClaims = field(init=False)
     leases: Leases = field(init=False)
+    acknowledger: ClaimAcknowledger = field(init=False)
     member_limits: MemberLimits = field(init=False)
     open_tasks: OpenTasks = field(init=False)
     claimer: Claimer = field(init=False)
@@ -54,6 +56,7 @@ class Scheduler:
     def __post_init__(self) -> None:
         self.candidates = Candidates(self.me, self.settings, self.state, self.presence)
         self.leases = Leases(self.settings.lease_s)
+        self.acknowledger = ClaimAcknowledger(self.leases)
         self.group_watcher = GroupWatcher(self.me, self.state, self.presence)
         self.member_limits = MemberLimits(self.me, self.settings.member_queued, self.settings.member_running)
         self.open_tasks = OpenTasks(self.member_limits)
@@ -219,6 +222,7 @@ class Scheduler:
         ops = self.held.start_settled(now, effects)
         self.held.expire(now, effects)
         self._expire_remote_leases(now)
+        effects += self.acknowledger.answer(now)
         return [*ops, *self.held.release_unstarted(), *self.claimer.claim_due(now)], effects
 
     def get_name(self, peer: PeerId) -> str:

@@ -37,6 +37,8 @@ from coterie_protocols.sync.messages import (
     RECORD_BYTES_MAX,
     RECORDS_PER_FRAME_MAX,
     Announcement,
+    ClaimAck,
+    ClaimQuery,
     ClockChunk,
     ClockChunkRequest,
     DrainCommand,
@@ -85,6 +87,10 @@ def encode_message(message: Message) -> bytes:
             return encode({"kind": "refused", "reason": message.reason})
         case DrainCommand():
             return encode({"kind": "drain", "on": message.on, "keep": message.persistent})
+        case ClaimQuery():
+            return encode({"kind": "claim-query", "claim": encode_link(message.claim)})
+        case ClaimAck():
+            return encode({"kind": "claim-ack", "claim": encode_link(message.claim)})
         case EventsPruned():
             return encode({"kind": "forgotten", "checkpoints": list(message.checkpoints)})
         case PartialSnapshot():
@@ -206,6 +212,10 @@ def decode_frame_untrusted(data: bytes) -> Message:
             return JoinRejected(fields.text("reason", REASON_CHARS_MAX))
         case "drain":
             return DrainCommand(fields.flag("on"), fields.flag("keep"))
+        case "claim-query":
+            return ClaimQuery(event_cid_from_link_untrusted(fields.raw("claim")))
+        case "claim-ack":
+            return ClaimAck(event_cid_from_link_untrusted(fields.raw("claim")))
         case "forgotten":
             return EventsPruned(fields.items("checkpoints", CHECKPOINTS_PER_FRAME_MAX, _parse_event_bytes))
         case "excerpt":

@@ -211,6 +211,20 @@ class DrainCommand:
 
 
 @dataclass(frozen=True, slots=True)
+class ClaimQuery:
+    """A claimant's request to a nearer candidate to acknowledge a claim."""
+
+    claim: Cid
+
+
+@dataclass(frozen=True, slots=True)
+class ClaimAck:
+    """The sender has stored the claim, and knows no competing claim that beats it."""
+
+    claim: Cid
+
+
+@dataclass(frozen=True, slots=True)
 class GroupKey:
     """A 16-byte secret that current members know and former members do not.
 
@@ -234,6 +248,8 @@ Message = (
     | ProbeAck
     | JoinRejected
     | DrainCommand
+    | ClaimQuery
+    | ClaimAck
     | GroupKey
     | EventsPruned
     | PartialSnapshot

@@ -220,7 +220,7 @@ def test_claim_that_loses_while_settling_is_dropped() -> None:
     assert not play.stage.replica.scheduler.held
 
 
-def test_losing_concurrent_claim_stops_without_writing() -> None:
+def test_losing_concurrent_claim_stops_and_records_no_result() -> None:
     play = SchedulerScenario(rank=1, present=(1, 2))
     (start,) = of(play.stage.deliver_events(play.submission), StartTask)
     effects = play.stage.deliver_events(play.claim_of(play.ranking[0]))
@@ -228,7 +228,7 @@ def test_losing_concurrent_claim_stops_without_writing() -> None:
     assert stop.claim == start.claim
     effects = play.stage.handle(TaskEnded(start.run, "t", start.claim, TaskResult("cancelled")))
     assert not play.stage.written(effects, Done)
-    assert not play.stage.written(effects, Release)
+    assert play.stage.written(effects, Release)
 
 
 def test_winning_concurrent_claim_continues() -> None:

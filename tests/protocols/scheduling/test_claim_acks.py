@@ -1,0 +1,79 @@
+"""Tests that a claimant starts only after the nearer candidates have acknowledged its claim."""
+
+from collections.abc import Iterable
+
+from coterie_protocols.effects import Effect, StartTask
+from coterie_protocols.scheduling.claim_acks import ACK_WAIT_S_MAX
+from coterie_protocols.sync.messages import FINALITY_VERSION, ClaimAck, ClaimQuery
+from protocols.builders import spec
+from protocols.replica_harness import sends
+from protocols.scheduler_scenario import SchedulerScenario
+
+
+def has_start(effects: Iterable[Effect]) -> bool:
+    return any(isinstance(effect, StartTask) for effect in effects)
+
+
+def wait(scenario: SchedulerScenario, seconds: float) -> list[Effect]:
+    return [effect for _, effect in scenario.stage.wait(seconds)]
+
+
+def make_scenario(rank: int, version: int = FINALITY_VERSION, slots: int = 2) -> SchedulerScenario:
+    scenario = SchedulerScenario(spec("t"), rank=rank)
+    for other in scenario.others:
+        scenario.stage.announce(other, version=version, slots=slots)
+    return scenario
+
+
+def test_nearest_candidate_starts_without_asking() -> None:
+    effects = make_scenario(0).begin()
+    assert has_start(effects)
+    assert not any(isinstance(message, ClaimQuery) for _, message in sends(effects))
+
+
+def test_claimant_starts_once_every_nearer_candidate_has_acknowledged() -> None:
+    scenario = make_scenario(2)
+    effects = scenario.begin() + wait(scenario, 3.0)
+    assert not has_start(effects)
+    [claim] = {message.claim for _, message in sends(effects) if isinstance(message, ClaimQuery)}
+    started = [has_start(scenario.stage.deliver_message(other, ClaimAck(claim))) for other in scenario.others]
+    assert started == [False, True]
+
+
+def test_older_releases_and_members_without_slots_are_not_awaited() -> None:
+    for scenario in (make_scenario(2, version=FINALITY_VERSION - 1), make_scenario(2, slots=0)):
+        assert has_start(scenario.begin() + wait(scenario, 1.5))
+
+
+def test_claimant_starts_when_the_nearer_candidate_leaves() -> None:
+    scenario = make_scenario(1)
+    assert not has_start(scenario.begin() + wait(scenario, 2.0))
+    assert has_start(scenario.stage.announce(scenario.others[0], leaving=True, version=FINALITY_VERSION))
+
+
+def test_candidate_that_never_answers_delays_the_start_for_a_limited_time() -> None:
+    scenario = make_scenario(1)
+    effects = scenario.begin()
+    for _ in range(int(ACK_WAIT_S_MAX)):
+        effects += scenario.stage.announce(scenario.others[0], version=FINALITY_VERSION) + wait(scenario, 1.0)
+    assert not has_start(effects)
+    assert has_start(wait(scenario, 2.0))
+
+
+def test_query_is_answered_when_its_claim_arrives() -> None:
+    scenario = make_scenario(0)
+    claim = scenario.claim_of(scenario.others[0])
+    effects = scenario.stage.deliver_message(scenario.others[0], ClaimQuery(claim.cid))
+    assert ClaimAck(claim.cid) not in [message for _, message in sends(effects)]
+    effects = scenario.stage.deliver_events(scenario.submission, claim)
+    assert ClaimAck(claim.cid) in [message for _, message in sends(effects)]
+    assert not has_start(effects + wait(scenario, 2.0))
+
+
+def test_candidate_that_has_claimed_does_not_acknowledge_a_rival() -> None:
+    scenario = make_scenario(0)
+    assert has_start(scenario.begin())
+    claim = scenario.claim_of(scenario.others[0])
+    effects = scenario.stage.deliver_events(claim)
+    effects += scenario.stage.deliver_message(scenario.others[0], ClaimQuery(claim.cid))
+    assert ClaimAck(claim.cid) not in [message for _, message in sends(effects)]
