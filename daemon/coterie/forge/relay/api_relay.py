@@ -1,0 +1,111 @@
+"""Forwards a job's API requests for its own repository, if `api_routes.py` and the job's permissions allow them."""
+
+import json
+import re
+from dataclasses import dataclass
+from typing import Any, Final
+from urllib.parse import quote
+
+from coterie.forge.relay.api_routes import RouteKind, find_route
+from coterie.forge.relay.git_protocol import RefUpdate
+from coterie.forge.relay.grant import RelayError, build_permission_error
+from coterie.forge.relay.push_checks import WORKFLOW_DIRS
+from coterie.forge.relay.ref_rules import BRANCH, WORKFLOWS_DENIED, RefRules
+from coterie.forge.relay.upstream import Upstream
+from coterie.runner.service.http import HttpRequest, Response, build_json_response
+
+BODY_BYTES_MAX: Final = 16 * 1024 * 1024
+_REVISION: Final = re.compile(r"[^\x00-\x20\x7f~^:?*\[\\]+")
+
+
+@dataclass(frozen=True, slots=True)
+class ApiRelay:
+    """The handler of one API request that carries the job's token."""
+
+    rules: RefRules
+    upstream: Upstream
+
+    async def handle(self, request: HttpRequest, base_url: str, path: str) -> Response:
+        """Handle a request for `path` within the repository. Raise RelayError, GitFailed or UserError on failure."""
+        grant, route = self.rules.grant, find_route(request.method, path)
+        if route is None:
+            raise RelayError(f"the job's token cannot call {request.method} {path or '/'}; pass a token of your own")
+        if not route.is_allowed(grant.permissions):
+            raise build_permission_error(route.scopes[0], route.level)
+        body = None
+        if route.level == "write" and route.kind != "asset":
+            fields = await _read_fields(request)
+            if route.kind == "file":
+                return await self._write_file(request, path, fields)
+            if isinstance(fields, dict):
+                await self._check(route.kind, request.method, path, fields)
+            body = json.dumps(fields).encode()
+        assert grant.host is not None
+        scheme = "Bearer" if grant.host.kind == "github" else "token"
+        authorization = f"{scheme} {grant.credential.value}" if grant.credential else ""
+        url = f"{base_url}/repos/{grant.repository.full_name}"
+        return await self.upstream.forward(request, url, path, authorization, body)
+
+    async def _check(self, kind: RouteKind, method: str, path: str, fields: dict[str, Any]) -> None:
+        match kind:
+            case "review" if _get_text(fields, "event").upper().startswith("APPROVE"):
+                raise RelayError("the job's token cannot approve pull requests")
+            case "status" if (_get_text(fields, "context") or _get_text(fields, "name")).lower().startswith("coterie:"):
+                raise RelayError("names that start with `coterie:` are reserved for the results of jobs")
+            case "ref":
+                ref = _get_text(fields, "ref") if method == "POST" else path.removeprefix("/git/")
+                await self._authorize_ref(ref, "" if method == "DELETE" else _get_text(fields, "sha") or "-")
+            case "release" if tag := _get_text(fields, "tag_name"):  # the forge creates a missing tag
+                target = _get_text(fields, "target_commitish") or self.rules.grant.repository.default_branch
+                await self._authorize_ref(f"refs/tags/{tag}", target, is_created_only=True)
+            case _:
+                pass
+
+    async def _authorize_ref(self, ref: str, target: str, is_created_only: bool = False) -> None:
+        if not _REVISION.fullmatch(ref + target):
+            raise RelayError(f"invalid ref {ref!r} or target {target!r}", 422)
+        async with self.rules.open_copy() as copy:
+            old, new = await copy.resolve([ref, target or "-"])
+            if old and is_created_only:
+                return
+            if target and not new:
+                raise RelayError(f"{target} is not a commit on one of the repository's branches or tags", 422)
+            await self.rules.authorize([RefUpdate(ref, old, new)], copy)
+
+    async def _write_file(self, request: HttpRequest, path: str, fields: object) -> Response:
+        """Commit one file. The commit's ID is not known in advance, so it is recorded right afterwards."""
+        grant = self.rules.grant
+        if not isinstance(fields, dict) or fields.keys() & {"from_path", "new_branch", "force_push"}:
+            raise RelayError("the job's token can only create, update or delete a file on an existing branch")
+        file = f"{path.removeprefix('/contents/').strip().lower()}/"
+        if any(file.startswith(f"{directory}/") or f"{directory}/".startswith(file) for directory in WORKFLOW_DIRS):
+            raise RelayError(WORKFLOWS_DENIED)
+        branch = _get_text(fields, "branch").removeprefix(BRANCH) or grant.repository.default_branch
+        await self.rules.require_unprotected(BRANCH + branch)
+        url = f"/repos/{grant.repository.full_name}{quote(path)}"
+        response = await self.rules.create_api().send(request.method, url, {**fields, "branch": branch})
+        with response.read() as document:
+            commit = document["commit"]
+            parent = commit["parents"][0]["sha"] if commit["parents"] else ""
+            await grant.record_push(RefUpdate(BRANCH + branch, parent, commit["sha"]))
+            return build_json_response(document, response.status)
+
+
+async def _read_fields(request: HttpRequest) -> dict[str, Any] | list[str]:
+    """Parse a JSON body. Keys must be lowercase, because Gitea would accept `Branch` for `branch`."""
+    try:
+        value: Any = json.loads(await request.read_body(BODY_BYTES_MAX) or b"{}")
+    except (ValueError, RecursionError):
+        raise RelayError("the request body is not valid JSON", 400) from None
+    if isinstance(value, list) and all(isinstance(item, str) for item in value):  # a list of labels
+        return value
+    if not isinstance(value, dict) or not all(key.isascii() and key == key.lower() for key in value):
+        raise RelayError("the request body must be a JSON object with lowercase keys", 400)
+    return value
+
+
+def _get_text(fields: dict[str, Any], key: str) -> str:
+    value = fields.get(key) or ""
+    if not isinstance(value, str):
+        raise RelayError(f"`{key}` must be a string", 422)
+    return value.strip()

@@ -1,0 +1,125 @@
+"""Routes the requests of one HTTP connection of a job.
+
+Only requests that carry the job's token and address its own repository get the relay's credential. All others reach the
+same server with the credential that the job sent, or with none in place of the job's token.
+"""
+
+import re
+from collections.abc import Callable
+from contextlib import AsyncExitStack
+from dataclasses import dataclass, field, replace
+from typing import Final
+from urllib.parse import quote, urlsplit
+
+import trio
+
+from coterie.forge.relay.api_relay import ApiRelay
+from coterie.forge.relay.git_relay import GitRelay
+from coterie.forge.relay.grant import RelayError
+from coterie.forge.relay.ref_rules import RefRules
+from coterie.forge.relay.upstream import Upstream
+from coterie.forge.responses import ApiError
+from coterie.ports.relay import API_PATH, REPOSITORY_PATH
+from coterie.runner.service.http import HttpRequest, Response, build_json_response, serve_connection
+from coterie.source.git.git_command import GitFailed
+from coterie_protocols.errors import UserError
+
+_AMBIGUOUS_PATH: Final = re.compile(r"//|/\s*\.\.?\s*(?:/|$)|[\\\x00-\x1f\x7f]|%[0-9a-fA-F]{2}|^[^/]")
+_GIT_PATH: Final = re.compile(r"(.*?)(?:\.git)?(/info/refs|/git-(?:upload|receive)-pack|/info/lfs/.*)")
+_API_PATH: Final = re.compile(r"/api/(v1|v3|uploads|graphql)(/.*|)")
+_LINK: Final = re.compile(r"<[^>?]*")
+
+
+@dataclass(slots=True)
+class RelayConnection:
+    """One connection. `is_active` returns whether the job's attempt is still running."""
+
+    rules: RefRules
+    is_active: Callable[[], bool]
+    _resources: AsyncExitStack = field(default_factory=AsyncExitStack)
+
+    async def serve(self, stream: trio.abc.Stream) -> None:
+        async with self._resources:
+            await serve_connection(stream, self._handle)
+
+    async def _handle(self, request: HttpRequest) -> Response:
+        await self._resources.aclose()  # those of the previous response
+        try:
+            if not self.is_active():
+                raise RelayError("the job's token has expired")
+            if _AMBIGUOUS_PATH.search(request.path):
+                raise RelayError("invalid path", 400)
+            return await self._route(request, Upstream(self.rules.http, self._resources))
+        except RelayError as error:
+            return build_error_response(request, error.status, str(error))
+        except ApiError as error:
+            return build_error_response(request, error.status or 502, error.message)
+        except (GitFailed, UserError, OSError) as error:
+            return build_error_response(request, 502, str(error))
+
+    async def _route(self, request: HttpRequest, upstream: Upstream) -> Response:
+        grant = self.rules.grant
+        has_token = grant.is_presented(request)
+        own_authorization = "" if has_token else request.headers.get("authorization", "")
+        if api := self._parse_api_path(request):
+            base_url, path = api
+            prefix = f"/repos/{grant.repository.full_name}/".lower()
+            if has_token and f"{path}/".lower().startswith(prefix):
+                own_path = path[len(prefix) - 1 :].rstrip("/")
+                response = await ApiRelay(self.rules, upstream).handle(request, base_url, own_path)
+            elif has_token and request.method not in ("GET", "HEAD") and not self._is_native:
+                raise RelayError(f"the job's token is limited to the REST API of {grant.repository.full_name}")
+            else:
+                authorization = request.headers.get("authorization", "") if self._is_native else own_authorization
+                response = await upstream.forward(request, base_url, path, authorization)
+            return _localize_links(request, response)
+        match = _GIT_PATH.fullmatch(request.path)
+        if match and match[1].lower() in self._list_git_paths():
+            if has_token:
+                return await GitRelay(self.rules, upstream).handle(request, match[2])
+            if not grant.url.startswith("http"):
+                return Response(401, {"www-authenticate": 'Basic realm="Coterie"'})
+        server = urlsplit(grant.url)
+        if server.scheme not in ("http", "https"):
+            raise RelayError(f"{grant.repository.name} is not on a forge, so the job's token works only with git", 404)
+        origin = f"{server.scheme}://{server.netloc.rpartition('@')[2]}"
+        return await upstream.forward(request, origin, request.path, own_authorization)
+
+    @property
+    def _is_native(self) -> bool:
+        """Whether the job's token is an installation token, whose limits the forge enforces."""
+        return self.rules.grant.job_token.startswith("ghs_")
+
+    def _list_git_paths(self) -> tuple[str, ...]:
+        grant = self.rules.grant
+        path = urlsplit(grant.url).path.lower().rstrip("/").removesuffix(".git")
+        return path, f"/{grant.repository.full_name.lower()}", REPOSITORY_PATH
+
+    def _parse_api_path(self, request: HttpRequest) -> tuple[str, str] | None:
+        """Return the base URL of the API that a request addresses and the path within it, or None."""
+        host = self.rules.grant.host
+        if host is None:
+            return None
+        api, requested = urlsplit(host.api), request.headers.get("host", "").removesuffix(":443")
+        uploads = f"{host.web}/api/uploads" if api.path else host.api.replace("://api.", "://uploads.")
+        if match := _API_PATH.fullmatch(request.path.removeprefix(urlsplit(host.web).path)):
+            return {"uploads": uploads, "graphql": host.graphql or host.api}.get(match[1], host.api), match[2]
+        if request.path.startswith(f"{API_PATH}/"):
+            return host.api, request.path.removeprefix(API_PATH)
+        bases = () if api.path else (host.api, uploads)
+        return next(((base, request.path) for base in bases if urlsplit(base).netloc == requested), None)
+
+
+def _localize_links(request: HttpRequest, response: Response) -> Response:
+    """Point the pagination links at the URL that the job requested, where its token is valid."""
+    if "link" not in response.headers:
+        return response
+    url = f"<http://{request.headers.get('host', '')}{quote(request.path)}"
+    return replace(response, headers={**response.headers, "link": _LINK.sub(lambda _: url, response.headers["link"])})
+
+
+def build_error_response(request: HttpRequest, status: int, message: str) -> Response:
+    """Return an error in the format that the client displays: plain text for git, and otherwise JSON."""
+    if request.headers.get("user-agent", "").startswith("git/"):
+        return Response(status, {"content-type": "text/plain; charset=utf-8"}, f"{message}\n".encode(errors="replace"))
+    return build_json_response({"message": message}, status)

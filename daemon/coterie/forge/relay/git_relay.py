@@ -1,0 +1,184 @@
+"""Serves git's smart HTTP protocol to a job. Source: gitprotocol-http(5).
+
+Requests for a forge are forwarded with the relay's credential. A directory is served by the local git. Any other remote
+is served from a temporary copy, which git synchronizes with the daemon's own credentials.
+"""
+
+import json
+import os
+import subprocess
+import zlib
+from collections.abc import AsyncGenerator, AsyncIterator
+from dataclasses import dataclass
+from pathlib import Path
+from tempfile import TemporaryFile
+from typing import IO, Final
+
+import trio
+
+from coterie.forge.relay.git_protocol import FLUSH, PushRequest, encode_line, encode_report, read_push_request
+from coterie.forge.relay.grant import RelayError
+from coterie.forge.relay.push_checks import Quarantine
+from coterie.forge.relay.ref_rules import RefRules
+from coterie.forge.relay.upstream import Upstream
+from coterie.runner.service.http import CHUNK_BYTES, HttpRequest, Response
+from coterie.source.git.git_command import GitFailed
+from coterie.source.git.git_view import git_view
+from coterie_protocols.errors import UserError
+
+REQUEST_BYTES_MAX: Final = 2 * 1024**3
+"""GitHub's limit for one push."""
+FETCH, PUSH = "git-upload-pack", "git-receive-pack"
+STOP_S_MAX: Final = 5.0
+_LFS_BATCH: Final = "/info/lfs/objects/batch"
+_SERVER_CONFIG: Final = (
+    *("uploadpack.allowAnySHA1InWant=true", "uploadpack.allowFilter=true"),
+    *("receive.advertisePushOptions=false", "receive.autogc=false"),
+)
+
+
+@dataclass(frozen=True, slots=True)
+class GitRelay:
+    """The handler of one git request that carries the job's token."""
+
+    rules: RefRules
+    upstream: Upstream
+
+    async def handle(self, request: HttpRequest, path: str) -> Response:
+        """Handle a request for `path` within the repository. Raise RelayError, GitFailed or UserError on failure."""
+        grant = self.rules.grant
+        is_discovery = (request.method, path) == ("GET", "/info/refs")
+        service = request.query.get("service") if is_discovery else request.method == "POST" and path[1:]
+        grant.require("contents", "write" if service == PUSH else "read")
+        if service not in (FETCH, PUSH):
+            return await self._relay_lfs_batch(request, path)
+        if service == PUSH and not is_discovery:
+            return await self._push(request)
+        if grant.host is not None:
+            # Only the checked service is forwarded, in case the query repeats the parameter.
+            return await self._forward(request.with_query(f"service={service}" if is_discovery else ""), path)
+        git_dir = await self._open_served_repository()
+        if is_discovery:
+            prefix = encode_line(f"# service={service}\n".encode()) + FLUSH
+            advertisement = await self._start_git(str(service), git_dir, None, prefix)
+            return Response(200, {"content-type": f"application/x-{service}-advertisement"}, advertisement)
+        return _build_result(FETCH, await self._start_git(FETCH, git_dir, await self._spool(request)))
+
+    async def _relay_lfs_batch(self, request: HttpRequest, path: str) -> Response:
+        # GitHub answers a batch request with signed links. Gitea's answer would contain the relay's credential.
+        host = self.rules.grant.host
+        if host is None or host.kind != "github" or (request.method, path) != ("POST", _LFS_BATCH):
+            raise RelayError("the job's token supports only fetching and pushing; pass a token of your own")
+        batch = await request.read_json()
+        self.rules.grant.require("contents", "read" if batch.get("operation") == "download" else "write")
+        headers = {"content-type": "application/vnd.git-lfs+json"}
+        return await self._forward(request, path, json.dumps(batch).encode(), headers)
+
+    async def _forward(
+        self,
+        request: HttpRequest,
+        path: str,
+        body: AsyncIterator[bytes] | bytes | None = None,
+        headers: dict[str, str] | None = None,
+    ) -> Response:
+        url = f"{self.rules.grant.url.removesuffix('.git')}.git"
+        return await self.upstream.forward(request, url, path, self.rules.git_authorization, body, headers)
+
+    async def _open_served_repository(self) -> Path:
+        grant, resources = self.rules.grant, self.upstream.resources
+        if grant.url.startswith("/"):
+            return resources.enter_context(git_view(grant.git_dir))
+        return (await resources.enter_async_context(self.rules.open_copy())).git_dir
+
+    async def _push(self, request: HttpRequest) -> Response:
+        body, grant = await self._spool(request), self.rules.grant
+        push = read_push_request(body)
+        if not push.updates:  # git probes the server before it sends a large push
+            return _build_result(PUSH, b"")
+        try:
+            if "push-options" in push.capabilities:  # on Gitea, they can change the repository's settings
+                raise RelayError("the job's token cannot send push options")
+            async with self.rules.open_copy() as copy:
+                if any(update.new for update in push.updates):
+                    await copy.import_pack(body)
+                await self.rules.authorize(push.updates, copy)
+                if grant.host is None and not grant.url.startswith("/"):
+                    await self._push_copy(push, copy)
+                    return _build_result(PUSH, encode_report(push))
+        except (RelayError, GitFailed, UserError) as error:
+            return _build_result(PUSH, encode_report(push, str(error)))
+        size = body.seek(0, os.SEEK_END)
+        body.seek(0)
+        if grant.host is None:
+            return _build_result(PUSH, await self._start_git(PUSH, grant.git_dir, body))
+        headers = {"content-length": str(size), "content-encoding": "identity"}
+        return await self._forward(request.with_query(""), f"/{PUSH}", _read_file(body), headers)
+
+    async def _push_copy(self, push: PushRequest, copy: Quarantine) -> None:
+        leases = (f"--force-with-lease={update.ref}:{update.old}" for update in push.updates)
+        refspecs = (f"{update.new}:{update.ref}" for update in push.updates)
+        await copy.run_git("push", "--quiet", "--atomic", *leases, "--", self.rules.grant.url, *refspecs)
+
+    async def _spool(self, request: HttpRequest) -> IO[bytes]:
+        """Return an unbuffered temporary file with the decompressed body."""
+        file = self.upstream.resources.enter_context(TemporaryFile(buffering=0, dir=self.rules.staging_dir))  # noqa: SIM115
+        is_compressed = request.headers.get("content-encoding") == "gzip"
+        decompressor = zlib.decompressobj(zlib.MAX_WBITS | 16)
+        async for chunk in request.body:
+            try:
+                data = decompressor.decompress(chunk, 64 * CHUNK_BYTES) if is_compressed else chunk
+            except zlib.error:
+                raise RelayError("the request body is not valid gzip", 400) from None
+            if decompressor.unconsumed_tail or file.tell() + len(data) > REQUEST_BYTES_MAX:
+                raise RelayError(f"the request exceeds {REQUEST_BYTES_MAX} bytes or is compressed too highly", 413)
+            await trio.to_thread.run_sync(file.write, data)
+        file.seek(0)
+        return file
+
+    async def _start_git(
+        self, service: str, git_dir: Path, body: IO[bytes] | None, prefix: bytes = b""
+    ) -> AsyncIterator[bytes]:
+        """Start a git service and return its output. Without a `body`, it advertises the refs.
+
+        A push into a directory runs that repository's hooks, as any other push does.
+        """
+        config = (word for setting in (*_SERVER_CONFIG, f"safe.directory={git_dir}") for word in ("-c", setting))
+        options = ("--stateless-rpc", *(("--advertise-refs",) if body is None else ()))
+        process = await trio.lowlevel.open_process(
+            ["git", *config, service.removeprefix("git-"), *options, str(git_dir)],
+            stdin=body or subprocess.DEVNULL,
+            stdout=subprocess.PIPE,
+            stderr=subprocess.DEVNULL,
+            env={name: os.environ[name] for name in ("PATH", "HOME") if name in os.environ},
+        )
+        self.upstream.resources.push_async_callback(_stop_process, process)
+        assert process.stdout is not None
+        output = _read_stream(prefix, process.stdout)
+        self.upstream.resources.push_async_callback(output.aclose)
+        return output
+
+
+def _build_result(service: str, body: bytes | AsyncIterator[bytes]) -> Response:
+    return Response(200, {"content-type": f"application/x-{service}-result"}, body)
+
+
+async def _stop_process(process: trio.Process) -> None:
+    assert process.stdout is not None
+    with trio.CancelScope(shield=True):
+        await process.stdout.aclose()
+        with trio.move_on_after(STOP_S_MAX):
+            process.terminate()  # git removes its lock files on SIGTERM
+            await process.wait()
+        process.kill()
+        await process.wait()
+
+
+async def _read_stream(prefix: bytes, stream: trio.abc.ReceiveStream) -> AsyncGenerator[bytes]:
+    yield prefix
+    async for chunk in stream:
+        yield bytes(chunk)
+
+
+async def _read_file(file: IO[bytes]) -> AsyncIterator[bytes]:
+    while chunk := await trio.to_thread.run_sync(file.read, CHUNK_BYTES):
+        yield chunk

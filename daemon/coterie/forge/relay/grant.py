@@ -1,0 +1,64 @@
+"""What a relay has granted to one job."""
+
+import base64
+import binascii
+import hmac
+from collections.abc import Awaitable, Callable
+from dataclasses import dataclass, field
+from pathlib import Path
+
+from coterie.forge.hosts import Host
+from coterie.forge.relay.git_protocol import RefUpdate
+from coterie.forge.tokens import Token
+from coterie.runner.service.http import HttpRequest
+from coterie_protocols.scheduling.repositories import Repository
+from coterie_protocols.workflow.token_permissions import Permissions, has_permission
+
+
+class RelayError(Exception):
+    """A request that the relay denies or cannot complete. The job sees the message."""
+
+    def __init__(self, message: str, status: int = 403) -> None:
+        super().__init__(message)
+        self.status = status
+
+
+@dataclass(frozen=True, slots=True)
+class Grant:
+    """A job's access to its repository.
+
+    `host` is None for a repository without a forge. `git_dir` is the repository itself if `url` is a path, and
+    otherwise its mirror, which may be outdated or missing.
+    """
+
+    repository: Repository
+    url: str
+    git_dir: Path
+    host: Host | None
+    credential: Token | None
+    permissions: Permissions
+    job_token: str = field(repr=False)
+    record_push: Callable[[RefUpdate], Awaitable[None]]
+    """Records a change before it is made, so that it starts no workflows."""
+
+    def is_presented(self, request: HttpRequest) -> bool:
+        """Return whether a request carries the job's token, as a bearer token, user name or password."""
+        scheme, _, value = request.headers.get("authorization", "").partition(" ")
+        candidates = [value.strip().encode()]
+        if scheme.lower() == "basic":
+            try:
+                candidates = base64.b64decode(candidates[0]).split(b":", 1)
+            except binascii.Error:
+                return False
+        return any(hmac.compare_digest(candidate, self.job_token.encode()) for candidate in candidates)
+
+    def require(self, scope: str, level: str) -> None:
+        if not has_permission(self.permissions, scope, level):
+            raise build_permission_error(scope, level)
+
+
+def build_permission_error(scope: str, level: str) -> RelayError:
+    return RelayError(
+        f"the job's token lacks the permission `{scope}: {level}`; add it to the workflow's `permissions`. "
+        "Runs that were submitted by hand or come from a fork are always read-only"
+    )

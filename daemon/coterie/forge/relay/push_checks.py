@@ -1,0 +1,94 @@
+"""Checks that a job's push changes no workflow files, using a temporary repository that holds the pushed objects."""
+
+import subprocess
+from collections.abc import AsyncGenerator, Mapping, Sequence
+from contextlib import asynccontextmanager
+from dataclasses import dataclass
+from pathlib import Path
+from tempfile import TemporaryDirectory
+from typing import IO, Final
+
+import trio
+
+from coterie.forge.relay.git_protocol import RefUpdate
+from coterie.source.git.git_command import GitFailed, git
+from coterie.source.git.git_view import git_view
+
+WORKFLOW_DIRS: Final = (".github/workflows", ".gitea/workflows", ".forgejo/workflows")
+GIT_S_MAX: Final = 900.0
+NEW_COMMITS_MAX: Final = 10_000
+_NO_WORKFLOWS: Final = ("",) * len(WORKFLOW_DIRS)
+
+
+@dataclass(frozen=True, slots=True)
+class Quarantine:
+    """A temporary repository with the current branches and tags of the real one."""
+
+    git_dir: Path
+
+    async def run_git(self, *arguments: str, stdin: str = "", env: Mapping[str, str] | None = None) -> str:
+        return await git(f"--git-dir={self.git_dir}", *arguments, timeout_s=GIT_S_MAX, stdin=stdin, env=env)
+
+    async def import_pack(self, pack: IO[bytes]) -> None:
+        """Import the pack that starts at the position of an unbuffered file. Raise GitFailed if it is invalid."""
+        command = ["git", f"--git-dir={self.git_dir}", "index-pack", "--stdin", "--fix-thin", "--strict"]
+        with trio.move_on_after(GIT_S_MAX):
+            result = await trio.run_process(
+                command, stdin=pack, stdout=subprocess.DEVNULL, capture_stderr=True, check=False
+            )
+            if not result.returncode:
+                return
+            raise GitFailed(result.stderr.decode(errors="replace"))
+        raise GitFailed(f"git timed out after {GIT_S_MAX:g} s")
+
+    async def resolve(self, names: Sequence[str]) -> list[str]:
+        """Return the ID of each revision, or an empty string if it does not exist."""
+        lines = await self.run_git("cat-file", "--batch-check=%(objectname)", stdin="".join(f"{n}\n" for n in names))
+        return ["" if " " in line else line for line in lines.split("\n")[:-1]]
+
+    async def peel(self, update: RefUpdate) -> RefUpdate:
+        """Return the update with commit IDs in place of tag IDs. Raise GitFailed if the new value is no commit."""
+        old, new = await self.resolve([f"{id_ or '-'}^{{commit}}" for id_ in (update.old, update.new)])
+        if update.new and not new:
+            raise GitFailed(f"{update.ref} must point to a commit")
+        return RefUpdate(update.ref, old or update.old, new)
+
+    async def changes_workflows(self, update: RefUpdate, is_default_branch: bool) -> bool:
+        """Return whether a peeled update introduces a version of the workflow files that no person has pushed.
+
+        On the default branch, whose schedules run, any difference counts.
+        """
+        listing = await self.run_git(
+            "rev-list", "--parents", f"--max-count={NEW_COMMITS_MAX + 1}", update.new, "--not", "--branches", "--tags"
+        )
+        commits = [line.split() for line in listing.splitlines()]
+        if len(commits) > NEW_COMMITS_MAX:
+            raise GitFailed(f"a job may push at most {NEW_COMMITS_MAX} commits at once")
+        ids = list({update.ref, update.new, *(id_ for commit in commits for id_ in commit)})
+        trees = await self.resolve([f"{id_}:{directory}" for id_ in ids for directory in WORKFLOW_DIRS])
+        count = len(WORKFLOW_DIRS)
+        workflows = {id_: tuple(trees[index * count : (index + 1) * count]) for index, id_ in enumerate(ids)}
+        if is_default_branch and workflows[update.new] != workflows[update.ref]:
+            return True
+        # A commit without any workflows, as on a `gh-pages` branch, cannot run anything.
+        return any(
+            workflows[commit] not in (_NO_WORKFLOWS, *(workflows[parent] for parent in parents))
+            for commit, *parents in commits
+        )
+
+
+@asynccontextmanager
+async def open_quarantine(directory: Path, source: Path | None) -> AsyncGenerator[Quarantine]:
+    """Create a repository under `directory` that borrows the objects and copies the refs of `source`, if any."""
+    with TemporaryDirectory(prefix="push-", dir=directory) as temp_dir:
+        quarantine = Quarantine(Path(temp_dir))
+        await quarantine.run_git("init", "--quiet", "--bare", "--template=")
+        if source is not None:
+            with git_view(source) as view:
+                config = (view / "config").read_text()  # it names the hash function
+                (quarantine.git_dir / "config").write_text(config.replace("refStorage = reftable\n", ""))
+                (quarantine.git_dir / "objects/info/alternates").write_text(f"{(view / 'objects').resolve()}\n")
+                ref_format = "--format=%(objectname) %(refname)"
+                refs = await Quarantine(view).run_git("for-each-ref", ref_format, "refs/heads", "refs/tags")
+            (quarantine.git_dir / "packed-refs").write_text(refs, encoding="utf-8")
+        yield quarantine

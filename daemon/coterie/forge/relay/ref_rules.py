@@ -1,0 +1,104 @@
+"""The rules for the refs that a job may change, through git or the API."""
+
+import base64
+from collections.abc import AsyncGenerator, Mapping, Sequence
+from contextlib import asynccontextmanager
+from dataclasses import dataclass
+from fnmatch import fnmatchcase
+from pathlib import Path
+from typing import Final
+from urllib.parse import quote
+
+import httpx
+
+from coterie.forge.api import GitHubApi
+from coterie.forge.relay.git_protocol import RefUpdate
+from coterie.forge.relay.grant import Grant, RelayError
+from coterie.forge.relay.push_checks import Quarantine, open_quarantine
+from coterie.forge.responses import ApiError
+
+BRANCH: Final = "refs/heads/"
+WORKFLOWS_DENIED: Final = "the job's token cannot change workflow files"
+_WRITABLE: Final = (BRANCH, "refs/tags/", "refs/notes/")
+
+
+@dataclass(frozen=True, slots=True)
+class RefRules:
+    """Checks one job's changes. Temporary files go in `staging_dir`. Methods raise RelayError to deny a change."""
+
+    grant: Grant
+    http: httpx.AsyncClient
+    staging_dir: Path
+
+    @property
+    def git_authorization(self) -> str:
+        """The Authorization header for git requests to the forge."""
+        host, credential = self.grant.host, self.grant.credential
+        if host is None or credential is None:
+            return ""
+        pair = f"x-access-token:{credential.value}" if host.kind == "github" else f"{credential.value}:x-oauth-basic"
+        return f"Basic {base64.b64encode(pair.encode()).decode()}"
+
+    @asynccontextmanager
+    async def open_copy(self) -> AsyncGenerator[Quarantine]:
+        """Yield an up-to-date temporary copy of the repository. Raise GitFailed on failure."""
+        grant = self.grant
+        source = grant.git_dir if grant.git_dir.exists() else None
+        async with open_quarantine(self.staging_dir, source) as copy:
+            if not grant.url.startswith("/"):
+                refspecs = (f"+{prefix}*:{prefix}*" for prefix in _WRITABLE)
+                options = ("--quiet", "--prune", "--no-tags", "--no-auto-gc", "--update-head-ok")
+                await copy.run_git("fetch", *options, "--", grant.url, *refspecs, env=self._build_git_environment())
+            await copy.run_git("symbolic-ref", "HEAD", BRANCH + (grant.repository.default_branch or "main"))
+            yield copy
+
+    def _build_git_environment(self) -> Mapping[str, str]:
+        if not self.git_authorization:
+            return {}
+        return {
+            "GIT_CONFIG_PARAMETERS": f"'http.followRedirects=false' 'http.extraHeader=Authorization: "
+            f"{self.git_authorization}'"
+        }
+
+    async def authorize(self, updates: Sequence[RefUpdate], copy: Quarantine) -> None:
+        """Check updates whose objects are in `copy`, and record them as the job's. Raise GitFailed on failure."""
+        default_ref = BRANCH + self.grant.repository.default_branch
+        peeled = [await copy.peel(update) for update in updates]
+        for update in peeled:
+            await self.require_unprotected(update.ref)
+            if update.ref == default_ref and not update.new:
+                raise RelayError("the job's token cannot delete the default branch")
+            if update.new and await copy.changes_workflows(update, update.ref == default_ref):
+                raise RelayError(WORKFLOWS_DENIED)
+        for update in peeled:
+            await self.grant.record_push(update)
+
+    async def require_unprotected(self, ref: str) -> None:
+        """Deny a protected branch, even if the relay's credential would be allowed to push to it."""
+        if not ref.startswith(_WRITABLE):
+            raise RelayError("the job's token can change only branches, tags and notes")
+        if self.grant.host is not None and ref.startswith(BRANCH) and await self._is_protected(ref[len(BRANCH) :]):
+            raise RelayError(f"the job's token cannot change the protected branch {ref[len(BRANCH) :]}")
+
+    async def _is_protected(self, branch: str) -> bool:
+        api, prefix = self.create_api(), f"/repos/{self.grant.repository.full_name}"
+        try:
+            with (await api.get(f"{prefix}/branches/{quote(branch)}")).read() as document:
+                return bool(document["protected"])
+        except ApiError as error:
+            if error.status != 404:
+                raise
+        try:  # a rule may match the name of a branch that does not exist yet
+            if api.host.kind == "github":
+                with (await api.get(f"{prefix}/rules/branches/{quote(branch)}")).read() as rules:
+                    return any(rule["type"] == "creation" for rule in rules)
+            with (await api.get(f"{prefix}/branch_protections")).read() as rules:
+                return any(fnmatchcase(branch, rule["rule_name"]) for rule in rules)
+        except ApiError as error:
+            if error.status not in (403, 404):
+                raise
+        return False  # the credential is not an administrator's, so the forge enforces its rules
+
+    def create_api(self) -> GitHubApi:
+        assert self.grant.host is not None
+        return GitHubApi(self.grant.host, self.grant.credential, self.http)

@@ -1,0 +1,168 @@
+"""Decides what a job may do with its repository, on a member that has access to that repository.
+
+The decision rests on the clock and the run's plan, not on the word of the job's machine: that machine must hold the
+claim of a running task, and gets at most the permissions that the workflow gives to that task.
+"""
+
+import re
+from collections.abc import AsyncGenerator, Awaitable, Callable
+from contextlib import asynccontextmanager
+from dataclasses import dataclass, replace
+from functools import partial
+from pathlib import Path
+from typing import Final
+
+import httpx
+import structlog
+import trio
+
+from coterie.cluster.repository_records import record_job_push
+from coterie.forge.api import GitHubApi, http_client
+from coterie.forge.app_key import AppKey
+from coterie.forge.relay.connection import RelayConnection
+from coterie.forge.relay.git_protocol import RefUpdate
+from coterie.forge.relay.grant import Grant, RelayError
+from coterie.forge.relay.handshake import RelayReply, RelayRequest, receive_message, send_message
+from coterie.forge.relay.ref_rules import RefRules
+from coterie.forge.repositories.access import RepositoryAccess
+from coterie.peer.blob_fetcher import BlobFetcher
+from coterie.peer.peer import Peer
+from coterie.runner.plans import RunPlanCache
+from coterie.sandbox.untrusted_files import remove_tree
+from coterie.system.disk import make_private_dir
+from coterie_protocols.clock.ops import TaskSpec
+from coterie_protocols.errors import BadMessage, UserError
+from coterie_protocols.identity import PeerId
+from coterie_protocols.scheduling.run import Run
+from coterie_protocols.workflow.token_permissions import (
+    READ_ALL,
+    Permissions,
+    intersect_permissions,
+    merge_permissions,
+    resolve_permissions,
+)
+
+HANDSHAKE_S_MAX: Final = 30.0
+CLAIM_WAIT_S_MAX: Final = 10.0
+"""A job can connect before its claim has reached this member."""
+REVOKE_S_MAX: Final = 5.0
+NO_ACCESS: Final = "it does not issue job tokens for this repository"
+
+log = structlog.get_logger(__name__)
+
+
+@dataclass(slots=True)
+class RelayServer:
+    """The relay of this member. `find_access` returns its access to the repository with a given ID."""
+
+    peer: Peer
+    plans: RunPlanCache
+    blob_fetcher: BlobFetcher
+    find_access: Callable[[str], Awaitable[RepositoryAccess | None]]
+    staging_dir: Path
+    app: AppKey | None = None
+
+    def __post_init__(self) -> None:
+        if self.staging_dir.exists():
+            remove_tree(self.staging_dir)
+        make_private_dir(self.staging_dir)
+
+    async def handle_stream(self, member: PeerId, stream: trio.abc.Stream) -> None:
+        """Serve the stream of a job that runs on `member`, which may be this one."""
+        try:
+            with trio.move_on_after(HANDSHAKE_S_MAX) as handshake:
+                request = await receive_message(stream, RelayRequest)
+                grant = await self._authorize(member, request)
+            if handshake.cancelled_caught:
+                return
+            remote = re.sub(r"^(https?://)[^/]*@", r"\1", grant.url)
+            remote = remote.removesuffix(".git") if grant.host else remote  # as actions/checkout writes it
+            reply = RelayReply(permissions=dict(grant.permissions), remote=remote)
+            async with http_client() as http:
+                if not request.token:
+                    async with self._issue_installation_token(grant, http) as token:
+                        await send_message(stream, reply.model_copy(update={"token": token}))
+                        while token and await stream.receive_some():  # the stream stays open until the job ends
+                            pass
+                    return
+                if self.app is not None and grant.host and grant.host.kind == "github":
+                    grant = await self._use_app(self.app, grant, http)
+                await send_message(stream, reply)
+                rules = RefRules(grant, http, self.staging_dir)
+                await RelayConnection(rules, lambda: self._find_task(member, request) is not None).serve(stream)
+        except (RelayError, UserError, BadMessage) as error:
+            await send_message(stream, RelayReply(problem=str(error)))
+
+    async def _authorize(self, member: PeerId, request: RelayRequest) -> Grant:
+        run, task = await self._wait_for_task(member, request)
+        provenance = self.peer.replica.coterie.repositories.get_provenance(run)
+        access = await self.find_access(provenance.repository_id) if provenance else None
+        if not provenance or not access or not access.allows_job_token:
+            raise RelayError(NO_ACCESS)
+        repository = access.repository
+        permissions = intersect_permissions(request.permissions, await self._read_permissions(run, task))
+        if not provenance.is_fetched or provenance.is_fork:
+            permissions = intersect_permissions(permissions, READ_ALL)
+        record_push = partial(self._record_push, repository.id)
+        return Grant(
+            repository, access.url, access.git_dir, access.host, access.token, permissions, request.token, record_push
+        )
+
+    async def _wait_for_task(self, member: PeerId, request: RelayRequest) -> tuple[Run, TaskSpec]:
+        with self.peer.changes.watch() as changes, trio.move_on_after(CLAIM_WAIT_S_MAX):
+            while not (found := self._find_task(member, request)):
+                await changes.wait()
+            return found
+        raise RelayError("the job's attempt is not running")
+
+    def _find_task(self, member: PeerId, request: RelayRequest) -> tuple[Run, TaskSpec] | None:
+        """Return the task whose current attempt `member` holds. Placeholders, as for approvals, run no steps."""
+        runs = self.peer.replica.runs
+        run = runs.get(request.run)
+        if run is None or member not in self.peer.replica.members:
+            return None
+        for spec in run.specs.values():
+            state = runs.get_task_state(run, spec.id)
+            if (
+                state.phase == "claimed"
+                and state.claim
+                and (state.claim.cid, state.claim.author) == (request.claim, member)
+            ):
+                return None if spec.deferred else (run, spec)
+        return None
+
+    async def _read_permissions(self, run: Run, task: TaskSpec) -> Permissions:
+        """Return the most that the workflow grants to any job of a task."""
+        assert run.submission is not None
+        op = run.submission.op
+        await self.blob_fetcher.require((op.plan,), (run.submission.header.author,))
+        submission = self.plans.read(op.plan).submission
+        keys = {job.job for job in submission.plan.jobs} if op.placement == "run" else {task.job.partition(" ")[0]}
+        return merge_permissions(resolve_permissions(submission, key) for key in keys)
+
+    async def _record_push(self, repository_id: str, update: RefUpdate) -> None:
+        absent = "0" * len(update.old or update.new)
+        await record_job_push(self.peer, repository_id, update.ref, update.old or absent, update.new or absent)
+
+    @asynccontextmanager
+    async def _issue_installation_token(self, grant: Grant, http: httpx.AsyncClient) -> AsyncGenerator[str]:
+        """Yield a token of the GitHub App that is revoked on exit, or an empty string if there is no App."""
+        if self.app is None or grant.host is None or grant.host.kind != "github":
+            yield ""
+            return
+        scopes = {scope.replace("-", "_"): level for scope, level in grant.permissions.items()}
+        token = await self.app.create_scoped_token(grant.repository.full_name, scopes, grant.host, http)
+        try:
+            yield token.value
+        finally:
+            with trio.CancelScope(deadline=trio.current_time() + REVOKE_S_MAX, shield=True):
+                try:
+                    await GitHubApi(grant.host, token, http).send("DELETE", "/installation/token")
+                except UserError as error:
+                    log.warning("cannot revoke a job's installation token", reason=error.message)
+
+    async def _use_app(self, app: AppKey, grant: Grant, http: httpx.AsyncClient) -> Grant:
+        """Act as the App. Unlike the job's installation token, which lasts an hour, this token is renewed."""
+        assert grant.host is not None
+        credential = await app.get_token(grant.repository.full_name, grant.host, http)
+        return replace(grant, credential=credential)

@@ -1,0 +1,86 @@
+"""Forwarding of a job's HTTP requests to the repository's server."""
+
+from collections.abc import AsyncIterator, Mapping
+from contextlib import AsyncExitStack
+from dataclasses import dataclass
+from typing import Final
+from urllib.parse import parse_qsl, quote, urlencode
+
+import httpx
+
+from coterie.forge.relay.grant import RelayError
+from coterie.runner.service.http import HttpRequest, Response
+
+READ_S_MAX: Final = 600.0
+"""A server can be silent for a long time while it prepares a large pack."""
+CONNECT_S_MAX: Final = 30.0
+_REQUEST_HEADERS: Final = (
+    *("accept", "accept-encoding", "content-encoding", "content-length", "content-type", "git-protocol"),
+    *("if-modified-since", "if-none-match", "range", "user-agent", "x-github-api-version"),
+)
+"""Other headers are dropped, because some of them change the method (X-HTTP-Method-Override) or the user (Sudo)."""
+_RESPONSE_HEADERS: Final = (
+    *("cache-control", "content-disposition", "content-encoding", "content-range", "content-type", "etag"),
+    *("last-modified", "link", "location", "retry-after", "www-authenticate", "x-total-count"),
+)
+_RESERVED_PARAMETERS: Final = frozenset({"sudo", "token", "access_token", "_method"})
+
+
+@dataclass(frozen=True, slots=True)
+class Upstream:
+    """The sender of one request's upstream calls. `resources` is closed once the job has received the response."""
+
+    http: httpx.AsyncClient
+    resources: AsyncExitStack
+
+    async def forward(
+        self,
+        request: HttpRequest,
+        base_url: str,
+        path: str,
+        authorization: str,
+        body: AsyncIterator[bytes] | bytes | None = None,
+        headers: Mapping[str, str] | None = None,
+    ) -> Response:
+        """Forward a request to `path` under `base_url`, and stream the response. Redirects are left to the job.
+
+        A `body` of bytes is JSON that replaces both the request's body and its query.
+        """
+        sent = {"accept-encoding": "identity"}
+        sent |= {name: request.headers[name] for name in _REQUEST_HEADERS if name in request.headers}
+        query = parse_qsl(request.raw_query, keep_blank_values=True)
+        query = [(name, value) for name, value in query if name.lower() not in _RESERVED_PARAMETERS]
+        if isinstance(body, bytes):
+            sent.pop("content-encoding", None)
+            sent, query = sent | {"content-type": "application/json", "content-length": str(len(body))}, []
+        elif request.method in ("GET", "HEAD"):
+            sent.pop("content-length", None)
+        elif body is None:
+            body = request.body
+        if "/api/" in f"{base_url}/" and not isinstance(body, bytes | None):
+            query.append(("sudo", ""))  # takes precedence over the same field in a multipart upload to Gitea
+        sent |= {**(headers or {}), **({"authorization": authorization} if authorization else {})}
+        url = f"{base_url}{quote(path)}{'?' if query else ''}{urlencode(query)}"
+        timeout = httpx.Timeout(READ_S_MAX, connect=CONNECT_S_MAX)
+        try:
+            # Building the request directly omits the client's cookies, which may hold another job's session.
+            outgoing = httpx.Request(
+                request.method, url, headers=sent, content=body, extensions={"timeout": timeout.as_dict()}
+            )
+            response = await self.http.send(outgoing, stream=True)
+        except (httpx.RequestError, httpx.InvalidURL, UnicodeError) as error:
+            raise RelayError(f"cannot reach {base_url}: {error or type(error).__name__}", 502) from None
+        self.resources.push_async_callback(response.aclose)
+        received = {name: response.headers[name] for name in _RESPONSE_HEADERS if name in response.headers}
+        return Response(response.status_code, received, _RawBody(response))
+
+
+class _RawBody(AsyncIterator[bytes]):
+    def __init__(self, response: httpx.Response) -> None:
+        self._chunks = response.aiter_raw()
+
+    async def __anext__(self) -> bytes:
+        try:
+            return await anext(self._chunks)
+        except httpx.RequestError as error:
+            raise ConnectionError(str(error)) from error

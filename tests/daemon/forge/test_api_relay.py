@@ -1,0 +1,100 @@
+"""Which of a job's requests reach the forge with the relay's credential."""
+
+import base64
+import json
+from contextlib import asynccontextmanager
+
+import httpx
+import pytest
+
+from coterie.forge.hosts import parse_host
+from coterie_protocols.workflow.token_permissions import WRITE_ALL
+from support.relay_harness import TOKEN, open_relayed_job
+
+HOST = parse_host("https://forge.test", {})
+CREDENTIAL = "credential-of-the-daemon"
+
+
+@asynccontextmanager
+async def open_job(tmp_path, permissions, **options):
+    """Yield a job and the requests that the forge receives. Its only protected branch is `main`."""
+    received = []
+
+    def respond(request):
+        received.append(request)
+        body = {"protected": request.url.path.endswith("/main"), "commit": {"sha": "b", "parents": [{"sha": "a"}]}}
+        headers = {"link": f'<{HOST.api}/repositories/1/issues?page=2>; rel="next"', "set-cookie": "session=1"}
+        return httpx.Response(200, headers=headers, stream=httpx.ByteStream(json.dumps(body).encode()))
+
+    options |= {"host": HOST, "credential": CREDENTIAL, "transport": httpx.MockTransport(respond)}
+    async with open_relayed_job(tmp_path, f"{HOST.web}/acme/app", permissions, **options) as job:
+        yield job, received
+
+
+async def test_a_route_needs_its_permission(tmp_path):
+    async with open_job(tmp_path, {"issues": "write", "contents": "read"}) as (job, received):
+        comment = await job.call_api("POST", "/repos/Acme/app/issues/1/comments?sudo=root", {"body": "x"}, Sudo="root")
+        release = await job.call_api("POST", "/repos/acme/app/releases", {})
+    [request] = received
+    assert (comment.status_code, str(request.url)) == (200, f"{HOST.api}/repos/acme/app/issues/1/comments")
+    assert request.headers["authorization"] == f"Bearer {CREDENTIAL}"
+    assert "sudo" not in request.headers
+    assert "set-cookie" not in comment.headers
+    assert comment.links["next"]["url"].startswith(job.env["GITHUB_API_URL"])
+    assert (release.status_code, "`contents: write`" in release.json()["message"]) == (403, True)
+
+
+async def test_no_permission_reaches_settings_workflows_or_other_repositories(tmp_path):
+    denied = [
+        ("PATCH", "/repos/acme/app", {"private": False}),
+        ("DELETE", "/repos/acme/app", None),
+        ("GET", "/repos/acme/app/hooks", None),
+        ("PUT", "/repos/acme/app/collaborators/eve", {}),
+        ("DELETE", "/repos/acme/app/branches/main/protection", None),
+        ("PUT", "/repos/acme/app/pulls/1/merge", {}),
+        ("POST", "/repos/acme/app/pulls/1/reviews", {"event": "APPROVE"}),
+        ("POST", "/repos/acme/app/statuses/abc", {"context": "coterie: ci.yml / test", "state": "success"}),
+        ("PUT", "/repos/acme/app/contents/.github/workflows/ci.yml", {"branch": "other"}),
+        ("PUT", "/repos/acme/app/contents/a/%2e%2e/.github/workflows/ci.yml", {"branch": "other"}),
+        ("PUT", "/repos/acme/app/contents/README.md", {}),
+        ("PUT", "/repos/acme/app/contents/README.md", {"branch": "other", "Branch": "main"}),
+        ("POST", "/repos/acme/app-two/issues", {}),
+        ("POST", "/user/keys", {}),
+    ]
+    async with open_job(tmp_path, WRITE_ALL) as (job, received):
+        for call in denied:
+            assert (await job.call_api(*call)).status_code in (400, 403), call
+    assert [request.url.path for request in received] == ["/api/v3/repos/acme/app/branches/main"]
+
+
+async def test_other_requests_get_neither_the_credential_nor_the_token(tmp_path):
+    async with open_job(tmp_path, WRITE_ALL) as (job, received):
+        await job.call_api("GET", "/repos/acme/other")
+        await job.call_api("GET", "/repos/acme/app", Authorization="token of-my-own")
+    assert [request.headers.get("authorization") for request in received] == [None, "token of-my-own"]
+
+
+async def test_a_file_committed_through_the_api_is_recorded_as_the_jobs(tmp_path):
+    async with open_job(tmp_path, WRITE_ALL) as (job, _):
+        assert (await job.call_api("PUT", "/repos/acme/app/contents/data", {"branch": "data"})).is_success
+    assert [(push.ref, push.old, push.new) for push in job.pushes] == [("refs/heads/data", "a", "b")]
+
+
+@pytest.mark.parametrize("env", [{}, {"GIT_SSL_CAINFO": "/nonexistent"}, {"no_proxy": ".test"}])
+async def test_git_reaches_an_https_forge_through_the_gateway(tmp_path, env):
+    async with open_job(tmp_path, WRITE_ALL, env=env) as (job, received):
+        result = await job.run(f'git -c http.extraHeader="Authorization: Bearer $TOKEN" ls-remote {HOST.web}/acme/app')
+    assert received, result.stdout
+    assert str(received[0].url) == f"{HOST.web}/acme/app.git/info/refs?service=git-upload-pack"
+    assert base64.b64decode(received[0].headers["authorization"].split()[1]).decode() == f"x-access-token:{CREDENTIAL}"
+
+
+@pytest.mark.needs_tool("node")
+async def test_an_action_that_ignores_the_api_url_is_redirected(tmp_path):
+    script = f"""
+        const [url, options] = ["{HOST.api}/repos/acme/app/pulls", {{headers: {{authorization: "token {TOKEN}"}}}}];
+        fetch(url, options).then(() => require("https").get(url, options, () => process.exit(0)));
+    """
+    async with open_job(tmp_path, WRITE_ALL) as (job, received):
+        result = await job.run(f"node --require \"$COTERIE_NODE_HOOK\" -e '{script}'")
+    assert [request.headers["authorization"] for request in received] == [f"Bearer {CREDENTIAL}"] * 2, result.stdout

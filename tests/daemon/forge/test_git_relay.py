@@ -1,0 +1,75 @@
+"""Real git pushes through a job's gateway into a bare repository."""
+
+import pytest
+
+from coterie.forge.relay.git_protocol import RefUpdate
+from support.git_repository import WorkTree
+from support.relay_harness import WORKFLOW, open_relayed_job
+
+WRITE = {"contents": "write"}
+COMMIT = "echo $RANDOM >> data && git add -A && git commit -qm data"
+EDIT_WORKFLOW = "echo '# x' >> .github/workflows/ci.yml && git commit -qam edit"
+
+
+@pytest.fixture
+def bare(tmp_path):
+    work = WorkTree.create(tmp_path / "source")
+    work.commit({".github/workflows/ci.yml": "# old\n"})
+    work.commit({".github/workflows/ci.yml": WORKFLOW})
+    work.git("clone", "--quiet", "--bare", ".", str(tmp_path / "app.git"))
+    return WorkTree(tmp_path / "app.git")
+
+
+@pytest.mark.parametrize("scheme", ["", "file://"], ids=["directory", "other remote"])
+async def test_a_push_arrives_and_is_recorded_as_the_jobs(tmp_path, bare, scheme):
+    before = bare.git("rev-parse", "main")
+    async with open_relayed_job(tmp_path, f"{scheme}{bare.directory}", WRITE) as job:
+        large_commit = f"head -c 2000000 /dev/urandom > large && {COMMIT}"  # git sends it in chunks
+        result = await job.run_in_checkout(f"{large_commit} && git tag -am v1 v1 && git push origin main v1")
+    assert result.returncode == 0, result.stdout
+    after = bare.git("rev-parse", "main")
+    assert job.pushes == [RefUpdate("refs/heads/main", before, after), RefUpdate("refs/tags/v1", "", after)]
+
+
+@pytest.mark.parametrize(
+    ("script", "message"),
+    [
+        (f"{EDIT_WORKFLOW} && git push", "cannot change workflow files"),
+        (f"{EDIT_WORKFLOW} && git revert --no-edit HEAD && git push origin HEAD:other", "cannot change workflow files"),
+        ("git fetch -q --unshallow && git push -f origin HEAD~:main", "cannot change workflow files"),
+        ("git mv .github .gitea && git commit -qm move && git push origin HEAD:other", "cannot change workflow files"),
+        ("git push origin :main", "cannot delete the default branch"),
+        (f"{COMMIT} && git push origin HEAD:refs/replace/$(git rev-parse HEAD~)", "only branches, tags and notes"),
+    ],
+)
+async def test_a_forbidden_push_changes_nothing(tmp_path, bare, script, message):
+    refs = bare.git("for-each-ref")
+    async with open_relayed_job(tmp_path, str(bare.directory), WRITE) as job:
+        result = await job.run_in_checkout(script)
+    assert message in result.stdout
+    assert (result.returncode, bare.git("for-each-ref"), job.pushes) == (1, refs, [])
+
+
+async def test_branches_that_add_no_workflow_version_can_be_pushed_and_deleted(tmp_path, bare):
+    script = f"""
+        git fetch -q --unshallow && git checkout -q -b backport HEAD~ && {COMMIT} && git push origin backport
+        git checkout -q --orphan pages && git rm -qrf . && {COMMIT} && git push origin pages :backport
+    """
+    async with open_relayed_job(tmp_path, str(bare.directory), WRITE) as job:
+        result = await job.run_in_checkout(script)
+    assert bare.git("branch", "--format=%(refname:short)").split() == ["main", "pages"], result.stdout
+
+
+async def test_the_token_is_required_read_only_by_default_and_expires(tmp_path, bare):
+    async with open_relayed_job(tmp_path, str(bare.directory), {"contents": "read"}) as job:
+        assert "lacks the permission `contents: write`" in (await job.run_in_checkout(f"{COMMIT}; git push")).stdout
+        assert (await job.run('git ls-remote "$COTERIE_REMOTE"')).returncode == 128
+        job.is_active = False
+        assert "token has expired" in (await job.run_in_checkout("true")).stdout
+
+
+async def test_the_hooks_of_a_directory_can_reject_a_push(tmp_path, bare):
+    bare.write({"hooks/pre-receive": "#!/bin/sh\necho main is frozen; exit 1\n"})
+    (bare.directory / "hooks/pre-receive").chmod(0o755)
+    async with open_relayed_job(tmp_path, str(bare.directory), WRITE) as job:
+        assert "main is frozen" in (await job.run_in_checkout(f"{COMMIT}; git push")).stdout

@@ -1,0 +1,97 @@
+"""A job's gateway connected directly to a relay, for tests that run real clients through both."""
+
+import os
+import subprocess
+from collections.abc import AsyncGenerator, Mapping
+from contextlib import asynccontextmanager
+from dataclasses import dataclass, field
+from pathlib import Path
+
+import httpx
+import trio
+
+from coterie.forge.hosts import Host
+from coterie.forge.relay.connection import RelayConnection
+from coterie.forge.relay.git_protocol import RefUpdate
+from coterie.forge.relay.grant import Grant
+from coterie.forge.relay.ref_rules import RefRules
+from coterie.forge.tokens import Token
+from coterie.ports.relay import JobToken
+from coterie.runner.jobs.contexts import JobAttempt, JobConfig
+from coterie.runner.service.gateway import open_gateway
+from coterie.sandbox.workspace import Workspace, make_workspace
+from coterie_protocols.scheduling.repositories import Repository
+from coterie_protocols.workflow.model import Submission
+from coterie_protocols.workflow.plan import plan_workflow
+from support.git_repository import ENVIRON
+
+TOKEN = "cjt_only_for_tests"
+WORKFLOW = "on: push\njobs:\n  job:\n    runs-on: ubuntu-latest\n    steps: [{run: 'true'}]\n"
+CHECK_OUT = """
+git init -q -b main work && cd work && git remote add origin "$COTERIE_REMOTE"
+git config http.extraHeader "Authorization: Bearer $TOKEN"
+git fetch -q --depth 1 origin main && git checkout -q main
+"""
+
+
+@dataclass(slots=True)
+class RelayedJob:
+    """A job with a token. `pushes` lists the changes that the relay has recorded."""
+
+    directory: Path
+    env: dict[str, str] = field(default_factory=dict)
+    pushes: list[RefUpdate] = field(default_factory=list)
+    is_active: bool = True
+
+    async def run(self, script: str) -> subprocess.CompletedProcess[str]:
+        """Run a shell script. Its output and errors are both in `stdout`."""
+        options = {"capture_stdout": True, "stderr": subprocess.STDOUT, "check": False}
+        result = await trio.run_process(["bash", "-ec", script], env=self.env, cwd=self.directory, **options)
+        return subprocess.CompletedProcess(script, result.returncode, result.stdout.decode())
+
+    async def run_in_checkout(self, script: str) -> subprocess.CompletedProcess[str]:
+        return await self.run(f"rm -rf work\n{CHECK_OUT}\n{script}")
+
+    async def call_api(self, method: str, path: str, body: object = None, **headers: str) -> httpx.Response:
+        async with httpx.AsyncClient(trust_env=False, verify=False) as http:
+            url = self.env["GITHUB_API_URL"] + path
+            return await http.request(method, url, json=body, headers={"Authorization": f"token {TOKEN}", **headers})
+
+    async def record_push(self, update: RefUpdate) -> None:
+        self.pushes.append(update)
+
+
+@asynccontextmanager
+async def open_relayed_job(
+    directory: Path,
+    url: str,
+    permissions: Mapping[str, str],
+    *,
+    full_name: str = "acme/app",
+    host: Host | None = None,
+    credential: str = "",
+    transport: httpx.AsyncBaseTransport | None = None,
+    env: Mapping[str, str] | None = None,
+) -> AsyncGenerator[RelayedJob]:
+    """Yield a job of the repository at `url`, which is a path or a URL."""
+    workspace = Workspace(directory / "job")
+    make_workspace(workspace)
+    job = RelayedJob(workspace.source)
+    repository = Repository("id", full_name, "added", "git", full_name, default_branch="main")
+    git_dir = Path(url) if url.startswith("/") else directory / "no-mirror"
+    token = Token(credential, "the test") if credential else None
+    grant = Grant(repository, url, git_dir, host, token, permissions, TOKEN, job.record_push)
+    git = {"repository": full_name, **({"server_url": host.web, "api_url": host.api} if host else {})}
+    submission = Submission(plan_workflow("ci.yml", WORKFLOW, event="push"), "push", {}, {}, git)
+    base_env = {"PATH": os.environ["PATH"], "HOME": str(workspace.home), "TOKEN": TOKEN, **ENVIRON, **(env or {})}
+    config = JobConfig(JobAttempt("run", "job", 1, "claim"), submission, workspace, "test", base_env)
+    async with httpx.AsyncClient(trust_env=False, verify=False, transport=transport) as http:
+
+        async def forward(stream: trio.abc.Stream) -> None:
+            await RelayConnection(RefRules(grant, http, directory), lambda: job.is_active).serve(stream)
+
+        job_token = JobToken(TOKEN, permissions, url, forward, has_forge=host is not None)
+        async with open_gateway(job_token, config, submission.plan.jobs[0], runs_actions=True) as gateway:
+            job.env = {**gateway.config.base_env, "GITHUB_API_URL": gateway.config.host_urls["api_url"]}
+            job.env["GIT_TERMINAL_PROMPT"] = "0"
+            yield job
