@@ -26,6 +26,10 @@ PUSHED = {
 }
 
 
+async def find_no_access(repository_id):
+    return None
+
+
 class FakeSender:
     """Records reports. `errors` lists the errors to raise on the next attempts."""
 
@@ -50,6 +54,7 @@ async def run_reporter(harness, sender, later_ms=0, singletons=None):
     wall_ms = lambda: max(run.submission.header.time_ms for run in runs.all) + later_ms  # noqa: E731
     reporter = CommitReporter(
         runs,
+        harness.peer_harness.replica.coterie.repositories,
         harness.service,
         harness.peer_harness.peer.changes.watch,
         singletons or LocalSingletonTasks(),
@@ -110,7 +115,11 @@ async def test_an_unusable_proxy_stops_reporting_but_not_the_daemon(tmp_path, mo
     monkeypatch.setenv("ALL_PROXY", "socks5://127.0.0.1:1080")
     harness = ServiceHarness(tmp_path)
     run_reporter = CommitReportingService(
-        ReportingSettings(("acme",), None), harness.peer_harness.peer, harness.service, LocalSingletonTasks()
+        ReportingSettings(("acme",), None),
+        harness.peer_harness.peer,
+        harness.service,
+        LocalSingletonTasks(),
+        find_no_access,
     )
     with trio.fail_after(10):
         await run_reporter.run()
@@ -124,7 +133,7 @@ async def test_members_with_different_owners_report_concurrently(tmp_path, monke
     harness, singletons = ServiceHarness(tmp_path, history), LocalSingletonTasks()
     others, ours = (
         CommitReportingService(
-            ReportingSettings((owner,), None), harness.peer_harness.peer, harness.service, singletons
+            ReportingSettings((owner,), None), harness.peer_harness.peer, harness.service, singletons, find_no_access
         )
         for owner in ("bee", "acme")
     )
@@ -175,4 +184,17 @@ async def test_only_the_latest_rerun_is_reported(tmp_path, autojump_clock):
     sender = FakeSender()
     async with run_reporter(ServiceHarness(tmp_path, history, slots=0), sender):
         await trio.sleep(60)
-    assert [states for *_, states in sender.reports] == [{"coterie: ci.yml / t": "pending"}]
+    assert {states["coterie: ci.yml / t"] for *_, states in sender.reports} == {"pending"}
+
+
+async def test_a_run_for_a_tag_does_not_hide_the_failure_on_the_branch(tmp_path, autojump_clock):
+    history = EventBuilder()
+    for ref, status in (("refs/heads/main", "failure"), ("refs/tags/v1", "skipped")):
+        key = replace(PUSHED["trigger_key"], key=f"push/{ref}/{SHA}")
+        run = run_of(history.write(1, replace(submit(), trigger_key=key, facts=replace(PUSHED["facts"], ref=ref))))
+        result = done(run, history.write(1, claim(run)))
+        history.write(1, replace(result, status=status))
+    sender = FakeSender()
+    async with run_reporter(ServiceHarness(tmp_path, history), sender):
+        await trio.sleep(60)
+    assert {states["coterie: ci.yml / t"] for *_, states in sender.reports} == {"failure"}

@@ -4,7 +4,8 @@ import pytest
 
 from coterie.cluster.views import JobStepsView, JobView, RunView, StepView
 from coterie.forge.hosts import parse_host
-from coterie.forge.reporting.reports import JOBS_MAX, Commit, build_reports, format_summary
+from coterie.forge.reporting.commit_runs import Commit
+from coterie.forge.reporting.reports import JOBS_MAX, build_reports, format_summary, merge_reports
 from coterie_protocols.scheduling.step_records import Annotation
 
 GITHUB = parse_host("https://github.com", {})
@@ -49,7 +50,11 @@ def report_job(**job):
         ({}, "success", "success after 2 min 5 s on anna"),
         ({"status": "running", "ended_at": None}, "pending", "running on anna"),
         ({"status": "skipped", "peer": None, "started_at": None}, "success", "skipped"),
-        ({"status": "failure", "reason": "step 2 failed"}, "failure", "failure after 2 min 5 s on anna: step 2 failed"),
+        (
+            {"status": "failure", "reason": "step 2 failed"},
+            "failure",
+            "failure after 2 min 5 s on anna: step 2 failed; coterie logs bafybafybafy",
+        ),
         ({"status": "cancelled", "peer": None, "started_at": None}, "error", "cancelled"),
     ],
 )
@@ -70,13 +75,32 @@ def test_a_job_waiting_for_approval_names_the_approver():
 def test_a_long_reason_is_truncated_to_the_github_limit():
     _, description = report_job(status="failure", reason="so " * 100)
     assert len(description) == 140
-    assert description.endswith("…")
+    assert description.endswith("…; coterie logs bafybafybafy")
 
 
 def test_a_run_of_many_jobs_is_reported_as_a_whole():
     (report,) = build_reports(replace(RUN, jobs=(JOB,) * (JOBS_MAX + 1)), COMMIT, {})
     assert (report.context, report.state) == ("coterie: ci.yml", "failure")
     assert report.description.startswith(f"{JOBS_MAX + 1} of {JOBS_MAX + 1} jobs have ended")
+
+
+@pytest.mark.parametrize(
+    ("results", "expected"),
+    [
+        ([("branch", "failure"), ("tag", "skipped")], "failure"),
+        ([("branch", "failure"), ("tag", "success")], "failure"),
+        ([("branch", "failure"), ("tag", "running")], "failure"),
+        ([("branch", "success"), ("tag", "running")], "running"),
+        ([("branch", "success"), ("tag", "skipped")], "success"),
+        ([("pull", "failure"), ("pull", "skipped")], "failure"),
+        ([("pull", "failure"), ("pull", "success")], "success"),
+        ([("pull", "cancelled"), ("pull", "running")], "running"),
+    ],
+)
+def test_the_runs_of_a_commit_share_one_status_per_job(results, expected):
+    runs = [(trigger, replace(RUN, jobs=(replace(JOB, status=status),))) for trigger, status in results]
+    [merged] = merge_reports((trigger, *build_reports(run, COMMIT, {})) for trigger, run in runs)
+    assert merged.status == expected
 
 
 def make_summary(*annotations, host=GITHUB, **job):

@@ -172,6 +172,12 @@ def test_a_cancelled_job_has_no_runner_and_statistics_may_lag_behind_a_message()
     assert (message.id, message.offered, message.update) == (3, (7,), QueueUpdate(1, started=("a",)))
 
 
+def test_jobs_without_a_request_id_are_counted_separately() -> None:
+    kinds = {"a": "JobAssigned", "b": "JobAssigned", "c": "JobCompleted"}
+    jobs = [{"messageType": kind, "runnerRequestId": 0, "jobId": job} for job, kind in kinds.items()]
+    assert parse_queue_message({"messageId": 3, "body": json.dumps(jobs)}).update.demand == 2
+
+
 @pytest.mark.parametrize("document", [None, {}, {"messageId": 1, "body": "no JSON"}, {"messageId": 1, "body": "[1]"}])
 def test_a_malformed_message_raises_an_api_error(document: object) -> None:
     with pytest.raises(ApiError, match="malformed message"):

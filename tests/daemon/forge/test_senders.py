@@ -11,8 +11,9 @@ from coterie.cluster.views import JobStepsView, StepView
 from coterie.forge.app_key import AppKey
 from coterie.forge.hosts import Owner, parse_host
 from coterie.forge.reporting.accounts import ReportingAccounts
-from coterie.forge.reporting.reports import Commit, build_reports
-from coterie.forge.reporting.senders import RunReport
+from coterie.forge.reporting.commit_runs import Commit
+from coterie.forge.reporting.reports import build_reports
+from coterie.forge.reporting.senders import CommitReport
 from coterie.forge.responses import ApiError
 from coterie.system.wall_clock import unix_ms
 from coterie_protocols.scheduling.step_records import Annotation
@@ -50,7 +51,11 @@ def make_report(job=JOB, *annotations, run=RUN):
     times = ("2026-05-04T10:00:00.000Z",) * 2
     steps = [JobStepsView(job.id, (StepView(1, "lint", "failure", "failure", *times, "", annotations, None),), "")]
     run = replace(run, jobs=(job,), status=job.status if job.ended_at else "running", ended_at=job.ended_at)
-    return RunReport(run, commit, build_reports(run, commit, {}), steps)
+
+    async def fetch_steps(_):
+        return steps
+
+    return CommitReport(commit, build_reports(run, commit, {}), fetch_steps)
 
 
 async def send(context, report):
@@ -110,6 +115,49 @@ async def test_annotations_are_sent_in_batches(github, repo, app, autojump_clock
     sent = [call for call in github.requests if "/check-runs" in call.target and call.method != "GET"]
     assert [call.method for call in sent] == ["POST", "PATCH", "PATCH"]
     assert len(repo.checks[0]["output"]["annotations"]) == 20
+
+
+async def test_a_step_name_with_an_emoji_is_reported(github, repo, autojump_clock):
+    async with open_accounts(github) as context:
+        await send(context, make_report(replace(FAILED, id="test (🐍)", reason="step '🚀 Deploy' failed")))
+    assert [status["state"] for status in repo.statuses] == ["failure"]
+
+
+async def test_a_status_links_to_its_run(github, repo, autojump_clock):
+    async with open_accounts(github) as context:
+        await send(context, replace(make_report(FAILED), get_run_url="https://ci.example.org/{}".format))
+    assert repo.statuses[0]["target_url"] == f"https://ci.example.org/{RUN.run}"
+
+
+@pytest.mark.parametrize("job", [JOB, FAILED])
+async def test_the_status_of_an_expanded_matrix_follows_its_jobs(github, repo, job, autojump_clock):
+    async with open_accounts(github) as context:
+        await send(context, make_report(replace(JOB, id="test (...)", status="waiting", ended_at=None)))
+        await send(context, make_report(job))
+    latest = {status["context"]: status["state"] for status in repo.statuses}
+    assert latest == {"coterie: ci.yml / test": job.status, "coterie: ci.yml / test (3.12)": job.status}
+
+
+async def test_a_skipped_job_keeps_the_failure_of_a_pruned_run(github, repo, autojump_clock):
+    async with open_accounts(github) as context:
+        await send(context, make_report(FAILED))
+        await send(context, make_report(replace(JOB, status="skipped")))
+    assert [status["state"] for status in repo.statuses] == ["failure"]
+
+
+async def test_a_rerun_gets_a_new_check_run(github, repo, app, autojump_clock):
+    rerun = replace(RUN, run="rerun", rerun_of=RUN.run)
+    async with open_accounts(github, app) as context:
+        await send(context, make_report(FAILED))
+        for _ in range(2):
+            await send(context, make_report(replace(JOB, status="running", ended_at=None), run=rerun))
+    assert [check["status"] for check in repo.checks] == ["completed", "in_progress"]
+
+
+async def test_a_check_run_fits_the_limits_of_github(github, repo, app, autojump_clock):
+    async with open_accounts(github, app) as context:
+        await send(context, make_report(FAILED, *[replace(LINT, title="t" * 300, message="語" * 1000)] * 40))
+    assert repo.checks[0]["conclusion"] == "failure"
 
 
 async def test_a_missing_app_installation_is_reported(github, repo, app, autojump_clock):

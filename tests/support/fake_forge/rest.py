@@ -158,6 +158,8 @@ def set_workflow_state(call: RouteCall, repo: Repo) -> Reply:
 
 
 def add_status(call: RouteCall, repo: Repo) -> Reply:
+    if any(ord(character) > 0xFFFF for character in call.body.get("description", "") + call.body.get("context", "")):
+        return make_error_reply(422, "description doesn't accept 4-byte Unicode")
     payload = {"id": len(repo.statuses) + 1, "sha": call.parameters["sha"], "context": "default", **call.body}
     repo.statuses.append(payload)
     return make_json_reply(
@@ -180,6 +182,8 @@ def add_check(call: RouteCall, repo: Repo) -> Reply:
     """Create a check run. GitHub allows this only for Apps, whose tokens start with `ghs_`."""
     if not call.token.startswith("ghs_"):
         return make_error_reply(403, "You must authenticate via a GitHub App.")
+    if problem := _find_output_problem(call.body):
+        return make_error_reply(422, problem)
     repo.checks.append({"id": len(repo.checks) + 1, "status": "queued", "annotations": [], **call.body})
     return make_json_reply(_serialize_check(call, repo.checks[-1]), 201)
 
@@ -188,8 +192,18 @@ def update_check(call: RouteCall, repo: Repo) -> Reply:
     number = int(call.parameters["check_run_id"])
     if not call.token.startswith("ghs_") or number > len(repo.checks):
         return make_error_reply(404, "Not Found")
-    repo.checks[number - 1] |= call.body
+    if problem := _find_output_problem(call.body):
+        return make_error_reply(422, problem)
+    is_completed = repo.checks[number - 1]["status"] == "completed"
+    repo.checks[number - 1] |= call.body | ({"status": "completed"} if is_completed else {})  # it cannot be reopened
     return make_json_reply(_serialize_check(call, repo.checks[number - 1]))
+
+
+def _find_output_problem(check: dict[str, Any]) -> str:
+    output = check.get("output", {})
+    if any(len(annotation.get("title", "")) > 255 for annotation in output.get("annotations", ())):
+        return "Only 255 characters are allowed"
+    return "Only 65535 bytes are allowed" if len(output.get("summary", "").encode()) > 65535 else ""
 
 
 def list_checks(call: RouteCall, repo: Repo) -> Reply:
@@ -231,7 +245,11 @@ def get_installation(call: RouteCall, repo: Repo) -> Reply:
         return make_error_reply(401, "A JSON web token could not be decoded")
     if not repo.has_app:
         return make_error_reply(404, "Not Found")
-    return make_json_reply(call.forge.description.fill_required("installation", {"id": 77}))
+    return make_json_reply(
+        call.forge.description.fill_required(
+            "installation", {"id": 77, "permissions": {"checks": "write", "contents": "write", "issues": "read"}}
+        )
+    )
 
 
 def create_installation_token(call: RouteCall) -> Reply:

@@ -154,7 +154,8 @@ class FakeScaleSet:
     def _enqueue_message(self, kind: str, job: ScaleSetJob, **fields: object) -> None:
         if not self.lose_messages:
             self._message_ids += 1
-            body = [{"messageType": kind, "runnerRequestId": job.id, "ownerName": "acme", **fields}]
+            request_id = job.id if kind == "JobAvailable" else 0  # only a job that must be acquired has one
+            body = [{"messageType": kind, "runnerRequestId": request_id, "jobId": f"job-{job.id}", **fields}]
             message = {"messageId": self._message_ids, "messageType": MESSAGES, "body": json.dumps(body)}
             self.messages.append(message)
         self.changed.notify_all()

@@ -9,7 +9,7 @@ import httpx
 from coterie.forge.api import GitHubApi
 from coterie.forge.app_key import AppKey
 from coterie.forge.hosts import Host, Owner, detect_forge
-from coterie.forge.reporting.reports import Commit
+from coterie.forge.reporting.commit_runs import Commit
 from coterie.forge.reporting.senders import CheckRunSender, CommitStatusSender, ReportSender
 from coterie.forge.responses import ApiError, ApiResponse
 from coterie.forge.tokens import Token, find_token, list_token_variables
@@ -36,10 +36,13 @@ class ReportingAccounts:
         name = commit.repository.partition("/")[0].lower()
         if (commit.host, name) != (owner.host.name, owner.name.lower()):
             return None
-        host = await self._detect_host(owner.host)
+        return await self.get_host_sender(await self._detect_host(owner.host), commit)
+
+    async def get_host_sender(self, host: Host, commit: Commit, token: Token | None = None) -> ReportSender:
+        """Return the sender for a commit on `host`. `token` defaults to one from the environment. Raise UserError."""
         if self.app is not None and host.kind == "github":
             return CheckRunSender(self._get_api(host, await self.app.get_token(commit.repository, host, self.http)))
-        token = await find_token(host, self.environment)
+        token = token or await find_token(host, self.environment)
         if token is None:
             hint = f"set {list_token_variables(host)[-1]} in the daemon's environment"
             raise ApiError(f"no token for {host.name}", hint, ApiResponse(401, host.api))

@@ -1,14 +1,13 @@
 """Reporting of run progress. One member reports for the whole coterie and retries until the forge accepts."""
 
 import os
-from collections.abc import Awaitable, Callable, Mapping
+from collections.abc import Awaitable, Callable, Mapping, Sequence
 from contextlib import AbstractContextManager
 from dataclasses import dataclass, field
 from functools import partial
 from math import inf
 from typing import Final, Protocol
 
-import httpx
 import structlog
 import trio
 
@@ -18,8 +17,10 @@ from coterie.forge.api import http_client
 from coterie.forge.app_key import AppKey
 from coterie.forge.hosts import Owner, parse_owner
 from coterie.forge.reporting.accounts import ReportingAccounts
-from coterie.forge.reporting.reports import Commit, build_reports, find_pushed_commit
-from coterie.forge.reporting.senders import ReportSender, RunReport
+from coterie.forge.reporting.commit_runs import Commit, find_commit, list_commit_runs
+from coterie.forge.reporting.reports import build_reports, merge_reports
+from coterie.forge.reporting.senders import CommitReport, ReportSender
+from coterie.forge.repositories.access import RepositoryAccess
 from coterie.forge.responses import RateLimited, is_access_error
 from coterie.peer.peer import Peer
 from coterie.system.changes import Watcher
@@ -27,6 +28,7 @@ from coterie.system.wall_clock import unix_ms
 from coterie_protocols.backoff import compute_backoff
 from coterie_protocols.clock.ops import RunId
 from coterie_protocols.errors import UserError
+from coterie_protocols.replica.queries.repositories import RepositoryQueries
 from coterie_protocols.replica.queries.runs import RunQueries
 
 DEBOUNCE_S: Final = 2.0
@@ -35,7 +37,9 @@ RETRY_S: Final = 30.0
 """The delay before the first retry of a failed report. It doubles with each further retry."""
 RETRY_S_MAX: Final = 3600.0
 RECENT_MS: Final = 24 * 3600 * 1000
-"""The maximum age of a run that is reported. Retries also stop at this age."""
+"""How long after its end a run is reported. Retries also stop then."""
+REPOSITORY_CHECK_S: Final = 2.0
+"""The interval at which the service looks for added and removed repositories."""
 
 log = structlog.get_logger(__name__)
 
@@ -62,26 +66,26 @@ class PendingReport:
 
 @dataclass(slots=True)
 class CommitReporter:
-    """The reporter for runs of pushed commits.
+    """The reporter for the runs of pushes and pull requests.
 
     `get_sender` returns None for repositories that are not reported to. `duty` is the name of the singleton task that
     ensures only one member reports.
     """
 
     queries: RunQueries
+    repositories: RepositoryQueries
     runs: RunViews
     watch: Callable[[], AbstractContextManager[Watcher[RunId | None]]]
     duties: SingletonTasks
     duty: str
     get_sender: Callable[[Commit], Awaitable[ReportSender | None]]
     names: Callable[[], dict[str, str]]
+    get_run_url: Callable[[str], str] = lambda _: ""
     wall_ms: Callable[[], int] = unix_ms
     problems: dict[RunId, str] = field(default_factory=dict[RunId, str])
     """The last error of each run whose report is waiting for a retry."""
     _due: dict[RunId, PendingReport] = field(default_factory=dict[RunId, PendingReport])
     _access_errors: int = 0
-    _superseded: set[RunId] = field(default_factory=set[RunId])
-    """Runs that have been rerun. Only the latest rerun is reported for a commit."""
 
     async def run(self) -> None:
         """Report whenever this machine holds the singleton task, until cancelled."""
@@ -89,8 +93,6 @@ class CommitReporter:
             async with self.duties.hold(self.duty):
                 with self.watch() as changes:
                     self._due = {run.id: PendingReport(-inf) for run in self.queries.all}
-                    for run in self._due:
-                        self._mark_superseded(run)
                     await self._report_until_denied(changes)
             if self._access_errors:
                 await trio.sleep(STEP_DOWN_S)
@@ -106,23 +108,24 @@ class CommitReporter:
                 await changes.wait()
             for changed in changes.take(len(changes.pending)):
                 if changed is not None:
-                    self._mark_superseded(changed)
                     self._due.setdefault(changed, PendingReport(trio.current_time() + DEBOUNCE_S))
 
     async def _report(self, id_: RunId) -> None:
         due = self._due.pop(id_)
         run = self.queries.get(id_)
         self.problems.pop(id_, None)
-        if run is None or run.origin is None or self.wall_ms() - run.origin.submitted_ms > RECENT_MS:
+        if run is None or run.origin is None:
             return
-        commit = None if run.invalidation or id_ in self._superseded else find_pushed_commit(run, self.queries)
+        # A run that ends long after its submission, as after an approval, must not stay pending.
+        ended_ms = self.queries.get_ended_ms(run) or run.origin.submitted_ms
+        if self.queries.has_ended(run) and self.wall_ms() - ended_ms > RECENT_MS:
+            return
+        commit = find_commit(run, self.queries, self.repositories)
         if commit is None:
             return
         try:
             if sender := await self.get_sender(commit):
-                view = self.runs.run(id_)
-                steps = await self.runs.fetch_steps(id_, summaries=False)
-                await sender.send(RunReport(view, commit, build_reports(view, commit, self.names()), steps))
+                await sender.send(self._build_report(commit))
                 self._access_errors = 0
         except UserError as error:
             wait = (
@@ -133,10 +136,22 @@ class CommitReporter:
             self._access_errors += is_access_error(error)
             log.warning("cannot report run", run=id_, reason=error.message, retry_s=round(wait))
 
-    def _mark_superseded(self, id_: RunId) -> None:
-        run = self.queries.get(id_)
-        if run is not None and run.origin is not None and run.origin.rerun is not None:
-            self._superseded.add(run.origin.rerun.run)
+    def _build_report(self, commit: Commit) -> CommitReport:
+        """Combine all runs of a workflow for a commit, so that the order of reporting does not matter."""
+        names, steps = self.names(), dict[str, Sequence[JobStepsView]]()
+
+        async def fetch_steps(run: str) -> Sequence[JobStepsView]:
+            if run not in steps:
+                steps[run] = await self.runs.fetch_steps(run, summaries=False)
+            return steps[run]
+
+        reports = merge_reports(
+            ((origin.event, origin.ref), report)
+            for run in list_commit_runs(commit, self.queries, self.repositories)
+            if (origin := self.queries.get_original(run).origin)
+            for report in build_reports(self.runs.run(run.id), commit, names)
+        )
+        return CommitReport(commit, reports, fetch_steps, self.get_run_url)
 
 
 @dataclass(frozen=True, slots=True)
@@ -147,46 +162,94 @@ class ReportingSettings:
     app: AppKey | None
 
 
-class CommitReportingService:
-    """The daemon component that runs one reporter per owner."""
+async def _find_no_access(_: str) -> None:
+    await trio.lowlevel.checkpoint()
 
-    def __init__(self, settings: ReportingSettings, peer: Peer, runs: RunViews, duties: SingletonTasks) -> None:
-        self._settings, self._peer, self._runs, self._duties = settings, peer, runs, duties
-        self._reporters: tuple[CommitReporter, ...] = ()
+
+@dataclass(slots=True)
+class CommitReportingService:
+    """The daemon component that runs one reporter per configured owner and per added repository.
+
+    Each has a separate singleton task, because members may have access to different repositories.
+    """
+
+    settings: ReportingSettings
+    peer: Peer
+    runs: RunViews
+    duties: SingletonTasks
+    find_access: Callable[[str], Awaitable[RepositoryAccess | None]] = _find_no_access
+    get_run_url: Callable[[str], str] = lambda _: ""
+    _reporters: dict[str, CommitReporter] = field(default_factory=dict[str, CommitReporter])
 
     async def run(self) -> None:
         """Report until cancelled. Log a warning and return if the configured proxy is unusable."""
+        if not self.settings.owners:  # creating an HTTP client is slow, and most daemons need none
+            while not await self._list_added():  # noqa: ASYNC110 - access changes without an event in the clock
+                await trio.sleep(REPOSITORY_CHECK_S)
         try:
             async with http_client() as http:
-                await self._run_reporters(http)
+                await self._run_reporters(ReportingAccounts(http, os.environ, self.settings.app))
         except UserError as error:
             log.warning("commit reporting is disabled", reason=error.message, hint=error.hint)
 
-    async def _run_reporters(self, http: httpx.AsyncClient) -> None:
-        """Run the reporters.
-
-        Each owner has a separate singleton task, because members may configure different owners.
-        """
-        accounts = ReportingAccounts(http, os.environ, self._settings.app)
-        owners = [parse_owner(name, os.environ) for name in self._settings.owners]
-        by_name = {str(owner).lower(): owner for owner in owners}
-        self._reporters = tuple(self._create_reporter(owner, accounts) for owner in by_name.values())
+    async def _run_reporters(self, accounts: ReportingAccounts) -> None:
+        owners = {
+            str(owner).lower(): owner for owner in (parse_owner(name, os.environ) for name in self.settings.owners)
+        }
+        scopes: dict[str, trio.CancelScope] = {}
         async with trio.open_nursery() as nursery:
-            for reporter in self._reporters:
-                nursery.start_soon(reporter.run)
+            for name, owner in owners.items():
+                get_sender = partial(_get_owner_sender, accounts, owner)
+                nursery.start_soon(self._run_reporter, f"reports to {name}", get_sender, trio.CancelScope())
+            while True:
+                added = await self._list_added()
+                for id_ in scopes.keys() - added:
+                    scopes.pop(id_).cancel()
+                for id_ in added - scopes.keys():
+                    scopes[id_], get_sender = trio.CancelScope(), partial(self._get_added_sender, accounts, id_)
+                    nursery.start_soon(self._run_reporter, f"reports to repository {id_}", get_sender, scopes[id_])
+                await trio.sleep(REPOSITORY_CHECK_S)
 
-    def _create_reporter(self, owner: Owner, accounts: ReportingAccounts) -> CommitReporter:
-        replica = self._peer.replica
-        return CommitReporter(
+    async def _list_added(self) -> set[str]:
+        """Return the IDs of the added repositories on forges to which this member can report."""
+        ids: set[str] = set()
+        for repository in self.peer.replica.coterie.repositories:
+            access = await self.find_access(repository.id) if repository.mode == "added" else None
+            if access is not None and access.host is not None and (access.token or self.settings.app):
+                ids.add(repository.id)
+        return ids
+
+    async def _get_added_sender(self, accounts: ReportingAccounts, id_: str, commit: Commit) -> ReportSender | None:
+        access = await self.find_access(id_) if commit.added_id == id_ else None
+        if access is None or access.host is None:
+            return None
+        if access.repository.full_name.lower() != commit.repository.lower():  # any poller can rewrite the record
+            raise UserError(f"this machine has not yet seen that the repository is now named {commit.repository}")
+        return await accounts.get_host_sender(access.host, commit, access.token)
+
+    async def _run_reporter(
+        self, duty: str, get_sender: Callable[[Commit], Awaitable[ReportSender | None]], scope: trio.CancelScope
+    ) -> None:
+        replica = self.peer.replica
+        reporter = self._reporters[duty] = CommitReporter(
             replica.runs,
-            self._runs,
-            self._peer.changes.watch,
-            self._duties,
-            f"reports to {owner}".lower(),
-            partial(accounts.get_sender, owner),
+            replica.coterie.repositories,
+            self.runs,
+            self.peer.changes.watch,
+            self.duties,
+            duty,
+            get_sender,
             replica.members.get_names,
+            self.get_run_url,
         )
+        with scope:
+            await reporter.run()
+        reporter.problems.clear()
 
     def problems(self) -> Mapping[str, str]:
         """Return the last error of each run whose report is waiting for a retry."""
-        return {str(run): reason for reporter in self._reporters for run, reason in reporter.problems.items()}
+        return {str(run): reason for reporter in self._reporters.values() for run, reason in reporter.problems.items()}
+
+
+async def _get_owner_sender(accounts: ReportingAccounts, owner: Owner, commit: Commit) -> ReportSender | None:
+    return None if commit.added_id else await accounts.get_sender(owner, commit)

@@ -1,8 +1,8 @@
 """Conversion of job results to GitHub's commit states, descriptions, annotations and Markdown."""
 
 import re
-from collections.abc import Iterable, Mapping
-from dataclasses import dataclass
+from collections.abc import Hashable, Iterable, Mapping, Sequence
+from dataclasses import dataclass, replace
 from datetime import datetime
 from typing import Final, Literal
 from urllib.parse import quote
@@ -10,19 +10,18 @@ from urllib.parse import quote
 from coterie.cluster.view_builders import RUN_CHARS_SHOWN
 from coterie.cluster.views import JobStepsView, JobView, RunView
 from coterie.forge.hosts import Host
+from coterie.forge.reporting.commit_runs import Commit
 from coterie.formats.humanize import truncate_to_line
-from coterie_protocols.replica.queries.runs import RunQueries
-from coterie_protocols.scheduling.run import Run
 from coterie_protocols.scheduling.step_records import Annotation
+from coterie_protocols.workflow.task_specs import format_placeholder_id
 
 JOBS_MAX: Final = 20
 """The maximum number of per-job statuses. A larger run gets one status, as GitHub allows only 500 writes per hour."""
 DESCRIPTION_CHARS_MAX: Final = 140
 CONTEXT_CHARS_MAX: Final = 200
-MARKDOWN_CHARS_MAX: Final = 60_000
-"""GitHub allows 65,536."""
+MARKDOWN_BYTES_MAX: Final = 60_000
+"""GitHub allows 65,535."""
 ANNOTATIONS_SHOWN_MAX: Final = 50
-_PUSH: Final = re.compile(r"push/.*/([0-9a-f]{40}|[0-9a-f]{64})", re.DOTALL)
 
 CommitState = Literal["pending", "success", "failure", "error"]
 STATES: Final[Mapping[str, CommitState]] = {
@@ -31,73 +30,106 @@ STATES: Final[Mapping[str, CommitState]] = {
     "failure": "failure",
     "cancelled": "error",
 }
-
-
-@dataclass(frozen=True, slots=True)
-class Commit:
-    """A commit and the workflow that ran for it. `repository` has the form owner/name."""
-
-    host: str
-    repository: str
-    sha: str
-    workflow: str
-
-    @property
-    def file(self) -> str:
-        """The workflow's file name. Unlike the workflow's title, it is the same for every run."""
-        return self.workflow.rpartition("/")[2]
+_SEVERITIES: Final = ("success", "error", "pending", "failure")
 
 
 @dataclass(frozen=True, slots=True)
 class JobReport:
-    """The commit status of one job. If `job` is None, it covers a whole run that has too many jobs."""
+    """The commit status of one job. If `job` is None, it covers a whole run.
+
+    A report that is not `is_announced` only replaces a pending status, and never creates one.
+    """
 
     context: str
     state: CommitState
     description: str
+    run: RunView
     job: JobView | None = None
+    is_announced: bool = True
 
+    @property
+    def status(self) -> str:
+        return (self.job or self.run).status
 
-def find_pushed_commit(run: Run, runs: RunQueries) -> Commit | None:
-    """Return the commit whose push triggered the run, or None if the run was not triggered by a push.
-
-    For a rerun, return the commit of the original run.
-    """
-    original = runs.get_original(run)
-    if original.submission is None or (trigger_key := original.submission.op.trigger_key) is None:
-        return None
-    facts, push_match = original.submission.op.facts, _PUSH.fullmatch(trigger_key.key)
-    host, _, repository = (facts.repository if facts else "").partition("/")
-    if not push_match or repository.count("/") != 1:
-        return None
-    return Commit(host, repository, push_match[1], trigger_key.workflow)
+    @property
+    def severity(self) -> int:
+        return -1 if self.status == "skipped" else _SEVERITIES.index(self.state)
 
 
 def build_reports(run: RunView, commit: Commit, names: Mapping[str, str]) -> tuple[JobReport, ...]:
     """Return the commit statuses for a run. `names` maps peer IDs to member names."""
-    if len(run.jobs) <= JOBS_MAX:
-        return tuple(_build_job_report(commit, job, names) for job in run.jobs)
-    finished = sum(1 for job in run.jobs if job.status in STATES)
-    description = f"{finished} of {len(run.jobs)} jobs have ended; coterie status {run.run[:RUN_CHARS_SHOWN]}"
-    return (JobReport(_format_context(commit, ""), STATES.get(run.status, "pending"), description),)
+    jobs = [job for job in run.jobs if " / " not in job.job]  # a calling job represents the jobs that it calls
+    # If no machine could run any job, as in a workflow for another platform, the commit has no result.
+    is_announced = run.status == "success" or any(job.status != "skipped" for job in jobs)
+    if len(jobs) <= JOBS_MAX:
+        return tuple(replace(_build_job_report(commit, run, job, names), is_announced=is_announced) for job in jobs)
+    finished = sum(1 for job in jobs if job.status in STATES)
+    description = f"{finished} of {len(jobs)} jobs have ended; coterie status {run.run[:RUN_CHARS_SHOWN]}"
+    state = STATES.get(run.status, "pending") if is_announced else "success"
+    return (JobReport(format_context(commit, ""), state, description, run, is_announced=is_announced),)
 
 
-def _build_job_report(commit: Commit, job: JobView, names: Mapping[str, str]) -> JobReport:
+def merge_reports(reports: Iterable[tuple[Hashable, JobReport]]) -> tuple[JobReport, ...]:
+    """Combine the reports of a commit's runs, given oldest first with their event and ref, into one per status.
+
+    For one event and ref, the newest result counts, unless the job was skipped. Across events and refs, the worst one
+    counts. Worse reports come first, so that the commit never looks green while they are being sent.
+    """
+    newest: dict[tuple[Hashable, str], JobReport] = {}
+    for trigger, report in reports:
+        if report.status != "skipped" or (trigger, report.context) not in newest:
+            newest[trigger, report.context] = report
+    worst = {report.context: report for report in sorted(newest.values(), key=lambda report: report.severity)}
+    return tuple(sorted(worst.values(), key=lambda report: -report.severity))
+
+
+def select_updates(reports: Sequence[JobReport], current: Mapping[str, str], commit: Commit) -> tuple[JobReport, ...]:
+    """Return the reports that the forge should show, given the state that it has for each context.
+
+    A context that no job has any longer, such as that of a matrix before its expansion, follows the jobs that replaced
+    it. A failure of a run that has been pruned stays until a rerun or another result replaces it.
+    """
+    has_rerun = any(report.run.rerun_of for report in reports)
+    updates = [
+        report
+        for report in reports
+        if current.get(report.context) == "pending"
+        or (
+            report.is_announced
+            and (report.status != "skipped" or has_rerun or current.get(report.context) != "failure")
+        )
+    ]
+    workflow = format_context(commit, "")
+    for context in sorted(current.keys() - {report.context for report in reports}):
+        if reports and f"{context} / ".startswith(f"{workflow} / ") and (current[context] == "pending" or has_rerun):
+            successors = [report for report in reports if report.context.startswith(f"{context} (")] or reports
+            updates.append(replace(max(successors, key=lambda report: report.severity), context=context))
+    return tuple(updates)
+
+
+def _build_job_report(commit: Commit, run: RunView, job: JobView, names: Mapping[str, str]) -> JobReport:
     location = f" on {names.get(job.peer, job.peer)}" if job.peer else ""
     # Omit the reason of a queued job: it changes often, and each change would cost a request.
     include_reason = job.reason and (job.status in STATES or job.approvers)
     description = f"{job.status}{_format_duration(job)}{location}" + (f": {job.reason}" if include_reason else "")
+    command = f"; coterie logs {run.run[:RUN_CHARS_SHOWN]}" if job.status == "failure" else ""
     return JobReport(
-        _format_context(commit, job.id),
+        format_context(commit, job.id.removesuffix(format_placeholder_id(""))),
         STATES.get(job.status, "pending"),
-        truncate_to_line(description, DESCRIPTION_CHARS_MAX),
+        _format_line(description, DESCRIPTION_CHARS_MAX - len(command)) + command,
+        run,
         job,
     )
 
 
-def _format_context(commit: Commit, job: str) -> str:
+def format_context(commit: Commit, job: str) -> str:
     """Return the name of a check. It is stable across commits so that branch protection rules can require it."""
-    return truncate_to_line(f"coterie: {commit.file}{f' / {job}' if job else ''}", CONTEXT_CHARS_MAX)
+    return _format_line(f"coterie: {commit.file}{f' / {job}' if job else ''}", CONTEXT_CHARS_MAX)
+
+
+def _format_line(text: str, chars_max: int) -> str:
+    """Shorten text for a status. GitHub rejects characters that take four bytes in UTF-8, such as emoji."""
+    return truncate_to_line(re.sub("[\U00010000-\U0010ffff]", "\N{REPLACEMENT CHARACTER}", text), chars_max)
 
 
 def _format_duration(job: JobView) -> str:
@@ -145,10 +177,14 @@ def _format_code(text: str) -> str:
     return f"`{' '.join(text.replace('`', chr(39)).split())}`" if text.strip() else ""
 
 
+def truncate_to_bytes(text: str, bytes_max: int) -> str:
+    return text.encode(errors="replace")[:bytes_max].decode(errors="ignore")
+
+
 def _truncate(text: str) -> str:
-    if len(text) <= MARKDOWN_CHARS_MAX:
+    if (kept := truncate_to_bytes(text, MARKDOWN_BYTES_MAX)) == text:
         return text
-    return f"{text[:MARKDOWN_CHARS_MAX].rpartition(chr(10))[0]}\n```\n… truncated; see the log"
+    return f"{kept.rpartition(chr(10))[0]}\n```\n… truncated; see the log"
 
 
 def _format_code_block(text: str) -> list[str]:

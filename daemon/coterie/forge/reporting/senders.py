@@ -3,21 +3,30 @@
 Both read the current state from the forge first, so nothing is sent twice, even after another member takes over.
 """
 
-from collections.abc import Mapping, Sequence
+from collections.abc import Awaitable, Callable, Mapping, Sequence
 from dataclasses import dataclass
 from itertools import islice
-from typing import Any, Final, Protocol
+from typing import Any, Final, NamedTuple, Protocol
 
 import structlog
 
-from coterie.cluster.views import JobStepsView, RunView
+from coterie.cluster.views import JobStepsView, JobView
 from coterie.forge.api import GitHubApi
-from coterie.forge.reporting.reports import Commit, JobReport, collect_annotations, format_summary
+from coterie.forge.reporting.commit_runs import Commit
+from coterie.forge.reporting.reports import (
+    MARKDOWN_BYTES_MAX,
+    JobReport,
+    collect_annotations,
+    format_summary,
+    select_updates,
+    truncate_to_bytes,
+)
 from coterie.forge.responses import ApiError
 from coterie_protocols.scheduling.step_records import Annotation
 
 CHECK_ANNOTATIONS_MAX: Final = 50
 """GitHub's limit per request."""
+ANNOTATION_TITLE_CHARS_MAX: Final = 255
 COMMENT_MARKER: Final = "<!-- coterie: {} -->"
 """The prefix of a workflow's summary comment, used to find the comment again."""
 _LEVELS: Final = {"error": "failure", "warning": "warning", "notice": "notice"}
@@ -27,19 +36,24 @@ log = structlog.get_logger(__name__)
 
 
 @dataclass(frozen=True, slots=True)
-class RunReport:
-    """The data to report for a run. `steps` covers only finished jobs."""
+class CommitReport:
+    """The results of a workflow for a commit.
 
-    run: RunView
+    `fetch_steps` returns the steps of a run's finished jobs, and `get_run_url` a link to a run or an empty string.
+    """
+
     commit: Commit
     reports: Sequence[JobReport]
-    steps: Sequence[JobStepsView]
+    fetch_steps: Callable[[str], Awaitable[Sequence[JobStepsView]]]
+    get_run_url: Callable[[str], str] = lambda _: ""
 
 
 class ReportSender(Protocol):
     """A method of publishing reports on a forge."""
 
-    async def send(self, run_report: RunReport) -> None:
+    api: GitHubApi
+
+    async def send(self, commit_report: CommitReport) -> None:
         """Update the forge to match the report. Raise ApiError on failure."""
         ...
 
@@ -50,39 +64,41 @@ class CommitStatusSender:
 
     api: GitHubApi
 
-    async def send(self, run_report: RunReport) -> None:
+    async def send(self, commit_report: CommitReport) -> None:
         """Send the statuses that differ from the commit's current ones."""
-        commit = run_report.commit
+        commit = commit_report.commit
         path = f"/repos/{commit.repository}/commits/{commit.sha}/statuses"
-        current = dict(
-            reversed(await self.api.list_all(path, _parse_status))
-        )  # the list is newest first, and the newest wins
+        # Gitea sorts by time in whole seconds, so only the ID shows which status is the newest.
+        current = {status.context: status for status in sorted(await self.api.list_all(path, _parse_status))}
+        states = {context: status.state for context, status in current.items()}
         changed = [
-            job_report
-            for job_report in run_report.reports
-            if current.get(job_report.context) != (job_report.state, job_report.description)
+            report
+            for report in select_updates(commit_report.reports, states, commit)
+            if not (status := current.get(report.context))
+            or (status.state, status.description) != (report.state, report.description)
         ]
         if not changed:
             return
-        url = await self._write_summary_comment(run_report)
+        comment_url = await self._write_summary_comment(commit_report)
         for report in changed:
             body = {"state": report.state, "context": report.context, "description": report.description}
-            if url:
+            if url := commit_report.get_run_url(report.run.run) or comment_url:
                 body["target_url"] = url
             await self.api.send("POST", f"/repos/{commit.repository}/statuses/{commit.sha}", body)
 
-    async def _write_summary_comment(self, run_report: RunReport) -> str:
-        """Create or update the summary comment.
+    async def _write_summary_comment(self, commit_report: CommitReport) -> str:
+        """Create or update the comment that summarizes the run with the worst result.
 
         Return its URL, or an empty string if no comment is needed or the token may not write one.
         """
-        is_finished = run_report.run.ended_at is not None
-        if self.api.host.kind != "github" or not is_finished:
+        run = commit_report.reports[0].run
+        if self.api.host.kind != "github" or run.ended_at is None:
             return ""
-        if run_report.run.status == "success" and not collect_annotations(run_report.steps):
+        steps = await commit_report.fetch_steps(run.run)
+        if run.status == "success" and not collect_annotations(steps):
             return ""
-        commit, marker = run_report.commit, COMMENT_MARKER.format(run_report.commit.workflow.replace("--", ""))
-        body = {"body": f"{marker}\n{format_summary(run_report.run, run_report.steps, commit, self.api.host)}"}
+        commit, marker = commit_report.commit, COMMENT_MARKER.format(commit_report.commit.workflow.replace("--", ""))
+        body = {"body": f"{marker}\n{format_summary(run, steps, commit, self.api.host)}"}
         comments = f"/repos/{commit.repository}/commits/{commit.sha}/comments"
         try:
             candidates = await self.api.list_all(
@@ -112,35 +128,34 @@ class CheckRunSender:
 
     api: GitHubApi
 
-    async def send(self, run_report: RunReport) -> None:
+    async def send(self, commit_report: CommitReport) -> None:
         """Create or update the check runs that differ from the commit's current ones."""
-        commit = run_report.commit
+        commit = commit_report.commit
         path = f"/repos/{commit.repository}/commits/{commit.sha}/check-runs"
         check_runs = await self.api.list_all(
-            path, lambda check_run: (check_run["name"], (int(check_run["id"]), check_run)), "check_runs"
+            path, lambda item: (int(item["id"]), str(item["name"]), item), "check_runs"
         )
-        existing = dict(reversed(check_runs))
-        for report in run_report.reports:
-            body = self._build_check_run(run_report, report)
-            if report.context not in existing:
-                body["head_sha"] = commit.sha
-                await self._write("POST", f"/repos/{commit.repository}/check-runs", body)
+        existing = {name: item for _, name, item in sorted(check_runs, key=lambda entry: entry[0])}
+        states = {name: item.get("conclusion") or "pending" for name, item in existing.items()}
+        for report in select_updates(commit_report.reports, states, commit):
+            body, previous = await self._build_check_run(commit_report, report), existing.get(report.context)
+            if previous and all(previous.get(key) == body.get(key) for key in ("status", "conclusion", "external_id")):
                 continue
-            id_, previous = existing[report.context]
-            if any(previous.get(key) != body.get(key) for key in ("status", "conclusion", "external_id")):
-                await self._write("PATCH", f"/repos/{commit.repository}/check-runs/{id_}", body)
+            if previous is None or previous.get("status") == "completed":  # GitHub cannot reopen a check run
+                await self._write("POST", f"/repos/{commit.repository}/check-runs", {**body, "head_sha": commit.sha})
+            else:
+                await self._write("PATCH", f"/repos/{commit.repository}/check-runs/{previous['id']}", body)
 
-    def _build_check_run(self, run_report: RunReport, report: JobReport) -> dict[str, Any]:
-        run, job = run_report.run, report.job
-        status = job.status if job else run.status
-        steps = [item for item in run_report.steps if job is None or item.id == job.id]
+    async def _build_check_run(self, commit_report: CommitReport, report: JobReport) -> dict[str, Any]:
+        run, job, status = report.run, report.job, report.status
+        steps = [item for item in await commit_report.fetch_steps(run.run) if job is None or _belongs_to(item, job)]
         body: dict[str, Any] = {
             "name": report.context,
             "external_id": f"{run.run}/{job.id if job else ''}"[:200],
             "status": {"waiting": "queued", "queued": "queued", "running": "in_progress"}.get(status, "completed"),
             "output": {
                 "title": report.description or status,
-                "summary": format_summary(run, steps, run_report.commit, self.api.host),
+                "summary": format_summary(run, steps, commit_report.commit, self.api.host),
                 "annotations": [
                     _encode_annotation(item) for item in collect_annotations(steps) if item.file and item.line
                 ],
@@ -148,6 +163,8 @@ class CheckRunSender:
         }
         if body["status"] == "completed":
             body["conclusion"] = _CONCLUSIONS[status]
+        if url := commit_report.get_run_url(run.run):
+            body["details_url"] = url
         subject = job or run
         started = job.started_at if job else run.submitted_at
         if started:
@@ -170,9 +187,21 @@ class CheckRunSender:
             await self.api.send("PATCH", check_run_path, {"output": output})
 
 
-def _parse_status(status: Mapping[str, Any]) -> tuple[str, tuple[str, str]]:
-    """Return the context of a commit status, with its state and description."""
-    return status["context"], (status.get("state") or status["status"], status["description"] or "")
+class _Status(NamedTuple):
+    id: int
+    context: str
+    state: str
+    description: str
+
+
+def _parse_status(status: Mapping[str, Any]) -> _Status:
+    state = status.get("state") or status["status"]
+    return _Status(int(status["id"]), status["context"], state, status["description"] or "")
+
+
+def _belongs_to(steps: JobStepsView, job: JobView) -> bool:
+    """Return whether steps are those of `job`, or of a job that it calls."""
+    return steps.id == job.id or steps.id.startswith(f"{job.id} / ")
 
 
 def _encode_annotation(annotation: Annotation) -> dict[str, object]:
@@ -181,10 +210,10 @@ def _encode_annotation(annotation: Annotation) -> dict[str, object]:
         "start_line": annotation.line,
         "end_line": annotation.end_line or annotation.line,
         "annotation_level": _LEVELS[annotation.level],
-        "message": annotation.message or annotation.title or annotation.level,
+        "message": truncate_to_bytes(annotation.message or annotation.title or annotation.level, MARKDOWN_BYTES_MAX),
     }
     if annotation.title:
-        value["title"] = annotation.title
+        value["title"] = annotation.title[:ANNOTATION_TITLE_CHARS_MAX]
     if annotation.column and annotation.end_line in (None, annotation.line):
         value |= {"start_column": annotation.column, "end_column": annotation.end_column or annotation.column}
     return value

@@ -66,8 +66,13 @@ def parse_assigned_jobs(statistics: Any) -> int:
 
 def _count_newly_assigned(by_type: Mapping[str, list[Mapping[str, Any]]]) -> int:
     """Count the jobs that a message assigns. The message's statistics may not include these jobs yet."""
-    completed = {job["runnerRequestId"] for job in by_type.get("JobCompleted", [])}
-    return len({job["runnerRequestId"] for job in by_type.get("JobAssigned", [])} - completed)
+    completed = {_get_job_id(job) for job in by_type.get("JobCompleted", [])}
+    return len({_get_job_id(job) for job in by_type.get("JobAssigned", [])} - completed)
+
+
+def _get_job_id(job: Mapping[str, Any]) -> object:
+    """Return a job's identity. github.com sends `jobId` and a request ID of 0, and older servers only the latter."""
+    return job.get("jobId") or job["runnerRequestId"]
 
 
 def _extract_runner_names(jobs: list[Mapping[str, Any]]) -> tuple[str, ...]:

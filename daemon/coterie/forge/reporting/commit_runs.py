@@ -1,0 +1,75 @@
+"""Finds the commit to which a run's statuses belong, and the other runs that share those statuses."""
+
+import re
+from dataclasses import dataclass
+from typing import Final
+
+from coterie_protocols.replica.queries.repositories import RepositoryQueries
+from coterie_protocols.replica.queries.runs import RunQueries
+from coterie_protocols.scheduling.run import Run
+
+REPORTED_EVENTS: Final = ("push", "pull_request", "pull_request_target", "merge_group")
+"""The events whose runs judge a commit. A failed schedule or deployment must not block a pull request."""
+_SHA: Final = "([0-9a-f]{64}|[0-9a-f]{40})"
+
+
+@dataclass(frozen=True, slots=True)
+class Commit:
+    """A commit and the workflow that ran for it. `repository` has the form owner/name.
+
+    `added_id` is the repository's ID if it was added explicitly, and otherwise empty.
+    """
+
+    host: str
+    repository: str
+    sha: str
+    workflow: str
+    added_id: str = ""
+
+    @property
+    def file(self) -> str:
+        """The workflow's file name. Unlike the workflow's title, it is the same for every run."""
+        return self.workflow.rpartition("/")[2]
+
+
+def find_commit(run: Run, runs: RunQueries, repositories: RepositoryQueries) -> Commit | None:
+    """Return the commit that a poller started the run for, or None. A rerun has the commit of its original run."""
+    original = runs.get_original(run)
+    origin = original.origin
+    if origin is None or origin.trigger_key is None or origin.event not in REPORTED_EVENTS or origin.is_trial:
+        return None
+    # The key is EVENT/REF/SHA, and may continue. A long ref is shortened in it.
+    key = origin.trigger_key.key.removeprefix(f"{origin.event}/")
+    match = re.match(rf"{re.escape(origin.ref)}/{_SHA}(?:/|$)", key) or re.search(rf"/{_SHA}(?:/|$)", key)
+    provenance = repositories.get_provenance(original)
+    if match is None or (provenance is not None and not provenance.is_fetched):
+        return None
+    record = repositories.get(provenance.repository_id) if provenance else None
+    if record is not None and (record.state or record.host_type in ("git", "directory")):
+        return None
+    host, *path = (record.name if record else origin.file[0]).rsplit("/", 2)
+    added_id = record.id if record and record.mode == "added" else ""
+    return Commit(host, "/".join(path), match[1], origin.trigger_key.workflow, added_id) if len(path) == 2 else None
+
+
+def list_commit_runs(commit: Commit, runs: RunQueries, repositories: RepositoryQueries) -> list[Run]:
+    """Return the runs of a workflow for a commit, oldest first. A rerun replaces the run that it repeats."""
+    latest: dict[str, tuple[tuple[int, str], tuple[int, int, str], Run]] = {}
+    for run in runs.all:
+        original = runs.get_original(run) if run.origin and run.origin.rerun else run
+        if not run.origin or not original.origin or not (trigger_key := original.origin.trigger_key):
+            continue
+        if commit.sha not in trigger_key.key or run.invalidation:
+            continue
+        other = find_commit(run, runs, repositories)
+        if other is None or (other.host, other.repository, other.sha, other.file) != (
+            commit.host,
+            commit.repository,
+            commit.sha,
+            commit.file,
+        ):
+            continue
+        attempt = run.origin.rerun.attempt if run.origin.rerun else 1, run.origin.submitted_ms, run.id
+        if original.id not in latest or latest[original.id][1] < attempt:
+            latest[original.id] = (original.origin.submitted_ms, original.id), attempt, run
+    return [run for _, _, run in sorted(latest.values(), key=lambda entry: entry[0])]
