@@ -32,13 +32,18 @@ class JobToken:
     forward: Callable[[Stream], Awaitable[None]]
     has_forge: bool
     problem: str = ""
+    is_supplied: bool = False
 
 
 class TokenIssuer(Protocol):
     """The source of job tokens."""
 
     def issue(
-        self, run: RunId, claim: Cid, permissions: Callable[[], Mapping[str, str]]
+        self, run: RunId, claim: Cid, permissions: Callable[[], Mapping[str, str]], supplied: str = ""
     ) -> AbstractAsyncContextManager[JobToken | None]:
-        """Yield a token that expires when the context exits, or None if the run's jobs get no token."""
+        """Yield a token that expires when the context exits, or None if the run's jobs get no token.
+
+        `supplied` is the job's GITHUB_TOKEN secret, if it has one. The relay then adds no credential and imposes no
+        limits. It only records the job's pushes.
+        """
         ...

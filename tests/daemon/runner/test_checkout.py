@@ -288,3 +288,15 @@ async def test_repository_without_a_remote_allows_fetch_and_rejects_push(harness
 )
 def test_detects_when_full_history_is_needed(text: str, expected: bool) -> None:
     assert needs_full_history([text]) == expected
+
+
+async def test_a_ref_comes_from_the_remote_unless_the_submitted_tree_is_ahead(harness: CheckoutHarness) -> None:
+    steps = "- uses: actions/checkout@v5\n  with: {{ref: {}}}\n- run: test $(cat file) = {} && git fsck"
+    (harness.root / "file").write_text("4\n")
+    run_git(harness.root, "commit", "-qam", "commit 4")
+    await harness.assert_succeeds(steps.format("main", 4))
+    run_git(harness.root, "push", "-q", "origin", "main", "main:refs/tags/new")
+    run_git(harness.root, "reset", "-q", "--hard", "HEAD~")
+    run_git(harness.root, "update-ref", "refs/remotes/origin/main", "HEAD")
+    for ref in ("main", "new"):
+        await harness.assert_succeeds(steps.format(ref, 4))

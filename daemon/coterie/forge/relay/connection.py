@@ -22,7 +22,7 @@ from coterie.forge.responses import ApiError
 from coterie.ports.relay import API_PATH, REPOSITORY_PATH
 from coterie.runner.service.http import HttpRequest, Response, build_json_response, serve_connection
 from coterie.source.git.git_command import GitFailed
-from coterie_protocols.errors import UserError
+from coterie_protocols.errors import BadMessage, UserError
 
 _AMBIGUOUS_PATH: Final = re.compile(r"//|/\s*\.\.?\s*(?:/|$)|[\\\x00-\x1f\x7f]|%[0-9a-fA-F]{2}|^[^/]")
 _GIT_PATH: Final = re.compile(r"(.*?)(?:\.git)?(/info/refs|/git-(?:upload|receive)-pack|/info/lfs/.*)")
@@ -54,12 +54,17 @@ class RelayConnection:
             return build_error_response(request, error.status, str(error))
         except ApiError as error:
             return build_error_response(request, error.status or 502, error.message)
-        except (GitFailed, UserError, OSError) as error:
+        except (GitFailed, UserError, BadMessage, OSError) as error:
             return build_error_response(request, 502, str(error))
 
     async def _route(self, request: HttpRequest, upstream: Upstream) -> Response:
         grant = self.rules.grant
-        has_token = grant.is_presented(request)
+        has_token, match = grant.is_presented(request), _GIT_PATH.fullmatch(request.path)
+        git_path = match[2] if match and match[1].lower() in self._list_git_paths() else ""
+        if grant.is_supplied:
+            if not git_path:
+                raise RelayError(f"the gateway serves only {grant.url}", 404)
+            return await GitRelay(self.rules, upstream).record_and_forward(request, git_path, has_token)
         own_authorization = "" if has_token else request.headers.get("authorization", "")
         if api := self._parse_api_path(request):
             base_url, path = api
@@ -73,10 +78,9 @@ class RelayConnection:
                 authorization = request.headers.get("authorization", "") if self._is_native else own_authorization
                 response = await upstream.forward(request, base_url, path, authorization)
             return _localize_links(request, response)
-        match = _GIT_PATH.fullmatch(request.path)
-        if match and match[1].lower() in self._list_git_paths():
+        if git_path:
             if has_token:
-                return await GitRelay(self.rules, upstream).handle(request, match[2])
+                return await GitRelay(self.rules, upstream).handle(request, git_path)
             if not grant.url.startswith("http"):
                 return Response(401, {"www-authenticate": 'Basic realm="Coterie"'})
         server = urlsplit(grant.url)

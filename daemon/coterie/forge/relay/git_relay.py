@@ -9,11 +9,13 @@ import os
 import subprocess
 import zlib
 from collections.abc import AsyncGenerator, AsyncIterator
+from contextlib import suppress
 from dataclasses import dataclass
 from pathlib import Path
 from tempfile import TemporaryFile
 from typing import IO, Final
 
+import httpx
 import trio
 
 from coterie.forge.relay.git_protocol import FLUSH, PushRequest, encode_line, encode_report, read_push_request
@@ -24,7 +26,7 @@ from coterie.forge.relay.upstream import Upstream
 from coterie.runner.service.http import CHUNK_BYTES, HttpRequest, Response
 from coterie.source.git.git_command import GitFailed
 from coterie.source.git.git_view import git_view
-from coterie_protocols.errors import UserError
+from coterie_protocols.errors import BadMessage, UserError
 
 REQUEST_BYTES_MAX: Final = 2 * 1024**3
 """GitHub's limit for one push."""
@@ -63,6 +65,18 @@ class GitRelay:
             advertisement = await self._start_git(str(service), git_dir, None, prefix)
             return Response(200, {"content-type": f"application/x-{service}-advertisement"}, advertisement)
         return _build_result(FETCH, await self._start_git(FETCH, git_dir, await self._spool(request)))
+
+    async def record_and_forward(self, request: HttpRequest, path: str, has_token: bool) -> Response:
+        """Forward a request with the job's own credential. If it is a push with the job's token, record it first."""
+        grant, authorization = self.rules.grant, request.headers.get("authorization", "")
+        url = str(httpx.URL(grant.url).copy_with(path=request.path.removesuffix(path)))
+        if not has_token or (request.method, path) != ("POST", f"/{PUSH}"):
+            return await self.upstream.forward(request, url, path, authorization)
+        body = await self._spool(request)
+        with suppress(BadMessage):  # the server decides about pushes that the relay cannot parse
+            for update in read_push_request(body).updates:
+                await grant.record_push(update)
+        return await self.upstream.forward(request, url, path, authorization, *_rewind(body))
 
     async def _relay_lfs_batch(self, request: HttpRequest, path: str) -> Response:
         # GitHub answers a batch request with signed links. Gitea's answer would contain the relay's credential.
@@ -107,12 +121,10 @@ class GitRelay:
                     return _build_result(PUSH, encode_report(push))
         except (RelayError, GitFailed, UserError) as error:
             return _build_result(PUSH, encode_report(push, str(error)))
-        size = body.seek(0, os.SEEK_END)
-        body.seek(0)
         if grant.host is None:
+            body.seek(0)
             return _build_result(PUSH, await self._start_git(PUSH, grant.git_dir, body))
-        headers = {"content-length": str(size), "content-encoding": "identity"}
-        return await self._forward(request.with_query(""), f"/{PUSH}", _read_file(body), headers)
+        return await self._forward(request.with_query(""), f"/{PUSH}", *_rewind(body))
 
     async def _push_copy(self, push: PushRequest, copy: Quarantine) -> None:
         leases = (f"--force-with-lease={update.ref}:{update.old}" for update in push.updates)
@@ -177,6 +189,13 @@ async def _read_stream(prefix: bytes, stream: trio.abc.ReceiveStream) -> AsyncGe
     yield prefix
     async for chunk in stream:
         yield bytes(chunk)
+
+
+def _rewind(body: IO[bytes]) -> tuple[AsyncIterator[bytes], dict[str, str]]:
+    """Return the content of a spooled body, and the headers that describe it."""
+    size = body.seek(0, os.SEEK_END)
+    body.seek(0)
+    return _read_file(body), {"content-length": str(size), "content-encoding": ""}
 
 
 async def _read_file(file: IO[bytes]) -> AsyncIterator[bytes]:

@@ -40,6 +40,8 @@ class Grant:
     job_token: str = field(repr=False)
     record_push: Callable[[RefUpdate], Awaitable[None]]
     """Records a change before it is made, so that it starts no workflows."""
+    is_supplied: bool = False
+    """Whether the job's token is a secret that the server itself accepts. The relay then only records pushes."""
 
     def is_presented(self, request: HttpRequest) -> bool:
         """Return whether a request carries the job's token, as a bearer token, user name or password."""

@@ -12,12 +12,16 @@ LINE_BYTES_MAX: Final = 16 * 1024
 
 
 class RelayRequest(BaseModel):
-    """A request for the attempt that `claim` identifies. Without a `token`, it asks the relay to issue one."""
+    """A request for the attempt that `claim` identifies. Without a `token`, it asks the relay to issue one.
+
+    `is_supplied` is true if the job uses a GITHUB_TOKEN secret instead.
+    """
 
     run: RunId
     claim: Cid
     permissions: dict[str, str]
     token: str = Field(default="", repr=False)
+    is_supplied: bool = False
 
 
 class RelayReply(BaseModel):

@@ -32,7 +32,7 @@ class RelayTokenIssuer:
 
     @asynccontextmanager
     async def issue(
-        self, run: RunId, claim: Cid, permissions: Callable[[], Permissions]
+        self, run: RunId, claim: Cid, permissions: Callable[[], Permissions], supplied: str = ""
     ) -> AsyncGenerator[JobToken | None]:
         replica = self.server.peer.replica
         record = replica.runs.get(run)
@@ -41,20 +41,23 @@ class RelayTokenIssuer:
             yield None
             return
         # The poller that submitted the run has an up-to-date mirror, and sees the record of a job's push at once.
-        relays = _RelayFinder(self, [record.submission.header.author, replica.me], provenance.is_added)
-        request = RelayRequest(run=run, claim=claim, permissions=dict(permissions()))
+        asks_all = provenance.is_added and not supplied  # other members may not be allowed to read the secret
+        relays = _RelayFinder(self, [record.submission.header.author, replica.me], asks_all)
+        request = RelayRequest(run=run, claim=claim, permissions=dict(permissions()), is_supplied=bool(supplied))
         async with AsyncExitStack() as resources:
             try:
                 _, reply = await relays.connect(request, resources)
             except RelayError as error:
                 # A relay for an added repository may be back by the time the job needs one.
-                reply = RelayReply(problem=str(error), remote=provenance.url if provenance.is_added else "")
+                reply = RelayReply(problem=str(error), remote=provenance.url if asks_all else "")
             if not reply.token:  # the stream only determines when an installation token is revoked
                 await resources.aclose()
-            request.token = reply.token or TOKEN_PREFIX + secrets.token_hex(20)
+            request.token = supplied or reply.token or TOKEN_PREFIX + secrets.token_hex(20)
             forward = partial(relays.forward, request)
             has_forge = provenance.host_type not in ("git", "directory")
-            token = JobToken(request.token, reply.permissions, reply.remote, forward, has_forge, reply.problem)
+            token = JobToken(
+                request.token, reply.permissions, reply.remote, forward, has_forge, reply.problem, bool(supplied)
+            )
             yield token if reply.remote else None
 
     @asynccontextmanager

@@ -25,6 +25,7 @@ from coterie.forge.relay.grant import Grant, RelayError
 from coterie.forge.relay.handshake import RelayReply, RelayRequest, receive_message, send_message
 from coterie.forge.relay.ref_rules import RefRules
 from coterie.forge.repositories.access import RepositoryAccess
+from coterie.forge.repositories.git import GitRepository
 from coterie.peer.blob_fetcher import BlobFetcher
 from coterie.peer.peer import Peer
 from coterie.runner.plans import RunPlanCache
@@ -75,7 +76,7 @@ class RelayServer:
                 grant = await self._authorize(member, request)
             if handshake.cancelled_caught:
                 return
-            remote = re.sub(r"^(https?://)[^/]*@", r"\1", grant.url)
+            remote = _strip_credentials(grant.url)
             remote = remote.removesuffix(".git") if grant.host else remote  # as actions/checkout writes it
             reply = RelayReply(permissions=dict(grant.permissions), remote=remote)
             async with http_client() as http:
@@ -97,13 +98,21 @@ class RelayServer:
         run, task = await self._wait_for_task(member, request)
         provenance = self.peer.replica.coterie.repositories.get_provenance(run)
         access = await self.find_access(provenance.repository_id) if provenance else None
-        if not provenance or not access or not access.allows_job_token:
+        if not provenance or not access:
             raise RelayError(NO_ACCESS)
-        repository = access.repository
-        permissions = intersect_permissions(request.permissions, await self._read_permissions(run, task))
-        if not provenance.is_fetched or provenance.is_fork:
-            permissions = intersect_permissions(permissions, READ_ALL)
+        repository, is_trusted = access.repository, provenance.is_fetched and not provenance.is_fork
         record_push = partial(self._record_push, repository.id)
+        if request.is_supplied:
+            is_directory = access.url.startswith("/")
+            url = await GitRepository(access.git_dir).read_origin_url() if is_directory else access.url
+            if is_trusted and url.startswith(("http://", "https://")):
+                url = _strip_credentials(url)
+                return Grant(repository, url, access.git_dir, None, None, {}, request.token, record_push, True)
+        if not access.allows_job_token or (request.is_supplied and not access.url.startswith("/")):
+            raise RelayError(NO_ACCESS)
+        permissions = intersect_permissions(request.permissions, await self._read_permissions(run, task))
+        if not is_trusted:
+            permissions = intersect_permissions(permissions, READ_ALL)
         return Grant(
             repository, access.url, access.git_dir, access.host, access.token, permissions, request.token, record_push
         )
@@ -166,3 +175,7 @@ class RelayServer:
         assert grant.host is not None
         credential = await app.get_token(grant.repository.full_name, grant.host, http)
         return replace(grant, credential=credential)
+
+
+def _strip_credentials(url: str) -> str:
+    return re.sub(r"^(https?://)[^/]*@", r"\1", url)

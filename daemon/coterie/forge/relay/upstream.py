@@ -59,7 +59,9 @@ class Upstream:
             body = request.body
         if "/api/" in f"{base_url}/" and not isinstance(body, bytes | None):
             query.append(("sudo", ""))  # takes precedence over the same field in a multipart upload to Gitea
-        sent |= {**(headers or {}), **({"authorization": authorization} if authorization else {})}
+        sent = {
+            name: value for name, value in {**sent, **(headers or {}), "authorization": authorization}.items() if value
+        }
         url = f"{base_url}{quote(path)}{'?' if query else ''}{urlencode(query)}"
         timeout = httpx.Timeout(READ_S_MAX, connect=CONNECT_S_MAX)
         try:

@@ -133,7 +133,7 @@ def _check_out_submitted(archive: Path, dest: Path, pack: Path, facts: HistoryFa
     _prepare_directory(dest, options.clean)
     git = _init(dest, facts.commit, facts.origin, options)
     import_pack(git, pack, facts.shallow)
-    if options.own and options.ref and facts.origin and (target := _find_newer_target(git, options)):
+    if options.own and options.ref and facts.origin and (target := _find_newer_target(git, facts, options)):
         (dest / ".git" / "shallow").unlink(missing_ok=True)
         for pack_file in (dest / ".git" / "objects" / "pack").iterdir():  # their history would not match the depth
             pack_file.unlink()
@@ -169,7 +169,7 @@ def _check_out_submitted(archive: Path, dest: Path, pack: Path, facts: HistoryFa
     return _finish(git, options)
 
 
-def _find_newer_target(git: Git, options: _CheckoutOptions) -> tuple[str, str] | None:
+def _find_newer_target(git: Git, facts: HistoryFacts, options: _CheckoutOptions) -> tuple[str, str] | None:
     """Ask the remote for the requested ref. Return its name and commit, or None to use the submitted objects.
 
     A submitted working tree may be ahead of the remote, or have refs that were never pushed.
@@ -181,8 +181,9 @@ def _find_newer_target(git: Git, options: _CheckoutOptions) -> tuple[str, str] |
             raise
         log_line(f"Cannot get '{options.ref}' from origin, so the submitted version is used: {error}")
         return None
-    is_submitted = git.query("rev-parse", "--verify", "--quiet", f"{commit}^{{commit}}")
-    return None if is_submitted and not (ref and options.fetched) else (ref, commit)
+    has_commit = git.query("rev-parse", "--verify", "--quiet", f"{commit}^{{commit}}")
+    is_local_ref = not options.fetched and (ref == facts.ref or ref in facts.refs)
+    return None if has_commit and (not ref or is_local_ref) else (ref, commit)
 
 
 def _resolve_target(git: Git, facts: HistoryFacts, requested: str) -> tuple[str, str]:

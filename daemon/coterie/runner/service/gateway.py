@@ -6,7 +6,7 @@ TLS with a certificate that only this job's git trusts.
 
 import re
 import ssl
-from collections.abc import AsyncGenerator, Mapping
+from collections.abc import AsyncGenerator, Mapping, Sequence
 from contextlib import asynccontextmanager, suppress
 from dataclasses import dataclass, replace
 from datetime import UTC, datetime, timedelta
@@ -53,13 +53,16 @@ async def open_gateway(
     url, urls = f"http://{LOOPBACK}:{port}", get_host_urls(config.submission.git)
     env, remote, tls = {**config.base_env, REMOTE_VARIABLE: token.remote}, urlsplit(token.remote), None
     if remote.scheme in ("http", "https"):
-        tls = _route_git(env, f"{remote.scheme}://{remote.netloc}", url, config.workspace.files)
+        # Git sends a checkout's token to the whole server, which does not know a token that Coterie has issued.
+        path = remote.path.rstrip("/").removesuffix(".git")
+        paths = (path, f"{path}.git") if token.is_supplied else ("/",)
+        tls = _route_git(env, f"{remote.scheme}://{remote.netloc}", paths, url, config.workspace.files)
     else:
         _add_git_config(env, f"url.{url}{REPOSITORY_PATH}.insteadOf", token.remote)
-    if not token.has_forge:  # any other address would send the token to an unrelated host
+    if not token.has_forge and not token.is_supplied:  # any other address would send the token to an unrelated host
         server = urls["server_url"] if token.remote.startswith(f"{urls['server_url']}/") else url
         urls = {"server_url": server, "api_url": url + API_PATH, "graphql_url": ""}
-    else:
+    elif not token.is_supplied:
         env |= _install_node_hook(urls["api_url"], port, config.workspace.files) if runs_actions else {}
         workflow = config.submission.files.get(config.submission.plan.file, "")
         if job.container is None and (runs_actions or _READS_TOKEN.search(workflow)):
@@ -96,15 +99,22 @@ async def _accept_tunnel(stream: trio.SocketStream, tls: ssl.SSLContext) -> trio
     return trio.SSLStream(stream, tls, server_side=True, https_compatible=True)
 
 
-def _route_git(env: dict[str, str], server: str, gateway: str, directory: Path) -> ssl.SSLContext | None:
-    """Make git reach `server` through the gateway. Return the context for terminating TLS, if that is needed."""
+def _route_git(
+    env: dict[str, str], server: str, paths: Sequence[str], gateway: str, directory: Path
+) -> ssl.SSLContext | None:
+    """Make git reach `paths` on `server` through the gateway. Return the context for terminating TLS, if any."""
     parts = urlsplit(server)
-    if proxy_bypass_environment(parts.netloc, {"no": env.get("no_proxy") or env.get("NO_PROXY", "")}):
-        # Git ignores every proxy for hosts in `no_proxy`, so rewrite its URLs instead.
-        _add_git_config(env, f"url.{gateway}/.insteadOf", f"{server}/")
-        return None
-    _add_git_config(env, f"http.{server}/.proxy", gateway)
-    if parts.scheme != "https":
+    # Git ignores every proxy for hosts in `no_proxy`, so their URLs are rewritten instead.
+    no_proxy = env.get("no_proxy") or env.get("NO_PROXY", "")
+    is_exempt = proxy_bypass_environment(parts.netloc, {"no": no_proxy}) or (
+        "/" in no_proxy and re.fullmatch(r"[0-9.]+|.*:.*", parts.hostname or "")  # an address range may match
+    )
+    for path in paths:
+        setting = (
+            (f"url.{gateway}{path}.insteadOf", server + path) if is_exempt else (f"http.{server}{path}.proxy", gateway)
+        )
+        _add_git_config(env, *setting)
+    if is_exempt or parts.scheme != "https":
         return None
     certificate, tls = _create_certificate(parts.hostname or "")
     trusted = directory / "gateway.pem"
@@ -112,7 +122,8 @@ def _route_git(env: dict[str, str], server: str, gateway: str, directory: Path) 
     trusted.write_bytes(certificate + (bundle.read_bytes() if bundle.is_file() else b""))
     if "GIT_SSL_CAINFO" in env:  # the variable overrides git's configuration
         env["GIT_SSL_CAINFO"] = str(trusted)
-    _add_git_config(env, f"http.{server}/.sslCAInfo", str(trusted))
+    for path in paths:
+        _add_git_config(env, f"http.{server}{path}.sslCAInfo", str(trusted))
     return tls
 
 

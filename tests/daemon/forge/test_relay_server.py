@@ -1,0 +1,98 @@
+"""Which jobs a relay serves, and with which permissions."""
+
+import json
+from dataclasses import replace
+
+import httpx
+import pytest
+import trio
+import trio.testing
+from cryptography.hazmat.primitives.asymmetric import rsa
+
+from coterie.forge.app_key import AppKey
+from coterie.forge.hosts import parse_host
+from coterie.forge.relay.handshake import RelayReply, RelayRequest, receive_message, send_message
+from coterie.forge.relay.server import RelayServer
+from coterie.forge.repositories.access import RepositoryAccess
+from coterie.runner.plans import RunPlanCache
+from coterie.store.blobs.blob_store import BlobStore
+from coterie.system.wall_clock import unix_ms
+from coterie_protocols.clock.ops import RunFacts
+from coterie_protocols.clock.provenance import Provenance
+from coterie_protocols.scheduling.repositories import Repository
+from coterie_protocols.workflow.document import encode_submission
+from coterie_protocols.workflow.model import Submission
+from coterie_protocols.workflow.plan import plan_workflow
+from coterie_protocols.workflow.token_permissions import WRITE_ALL
+from protocols.builders import EventBuilder, claim, done, run_of, submit
+from support.service_harness import ServiceHarness
+
+WORKFLOW = """
+on: workflow_dispatch
+permissions: write-all
+jobs:
+  t: {runs-on: x, permissions: {contents: write, issues: write, pages: write}, steps: [{run: "true"}]}
+"""
+FETCHED = Provenance("id", "github", is_added=True, is_fetched=True)
+REPOSITORY = Repository("id", "forge.test/acme/app", "added", "github", "acme/app")
+
+
+async def request_token(tmp_path, provenance=FETCHED, *, asker=2, has_ended=False, is_enabled=True, app=None):
+    """Return the reply to member `asker`, which wants all permissions for a task that member 2 has claimed."""
+    submission = Submission(plan_workflow("ci.yml", WORKFLOW), "push", {}, {}, {}, {"ci.yml": WORKFLOW})
+    history, blobs = EventBuilder(), BlobStore(tmp_path / "blobs", 10_000_000)
+    plan = blobs.put(encode_submission(submission))
+    blobs.close()
+    members = {number: history.join(number).header.author for number in (2, 3)}
+    run = run_of(history.write(1, replace(submit(), plan=plan, facts=RunFacts(provenance=provenance))))
+    claimed = history.write(2, claim(run))
+    if has_ended:
+        history.write(2, done(run, claimed))
+    harness = ServiceHarness(tmp_path, history, slots=0)
+
+    async def find_access(_):
+        host = parse_host("https://forge.test", {})
+        return RepositoryAccess(REPOSITORY, f"{host.web}/acme/app.git", tmp_path, host, None, is_enabled)
+
+    peer, blob_fetcher = harness.peer_harness.peer, harness.peer_harness.blob_fetcher
+    server = RelayServer(peer, RunPlanCache(harness.blobs), blob_fetcher, find_access, tmp_path / "relay", app)
+    client, stream = trio.testing.memory_stream_pair()
+    async with trio.open_nursery() as nursery, client:
+        nursery.start_soon(server.handle_stream, members[asker], stream)
+        await send_message(client, RelayRequest(run=run, claim=claimed.cid, permissions=WRITE_ALL))
+        return await receive_message(client, RelayReply)
+
+
+@pytest.mark.parametrize(
+    ("provenance", "level"),
+    [(FETCHED, "write"), (replace(FETCHED, is_fork=True), "read"), (replace(FETCHED, is_fetched=False), "read")],
+)
+async def test_permissions_are_bounded_by_the_plan_and_the_provenance(tmp_path, provenance, level):
+    reply = await request_token(tmp_path, provenance)
+    assert reply.permissions == dict.fromkeys(("contents", "issues", "pages"), level)
+
+
+@pytest.mark.parametrize("change", [{"asker": 3}, {"has_ended": True}, {"is_enabled": False}])
+async def test_only_the_holder_of_a_running_attempt_is_served(tmp_path, change, autojump_clock):
+    reply = await request_token(tmp_path, **change)
+    assert (bool(reply.problem), reply.permissions, reply.remote) == (True, {}, "")
+
+
+async def test_an_installation_token_is_scoped_and_revoked(tmp_path, monkeypatch):
+    requests = []
+
+    def respond(request):
+        requests.append(request)
+        installation = {"id": 7, "permissions": {"contents": "write", "issues": "read", "workflows": "write"}}
+        return httpx.Response(200, json={**installation, "token": "ghs_1", "expires_at": "2030-01-01T00:00:00Z"})
+
+    transport = httpx.MockTransport(respond)
+    monkeypatch.setattr("coterie.forge.relay.server.http_client", lambda: httpx.AsyncClient(transport=transport))
+    reply = await request_token(tmp_path, app=AppKey("1", rsa.generate_private_key(65537, 1024), unix_ms))
+    _, creation, revocation = requests
+    permissions = {"metadata": "read", "contents": "write", "issues": "read"}
+    assert (reply.token, json.loads(creation.content)) == (
+        "ghs_1",
+        {"repositories": ["app"], "permissions": permissions},
+    )
+    assert (revocation.method, revocation.headers["authorization"]) == ("DELETE", "Bearer ghs_1")

@@ -1,0 +1,22 @@
+import pytest
+
+from coterie_protocols.workflow.model import Submission
+from coterie_protocols.workflow.plan import plan_workflow
+from coterie_protocols.workflow.token_permissions import DEFAULT_PERMISSIONS, WRITE_ALL, resolve_permissions
+
+
+@pytest.mark.parametrize(
+    ("workflow", "job", "caller", "expected"),
+    [
+        ("", "", None, DEFAULT_PERMISSIONS),
+        ("permissions: write-all", "", None, WRITE_ALL),
+        ("permissions: write-all", "permissions: {}", None, {}),
+        ("permissions: {contents: write}", "permissions: {issues: write, contents: none}", None, {"issues": "write"}),
+        ("", "", {"issues": "write"}, {"issues": "write"}),
+        ("permissions: write-all", "", {"contents": "read"}, {"contents": "read"}),
+    ],
+)
+def test_a_job_overrides_its_workflow_and_never_exceeds_its_caller(workflow, job, caller, expected):
+    text = f"on: workflow_dispatch\n{workflow}\njobs:\n  a:\n    {job}\n    runs-on: x\n    steps: [{{run: 'true'}}]\n"
+    submission = Submission(plan_workflow("ci.yml", text), "push", {}, {}, {}, {"ci.yml": text})
+    assert resolve_permissions(submission, "a", caller) == expected
