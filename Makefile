@@ -1,4 +1,4 @@
-# Development commands. Dependencies are installed into .venv from requirements.lock on first use, and again only
+# Development commands. Dependencies are installed into .venv from the lock files on first use, and again only
 # when they change.
 SHELL := /bin/bash
 .SHELLFLAGS := -euo pipefail -c
@@ -9,17 +9,20 @@ SHELL := /bin/bash
 VENV := .venv
 BIN := $(VENV)/bin
 INSTALLED := $(VENV)/.installed
+DEVELOPMENT := $(VENV)/.installed-dev
 # Tests in one file run on the same worker so that they share fixtures. There is one more worker than CPUs, because
 # one of them is usually waiting for a daemon.
 PYTEST := $(BIN)/python -m pytest -q -n $$(($$(nproc) + 1)) --dist loadfile --no-loadscope-reorder
 PIP := $(BIN)/python -m pip --disable-pip-version-check -qq
+LOCK := $(BIN)/uv pip compile pyproject.toml --all-extras --universal --python-version 3.11 --generate-hashes \
+    --no-annotate --no-emit-index-url --custom-compile-command 'make lock' --quiet
 
 .PHONY: help install demo test lint format types check coverage bench simulate nightly soak package package-test service-test lock clean
 
 help: ## Show this list
 	@grep -hE '^[a-z-]+:.*##' $(MAKEFILE_LIST) | sed -E 's/:.*## /\t/' | expand -t 14
 
-install: $(INSTALLED) ## Install into .venv without running anything else
+install: $(INSTALLED) ## Install Coterie into .venv, without the development tools
 	@echo "Installed: $(BIN)/coterie"
 
 demo: $(INSTALLED) ## Run a workflow on three peers and kill one of them during the run
@@ -31,71 +34,87 @@ test: lint ## Run the linters, the type checker and the tests
 	echo "$(BIN)/mypy"; $(BIN)/mypy; wait
 	$(PYTEST)
 
-lint: $(INSTALLED) ## Run ruff and check the import contracts
+lint: $(DEVELOPMENT) ## Run ruff and check the import contracts
 	$(BIN)/ruff check .
 	$(BIN)/ruff format --check .
 	$(BIN)/lint-imports --no-logo
 
-format: $(INSTALLED) ## Format the code and apply ruff's fixes
+format: $(DEVELOPMENT) ## Format the code and apply ruff's fixes
 	$(BIN)/ruff format .
 	$(BIN)/ruff check --fix .
 
-types: $(INSTALLED) ## Type-check the source with mypy in strict mode
+types: $(DEVELOPMENT) ## Type-check the source with mypy in strict mode
 	$(BIN)/mypy
 
-check: $(INSTALLED) ## Run the tests on all CPUs
+check: $(DEVELOPMENT) ## Run the tests on all CPUs
 	$(PYTEST)
 
-coverage: $(INSTALLED) ## Run the tests and report uncovered lines
+coverage: $(DEVELOPMENT) ## Run the tests and report uncovered lines
 	$(BIN)/coverage run -m pytest -q
 	$(BIN)/coverage report --skip-covered --show-missing
 
-bench: $(INSTALLED) ## Measure speed and memory usage on this machine
+bench: $(DEVELOPMENT) ## Measure speed and memory usage on this machine
 	$(BIN)/python tests/bench/run.py
 
 simulate: SEEDS ?= 1000
-simulate: $(INSTALLED) ## Simulate clusters with a virtual clock: make simulate SEEDS=1000
+simulate: $(DEVELOPMENT) ## Simulate clusters with a virtual clock: make simulate SEEDS=1000
 	$(BIN)/python tests/simulation/night.py --seeds $(SEEDS)
 
 nightly: SEEDS ?= 10000
-nightly: $(INSTALLED) ## Run the slow tests (marked `nightly`), then 10,000 cluster simulations
+nightly: PYTHONS ?= python3.11 python3.14
+nightly: $(DEVELOPMENT) ## Run the slow tests, 10,000 cluster simulations, and the suite on the oldest and newest Python
 	@failed=0; \
 	$(PYTEST) -m nightly || failed=1; \
 	$(BIN)/python tests/simulation/night.py --seeds $(SEEDS) || failed=1; \
+	for python in $(PYTHONS); do \
+	    PYTHON=$$python $(MAKE) --no-print-directory check VENV=.venv-$$(basename $$python) || failed=1; \
+	done; \
 	exit $$failed
 
-soak: $(INSTALLED) ## Check for resource leaks over a simulated week, or on ten real daemons with HOURS=1
+soak: $(DEVELOPMENT) ## Check for resource leaks over a simulated week, or on ten real daemons with HOURS=1
 	$(BIN)/python tests/soak/$(if $(HOURS),hours.py --hours $(HOURS),week.py)
 
-package: $(INSTALLED) ## Build a Debian package and a portable archive in dist/, each with a bundled Python
+package: $(DEVELOPMENT) ## Build a Debian package and a portable archive in dist/, each with a bundled Python
 	.ci/package/build
 
-package-test: $(INSTALLED) ## Test the output of `make package` on minimal Debian 12 and 13 (requires root)
+package-test: $(DEVELOPMENT) ## Test the output of `make package` on minimal Debian 12 and 13 (requires root)
 	tests/packaging/bare/run.sh
 	unshare --mount --pid --fork --kill-child --mount-proc $(BIN)/python tests/packaging/bare/booted.py
 
-service-test: $(INSTALLED) ## Test the service in a container booted with systemd (requires root)
-	@{ command -v mmdebstrap && command -v systemd-nspawn; } >/dev/null || \
-	    { apt-get update && DEBIAN_FRONTEND=noninteractive apt-get install -y mmdebstrap systemd-container; } >/dev/null
+service-test: $(DEVELOPMENT) ## Test the service in a container booted with systemd (requires root)
+	@{ command -v mmdebstrap && command -v systemd-nspawn && dpkg -s build-essential libgmp-dev; } >/dev/null || \
+	    { apt-get update && DEBIAN_FRONTEND=noninteractive apt-get install -y \
+	    build-essential libgmp-dev mmdebstrap systemd-container; } >/dev/null
 	unshare --mount --pid --fork --kill-child --mount-proc $(BIN)/python tests/service/run.py
 
-lock: $(INSTALLED) ## Regenerate requirements.lock for Python 3.11 to 3.13
+lock: $(DEVELOPMENT) ## Regenerate the lock files for Python 3.11 to 3.14
 	$(PIP) install uv
-	$(BIN)/uv pip compile pyproject.toml --group dev --universal --python-version 3.11 --generate-hashes \
-	    --no-annotate --no-emit-index-url --custom-compile-command 'make lock' --upgrade --quiet -o requirements.lock
+	$(LOCK) --group dev --upgrade -o requirements-dev.lock
+	$(LOCK) --group build --constraint requirements-dev.lock --upgrade -o requirements.lock
 
 clean: ## Remove all generated files
-	rm -rf $(VENV) .venv-peers .service-test .pytest_cache .mypy_cache .ruff_cache .import_linter_cache .hypothesis .coverage dist
+	rm -rf $(VENV) .venv-* .service-test .pytest_cache .mypy_cache .ruff_cache .import_linter_cache .hypothesis .coverage dist
 	find . -name __pycache__ -type d -prune -exec rm -rf {} +
+
+# The lock files are complete, except for the dependencies that pyproject.toml overrides, so pip must not resolve any.
+# pip compiles bytecode on one CPU, which takes longer than the installation. Compiling only pays off for modules that
+# are imported, so the recipe imports them, with bytecode caching on even if the environment disables it.
+INSTALL_LOCKED := $(PIP) install --require-hashes --no-deps --no-compile -r
+PRECOMPILE := PYTHONDONTWRITEBYTECODE= $(BIN)/python
 
 $(INSTALLED): requirements.lock pyproject.toml .ci/prepare
 	@python=$$(.ci/prepare); \
 	$(BIN)/python -c 'import pip' 2>/dev/null || "$$python" -m venv --clear $(VENV)
-	@echo "Installing the packages from requirements.lock into $(VENV) (about a minute the first time) ..."
-	@$(PIP) install --require-hashes -r requirements.lock
-	@$(PIP) install --no-deps --no-build-isolation --editable .
+	@echo "Installing the packages from requirements.lock into $(VENV) ..."
+	@$(INSTALL_LOCKED) requirements.lock
+	@PYTHONDONTWRITEBYTECODE= $(PIP) install --no-deps --no-build-isolation --editable .
 	@# libp2p depends on trio-typing, whose outdated stubs would shadow trio's own type annotations.
 	@rm -rf $(VENV)/lib/python3*/site-packages/trio-stubs
-	@# Precompile in case the environment disables bytecode caching: compiling takes a third of a command's startup.
-	@$(BIN)/python -m compileall -q daemon protocols
+	@$(PRECOMPILE) -m compileall -q daemon protocols & $(PRECOMPILE) -c 'import coterie.app.app, rich.console'; wait $$!
+	@touch $@
+
+$(DEVELOPMENT): $(INSTALLED) requirements-dev.lock
+	@echo "Installing the development tools from requirements-dev.lock ..."
+	@$(INSTALL_LOCKED) requirements-dev.lock
+	@$(PRECOMPILE) -m compileall -q -j 0 $(VENV)/lib
 	@touch $@

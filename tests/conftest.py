@@ -9,6 +9,7 @@ from pathlib import Path
 import pytest
 from hypothesis import HealthCheck, settings
 
+import coterie.network  # noqa: F401 - must be imported before libp2p, parts of which it replaces
 from support.browser import Browser, get_browser
 from support.tools import require_tool
 

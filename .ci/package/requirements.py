@@ -2,7 +2,7 @@
 
 import re
 import sys
-from collections.abc import Iterator
+from collections.abc import Container, Iterator
 from importlib import metadata
 from pathlib import Path
 
@@ -10,21 +10,15 @@ from packaging.requirements import Requirement
 from packaging.utils import canonicalize_name
 
 LOCK = Path(__file__).resolve().parents[2] / "requirements.lock"
-NEVER_IMPORTED = {
-    "grpcio",  # needed only by unused service stubs in libp2p and OpenTelemetry
-    "mypy-protobuf",
-    "types-protobuf",
-    "types-requests",
-}
 
 
-def collect_dependencies(python: str) -> set[str]:
-    """Return the transitive dependencies of coterie[mcp,notify,otel], based on the installed metadata."""
+def collect_dependencies(python: str, locked: Container[str]) -> set[str]:
+    """Return the locked dependencies of Coterie and its extras, without the build tools."""
     visited: set[tuple[str, str]] = set()
     pending = [("coterie", "mcp"), ("coterie", "notify"), ("coterie", "otel")]
     while pending:
         name, extra = pending.pop()
-        if (name, extra) in visited or name in NEVER_IMPORTED:
+        if (name, extra) in visited or (name != "coterie" and name not in locked):
             continue
         visited.add((name, extra))
         for text in metadata.requires(name) or ():
@@ -50,4 +44,4 @@ def _matches_marker(requirement: Requirement, python: str, extra: str = "") -> b
 
 if __name__ == "__main__":
     blocks = dict(read_lock_entries(sys.argv[1]))
-    sys.stdout.write("\n".join(blocks[name] for name in sorted(collect_dependencies(sys.argv[1]))) + "\n")
+    sys.stdout.write("\n".join(blocks[name] for name in sorted(collect_dependencies(sys.argv[1], blocks))) + "\n")

@@ -17,6 +17,9 @@ from pathlib import Path
 from statistics import median
 from typing import Any, Final
 
+import coterie.network  # noqa: F401 - must be imported before libp2p, parts of which it replaces
+
+# isort: split
 import psutil
 import trio
 from libp2p.peer.id import ID

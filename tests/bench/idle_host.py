@@ -8,6 +8,9 @@ Connects to the addresses, prints its own address, and idles until standard inpu
 import sys
 from typing import Any, cast
 
+import coterie.network  # noqa: F401 - must be imported before libp2p, parts of which it replaces
+
+# isort: split
 import trio
 from libp2p import new_host
 from libp2p.crypto.ed25519 import create_new_key_pair

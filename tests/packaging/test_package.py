@@ -27,7 +27,7 @@ def requirements() -> list[str]:
 
 def test_package_has_hashed_runtime_requirements_and_no_dev_tools(requirements: list[str]) -> None:
     names = {line.partition("==")[0] for line in requirements}
-    assert {"click", "fastecdsa", "libp2p", "mcp", "opentelemetry-sdk", "trio"} <= names
+    assert {"click", "libp2p", "mcp", "opentelemetry-sdk", "trio"} <= names
     assert not names & DEV_TOOLS
     assert [line for line in requirements if "--hash=sha256:" not in line] == []
 

@@ -20,7 +20,7 @@ from coterie.admin.install.unit_files import PACKAGED_UNITS_DIR
 ROOT = Path(__file__).resolve().parents[2]
 PROJECT = tomllib.loads((ROOT / "pyproject.toml").read_text(encoding="utf-8"))
 SOURCES = {"coterie": ROOT / "daemon" / "coterie", "coterie_protocols": ROOT / "protocols" / "coterie_protocols"}
-PYTHONS = ("3.11", "3.12", "3.13")
+PYTHONS = ("3.11", "3.12", "3.13", "3.14")
 PROVIDED_BY = {
     "starlette": "fastapi",
     "pydantic-core": "pydantic",
@@ -76,7 +76,7 @@ def test_wheel_has_one_command_and_its_license(wheel: zipfile.ZipFile) -> None:
     (metadata_file,) = (name for name in wheel.namelist() if name.endswith(".dist-info/METADATA"))
     text = wheel.read(metadata_file).decode()
     assert "License-Expression: Apache-2.0" in text
-    assert "Requires-Python: <3.14,>=3.11" in text
+    assert "Requires-Python: <3.15,>=3.11" in text
 
 
 def _find_imports(source: Path) -> set[str]:
@@ -110,8 +110,9 @@ def test_every_import_is_a_declared_dependency_and_every_dependency_is_imported(
     assert extras & needed
 
 
-def test_lock_file_has_hashes_and_no_urls() -> None:
-    text = (ROOT / "requirements.lock").read_text(encoding="utf-8")
+@pytest.mark.parametrize("name", ["requirements.lock", "requirements-dev.lock"])
+def test_lock_file_has_hashes_and_no_urls(name: str) -> None:
+    text = (ROOT / name).read_text(encoding="utf-8")
     assert "://" not in text
     assert not [line for line in text.splitlines() if line.startswith("-")]
     blocks = [block for block in text.replace("\\\n", " ").splitlines() if block and not block.startswith("#")]
@@ -119,10 +120,10 @@ def test_lock_file_has_hashes_and_no_urls() -> None:
     assert [block for block in blocks if "--hash=sha256:" not in block] == []
 
 
-def _read_locked_versions(python: str) -> dict[str, str]:
+def _read_locked_versions(name: str, python: str) -> dict[str, str]:
     environment = {"python_version": python, "python_full_version": f"{python}.0", "extra": ""}
     locked: dict[str, str] = {}
-    for line in (ROOT / "requirements.lock").read_text(encoding="utf-8").splitlines():
+    for line in (ROOT / name).read_text(encoding="utf-8").splitlines():
         if "==" in line and line[0].isalnum():
             requirement = Requirement(line.rstrip("\\ "))
             if requirement.marker is None or requirement.marker.evaluate(environment):
@@ -133,7 +134,18 @@ def _read_locked_versions(python: str) -> dict[str, str]:
 
 @pytest.mark.parametrize("python", PYTHONS)
 def test_lock_file_satisfies_the_declared_requirements(python: str) -> None:
-    locked = _read_locked_versions(python)
-    for text in (*PROJECT["project"]["dependencies"], *PROJECT["dependency-groups"]["dev"]):
-        requirement = Requirement(text)
-        assert locked[canonicalize_name(requirement.name)] in requirement.specifier, text
+    groups = PROJECT["dependency-groups"]
+    product = [*PROJECT["project"]["dependencies"], *groups["build"]]
+    development = [text for text in groups["dev"] if isinstance(text, str)]
+    for name, texts in (("requirements.lock", product), ("requirements-dev.lock", development)):
+        locked = _read_locked_versions(name, python)
+        for requirement in map(Requirement, texts):
+            if requirement.marker is None or requirement.marker.evaluate({"python_version": python}):
+                assert locked[canonicalize_name(requirement.name)] in requirement.specifier, requirement
+
+
+@pytest.mark.parametrize("python", PYTHONS)
+def test_product_is_tested_with_the_versions_that_it_installs(python: str) -> None:
+    product = _read_locked_versions("requirements.lock", python)
+    assert product.items() <= _read_locked_versions("requirements-dev.lock", python).items()
+    assert not product.keys() & {"coincurve", "fastecdsa", "mypy", "pytest"}

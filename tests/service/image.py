@@ -26,6 +26,15 @@ echo desk >/etc/hostname
 echo 127.0.1.1 desk >>/etc/hosts
 """
 QUIET = "COTERIE_PUBLIC_NETWORK=false COTERIE_LOCAL_DISCOVERY=false COTERIE_PORT_MAPPING=false"
+UNLOCKED_DEPENDENCIES = (
+    "coincurve==21.0.0",
+    "fastecdsa==2.3.2",
+    "grpcio",
+    "mypy-protobuf<6",
+    "types-protobuf",
+    "types-requests",
+)
+"""The dependencies of libp2p that the lock file omits. pipx installs them anyway."""
 WHEELS = "srv/wheels"
 
 
@@ -79,3 +88,4 @@ def _build_wheels(folder: Path, python: str) -> None:
     pip = [sys.executable, "-m", "pip", "--disable-pip-version-check", "wheel", "--quiet"]
     subprocess.run([*pip, "--no-deps", "--ignore-requires-python", "-w", folder, "-r", names], check=True)
     subprocess.run([*pip, "--no-deps", "-w", folder, "pip", "setuptools", "wheel"], check=True)  # pipx upgrades these
+    subprocess.run([*pip, "--no-deps", "-w", folder, *UNLOCKED_DEPENDENCIES], check=True)

@@ -17,6 +17,9 @@ from typing import Any, Final, cast
 if __name__ == "__main__":
     sys.path.insert(0, str(Path(__file__).resolve().parent.parent))
 
+import coterie.network  # noqa: F401 - must be imported before libp2p, parts of which it replaces
+
+# isort: split
 import trio
 from libp2p.peer.id import ID
 from libp2p.pubsub.pb import rpc_pb2

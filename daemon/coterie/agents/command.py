@@ -10,6 +10,7 @@ import click
 
 from coterie.cli.render.output import print_message
 from coterie.p2p.commands import resolve_socket
+from coterie.system.installation import format_install_command
 from coterie_protocols.errors import UserError
 
 MCP_MODULES: Final = ("mcp", "mcp_types")
@@ -48,7 +49,7 @@ def mcp(
     """Let an agent run workflows and read their results.
 
     The agent starts this command and communicates with it over standard input and output, using the Model Context
-    Protocol. Requires the `coterie[mcp]` extra.
+    Protocol. Requires the Python package `mcp`.
     """
     if token_file and port is None:
         raise UserError("--token-file requires --http", "add --http PORT, or omit --token-file")
@@ -59,7 +60,7 @@ def mcp(
             raise
         raise UserError(
             f"the Model Context Protocol library is not installed: {error}",
-            "install it in this command's environment: pip install 'coterie[mcp]'",
+            f"install it: {format_install_command('mcp')}",
         ) from None
 
     if socket_path := resolve_socket(socket):

@@ -12,6 +12,7 @@ import click
 from coterie.cli.render.output import print_error
 from coterie.cli.render.terminal_text import install_encoding_fallback
 from coterie.cli.root_group import RootGroup
+from coterie.system.installation import require_linux
 from coterie_protocols.errors import UserError
 
 EXIT_INTERRUPTED = 130
@@ -169,10 +170,15 @@ def main(arguments: Sequence[str] | None = None) -> NoReturn:
     for stream in (sys.stdout, sys.stderr):
         install_encoding_fallback(stream)
     arguments = sys.argv[1:] if arguments is None else arguments
-    code = run_command(lambda: coterie.main(list(arguments), "coterie", standalone_mode=False), "--json" in arguments)
+    code = run_command(lambda: _dispatch(arguments), "--json" in arguments)
     code = _flush() or code
     gc.freeze()  # skips the full collection at interpreter exit
     sys.exit(code)
+
+
+def _dispatch(arguments: Sequence[str]) -> object:
+    require_linux()
+    return coterie.main(list(arguments), "coterie", standalone_mode=False)
 
 
 def run_command(command: Callable[[], object], as_json: bool) -> int:

@@ -3,3 +3,7 @@
 Only this package imports libp2p. It delivers messages without interpreting them. See docs/architecture.md for its
 components.
 """
+
+from coterie.network.replacements import install_replacements
+
+install_replacements()

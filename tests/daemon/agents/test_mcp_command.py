@@ -20,7 +20,7 @@ def test_names_the_extra_when_the_library_is_missing(
     result = run_command(capsys, "mcp")
     assert result.code == 2
     assert "the Model Context Protocol library is not installed" in result.err
-    assert "pip install 'coterie[mcp]'" in result.err
+    assert "-m pip install mcp" in result.err
 
 
 def test_other_commands_do_not_load_the_library():

@@ -177,4 +177,4 @@ def test_missing_packages_produce_an_install_hint(monkeypatch: pytest.MonkeyPatc
     monkeypatch.setattr(builtins, "__import__", without)
     with pytest.raises(TracingNotInstalled) as missing:
         open_tracing("http://127.0.0.1:4318", RESOURCE)
-    assert "pip install 'coterie[otel]'" in missing.value.hint
+    assert "-m pip install opentelemetry-sdk" in missing.value.hint

@@ -9,7 +9,6 @@ import pytest
 from coterie.sandbox.processes import tracking
 from coterie.sandbox.processes.connection import start_interpreter
 from coterie.sandbox.processes.tracking import find_process_origin
-from coterie_protocols.errors import UserError
 
 DAEMON, SHELL, CLIENT, SUPERVISOR = 10, 20, 30, 40
 RELEASED = "import sys; sys.path.insert(0, sys.argv[1]); from coterie.supervision.foreman import main; main()"
@@ -88,10 +87,3 @@ def test_hidden_ancestor_of_the_same_user_is_a_supervisor(
     parents[CLIENT] = SUPERVISOR
     hide(monkeypatch)
     assert find_process_origin(CLIENT) == "job"
-
-
-def test_reports_a_python_without_pidfd_open(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.delattr("os.pidfd_open")
-    with pytest.raises(UserError, match=r"built without os\.pidfd_open") as caught:
-        start_interpreter("supervisor", "test-old-python")
-    assert "conda" in caught.value.hint

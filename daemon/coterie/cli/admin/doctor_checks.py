@@ -37,7 +37,7 @@ IMPORT_TIMEOUT_S = 60.0
 LIBP2P_IMPORT_SCRIPT = """
 from coterie.app.name_servers import patch_dns_resolver
 patch_dns_resolver()
-import libp2p, fastecdsa.curve
+import coterie.network, libp2p
 """
 
 RESOLV_CONF: Final = Path("/etc/resolv.conf")
@@ -160,7 +160,7 @@ def _check_libp2p() -> Check:
         )
     if process.returncode:
         last_line = (process.stderr.strip().splitlines() or ["the import failed with no output"])[-1]
-        return Check("libp2p", "fail", last_line, "reinstall: pip install --force-reinstall coterie")
+        return Check("libp2p", "fail", last_line, "reinstall Coterie; in a source checkout: make clean install")
     return Check("libp2p", "ok", f"{version('libp2p')}, Python {sys.version.split()[0]}")
 
 

@@ -9,6 +9,7 @@ import click
 
 from coterie.cli.options import config_option, daemon_options, data_dir_option, get_client
 from coterie.cli.render.output import print_json, print_message
+from coterie.sandbox.processes.process_calls import open_pidfd
 from coterie_protocols.errors import TryLater
 
 STOP_TIMEOUT_S = 20.0
@@ -74,7 +75,7 @@ def down(socket: Path | None, as_json: bool) -> None:
 
 def _wait_for_exit(pid: int) -> None:
     try:
-        process = os.pidfd_open(pid)
+        process = open_pidfd(pid)
     except ProcessLookupError:
         return
     try:

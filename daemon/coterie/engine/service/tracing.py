@@ -12,6 +12,7 @@ from typing import TYPE_CHECKING, Any, Final
 from coterie.engine.executor.state import ExecutionState
 from coterie.engine.journal.port import ExecutionChange, JournalNote, StepRow
 from coterie.engine.model import RUN_ENDED, STEP_ENDED
+from coterie.system.installation import format_install_command
 from coterie_protocols.errors import UserError
 
 if TYPE_CHECKING:
@@ -190,7 +191,8 @@ def open_tracing(endpoint: str, resource: Mapping[str, str]) -> ExecutionTracer:
     except ImportError as error:
         raise TracingNotInstalled(
             f"otel_endpoint is set, but the OpenTelemetry packages cannot be imported: {error}",
-            "pip install 'coterie[otel]', or leave otel_endpoint empty",
+            "leave otel_endpoint empty, or install them: "
+            + format_install_command("opentelemetry-sdk", "opentelemetry-exporter-otlp-proto-http"),
         ) from None
     exporter = OTLPSpanExporter(endpoint=f"{endpoint}{TRACES_PATH}", timeout=EXPORT_TIMEOUT_S)
     processor: Any = BatchSpanProcessor(exporter, export_timeout_millis=EXPORT_TIMEOUT_MS)

@@ -10,11 +10,12 @@ from urllib.parse import urlsplit
 
 from coterie.formats.secret_url import is_http, is_secret_reference, is_url, read_secret, redact_url
 from coterie.monitoring.notifications.result_changes import MATCH_ALL, NotificationFilter
+from coterie.system.installation import format_install_command
 from coterie_protocols.errors import UserError
 
 LIBRARY: Final = "apprise"
 NO_LIBRARY_MESSAGE: Final = "this target requires the Apprise library, which is not installed"
-INSTALL_HINT: Final = "install it in the daemon's environment: pip install 'coterie[notify]'"
+INSTALL_HINT: Final = f"install it: {format_install_command(LIBRARY)}"
 FINGERPRINT_CHARS: Final = 12
 CHAT_HOSTS: Final = ("chat.googleapis.com", "discord.com", "discordapp.com", "hooks.slack.com")
 """Chat services whose URLs are https:// but that need their own message format instead of the webhook payload."""

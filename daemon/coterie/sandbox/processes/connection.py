@@ -16,10 +16,10 @@ from typing import Any, Final
 import anyio
 
 from coterie.sandbox.processes.event_loop import move_on_after, wait_readable
+from coterie.sandbox.processes.process_calls import open_memfd, open_pidfd, spawn_session
 from coterie.sandbox.processes.process_table import TRACKING_VARIABLE
 from coterie.sandbox.processes.supervisor import ENGINE_FD, MESSAGE_BYTES_MAX
 from coterie.sandbox.processes.tracking import JOB_MARK, SUPERVISOR_VARIABLE, kill_tracked
-from coterie_protocols.errors import UserError
 
 CLOSE_S_MAX: Final = 8.0
 _SOURCE_ROOT: Final = str(Path(__file__).parents[3])
@@ -92,7 +92,7 @@ class SupervisorSocket:
 
 def create_memfd(data: bytes) -> int:
     """Return a memfd that contains `data`, positioned at the start."""
-    descriptor = os.memfd_create("coterie", os.MFD_CLOEXEC)
+    descriptor = open_memfd()
     with open(descriptor, "wb", closefd=False) as file:
         file.write(data)
     os.lseek(descriptor, 0, os.SEEK_SET)
@@ -102,20 +102,12 @@ def create_memfd(data: bytes) -> int:
 def start_interpreter(module: str, name: str, niceness: int = 0) -> tuple[int, SupervisorSocket]:
     """Run `main` from a module of this package in a bare interpreter. Return its PID and a socket connected to it.
 
-    `niceness` is the nice(2) increment for the interpreter and its descendants. Raise UserError if this Python lacks
-    the required system calls.
+    `niceness` is the nice(2) increment for the interpreter and its descendants.
     """
-    if not hasattr(os, "pidfd_open") or not hasattr(os, "memfd_create"):
-        raise UserError(
-            f"{sys.executable} cannot supervise commands: it was built without os.pidfd_open or os.memfd_create",
-            "conda's Python builds lack these functions; install Coterie with your distribution's Python or one "
-            "from pyenv",
-        )
     local_socket, remote_socket = socket.socketpair(socket.AF_UNIX, socket.SOCK_SEQPACKET)
     mark = [JOB_MARK] if module == "fork_server" else []
     with remote_socket:
-        pid = os.posix_spawn(
-            sys.executable,
+        pid = spawn_session(
             [sys.executable, "-I", "-S", "-c", _BOOTSTRAP_CODE.format(module=module), _SOURCE_ROOT, *mark],
             {SUPERVISOR_VARIABLE: name},
             file_actions=[
@@ -123,7 +115,6 @@ def start_interpreter(module: str, name: str, niceness: int = 0) -> tuple[int, S
                 (os.POSIX_SPAWN_OPEN, 1, "/dev/null", os.O_WRONLY, 0),
                 (os.POSIX_SPAWN_DUP2, remote_socket.fileno(), ENGINE_FD),
             ],
-            setsid=True,
         )
     if niceness:
         os.setpriority(os.PRIO_PROCESS, pid, os.getpriority(os.PRIO_PROCESS, 0) + niceness)  # the kernel caps it at 19
@@ -133,7 +124,7 @@ def start_interpreter(module: str, name: str, niceness: int = 0) -> tuple[int, S
 async def stop_interpreter(pid: int, control: SupervisorSocket) -> None:
     """Disconnect from a supervisor or fork server, and wait for it to kill its remaining processes and exit."""
     control.sock.close()
-    descriptor = os.pidfd_open(pid)
+    descriptor = open_pidfd(pid)
     try:
         with move_on_after(CLOSE_S_MAX, shield=True) as timeout:
             await wait_readable(descriptor)

@@ -7,7 +7,7 @@ import marshal
 import os
 import sys
 
-from coterie.sandbox.processes.system_calls import DESCRIPTOR_MAX
+from coterie.sandbox.processes.system_calls import close_descriptors
 
 NAME_SERVER = "10.0.2.3"
 """The address at which slirp4netns forwards DNS queries to the host's resolver, even a loopback resolver."""
@@ -64,8 +64,8 @@ def build_resolv_conf(text: str) -> str:
 def _run_network_helper(channel: int, program: str, shown: list[str], hidden: list[str]) -> None:
     """Run the network helper in the forked child until the supervisor exits. Never returns."""
     try:
-        os.closerange(_FIRST_NONSTANDARD_FD, channel)
-        os.closerange(channel + 1, DESCRIPTOR_MAX)
+        close_descriptors(_FIRST_NONSTANDARD_FD, channel - 1)
+        close_descriptors(channel + 1)
         from coterie.sandbox.processes.network_helper import serve  # lazy: its imports slow down forks
 
         serve(channel, program, shown, hidden)

@@ -9,6 +9,7 @@ import fcntl
 import os
 
 from coterie.sandbox.processes.namespaces import build_shm_options
+from coterie.sandbox.processes.process_calls import open_memfd
 from coterie.sandbox.processes.process_table import list_writable_paths, stat_open_files
 from coterie.sandbox.processes.system_calls import (
     CLONE_NEWIPC,
@@ -60,7 +61,7 @@ class SharedMemory:
     def __init__(self, host_identity: tuple[int, str]) -> None:
         shm_device, ipc_namespace = get_shm_identity()
         self._is_private = shm_device != host_identity[0] and ipc_namespace != host_identity[1]
-        file = os.memfd_create("coterie", os.MFD_CLOEXEC)
+        file = open_memfd()
         self._anonymous_device = os.fstat(file).st_dev  # the device of all shared memory outside /dev/shm
         os.close(file)
         self._devices = {self._anonymous_device, shm_device}

@@ -40,6 +40,7 @@ import time
 
 from coterie.sandbox.processes.limits import POLL_INTERVAL_S, LimitEnforcer
 from coterie.sandbox.processes.private_network import PrivateNetwork
+from coterie.sandbox.processes.process_calls import spawn_session
 from coterie.sandbox.processes.process_table import (
     READ_BYTES,
     UNKNOWN,
@@ -52,7 +53,7 @@ from coterie.sandbox.processes.process_table import (
     read_tracked_command,
     try_signal,
 )
-from coterie.sandbox.processes.system_calls import DESCRIPTOR_MAX, become_subreaper, open_sigchld_fd
+from coterie.sandbox.processes.system_calls import become_subreaper, close_descriptors, open_sigchld_fd
 
 MESSAGE_BYTES_MAX = 64 * 1024
 DESCRIPTORS_MAX = 5
@@ -72,7 +73,7 @@ _RESET_SIGNALS = sorted(signal.valid_signals() - {signal.SIGKILL, signal.SIGSTOP
 def main() -> None:
     """Serve one engine until it disconnects."""
     os.set_inheritable(ENGINE_FD, False)
-    os.closerange(ENGINE_FD + 1, DESCRIPTOR_MAX)  # descriptors leaked by the host program
+    close_descriptors(ENGINE_FD + 1)  # descriptors leaked by the host program
     prepare_supervision()
     Supervisor(socket.socket(fileno=ENGINE_FD)).serve()
 
@@ -185,9 +186,7 @@ class Supervisor:
             self._reply(("failed", id_, text))
             return
         try:
-            pid = os.posix_spawn(
-                argv[0], argv, env, file_actions=actions, setsid=True, setsigmask=[], setsigdef=_RESET_SIGNALS
-            )
+            pid = spawn_session(argv, env, actions, _RESET_SIGNALS)
         except (OSError, ValueError) as error:  # ValueError: a NUL in a string, or `=` in a variable name
             too_long = isinstance(error, OSError) and error.errno == errno.E2BIG
             self._reply(("failed", id_, _explain_e2big(argv, env) if too_long else str(error)))

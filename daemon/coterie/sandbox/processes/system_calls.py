@@ -9,7 +9,7 @@ DESCRIPTOR_MAX = 2**31 - 1
 LIBC = ctypes.CDLL(None, use_errno=True)
 
 # System call numbers from 424 up are the same on all architectures; see asm-generic/unistd.h.
-_OPEN_TREE, _MOVE_MOUNT, _MOUNT_SETATTR = 428, 429, 442
+_OPEN_TREE, _MOVE_MOUNT, _CLOSE_RANGE, _MOUNT_SETATTR = 428, 429, 436, 442
 LANDLOCK_CREATE_RULESET, LANDLOCK_ADD_RULE, LANDLOCK_RESTRICT_SELF = 444, 445, 446
 
 CLONE_NEWNS, CLONE_NEWUTS, CLONE_NEWIPC = 0x00020000, 0x04000000, 0x08000000
@@ -26,7 +26,8 @@ _CAPABILITIES = 64
 _SIGSET_BYTES = 128
 
 
-def _check_result(result: int, context: str) -> int:
+def check_result(result: int, context: str) -> int:
+    """Return the result of a C function, or raise OSError if it is negative."""
     if result < 0:
         number = ctypes.get_errno()
         raise OSError(number, os.strerror(number), context)
@@ -35,18 +36,29 @@ def _check_result(result: int, context: str) -> int:
 
 def syscall(number: int, context: str, *arguments: object) -> int:
     """Make a system call by number. `context` becomes the `filename` of any OSError."""
-    return _check_result(LIBC.syscall(ctypes.c_long(number), *arguments), context)
+    return check_result(LIBC.syscall(ctypes.c_long(number), *arguments), context)
+
+
+def close_descriptors(first: int, last: int = DESCRIPTOR_MAX) -> None:
+    """Close all descriptors from `first` to `last`, inclusive. See close_range(2).
+
+    `os.closerange` is no substitute: where Python or the kernel lacks that call, it tries every number in the range.
+    """
+    if first <= last and LIBC.syscall(ctypes.c_long(_CLOSE_RANGE), first, last, 0) < 0:
+        for number in map(int, os.listdir("/proc/self/fd")):
+            if first <= number <= last:
+                os.closerange(number, number + 1)
 
 
 def unshare(flags: int) -> None:
     """Move this process into new namespaces. See unshare(2)."""
-    _check_result(LIBC.unshare(flags), "unshare")
+    check_result(LIBC.unshare(flags), "unshare")
 
 
 def mount(kind: str, target: str, flags: int, options: str = "") -> None:
     """Mount a file system or, if `kind` is empty, change the flags of an existing mount. See mount(2)."""
     source = kind.encode() or None
-    _check_result(LIBC.mount(source, target.encode(), source, ctypes.c_ulong(flags), options.encode() or None), target)
+    check_result(LIBC.mount(source, target.encode(), source, ctypes.c_ulong(flags), options.encode() or None), target)
 
 
 def clone_tree(path: str) -> int:
@@ -71,7 +83,7 @@ def make_read_only(target: str | int, recursive: bool = True) -> None:
 
 def detach_mount(path: str) -> None:
     """Lazily unmount `path`: the mount is released when it is no longer in use. See umount2(2)."""
-    _check_result(LIBC.umount2(os.fsencode(path), _MNT_DETACH | _UMOUNT_NOFOLLOW), path)
+    check_result(LIBC.umount2(os.fsencode(path), _MNT_DETACH | _UMOUNT_NOFOLLOW), path)
 
 
 def remove_segment(id_: int) -> None:
@@ -81,12 +93,12 @@ def remove_segment(id_: int) -> None:
 
 def become_subreaper() -> None:
     """Have orphaned descendants reparented to this process."""
-    _check_result(LIBC.prctl(_PR_SET_CHILD_SUBREAPER, 1, 0, 0, 0), "prctl(PR_SET_CHILD_SUBREAPER)")
+    check_result(LIBC.prctl(_PR_SET_CHILD_SUBREAPER, 1, 0, 0, 0), "prctl(PR_SET_CHILD_SUBREAPER)")
 
 
 def die_with_parent(signal: int) -> None:
     """Have the kernel send `signal` to this process when its parent exits."""
-    _check_result(LIBC.prctl(_PR_SET_PDEATHSIG, signal, 0, 0, 0), "prctl(PR_SET_PDEATHSIG)")
+    check_result(LIBC.prctl(_PR_SET_PDEATHSIG, signal, 0, 0, 0), "prctl(PR_SET_PDEATHSIG)")
 
 
 def deny_tracing() -> None:
@@ -94,12 +106,12 @@ def deny_tracing() -> None:
 
     Programs that this process starts are not affected. Afterward, root owns this process's /proc/self.
     """
-    _check_result(LIBC.prctl(_PR_SET_DUMPABLE, 0, 0, 0, 0), "prctl(PR_SET_DUMPABLE)")
+    check_result(LIBC.prctl(_PR_SET_DUMPABLE, 0, 0, 0, 0), "prctl(PR_SET_DUMPABLE)")
 
 
 def drop_privileges(retained: tuple[int, ...] = ()) -> None:
     """Permanently drop all capabilities except `retained`. Neither setuid programs nor root can regain them."""
-    _check_result(LIBC.prctl(_PR_SET_NO_NEW_PRIVS, 1, 0, 0, 0), "prctl(PR_SET_NO_NEW_PRIVS)")
+    check_result(LIBC.prctl(_PR_SET_NO_NEW_PRIVS, 1, 0, 0, 0), "prctl(PR_SET_NO_NEW_PRIVS)")
     for number in range(_CAPABILITIES):
         if number not in retained and LIBC.prctl(_PR_CAPBSET_DROP, number, 0, 0, 0) != 0:
             break  # unknown capability, or this process cannot drop any
@@ -107,7 +119,7 @@ def drop_privileges(retained: tuple[int, ...] = ()) -> None:
     halves = bits & 0xFFFFFFFF, bits >> 32
     header = (ctypes.c_uint32 * 2)(_CAPABILITY_VERSION_3, 0)
     sets = (ctypes.c_uint32 * 6)(halves[0], halves[0], 0, halves[1], halves[1], 0)  # effective, permitted, inheritable
-    _check_result(LIBC.capset(header, sets), "capset")
+    check_result(LIBC.capset(header, sets), "capset")
 
 
 def open_sigchld_fd() -> int:
@@ -115,4 +127,4 @@ def open_sigchld_fd() -> int:
     # typeshed does not declare this function for `_signal`.
     signal.pthread_sigmask(signal.SIG_BLOCK, [signal.SIGCHLD])  # type: ignore[attr-defined]
     signals = (1 << signal.SIGCHLD - 1).to_bytes(_SIGSET_BYTES, sys.byteorder)
-    return _check_result(LIBC.signalfd(-1, signals, os.O_NONBLOCK | os.O_CLOEXEC), "signalfd")
+    return check_result(LIBC.signalfd(-1, signals, os.O_NONBLOCK | os.O_CLOEXEC), "signalfd")

@@ -14,6 +14,7 @@ from typing import Final, Literal
 
 import anyio
 
+from coterie.sandbox.processes.process_calls import open_pidfd
 from coterie.sandbox.processes.process_table import TRACKING_VARIABLE, read_process_state
 
 SUPERVISOR_VARIABLE: Final = "COTERIE_SUPERVISOR_ID"
@@ -76,7 +77,7 @@ async def kill_orphans(prefix: str) -> int:
 
 async def _wait_for_exit(pid: int) -> None:
     try:
-        descriptor = os.pidfd_open(pid)
+        descriptor = open_pidfd(pid)
     except ProcessLookupError:
         return
     try:

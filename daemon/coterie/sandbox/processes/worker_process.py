@@ -7,6 +7,7 @@ from typing import Final
 
 import trio
 
+from coterie.sandbox.processes.process_calls import open_pidfd
 from coterie.sandbox.processes.process_table import read_process_state
 from coterie_protocols.errors import UserError
 
@@ -25,7 +26,7 @@ def watch(client: int, *, is_command: bool) -> "WatchedProcess":
     try:
         if worker <= INIT_PID:
             raise ProcessLookupError
-        descriptor = os.pidfd_open(worker)
+        descriptor = open_pidfd(worker)
     except OSError:
         message = "cannot watch the process that requested the task"
         raise UserError(message, "use --lease SECONDS to set how long a task may run without a heartbeat") from None

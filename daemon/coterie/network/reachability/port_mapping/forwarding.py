@@ -29,9 +29,9 @@ from coterie.network.reachability.port_mapping.gateways import (
 )
 from coterie.network.reachability.port_mapping.nat_pmp import NatPmpMapper, decode_address_response_untrusted
 from coterie.network.reachability.port_mapping.pcp import PcpMapper, decode_announcement_untrusted
-from coterie.network.reachability.port_mapping.upnp import UpnpMapper
 from coterie.network.report import MappingProtocol, MappingReport
 from coterie.network.settings import NetworkSettings
+from coterie.system.installation import format_install_command
 from coterie_protocols.errors import BadMessage
 
 log = structlog.get_logger(__name__)
@@ -46,11 +46,13 @@ def create_mappers(
 ) -> tuple[Mapper, ...]:
     """Return the mappers in the order in which to try them. `secret` must be stable across restarts."""
     timeout_s = settings.gateway_timeout_s
-    return (
-        PcpMapper(gateway.host, timeout_s, rng, secret),
-        NatPmpMapper(gateway.host, timeout_s, rng),
-        UpnpMapper(gateway.local_host, 2 * timeout_s, rng),  # Needs discovery plus four requests.
-    )
+    mappers = (PcpMapper(gateway.host, timeout_s, rng, secret), NatPmpMapper(gateway.host, timeout_s, rng))
+    try:
+        from coterie.network.reachability.port_mapping.upnp import UpnpMapper
+    except ModuleNotFoundError as error:
+        log.info("UPnP is unavailable", error=str(error), hint=format_install_command("miniupnpc"))
+        return mappers
+    return (*mappers, UpnpMapper(gateway.local_host, 2 * timeout_s, rng))  # Needs discovery plus four requests.
 
 
 @dataclass(frozen=True, slots=True)
