@@ -7,6 +7,7 @@ from coterie.api.routes.network import NetworkReporter, PeerDiscovery
 from coterie.cluster.audit_log import JobAuditLog
 from coterie.cluster.members.membership import MembershipService
 from coterie.cluster.overview.overview import OverviewQueries
+from coterie.cluster.runs.discovered import DiscoveredRuns
 from coterie.cluster.secrets.shared_service import SharedValueService
 from coterie.cluster.shared_blobs import SharedBlobs
 from coterie.cluster.tasks.tasks import TaskService
@@ -27,6 +28,7 @@ class ApiServices:
     network_reporter: NetworkReporter | None = None
     audit_log: JobAuditLog | None = None
     tasks: TaskService | None = None
+    discovered_runs: DiscoveredRuns | None = None
     dashboard: DashboardService | None = None
     overview: OverviewQueries | None = None
     notifications: NotificationsApi | None = None

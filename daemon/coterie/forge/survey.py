@@ -123,9 +123,11 @@ class Survey:
         for result in account.scanner.results.values():
             has_coterie_workflow = any(workflow.tags.route != "github" for workflow in result.workflows)
             if has_coterie_workflow and result.repository.full_name not in account.forge_states:
-                account.forge_states[result.repository.full_name] = await fetch_forge_states(
-                    account.scanner.api, result
-                )
+                try:
+                    states = await fetch_forge_states(account.scanner.api, result)
+                except RateLimited:  # only REST has the states, so they stay unknown until a later scan
+                    break
+                account.forge_states[result.repository.full_name] = states
         return bool(changed)
 
     async def _get_api(self, owner: Owner) -> GitHubApi:

@@ -213,6 +213,8 @@ class TaskDocument(TypedDict):
     priority_now: NotRequired[float | None]
     input: NotRequired[Any]
     output: NotRequired[Any]
+    parent_run: NotRequired[str]
+    signer: NotRequired[str]
     schema: Literal["coterie.task/1"]
 
 

@@ -57,7 +57,7 @@ def autoscaler(
     runner_dir: Path | None,
     since_days: int | None,
 ) -> None:
-    """Run queued GitHub jobs on this machine and submit tagged workflows to workers, until Ctrl-C.
+    """Run queued GitHub jobs on this machine and tagged workflows in the coterie, until Ctrl-C.
 
     Up to half of the runners are reserved while worker tasks are pending. See `coterie github runners` for more
     options.
@@ -72,7 +72,7 @@ def autoscaler(
 
     def count_pending() -> int:
         """Count the local jobs and tasks that compete with GitHub's queue for runners."""
-        return count_daemon_jobs(client) + int(service.scheduler.get_status()["pending_tasks"])
+        return count_daemon_jobs(client) + count_runnable_tasks(service.scheduler.get_status(), len(service.denied))
 
     def print_report(report: "AutoscalerStatus") -> None:
         tasks = service.scheduler.get_status()
@@ -90,6 +90,11 @@ def autoscaler(
             count_pending,
             RunnerCallbacks(print_runner_json if as_json else print_runner_text, print_report),
         )
+
+
+def count_runnable_tasks(tasks: dict[str, Any], denied: int) -> int:
+    """Count the pending tasks. Workflows that the policy denies count only while a worker is there to take them."""
+    return max(0, int(tasks["pending_tasks"]) - (0 if tasks["assigned_tasks"] else denied))
 
 
 def format_report(report: "AutoscalerStatus", tasks: dict[str, Any], slots: int, no_p2p: bool) -> str:

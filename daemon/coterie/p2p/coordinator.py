@@ -5,7 +5,7 @@ import warnings
 from collections import Counter
 from collections.abc import Mapping
 from pathlib import Path
-from typing import Any, Final
+from typing import Any
 
 from coterie.client.client import Client
 from coterie.p2p.clock import MerkleClock, to_encodable_str
@@ -14,6 +14,7 @@ from coterie.p2p.ledger import Ledger
 from coterie.p2p.metadata import PeerNames
 from coterie.p2p.queues import WorkflowPriorityQueue, normalize_priority
 from coterie.p2p.registry import WorkflowRegistry
+from coterie.p2p.shared_tasks import DATA_DIR_VARIABLE
 from coterie.p2p.workflows import (
     COORDINATOR_STATUSES,
     WorkflowStatus,
@@ -25,8 +26,6 @@ from coterie.p2p.workflows import (
 )
 from coterie.system.locations import get_user_data_dir
 from coterie_protocols.errors import UserError
-
-DATA_DIR_VARIABLE: Final = "P2P_DATA_DIR"
 
 
 def resolve_state_dir(directory: str | Path | None = None) -> Path:

@@ -1,9 +1,9 @@
-"""`P2PWorkflowDiscoveryService`: submit tagged workflows from an owner's repositories as worker tasks."""
+"""`P2PWorkflowDiscoveryService`: run the tagged workflows in an owner's repositories."""
 
 import os
 from collections.abc import Callable
+from concurrent.futures import ThreadPoolExecutor
 from contextlib import suppress
-from dataclasses import dataclass, field
 from typing import Any, Final
 
 import trio
@@ -12,32 +12,22 @@ from coterie.forge.api import http_client
 from coterie.forge.hosts import parse_owner
 from coterie.forge.rate_limits import RESERVED_FRACTION
 from coterie.forge.survey import Survey, SurveyedWorkflow, fetch_token_owner
+from coterie.p2p.discovered_runs import RunOutcome, start_run
+from coterie.p2p.discovered_runs import WorkflowDiscovery as WorkflowDiscovery
 from coterie.p2p.scheduler import P2PTask, P2PWorkflowScheduler
 from coterie.system.wall_clock import unix_ms
+from coterie_protocols.errors import InvalidWorkflow, UserError
 
 INTERVAL_S: Final = 300.0
 
 Stats = dict[str, Any]
 
 
-@dataclass(frozen=True, slots=True)
-class WorkflowDiscovery:
-    """A workflow that is eligible to run peer to peer. `workflow_id` changes with the file's content."""
-
-    owner: str
-    repo: str
-    workflow_id: str
-    workflow_name: str
-    workflow_path: str
-    tags: list[str]
-    created_at: float = field(default_factory=lambda: unix_ms() / 1000)
-
-
 class P2PWorkflowDiscoveryService:
     """Poller that scans the repositories of `owner` (default: the token's account) every `poll_interval` seconds.
 
-    Each workflow is submitted once to `scheduler`, whose workers execute it. Members run it automatically if the
-    `github` setting lists the owner and `allow` in the `policy` setting lists the repository.
+    Each version of a workflow is submitted once. The coterie runs it if `allow` in the daemon's `policy` setting lists
+    the repository. Otherwise it becomes a task of `scheduler`, for your workers.
     """
 
     def __init__(
@@ -49,11 +39,14 @@ class P2PWorkflowDiscoveryService:
         self.owner = owner
         self.poll_interval = poll_interval
         self.scheduler = scheduler or P2PWorkflowScheduler("discovery")
+        self.denied: frozenset[str] = frozenset()
+        """The IDs of the workflows in the latest cycle that the daemon's policy does not allow."""
+        self._invalid: dict[str, str] = {}
         self._running: tuple[trio.lowlevel.TrioToken, trio.CancelScope] | None = None
 
     def discover_workflows(self) -> list[WorkflowDiscovery]:
         """Return all eligible workflows. Raise UserError if the forge cannot be queried."""
-        return trio.run(self._scan_once, _list_discoveries)
+        return trio.run(self._scan_once)
 
     def discover_workflows_in_repo(self, owner: str, repo: str) -> list[WorkflowDiscovery]:
         """Return the eligible workflows of one repository."""
@@ -61,17 +54,31 @@ class P2PWorkflowDiscoveryService:
         return [discovery for discovery in discoveries if discovery.repo == repo]
 
     def submit_workflow_to_scheduler(self, discovery: WorkflowDiscovery) -> bool:
-        """Submit a workflow as a task. Return False if it was already submitted."""
+        """Run a workflow, or submit it as a task. Return False if it was already submitted.
+
+        Raise UserError if the workflow is allowed but cannot start.
+        """
+        with ThreadPoolExecutor(1) as thread:  # the caller may be inside an event loop
+            outcome = thread.submit(trio.run, start_run, self.scheduler.client, discovery).result()
+        return self._update_task(discovery, outcome)
+
+    def _update_task(self, discovery: WorkflowDiscovery, outcome: RunOutcome) -> bool:
+        """Submit a task unless the workflow has a run, and return whether the run or the task is new."""
+        if outcome == "started":  # the repository may have been allowed since an earlier cycle
+            self.scheduler.withdraw_task(discovery.workflow_id)
+        if outcome in ("started", "started earlier"):
+            return outcome == "started"
         name = f"{discovery.owner}/{discovery.repo}: {discovery.workflow_name}"
         task = P2PTask(discovery.workflow_id, discovery.workflow_id, name, list(discovery.tags))
         return self.scheduler.submit_task(task)
 
     def run_discovery_cycle(self) -> Stats:
-        """Poll once and return `discovered`, `submitted`, `scheduler` (its status) and `timestamp`.
+        """Poll once and return `discovered`, `submitted`, `started`, `denied`, `problem`, `scheduler` and `timestamp`.
 
-        Raise UserError if the forge cannot be queried.
+        `submitted` counts new runs and tasks, and `started` only the runs. `problem` describes the allowed workflows
+        that could not start. Raise UserError if the forge cannot be queried.
         """
-        return trio.run(self._scan_once, self._submit_discoveries)
+        return trio.run(self._submit_all, self.discover_workflows())
 
     def start(self, tell: Callable[[Stats], None] | None = None) -> None:
         """Poll until `stop` is called, passing the statistics of each cycle to `tell`.
@@ -98,14 +105,14 @@ class P2PWorkflowDiscoveryService:
         async with http_client() as http:
             return str(await fetch_token_owner(os.environ, http))
 
-    async def _scan_once(self, build_result: Callable[[Survey], Any]) -> Any:
+    async def _scan_once(self) -> list[WorkflowDiscovery]:
         async with http_client() as http:
             survey = await self._create_survey(http)
             await survey.scan()
             for account in survey.accounts:
                 if account.problem is not None:
                     raise account.problem
-            return build_result(survey)
+            return _list_discoveries(survey)
 
     async def _watch(self, on_cycle: Callable[[Stats], None]) -> None:
         scope = trio.CancelScope()
@@ -119,18 +126,43 @@ class P2PWorkflowDiscoveryService:
             while True:
                 await survey.scan()
                 problems = [account.problem.message for account in survey.accounts if account.problem]
-                on_cycle({**self._submit_discoveries(survey), "problem": "; ".join(problems)})
+                stats = await self._submit_all(_list_discoveries(survey))
+                on_cycle({**stats, "problem": "; ".join(filter(None, (*problems, stats["problem"])))})
                 await trio.sleep(self.poll_interval)
 
     async def _create_survey(self, http: Any, floor: float = 0.0) -> Survey:
         owner = parse_owner(self.owner, os.environ) if self.owner else await fetch_token_owner(os.environ, http)
         return Survey([owner], (), os.environ, http, reserved_fraction=floor)
 
-    def _submit_discoveries(self, survey: Survey) -> Stats:
-        discoveries = _list_discoveries(survey)
+    async def _submit_all(self, discoveries: list[WorkflowDiscovery]) -> Stats:
+        outcomes: dict[str, RunOutcome] = {}
+        invalid: dict[str, str] = {}
+        problems: list[str] = []
+        submitted = 0
+        for discovery in discoveries:
+            id = discovery.workflow_id
+            if id in self._invalid:  # cloning the repository again would not help
+                invalid[id] = self._invalid[id]
+                continue
+            if self.scheduler.is_task_taken(id):
+                continue
+            try:
+                outcomes[id] = await start_run(self.scheduler.client, discovery)
+            except UserError as error:
+                if error.exit_code == InvalidWorkflow.exit_code:
+                    invalid[id] = f"{id}: {error.message}"
+                else:
+                    problems.append(f"{id}: {error.message}")
+            else:
+                submitted += self._update_task(discovery, outcomes[id])
+        self._invalid = invalid
+        self.denied = frozenset(id for id, outcome in outcomes.items() if outcome == "not allowed")
         return {
             "discovered": len(discoveries),
-            "submitted": sum(map(self.submit_workflow_to_scheduler, discoveries)),
+            "submitted": submitted,
+            "started": list(outcomes.values()).count("started"),
+            "denied": len(self.denied),
+            "problem": "; ".join((*problems, *invalid.values())),
             "scheduler": self.scheduler.get_status(),
             "timestamp": unix_ms() / 1000,
         }
@@ -150,4 +182,6 @@ def _to_discovery(surveyed: SurveyedWorkflow) -> WorkflowDiscovery:
         workflow_name=workflow.tags.name or workflow.path.rpartition("/")[2],
         workflow_path=workflow.path,
         tags=list(workflow.tags.list_names()),
+        host=surveyed.account.scanner.api.host if surveyed.account.scanner else None,
+        branch=surveyed.branch,
     )

@@ -1,4 +1,4 @@
-"""`coterie github p2p-discover`: compatibility commands that submit tagged workflows as worker tasks."""
+"""`coterie github p2p-discover`: compatibility commands that run tagged workflows or hand them to workers."""
 
 import os
 from pathlib import Path
@@ -26,10 +26,10 @@ socket_option = click.option(
 
 @click.group("p2p-discover", cls=CommandGroup)
 def p2p_discover() -> None:
-    """Submit the tagged workflows in an owner's repositories to workers.
+    """Run the tagged workflows in an owner's repositories.
 
-    Each workflow becomes a task once; claim it with `coterie p2p-workflow next`. To list workflows without submitting
-    them, use `coterie github discover`. To have members run them automatically, use the `github` setting.
+    Each version of a workflow runs once, if `allow` in the daemon's policy lists its repository. Other workflows
+    become tasks; claim them with `coterie p2p-workflow next`. To only list workflows, use `coterie github discover`.
     """
 
 
@@ -80,4 +80,11 @@ def _print_stats(stats: dict[str, Any], as_json: bool) -> None:
     if stats.get("problem"):
         print_message(stats["problem"])
     summary = f"{format_count(stats['discovered'], 'workflow')} found, {stats['submitted']} new"
+    if stats["started"]:
+        summary += f", {format_count(stats['started'], 'run')} started"
     print_message(f"{summary}; tasks: {scheduler['pending_tasks']} pending, {scheduler['assigned_tasks']} assigned")
+    if stats["denied"]:
+        print_message(
+            f"{format_count(stats['denied'], 'workflow')} left to your workers; "
+            "to run them in the coterie, list their repositories under `allow` in the `policy` setting"
+        )

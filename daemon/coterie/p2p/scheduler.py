@@ -8,6 +8,7 @@ from pathlib import Path
 from typing import Any, Final
 from urllib.parse import quote
 
+from coterie.client.calls.connection import RequestRejected
 from coterie.client.client import Client
 from coterie.p2p.clock import MerkleClock, to_encodable_str
 from coterie.p2p.ledger import Ledger
@@ -88,9 +89,8 @@ class P2PWorkflowScheduler:
         self.peer_id = to_encodable_str(peer_id)
         self.merkle_clock = MerkleClock(self.peer_id, ledger=Ledger.open_in(self.peer_id, data_dir, "tasks"))
         self.known_peers: dict[str, dict[str, Any]] = {}
-        self._tasks = CombinedTasks(
-            self.merkle_clock, MetadataStore(self.merkle_clock), Client(socket).calls, for_parent
-        )
+        self.client = Client(socket).calls
+        self._tasks = CombinedTasks(self.merkle_clock, MetadataStore(self.merkle_clock), self.client, for_parent)
         for peer in bootstrap_peers or ():
             self.known_peers[str(peer)] = {"clock": None, "last_seen": unix_ms() / 1000}
 
@@ -103,7 +103,12 @@ class P2PWorkflowScheduler:
         name, priority = str(task.name or task.task_id), urgency_to_priority(task.priority)
         # Workers of earlier releases reject unknown fields.
         fields = {key: value for key, value in task.to_dict().items() if key != "assigned_peer"}
-        self._tasks.submit(name, fields, [TAG], priority, _build_task_key(task.task_id))
+        try:
+            self._tasks.submit(name, fields, [TAG], priority, _build_task_key(task.task_id))
+        except RequestRejected as error:
+            if error.code != "task-key-taken":  # a job cannot find the tasks of other runs
+                raise
+            return False
         return True
 
     def get_next_task(self) -> P2PTask | None:
@@ -115,6 +120,16 @@ class P2PWorkflowScheduler:
         """Complete a task. Return False if this worker does not hold it."""
         match = self._tasks.find(_build_task_key(task_id), TAG)
         return match is not None and match[1].is_held_locally and match[0].finish(match[1].id, True)
+
+    def is_task_taken(self, task_id: str) -> bool:
+        """Return whether a worker holds the task or has completed it."""
+        match = self._tasks.find(_build_task_key(task_id), TAG)
+        return match is not None and match[1].status in ("held", "success")
+
+    def withdraw_task(self, task_id: str) -> bool:
+        """Cancel a pending task. Return False if there is none with this ID."""
+        match = self._tasks.find(_build_task_key(task_id), TAG)
+        return match is not None and match[1].status == "waiting" and match[0].cancel(match[1].id, "withdrawn")
 
     @property
     def pending_tasks(self) -> dict[str, P2PTask]:

@@ -1,21 +1,25 @@
 """Worker tasks of a daemon's coterie, and a combined view that includes the program-local ones."""
 
 import json
+import os
+import warnings
 from collections.abc import Iterable, Mapping
 from datetime import datetime
 from typing import Any, Final
 
 from coterie.cli.workflow.targets import HTTP_NOT_FOUND
 from coterie.client.calls.client import Client, DaemonNotRunning
-from coterie.client.calls.connection import RequestRejected
+from coterie.client.calls.connection import RequestRejected, build_no_job_access_error
 from coterie.formats.documents import TaskDocument
 from coterie.p2p.clock import MerkleClock, to_canonical_json, to_encodable_str
 from coterie.p2p.local_tasks import LocalTasks
 from coterie.p2p.metadata import MetadataStore
 from coterie.p2p.tasks import TaskStore, WorkerTask, WorkerTaskState
+from coterie.system.locations import JOB_SOCKET_VARIABLE
 from coterie_protocols.clock.op_limits import truncate_reason
 from coterie_protocols.errors import NotFound, TryLater
 
+DATA_DIR_VARIABLE: Final = "P2P_DATA_DIR"
 LISTED_MAX: Final = 1000
 NAME_CHARS_MAX: Final = 256
 CLAIMED_ATTEMPT_KEY: Final = "taken"
@@ -161,12 +165,23 @@ class CombinedTasks:
         self, clock: MerkleClock, memory: MetadataStore, client: Client | None, for_parent: bool = False
     ) -> None:
         self._local = LocalTasks(clock.ledger)
+        self._for_parent = for_parent
         self._client = client
         self._shared = SharedTasks(client, memory, clock.peer_id, for_parent) if client else None
 
     def submit(self, name: str, input: Mapping[str, Any], tags: Iterable[str], priority: float, key: str = "") -> str:
         """Add a task and return its ID."""
-        return self._get_stores()[-1].submit(name, input, tags, priority, key)
+        store = self._get_stores()[-1]
+        if store is self._local and self._client is not None and JOB_SOCKET_VARIABLE in os.environ:
+            self._report_job_without_access()
+        return store.submit(name, input, tags, priority, key)
+
+    def _report_job_without_access(self) -> None:
+        """Fail a command, or warn a program, whose task would be deleted with the job's files."""
+        error = build_no_job_access_error()
+        if self._for_parent and not os.environ.get(DATA_DIR_VARIABLE):
+            raise error
+        warnings.warn(f"the task is kept only in this job; {error.message}", stacklevel=4)
 
     def claim_next(self, tag: str) -> WorkerTask | None:
         """Claim and return the most urgent task with this tag, or None if there is none."""

@@ -6,13 +6,17 @@ STATE_DIRECTORY and RUNTIME_DIRECTORY. The other paths follow https://specificat
 
 import os
 import re
-from collections.abc import Iterator, Mapping
+from collections.abc import Generator, Iterator, Mapping
+from contextlib import contextmanager
 from pathlib import Path
 
 ENVIRONMENT_PREFIX = "COTERIE_"
 CONFIG_VARIABLE = "COTERIE_CONFIG"
 SYSTEM_CONFIG = Path("/etc/coterie/coterie.yaml")
 SOCKET_NAME = "control.sock"
+JOB_SOCKET_VARIABLE = "COTERIE_JOB_SOCKET"
+"""The path at which a job can submit worker tasks. Every job has the variable, even if the socket does not exist."""
+JOB_TOKEN_VARIABLE = "COTERIE_JOB_TOKEN"
 SOCKET_PATH_BYTES_MAX = 107  # sun_path holds 108 bytes, including the terminating NUL
 NO_HOME = Path("/nonexistent")  # the home of `nobody` in /etc/passwd
 _SOCKET_SETTING = re.compile(
@@ -63,15 +67,28 @@ def get_user_socket(environ: Mapping[str, str] = os.environ) -> Path:
 def list_client_sockets(explicit: Path | None, environ: Mapping[str, str] = os.environ) -> tuple[Path, ...]:
     """Return the sockets that a client should try, in order.
 
-    If `explicit` or COTERIE_SOCKET is set, return only that socket. Otherwise, return the socket from the settings
-    file, followed by the defaults.
+    If `explicit`, COTERIE_SOCKET or a job's socket is set, return only that socket. Otherwise, return the socket from
+    the settings file, followed by the defaults.
     """
     if explicit is not None:
         return (explicit,)
-    if configured := environ.get("COTERIE_SOCKET"):
+    if configured := environ.get("COTERIE_SOCKET") or environ.get(JOB_SOCKET_VARIABLE):
         return (Path(configured),)
     from_settings = _read_socket_setting(environ)
     return tuple(dict.fromkeys((*from_settings, get_default_socket(environ), get_user_socket(environ), SYSTEM_SOCKET)))
+
+
+@contextmanager
+def shorten_socket_path(path: Path) -> Generator[str]:
+    """Yield an address for the Unix socket at `path` that fits the system's length limit."""
+    if len(os.fsencode(path)) <= SOCKET_PATH_BYTES_MAX:
+        yield os.fspath(path)
+        return
+    directory = os.open(path.parent, os.O_PATH | os.O_DIRECTORY)
+    try:
+        yield f"/proc/self/fd/{directory}/{path.name}"
+    finally:
+        os.close(directory)
 
 
 def _read_socket_setting(environ: Mapping[str, str]) -> tuple[Path, ...]:

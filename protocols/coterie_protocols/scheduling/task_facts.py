@@ -1,15 +1,22 @@
 """Collects the facts that policies check for a task."""
 
+from typing import Final
+
 from coterie_protocols.clock.ops import RunFacts, Submit, TaskSpec
 from coterie_protocols.names import PeerId
 from coterie_protocols.policy import TaskFacts
+
+PARENT_RUN_INPUT: Final = "coterie/parent-run"
+"""The input of a worker task that names the run whose job submitted it."""
+ON_BEHALF_OF_INPUT: Final = "coterie/on-behalf-of"
+"""The input that lists the owners of that run. Policies must allow them too, so a false entry gains nothing."""
 
 
 def collect_task_facts(run: Submit, owners: tuple[PeerId, ...], task: TaskSpec) -> TaskFacts:
     run_facts = run.facts or RunFacts()
     job = get_top_level_job(task.job) if task.role or task.callers else task.job
     return TaskFacts(
-        owners=owners,
+        owners=(*map(PeerId, run.inputs.get(ON_BEHALF_OF_INPUT, "").split()), *owners),
         event=run.event,
         labels=frozenset(label.lower() for label in task.labels),
         repository=run_facts.repository,

@@ -29,6 +29,7 @@ from coterie.api.responses import (
 )
 from coterie.api.routes.blobs import BLOBS_PATH, build_blob_router
 from coterie.api.routes.dashboard import build_dashboard_router
+from coterie.api.routes.discovered import build_discovered_router
 from coterie.api.routes.executions import EXECUTIONS_PATH, build_execution_router
 from coterie.api.routes.machine import (
     build_check_router,
@@ -89,6 +90,8 @@ def create_app(daemon: Daemon, services: ApiServices, uploads: Uploads, version:
         app.include_router(build_policy_router(services.audit_log))
     if services.tasks is not None:
         app.include_router(build_task_router(services.tasks))
+    if services.discovered_runs is not None:
+        app.include_router(build_discovered_router(services.discovered_runs, uploads))
     if services.overview is not None:
         app.include_router(build_overview_router(services.overview, daemon, services.executions))
     if services.dashboard is not None:
@@ -107,7 +110,7 @@ def create_app(daemon: Daemon, services: ApiServices, uploads: Uploads, version:
         body_limits=body_limits,
         warning=warning,
     )
-    app.add_exception_handler(RequestValidationError, _handle_validation_error)
+    app.add_exception_handler(RequestValidationError, handle_validation_error)
     app.add_exception_handler(HTTPException, _handle_http_error)
     return app
 
@@ -279,7 +282,7 @@ async def _stop(daemon: Daemon) -> None:
     daemon.stop()
 
 
-async def _handle_validation_error(_: Request, error: Exception) -> Response:
+async def handle_validation_error(_: Request, error: Exception) -> Response:
     assert isinstance(error, RequestValidationError)
     return _build_problem_response(422, format_validation_errors(error.errors()))
 

@@ -1,7 +1,7 @@
 """The routes for worker tasks."""
 
 import os
-from collections.abc import AsyncGenerator, AsyncIterator
+from collections.abc import AsyncGenerator, AsyncIterator, Callable
 from contextlib import asynccontextmanager
 from typing import Annotated, Final
 
@@ -15,6 +15,7 @@ from coterie.api.responses import build_json_response, describe_response, mark_u
 from coterie.api.streams import StreamResponse
 from coterie.cluster.tasks import views
 from coterie.cluster.tasks.fencing import Caller
+from coterie.cluster.tasks.job_tasks import JobTasks
 from coterie.cluster.tasks.tasks import TaskService
 
 LONG_POLL_S_MAX: Final = 20.0
@@ -26,33 +27,40 @@ Attempt = Annotated[int | None, Query(ge=1, description="The attempt that the wo
 def build_task_router(tasks: TaskService) -> APIRouter:
     """Create the routes under /v1/tasks."""
     router = APIRouter()
-    _add_submitter_routes(router, tasks)
+    add_submitter_routes(router, lambda: tasks)
+    _add_cancel_route(router, tasks)
     _add_worker_routes(router, tasks)
     return router
 
 
-def _add_submitter_routes(router: APIRouter, tasks: TaskService) -> None:
+def add_submitter_routes(router: APIRouter, get_tasks: Callable[[], TaskService | JobTasks]) -> None:
+    """Add the routes that submit and read tasks. Jobs may use them too."""
+
     @router.post("/v1/tasks", **describe_response(views.TaskView, 201))
     async def submit(body: views.TaskRequest) -> Response:
         """Submit a task for workers. Responds once the task is durable."""
-        return build_json_response(await tasks.submit(body), 201)
+        return build_json_response(await get_tasks().submit(body), 201)
 
     @router.get("/v1/tasks", **describe_response(views.TasksView))
     async def newest(limit: Annotated[int, Query(ge=1, le=views.TASKS_SHOWN_MAX)] = 50) -> Response:
         """List tasks, newest first, without their input and output."""
-        return build_json_response(views.TasksView(tasks.list_recent(limit)))
+        return build_json_response(views.TasksView(get_tasks().list_recent(limit)))
 
     @router.get("/v1/tasks/{task}", **describe_response(views.TaskView))
     async def show(task: str, wait_s: Annotated[float, Query(ge=0.0, le=LONG_POLL_S_MAX)] = 0.0) -> Response:
         """Return a task by ID, unique ID prefix or key, waiting up to `wait_s` seconds for it to finish."""
-        return build_json_response(await tasks.show(task, wait_s))
+        return build_json_response(await get_tasks().show(task, wait_s))
 
+    mark_used(submit, newest, show)
+
+
+def _add_cancel_route(router: APIRouter, tasks: TaskService) -> None:
     @router.post("/v1/tasks/{task}/cancel", **describe_response(views.TaskView))
     async def cancel(task: str, body: bodies.CancelBody) -> Response:
         """Cancel a task. Has no effect on a finished task."""
         return build_json_response(await tasks.cancel(task, body.reason))
 
-    mark_used(submit, newest, show, cancel)
+    mark_used(cancel)
 
 
 def _add_worker_routes(router: APIRouter, tasks: TaskService) -> None:

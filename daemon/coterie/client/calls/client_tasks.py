@@ -6,7 +6,7 @@
 from collections.abc import Mapping
 from typing import Final
 
-from coterie.client.calls.connection import REQUEST_TIMEOUT_S, Connection, add_query, quote_segment
+from coterie.client.calls.connection import REQUEST_TIMEOUT_S, Connection, Document, add_query, quote_segment
 from coterie.formats.documents import TaskDocument, TasksDocument
 from coterie_protocols.errors import NotFound
 
@@ -20,6 +20,10 @@ class TaskCalls(Connection):
     def submit_task(self, request: Mapping[str, object]) -> TaskDocument:
         """Submit a task. `request` has the fields of `TaskRequest` in coterie.cluster.tasks.views."""
         return self._post("/v1/tasks", request)
+
+    def start_discovered_run(self, request: Mapping[str, object]) -> Document:
+        """Run a discovered workflow. `request` has the fields of `DiscoveredRunRequest`."""
+        return self._post("/v1/discovered-runs", request)
 
     def tasks(self, limit: int) -> TasksDocument:
         """Return up to `limit` tasks, newest first, without inputs and outputs."""

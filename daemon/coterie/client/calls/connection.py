@@ -13,7 +13,14 @@ from time import monotonic
 from typing import Any, cast
 from urllib.parse import quote, unquote, urlencode
 
-from coterie.system.locations import SYSTEM_SOCKET, SYSTEM_UNITS, UNIT_NAME
+from coterie.system.locations import (
+    JOB_SOCKET_VARIABLE,
+    JOB_TOKEN_VARIABLE,
+    SYSTEM_SOCKET,
+    SYSTEM_UNITS,
+    UNIT_NAME,
+    shorten_socket_path,
+)
 from coterie_protocols.errors import TryLater, UserError
 
 Document = dict[str, Any]
@@ -33,6 +40,13 @@ class DaemonNotRunning(UserError):
 
     code = "no-daemon"
     exit_code = 69
+
+
+def build_no_job_access_error() -> DaemonNotRunning:
+    return DaemonNotRunning(
+        "this job cannot reach the coterie: jobs from forks, steps in containers and local runs have no credential",
+        "submit tasks from a job that a daemon runs, outside a container",
+    )
 
 
 class RequestRejected(UserError):
@@ -70,7 +84,8 @@ class _UnixConnection(http.client.HTTPConnection):
         self.sock.setblocking(True)
         self.sock.setsockopt(socket.SOL_SOCKET, socket.SO_SNDTIMEO, pack("ll", CONNECT_TIMEOUT_S, 0))
         try:
-            self.sock.connect(os.fspath(self._path))
+            with shorten_socket_path(self._path) as address:
+                self.sock.connect(address)
         except OSError:
             self.sock.close()
             raise
@@ -85,6 +100,10 @@ class Connection:
         self.on_warning: Callable[[str], None] = lambda _: None
         """Called with the warning that the daemon attaches to a response, if any."""
         self._tried = tried or (path,)
+        self.is_job_socket = os.fspath(path) == os.environ.get(JOB_SOCKET_VARIABLE)
+        """Whether this process is a job step, which may only submit worker tasks and read those of its run."""
+        token = os.environ.get(JOB_TOKEN_VARIABLE, "") if self.is_job_socket else ""
+        self._credentials = {"Authorization": f"Bearer {token}"} if token else {}
 
     def _get(self, target: str, **query: object) -> Any:
         return self._call("GET", add_query(target, query))
@@ -133,6 +152,8 @@ class Connection:
             yield from iter_chunks(response)
 
     def _build_unreachable_error(self, error: OSError) -> DaemonNotRunning:
+        if self.is_job_socket:
+            return build_no_job_access_error()
         if isinstance(error, PermissionError):
             return DaemonNotRunning(
                 f"permission denied for the daemon's socket {self.path}", _format_access_hint(self.path)
@@ -190,7 +211,7 @@ class Connection:
             except OSError as error:
                 raise self._build_unreachable_error(error) from None
             try:
-                response = _exchange(connection, method, target, body, headers or {})
+                response = _exchange(connection, method, target, body, {**self._credentials, **(headers or {})})
                 if warning := response.headers.get("Coterie-Warning"):
                     self.on_warning(unquote(warning))
                 if response.status >= 400:

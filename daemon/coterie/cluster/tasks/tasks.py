@@ -1,7 +1,7 @@
 """Submits worker tasks, assigns them to workers, and records their results."""
 
 import json
-from collections.abc import AsyncGenerator
+from collections.abc import AsyncGenerator, Mapping
 from contextlib import asynccontextmanager
 from dataclasses import dataclass, field, replace
 from typing import Final
@@ -23,11 +23,13 @@ from coterie_protocols.errors import NotFound, UserError
 from coterie_protocols.replica.queries.runs import RunQueries
 from coterie_protocols.scheduling.run import Run
 from coterie_protocols.scheduling.task import TaskView as Standing
+from coterie_protocols.scheduling.task_facts import ON_BEHALF_OF_INPUT, PARENT_RUN_INPUT
 from coterie_protocols.scheduling.workers import TASK_EVENT, build_worker_task, get_worker_tags, is_user_task
 from coterie_protocols.stimuli import TaskResult
 
 INLINE_CHARS_MAX: Final = 4096
 """Inputs up to this size are stored in the submission. Larger inputs are stored as blobs."""
+CLOCK_SKEW_MS_MAX: Final = 24 * 3600 * 1000
 OUTPUT: Final = "output"
 KEYED_TASK_WORKFLOW: Final = "coterie/task"
 """The workflow name in the trigger keys of tasks that have a key. No real workflow can have this name."""
@@ -51,8 +53,8 @@ class TaskService:
 
     # -- for submitters -------------------------------------------------------------------------------------------
 
-    async def submit(self, request: TaskRequest) -> TaskView:
-        """Submit a task, and return once it is durable. May raise UserError."""
+    async def submit(self, request: TaskRequest, origin: Mapping[str, str] | None = None) -> TaskView:
+        """Submit a task, and return once it is durable. `origin` identifies a submitting job. May raise UserError."""
         text = _encode_json(request.input, "input")
         is_inline = len(text) <= INLINE_CHARS_MAX
         op = Submit(
@@ -60,7 +62,7 @@ class TaskService:
             event=TASK_EVENT,
             plan=self.blobs.put(NO_PLAN if is_inline else text.encode()),
             source=None,
-            inputs={INPUT: text} if is_inline else {},
+            inputs={**(origin or {}), **({INPUT: text} if is_inline else {})},
             priority=request.priority,
             placement="job",
             guarantee=request.care,
@@ -85,10 +87,21 @@ class TaskService:
                 await anext(changes)
         return await self._fetch_full_view(run)
 
-    def list_recent(self, limit: int) -> tuple[TaskView, ...]:
-        """Return up to `limit` tasks, newest first."""
-        runs = sorted(self._list_runs(), key=_get_submitted_ms, reverse=True)[:limit]
-        return tuple(self._build_view(run) for run in runs)
+    def list_recent(self, limit: int, parent_run: str = "") -> tuple[TaskView, ...]:
+        """Return up to `limit` tasks, newest first. With `parent_run`, return only those that its jobs submitted."""
+        runs = self._list_runs()
+        if parent_run:
+            parent = self.peer.replica.runs.get(RunId(parent_run))
+            since_ms = (_get_submitted_ms(parent) if parent else 0) - CLOCK_SKEW_MS_MAX  # avoids loading old tasks
+            runs = [run for run in runs if _get_submitted_ms(run) >= since_ms and self.is_child(run.id, parent_run)]
+        return tuple(self._build_view(run) for run in sorted(runs, key=_get_submitted_ms, reverse=True)[:limit])
+
+    def is_child(self, id: str, parent_run: str) -> bool:
+        """Return whether a job of `parent_run` submitted the task with this ID."""
+        run = self.peer.replica.runs.get(RunId(id))
+        if run is None or not is_user_task(run) or run.submission is None:
+            return False
+        return run.submission.op.inputs.get(PARENT_RUN_INPUT) == parent_run
 
     # -- for workers ----------------------------------------------------------------------------------------------
 
@@ -222,7 +235,9 @@ class TaskService:
             status=get_task_status(run, replica.runs),
             tags=tuple(sorted(get_worker_tags(submission.op) or ())),
             priority=submission.op.priority,
-            submitter=submission.header.author,
+            submitter=submission.op.inputs.get(ON_BEHALF_OF_INPUT, "").partition(" ")[0] or submission.header.author,
+            signer=submission.header.author,
+            parent_run=submission.op.inputs.get(PARENT_RUN_INPUT, ""),
             submitted_at=format_rfc3339(submission.header.time_ms),
             ended_at=None if ended_ms is None else format_rfc3339(ended_ms),
             worker=worker,

@@ -80,6 +80,10 @@ class TaskView:
     """The effective priority of a queued task, which rises as the task waits."""
     input: JsonValue = None
     output: JsonValue = None
+    parent_run: str = ""
+    """The run whose job submitted the task on behalf of `submitter`, or empty."""
+    signer: str = ""
+    """The machine that recorded the task. It differs from `submitter` only for a task from a job."""
     schema: Literal["coterie.task/1"] = "coterie.task/1"
 
 
