@@ -1,5 +1,6 @@
-"""The `metrics` and `dashboard` settings, which configure this machine's HTTP listeners."""
+"""The `metrics`, `dashboard` and `run_links` settings, which configure this machine's HTTP listeners."""
 
+import re
 from ipaddress import ip_address
 from typing import Annotated, Final
 
@@ -10,6 +11,8 @@ from coterie.settings.settings_fields import AbsolutePath, HostPort, build_map_p
 
 LOCAL_NAME: Final = "localhost"
 HOSTS_MAX: Final = 16
+URL_CHARS_MAX: Final = 256
+_BASE_URL: Final = re.compile(r"https?://[\w.:\[\]-]+(?:/[\w.~%/-]*)?", re.ASCII | re.IGNORECASE)
 HostName = Annotated[str, Field(pattern=r"^[A-Za-z0-9.-]{1,253}$")]
 
 
@@ -73,3 +76,27 @@ class DashboardConfig(BaseModel):
 
 
 DashboardSetting = Annotated[DashboardConfig, NoDecode, BeforeValidator(build_map_parser("{enabled: true}"))]
+
+
+def _normalize_base_url(url: str) -> str:
+    url = url.strip().rstrip("/")
+    if url and (len(url) > URL_CHARS_MAX or not _BASE_URL.fullmatch(url)):
+        raise ValueError("expected a URL without credentials or a query, such as https://ci.example.org")
+    return url
+
+
+class RunLinksConfig(BaseModel):
+    """The keys of the `run_links` setting. Without `url`, this machine serves no links.
+
+    `url` is where browsers reach `address`, usually through a reverse proxy that adds TLS.
+    """
+
+    model_config = ConfigDict(frozen=True, extra="forbid")
+
+    url: Annotated[str, AfterValidator(_normalize_base_url)] = ""
+    address: Annotated[HostPort, Field(min_length=1)] = "127.0.0.1:7413"
+
+
+RunLinksSetting = Annotated[
+    RunLinksConfig, NoDecode, BeforeValidator(build_map_parser("{url: https://ci.example.org}"))
+]

@@ -7,6 +7,7 @@ from pathlib import Path
 
 import pytest
 import trio
+from trio.testing import MockClock
 
 from coterie.cluster.repository_records import save_repository
 from coterie.cluster.requests import RegisterRequest, SubmitRequest, TriggerRequest
@@ -34,8 +35,6 @@ from coterie_protocols.workflow.secret_validation import VALUE_BYTES_MAX
 from protocols.builders import EventBuilder, key
 from support.peer_harness import RecordingStore
 from support.service_harness import ServiceHarness
-
-pytestmark = pytest.mark.usefixtures("autojump_clock")
 
 ADMIN, WORKER, SUBMITTER, NEWCOMER = 1, 2, 3, 4
 APP = Repository("app-id", "git.example.org/acme/app", "added", "gitea")
@@ -122,7 +121,7 @@ async def team(tmp_path: Path) -> Team:
     return team
 
 
-async def test_shared_secrets_are_readable_only_by_workers_and_admins(team: Team) -> None:
+async def test_shared_secrets_are_readable_only_by_workers_and_admins(team: Team, autojump_clock: MockClock) -> None:
     assert not any(b"first" in event.data for event in team.history.events)
     for number, value in ((WORKER, "first"), (SUBMITTER, None)):
         async with team.start(number) as member:
@@ -131,7 +130,7 @@ async def test_shared_secrets_are_readable_only_by_workers_and_admins(team: Team
             assert (view.repository, view.value, view.is_shared) == (APP.name, None, True)
 
 
-async def test_only_an_admin_can_change_shared_values(team: Team) -> None:
+async def test_only_an_admin_can_change_shared_values(team: Team, autojump_clock: MockClock) -> None:
     async with team.start(WORKER) as worker:
         with pytest.raises(NotAllowed, match="only an admin"):
             await worker.shared.set_environment(EnvironmentView("prod", "", ("main",), (), ()))
@@ -143,7 +142,7 @@ async def test_only_an_admin_can_change_shared_values(team: Team) -> None:
         assert admin.decrypt_all() == {"TOKEN": "first"}
 
 
-async def test_secrets_are_reencrypted_when_membership_changes(team: Team) -> None:
+async def test_secrets_are_reencrypted_when_membership_changes(team: Team, autojump_clock: MockClock) -> None:
     team.history.join(NEWCOMER, "work")
     async with team.start(NEWCOMER) as newcomer:
         assert newcomer.decrypt_all() == {"TOKEN": None}
@@ -158,7 +157,7 @@ async def test_secrets_are_reencrypted_when_membership_changes(team: Team) -> No
         assert admin.store.get_recipients(record) == {key(ADMIN).peer_id, key(WORKER).peer_id}
 
 
-async def test_a_reencrypted_copy_cannot_change_a_secret(team: Team) -> None:
+async def test_a_reencrypted_copy_cannot_change_a_secret(team: Team, autojump_clock: MockClock) -> None:
     async with team.start(WORKER) as worker:
         (record,) = worker.store.records.read_all().values()
         altered = seal(
@@ -171,7 +170,7 @@ async def test_a_reencrypted_copy_cannot_change_a_secret(team: Team) -> None:
             open_sealed_untrusted(record.content, key(SUBMITTER).peer_id, key(WORKER))
 
 
-async def test_values_of_any_size_replace_each_other(team: Team) -> None:
+async def test_values_of_any_size_replace_each_other(team: Team, autojump_clock: MockClock) -> None:
     async with team.start(ADMIN) as admin:
         for value in ("😀" * (VALUE_BYTES_MAX // 4), "", "\0" * VALUE_BYTES_MAX, "short"):
             await admin.shared.set_value("secret", "https://Git.example.org/Acme/app.git", "", "TOKEN", value)
@@ -183,7 +182,7 @@ async def test_values_of_any_size_replace_each_other(team: Team) -> None:
             await admin.shared.set_value("secret", "git.example.org/acme/other", "", "TOKEN", "x")
 
 
-async def test_a_job_sees_the_value_that_is_current_when_it_starts(team: Team) -> None:
+async def test_a_job_sees_the_value_that_is_current_when_it_starts(team: Team, autojump_clock: MockClock) -> None:
     async with team.start(ADMIN) as admin:
         run = await admin.submit()
         assert admin.start_job(run) == ("", {"TOKEN": "first"})
@@ -195,7 +194,9 @@ async def test_a_job_sees_the_value_that_is_current_when_it_starts(team: Team) -
         assert admin.start_job(run) == ("", {"KEY": "new"})
 
 
-async def test_a_registered_workflow_uses_current_shared_values_in_order_of_precedence(team: Team) -> None:
+async def test_a_registered_workflow_uses_current_shared_values_in_order_of_precedence(
+    team: Team, autojump_clock: MockClock
+) -> None:
     async with team.start(ADMIN) as admin:
         harness, local = admin.harness, admin.harness.service.values
         peer = harness.peer_harness
@@ -212,7 +213,7 @@ async def test_a_registered_workflow_uses_current_shared_values_in_order_of_prec
         assert admin.read_plan(outcome.run).variables == {"": {"REGION": "bound"}}
 
 
-async def test_protected_secrets_require_a_commit_that_a_poller_fetched(team: Team) -> None:
+async def test_protected_secrets_require_a_commit_that_a_poller_fetched(team: Team, autojump_clock: MockClock) -> None:
     async with team.start(ADMIN) as admin:
         await admin.shared.set_environment(EnvironmentView("prod", APP.name, ("main",), (), ()))
         await admin.shared.set_value("secret", APP.name, "prod", "KEY", "protected")
@@ -233,7 +234,7 @@ async def test_protected_secrets_require_a_commit_that_a_poller_fetched(team: Te
         assert ("that Coterie fetched" in denial, secrets) == (True, {"TOKEN": "first"})
 
 
-async def test_a_submit_from_another_machine_cannot_bypass_an_approval(team: Team) -> None:
+async def test_a_submit_from_another_machine_cannot_bypass_an_approval(team: Team, autojump_clock: MockClock) -> None:
     async with team.start(SUBMITTER) as submitter:  # like an older release, it knows no rules
         ungated = await submitter.submit()
         plan = submitter.read_plan(ungated)
@@ -249,7 +250,9 @@ async def test_a_submit_from_another_machine_cannot_bypass_an_approval(team: Tea
         assert (job.status, job.approvers) == ("waiting", (key(WORKER).peer_id,))
 
 
-async def test_local_values_stay_local_until_they_are_shared_with_their_rules(team: Team) -> None:
+async def test_local_values_stay_local_until_they_are_shared_with_their_rules(
+    team: Team, autojump_clock: MockClock
+) -> None:
     async with team.start(ADMIN) as admin:
         local = admin.harness.service.values
         local.secrets.set("KEY", "prod", "protected")

@@ -7,6 +7,7 @@ from itertools import pairwise
 import pytest
 import trio
 
+from coterie.cluster.requests import SubmitRequest
 from coterie.monitoring.notifications.notification import CHANGES_MAX, HOURLY_MESSAGES_MAX
 from coterie.monitoring.notifications.notifier import (
     BACKOFF_S,
@@ -21,6 +22,7 @@ from coterie.monitoring.notifications.result_changes import NotificationFilter
 from coterie.monitoring.notifications.summarizer import ChangeSummarizer
 from coterie_protocols.clock.ops import Note, RunFacts
 from coterie_protocols.errors import TryLater, UserError
+from coterie_protocols.workflow.environments import EnvironmentRules
 from protocols.builders import EventBuilder, claim, done, run_of, submit
 from support.local_singleton_tasks import LocalSingletonTasks
 from support.service_harness import ServiceHarness
@@ -220,3 +222,19 @@ async def test_a_new_target_does_not_receive_old_failures(tmp_path, autojump_clo
     async with run_notifier(ServiceHarness(tmp_path, history), target):
         await trio.sleep(600)
     assert target.messages == []
+
+
+async def test_each_job_that_needs_approval_is_announced_once(tmp_path, autojump_clock):
+    job = "{runs-on: ubuntu-latest, environment: prod, steps: [{run: 'true'}], strategy: {matrix: {n: [1, 2]}}}"
+    request = SubmitRequest("ci.yml", f"name: Ship\non: push\njobs:\n  deploy: {job}\n", "push")
+    harness, target = ServiceHarness(tmp_path), FakeTarget()
+    harness.service.values.environments.set("prod", "", EnvironmentRules(approvers=(harness.peer_harness.key.peer_id,)))
+    async with harness.peer_harness.start():
+        async with run_notifier(harness, target):
+            run = (await harness.service.submit(request)).run
+            await harness.service.cancel((await harness.service.submit(request)).run, "not needed")
+            await trio.sleep(3 * INTERVAL_S_MIN)
+        async with run_notifier(harness, target):  # a successor
+            await trio.sleep(3 * INTERVAL_S_MIN)
+    assert target.titles == ["Ship needs approval"]
+    assert f"job deploy waits for approval by here: coterie approve {run[:12]}" in target.messages[0][1].message

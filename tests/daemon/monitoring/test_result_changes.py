@@ -143,3 +143,19 @@ def test_a_target_can_filter_by_branch_event_or_repository():
     assert find_runs(refs=("refs/heads/main",)) == ["main", "nightly", "other"]
     assert find_runs(refs=("refs/heads/topic/*",)) == ["topic"]
     assert find_runs(repositories=("github.com/acme/app",), events=("schedule", "deployment")) == ["nightly"]
+
+
+def test_a_trial_run_neither_breaks_nor_fixes_a_branch():
+    history = History()
+    history.add_run("trial failure", "failure", facts=replace(MAIN, is_trial=True))
+    history.add_run("main", "failure")
+    history.add_run("trial success", "success", facts=replace(MAIN, is_trial=True))
+    assert history.find_changes() == [("main", "failed")]
+
+
+def test_a_timeout_counts_as_a_failure():
+    history = History()
+    for name, reason in (("stopped", "cancelled by the user"), ("slow", "the job timed out after 0.5 minutes")):
+        run = history.begin(name)
+        history.author.write(1, replace(done(run, history.author.write(1, claim(run)), "cancelled"), reason=reason))
+    assert history.find_changes() == [("slow", "failed")]

@@ -1,14 +1,18 @@
 """Determines why a job failed: the failed step, its error, the source location and the step's output."""
 
+import re
 from collections.abc import Iterable, Sequence
 from dataclasses import dataclass
-from typing import TYPE_CHECKING
+from typing import TYPE_CHECKING, Final
 
 from coterie.formats.log_lines import extract_step_lines
 
 if TYPE_CHECKING:
     from coterie.cluster.views import JobStepsView, JobView, RunView, StepView
     from coterie_protocols.scheduling.step_records import Annotation
+
+_TIMEOUT_REASON: Final = re.compile(r"the job (?:timed out after|took more than its) \S+ minutes\Z")
+"""The end of the reason of a job that exceeded `timeout-minutes`, in all releases."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -26,6 +30,8 @@ class JobFailure:
     @property
     def message(self) -> str:
         """The most specific message available: the error's, else the step's reason, else the job's."""
+        if is_timeout(self.job.status, self.job.reason):
+            return self.job.reason
         return self.error.message if self.error else (self.step or self.job).reason
 
     @property
@@ -49,13 +55,19 @@ def find_failed_jobs(run: "RunView") -> "list[JobView]":
     return [job for job in run.jobs if job.status == "failure"]
 
 
+def is_timeout(status: str | None, reason: str) -> bool:
+    """Return whether a job exceeded its time limit. As on GitHub, the status of such a job is `cancelled`."""
+    return status == "cancelled" and _TIMEOUT_REASON.search(reason) is not None
+
+
 def diagnose_failure(job: "JobView", records: "Iterable[JobStepsView]") -> JobFailure:
     """Find a job's first failed step in the run's step records, and select that step's error.
 
     An error that names a file is preferred over one that does not.
     """
     steps = (step for record in records if record.id == job.id for step in record.steps)
-    step = next((step for step in steps if step.conclusion == "failure"), None)
+    conclusions = ("failure", "cancelled") if is_timeout(job.status, job.reason) else ("failure",)
+    step = next((step for step in steps if step.conclusion in conclusions), None)
     if step is None:
         return JobFailure(job)
     located = [annotation for annotation in step.annotations if annotation.level == "error" and annotation.file]

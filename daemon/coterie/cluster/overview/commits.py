@@ -12,10 +12,15 @@ TITLE_CHARS_MAX: Final = 200
 
 
 class CommitInfo(NamedTuple):
-    """A commit's SHA, and its subject line or pull request title. Unknown fields are empty."""
+    """A commit's SHA, and its subject line or pull request title. Unknown fields are empty.
+
+    `head` is the commit that `author` pushed. It differs from `sha` for a pull request, whose merge commit runs.
+    """
 
     sha: str = ""
     title: str = ""
+    head: str = ""
+    author: str = ""
 
 
 def read_commit(blobs: Blobs, plan: Cid) -> CommitInfo:
@@ -25,4 +30,13 @@ def read_commit(blobs: Blobs, plan: Cid) -> CommitInfo:
     except (KeyError, OSError, BadMessage):
         return CommitInfo()
     title = get_string_at(payload, "pull_request", "title") or get_string_at(payload, "head_commit", "message")
-    return CommitInfo(git.get("sha", ""), title.strip().partition("\n")[0][:TITLE_CHARS_MAX])
+    author = get_string_at(payload, "pull_request", "user", "login") or get_string_at(
+        payload, "head_commit", "author", "name"
+    )
+    sha = git.get("sha", "")
+    return CommitInfo(
+        sha,
+        title.strip().partition("\n")[0][:TITLE_CHARS_MAX],
+        get_string_at(payload, "pull_request", "head", "sha") or sha,
+        author or git.get("actor", ""),
+    )

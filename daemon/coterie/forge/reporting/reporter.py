@@ -13,7 +13,7 @@ import trio
 
 from coterie.cluster.singleton_tasks import REJECTIONS_MAX, STEP_DOWN_S, SingletonTasks
 from coterie.cluster.views import JobStepsView, RunView
-from coterie.forge.api import http_client
+from coterie.forge.api import GitHubApi, http_client
 from coterie.forge.app_key import AppKey
 from coterie.forge.hosts import Owner, parse_owner
 from coterie.forge.reporting.accounts import ReportingAccounts
@@ -30,6 +30,7 @@ from coterie_protocols.clock.ops import RunId
 from coterie_protocols.errors import UserError
 from coterie_protocols.replica.queries.repositories import RepositoryQueries
 from coterie_protocols.replica.queries.runs import RunQueries
+from coterie_protocols.scheduling.run import Run
 
 DEBOUNCE_S: Final = 2.0
 """The delay between two reports on a run, which coalesces bursts of changes."""
@@ -40,6 +41,9 @@ RECENT_MS: Final = 24 * 3600 * 1000
 """How long after its end a run is reported. Retries also stop then."""
 REPOSITORY_CHECK_S: Final = 2.0
 """The interval at which the service looks for added and removed repositories."""
+
+CommentUpdater = Callable[[GitHubApi, Run], Awaitable[None]]
+"""Updates the comment on the pull request that a run belongs to, if any. May raise UserError."""
 
 log = structlog.get_logger(__name__)
 
@@ -82,6 +86,7 @@ class CommitReporter:
     names: Callable[[], dict[str, str]]
     get_run_url: Callable[[str], str] = lambda _: ""
     wall_ms: Callable[[], int] = unix_ms
+    update_comment: CommentUpdater | None = None
     problems: dict[RunId, str] = field(default_factory=dict[RunId, str])
     """The last error of each run whose report is waiting for a retry."""
     _due: dict[RunId, PendingReport] = field(default_factory=dict[RunId, PendingReport])
@@ -126,6 +131,8 @@ class CommitReporter:
         try:
             if sender := await self.get_sender(commit):
                 await sender.send(self._build_report(commit))
+                if self.update_comment is not None:
+                    await self.update_comment(sender.api, run)
                 self._access_errors = 0
         except UserError as error:
             wait = (
@@ -179,6 +186,7 @@ class CommitReportingService:
     duties: SingletonTasks
     find_access: Callable[[str], Awaitable[RepositoryAccess | None]] = _find_no_access
     get_run_url: Callable[[str], str] = lambda _: ""
+    update_comment: CommentUpdater | None = None
     _reporters: dict[str, CommitReporter] = field(default_factory=dict[str, CommitReporter])
 
     async def run(self) -> None:
@@ -241,6 +249,7 @@ class CommitReportingService:
             get_sender,
             replica.members.get_names,
             self.get_run_url,
+            update_comment=self.update_comment,
         )
         with scope:
             await reporter.run()

@@ -13,6 +13,8 @@ JOBS_MAX: Final = 3
 """The maximum number of failed jobs that are described per run."""
 HOURLY_MESSAGES_MAX: Final = 20
 """The maximum number of messages per target and hour. Further changes are delayed and merged."""
+COMMIT_CHARS_SHOWN: Final = 12
+_OUTCOMES: Final = {"failed": "failed", "fixed": "is fixed", "approval": "needs approval"}
 
 
 @dataclass(frozen=True, slots=True)
@@ -31,7 +33,11 @@ class FailedJob:
 
 @dataclass(frozen=True, slots=True)
 class ChangeSummary:
-    """A workflow that failed or was fixed. `title` is the run's title, and `workflow` is the file's path."""
+    """A workflow that failed, was fixed or waits for approval.
+
+    `title` is the run's title, and `workflow` is the file's path. `url` is the link to the run, if there is one. One of
+    the `approvers` must approve `waiting_job`.
+    """
 
     result: Result
     title: str
@@ -44,12 +50,28 @@ class ChangeSummary:
     command: str
     jobs: tuple[FailedJob, ...] = ()
     jobs_left_out: int = 0
+    commit: str = ""
+    author: str = ""
+    url: str = ""
+    waiting_job: str = ""
+    approvers: tuple[str, ...] = ()
+
+    @property
+    def branch(self) -> str:
+        """The name of the branch or tag."""
+        return self.ref.removeprefix("refs/heads/").removeprefix("refs/tags/")
+
+    @property
+    def context(self) -> str:
+        """The workflow file, event, repository, commit and author, as far as they are known."""
+        commit = f"commit {self.commit[:COMMIT_CHARS_SHOWN]}" if self.commit else ""
+        authored = f"{commit} by {self.author}".strip() if self.author else commit
+        return ", ".join(filter(None, (self.workflow, self.event, self.repository, authored)))
 
     @property
     def heading(self) -> str:
         """A one-line description of the change."""
-        branch = self.ref.removeprefix("refs/heads/").removeprefix("refs/tags/")
-        return f"{self.title} {'failed' if self.result == 'failed' else 'is fixed'}{f' on {branch}' if branch else ''}"
+        return f"{self.title} {_OUTCOMES[self.result]}{f' on {self.branch}' if self.branch else ''}"
 
 
 @dataclass(frozen=True, slots=True)
@@ -73,8 +95,8 @@ class Notification:
 
     @property
     def is_bad_news(self) -> bool:
-        """Whether any workflow failed."""
-        return any(change.result == "failed" for change in self.changes)
+        """Whether any workflow failed or needs approval."""
+        return any(change.result != "fixed" for change in self.changes)
 
     def as_json(self) -> bytes:
         """Return the webhook payload."""
@@ -107,23 +129,33 @@ def build_test_notification(id_: str, coterie: str, machine: str) -> Notificatio
 
 def _format_counts(changes: Sequence[ChangeSummary], left_out: int) -> str:
     failed = sum(change.result == "failed" for change in changes)
-    fixed = len(changes) - failed
+    waiting = sum(change.result == "approval" for change in changes)
+    fixed = len(changes) - failed - waiting
     parts = (
         f"{failed} workflow{'s' * (failed != 1)} failed" if failed else "",
         f"{fixed} {'is' if fixed == 1 else 'are'} fixed" if fixed else "",
+        f"{waiting} {'job needs' if waiting == 1 else 'jobs need'} approval" if waiting else "",
         f"{left_out} more changed" if left_out else "",
     )
     return ", ".join(filter(None, parts))
 
 
+def format_error(job: FailedJob) -> str:
+    """Return a job's error, preceded by its file and line if they are known."""
+    location = f"{job.file}{f':{job.line}' if job.line else ''}: " if job.file else ""
+    return location + job.reason
+
+
 def _format_change(change: ChangeSummary, *, with_heading: bool) -> Iterator[str]:
-    context = ", ".join(filter(None, (change.workflow, change.event, change.repository)))
-    yield f"{change.heading} ({context})" if with_heading else context
+    yield f"{change.heading} ({change.context})" if with_heading else change.context
+    if change.url:
+        yield change.url
+    if change.waiting_job:
+        yield f"job {change.waiting_job} waits for approval by {' or '.join(change.approvers)}: {change.command}"
     for job in change.jobs:
         step = f", step {job.step}" if job.step else ""
         machine = f", on {job.machine}" if job.machine else ""
-        location = f"{job.file}{f':{job.line}' if job.line else ''}: " if job.file else ""
-        yield f"job {job.job}{step}{machine}: {location}{job.reason}"
+        yield f"job {job.job}{step}{machine}: {format_error(job)}"
         yield from (f"| {line}" for line in job.lines)
         yield f"see: {job.command}"
     if change.jobs_left_out:

@@ -137,8 +137,8 @@ class Notifier:
             while True:
                 with trio.move_on_at(self._compute_due_time()):
                     await watcher.wait()
-                for id_ in watcher.take(len(watcher.pending)):
-                    if id_ is not None and (change := changes.process_run(id_)):
+                for id_ in filter(None, watcher.take(len(watcher.pending))):
+                    for change in filter(None, (changes.process_run(id_), *changes.find_new_approvals(id_))):
                         self._pending[change] = trio.current_time()
                 if self._compute_due_time() <= trio.current_time() and not await self._send_pending():
                     return
@@ -166,7 +166,7 @@ class Notifier:
             return False
         self.problem = ""
         self._throttle.sent.append(trio.current_time())
-        await self._record({change.subject.key: change.note for change in changes})
+        await self._record({change.key: change.note for change in changes})
         return True
 
     async def _summarize_all(self, changes: Iterable[ResultChange]) -> Sequence[ChangeSummary]:

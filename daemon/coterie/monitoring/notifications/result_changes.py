@@ -1,4 +1,5 @@
-"""Detection of result changes: a workflow fails after succeeding, or succeeds after failing.
+"""Detection of result changes: a workflow fails after succeeding, or succeeds after failing. A job that starts
+to wait for approval is also a change.
 
 The last notified run of each workflow is stored as a note in the clock, so a member that takes over neither repeats nor
 misses a change.
@@ -10,18 +11,22 @@ from collections.abc import Mapping
 from dataclasses import dataclass, field
 from typing import Final, Literal, NamedTuple
 
+from coterie.cluster.diagnosis.failures import is_timeout
+from coterie_protocols.bounded_cache import BoundedCache
 from coterie_protocols.clock.ops import RunId
 from coterie_protocols.policy import matches_pattern
 from coterie_protocols.replica.queries.runs import RunQueries
 from coterie_protocols.scheduling.notes import NoteValue
-from coterie_protocols.scheduling.run import Run
+from coterie_protocols.scheduling.run import Run, RunStatus
 from coterie_protocols.scheduling.run_records import RunOrigin
 from coterie_protocols.scheduling.workers import is_for_workers
 
 DAY_MS: Final = 24 * 3600 * 1000
 KEY_CHARS: Final = 32
+APPROVAL_KEYS_MAX: Final = 4096
+"""The number of note keys among which approvals are spread, because the clock keeps the newest note of every key."""
 
-Result = Literal["failed", "fixed"]
+Result = Literal["failed", "fixed", "approval"]
 RESULTS: Final[Mapping[str, Result]] = {"failure": "failed", "success": "fixed"}
 RunOrder = tuple[int, str]
 """A sort key that orders runs by submission."""
@@ -39,7 +44,7 @@ class WorkflowSubject(NamedTuple):
     @property
     def key(self) -> str:
         """A short hash that identifies the subject in notes, whose keys are limited in length."""
-        return hashlib.sha256(json.dumps(self).encode()).hexdigest()[:KEY_CHARS]
+        return _hash(json.dumps(self))
 
 
 def build_subject(origin: RunOrigin) -> WorkflowSubject:
@@ -70,16 +75,43 @@ MATCH_ALL: Final = NotificationFilter()
 
 @dataclass(frozen=True, slots=True)
 class ResultChange:
-    """A run whose result differs from that of the previous run."""
+    """A run whose result differs from that of the previous run, or whose `job` waits for approval."""
 
     subject: WorkflowSubject
     run: RunId
     result: Result
+    job: str = ""
+
+    @property
+    def key(self) -> str:
+        """The key of the note that records this change as sent."""
+        if self.result != "approval":
+            return self.subject.key
+        return f"approval {int(_hash(self.note), 16) % APPROVAL_KEYS_MAX}"
 
     @property
     def note(self) -> str:
         """The text of the note that records this change as sent."""
-        return f"{self.result} {self.run}"
+        return f"{self.result} {self.run}" + (f" {_hash(self.job)}" if self.job else "")
+
+
+def _hash(text: str) -> str:
+    return hashlib.sha256(text.encode(errors="replace")).hexdigest()[:KEY_CHARS]
+
+
+def has_failed_job(run: Run, runs: RunQueries) -> bool:
+    """Return whether a job of the run has failed or timed out."""
+    return any(done.op.status == "failure" for done in runs.get_results(run)) or _has_timeout(run, runs)
+
+
+def _has_timeout(run: Run, runs: RunQueries) -> bool:
+    return any(is_timeout(done.op.status, done.op.reason) for done in runs.get_results(run))
+
+
+def get_reported_status(run: Run, runs: RunQueries) -> RunStatus:
+    """Return the status of a run for monitoring, where a timeout counts as a failure."""
+    status = runs.get_status(run)
+    return "failure" if status == "cancelled" and _has_timeout(run, runs) else status
 
 
 @dataclass(slots=True)
@@ -97,21 +129,34 @@ class ResultChangeTracker:
     _last: dict[WorkflowSubject, tuple[RunOrder, Result]] = field(
         default_factory=dict[WorkflowSubject, tuple[RunOrder, Result]]
     )
+    _approvals: BoundedCache[ResultChange, None] = field(default_factory=lambda: BoundedCache(APPROVAL_KEYS_MAX))
 
     def find_missed(self) -> list[ResultChange]:
         """Return the changes that no member has sent, in the order in which the runs finished."""
         oldest_ms = self.since_ms - DAY_MS
-        recent = (run for run in self.runs.all if run.origin is not None and run.origin.submitted_ms >= oldest_ms)
+        recent = [run for run in self.runs.all if run.origin is not None and run.origin.submitted_ms >= oldest_ms]
         finished = [(ended_ms, run.id) for run in recent if (ended_ms := self.runs.get_ended_ms(run)) is not None]
         changes = (self.process_run(id_) for _, id_ in sorted(finished))
-        return [change for change in changes if change is not None]
+        approvals = (change for run in recent for change in self.find_new_approvals(run.id))
+        return [*filter(None, changes), *approvals]
+
+    def find_new_approvals(self, id_: RunId) -> list[ResultChange]:
+        """Return the jobs of a run that have started to wait for approval since the previous call."""
+        run = self.runs.get(id_)
+        if run is None or run.origin is None or not self.scope.matches(subject := build_subject(run.origin)):
+            return []
+        changes = [ResultChange(subject, id_, "approval", job) for job in _list_waiting_jobs(run, self.runs)]
+        changes = [change for change in changes if change not in self._approvals]
+        for change in changes:
+            self._approvals.put(change, None)
+        return changes
 
     def process_run(self, id_: RunId) -> ResultChange | None:
         """Process a run that has new events. Return the change of result that it causes, if any."""
         run = self.runs.get(id_)
         if run is None or run.origin is None or run.invalidation or run.origin.is_trial or is_for_workers(run):
             return None
-        result = RESULTS.get(self.runs.get_status(run))
+        result = RESULTS.get(get_reported_status(run, self.runs))
         if result is None or (self.runs.get_ended_ms(run) or 0) < self.since_ms:
             return None
         subject, order = build_subject(run.origin), _get_order(run)
@@ -138,9 +183,21 @@ def get_notified_result(
 
 
 def is_already_notified(change: ResultChange, notes: Mapping[str, NoteValue], runs: RunQueries) -> bool:
-    """Return whether the notes show that a member has already sent a notification for this run or a newer one."""
+    """Return whether the notes show that a member has already sent a notification for this run or a newer one.
+
+    An approval that is no longer pending needs no notification either.
+    """
     run = runs.get(change.run)
+    if run is not None and change.result == "approval":
+        is_sent = change.key in notes and notes[change.key].text == change.note
+        return is_sent or change.job not in _list_waiting_jobs(run, runs)
     return run is None or _get_order(run) <= get_notified_result(change.subject, notes, runs)[0]
+
+
+def _list_waiting_jobs(run: Run, runs: RunQueries) -> list[str]:
+    """Return the keys of the jobs that wait for approval. All combinations of a matrix have the same key."""
+    pending = () if runs.has_ended(run) else runs.get_pending_approvals(run)
+    return list(dict.fromkeys(spec.job for spec, _ in pending))
 
 
 def _get_order(run: Run) -> RunOrder:

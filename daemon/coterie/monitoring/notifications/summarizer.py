@@ -3,23 +3,31 @@
 import re
 import shlex
 from collections.abc import Callable
+from contextlib import suppress
 from dataclasses import dataclass
 from typing import Final
 
 import trio
 
-from coterie.cluster.diagnosis.failures import JobFailure, diagnose_failure, extract_step_output, find_failed_jobs
+from coterie.cluster.diagnosis.failures import JobFailure, diagnose_failure, extract_step_output, is_timeout
 from coterie.cluster.interface import Daemon
+from coterie.cluster.overview.commits import CommitInfo, read_commit
 from coterie.cluster.view_builders import RUN_CHARS_SHOWN
 from coterie.cluster.views import RunView
 from coterie.formats.humanize import truncate_to_fit
 from coterie.formats.lines import BIDI_CONTROLS, TERMINAL_CONTROLS
 from coterie.monitoring.notifications.notification import JOBS_MAX, ChangeSummary, FailedJob
-from coterie.monitoring.notifications.result_changes import ResultChange
-from coterie_protocols.errors import UserError
+from coterie.monitoring.notifications.result_changes import ResultChange, WorkflowSubject, build_subject
+from coterie.peer.blob_fetcher import BlobFetcher
+from coterie.ports.blobs import Blobs
+from coterie_protocols.clock.ops import RunId
+from coterie_protocols.errors import NotFound, UserError
 from coterie_protocols.identity import PeerId
+from coterie_protocols.replica.queries.runs import RunQueries
 
 LINES_MAX: Final = 8
+PAGE_LINES_MAX: Final = 40
+"""The number of log lines per job in a pull request comment or behind a run link."""
 LINE_CHARS_MAX: Final = 300
 TEXT_CHARS_MAX: Final = 500
 STEP_CHARS_MAX: Final = 60
@@ -33,16 +41,51 @@ _CONTROL_SEQUENCES: Final = re.compile(f"{TERMINAL_CONTROLS}|{BIDI_CONTROLS}")
 
 
 @dataclass(frozen=True, slots=True)
+class RunDetails:
+    """The source of the facts about a run that its view does not contain."""
+
+    runs: RunQueries
+    blobs: Blobs
+    blob_fetcher: BlobFetcher
+    get_url: Callable[[str], str]
+
+    def get_subject(self, id_: RunId) -> WorkflowSubject:
+        """Return the subject of a run. Raise NotFound if the run has been pruned."""
+        run = self.runs.get(id_)
+        if run is None or run.origin is None:
+            raise NotFound(f"run {id_} not found")
+        return build_subject(run.origin)
+
+    async def fetch_commit(self, id_: RunId) -> CommitInfo:
+        """Return the commit of a run, which is empty if no online member has the run's plan."""
+        run = self.runs.get(id_)
+        if run is None or run.submission is None:
+            return CommitInfo()
+        with trio.move_on_after(LOG_WAIT_S), suppress(UserError):
+            await self.blob_fetcher.require((run.submission.op.plan,), (run.submission.header.author,))
+        return read_commit(self.blobs, run.submission.op.plan)
+
+
+@dataclass(frozen=True, slots=True)
 class ChangeSummarizer:
     """A builder of summaries from the runs of `daemon`."""
 
     daemon: Daemon
     get_member_name: Callable[[PeerId], str]
+    details: RunDetails | None = None
 
-    async def summarize(self, change: ResultChange) -> ChangeSummary:
+    async def summarize_run(self, id_: RunId) -> ChangeSummary:
+        """Summarize the failed jobs of any run, with more output than a message can hold. May raise UserError."""
+        subject = self.details.get_subject(id_) if self.details else WorkflowSubject("", "", "", "")
+        return await self.summarize(ResultChange(subject, id_, "failed"), is_detailed=True)
+
+    async def summarize(self, change: ResultChange, *, is_detailed: bool = False) -> ChangeSummary:
         """Summarize a change of result. Raise UserError if the run has been pruned."""
         run = self.daemon.run(change.run)
-        failed = find_failed_jobs(run) if change.result == "failed" else []
+        jobs = run.jobs if change.result == "failed" else ()
+        failed = [job for job in jobs if job.status == "failure" or is_timeout(job.status, job.reason)]
+        approvers = dict.fromkeys(peer for job in run.jobs if job.job == change.job for peer in job.approvers)
+        commit = await self.details.fetch_commit(change.run) if self.details else CommitInfo()
         steps = await self.daemon.fetch_steps(run.run, summaries=False) if failed else ()
         short_id = run.run[:RUN_CHARS_SHOWN]
         return ChangeSummary(
@@ -54,14 +97,22 @@ class ChangeSummarizer:
             event=sanitize_line(run.event),
             run=run.run,
             ended_at=run.ended_at,
-            command=f"coterie status {short_id}",
-            jobs=tuple([await self._summarize_job(run, diagnose_failure(job, steps)) for job in failed[:JOBS_MAX]]),
+            command=f"coterie {'approve' if change.job else 'status'} {short_id}",
+            jobs=tuple(
+                [await self._summarize_job(run, diagnose_failure(job, steps), is_detailed) for job in failed[:JOBS_MAX]]
+            ),
             jobs_left_out=max(0, len(failed) - JOBS_MAX),
+            commit=sanitize_line(commit.head),
+            author=sanitize_line(commit.author),
+            url=self.details.get_url(run.run) if self.details else "",
+            waiting_job=sanitize_line(change.job),
+            approvers=tuple(sanitize_line(self.get_member_name(PeerId(peer))) for peer in approvers),
         )
 
-    async def _summarize_job(self, run: RunView, failure: JobFailure) -> FailedJob:
+    async def _summarize_job(self, run: RunView, failure: JobFailure, is_detailed: bool) -> FailedJob:
         job = failure.job
-        lines = await self._read_last_lines(run, failure) if failure.step is not None and failure.error is None else ()
+        has_output = failure.step is not None and (is_detailed or failure.error is None)
+        lines = await self._read_lines(run, failure) if has_output else ()
         name = sanitize_line(job.id)
         return FailedJob(
             job=name,
@@ -70,11 +121,11 @@ class ChangeSummarizer:
             reason=sanitize_line(failure.message),
             file=sanitize_line(failure.file),
             line=failure.line,
-            lines=lines,
+            lines=lines[-(PAGE_LINES_MAX if is_detailed else LINES_MAX) :],
             command=f"coterie logs {run.run[:RUN_CHARS_SHOWN]} {shlex.quote(name)}",
         )
 
-    async def _read_last_lines(self, run: RunView, failure: JobFailure) -> tuple[str, ...]:
+    async def _read_lines(self, run: RunView, failure: JobFailure) -> tuple[str, ...]:
         log = bytearray()
         with trio.move_on_after(LOG_WAIT_S):
             try:
@@ -88,8 +139,7 @@ class ChangeSummarizer:
             truncate_to_fit(_LOG_MARKER.sub("", strip_control_characters(line), count=1), LINE_CHARS_MAX)
             for line in output
         ]
-        lines = [line for line in lines if line.strip() and line != failure.message]
-        return tuple(lines[-LINES_MAX:])
+        return tuple(line for line in lines if line.strip() and line != failure.message)
 
 
 def strip_control_characters(text: str) -> str:

@@ -6,6 +6,7 @@ from dataclasses import dataclass, field
 from typing import Final
 from uuid import UUID
 
+from coterie.monitoring.notifications.result_changes import get_reported_status
 from coterie.monitoring.pings.requests import PingEvent
 from coterie_protocols.bounded_cache import BoundedCache
 from coterie_protocols.clock.ops import RunId
@@ -51,7 +52,7 @@ class ScheduledRunTracker:
         run = self.runs.get(id_)
         if run is None or run.origin is None or run.invalidation or run.origin.event != SCHEDULE:
             return None
-        event = EVENTS.get(self.runs.get_status(run))
+        event = EVENTS.get(get_reported_status(run, self.runs))
         trigger_key = (self.runs.get_original(run).origin or run.origin).trigger_key
         if event is None or trigger_key is None or (id_, event) in self._seen:
             return None

@@ -1,0 +1,31 @@
+"""The routes that issue and revoke run links."""
+
+from fastapi import APIRouter
+from starlette.responses import Response
+
+from coterie.api.responses import build_json_response, describe_response, mark_used
+from coterie.cluster.interface import Daemon
+from coterie.cluster.runs.links import ALL_RUNS, RunLinks, RunLinkView
+
+
+def build_run_link_router(daemon: Daemon, links: RunLinks) -> APIRouter:
+    """Create the routes under /v1/run-links."""
+    router = APIRouter(prefix="/v1/run-links", tags=["run links"])
+
+    @router.put("/{run}", **describe_response(RunLinkView))
+    async def issue_run_link(run: str) -> Response:
+        """Return the read-only link to a run. After a revocation, create a new one."""
+        return build_json_response(await links.issue(daemon.run(run).run))
+
+    @router.delete("/{run}", **describe_response(RunLinkView))
+    async def revoke_run_link(run: str) -> Response:
+        """Revoke the links to a run on all machines."""
+        return build_json_response(await links.revoke(daemon.run(run).run))
+
+    @router.delete("", **describe_response(RunLinkView))
+    async def revoke_run_links() -> Response:
+        """Revoke all links that have been issued."""
+        return build_json_response(await links.revoke(ALL_RUNS))
+
+    mark_used(issue_run_link, revoke_run_link, revoke_run_links)
+    return router

@@ -1,0 +1,109 @@
+"""Run links: unguessable URLs that let someone without a daemon read one run.
+
+A link carries a member's signature of the run's ID, so any member can issue one, any member can verify it, and nothing
+has to be stored. The signature also covers two notes in the clock, one for the run and one for all runs. Changing
+either note revokes the links on all machines.
+"""
+
+import json
+import secrets
+from base64 import b32decode, b32encode
+from dataclasses import dataclass
+from typing import Final, Literal
+
+import structlog
+
+from coterie.peer.peer import Peer
+from coterie_protocols.errors import BadMessage, UserError
+from coterie_protocols.identity import SigningKey, verify_untrusted
+
+URLS_TOPIC: Final = "run link urls"
+"""The topic under which a member that serves links publishes its URL, keyed by its own peer ID."""
+GENERATIONS_TOPIC: Final = "run link generations"
+ALL_RUNS: Final = "*"
+REVOKED: Final = "revoked"
+_ISSUER_CHARS: Final = 6
+_SIGNATURE_CONTEXT: Final = "coterie run link"
+
+log = structlog.get_logger(__name__)
+
+
+@dataclass(frozen=True, slots=True)
+class RunLinkView:
+    """The link to a run. `url` is empty after a revocation, and `run` is `*` if all links were revoked."""
+
+    run: str
+    url: str
+    schema: Literal["coterie.run-link/1"] = "coterie.run-link/1"
+
+
+@dataclass(frozen=True, slots=True)
+class RunLinks:
+    """Issues and verifies run links. `own_url` is the URL under which this machine serves them, if it does."""
+
+    peer: Peer
+    key: SigningKey
+    own_url: str = ""
+
+    def get_base_url(self) -> str:
+        """Return this machine's URL, else one that another member has published, else an empty string."""
+        replica = self.peer.replica
+        notes = replica.coterie.get_notes(URLS_TOPIC)
+        others = sorted(peer for peer in replica.members if peer in notes and peer != replica.me)
+        return self.own_url or (notes[others[0]].text if others else "")
+
+    def get_url(self, run: str) -> str:
+        """Return the link to a run, or an empty string if no URL is configured or the link was revoked."""
+        base_url, message = self.get_base_url(), self._build_message(run)
+        if not base_url or message is None:
+            return ""
+        signature = b32encode(self.key.sign(message)).decode().rstrip("=").lower()
+        return f"{base_url}/runs/{run}/{self.key.peer_id[-_ISSUER_CHARS:]}{signature}"
+
+    def verify(self, run: str, token: str) -> bool:
+        """Return whether a current member issued `token` for the run, and nobody has revoked it."""
+        message, issuer, encoded = self._build_message(run), token[:_ISSUER_CHARS], token[_ISSUER_CHARS:]
+        signer = next((peer for peer in self.peer.replica.members if peer[-_ISSUER_CHARS:] == issuer), None)
+        if message is None or signer is None:
+            return False
+        try:
+            verify_untrusted(signer, message, b32decode(encoded.upper() + "=" * (-len(encoded) % 8)))
+        except (BadMessage, ValueError):
+            return False
+        return True
+
+    def _build_message(self, run: str) -> bytes | None:
+        """Return the signed message of a run's links, or None if they are revoked."""
+        coterie = self.peer.replica.coterie
+        notes = coterie.get_notes(GENERATIONS_TOPIC)
+        generations = [notes[key].text if key in notes else "" for key in (ALL_RUNS, run)]
+        return (
+            None if REVOKED in generations else json.dumps([_SIGNATURE_CONTEXT, coterie.id, run, *generations]).encode()
+        )
+
+    async def issue(self, run: str) -> RunLinkView:
+        """Return the link to a run. After a revocation, create a new link. May raise UserError."""
+        if not self.get_base_url():
+            raise UserError(
+                "no machine serves run links",
+                "set `url` in the `run_links` setting of a machine, and restart its daemon",
+            )
+        if self._build_message(run) is None:
+            await self.peer.write_notes(GENERATIONS_TOPIC, {run: secrets.token_hex(8)})
+        return RunLinkView(run, self.get_url(run))
+
+    async def revoke(self, run: str) -> RunLinkView:
+        """Revoke the links to a run, or for ALL_RUNS all links that have been issued. May raise UserError."""
+        await self.peer.write_notes(GENERATIONS_TOPIC, {run: secrets.token_hex(8) if run == ALL_RUNS else REVOKED})
+        return RunLinkView(run, "")
+
+    async def publish_url(self) -> None:
+        """Record this machine's URL, or that it no longer has one, so that other members issue working links."""
+        me = self.peer.replica.me
+        published = self.peer.replica.coterie.get_notes(URLS_TOPIC).get(me)
+        if (published.text if published else "") == self.own_url:
+            return
+        try:
+            await self.peer.write_notes(URLS_TOPIC, {me: self.own_url})
+        except UserError as error:
+            log.warning("cannot publish the URL for run links to the other members", reason=error.message)

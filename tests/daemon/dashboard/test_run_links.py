@@ -1,0 +1,85 @@
+"""Tests that a run link shows one run, read-only, until it is revoked."""
+
+from collections.abc import AsyncIterator
+from dataclasses import replace
+from pathlib import Path
+
+import pytest
+from trio.testing import MockClock
+
+from coterie.cluster.runs.links import ALL_RUNS, RunLinks
+from coterie.dashboard.run_link_server import RunLinkServer
+from coterie.monitoring.notifications.summarizer import ChangeSummarizer, RunDetails
+from coterie.runner.service.http import HttpRequest
+from coterie_protocols.errors import UserError
+from coterie_protocols.stimuli import TaskResult
+from protocols.builders import key
+from support.service_harness import REQUEST, WORKFLOW_TEXT, ServiceHarness, make_two_member_harness
+
+URL = "https://ci.example.org/coterie"
+
+
+async def iter_nothing() -> AsyncIterator[bytes]:
+    for chunk in list[bytes]():
+        yield chunk
+
+
+async def fetch(harness: ServiceHarness, url: str, method: str = "GET") -> tuple[int, str]:
+    """Request a URL from a new server, which shares only the clock with the issuer of the link."""
+    peer = harness.peer_harness
+    links = RunLinks(peer.peer, peer.key, URL)
+    details = RunDetails(peer.replica.runs, harness.blobs, peer.blob_fetcher, links.get_url)
+    server = RunLinkServer("", links, harness.service, ChangeSummarizer(harness.service, str, details))
+    response = await server.handle_request(HttpRequest(method, url.removeprefix(URL), {}, {}, iter_nothing()))
+    assert "default-src 'none'" in response.headers["content-security-policy"]
+    assert isinstance(response.body, bytes)
+    return response.status, response.body.decode()
+
+
+async def test_a_run_link_shows_the_failure_and_log_as_text(tmp_path: Path) -> None:
+    harness = ServiceHarness(tmp_path)
+    peer = harness.peer_harness
+    async with peer.start():
+        git = {"sha": "a" * 40, "actor": "<b>bert", "origin": "git.example.org/acme/app"}
+        run = (await harness.service.submit(replace(REQUEST, text=f"run-name: <i>\n{WORKFLOW_TEXT}", git=git))).run
+        peer.runner.finish("build", TaskResult("failure", reason="<script>"))
+        await harness.wait_for_status(run, "failure")
+        url = RunLinks(peer.peer, peer.key, URL).get_url(run)
+        status, page = await fetch(harness, url)
+        assert status == 200
+        assert "git.example.org/acme/app, commit aaaaaaaaaaaa by &lt;b&gt;bert" in page
+        assert ("&lt;script&gt;" in page, "<script>" in page, "<i>" in page) == (True, False, False)
+        assert "build begins" in (await fetch(harness, f"{url}/0"))[1]
+        assert (await fetch(harness, f"{url}/9"))[0] == 404
+
+
+async def test_a_run_link_grants_read_access_to_only_its_run(tmp_path: Path, autojump_clock: MockClock) -> None:
+    _, harness = make_two_member_harness(tmp_path)
+    peer = harness.peer_harness
+    async with peer.start():
+        run, other = [(await harness.service.submit(REQUEST)).run for _ in range(2)]
+        url = RunLinks(peer.peer, key(2), URL).get_url(run)
+        assert (await fetch(harness, url))[0] == 200
+        rejection = await fetch(harness, url, "POST")
+        assert rejection[0] == 404
+        from_non_member = RunLinks(peer.peer, key(9), URL).get_url(run)
+        for invalid in (url.replace(run, other), url.replace(run, run[:12]), url[:-4], from_non_member, "/v1/status"):
+            assert await fetch(harness, invalid) == rejection
+
+
+async def test_a_revoked_run_link_never_works_again(tmp_path: Path, autojump_clock: MockClock) -> None:
+    harness = ServiceHarness(tmp_path, slots=0)
+    peer = harness.peer_harness
+    async with peer.start():
+        run, other = [(await harness.service.submit(REQUEST)).run for _ in range(2)]
+        with pytest.raises(UserError, match="no machine serves run links"):
+            await RunLinks(peer.peer, peer.key).issue(run)
+        links = RunLinks(peer.peer, peer.key, URL)
+        first, unrelated = links.get_url(run), links.get_url(other)
+        await links.revoke(run)
+        assert links.get_url(run) == ""
+        second = (await links.issue(run)).url
+        assert [(await fetch(harness, url))[0] for url in (first, second, unrelated)] == [404, 200, 200]
+        await links.revoke(ALL_RUNS)
+        urls = (first, second, unrelated, links.get_url(other))
+        assert [(await fetch(harness, url))[0] for url in urls] == [404, 404, 404, 200]
