@@ -21,11 +21,11 @@ from coterie.runner.actions.action_sources import ActionSources
 from coterie.runner.jobs.job_runner import RunnerSettings, filter_environment
 from coterie.runner.output.logs import FileLogs
 from coterie.runner.runner import LocalRunner
-from coterie.runner.runs.workflow_instance import NAME_SEPARATOR
 from coterie.sandbox.isolation.isolation import IsolationSettings
 from coterie.store.blobs import FileBlobs
 from coterie.system.wall_clock import unix_ms
 from coterie_protocols.clock.ops import RunId
+from coterie_protocols.names import CALL_SEPARATOR
 from coterie_protocols.scheduling.run import Run, get_effective_status
 from coterie_protocols.scheduling.settings import SchedulerSettings
 from protocols.builders import key
@@ -102,7 +102,7 @@ def run_standalone(case: WorkflowCase, directory: Path) -> RunOutcome:
 
 def _get_visible_result(job: SavedJob) -> str:
     """Apply `continue-on-error`, except to the jobs of a called workflow, for which the clock does not record it."""
-    return "success" if job.tolerated and NAME_SEPARATOR not in job.id else job.status
+    return "success" if job.tolerated and CALL_SEPARATOR not in job.id else job.status
 
 
 def run_distributed(case: WorkflowCase, directory: Path) -> RunOutcome:

@@ -93,7 +93,8 @@ def build_components(
         known_peer.record for known_peer in store.load_peers() if known_peer.record
     )
     logs = FileLogs(settings.data_dir / "logs", settings.log_bytes_max, unix_ms)
-    launcher, peer_settings = WorkflowLauncher(blobs, key), PeerSettings(inbox_max=settings.inbox_max, keep_days=days)
+    launcher = WorkflowLauncher(blobs, key, settings.skip_other_platforms)
+    peer_settings = PeerSettings(inbox_max=settings.inbox_max, keep_days=days)
     runner.resolve_shared_values = JobValueResolver(SharedStore(replica, key), replica).resolve
     checks = SubprocessVerifier()
     peer = Peer(replica, store, runner, blobs, logs, launcher, unix_ms, peer_settings, checks, unfinished)

@@ -248,7 +248,13 @@ def _build_service(
         blob_fetcher=blob_fetcher,
         values=secret_store,
         submitter=Submitter(
-            components.peer.replica, components.blobs, secret_store, actions, settings.data_dir / "called", key
+            components.peer.replica,
+            components.blobs,
+            secret_store,
+            actions,
+            settings.data_dir / "called",
+            key,
+            settings.skip_other_platforms,
         ),
         stopping=stopping,
         started_at=trio.current_time(),

@@ -64,6 +64,16 @@ class SubmitRequest:
     """The reusable workflows that are called, keyed by reference, such as `./.github/workflows/a.yml`."""
     repositories: Annotated[tuple[PathText, ...], Field(max_length=REPOSITORY_NAMES_MAX)] = ()
     """The names of the source repository as in `coterie secret list`, with the most specific name last."""
+    jobs: Annotated[tuple[ShortString, ...], Field(max_length=VALUES_MAX)] = ()
+    """The jobs to run, along with their dependencies. Empty means all."""
+    matrix: Annotated[Mapping[ShortString, tuple[ShortString, ...]], Field(max_length=VALUES_MAX), OPTIONAL] = field(
+        default_factory=dict[str, tuple[str, ...]]
+    )
+    """The values to run for each matrix key."""
+    env: ValueOverrides = field(default_factory=dict[str, str])
+    """Environment variables for every step. Unlike secrets, they are visible to all members."""
+    skip_other_platforms: bool | None = None
+    """Whether to skip the Windows and macOS jobs that no member can run. The default is the daemon's setting."""
 
 
 @dataclass(frozen=True, slots=True)

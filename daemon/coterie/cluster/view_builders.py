@@ -22,6 +22,8 @@ from coterie_protocols.scheduling.workers import is_for_workers
 from coterie_protocols.sync.messages import DISK
 
 HEADS_SHOWN_MAX: Final = 64
+_HIDDEN_ROLES: Final = ("open", "lock")
+"""The tasks of a call that are not jobs. The calling job reports their failures and delays."""
 RUN_CHARS_SHOWN: Final = 12
 """The length of the run ID prefix in suggested commands, which is enough to identify a run."""
 
@@ -37,7 +39,8 @@ def build_run_view(replica: Replica, run: Run, steps: Mapping[Cid, str], now: fl
     if submission.op.placement == "run":
         jobs = _expand_single_task_run(_build_job_view(views[0], replica, run, steps, now), views[0])
     else:
-        jobs = tuple(_build_job_view(view, replica, run, steps, now) for view in views)
+        shown = (view for view in views if view.spec.role not in _HIDDEN_ROLES)
+        jobs = tuple(_build_job_view(view, replica, run, steps, now) for view in shown)
     status = replica.runs.get_status(run)
     end_times = [job.ended_at for job in jobs if job.ended_at is not None and job.kept_from is None]
     if not end_times:  # No job ever started, so the run finished when it was cancelled.
@@ -94,7 +97,7 @@ def _describe_pending_approval(view: TaskView, replica: Replica, run: Run) -> tu
 
 def _build_job_view(view: TaskView, replica: Replica, run: Run, steps: Mapping[Cid, str], now: float) -> JobView:
     claim, done = view.state.claim, view.done
-    concurrency_reason = replica.runs.get_concurrency_wait(run, view.spec) if view.ready else ""
+    concurrency_reason = _describe_concurrency_wait(view, replica, run)
     running = view.status is None and view.state.phase == "claimed"
     started = None
     if done is not None:
@@ -115,7 +118,7 @@ def _build_job_view(view: TaskView, replica: Replica, run: Run, steps: Mapping[C
         attempt=visible_claim.op.attempt if visible_claim else 0,
         started_at=started,
         ended_at=format_rfc3339(done.op.ended_ms) if done else None,
-        needs=view.spec.needs,
+        needs=_list_shown_needs(view.spec, run),
         labels=() if get_gate(view.spec) or is_for_workers(run) else view.spec.labels,
         step=steps.get(claim.cid) if running and claim else None,
         reason=_describe_end_reason(view)
@@ -141,6 +144,21 @@ def _describe_retry(attempts: Sequence[AttemptView], replica: Replica) -> str:
     last = attempts[-1]
     machine = replica.members.get_name(PeerId(last.peer))
     return f"waiting for a retry; attempt {last.attempt} on {machine}: {last.reason or last.status}"
+
+
+def _describe_concurrency_wait(view: TaskView, replica: Replica, run: Run) -> str:
+    """Return the concurrency group that the job, or the called workflow that it belongs to, is waiting for."""
+    is_in_call = view.status is None and (view.spec.callers or view.spec.role == "close")
+    locks = (need for need in run.get_needs(view.spec.id) if run.specs[need].role == "lock") if is_in_call else ()
+    views = (view, *(replica.runs.get_task(run, lock) for lock in locks))
+    return next((replica.runs.get_concurrency_wait(run, waiting.spec) for waiting in views if waiting.ready), "")
+
+
+def _list_shown_needs(spec: TaskSpec, run: Run) -> tuple[str, ...]:
+    if not spec.callers and spec.role != "close":
+        return spec.needs
+    needs = (run.specs[need] for need in run.get_needs(spec.id))
+    return tuple(dict.fromkeys(need.job for need in needs if need.role not in _HIDDEN_ROLES))
 
 
 def _describe_end_reason(view: TaskView) -> str:
@@ -227,7 +245,7 @@ def find_task_specs(run: Run, job: str) -> list[TaskSpec]:
     if job in run.specs:
         return [run.specs[job]]
     exact = [spec for spec in run.specs.values() if spec.job == job]
-    return exact or [spec for spec in run.specs.values() if spec.id.startswith(job)]
+    return exact or [spec for spec in run.specs.values() if spec.id.startswith(job) and spec.role not in _HIDDEN_ROLES]
 
 
 def add_address_book_data(view: MemberView, known_peer: KnownPeer, wall_ms: Callable[[], int] = unix_ms) -> MemberView:

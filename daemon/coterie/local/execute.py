@@ -5,7 +5,7 @@ import os
 import platform
 import signal
 import sys
-from collections.abc import Callable, Generator, Mapping
+from collections.abc import Callable, Generator
 from contextlib import contextmanager
 from dataclasses import replace
 from itertools import count
@@ -34,8 +34,8 @@ from coterie.sandbox.workspace import TRASH_DIR
 from coterie.system.disk import translate_disk_errors
 from coterie.system.wall_clock import unix_ms
 from coterie_protocols.names import Cid, RunId, Status
-from coterie_protocols.workflow.expressions import to_text
 from coterie_protocols.workflow.model import PlannedJob, Position, Step
+from coterie_protocols.workflow.run_options import matches_matrix
 
 GRACE: Final = Grace(interrupt_s=7.5, terminate_s=2.5)
 """The grace periods of GitHub's runner. They delay only the user, who can cut them short with Ctrl-C."""
@@ -94,8 +94,9 @@ async def _execute(
 ) -> RunMachine:
     work = build_run_work(prepared, run, _pack_source(prepared, run, on_warning), labels)
     running = WorkflowRun(work, jobs, LocalRunRecorder(run, reporter, unix_ms))
-    async with trio.open_nursery() as nursery:
+    async with trio.open_nursery() as nursery, jobs.supervisors.hold():
         nursery.start_soon(_handle_signals, running, nursery.cancel_scope)
+        labels.sandbox_labels = (await jobs.find_isolation()).labels
         await running.run()
         nursery.cancel_scope.cancel()
     in_order = sorted(running.machine.iter_jobs(), key=lambda job: job.order)
@@ -109,7 +110,7 @@ def _compute_status(machine: RunMachine, labels: LocalLabels) -> Status:
     if status != "cancelled" or machine.top.cancelled is not None:
         return status
     has_unmatched_labels = not labels.as_act and any(
-        labels.explain_rejection(job.planned) for job in machine.iter_jobs()
+        labels.explain_rejection(job.planned) for job in machine.iter_jobs() if job.outcome.status == "cancelled"
     )
     return "failure" if has_unmatched_labels else status
 
@@ -144,8 +145,8 @@ def build_run_work(
         source=source,
         store=LocalArtifactStore(run.directory, prepared.state_dir / "caches"),
         preset_outcome=find_known_outcome,
-        is_selected=lambda job: _matches_matrix(job, request.matrix),
-        adapt=lambda job: _adapt_job(job, request.env, request.checked_out),
+        is_selected=lambda job: matches_matrix(job, prepared.workflow.submission.options),
+        adapt=lambda job: _add_checkout(job) if request.checked_out else job,
     )
 
 
@@ -164,18 +165,9 @@ def _pack_source(prepared: PreparedRun, run: SavedRun, on_warning: Callable[[str
     return tar
 
 
-def _matches_matrix(job: PlannedJob, matrix: Mapping[str, tuple[str, ...]]) -> bool:
-    """Return whether the job has a requested value for each --matrix key in its matrix."""
-    values = {key.lower(): to_text(value) for key, value in job.matrix.items()}
-    return all(values[key.lower()] in allowed for key, allowed in matrix.items() if key.lower() in values)
-
-
-def _adapt_job(job: PlannedJob, env: Mapping[str, str], checked_out: bool) -> PlannedJob:
-    escaped_env = {name: value.replace("${{", "${{ '${{' }}") for name, value in env.items()}
-    steps = job.steps
-    if checked_out:
-        steps = (Step("__source_tree", Position(0, 0), name="Source tree", uses=CHECKOUT_ACTION), *steps)
-    return replace(job, env={**job.env, **escaped_env}, steps=steps)
+def _add_checkout(job: PlannedJob) -> PlannedJob:
+    checkout = Step("__source_tree", Position(0, 0), name="Source tree", uses=CHECKOUT_ACTION)
+    return replace(job, steps=(checkout, *job.steps))
 
 
 @contextmanager

@@ -2,7 +2,7 @@
 
 import json
 import tempfile
-from collections.abc import Callable, Mapping, Sequence
+from collections.abc import Callable, Mapping
 from dataclasses import dataclass, replace
 from functools import partial
 from pathlib import Path
@@ -14,24 +14,21 @@ from coterie.local.request import RunRequest
 from coterie.local.standalone_settings import load_standalone_settings
 from coterie.runner.actions.action_finder import load_called_workflows
 from coterie.runner.actions.action_sources import ActionSources
-from coterie.runner.runs.workflow_instance import RunValues, WorkflowInstance, select_jobs
+from coterie.runner.runs.workflow_instance import RunValues, WorkflowInstance
 from coterie.source.git.changes import build_push_payload, find_changed_paths, find_uncommitted_paths
 from coterie.system.input_files import read_workflow_in_tree, read_workflow_text
-from coterie_protocols.errors import UserError, suggest_names
+from coterie_protocols.errors import UserError
 from coterie_protocols.workflow.calls import CALL, resolve_call
 from coterie_protocols.workflow.expressions import to_text
 from coterie_protocols.workflow.expressions.values import fold_case
 from coterie_protocols.workflow.inputs import DISPATCH, resolve_call_inputs, resolve_inputs, stringify_inputs
-from coterie_protocols.workflow.model import Json, PlannedJob, Submission
+from coterie_protocols.workflow.model import Json, RunOptions, Submission
 from coterie_protocols.workflow.parser import WorkflowFile, parse_workflow_untrusted
 from coterie_protocols.workflow.plan import choose_default_event, plan_jobs, read_workflow
 from coterie_protocols.workflow.pull_requests import build_pull_request_payload
+from coterie_protocols.workflow.run_options import NotInWorkflow, check_matrix, select_jobs
 from coterie_protocols.workflow.static_contexts import build_static_github_context, complete_payload, merge_git_metadata
 from coterie_protocols.workflow.trigger_filters import DEFAULT_TYPES, match_trigger
-
-
-class NotInWorkflow(UserError):
-    """The workflow does not match the user's selection. Another workflow file may still match."""
 
 
 class NotTriggered(NotInWorkflow):
@@ -136,11 +133,12 @@ async def _build_workflow(
     github = {"workflow": workflow.name or name, **build_static_github_context(event, payload, facts)}
     plan = plan_jobs(name, workflow, reading, needs, {**contexts, "github": github, "inputs": inputs})
     variables = {"": dict(request.variables)}
-    submission = Submission(plan, event, payload, inputs, facts, files, variables)
-    if request.jobs:
-        submission = select_jobs(submission, _resolve_job_keys(request.jobs, submission))
+    labels = tuple(label.lower() for label in request.labels)
+    options = RunOptions(request.matrix, request.env, request.skips_other_platforms, labels)
+    submission = Submission(plan, event, payload, inputs, facts, files, variables, options=options)
+    submission = select_jobs(submission, request.jobs)
     if not request.as_act:
-        _check_matrix(request.matrix, submission.plan.jobs)
+        check_matrix(request.matrix, submission.plan.jobs)
     return WorkflowInstance(submission, RunValues({"": dict(secrets)}, variables))
 
 
@@ -182,35 +180,6 @@ def _resolve_inputs(
             raise UserError(f"the {event} event does not accept inputs", f"add --event {DISPATCH}")
         case _:
             return {}
-
-
-def _resolve_job_keys(requested: tuple[str, ...], submission: Submission) -> frozenset[str]:
-    """Return the job keys that --job selects, as spelled in the file. Raise UserError for an unknown job."""
-    keys = {fold_case(job.job): job.job for job in submission.plan.jobs}
-    for name in requested:
-        if fold_case(name) not in keys:
-            raise UserError(f"{submission.plan.file} has no job {name!r}", suggest_names(name, tuple(keys.values())))
-    return frozenset(keys[fold_case(name)] for name in requested)
-
-
-def _check_matrix(requested: Mapping[str, tuple[str, ...]], jobs: Sequence[PlannedJob]) -> None:
-    """Raise NotInWorkflow if --matrix matches no combination.
-
-    The check is skipped if any matrix is known only at run time.
-    """
-    if any(job.deferred for job in jobs):
-        return
-    for key, values in requested.items():
-        available = {
-            to_text(value) for job in jobs for name, value in job.matrix.items() if fold_case(name) == fold_case(key)
-        }
-        if not available:
-            keys = ", ".join({name: None for job in jobs for name in job.matrix}) or "none"
-            raise NotInWorkflow(f"no matrix has the key {key!r}", f"the keys are: {keys}")
-        if available.isdisjoint(values):
-            raise NotInWorkflow(
-                f"no matrix has {key}: {' or '.join(values)}", f"its values are {', '.join(sorted(available))}"
-            )
 
 
 def build_unreachable_stub(name: str, reason: str, callers: Mapping[str, str]) -> str:

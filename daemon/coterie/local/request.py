@@ -39,6 +39,7 @@ class RunRequest:
     isolation: Literal["auto", "walled", "bwrap", "landlock", "host"] | None = None
     git: Mapping[str, str] = field(default_factory=dict[str, str])
     as_act: bool = False
+    skips_other_platforms: bool = False
     value_files: tuple[str, ...] = ()
 
 

@@ -27,8 +27,10 @@ from coterie.system.locations import (
     list_default_config_files,
 )
 from coterie.system.machine import get_architecture, get_default_labels, parse_label_architecture
+from coterie_protocols.names import OFFLINE_LABEL
 from coterie_protocols.workflow.model import PlannedJob
 from coterie_protocols.workflow.parser import CONTAINERS_LABEL
+from coterie_protocols.workflow.run_options import is_other_platform
 
 _JOB_SETTING_PREFIXES: Final = ("ISOLATION", "JOB_", "ACTION_", "CONTAINER_", "SKIP_")
 _VARIABLES: Final = (CONFIG_VARIABLE, *(f"{ENVIRONMENT_PREFIX}{name}" for name in _JOB_SETTING_PREFIXES))
@@ -58,6 +60,15 @@ def load_standalone_settings() -> RunnerSettings:
     )
 
 
+def load_platform_default() -> bool:
+    """Return whether the settings make local runs skip Windows and macOS jobs. Raise UserError if they are invalid."""
+    if not _has_settings(os.environ):
+        return False
+    from coterie.settings.settings import load_settings
+
+    return bool(load_settings().skip_other_platforms)
+
+
 def _has_settings(environ: Mapping[str, str]) -> bool:
     return any(name.startswith(_VARIABLES) for name in environ) or any(
         os.access(path, os.R_OK) for path in list_default_config_files()
@@ -79,6 +90,8 @@ class LocalLabels:
     def __init__(self, extra: Iterable[str], containers: EngineChoice, as_act: bool = False) -> None:
         self.as_act = as_act
         self.own = get_default_labels()
+        self.sandbox_labels: tuple[str, ...] = (OFFLINE_LABEL,)
+        """The labels that the sandbox provides. Until it has been probed, the strongest one is assumed."""
         self.extra = tuple(label.lower() for label in extra)
         self._hosted_prefix = _HOSTED_LABEL_PREFIXES.get(platform.system().lower(), "")
         self._containers: EngineChoice = containers
@@ -113,6 +126,11 @@ class LocalLabels:
             return f"the job needs a container engine, but none is available ({self._engine[1]}); {INSTALL_HINT}"
         if self.as_act:
             return f"this machine does not match {', '.join(missing)}; run it anyway with -P {missing[0]}=-self-hosted"
+        if any(map(is_other_platform, missing)):
+            return (
+                f"this machine does not match {', '.join(missing)}; skip Windows and macOS jobs with "
+                f"--skip-other-platforms, or run the job anyway with --label {missing[0]}"
+            )
         label_options = " ".join(f"--label {label}" for label in missing)
         filter_option = "--matrix" if job.matrix else "--job"
         return (
@@ -132,7 +150,7 @@ class LocalLabels:
         """Return why this machine matches a label, or "" if it does not."""
         if label == CONTAINERS_LABEL:
             return self._engine[0]
-        if label in self.own:
+        if label in self.own or label in self.sandbox_labels:
             return "this machine"
         if label in self.extra:
             return "set with -P" if self.as_act else "--label"

@@ -1,6 +1,6 @@
 """Runs the daemon's tasks on this machine (ports.tasks.Runner)."""
 
-from collections.abc import Callable, Sequence
+from collections.abc import Callable
 from contextlib import AbstractAsyncContextManager
 from dataclasses import replace
 from pathlib import Path
@@ -9,12 +9,13 @@ from typing import assert_never
 from coterie.ports.blobs import Blobs
 from coterie.ports.tasks import ArtifactStore, LogWriter
 from coterie.runner.containers.engine import Engine, NoEngine
-from coterie.runner.jobs.contexts import JobAttempt, build_needs_context
+from coterie.runner.jobs.contexts import JobAttempt
 from coterie.runner.jobs.job import JobOutcome
-from coterie.runner.jobs.job_runner import JobRunner, RunnerSettings, evaluate_job_condition
+from coterie.runner.jobs.job_runner import JobRunner, RunnerSettings
 from coterie.runner.output.logs import PrefixedJobLog
 from coterie.runner.output.step_records import StepRecords, StepResult
 from coterie.runner.plans import CachedPlan, RunPlanCache, decrypt_run_values
+from coterie.runner.runs.job_task import JobTask
 from coterie.runner.runs.workflow_instance import MatrixJob, RunValues, WorkflowInstance
 from coterie.runner.runs.workflow_run import RunExecutionRequest, WorkflowRun
 from coterie.sandbox.isolation.isolation import Isolation
@@ -22,20 +23,18 @@ from coterie.sandbox.processes.tracking import kill_orphans
 from coterie.system.disk import DiskFailed, translate_disk_errors
 from coterie.system.exception_groups import find_user_error
 from coterie_protocols.clock.ops import OUTPUTS_MAX, TASKS_MAX, JobReport, Status
-from coterie_protocols.effects import NeedResult, StartTask
+from coterie_protocols.effects import StartTask
 from coterie_protocols.encoding import Cid
 from coterie_protocols.errors import BadMessage, UserError
 from coterie_protocols.identity import SigningKey
+from coterie_protocols.names import CALL_SEPARATOR
 from coterie_protocols.policy import DeniedByPolicy, TaskFacts, find_policy_violation
 from coterie_protocols.scheduling.long_outputs import resolve_long_outputs, split_outputs
 from coterie_protocols.scheduling.step_records import JobSteps, decode_steps_untrusted
 from coterie_protocols.scheduling.task_facts import get_job_tags
 from coterie_protocols.stimuli import TaskResult
-from coterie_protocols.workflow.calls import get_declared_outputs
-from coterie_protocols.workflow.deferred_jobs import expand_job
-from coterie_protocols.workflow.model import Expr, PlannedJob, Submission
+from coterie_protocols.workflow.model import Expr, Submission
 from coterie_protocols.workflow.secret_usage import ScopedValues
-from coterie_protocols.workflow.task_specs import build_task_spec, format_placeholder_id
 
 SharedValueResolver = Callable[[StartTask, Submission, ScopedValues], tuple[Submission, ScopedValues]]
 
@@ -132,8 +131,9 @@ class LocalRunner:
         rechecked, because the clock proves its identity.
         """
         plan_facts = plan.get_facts(task.placement)
-        actions = (plan_facts.actions or {}).get(task.job, ())
-        tags = get_job_tags(plan_facts, task.job)
+        job = task.callers[0].job if task.callers else task.job
+        actions = (plan_facts.actions or {}).get(job, ())
+        tags = get_job_tags(plan_facts, job)
         facts = TaskFacts(
             (),
             plan.submission.event,
@@ -151,63 +151,36 @@ class LocalRunner:
         self, task: StartTask, workflow: WorkflowInstance, observer: "_TaskObserver", store: ArtifactStore
     ) -> TaskResult:
         """Run a single job. The task supplies the results of the run's other jobs."""
-        planned = workflow.planned.get(task.job)
-        if planned is None:
-            return TaskResult("failure", reason=f"the plan has no job {task.job!r}")
         needs = {need: resolve_long_outputs(result, self._read_step_records) for need, result in task.needs.items()}
-        task = replace(task, needs={need: _order_outputs(workflow, need, result) for need, result in needs.items()})
-        workflow.restrict_to_job(task.job, task.needs, task.ancestors)
-        if represented := _select_represented_jobs(task, planned):
-            return self._expand(task, workflow, represented, observer)
-        request = RunExecutionRequest(
-            JobAttempt.from_task(task),
-            workflow,
-            self._get_source_path(task),
-            store,
-            is_selected=lambda job: job.id == task.task,
+        task = _verify_approver(replace(task, needs=needs), workflow.submission)
+        if task.role == "lock":
+            return TaskResult("success")
+        request = RunExecutionRequest(JobAttempt.from_task(task), workflow, self._get_source_path(task), store)
+        try:
+            job_task = JobTask(task, workflow, WorkflowRun(request, self._jobs, observer))
+            result = job_task.evaluate()
+        except UserError as error:
+            result = JobOutcome("failure", error.message)
+        if isinstance(result, tuple):
+            names = ", ".join(spec.id for spec in result if spec.role not in ("open", "lock"))
+            observer.write_line(f"{names}: waiting for approval" if task.gate else f"{task.job} expanded to {names}")
+            return TaskResult("success", combinations=result)
+        if result is not None:
+            for job, need in task.needs.items() if task.role == "close" else ():
+                if job.startswith(task.task + CALL_SEPARATOR):
+                    observer.write_line(f"{job}: {need.result}")
+            observer.write_line(f"{result.status}: {result.reason}" if result.reason else result.status)
+            return _build_job_result(task, result, observer)
+        request = replace(
+            request, workflow=job_task.workflow, is_selected=job_task.is_own, preset_outcome=job_task.find_deadlock
         )
         await self._execute(request, observer)
-        [job] = workflow.jobs
-        status, reason = job.outcome.status, job.outcome.reason
-        if job.outcome.tolerated and isinstance(job.planned.continue_on_error, Expr):
+        executed = job_task.workflow.jobs[0]
+        outcome = executed.outcome
+        if outcome.tolerated and isinstance(executed.planned.continue_on_error, Expr):
             # Other peers only see a literal `continue-on-error`, so an expression must be applied here.
-            status, reason = "success", f"failure allowed by continue-on-error: {reason}"
-        if len(job.outcome.outputs) > OUTPUTS_MAX:
-            problem = (
-                f"the job has {len(job.outcome.outputs)} outputs; at most {OUTPUTS_MAX} can be passed to other machines"
-            )
-            observer.write_line(f"##[error]{problem}")
-            return TaskResult("failure", reason=problem, jobs=observer.get_reports())
-        outputs, observer.records.long_outputs[job.id] = split_outputs(job.outcome.outputs)
-        return TaskResult(status, outputs, reason=reason, jobs=observer.get_reports())
-
-    def _expand(
-        self, task: StartTask, workflow: WorkflowInstance, planned: Sequence[PlannedJob], observer: "_TaskObserver"
-    ) -> TaskResult:
-        """Expand a deferred task's matrix.
-
-        The result holds the matrix jobs that replace the task, or the reason why there are none.
-        """
-        placeholder, matrix_jobs = planned[0], tuple(planned)
-        outcome = evaluate_job_condition(
-            self._jobs.build_config(JobAttempt.from_task(task), workflow.submission), placeholder
-        )
-        if outcome is None:
-            try:
-                if placeholder.deferred:
-                    matrix_jobs = expand_job(workflow.submission, placeholder.job, build_needs_context(task.needs))
-            except UserError as error:
-                outcome = JobOutcome("failure", error.message)
-            else:
-                names = ", ".join(matrix_job.id for matrix_job in matrix_jobs)
-                observer.write_line(
-                    f"{names}: waiting for approval" if task.gate else f"{placeholder.job} expanded to {names}"
-                )
-                return TaskResult(
-                    "success", combinations=tuple(build_task_spec(matrix_job) for matrix_job in matrix_jobs)
-                )
-        observer.write_line(f"{outcome.status}: {outcome.reason}")
-        return TaskResult(outcome.status, reason=outcome.reason)
+            outcome = JobOutcome("success", f"failure allowed by continue-on-error: {outcome.reason}", outcome.outputs)
+        return _build_job_result(task, outcome, observer)
 
     async def _run_workflow(
         self, task: StartTask, workflow: WorkflowInstance, observer: "_TaskObserver", store: ArtifactStore
@@ -326,16 +299,17 @@ class _TaskObserver:
         return self._is_single_job and job.workflow.caller is None
 
 
-def _select_represented_jobs(task: StartTask, planned: Sequence[PlannedJob]) -> Sequence[PlannedJob]:
-    """Return the matrix jobs that a placeholder task represents: the whole matrix, or the job awaiting approval."""
-    if task.task == (planned[0].id if planned[0].deferred else format_placeholder_id(task.job)):
-        return planned
-    return [job for job in planned if task.task == format_placeholder_id(job.id)]
+def _verify_approver(task: StartTask, submission: Submission) -> StartTask:
+    """Ignore an approval by a peer that the plan does not name. The gate of a called job is written by a worker."""
+    approvers = submission.approvers
+    approved = tuple(name for name in task.approved if name not in approvers or task.approver in approvers[name])
+    return replace(task, approved=approved)
 
 
-def _order_outputs(workflow: WorkflowInstance, need: str, result: NeedResult) -> NeedResult:
-    """Restore the declared order of a job's outputs for expressions, since the clock sorts them by name."""
-    if len(result.outputs) < 2 or need not in workflow.planned:
-        return result
-    names = dict.fromkeys((*get_declared_outputs(workflow.submission, workflow.planned[need][0]), *result.outputs))
-    return replace(result, outputs={name: result.outputs[name] for name in names if name in result.outputs})
+def _build_job_result(task: StartTask, outcome: JobOutcome, observer: _TaskObserver) -> TaskResult:
+    if len(outcome.outputs) > OUTPUTS_MAX:
+        problem = f"the job has {len(outcome.outputs)} outputs; at most {OUTPUTS_MAX} can be passed to other machines"
+        observer.write_line(f"##[error]{problem}")
+        return TaskResult("failure", reason=problem, jobs=observer.get_reports())
+    outputs, observer.records.long_outputs[task.task] = split_outputs(outcome.outputs)
+    return TaskResult(outcome.status, outputs, reason=outcome.reason, jobs=observer.get_reports())

@@ -5,6 +5,7 @@ from dataclasses import dataclass, field, replace
 
 from coterie_protocols.clock.ops import TaskSpec
 from coterie_protocols.identity import PeerId
+from coterie_protocols.names import RELEASE_LABEL
 from coterie_protocols.policy import ALLOW_ALL, Policy, TaskFacts, find_policy_violation
 from coterie_protocols.presence.presence import Presence
 from coterie_protocols.scheduling.approval import get_gate
@@ -141,7 +142,11 @@ class Candidates:
 
         Its peer id counts as a label, so that a job can target one machine.
         """
-        return labels - {peer.lower()} <= self.get_labels(peer)
+        if RELEASE_LABEL in labels and peer != self.me:
+            announcement = self.presence.get_status(peer).announcement
+            if announcement is not None and announcement.version < FINALITY_VERSION:
+                return False
+        return labels - {peer.lower(), RELEASE_LABEL} <= self.get_labels(peer)
 
     def get_policy(self, peer: PeerId) -> Policy:
         """Return the policy that a peer announces. Without an announcement, everything is allowed."""

@@ -13,6 +13,7 @@ from coterie_protocols.workflow.inputs import resolve_call_inputs
 from coterie_protocols.workflow.matrix_jobs import Dependencies, plan_matrix_jobs
 from coterie_protocols.workflow.model import Call, Json, PlannedJob, Submission
 from coterie_protocols.workflow.plan import plan_jobs, read_workflow
+from coterie_protocols.workflow.run_options import lacks_platform
 from coterie_protocols.workflow.static_contexts import build_static_contexts, build_strategy_context
 
 
@@ -61,11 +62,12 @@ def plan_call(submission: Submission, job: PlannedJob, arguments: Mapping[str, J
     inputs = resolve_call_inputs(workflow.interface.inputs, arguments, contexts)
     plan = plan_jobs(name, workflow, diagnostics, needs, {**contexts, "inputs": cast(Json, inputs)})
     caller_metadata = {"workflow": submission.plan.name, "workflow_ref": format_workflow_ref(submission)}
-    return replace(submission, plan=plan, inputs=inputs, git={**caller_metadata, **submission.git})
+    options = replace(submission.options, matrix={})
+    return replace(submission, plan=plan, inputs=inputs, git={**caller_metadata, **submission.git}, options=options)
 
 
 def add_called_labels(submission: Submission, job: PlannedJob) -> PlannedJob:
-    """Give a calling job the labels of all jobs in the called workflow, since a single peer runs all of them.
+    """Give a calling job the labels of all jobs in the called workflow, for runs in which one peer runs them all.
 
     Labels that depend on results that are not available yet are omitted. Raise InvalidWorkflow if there are too many
     labels.
@@ -81,7 +83,11 @@ def add_called_labels(submission: Submission, job: PlannedJob) -> PlannedJob:
         called = plan_call(submission, job, evaluate_call_arguments(job.call, contexts))
     except UserError:  # the error is reported when the job runs
         return job
-    called_jobs = (add_called_labels(called, called_job) for called_job in called.plan.jobs)
+    called_jobs = (
+        add_called_labels(called, called_job)
+        for called_job in called.plan.jobs
+        if not lacks_platform(called_job, called.options)
+    )
     labels = tuple(dict.fromkeys(label for called_job in called_jobs for label in called_job.labels))
     if len(labels) > LABELS_MAX:
         message = f"{called.plan.file}: its jobs require {len(labels)} labels in total; the limit for one peer is"

@@ -10,11 +10,13 @@ from typing import Final, NoReturn, cast
 from coterie_protocols.clock.ops import LABELS_MAX, PENDING_MAX
 from coterie_protocols.errors import BadMessage, UserError
 from coterie_protocols.fields import Fields
+from coterie_protocols.names import PeerId
 from coterie_protocols.workflow import document_values as values
 from coterie_protocols.workflow.calls import CALLED_WORKFLOWS_MAX
 from coterie_protocols.workflow.document_values import ENTRIES_MAX, TEXT_CHARS_MAX
 from coterie_protocols.workflow.document_writer import TRIGGER_FILTERS, serialize_submission
 from coterie_protocols.workflow.model import (
+    DEFAULT_OPTIONS,
     JOBS_MAX,
     Call,
     Concurrency,
@@ -26,6 +28,7 @@ from coterie_protocols.workflow.model import (
     Plan,
     PlannedJob,
     Problem,
+    RunOptions,
     Step,
     Strategy,
     Submission,
@@ -104,11 +107,24 @@ def parse_submission_untrusted(value: object) -> Submission:
         variables=fields.mapping("variables", ENTRIES_MAX, _parse_variables),
         secrets=fields.text("secrets", SEALED_CHARS_MAX),
         environments=fields.string_map("environments", ENTRIES_MAX, TEXT_CHARS_MAX),
-        shared_secrets=fields.mapping(
-            "shared_secrets",
-            ENTRIES_MAX,
-            lambda names: Fields({"names": names}, "secrets").strings("names", ENTRIES_MAX),
-        ),
+        shared_secrets=fields.mapping("shared_secrets", ENTRIES_MAX, _parse_strings),
+        approvers=fields.mapping("approvers", ENTRIES_MAX, lambda peers: tuple(map(PeerId, _parse_strings(peers)))),
+        options=_parse_options(fields.raw("options")) if fields.has("options") else DEFAULT_OPTIONS,
+    )
+
+
+def _parse_strings(value: object) -> tuple[str, ...]:
+    return Fields({"strings": value}, "submission").strings("strings", ENTRIES_MAX, TEXT_CHARS_MAX)
+
+
+def _parse_options(value: object) -> RunOptions:
+    fields = Fields(value, "options")
+    return RunOptions(
+        matrix=fields.mapping("matrix", ENTRIES_MAX, _parse_strings),
+        env=values.parse_string_map(fields, "env"),
+        skips_other_platforms=fields.flag("skip_other_platforms"),
+        offered_labels=fields.strings("offered_labels", ENTRIES_MAX),
+        has_current_rules=fields.flag("current_rules"),
     )
 
 

@@ -5,6 +5,7 @@ from collections.abc import Mapping
 from typing import Final
 
 from coterie_protocols.workflow.model import (
+    DEFAULT_OPTIONS,
     Call,
     Concurrency,
     Container,
@@ -17,6 +18,7 @@ from coterie_protocols.workflow.model import (
     PlannedJob,
     Position,
     Problem,
+    RunOptions,
     Step,
     Strategy,
     Submission,
@@ -31,6 +33,7 @@ TRIGGER_FILTERS: Final = (
 
 
 def serialize_submission(submission: Submission) -> JsonObject:
+    approvers: JsonObject = {environment: list(peers) for environment, peers in submission.approvers.items()}
     shared_secrets: JsonObject = {environment: list(names) for environment, names in submission.shared_secrets.items()}
     return {
         "plan": _serialize_plan(submission.plan),
@@ -43,6 +46,18 @@ def serialize_submission(submission: Submission) -> JsonObject:
         "secrets": submission.secrets,
         **({"environments": dict(submission.environments)} if submission.environments else {}),
         **({"shared_secrets": shared_secrets} if shared_secrets else {}),
+        **({"approvers": approvers} if approvers else {}),
+        **({"options": _serialize_options(submission.options)} if submission.options != DEFAULT_OPTIONS else {}),
+    }
+
+
+def _serialize_options(options: RunOptions) -> JsonObject:
+    return {
+        "matrix": {key: list(values) for key, values in options.matrix.items()},
+        "env": _serialize_string_map(options.env),
+        "skip_other_platforms": options.skips_other_platforms,
+        "offered_labels": list(options.offered_labels),
+        "current_rules": options.has_current_rules,
     }
 
 

@@ -133,7 +133,8 @@ class EnvironmentAccess:
             else job
             for job in submission.plan.jobs
         )
-        return replace(submission, plan=replace(submission.plan, jobs=jobs), environments=restricted)
+        plan = replace(submission.plan, jobs=jobs)
+        return replace(submission, plan=plan, environments=restricted, approvers=self.approvers)
 
 
 def evaluate_access(
@@ -204,13 +205,18 @@ def _get_environment_name(job: PlannedJob) -> str:
     return (job.environment or "").lower()
 
 
-def build_gates(submission: Submission, approvers_by_environment: Mapping[str, tuple[PeerId, ...]]) -> dict[str, Gate]:
+def build_gates(
+    submission: Submission, approvers_by_environment: Mapping[str, tuple[PeerId, ...]], split_calls: bool = False
+) -> dict[str, Gate]:
     """Return the approval gates by job id. `approvers_by_environment` lists the environments that need approval.
 
-    Raise InvalidWorkflow if no peer can approve all environments of a job.
+    With `split_calls`, a calling job needs no approval, because the jobs that it calls get their own gates. Raise
+    InvalidWorkflow if no peer can approve all environments of a job.
     """
     gates: dict[str, Gate] = {}
     for job in submission.plan.jobs if approvers_by_environment else ():
+        if job.call is not None and split_calls:
+            continue
         used = _find_environments(submission, job)
         names = tuple(name for name in sorted(approvers_by_environment) if name in used or ALL in used)
         if not names:

@@ -8,6 +8,8 @@ from collections.abc import Mapping
 from dataclasses import dataclass, field
 from typing import Final, Literal, NamedTuple
 
+from coterie_protocols.names import PeerId
+
 Json = None | bool | int | float | str | list["Json"] | dict[str, "Json"]
 Severity = Literal["error", "warning"]
 
@@ -230,6 +232,25 @@ class Plan:
 
 
 @dataclass(frozen=True, slots=True)
+class RunOptions:
+    """The choices that apply to all jobs of a run.
+
+    `matrix` has the values to run for each matrix key, and `env` overrides the environment variables of every job. With
+    `skips_other_platforms`, a job is skipped if it has a Windows or macOS label that is not in `offered_labels`.
+    `has_current_rules` is false if a member with an older release may take part in the run.
+    """
+
+    matrix: Mapping[str, tuple[str, ...]] = field(default_factory=dict[str, tuple[str, ...]])
+    env: Mapping[str, str] = field(default_factory=dict[str, str])
+    skips_other_platforms: bool = False
+    offered_labels: tuple[str, ...] = ()
+    has_current_rules: bool = False
+
+
+DEFAULT_OPTIONS: Final = RunOptions()
+
+
+@dataclass(frozen=True, slots=True)
 class Submission:
     """The content of the plan blob: everything that a worker needs for a run, except for the source tree.
 
@@ -241,6 +262,7 @@ class Submission:
     - `variables` holds the configuration variables by environment. The environment "" applies to all jobs.
     - `secrets` has the same structure, sealed for the members.
     - `environments` maps each restricted environment to the reason why it is denied, or to "" if it requires approval.
+    - `approvers` has the peers that can approve each environment, for the jobs of called workflows.
     - `shared_secrets` names the secrets, by environment, that are copies of shared secrets.
     """
 
@@ -254,3 +276,5 @@ class Submission:
     secrets: str = ""
     environments: Mapping[str, str] = field(default_factory=dict[str, str])
     shared_secrets: Mapping[str, tuple[str, ...]] = field(default_factory=dict[str, tuple[str, ...]])
+    approvers: Mapping[str, tuple[PeerId, ...]] = field(default_factory=dict[str, tuple[PeerId, ...]])
+    options: RunOptions = DEFAULT_OPTIONS

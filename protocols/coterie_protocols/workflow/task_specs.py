@@ -1,7 +1,8 @@
 """Derive the task specifications of a run from its plan, and the run metadata that machine policies evaluate."""
 
-from collections.abc import Iterable, Iterator, Mapping
+from collections.abc import Iterable, Iterator, Mapping, Sequence
 from dataclasses import replace
+from itertools import groupby
 from typing import TYPE_CHECKING, Final, assert_never
 
 from coterie_protocols.clock.ops import (
@@ -17,11 +18,25 @@ from coterie_protocols.clock.ops import (
 )
 from coterie_protocols.clock.provenance import read_provenance
 from coterie_protocols.errors import InvalidWorkflow
+from coterie_protocols.names import RELEASE_LABEL
 from coterie_protocols.workflow.action_reference import iter_action_names
+from coterie_protocols.workflow.call_tasks import split_call
 from coterie_protocols.workflow.calls import resolve_call
+from coterie_protocols.workflow.cleanup_jobs import may_run_after_cancellation
 from coterie_protocols.workflow.matrix_jobs import DEFERRED
-from coterie_protocols.workflow.model import TRIAL_KEY, Call, Concurrency, Plan, PlannedJob, Step, Submission
+from coterie_protocols.workflow.model import (
+    DEFAULT_OPTIONS,
+    TRIAL_KEY,
+    Call,
+    Concurrency,
+    Plan,
+    PlannedJob,
+    RunOptions,
+    Step,
+    Submission,
+)
 from coterie_protocols.workflow.parser import parse_workflow_untrusted
+from coterie_protocols.workflow.run_options import lacks_platform, matches_matrix
 from coterie_protocols.workflow.static_contexts import ORIGIN_KEY
 from coterie_protocols.workflow.tags import group_tags_by_job
 
@@ -34,7 +49,9 @@ NO_GATES: "Final[Mapping[str, Gate]]" = {}
 CHARS_MAX: Final = 256
 
 
-def build_task_specs(plan: Plan, placement: Placement, gates: "Mapping[str, Gate]" = NO_GATES) -> tuple[TaskSpec, ...]:
+def build_task_specs(
+    plan: Plan, placement: Placement, gates: "Mapping[str, Gate]" = NO_GATES, options: RunOptions = DEFAULT_OPTIONS
+) -> tuple[TaskSpec, ...]:
     """Return one task per job in dependency order, or a single task for all jobs if the placement is `run`.
 
     `gates` holds the required approvals by job id. Raise InvalidWorkflow if there are more tasks than the clock allows
@@ -48,35 +65,118 @@ def build_task_specs(plan: Plan, placement: Placement, gates: "Mapping[str, Gate
                     "can be distributed",
                     "split the workflow, or submit it with --placement run",
                 )
-            return _build_job_tasks(plan, gates)
+            return _exclude_older_releases(build_job_tasks(plan.jobs, gates, options), plan, options)
         case "run":
             if gates:
                 raise InvalidWorkflow(
                     f"{plan.file}: {next(iter(gates))} requires approval, which is not supported with --placement run",
                     "submit it with --placement job",
                 )
-            return (_build_whole_run_task(plan),)
+            jobs = tuple(job for job in plan.jobs if _will_run(job, options))
+            task = _build_whole_run_task(replace(plan, jobs=jobs))
+            needs_current_release = not options.has_current_rules and _find_affected_jobs(plan, options)
+            return (_require_current_release(task) if needs_current_release else task,)
         case _:
             assert_never(placement)
 
 
-def _build_job_tasks(plan: Plan, gates: "Mapping[str, Gate]") -> tuple[TaskSpec, ...]:
-    """Return one task per job.
+def build_job_tasks(
+    jobs: Iterable[PlannedJob], gates: "Mapping[str, Gate]", options: RunOptions
+) -> tuple[TaskSpec, ...]:
+    """Return the tasks of a workflow's jobs.
 
     A job that has both an `if` and a concurrency group gets a placeholder task that evaluates the condition first.
     Otherwise, the job could cancel others in its group and then be skipped itself.
     """
-    gated = {job.job for job in plan.jobs if job.id in gates}
-    conditional = {job.job for job in plan.jobs if job.if_ and job.concurrency is not None and not job.deferred} - gated
-    tasks = (
-        _build_approval_placeholder(job, gates[job.id])
-        if job.id in gates
-        else _build_condition_placeholder(job)
-        if job.job in conditional
-        else build_task_spec(job)
-        for job in plan.jobs
+    tasks: list[TaskSpec] = []
+    for _, matrix in groupby(jobs, lambda job: job.job):
+        combinations = _select_combinations(tuple(matrix), options)
+        first = combinations[0]
+        is_gated = any(job.id in gates for job in combinations)
+        has_group = any(job.concurrency is not None for job in combinations)
+        if first.if_ and has_group and not (first.deferred or is_gated or _is_split(first, options)):
+            tasks.append(replace(_build_condition_placeholder(first), always=_is_always(first, options)))
+            continue
+        for job in combinations:
+            if job.id in gates and _will_run(job, options):
+                gate = _build_approval_placeholder(job, gates[job.id])
+                # The condition is evaluated before approval is requested, and so is whether the job is withheld.
+                conditional = gate.conditional or options.skips_other_platforms
+                tasks.append(replace(gate, conditional=conditional, always=_is_always(job, options)))
+            else:
+                tasks += _build_tasks(job, options)
+    return tuple(tasks)
+
+
+def build_matrix_tasks(
+    combinations: Sequence[PlannedJob], options: RunOptions, is_incomplete: bool = False
+) -> tuple[TaskSpec, ...]:
+    """Return the tasks that replace a placeholder. `is_incomplete` means that a dependency was left out."""
+    tasks: list[TaskSpec] = []
+    for job in _select_combinations(combinations, options):
+        is_affected = is_incomplete or _depends_on_options(job, options)
+        job_tasks = _build_tasks(job, options)
+        tasks += (
+            map(_require_current_release, job_tasks) if is_affected and not options.has_current_rules else job_tasks
+        )
+    return tuple(tasks)
+
+
+def _select_combinations(combinations: Sequence[PlannedJob], options: RunOptions) -> Sequence[PlannedJob]:
+    """Return the selected combinations. If there are none, the first one stays to record that the job was skipped."""
+    return [job for job in combinations if matches_matrix(job, options)] or combinations[:1]
+
+
+def _build_tasks(job: PlannedJob, options: RunOptions) -> tuple[TaskSpec, ...]:
+    task = replace(build_task_spec(job), always=_is_always(job, options))
+    if _is_split(job, options):
+        return split_call(task)
+    # Any machine can evaluate the `if` of a job that will not run, and record why it was skipped.
+    return (task if _will_run(job, options) else replace(task, labels=(), group=None, protected=False),)
+
+
+def _will_run(job: PlannedJob, options: RunOptions) -> bool:
+    return matches_matrix(job, options) and not lacks_platform(job, options)
+
+
+def _is_split(job: PlannedJob, options: RunOptions) -> bool:
+    return job.call is not None and options.has_current_rules
+
+
+def _is_always(job: PlannedJob, options: RunOptions) -> bool:
+    return options.has_current_rules and may_run_after_cancellation(job.if_)
+
+
+def _exclude_older_releases(tasks: tuple[TaskSpec, ...], plan: Plan, options: RunOptions) -> tuple[TaskSpec, ...]:
+    """Reserve the tasks that depend on the run's options for members that know these options.
+
+    Older members skip the dependents of any skipped job, unless the dependents are conditional.
+    """
+    affected = set[str]() if options.has_current_rules else _find_affected_jobs(plan, options)
+    return tuple(
+        replace(_require_current_release(task), conditional=task.conditional or not affected.isdisjoint(task.needs))
+        if task.job in affected
+        else task
+        for task in tasks
     )
-    return tuple({task.id: task for task in tasks}.values())
+
+
+def _find_affected_jobs(plan: Plan, options: RunOptions) -> set[str]:
+    affected = set[str]()
+    for job in plan.jobs:
+        if _depends_on_options(job, options) or not affected.isdisjoint(job.needs_jobs):
+            affected.add(job.job)
+    return affected
+
+
+def _depends_on_options(job: PlannedJob, options: RunOptions) -> bool:
+    if job.deferred or job.call is not None:
+        return bool(options.env or options.matrix or options.skips_other_platforms)
+    return bool(options.env) or not _will_run(job, options)
+
+
+def _require_current_release(task: TaskSpec) -> TaskSpec:
+    return replace(task, labels=(*task.labels, RELEASE_LABEL))
 
 
 def _build_approval_placeholder(job: PlannedJob, gate: "Gate") -> TaskSpec:

@@ -6,18 +6,24 @@ from textwrap import dedent, indent
 
 from coterie.runner.jobs.job import JobOutcome
 from coterie.runner.runs.run_machine import RunMachine
-from coterie.runner.runs.workflow_instance import MatrixJob, RunValues, WorkflowInstance, select_jobs
+from coterie.runner.runs.workflow_instance import MatrixJob, RunValues, WorkflowInstance
 from coterie_protocols.clock.ops import Status
 from coterie_protocols.errors import UserError
 from coterie_protocols.workflow.model import Call, Concurrency, PlannedJob, Submission
 from coterie_protocols.workflow.plan import plan_workflow
+from coterie_protocols.workflow.run_options import select_jobs
 
 CALL = Call("./called.yml")
 
 
 def make_workflow(jobs: str, caller: MatrixJob | None = None) -> WorkflowInstance:
     plan = plan_workflow("t.yml", "on: push\njobs:\n" + indent(dedent(jobs).strip(), "  "), event="push")
-    return WorkflowInstance(Submission(plan=plan, event="push", payload={}, inputs={}, git={}), RunValues(), caller)
+    return WorkflowInstance(
+        Submission(plan=plan, event="push", payload={}, inputs={}, git={}),
+        RunValues(),
+        prefix=f"{caller.id} / " if caller else "",
+        caller=caller,
+    )
 
 
 class FakeDriver:
@@ -224,7 +230,9 @@ def test_called_workflow_waits_for_its_concurrency_group() -> None:
     def grouped(job: MatrixJob) -> WorkflowInstance:
         workflow = make_workflow("x: {runs-on: any, steps: [{run: x}]}", job)
         plan = replace(workflow.submission.plan, concurrency=Concurrency("deploy"))
-        return WorkflowInstance(replace(workflow.submission, plan=plan), RunValues(), job)
+        return WorkflowInstance(
+            replace(workflow.submission, plan=plan), RunValues(), prefix=workflow.prefix, caller=job
+        )
 
     workflow = make_workflow("a: {runs-on: any, steps: [{run: x}]}\nb: {runs-on: any, steps: [{run: x}]}")
     for key in "ab":
@@ -293,7 +301,7 @@ def test_selecting_a_job_includes_its_needs() -> None:
         d: {runs-on: any, steps: [{run: x}]}
         """
     )
-    assert [job.id for job in select_jobs(workflow.submission, frozenset({"b"})).plan.jobs] == ["a", "b"]
+    assert [job.id for job in select_jobs(workflow.submission, ["b"]).plan.jobs] == ["a", "b"]
 
 
 def test_long_dependency_chain_does_not_recurse() -> None:

@@ -22,9 +22,10 @@ from coterie.cli.act.workflows import (
     read_step_environment,
     select_workflows,
 )
-from coterie.cli.local.actions_run import EXIT_INTERRUPTED, parse_matrix_values, run_request
+from coterie.cli.local.actions_run import EXIT_INTERRUPTED, run_request
 from coterie.cli.render.output import colorize, print_error, print_message
 from coterie.cli.render.run_reporter import ActJsonReporter
+from coterie.cli.workflow.job_options import parse_matrix_values
 from coterie.cli.workflow.secret_options import SecretsAndVariables
 from coterie.local.request import RunRequest
 from coterie.source.tree import list_source_files

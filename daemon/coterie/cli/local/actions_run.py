@@ -1,9 +1,8 @@
 """Start or resume a run of a GitHub Actions workflow in this process, and show its progress."""
 
-import os
 import sys
 import time
-from collections.abc import Iterable, Mapping
+from collections.abc import Mapping
 from dataclasses import replace
 from pathlib import Path
 from typing import Any, Final
@@ -14,6 +13,7 @@ from coterie.cli.render.log_text import join_summaries, print_markdown
 from coterie.cli.render.output import colorize, print_json, print_message
 from coterie.cli.render.run_reporter import LineReporter, SilentReporter, print_summary
 from coterie.cli.workflow.file import read_git_facts
+from coterie.cli.workflow.job_options import parse_matrix_values, read_environment
 from coterie.cli.workflow.secret_options import (
     SecretsAndVariables,
     read_payload,
@@ -26,6 +26,7 @@ from coterie.local.execute import execute_local_run
 from coterie.local.preparation import NotTriggered, PreparedRun, prepare_local_run
 from coterie.local.recorder import RunReporter
 from coterie.local.request import RunRequest
+from coterie.local.standalone_settings import load_platform_default
 from coterie.local.store.directories import (
     create_run_dir,
     find_local_run,
@@ -50,7 +51,7 @@ SECRETS_FILE, VARIABLES_FILE = ".secrets", ".vars"
 """The files in the source tree from which secrets and variables are read by default, as in act."""
 RUN_NUMBER_KEY: Final = "run_number"
 RESUME_OPTIONS: Final = frozenset(
-    {"secret", "secret_file", "labels", "jobs_max", "quiet", "verbose", "artifacts", "dry_run"}
+    {"secret", "secret_file", "labels", "jobs_max", "quiet", "verbose", "artifacts", "dry_run", "skip_other_platforms"}
 )
 
 
@@ -92,6 +93,8 @@ def resume_actions_run(
         )
     value_files = (*run.request.value_files, *_list_value_files(options, "secret_file"))
     run.request = replace(run.request, labels=(*run.request.labels, *options["labels"]), value_files=value_files)
+    if options["skip_other_platforms"] is not None:
+        run.request = replace(run.request, skips_other_platforms=options["skip_other_platforms"])
     run.attempt += 1
     run.status = None
     return run_request(run.request, values, as_json, options, run)
@@ -118,6 +121,7 @@ def _start_run(file: Path, as_json: bool, options: Mapping[str, Any]) -> int:
 
 def _build_request(file: Path, tree: Path, options: Mapping[str, Any], values: SecretsAndVariables) -> RunRequest:
     actions = parse_pairs(options["actions"], "--action ")
+    skips = options["skip_other_platforms"]
     return RunRequest(
         file=str(file.resolve()),
         tree=str(tree.resolve()),
@@ -126,7 +130,7 @@ def _build_request(file: Path, tree: Path, options: Mapping[str, Any], values: S
         inputs=parse_pairs(options["inputs"], "--input "),
         jobs=options["jobs"],
         matrix=parse_matrix_values(options["matrix"]),
-        env=_read_environment(options),
+        env=read_environment(options["env"], options["env_file"]),
         variables=values.variables,
         secrets=tuple(values.secrets),
         labels=options["labels"],
@@ -135,23 +139,13 @@ def _build_request(file: Path, tree: Path, options: Mapping[str, Any], values: S
         actor=options["actor"],
         checked_out=options["checked_out"],
         isolation=options["isolation"],
+        skips_other_platforms=load_platform_default() if skips is None else skips,
         value_files=_list_value_files(options, "secret_file", "var_file", "env_file"),
     )
 
 
 def _list_value_files(options: Mapping[str, Any], *names: str) -> tuple[str, ...]:
     return tuple(str(Path(path).absolute()) for name in names for path in options[name])
-
-
-def parse_matrix_values(assignments: Iterable[str]) -> dict[str, tuple[str, ...]]:
-    """Parse `--matrix KEY:VALUE` options into the allowed values per key. Raise UserError on invalid syntax."""
-    matrix: dict[str, tuple[str, ...]] = {}
-    for text in assignments:
-        key, colon, value = text.partition(":")
-        if not colon:
-            raise UserError(f"--matrix {text!r} is not of the form KEY:VALUE", "for example: --matrix python:3.12")
-        matrix[key] = (*matrix.get(key, ()), value)
-    return matrix
 
 
 def _read_values(options: Mapping[str, Any], tree: Path) -> SecretsAndVariables:
@@ -161,20 +155,6 @@ def _read_values(options: Mapping[str, Any], tree: Path) -> SecretsAndVariables:
     if not variable_files and (tree / VARIABLES_FILE).is_file():
         variable_files = (tree / VARIABLES_FILE,)
     return read_value_options(options["secret"], secret_files, options["var"], variable_files)
-
-
-def _read_environment(options: Mapping[str, Any]) -> dict[str, str]:
-    env: dict[str, str] = {}
-    for path in options["env_file"]:
-        from coterie.cli.workflow.secret_options import read_dotenv
-
-        env.update(read_dotenv(path))
-    for text in options["env"]:
-        name, equals, value = text.partition("=")
-        if not equals and name not in os.environ:
-            raise UserError(f"--env {name} has no value and is not set in the environment", f"use --env {name}=value")
-        env[name] = value if equals else os.environ[name]
-    return env
 
 
 def run_request(

@@ -14,6 +14,7 @@ from typing import TYPE_CHECKING, Final
 from coterie.cli.render.failed_steps import FAILURE_LINES, FailedStep
 from coterie.cli.render.formatting import format_count, format_duration
 from coterie.cli.render.log_text import END_GROUP, GROUP, format_log_line
+from coterie.cli.render.omissions import format_omissions
 from coterie.cli.render.output import STATUS_STYLES, colorize, format_status, print_json, print_table, print_text
 from coterie.local.preparation import PreparedRun
 from coterie.local.request import RunRequest
@@ -149,6 +150,8 @@ def print_summary(jobs: Mapping[str, "SavedJob"], attempt: int, status: str, sec
     ]
     print_table(["result", "job", "time", "reason"], rows)
     print()
+    if omissions := format_omissions((job.id, job.status, job.reason) for job in jobs.values()):
+        print(omissions)
     ran = sum(1 for job in jobs.values() if job.attempt == attempt and job.log)
     print(f"{format_status(status)} after {format_duration(seconds)}, {format_count(ran, 'job')} ran", flush=True)
 

@@ -7,11 +7,12 @@ from typing import Any, Final
 from coterie.cli.render.output import print_error, print_message
 from coterie.cli.workflow.file import read_git_facts
 from coterie.cli.workflow.secret_options import read_payload
-from coterie.local.preparation import NotInWorkflow, NotTriggered
+from coterie.local.preparation import NotTriggered
 from coterie.system.input_files import read_workflow_bytes
 from coterie_protocols.errors import UserError, suggest_names
 from coterie_protocols.workflow.expressions.values import fold_case
 from coterie_protocols.workflow.parser import parse_workflow_untrusted
+from coterie_protocols.workflow.run_options import NotInWorkflow
 from coterie_protocols.workflow.trigger_filters import decide
 
 PUSH: Final = "push"

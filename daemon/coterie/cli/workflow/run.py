@@ -15,6 +15,7 @@ from coterie.cli.options import (
     reject_options,
     resolve_workflow_path,
 )
+from coterie.cli.workflow.job_options import job_options
 from coterie.cli.workflow.secret_options import value_options
 from coterie_protocols.errors import UserError
 
@@ -38,23 +39,12 @@ Example:   coterie workflow run .github/workflows/ci.yml
 )
 @click.argument("file", required=False, type=WorkflowPath())
 @click.option("-n", "--dry-run", is_flag=True, help="Show which jobs would run or be skipped, without running them.")
-@click.option(
-    "-j", "--job", "jobs", multiple=True, metavar="JOB", help="Run only this job and its dependencies (repeatable)."
-)
-@click.option("--matrix", multiple=True, metavar="K:V", help="Run only jobs with this matrix value (repeatable).")
+@job_options
 @click.option(
     "--resume", callback=reject_empty, metavar="RUN|last", help="Rerun the failed and unstarted jobs of an earlier run."
 )
 @click.option("--input", "inputs", multiple=True, metavar="K=V", help="Set a workflow input (repeatable).")
 @value_options
-@click.option("--env", multiple=True, metavar="K[=V]", help="Set an environment variable for every step (repeatable).")
-@click.option(
-    "--env-file",
-    type=click.Path(path_type=Path),
-    multiple=True,
-    metavar="FILE",
-    help="Read environment variables from this file.",
-)
 @click.option("--event", help="Triggering event  [default: push, else workflow_dispatch, else the first]")
 @click.option(
     "-e", "--payload", type=click.Path(path_type=Path), metavar="FILE", help="JSON file with the event payload."

@@ -19,6 +19,7 @@ from coterie.cli.render.formatting import (
     shorten_peer_id,
     shorten_run_id,
 )
+from coterie.cli.render.omissions import format_omissions
 from coterie.cli.render.output import (
     STATUS_STYLES,
     colorize,
@@ -108,6 +109,7 @@ def print_run(run: RunDocument, names: Mapping[str, str]) -> None:
     print()
     headings = ["job", "status", "peer", "attempt", "duration", "note"]
     print_table(headings, [_format_row(job, names) for job in run["jobs"]], spare=["attempt", "peer"])
+    print_omissions(run)
     for line in format_rejected_jobs(run, names):
         print_text(line)
     for job in filter(has_superseded_attempts, run["jobs"]):
@@ -133,6 +135,12 @@ def format_attempts(job: JobDocument, names: Mapping[str, str]) -> Iterator[str]
         yield f"attempt {attempt['attempt']} on {machine} at {started}, {outcome}{reason}"
 
 
+def print_omissions(run: RunDocument) -> None:
+    """Print how many jobs were left out because of their platform, if any."""
+    if omissions := format_omissions((job["id"], job["status"], job["reason"]) for job in run["jobs"]):
+        print_text(omissions)
+
+
 def format_rejected_jobs(run: RunDocument, names: Mapping[str, str]) -> Iterator[str]:
     """List the jobs that no member can run, with each machine's reason. Jobs with the same reasons are grouped."""
     jobs_by_reasons = dict[tuple[str, ...], list[str]]()
@@ -142,6 +150,12 @@ def format_rejected_jobs(run: RunDocument, names: Mapping[str, str]) -> Iterator
     for reasons, jobs in jobs_by_reasons.items():
         yield f"no member can run {format_names(jobs)}:"
         yield from (f"  {reason}" for reason in reasons)
+    if jobs_by_reasons:
+        from coterie_protocols.workflow.run_options import is_other_platform
+
+        labels = (label for job in run["jobs"] if job.get("refused_by") for label in job["labels"])
+        if any(map(is_other_platform, labels)):
+            yield "  to skip Windows and macOS jobs, use --skip-other-platforms or the setting skip_other_platforms"
 
 
 def format_job_note(job: JobDocument) -> str:

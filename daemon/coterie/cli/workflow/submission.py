@@ -5,6 +5,7 @@ from pathlib import Path
 from typing import TYPE_CHECKING, Any, cast
 
 from coterie.cli.render.output import print_message
+from coterie.cli.workflow.job_options import parse_matrix_values, read_environment
 from coterie.cli.workflow.secret_options import read_payload, read_value_options
 from coterie.cli.workflow.typed_values import parse_pairs
 from coterie.client.calls.client import Client
@@ -41,6 +42,11 @@ def build_submission(
     secret_file: Sequence[Path] = (),
     var: Sequence[str] = (),
     var_file: Sequence[Path] = (),
+    jobs: Sequence[str] = (),
+    matrix: Sequence[str] = (),
+    env: Sequence[str] = (),
+    env_file: Sequence[Path] = (),
+    skip_other_platforms: bool | None = None,
 ) -> dict[str, object]:
     """Plan a workflow file and build its run request, uploading the source tree if a step needs it.
 
@@ -54,6 +60,7 @@ def build_submission(
     from coterie.source.git.git_command import find_source_root
     from coterie.system.input_files import read_workflow_text
     from coterie_protocols.workflow.model import TRIAL_KEY
+    from coterie_protocols.workflow.run_options import check_matrix
     from coterie_protocols.workflow.static_contexts import merge_git_metadata
 
     input_values = parse_pairs(inputs, "--input ")
@@ -68,7 +75,7 @@ def build_submission(
     root, path = find_source_root(file), file.resolve()
     called = read_called_workflows(root, workflow.text)
     event_payload = _build_payload(workflow, root, called, git, payload or {})
-    value_files = (*secret_file, *var_file)
+    value_files = (*secret_file, *var_file, *env_file)
     changes = find_trial_changes(root, value_files) if "sha" in git else []
     if changes and not for_registration:
         git[TRIAL_KEY] = "true"
@@ -88,6 +95,12 @@ def build_submission(
         "files": called,
         **({"repositories": repositories} if repositories else {}),
     }
+    # Unused options are omitted, because the daemon of an older release would reject them.
+    matrix_values = parse_matrix_values(matrix)
+    check_matrix(matrix_values, workflow.plan.jobs)
+    selection = {"jobs": list(jobs), "matrix": matrix_values, "env": read_environment(env, env_file)}
+    request |= {name: value for name, value in selection.items() if value}
+    request |= {} if skip_other_platforms is None else {"skip_other_platforms": skip_other_platforms}
     if needs_source(workflow.plan, called.values()) and not no_source:
         warn_if_workflow_pushes((workflow.text, *called.values()), changes)
         request["source"] = upload_tree(client, root, print_message, workflow.text, value_files)

@@ -11,6 +11,7 @@ from click.core import ParameterSource
 from coterie.cli.options import AdvisedCommand, Command, WorkflowPath, daemon_options, get_client, resolve_workflow_path
 from coterie.cli.render.formatting import shorten_run_id
 from coterie.cli.render.output import colorize, print_json, print_message, print_raw
+from coterie.cli.workflow.job_options import JOB_OPTIONS, job_options
 from coterie.cli.workflow.secret_options import value_options
 from coterie.cli.workflow.submission import PRIORITIES, submit_file
 from coterie.cli.workflow.targets import get_target_id, is_execution, is_execution_name
@@ -19,7 +20,7 @@ from coterie.client.calls.client import Client, Document
 from coterie.formats.documents import RunDocument, RunOrExecutionDocument
 from coterie_protocols.errors import UserError
 
-ACTIONS_OPTIONS = frozenset({"event", "payload", "retries", "care", "secret", "secret_file", "var", "var_file"})
+ACTIONS_OPTIONS = JOB_OPTIONS.union({"event", "payload", "retries", "care", "secret", "secret_file", "var", "var_file"})
 ENGINE_OPTIONS = frozenset({"key", "retry"})
 
 
@@ -79,6 +80,7 @@ def task_options(command: Command) -> Command:
 @click.option("--input", "inputs", multiple=True, metavar="K=V", help="Set a workflow input (repeatable).")
 @click.option("--event", help="Triggering event  [default: push, else workflow_dispatch, else the first]")
 @click.option("--payload", type=click.Path(path_type=Path), metavar="FILE", help="JSON file with the event payload.")
+@job_options
 @task_options
 @click.option(
     "--care",
@@ -114,16 +116,29 @@ def submit(
     client = get_client(socket)
     explicit_options = _get_explicit_options(context)
     path, names = resolve_workflow_path(options["file"]), list[str]()
+    jobs_by_file: Mapping[Path, tuple[str, ...]] = {}
 
     def submit_one(file: Path) -> int:
-        names.append(_submit(client, {**options, "file": file}, explicit_options, as_json, watching))
+        if jobs_by_file and file not in jobs_by_file:
+            from coterie_protocols.workflow.run_options import NotInWorkflow
+
+            raise NotInWorkflow("it has none of the selected jobs")
+        file_options = {**options, "file": file, "jobs": jobs_by_file.get(file, options["jobs"])}
+        names.append(_submit(client, file_options, explicit_options, as_json, watching))
         return 0
 
     if path.is_dir():
-        from coterie.cli.workflow.directory import PUSH, process_triggered_workflows
+        from coterie.cli.workflow.directory import (
+            PUSH,
+            group_jobs_by_file,
+            list_workflow_files,
+            process_triggered_workflows,
+        )
 
         client.health()  # reports a missing daemon once, not per file
         options["event"] = options["event"] or PUSH
+        if options["jobs"]:
+            jobs_by_file = group_jobs_by_file(list_workflow_files(path), options["jobs"])
         code = process_triggered_workflows(path, options["event"], options["payload"], submit_one, as_json)
     else:
         code = submit_one(path)
@@ -201,7 +216,9 @@ def check_schedule_options(context: click.Context) -> set[str]:
 
 def _reject(options: set[str], file_kind: str) -> None:
     if options:
-        raise UserError(f"--{min(options).replace('_', '-')} applies only to {file_kind}", "omit the option")
+        raise UserError(
+            f"--{min(options).replace('_', '-').replace('jobs', 'job')} applies only to {file_kind}", "omit the option"
+        )
 
 
 def _submit_engine_file(

@@ -43,7 +43,13 @@ from coterie.cli.workflow.follow import (
     RunFollower,
     collect_new_input_requests,
 )
-from coterie.cli.workflow.status import format_job_note, format_job_peer, format_rerun_command, print_steps
+from coterie.cli.workflow.status import (
+    format_job_note,
+    format_job_peer,
+    format_rerun_command,
+    print_omissions,
+    print_steps,
+)
 from coterie.cli.workflow.targets import find_run, get_creation_time, get_target_id, is_execution, list_executions
 from coterie.client.calls.client import Client, DaemonNotRunning, StreamEnded
 from coterie.client.calls.client_executions import FINISHED_STATUSES
@@ -166,6 +172,8 @@ def show_run(client: Client, run: str, as_json: bool, final_only: bool) -> int:
         final = watch_run_live(client, follower)
     else:
         final = _print_run_lines(client, follower)
+    if not as_json:
+        print_omissions(final)
     if final["status"] == "failure" and not as_json:
         jobs = client.run_steps(final["run"])["jobs"]
         print_steps(final, jobs, everything=False)

@@ -75,7 +75,7 @@ def find_tasks_to_approve(replica: Replica, run: Run, job: str | None) -> tuple[
     waiting = [
         (spec, gate)
         for spec, gate in replica.runs.get_pending_approvals(run)
-        if selected_ids is None or spec.id in selected_ids
+        if selected_ids is None or not selected_ids.isdisjoint((spec.id, *spec.callers))
     ]
     approvable = tuple(spec.id for spec, gate in waiting if replica.me in gate.approvers)
     if approvable:

@@ -11,13 +11,14 @@ from coterie.cluster.view_builders import find_task_specs
 from coterie.peer.blob_fetcher import BlobFetcher
 from coterie.ports.blobs import Blobs
 from coterie.runner.jobs.contexts import build_needs_context
-from coterie_protocols.clock.ops import Rerun, Submit, get_referenced_blobs
+from coterie_protocols.clock.ops import FINALITY_RULES, Rerun, Submit, get_referenced_blobs
 from coterie_protocols.encoding import Cid
 from coterie_protocols.errors import BadMessage, NotFound, TryLater, UserError
 from coterie_protocols.identity import PeerId, SigningKey
 from coterie_protocols.replica.queries.runs import RunQueries
 from coterie_protocols.replica.replica import Replica
 from coterie_protocols.scheduling.run import Run
+from coterie_protocols.scheduling.run_numbers import get_first_run
 from coterie_protocols.workflow.deferred_jobs import expand_job
 from coterie_protocols.workflow.document import decode_submission_untrusted, encode_submission
 from coterie_protocols.workflow.model import PlannedJob, Submission
@@ -73,7 +74,14 @@ class RerunPlanner:
         op, author = run.submission.op, run.submission.header.author
         submission = await self._fetch_plan(op, author)
         attempt, job = self.replica.runs.get_next_attempt(run), self._resolve_job(run, submission, request.job)
-        rerun = Rerun(run.id, attempt, request.failed, job)
+        has_current_rules = self.replica.members.rules_version >= FINALITY_RULES
+        if not has_current_rules and any(task.role or task.always for task in op.tasks):
+            names = ", ".join(map(self.replica.members.get_name, self.replica.members.outdated))
+            raise UserError(
+                f"run {run.id} cannot be rerun while these members have an older release: {names}",
+                "upgrade them, or submit the workflow again",
+            )
+        rerun = Rerun(run.id, attempt, request.failed, job, get_first_run(run) if has_current_rules else None)
         self._require_jobs(run, rerun)
         secrets = self._reseal_secrets(submission, author, request)
         plan = op.plan  # Other peers already have this blob, so the rerun does not need this machine to stay online.

@@ -18,11 +18,10 @@ from coterie.runner.actions.action_finder import load_called_workflows
 from coterie.runner.actions.action_sources import ActionSources
 from coterie_protocols.clock.op_limits import find_op_error
 from coterie_protocols.clock.ops import Submit, TaskSpec, TriggerKey
-from coterie_protocols.clock.provenance import Provenance, replace_provenance
+from coterie_protocols.clock.provenance import Provenance, read_provenance, replace_provenance
 from coterie_protocols.encoding import Cid
 from coterie_protocols.errors import TryLater, UserError
 from coterie_protocols.identity import PeerId, SigningKey
-from coterie_protocols.replica.queries.runs import RunQueries
 from coterie_protocols.replica.replica import Replica
 from coterie_protocols.scheduling.task_facts import collect_task_facts
 from coterie_protocols.sync.messages import DISK, QUEUED
@@ -35,7 +34,7 @@ from coterie_protocols.workflow.environments import (
 )
 from coterie_protocols.workflow.garbage_collection import pause_gc
 from coterie_protocols.workflow.inputs import DISPATCH, resolve_inputs
-from coterie_protocols.workflow.model import Json, Submission
+from coterie_protocols.workflow.model import Json, RunOptions, Submission
 from coterie_protocols.workflow.plan import plan_jobs, read_workflow, resolve_event
 from coterie_protocols.workflow.pull_requests import build_pull_request_payload
 from coterie_protocols.workflow.registration import (
@@ -44,6 +43,7 @@ from coterie_protocols.workflow.registration import (
     RegisteredWorkflow,
     build_precedence_key,
 )
+from coterie_protocols.workflow.run_options import check_matrix, is_other_platform, select_jobs
 from coterie_protocols.workflow.secret_usage import ALL, SecretUsage, find_secret_usage, resolve_for_environment
 from coterie_protocols.workflow.static_contexts import build_static_github_context, complete_payload, merge_git_metadata
 from coterie_protocols.workflow.task_specs import (
@@ -74,11 +74,13 @@ class Submitter:
         sources: ActionSources,
         work_dir: Path,
         key: SigningKey,
+        skips_other_platforms: bool | None = None,
     ) -> None:
         """`sources` provides reusable workflows from other repositories, which are extracted under `work_dir`.
 
-        `key` is the local peer's signing key, which decrypts shared secrets.
+        `key` is the local peer's signing key, which decrypts shared secrets. `skips_other_platforms` is the setting.
         """
+        self.skips_other_platforms = skips_other_platforms
         self._replica = replica
         self._blobs = blobs
         self._values = values
@@ -99,7 +101,13 @@ class Submitter:
         """
         request = await self.resolve_called_workflows(apply_event_context(self.attach_provenance(request, provenance)))
         return plan_submission(
-            request, source, self._blobs, self.collect_values(request), self._replica.runs, trigger_key
+            request,
+            source,
+            self._blobs,
+            self.collect_values(request),
+            self._replica,
+            trigger_key,
+            self.skips_other_platforms,
         )
 
     def attach_provenance(self, request: SubmitRequest, provenance: Provenance | None = None) -> SubmitRequest:
@@ -185,8 +193,9 @@ def plan_submission(
     source: Cid | None,
     blobs: Blobs,
     run_values: RunValues,
-    runs: RunQueries,
+    replica: Replica,
     trigger_key: TriggerKey | None = None,
+    skips_other_platforms: bool | None = None,
 ) -> Submit:
     """Plan a run whose source tree is the blob `source`, and return its op. May raise InvalidWorkflow or UserError.
 
@@ -194,11 +203,13 @@ def plan_submission(
     """
     access = evaluate_access(run_values.rules, request.event, request.payload, request.git, run_values.denied)
     file = get_repository_name(request.git), request.file
-    number = runs.get_next_number(*file)
+    number = replica.runs.get_next_number(*file)
     request = replace(request, git={"run_number": str(number), **request.git})
     with pause_gc():
-        submission = access.apply_to(_build_submission(request, run_values, allow_inputs=trigger_key is not None))
-        gates = build_gates(submission, access.approvers)
+        options = _build_options(request, replica, skips_other_platforms)
+        submission = _build_submission(request, run_values, options, allow_inputs=trigger_key is not None)
+        submission = access.apply_to(submission)
+        gates = build_gates(submission, access.approvers, options.has_current_rules and request.placement == "job")
     plan = submission.plan
     op = Submit(
         workflow=(plan.run_name or plan.name)[:TITLE_CHARS_MAX],
@@ -210,11 +221,20 @@ def plan_submission(
         placement=request.placement,
         guarantee=request.care,
         retries=request.retries,
-        tasks=build_task_specs(plan, request.placement, gates),
+        tasks=build_task_specs(plan, request.placement, gates, options),
         group=build_group(plan.concurrency),
         trigger_key=trigger_key,
     )
     return attach_facts(op, submission)
+
+
+def _build_options(request: SubmitRequest, replica: Replica, skips_by_default: bool | None) -> RunOptions:
+    provenance = read_provenance(request.git)
+    choices = (request.skip_other_platforms, skips_by_default, provenance is not None and provenance.is_added)
+    skips = next(choice for choice in choices if choice is not None)
+    workers = replica.members.find_with_role("work") if skips else ()
+    offered = {label for peer in workers for label in replica.capacity.get_labels(peer) if is_other_platform(label)}
+    return RunOptions(request.matrix, request.env, skips, tuple(sorted(offered)), False)
 
 
 def attach_facts(op: Submit, submission: Submission) -> Submit:
@@ -230,7 +250,9 @@ def attach_facts(op: Submit, submission: Submission) -> Submit:
     return next((candidate for candidate in candidates if not find_op_error(candidate)), op)
 
 
-def _build_submission(request: SubmitRequest, run_values: RunValues, *, allow_inputs: bool) -> Submission:
+def _build_submission(
+    request: SubmitRequest, run_values: RunValues, options: RunOptions, *, allow_inputs: bool
+) -> Submission:
     """Build the plan and its context. With `allow_inputs`, inputs are accepted for any event."""
     workflow, reading, needs = read_workflow(request.file, request.text, request.files)
     event = resolve_event(request.file, workflow, request.event)
@@ -255,8 +277,13 @@ def _build_submission(request: SubmitRequest, run_values: RunValues, *, allow_in
         variables=run_values.variables,
         secrets=run_values.secrets,
         shared_secrets=run_values.shared_secrets,
+        options=options,
     )
-    jobs = tuple(add_called_labels(submission, job) for job in plan.jobs)
+    submission = select_jobs(submission, request.jobs)
+    check_matrix(options.matrix, submission.plan.jobs)
+    if options.has_current_rules and request.placement == "job":
+        return submission
+    jobs = tuple(add_called_labels(submission, job) for job in submission.plan.jobs)
     return replace(submission, plan=replace(plan, jobs=jobs))
 
 

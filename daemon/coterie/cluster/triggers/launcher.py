@@ -38,7 +38,8 @@ log = structlog.get_logger(__name__)
 class WorkflowLauncher:
     """Prepares runs of registered workflows from locally stored blobs. `key` is the local peer's signing key."""
 
-    def __init__(self, blobs: Blobs, key: SigningKey) -> None:
+    def __init__(self, blobs: Blobs, key: SigningKey, skips_other_platforms: bool | None = None) -> None:
+        self._skips_other_platforms = skips_other_platforms
         self._blobs = blobs
         self._key = key
         self._listeners = ListenerCache(blobs)
@@ -59,7 +60,15 @@ class WorkflowLauncher:
         is_fetched = replica.coterie.repositories.is_poller(start.author)
         request = build_request(workflow, start.event, payload, workflow.inputs, is_fetched=is_fetched)
         run_values = reseal_values(workflow, request, start.author, self._key, replica)
-        return plan_submission(request, start.register.source, self._blobs, run_values, replica.runs, start.trigger_key)
+        return plan_submission(
+            request,
+            start.register.source,
+            self._blobs,
+            run_values,
+            replica,
+            start.trigger_key,
+            self._skips_other_platforms,
+        )
 
     def _build_payload(self, start: StartWorkflow, replica: Replica) -> Mapping[str, Json]:
         if start.event == SCHEDULE or start.plan is None:

@@ -209,7 +209,13 @@ class WorkflowRegistry:
             trigger_key = TriggerKey(op.name, key)
             run = await self._peer.submit(
                 plan_submission(
-                    submit_request, op.source, self._blobs, run_values, self._peer.replica.runs, trigger_key
+                    submit_request,
+                    op.source,
+                    self._blobs,
+                    run_values,
+                    self._peer.replica,
+                    trigger_key,
+                    self._submitter.skips_other_platforms,
                 )
             )
         except (UserError, BadMessage) as error:

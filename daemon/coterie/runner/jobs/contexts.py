@@ -63,6 +63,8 @@ class JobAttempt:
     run_attempt: int = 1
     approved: tuple[str, ...] = ()
     owners: tuple[PeerId, ...] = ()
+    first_run: RunId | None = None
+    """The run that this one repeats, if it keeps that run's `github.run_id`."""
 
     @classmethod
     def from_task(cls, task: "StartTask") -> "JobAttempt":
@@ -76,6 +78,7 @@ class JobAttempt:
             run_attempt=task.run_attempt,
             approved=task.approved,
             owners=task.owners or (task.submitter,),
+            first_run=task.first_run,
         )
 
 
@@ -126,7 +129,7 @@ def build_github_context(config: JobConfig, job: str) -> dict[str, Json]:
         "repositoryUrl": f"git://{urls['server_url'].partition('://')[2]}/{repository}.git" if repository else "",
         "retention_days": "0",
         "run_attempt": str(task.run_attempt + task.attempt - 1),
-        "run_id": str(to_numeric_id(task.run)),
+        "run_id": str(to_numeric_id(task.first_run or task.run)),
         "run_number": git.get("run_number", "1"),
         "secret_source": "Actions" if config.secrets else "None",
         "server_url": urls["server_url"],

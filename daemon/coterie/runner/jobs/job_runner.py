@@ -51,9 +51,11 @@ from coterie.sandbox.isolation.rootless_overlay import RootlessOverlay
 from coterie.sandbox.isolation.supervisors import Supervisors
 from coterie.sandbox.processes.tracking import make_tracking_prefix
 from coterie.sandbox.workspace import Workspace, WorkspaceCleaner, Workspaces, link_repository_name, make_workspace
+from coterie.system.disk import translate_disk_errors
 from coterie_protocols.names import OFFLINE_LABEL, Status
 from coterie_protocols.policy import ALLOW_ALL, Policy
 from coterie_protocols.workflow.expressions import ExpressionError
+from coterie_protocols.workflow.job_access import FULL_CACHE_ACCESS, CacheAccess
 from coterie_protocols.workflow.model import PlannedJob, Submission
 from coterie_protocols.workflow.secret_validation import TOKEN_NAME
 
@@ -105,6 +107,7 @@ class JobRequest:
     on_step: Callable[[StepResult], None] = ignore_step_result
     cancellation: Cancellation = field(default_factory=Cancellation)
     get_permissions: Callable[[], Mapping[str, str]] = dict[str, str]
+    cache_access: CacheAccess = FULL_CACHE_ACCESS
 
 
 _STATUS_PHRASES: Final[Mapping[Status, str]] = {
@@ -151,7 +154,7 @@ class JobRunner:
         Raise IsolationFailed if the required isolation is unavailable.
         """
         async with self.supervisors.hold():
-            isolation = await self._find_isolation()
+            isolation = await self.find_isolation()
             async with self._removal.run_in_background(), trio.open_nursery() as nursery:
                 nursery.start_soon(self.engines.remove_orphans)
                 yield isolation
@@ -162,10 +165,12 @@ class JobRunner:
         for leftover in self._work_dir.iterdir():
             await self._removal.remove_leftover(leftover)
 
-    async def _find_isolation(self) -> Isolation:
+    async def find_isolation(self) -> Isolation:
         """Return the available isolation level, detecting it on first use."""
         async with self._detection_lock:
             if self._isolation is None:
+                with translate_disk_errors(self._work_dir):
+                    self._work_dir.mkdir(parents=True, exist_ok=True, mode=0o700)
                 settings = self.settings.isolation
                 confinement = build_confinement(settings, self._work_dir, self.settings.env.get("PATH", ""))
                 self._isolation = await find_isolation(
@@ -186,7 +191,7 @@ class JobRunner:
     async def run(self, request: JobRequest) -> JobOutcome:
         """Run the job. No process or file remains after it returns or is cancelled. Raise DiskFailed on disk errors."""
         with self._workspaces.allocate() as workspace:
-            store = GuardedArtifactStore(request.store, request.config.masker)
+            store = GuardedArtifactStore(request.store, request.config.masker, request.cache_access)
             return await self._run_in_workspace(
                 replace(request, config=replace(request.config, workspace=workspace), store=store)
             )
@@ -218,7 +223,7 @@ class JobRunner:
             request.source,
             request.config.submission.plan.file,
         )
-        isolation = await self._find_isolation()
+        isolation = await self.find_isolation()
         if _may_need_root(request.job, settings.actions):
             isolation = await self._overlay.apply_to(isolation, self.supervisors, self._work_dir, log.handle_line)
         log.handle_line(f"Isolation: {isolation}")

@@ -34,6 +34,7 @@ from coterie_protocols.clock.job_files import Artifact, Cache
 from coterie_protocols.errors import UserError
 from coterie_protocols.names import Cid
 from coterie_protocols.workflow.expressions import ExpressionError, Function
+from coterie_protocols.workflow.job_access import FULL_CACHE_ACCESS, CacheAccess
 from coterie_protocols.workflow.model import PlannedJob
 
 if TYPE_CHECKING:
@@ -180,11 +181,12 @@ def _evaluate_or_false(should_continue: Callable[[], bool]) -> bool:
 class GuardedArtifactStore:
     """Wraps a job's artifact store (ports.tasks.ArtifactStore) to reject names and keys that contain secrets.
 
-    Artifact names and cache keys are visible to the whole coterie.
+    Artifact names and cache keys are visible to the whole coterie. The wrapper also enforces `cache-mode`.
     """
 
-    def __init__(self, store: ArtifactStore, masker: Masker) -> None:
+    def __init__(self, store: ArtifactStore, masker: Masker, cache_access: CacheAccess = FULL_CACHE_ACCESS) -> None:
         self._store = store
+        self._cache_access = cache_access
         self._masker = masker
 
     def list_artifacts(self) -> tuple[Artifact, ...]:
@@ -205,10 +207,12 @@ class GuardedArtifactStore:
         self._store.delete_artifact(name)
 
     def list_caches(self) -> Iterable[Cache]:
-        return self._store.list_caches()
+        return self._store.list_caches() if "restore" in self._cache_access else ()
 
     def add_cache(self, cache: Cache) -> None:
-        """Store a cache. Raise UserError if its key contains a secret."""
+        """Store a cache. Raise UserError if its key contains a secret, or if the job may not save caches."""
+        if "save" not in self._cache_access:
+            raise UserError("the job's cache-mode does not allow saving caches")
         self._reject_secret("the cache key", cache.key)
         self._store.add_cache(cache)
 

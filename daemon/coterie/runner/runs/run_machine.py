@@ -16,9 +16,10 @@ from coterie.runner.jobs.job import JobOutcome
 from coterie.runner.runs.workflow_instance import ConcurrencyGroups, MatrixJob, MatrixJobs, Order, WorkflowInstance
 from coterie_protocols.errors import UserError
 from coterie_protocols.names import Status
-from coterie_protocols.results import combine_statuses
+from coterie_protocols.results import combine_statuses, find_omission, is_all_omitted
 from coterie_protocols.workflow.model import JOBS_MAX, Concurrency, PlannedJob
 
+NOT_SELECTED: Final = "no matrix combination was selected"
 CALL_DEPTH_MAX: Final = 10
 """GitHub's limit on the nesting depth of reusable workflows, including the top-level workflow."""
 
@@ -89,7 +90,6 @@ class RunMachine:
     def finish_job(self, job: MatrixJob, outcome: JobOutcome) -> None:
         """Record the outcome of a started job and continue the run."""
         self._free_slots += 1
-        job.matrix.running -= 1
         self._complete(job, outcome)
         self._advance()
 
@@ -104,7 +104,10 @@ class RunMachine:
         if self.top.cancelled is not None:
             results.add("cancelled")
         result = combine_statuses(results)
-        return "success" if result == "skipped" else result
+        if result != "skipped":
+            return result
+        outcomes = ((job.outcome.status, job.outcome.reason) for job in self.iter_jobs())
+        return "cancelled" if is_all_omitted(outcomes) else "success"
 
     def iter_jobs(self) -> Iterable[MatrixJob]:
         """Yield all jobs created so far. The jobs of a called workflow come after their caller."""
@@ -121,18 +124,24 @@ class RunMachine:
             self._close(workflow)
 
     def _advance(self) -> None:
-        while self._ready:
-            self._create_jobs(*self._ready.popleft())
-        while self._free_slots > 0 and (job := self._pop_next()) is not None:
+        while True:
+            while self._ready:
+                self._create_jobs(*self._ready.popleft())
+            job = self._pop_next() if self._free_slots > 0 else None
+            if job is None:
+                return
+            job.matrix.running.add(job)
+            if job.planned.call is not None:
+                self._call(job)
+                continue
             self._free_slots -= 1
-            job.matrix.running += 1
             job.state = "running"
             self._driver.start(job)
 
     def _pop_next(self) -> MatrixJob | None:
         for index, (_, job) in enumerate(self._queue):
             matrix = job.matrix
-            if not matrix.max_parallel or matrix.running < matrix.max_parallel:
+            if not matrix.max_parallel or len(matrix.running) < matrix.max_parallel:
                 del self._queue[index]
                 return job
         return None
@@ -146,7 +155,7 @@ class RunMachine:
         if not selected:
             selected, early_outcome = (
                 list(planned),
-                early_outcome or JobOutcome("skipped", "no matrix combination was selected"),
+                early_outcome or JobOutcome("skipped", NOT_SELECTED),
             )
         strategy = selected[0].strategy
         matrix = MatrixJobs(
@@ -216,10 +225,14 @@ class RunMachine:
             self._open_called(job, job.called)
 
     def _admit(self, job: MatrixJob) -> None:
-        if job.planned.call is None:
+        if job.planned.call is None or job.matrix.max_parallel:
             job.state = "queued"
             insort(self._queue, (job.order, job), key=lambda entry: entry[0])
-            return
+        else:
+            self._call(job)
+
+    def _call(self, job: MatrixJob) -> None:
+        job.state = "pending"
         try:
             if len(job.list_callers()) + 2 > CALL_DEPTH_MAX:
                 raise UserError(f"reusable workflows are nested more than {CALL_DEPTH_MAX} levels deep")
@@ -240,6 +253,7 @@ class RunMachine:
     def _complete(self, job: MatrixJob, outcome: JobOutcome) -> None:
         job.state, job.outcome = "ended", outcome
         matrix = job.matrix
+        matrix.running.discard(job)
         matrix.jobs.remove(job)
         matrix.jobs.append(job)  # the outputs of the last job to finish win
         self._driver.on_job_finished(job)
@@ -269,13 +283,7 @@ class RunMachine:
         if workflow.caller is None:
             self.is_finished = True
             return
-        status = combine_statuses({result.result for result in workflow.results.values()} or {"success"})
-        reason = next((f"{job.id}: {job.outcome.reason}" for job in workflow.jobs if _has_caused(job, status)), "")
-        try:
-            outcome = JobOutcome(status, reason, self._driver.evaluate_outputs(workflow))
-        except UserError as error:
-            outcome = JobOutcome("failure", f"cannot evaluate the workflow's outputs: {error.message}")
-        self._complete(workflow.caller, outcome)
+        self._complete(workflow.caller, close_call(workflow, self._driver))
 
     def _cancel_workflow(self, workflow: WorkflowInstance, reason: str) -> None:
         if workflow.cancelled is not None:
@@ -301,6 +309,21 @@ class RunMachine:
                 return
             case _:
                 assert_never(job.state)
+
+
+def close_call(workflow: WorkflowInstance, driver: JobDriver) -> JobOutcome:
+    """Return the outcome of the job that called a workflow, given the results of all its jobs."""
+    results = workflow.results
+    status = combine_statuses({result.result for result in results.values()} or {"success"})
+    causes = (
+        *(f"{job.id}: {job.outcome.reason}" for job in workflow.jobs if _has_caused(job, status)),
+        *(f"{workflow.prefix}{key}: {status}" for key in results if results[key].result == status != "success"),
+    )
+    omission = find_omission(result.omission for result in results.values()) if status in ("success", "skipped") else ""
+    try:
+        return JobOutcome(status, omission or next(iter(causes), ""), driver.evaluate_outputs(workflow))
+    except UserError as error:
+        return JobOutcome("failure", f"cannot evaluate the workflow's outputs: {error.message}")
 
 
 def _has_caused(job: MatrixJob, status: Status) -> bool:

@@ -7,12 +7,17 @@ from typing import Literal
 from coterie.runner.jobs.contexts import JobConfig
 from coterie.runner.jobs.job import JobOutcome
 from coterie.runner.output.masks import Masker
-from coterie_protocols.names import Status
-from coterie_protocols.results import NeedResult, merge_matrix_results
+from coterie_protocols.names import CALL_SEPARATOR, Status
+from coterie_protocols.results import NO_MACHINE, WITHHELD, NeedResult, merge_matrix_results
+from coterie_protocols.workflow.job_access import (
+    FULL_CACHE_ACCESS,
+    CacheAccess,
+    declares_environment,
+    read_cache_access,
+)
 from coterie_protocols.workflow.model import Concurrency, PlannedJob, Submission
 from coterie_protocols.workflow.secret_usage import ScopedValues, resolve_for_environment
-
-NAME_SEPARATOR = " / "
+from coterie_protocols.workflow.token_permissions import Permissions, resolve_permissions
 
 Order = tuple[int, ...]
 """A job's sort key within its run. Jobs start in file order, including the jobs of called workflows."""
@@ -20,10 +25,14 @@ Order = tuple[int, ...]
 
 @dataclass(frozen=True, slots=True)
 class RunValues:
-    """The secrets and configuration variables that were submitted with a run, by environment."""
+    """The secrets and configuration variables that were submitted with a run, by environment.
+
+    `masked` has the secrets that a calling workflow did not pass on. Its inputs may still contain them.
+    """
 
     secrets: ScopedValues = field(default_factory=dict[str, Mapping[str, str]], repr=False)
     variables: ScopedValues = field(default_factory=dict[str, Mapping[str, str]])
+    masked: tuple[str, ...] = field(default=(), repr=False)
 
     def get_defaults(self) -> tuple[dict[str, str], dict[str, str], Masker]:
         """Return the secrets and variables that every job sees, and a masker for the secrets of all environments."""
@@ -31,8 +40,13 @@ class RunValues:
         return (
             resolve_for_environment(self.secrets, ""),
             resolve_for_environment(self.variables, ""),
-            Masker(all_secrets),
+            Masker((*all_secrets, *self.masked)),
         )
+
+    def replace_secrets(self, secrets: Mapping[str, str]) -> "RunValues":
+        """Return the values of a called workflow that receives only `secrets`, and those of environments."""
+        masked = (*self.masked, *self.secrets.get("", {}).values())
+        return replace(self, secrets={**self.secrets, "": secrets}, masked=masked)
 
     def apply_environment(self, config: JobConfig, job: PlannedJob) -> JobConfig:
         """Return `config` with the secrets and variables of the job's `environment` applied."""
@@ -52,10 +66,15 @@ class WorkflowInstance:
 
     `values` holds the secrets and variables that its jobs may read. `results` holds the finished jobs by key.
     `fully_succeeded` contains the jobs that succeeded along with all of their dependencies.
+
+    A called workflow has the calling workflow and job as its `parent`, and the `prefix` of its job IDs. It has a
+    `caller` only if the same state machine runs the calling job.
     """
 
     submission: Submission
     values: RunValues
+    parent: "tuple[WorkflowInstance, PlannedJob] | None" = None
+    prefix: str = ""
     caller: "MatrixJob | None" = None
     planned: dict[str, list[PlannedJob]] = field(default_factory=dict[str, list[PlannedJob]])
     blockers: dict[str, int] = field(default_factory=dict[str, int])
@@ -74,41 +93,91 @@ class WorkflowInstance:
                 self.dependents.setdefault(need, []).append(key)
 
     @property
-    def prefix(self) -> str:
-        """The prefix of this workflow's job IDs."""
-        return "" if self.caller is None else self.caller.id + NAME_SEPARATOR
-
-    @property
     def name_prefix(self) -> str:
         """The prefix of this workflow's job names."""
-        return "" if self.caller is None else self.caller.name + NAME_SEPARATOR
+        return "" if self.caller is None else self.caller.name + CALL_SEPARATOR
 
-    def restrict_to_job(self, key: str, needs: Mapping[str, NeedResult], ancestors: Mapping[str, Status]) -> None:
-        """Mark all other jobs as finished, so that only the job `key` runs.
-
-        Jobs that are not among its dependencies count as skipped.
-        """
-        for other in self.planned:
-            if other != key:
-                self.results[other] = needs.get(other) or NeedResult(ancestors.get(other, "skipped"), {})
+    def restrict_to_job(self, key: str) -> None:
+        """Run only the job `key`. `results` must have the results of all other jobs."""
+        del self.results[key]
         self.blockers = {key: 0}
         self.dependents.clear()
 
     def record_result(self, key: str, result: NeedResult) -> None:
         self.results[key] = result
-        if result.result == "success" and self.fully_succeeded.issuperset(self.planned[key][0].needs_jobs):
+        if (
+            result.result == "success"
+            and not result.omission
+            and self.fully_succeeded.issuperset(self.planned[key][0].needs_jobs)
+        ):
             self.fully_succeeded.add(key)
 
-    def get_ancestor_statuses(self, job: PlannedJob) -> dict[str, Status]:
-        """Return the status of every job that `job` depends on, directly or indirectly."""
-        statuses: dict[str, Status] = {}
+    def get_ancestor_results(self, job: PlannedJob) -> dict[str, NeedResult]:
+        """Return the result of every job that `job` depends on, directly or indirectly."""
+        results: dict[str, NeedResult] = {}
         pending = list(job.needs_jobs)
         while pending:
             key = pending.pop()
-            if key not in statuses:
-                statuses[key] = self.results[key].result
+            if key not in results:
+                results[key] = self.results[key]
                 pending.extend(self.planned[key][0].needs_jobs)
-        return statuses
+        return results
+
+    def get_condition_results(self, job: PlannedJob) -> dict[str, NeedResult]:
+        """Return the ancestors' results for an `if`: a job without a machine succeeded, and a withheld one did not."""
+        substitutes: dict[tuple[str, Status], Status] = {
+            (NO_MACHINE, "skipped"): "success",
+            (WITHHELD, "success"): "skipped",
+        }
+        return {
+            key: replace(result, result=substitutes.get((result.omission, result.result), result.result))
+            for key, result in self.get_ancestor_results(job).items()
+        }
+
+    def get_step_result(self, key: str) -> NeedResult:
+        """Return the result of a job for later steps.
+
+        A job that was left out counts as a success, so that a job that only checks the results of all others passes.
+        """
+        result = self.results[key]
+        if result.result != "skipped":
+            return result
+        ancestors = self.get_ancestor_results(self.planned[key][0]).values()
+        is_left_out = result.omission or any(ancestor.omission == WITHHELD for ancestor in ancestors)
+        return replace(result, result="success") if is_left_out else result
+
+    def is_incomplete(self, job: PlannedJob) -> bool:
+        """Return whether the job, or one of its callers, depends on a job that was wholly or partly left out."""
+        if not self.submission.options.skips_other_platforms:
+            return False
+        return any(result.omission for result in self.get_ancestor_results(job).values()) or (
+            self.parent is not None and self.parent[0].is_incomplete(self.parent[1])
+        )
+
+    def may_publish(self, job: PlannedJob) -> bool:
+        """Return whether the job has an environment or a write permission. A call delegates both to its jobs."""
+        if job.call is not None:
+            return False
+        has_environment = (
+            declares_environment(self.submission, job.job)
+            if job.deferred
+            else any(combination.environment for combination in (job, *self.planned[job.job]))
+        )
+        return has_environment or "write" in self.get_permissions(job).values()
+
+    def get_permissions(self, job: PlannedJob) -> Permissions:
+        inherited = None if self.parent is None else self.parent[0].get_permissions(self.parent[1])
+        return resolve_permissions(self.submission, job.job, inherited)
+
+    def get_cache_access(self, job: PlannedJob) -> CacheAccess:
+        inherited = FULL_CACHE_ACCESS if self.parent is None else self.parent[0].get_cache_access(self.parent[1])
+        return inherited & read_cache_access(self.submission, job.job)
+
+    def list_held_groups(self) -> list[str]:
+        """Return the lowercase names of the concurrency groups that this workflow and its callers hold."""
+        outer, call = ([], None) if self.parent is None else (self.parent[0].list_held_groups(), self.parent[1])
+        own = (self.submission.plan.concurrency, None if call is None else call.concurrency)
+        return [*outer, *(concurrency.group.lower() for concurrency in own if concurrency is not None)]
 
 
 @dataclass(slots=True, eq=False)
@@ -123,14 +192,16 @@ class MatrixJobs:
     unfinished: int
     max_parallel: int
     fail_fast: bool
-    running: int = 0
+    running: set["MatrixJob"] = field(default_factory=set["MatrixJob"])
     jobs: list["MatrixJob"] = field(default_factory=list["MatrixJob"])
 
     def combine_results(self) -> NeedResult:
         """Return the combined result. `jobs` is in order of completion."""
         outcomes = [job.outcome for job in self.jobs]
         results: set[Status] = {"success" if outcome.tolerated else outcome.status for outcome in outcomes}
-        return merge_matrix_results(results, [outcome.outputs for outcome in outcomes])
+        return merge_matrix_results(
+            results, [outcome.outputs for outcome in outcomes], (outcome.reason for outcome in outcomes)
+        )
 
 
 @dataclass(slots=True, eq=False)
@@ -164,22 +235,6 @@ class MatrixJob:
             chain.append(caller)
             caller = caller.workflow.caller
         return chain
-
-
-def select_jobs(submission: Submission, keys: frozenset[str]) -> Submission:
-    """Return the submission restricted to the jobs in `keys` and their dependencies.
-
-    `keys` holds job keys as written in the workflow file.
-    """
-    plan = submission.plan
-    needs = {job.job: job.needs_jobs for job in plan.jobs}
-    selected, pending = set[str](), list(keys)
-    while pending:
-        key = pending.pop()
-        if key not in selected:
-            selected.add(key)
-            pending.extend(needs[key])
-    return replace(submission, plan=replace(plan, jobs=tuple(job for job in plan.jobs if job.job in selected)))
 
 
 @dataclass(slots=True)

@@ -14,14 +14,16 @@ from coterie.runner.jobs.contexts import JobAttempt, JobConfig, build_condition_
 from coterie.runner.jobs.job import JobOutcome
 from coterie.runner.jobs.job_runner import JobRequest, JobRunner, evaluate_job_condition
 from coterie.runner.output.step_records import StepResult
-from coterie.runner.runs.run_machine import RunMachine
+from coterie.runner.runs.run_machine import NOT_SELECTED, RunMachine
 from coterie.runner.runs.workflow_instance import MatrixJob, WorkflowInstance
 from coterie_protocols.errors import UserError
+from coterie_protocols.names import CALL_SEPARATOR
+from coterie_protocols.results import NO_MACHINE, WITHHELD
 from coterie_protocols.workflow.deferred_jobs import evaluate_call_arguments, expand_job, plan_call
 from coterie_protocols.workflow.expressions import ExpressionError, interpolate
 from coterie_protocols.workflow.model import Json, PlannedJob
+from coterie_protocols.workflow.run_options import add_environment, lacks_platform, matches_matrix
 from coterie_protocols.workflow.static_contexts import build_strategy_context
-from coterie_protocols.workflow.token_permissions import Permissions, resolve_permissions
 
 
 class RunObserver(Protocol):
@@ -75,7 +77,11 @@ class WorkflowRun:
         self._cancellations: dict[MatrixJob, Cancellation] = {}
         self._nursery: trio.Nursery | None = None
         self.machine = RunMachine(
-            request.workflow, self, jobs.settings.jobs_max, request.preset_outcome, request.is_selected
+            request.workflow,
+            self,
+            jobs.settings.jobs_max,
+            lambda job: self.find_exclusion(job.workflow, job.planned) or request.preset_outcome(job),
+            request.is_selected,
         )
 
     async def run(self) -> None:
@@ -122,14 +128,15 @@ class WorkflowRun:
     def _build_job_request(self, job: MatrixJob, config: JobConfig, log: LogWriter) -> JobRequest:
         return JobRequest(
             config=config,
-            job=self._request.adapt(job.planned),
+            job=self._request.adapt(add_environment(job.planned, job.workflow.submission.options)),
             source=self._request.source,
             store=self._request.store,
             log=log,
             report=lambda title, depth: self._observer.on_step_started(job, title, depth),
             on_step=lambda end: self._observer.on_step_finished(job, end),
             cancellation=self._cancellations[job],
-            get_permissions=partial(_resolve_permissions, job),
+            get_permissions=partial(job.workflow.get_permissions, job.planned),
+            cache_access=job.workflow.get_cache_access(job.planned),
         )
 
     def interrupt(self, job: MatrixJob, reason: str) -> None:
@@ -142,33 +149,50 @@ class WorkflowRun:
 
     def decide(self, workflow: WorkflowInstance, job: PlannedJob) -> JobOutcome | None:
         """Evaluate the job's `if`. Return None if the job should run, otherwise its outcome."""
-        if job.if_ is None and workflow.cancelled is None and workflow.fully_succeeded.issuperset(job.needs_jobs):
-            return None
-        return evaluate_job_condition(self._build_config(workflow, job, job.id), job, workflow.cancelled is not None)
+        if job.if_ or workflow.cancelled is not None or not workflow.fully_succeeded.issuperset(job.needs_jobs):
+            config, results = self._build_config(workflow, job, job.id), workflow.get_condition_results(job)
+            needs = {need: results[need] for need in job.needs_jobs}
+            task = replace(config.task, needs=needs, ancestors={key: need.result for key, need in results.items()})
+            if outcome := evaluate_job_condition(replace(config, task=task), job, workflow.cancelled is not None):
+                return outcome
+        is_withheld = workflow.is_incomplete(job) and workflow.may_publish(job)
+        return JobOutcome("skipped", WITHHELD) if is_withheld else None
+
+    def find_exclusion(self, workflow: WorkflowInstance, job: PlannedJob) -> JobOutcome | None:
+        """Return the outcome of a matrix combination that the run's options leave out, or None."""
+        options = workflow.submission.options
+        if not matches_matrix(job, options):
+            return JobOutcome("skipped", NOT_SELECTED)
+        return JobOutcome("skipped", NO_MACHINE) if lacks_platform(job, options) else None
 
     def expand(self, workflow: WorkflowInstance, key: str) -> Sequence[PlannedJob]:
         """Expand a deferred job's matrix. Raise UserError on failure."""
-        needs = {need: workflow.results[need] for need in workflow.planned[key][0].needs_jobs}
+        needs = {need: workflow.get_step_result(need) for need in workflow.planned[key][0].needs_jobs}
         return expand_job(workflow.submission, key, build_needs_context(needs))
 
     def call(self, job: MatrixJob) -> WorkflowInstance:
         """Return the workflow that the job calls. Raise UserError on failure."""
-        call, workflow = job.planned.call, job.workflow
+        called = self.open_call(job.workflow, job.planned, job.id)
+        called.caller = job
+        return called
+
+    def open_call(self, workflow: WorkflowInstance, job: PlannedJob, id_: str) -> WorkflowInstance:
+        """Evaluate the inputs and secrets of a call, and plan the called workflow. Raise UserError on failure."""
+        call = job.call
         assert call is not None
         try:
-            config = self._build_config(workflow, job.planned, job.id)
-            contexts = _build_call_contexts(config, job.planned)
-            submission = plan_call(workflow.submission, job.planned, evaluate_call_arguments(call, contexts))
+            config = self._build_config(workflow, job, id_)
+            contexts = _build_call_contexts(config, job)
+            submission = plan_call(workflow.submission, job, evaluate_call_arguments(call, contexts))
             values = workflow.values
             if call.secrets is not None:
                 secret_contexts = {**contexts, "secrets": cast(Json, dict(config.secrets))}
-                passed_secrets = {
-                    name.upper(): interpolate(template, secret_contexts) for name, template in call.secrets.items()
-                }
-                values = replace(values, secrets={**values.secrets, "": passed_secrets})
+                values = values.replace_secrets(
+                    {name.upper(): interpolate(template, secret_contexts) for name, template in call.secrets.items()}
+                )
         except ExpressionError as error:
             raise UserError(f"{call.uses}: {error}") from None
-        return WorkflowInstance(submission, values, job)
+        return WorkflowInstance(submission, values, (workflow, job), id_ + CALL_SEPARATOR)
 
     def evaluate_outputs(self, workflow: WorkflowInstance) -> dict[str, str]:
         """Evaluate the outputs of a called workflow. Raise UserError on failure."""
@@ -184,23 +208,12 @@ class WorkflowRun:
             raise UserError(str(error)) from None
 
     def _build_config(self, workflow: WorkflowInstance, job: PlannedJob, id_: str) -> JobConfig:
-        needs = {need: workflow.results[need] for need in job.needs_jobs}
-        task = replace(self._request.task, task=id_, needs=needs, ancestors=workflow.get_ancestor_statuses(job))
+        needs = {need: workflow.get_step_result(need) for need in job.needs_jobs}
+        task = replace(self._request.task, task=id_, needs=needs)
         secrets, variables, masker = workflow.values.get_defaults()
-        if workflow.caller is not None:
-            masker = self._request.workflow.values.get_defaults()[2]
-            for value in secrets.values():
-                masker.add(value)
         config = self._jobs.build_config(task, workflow.submission)
         config = replace(config, secrets=secrets, variables=variables, masker=masker)
         return workflow.values.apply_environment(config, job)
-
-
-def _resolve_permissions(job: MatrixJob) -> Permissions:
-    caller = job.workflow.caller
-    return resolve_permissions(
-        job.workflow.submission, job.planned.job, _resolve_permissions(caller) if caller else None
-    )
 
 
 def _build_call_contexts(config: JobConfig, job: PlannedJob) -> dict[str, Json]:

@@ -1,0 +1,61 @@
+"""Name and build the tasks that represent the call of a reusable workflow (see `TaskRole`)."""
+
+import hashlib
+from collections.abc import Iterable, Sequence
+from dataclasses import replace
+from typing import Final
+
+from coterie_protocols.clock.ops import ConcurrencyGroup, TaskSpec
+from coterie_protocols.names import CALL_SEPARATOR
+from coterie_protocols.workflow.matrix_jobs import DEFERRED
+
+NAME_CHARS_MAX: Final = 256
+_HASH_CHARS: Final = 12
+_LOCK_NAMES: Final = ("(concurrency)", "(concurrency 2)")
+
+
+def qualify_name(prefix: str, name: str) -> str:
+    """Return the ID or key of a called job within its run. `prefix` is the caller's ID and CALL_SEPARATOR."""
+    full_name = prefix + name
+    if len(full_name) <= NAME_CHARS_MAX:
+        return full_name
+    suffix = f"{CALL_SEPARATOR}{hashlib.sha256(full_name.encode()).hexdigest()[:_HASH_CHARS]}"
+    return full_name[: NAME_CHARS_MAX - len(suffix)] + suffix
+
+
+def format_opening_name(call: str) -> str:
+    """Return the name, within the calling workflow, of the task that opens a call."""
+    return f"{call}{CALL_SEPARATOR}{DEFERRED}"
+
+
+def split_call(task: TaskSpec) -> tuple[TaskSpec, ...]:
+    """Replace the task of a calling job with the tasks that schedule the called jobs individually."""
+    call = replace(task, labels=(), group=None, protected=False, deferred=True)
+    if task.deferred:
+        return (replace(call, role="nested"),)
+    name = format_opening_name(task.id)
+    opening = TaskSpec(name, name, task.needs, (), task.conditional, deferred=True, always=task.always, role="open")
+    return opening, replace(call, needs=(*task.needs, name), conditional=True, role="close")
+
+
+def add_locks(tasks: Iterable[TaskSpec], groups: Sequence[ConcurrencyGroup]) -> tuple[TaskSpec, ...]:
+    """Make the tasks of a called workflow wait for the groups of the calling job and of the workflow, in that order."""
+    names = _LOCK_NAMES[: len(groups)]
+    locks = (
+        TaskSpec(name, name, names[:index], (), deferred=True, group=group, role="lock")
+        for index, (name, group) in enumerate(zip(names, groups, strict=True))
+    )
+    return (*locks, *(replace(task, needs=(*names, *task.needs)) for task in tasks))
+
+
+def qualify_tasks(prefix: str, tasks: Iterable[TaskSpec]) -> tuple[TaskSpec, ...]:
+    """Return the tasks of a called workflow with the names that they have within the run."""
+    return tuple(
+        replace(
+            task,
+            id=qualify_name(prefix, task.id),
+            job=qualify_name(prefix, task.job),
+            needs=tuple(qualify_name(prefix, need) for need in task.needs),
+        )
+        for task in tasks
+    )
