@@ -57,7 +57,10 @@ class P2PWorkflowCoordinator:
         self.enable_auto_sync = enable_auto_sync
         self.merkle_clock = MerkleClock(self.peer_id, ledger=Ledger.open_in(self.peer_id, self.data_dir))
         self._client = Client(socket).calls
-        self._registry = WorkflowRegistry(self.merkle_clock, self._client if enable_auto_sync else None, for_parent)
+        # A job may not submit workflows. A command reports that, and a program works as it does without a daemon.
+        self._is_confined_to_job = enable_auto_sync and self._client.is_job_socket and not for_parent
+        client = self._client if enable_auto_sync and not self._is_confined_to_job else None
+        self._registry = WorkflowRegistry(self.merkle_clock, client, for_parent)
         self.peers = PeerNames(self._registry.metadata, self._list_members)
 
     @property
@@ -104,6 +107,8 @@ class P2PWorkflowCoordinator:
             if strict:
                 raise
             metadata, problem = {"tags": [], "name": ""}, error.message
+        if self._is_confined_to_job:
+            problem = problem or "jobs cannot submit workflows to the coterie, so it is kept only in this job"
         details: dict[str, Any] = {
             "name": str(name or metadata["name"] or parse_workflow_path(workflow) or "workflow"),
             "workflow_file": str(workflow),

@@ -3,6 +3,7 @@
 import subprocess
 import sys
 from collections.abc import Iterator
+from contextlib import contextmanager
 from dataclasses import dataclass
 from pathlib import Path
 
@@ -30,17 +31,24 @@ class RunningServer:
 
 @pytest.fixture(scope="module")
 def server(tmp_path_factory: pytest.TempPathFactory) -> Iterator[RunningServer]:
+    with run_server(tmp_path_factory.mktemp("http"), "--http", "0") as running:
+        yield running
+
+
+@contextmanager
+def run_server(directory: Path, *arguments: str) -> Iterator[RunningServer]:
     """Run the command against a fake daemon."""
-    directory = tmp_path_factory.mktemp("http")
     (directory / "token").write_text(f"{TOKEN}\n")
     with serve_fake_daemon(FakeDaemon(), directory) as path:
-        command = [sys.executable, "-m", "coterie.cli", "--socket", str(path), "mcp", "--http", "0"]
+        command = [sys.executable, "-m", "coterie.cli", "--socket", str(path), "mcp", *arguments]
         command += ["--token-file", str(directory / "token")]
         with subprocess.Popen(command, stderr=subprocess.PIPE, text=True) as process:
             assert process.stderr is not None
             first, second = process.stderr.readline(), process.stderr.readline()
-            yield RunningServer(first.split()[-1], first + second)
-            process.terminate()
+            try:
+                yield RunningServer(first.split()[-1], first + second)
+            finally:
+                process.terminate()
 
 
 def post(server: RunningServer, **headers: str) -> httpx.Response:
@@ -93,3 +101,15 @@ def test_reports_a_port_in_use_and_a_weak_token(
     weak = run_command(capsys, "mcp", "--http", "0", "--token-file", str(tmp_path / "weak"))
     assert (weak.code, "openssl rand -hex 32" in weak.err) == (2, True)
     assert run_command(capsys, "mcp", "--token-file", str(tmp_path / "weak")).code == 2
+
+
+def test_start_serves_the_p2p_tools(tmp_path: Path, monkeypatch: pytest.MonkeyPatch):
+    async def list_tools(url: str) -> set[str]:
+        headers = {"Authorization": f"Bearer {TOKEN}"}
+        async with httpx2.AsyncClient(headers=headers, trust_env=False, timeout=RESPONSE_S_MAX) as http:
+            async with Client(streamable_http_client(url, http_client=http)) as client:
+                return {tool.name for tool in (await client.list_tools()).tools}
+
+    monkeypatch.setenv("P2P_DATA_DIR", str(tmp_path / "state"))
+    with run_server(tmp_path, "start", "--port", "0") as server:
+        assert {"get_run", "p2p_submit_task"} <= anyio.run(list_tools, server.url, backend="asyncio")
