@@ -1,4 +1,4 @@
-"""Generates docs/python-api.md from the signatures and docstrings of the public Python names.
+"""Generates docs/reference.md from the signatures and docstrings of the public Python names.
 
 Run it after changing them: `python tests/support/generate_reference.py`.
 """
@@ -17,7 +17,7 @@ from typing import Any
 import coterie
 import coterie.p2p
 
-TARGET = Path(__file__).parents[2] / "docs/python-api.md"
+TARGET = Path(__file__).parents[2] / "docs/reference.md"
 HEADER = """# Python API reference
 
 For an introduction, see [Python workflows](python.md), [workers](workers.md) and the [compatibility layer](p2p.md).

@@ -1,0 +1,41 @@
+"""Gives a job the `coterie` command, and a credential with which it can submit worker tasks."""
+
+import shlex
+import sys
+from collections.abc import AsyncGenerator
+from contextlib import asynccontextmanager
+from dataclasses import replace
+from pathlib import Path
+from typing import Final
+
+import coterie_protocols
+from coterie.ports.job_api import JobApi, JobIdentity
+from coterie.runner.jobs.contexts import JobConfig
+from coterie.system.locations import JOB_SOCKET_VARIABLE, JOB_TOKEN_VARIABLE
+from coterie_protocols.workflow.environments import is_from_fork
+
+_PACKAGE_DIRS: Final = [str(Path(__file__).parents[3]), str(Path(coterie_protocols.__path__[0]).parent)]
+_PROGRAM: Final = f"import sys; sys.path += {_PACKAGE_DIRS!r}; from coterie.cli.main import main; main()"
+"""Runs in isolated mode, which ignores the job's PYTHONPATH but also the user site that may contain Coterie."""
+
+
+@asynccontextmanager
+async def grant_task_access(api: JobApi | None, config: JobConfig) -> AsyncGenerator[JobConfig]:
+    """Yield the configuration with the command on PATH and, unless the job is from a fork, with a credential.
+
+    A job without a credential still gets the socket variable, so that commands fail instead of keeping tasks locally.
+    """
+    directory = config.workspace.root / "coterie"
+    command, socket_path = directory / "bin/coterie", directory / "socket"
+    command.parent.mkdir(parents=True)
+    command.write_text(f'#!/bin/sh\nexec {shlex.join((sys.executable, "-I", "-c", _PROGRAM))} "$@"\n')
+    command.chmod(0o755)
+    path = f"{command.parent}:{config.base_env.get('PATH', '')}"
+    env = {**config.base_env, "PATH": path, JOB_SOCKET_VARIABLE: str(socket_path)}
+    if api is None or is_from_fork(config.submission.event, config.submission.payload):
+        yield replace(config, base_env=env)
+        return
+    job = JobIdentity(config.task.run, config.task.owners, config.masker.contains_secret)
+    async with api.open(socket_path, job) as token:
+        config.masker.add(token)
+        yield replace(config, base_env={**env, JOB_TOKEN_VARIABLE: token})
