@@ -157,6 +157,14 @@ isolation_shows: []
 #   bwrap level. The job can listen on any port and reach its own services, but cannot reach this machine's 127.0.0.1.
 # false: no network access.
 job_network: true
+# Further variables of the daemon's environment that steps inherit, such as [CCACHE_DIR, "SCCACHE_*"]. Proxies,
+# certificates and package mirrors are always inherited. Every job can read these values, and logs do not mask them.
+job_env: []
+# Whether steps also get the passwords and tokens of this machine's package mirrors. Every job can then read them.
+job_mirror_credentials: false
+# The tool cache, in which setup actions such as ruby/setup-ruby look for TOOL/VERSION/ARCH. Sandboxed jobs cannot
+# modify it. null: $RUNNER_TOOL_CACHE, or else `tools` in the data directory. /opt/hostedtoolcache is also searched.
+job_tool_cache: null
 
 # Resource limits per job. If a job exceeds a limit, the step fails and its log identifies the limit. Specify sizes in
 # bytes or with a unit, such as 8GiB.

@@ -13,6 +13,8 @@ from coterie.runner.containers.engine import NoEngine, find_engine
 from coterie.runner.containers.engines import INSTALL_HINT
 from coterie.runner.job_helpers.runner_program import detect_forge_kinds
 from coterie.runner.jobs.job_runner import RunnerSettings, filter_environment
+from coterie.runner.jobs.package_mirrors import read_package_mirrors
+from coterie.runner.jobs.tool_cache import list_tool_caches
 from coterie.sandbox.isolation.isolation import Isolation, IsolationSettings, ResourceLimits, build_confinement
 from coterie.sandbox.isolation.job_processes import Grace
 from coterie.sandbox.isolation.probe import find_isolation
@@ -21,6 +23,7 @@ from coterie.sandbox.isolation.toolchains import find_toolchains, get_user_homes
 from coterie.sandbox.processes.tracking import make_tracking_prefix
 from coterie.settings.job_defaults import compute_default_job_disk
 from coterie.settings.settings import Settings
+from coterie.system.locations import get_home_dir
 from coterie_protocols.errors import UserError
 
 INTERRUPT_SHARE: Final = 0.75
@@ -34,7 +37,8 @@ def build_runner_settings(settings: Settings) -> RunnerSettings:
     interrupt_s = INTERRUPT_SHARE * settings.grace_s
     return RunnerSettings(
         name=settings.name,
-        env=filter_environment(os.environ),
+        env=filter_environment(os.environ, settings.job_env),
+        mirrors=read_package_mirrors(os.environ, get_home_dir(), settings.job_mirror_credentials),
         grace=Grace(interrupt_s=interrupt_s, terminate_s=settings.grace_s - interrupt_s),
         jobs_max=max(1, settings.slots),
         actions=ActionSources(
@@ -50,6 +54,7 @@ def build_runner_settings(settings: Settings) -> RunnerSettings:
             hidden=(settings.data_dir, settings.socket.parent),
             shown=(*settings.isolation_shows, *filter(None, (settings.github.runner_dir,))),
             network=settings.job_network,
+            tool_caches=list_tool_caches(settings.job_tool_cache, settings.data_dir, os.environ),
         ),
         job_limits=ResourceLimits(
             cpus=settings.job_cpus,

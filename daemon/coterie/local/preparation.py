@@ -119,7 +119,7 @@ async def _build_workflow(
     )
     payload = {**_build_schedule_payload(event, workflow), **cast(Mapping[str, Json], request.payload)}
     if event == "push" and not payload and git.get("sha"):
-        payload = build_push_payload(tree, files.values())
+        payload = build_push_payload(tree)
     payload = build_pull_request_payload(event, payload, git, workflow.triggers)
     facts = merge_git_metadata(event, payload, {**git, **({"actor": request.actor} if request.actor else {})})
     contexts: dict[str, Json] = {

@@ -4,6 +4,7 @@ import os
 import platform
 from collections.abc import Iterable, Mapping
 from functools import cached_property
+from pathlib import Path
 from typing import Final
 
 from coterie.runner.actions.action_sources import ActionSources
@@ -11,6 +12,8 @@ from coterie.runner.containers.engine import EngineChoice, NoEngine, find_engine
 from coterie.runner.containers.engines import INSTALL_HINT
 from coterie.runner.jobs.job import JobOutcome
 from coterie.runner.jobs.job_runner import RunnerSettings, filter_environment
+from coterie.runner.jobs.package_mirrors import read_package_mirrors
+from coterie.runner.jobs.tool_cache import list_tool_caches
 from coterie.sandbox.isolation.isolation import IsolationSettings, ResourceLimits
 from coterie.settings.job_defaults import (
     ACTION_URL,
@@ -24,6 +27,7 @@ from coterie.system.locations import (
     ENVIRONMENT_PREFIX,
     get_default_data_dir,
     get_default_socket,
+    get_home_dir,
     list_default_config_files,
 )
 from coterie.system.machine import get_architecture, get_default_labels, parse_label_architecture
@@ -49,8 +53,15 @@ def load_standalone_settings() -> RunnerSettings:
     data_dir = get_default_data_dir()
     return RunnerSettings(
         env=filter_environment(os.environ),
+        mirrors=read_package_mirrors(os.environ, get_home_dir()),
         actions=ActionSources(url=ACTION_URL),
-        isolation=IsolationSettings("auto", hidden=(data_dir, get_default_socket().parent)),
+        isolation=IsolationSettings(
+            "auto",
+            hidden=(data_dir, get_default_socket().parent),
+            tool_caches=list_tool_caches(
+                None, Path(os.environ.get(f"{ENVIRONMENT_PREFIX}DATA_DIR") or data_dir), os.environ
+            ),
+        ),
         job_limits=ResourceLimits(
             memory=compute_default_job_memory(),
             processes=JOB_PROCESSES,

@@ -5,8 +5,8 @@ import shutil
 import stat
 import subprocess
 import sys
-from collections.abc import Iterator, Sequence
-from contextlib import suppress
+from collections.abc import Generator, Iterator, Sequence
+from contextlib import contextmanager, suppress
 from itertools import islice
 from pathlib import Path
 from typing import BinaryIO, Final
@@ -117,6 +117,19 @@ def move_directory_into(source: Path, top: Path, names: Sequence[str]) -> bool:
         return True
     finally:
         os.close(parent_fd)
+
+
+@contextmanager
+def open_directory(top: Path, names: Sequence[str]) -> Generator[int]:
+    """Yield a descriptor for the directory `top`/`names`. Raise OSError if `top` or one of `names` is a symlink."""
+    descriptor = os.open(top, _DIRECTORY_FLAGS)
+    try:
+        for name in names:
+            descriptor, parent = os.open(name, _DIRECTORY_FLAGS, dir_fd=descriptor), descriptor
+            os.close(parent)
+        yield descriptor
+    finally:
+        os.close(descriptor)
 
 
 FILE_SYSTEM_ROOT = Path("/")

@@ -3,7 +3,7 @@
 import os
 import re
 import tempfile
-from collections.abc import AsyncGenerator, Generator
+from collections.abc import AsyncGenerator, Generator, Iterable
 from contextlib import asynccontextmanager, contextmanager
 from dataclasses import dataclass
 from itertools import count
@@ -15,20 +15,69 @@ import trio
 from coterie.sandbox.untrusted_files import is_small_tree, remove_tree
 from coterie.system.disk import translate_disk_errors
 
+HOSTED_HOME: Final = "/home/runner"
+HOSTED_TOOL_CACHE: Final = "/opt/hostedtoolcache"
+SHADOWED_TOOL_CACHE: Final = "/home/.hostedtoolcache"
+"""Where a job with fixed paths sees the machine's own HOSTED_TOOL_CACHE, which the job's tool cache covers."""
+_REPOSITORY_NAME: Final = re.compile(r"(?!(?:\.\.?|_temp|_actions)$)[\w.-]{1,100}", re.ASCII)
+"""The repository names that GitHub allows, except those of the workspace's neighbors."""
+
 
 @dataclass(frozen=True, slots=True)
 class Workspace:
     """The directories of one attempt.
 
     `files` holds scripts, environment files and the event payload. The other directories belong to the steps.
+
+    A workspace with a `name` has *fixed paths*: the sandbox mounts its directories where GitHub's runners have them.
+    `source` and `temp` are then inside `home`, because files cannot be renamed or hard-linked across mounts. The
+    properties are always paths on the host, and `to_job` and `to_host` translate between the two views.
     """
 
     root: Path
+    name: str = ""
+
+    @property
+    def has_fixed_paths(self) -> bool:
+        return bool(self.name)
+
+    def with_fixed_paths(self, repository: str) -> "Workspace":
+        """Return this workspace with fixed paths, or unchanged if the machine lacks the directories to mount under."""
+        if not all(os.path.isdir(os.path.dirname(path)) for path in (HOSTED_HOME, HOSTED_TOOL_CACHE)):
+            return self
+        name = repository.rpartition("/")[2]
+        return Workspace(self.root, name if _REPOSITORY_NAME.fullmatch(name) else "workspace")
+
+    @property
+    def mounts(self) -> tuple[tuple[str, str], ...]:
+        """Pairs of a host directory and its fixed path, with parents first."""
+        pairs = (
+            (self.home, HOSTED_HOME),
+            (self.actions, f"{HOSTED_HOME}/work/_actions"),
+            (self.tools, HOSTED_TOOL_CACHE),
+        )
+        return tuple((str(directory), path) for directory, path in pairs) if self.name else ()
+
+    def to_job(self, path: Path) -> Path:
+        """Return the path at which steps see a host path."""
+        return Path(translate_path(str(path), self.mounts))
+
+    def to_host(self, text: str) -> str:
+        """Translate a step's path or glob pattern to the host. Return other strings unchanged."""
+        path = text.lstrip("!")
+        # The root is mounted at its host path, which is under HOSTED_HOME if the daemon's user is named `runner`.
+        pairs = ((str(self.root),) * 2, *((fixed, directory) for directory, fixed in reversed(self.mounts)))
+        return text.removesuffix(path) + translate_path(path, pairs)
+
+    @property
+    def job_source(self) -> Path:
+        """GITHUB_WORKSPACE as steps see it."""
+        return self.to_job(self.source)
 
     @property
     def source(self) -> Path:
         """GITHUB_WORKSPACE."""
-        return self.root / "workspace"
+        return self.home / "work" / self.name / self.name if self.name else self.root / "workspace"
 
     @property
     def home(self) -> Path:
@@ -38,7 +87,7 @@ class Workspace:
     @property
     def temp(self) -> Path:
         """RUNNER_TEMP and TMPDIR."""
-        return self.root / "tmp"
+        return self.home / "work" / "_temp" if self.name else self.root / "tmp"
 
     @property
     def system_temp(self) -> Path:
@@ -59,6 +108,14 @@ class Workspace:
     def files(self) -> Path:
         """The directory for files that the runner and the steps exchange."""
         return self.root / "workflow"
+
+
+def translate_path(text: str, pairs: Iterable[tuple[str, ...]]) -> str:
+    """Replace the directory that `text` starts with, using the first matching pair of an old and a new directory."""
+    for old, new in pairs:
+        if text == old or text.startswith(old + "/"):
+            return new + text[len(old) :]
+    return text
 
 
 class Workspaces:
@@ -90,8 +147,8 @@ def make_workspace(workspace: Workspace) -> None:
         if workspace.root.exists():
             remove_tree(workspace.root)
         for directory in (
-            workspace.source,
             workspace.home,
+            workspace.source,
             workspace.temp,
             workspace.tools,
             workspace.actions,
@@ -102,12 +159,8 @@ def make_workspace(workspace: Workspace) -> None:
         workspace.system_temp.chmod(0o1777)
 
 
-_REPOSITORY_NAME: Final = re.compile(r"(?!\.\.?$)[\w.-]{1,100}", re.ASCII)
-"""The repository names that GitHub allows."""
-
-
 def link_repository_name(workspace: Workspace, repository: str) -> None:
-    """Create a symlink, named after the repository, that points to the workspace.
+    """Create a symlink, named after the repository, that points to a workspace without fixed paths.
 
     GitHub names the workspace after the repository, so steps of acme/app may refer to it as `../app`. The directory
     itself cannot have that name, because container actions expect it at /github/workspace.
@@ -115,7 +168,7 @@ def link_repository_name(workspace: Workspace, repository: str) -> None:
     Call this after creating all other directories, so that they take precedence over the symlink.
     """
     name = repository.rpartition("/")[2]
-    if _REPOSITORY_NAME.fullmatch(name) and not os.path.lexists(workspace.root / name):
+    if not workspace.name and _REPOSITORY_NAME.fullmatch(name) and not os.path.lexists(workspace.root / name):
         (workspace.root / name).symlink_to(workspace.source.name)
 
 

@@ -47,6 +47,7 @@ from coterie.settings.settings_fields import (
     Seconds,
     Size,
     SocketPath,
+    VariablePatterns,
     deduplicate,
 )
 from coterie.settings.settings_file import SettingsFile, read_settings_file
@@ -147,6 +148,9 @@ class Settings(BaseSettings):
     isolation: Literal["auto", "walled", "bwrap", "landlock", "host"] = "auto"
     isolation_shows: Directories = ()
     job_network: JobNetwork = True
+    job_env: VariablePatterns = ()
+    job_mirror_credentials: bool = False
+    job_tool_cache: AbsolutePath | None = None
     job_cpus: Cores = Field(default=0.0, ge=0.0, le=4096.0)
     job_memory: Size = Field(default_factory=compute_default_job_memory, ge=1024**2, le=1024**5)
     job_disk: Size | None = Field(default=None, ge=1024**2, le=1024**5)

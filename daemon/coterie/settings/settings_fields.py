@@ -54,6 +54,12 @@ def _reject_bool(value: object) -> object:
     return value
 
 
+def _validate_variable_pattern(pattern: str) -> str:
+    if not re.fullmatch(r"[A-Za-z_][\w*]*", pattern, re.ASCII):
+        raise ValueError("expected the name of a variable, such as CCACHE_DIR or SCCACHE_*, without a value")
+    return pattern
+
+
 def _parse_job_network(value: object) -> object:
     if value == "own":
         return value
@@ -227,6 +233,12 @@ def deduplicate(items: tuple[str, ...]) -> tuple[str, ...]:
 JobNetwork = Annotated[bool | Literal["own"], BeforeValidator(_parse_job_network)]
 AbsolutePath = Annotated[Path, AfterValidator(_make_absolute)]
 Directories = Annotated[tuple[AbsolutePath, ...], NoDecode, BeforeValidator(_split), Field(max_length=ITEMS_MAX)]
+VariablePatterns = Annotated[
+    tuple[Annotated[str, AfterValidator(_validate_variable_pattern)], ...],
+    NoDecode,
+    BeforeValidator(_split),
+    Field(max_length=ITEMS_MAX),
+]
 SocketPath = Annotated[Path, AfterValidator(_make_absolute), AfterValidator(_validate_socket_path)]
 HostPort = Annotated[str, AfterValidator(_validate_host_port)]
 Name = Annotated[str, Field(min_length=1, max_length=NAME_CHARS_MAX, pattern=r"^[^\x00-\x1f\x7f-\x9f]+$")]

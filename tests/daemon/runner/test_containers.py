@@ -178,8 +178,9 @@ echo "::warning file=a.c,line=3::look"
 }
 
 
-async def test_runs_a_dockerfile_action(harness: RunnerHarness, engine: Engine) -> None:
-    (harness.directory / "x").touch()
+@pytest.mark.parametrize("level", ["host", "bwrap"])
+async def test_runs_a_dockerfile_action(tmp_path: Path, engine: Engine, level: Level) -> None:
+    harness = make_harness(tmp_path, level)
     steps = """
 - run: chmod +x act/*.sh
 - uses: ./act

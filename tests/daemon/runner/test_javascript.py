@@ -1,14 +1,13 @@
 """Tests JavaScript actions with the local Node.js: inputs, outputs, state, and the pre and post stages."""
 
 import os
-from dataclasses import replace
 from pathlib import Path
 
 import pytest
 
 from coterie.runner.actions.action_sources import ActionSources
 from coterie.runner.actions.program_action import build_input_variables
-from coterie.runner.job_helpers.tool_setup import TOOLS
+from coterie.runner.job_helpers.tools.node import Node
 from coterie.runner.jobs.job_runner import RunnerSettings, filter_environment
 from support.runner_harness import SHORT_GRACE, RunnerHarness, make_single_job_workflow
 
@@ -161,7 +160,7 @@ async def test_uses_a_newer_node_from_a_version_manager(tmp_path: Path, monkeypa
 
 async def test_warns_once_if_only_older_node_versions_exist(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setenv("HOME", str(tmp_path))
-    monkeypatch.setattr("coterie.runner.actions.node_program.TOOLS", {"node": replace(TOOLS["node"], extra_globs=())})
+    monkeypatch.setattr(Node, "dir_globs", ())
     old = install_node(tmp_path / "old", "18.2.0")
     harness = RunnerHarness(tmp_path, RunnerSettings(env={"PATH": f"{old}:/usr/bin:/bin"}, grace=SHORT_GRACE))
     result = await harness.run_with_files(GREET, "- uses: ./greet\n- uses: ./greet")

@@ -1,20 +1,23 @@
 """Tests `actions/setup-node`, `setup-go` and `setup-java` with locally installed tools."""
 
 import json
-import os
 import sys
 from collections.abc import Mapping
-from dataclasses import replace
+from datetime import date
 from pathlib import Path
 
 import pytest
 
-from coterie.runner.built_in.action import ActionFailed
-from coterie.runner.built_in.setup_tools import _resolve_node_alias
-from coterie.runner.built_in.version_file import parse_node_version, parse_tool_version
+from coterie.runner.built_in.version_file import (
+    parse_java_version,
+    parse_node_version,
+    parse_tool_version,
+    parse_uv_version,
+)
 from coterie.runner.job_helpers import tool_setup
-from coterie.runner.job_helpers.tool_download import to_pip_requirement
-from coterie_protocols.errors import UserError
+from coterie.runner.job_helpers.tools.go import Go
+from coterie.runner.job_helpers.tools.java import Java
+from coterie.runner.job_helpers.tools.node import Node, has_entered_lts
 from support.runner_harness import RunnerHarness, make_single_job_workflow
 
 VERSION_FORMATS: Mapping[str, str] = {
@@ -41,14 +44,15 @@ def machine(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Path:
     monkeypatch.setenv("PATH", "")
     for variable in ("NVM_DIR", "VOLTA_HOME", "FNM_DIR", "ASDF_DATA_DIR", "MISE_DATA_DIR", "SDKMAN_DIR"):
         monkeypatch.delenv(variable, raising=False)
-    for name, tool in tool_setup.TOOLS.items():
-        own = tuple(location for location in tool.extra_globs if location.startswith("{home}"))
-        monkeypatch.setitem(tool_setup.TOOLS, name, replace(tool, extra_globs=own))
+    for tool in (Node, Go, Java):
+        monkeypatch.setattr(tool, "dir_globs", tuple(glob for glob in tool.dir_globs if glob.startswith("{")))
+    monkeypatch.setenv("GOTOOLCHAIN", "auto")  # restored after the test, since querying Go changes it
     return tmp_path
 
 
-def set_up(machine: Path, tool: str, *ranges: str) -> list[dict[str, str]]:
-    return tool_setup.set_up_tools(tool, [*ranges], str(machine), str(machine / "tools"))["found"]
+def set_up(home: Path, kind: str, *ranges: str) -> list[dict[str, str]]:
+    responses = (tool_setup.select(kind, str(home), str(home / "tools"), {}, range_, []) for range_ in ranges)
+    return [{name: str(value) for name, value in response.items()} for response in responses]
 
 
 def test_selects_the_newest_matching_version(machine: Path) -> None:
@@ -56,7 +60,7 @@ def test_selects_the_newest_matching_version(machine: Path) -> None:
         install(machine, f".nvm/versions/node/v{version}", "node", version, "npm")
     [tool_info] = set_up(machine, "node", "20.x")
     assert tool_info["version"] == "20.11.1"
-    assert (Path(tool_info["folder"]) / "bin" / "npm").resolve().parent.parent.name == "v20.11.1"
+    assert (Path(tool_info["directory"]) / "bin" / "npm").resolve().parent.parent.name == "v20.11.1"
 
 
 @pytest.mark.parametrize(
@@ -70,16 +74,16 @@ def test_selects_the_newest_matching_version(machine: Path) -> None:
 def test_version_manager_is_found_through_its_variable(
     machine: Path, monkeypatch: pytest.MonkeyPatch, variable: str, location: str, tool: str, version: str
 ) -> None:
-    install(machine / "data", location, tool_setup.TOOLS[tool].program, version)
+    install(machine / "data", location, tool.replace("java", "javac"), version)
     monkeypatch.setenv(variable, str(machine / "data"))
-    [tool_info] = tool_setup.set_up_tools(tool, [version], str(machine / "home"), str(machine / "tools"))["found"]
+    [tool_info] = set_up(machine / "home", tool, version)
     assert tool_info["version"] == version
 
 
 def test_unrelated_sibling_programs_are_not_exposed(machine: Path) -> None:
     install(machine, ".volta/tools/image/node/20.9.0", "node", "20.9.0", "npm", "python3")
     [tool_info] = set_up(machine, "node", "20")
-    assert sorted(path.name for path in (Path(tool_info["folder"]) / "bin").iterdir()) == ["node", "npm"]
+    assert sorted(path.name for path in (Path(tool_info["directory"]) / "bin").iterdir()) == ["node", "npm"]
 
 
 def test_sets_up_multiple_java_versions(machine: Path) -> None:
@@ -87,15 +91,7 @@ def test_sets_up_multiple_java_versions(machine: Path) -> None:
     old = install(machine, ".sdkman/candidates/java/8.0.392-zulu", "javac", "1.8.0_392")
     first, last = set_up(machine, "java", "17", "8")
     assert (first["version"], last["version"]) == ("17.0.15", "8.0.392")
-    assert last["folder"] == str(old.parent)
-
-
-def test_reports_a_missing_version(machine: Path) -> None:
-    install(machine, "sdk/go1.22.1", "go", "1.22.1", "gofmt")
-    with pytest.raises(
-        UserError, match=r"Go 1\.24 is not installed on this machine \(installed: 1\.22\.1\)\. Install it"
-    ):
-        set_up(machine, "go", "1.24")
+    assert last["directory"] == str(old.parent)
 
 
 @pytest.mark.parametrize(
@@ -115,34 +111,18 @@ def test_parses_node_version_files(content: str, version: str) -> None:
     assert parse_node_version(content) == version
 
 
-@pytest.mark.parametrize(("alias", "range_"), [("lts/jod", "22"), ("lts/-1", "22"), ("lts/-2", "20"), ("latest", "x")])
-def test_resolves_node_version_aliases(alias: str, range_: str) -> None:
-    assert _resolve_node_alias(alias) == range_
-
-
-def test_rejects_an_unknown_lts_alias() -> None:
-    for alias in ("lts/none", "lts/-99"):
-        with pytest.raises(ActionFailed, match="Unable to find LTS release"):
-            _resolve_node_alias(alias)
+def test_lts_follows_the_release_schedule() -> None:
+    assert [major for major in range(22, 30) if has_entered_lts(major, date(2026, 6, 1))] == [22, 24]
+    assert [major for major in range(22, 30) if has_entered_lts(major, date(2027, 11, 1))] == [22, 24, 26, 27]
 
 
 def test_parses_other_version_files() -> None:
     assert parse_tool_version("golang 1.22.1 # ours\njava temurin-21\n", "golang") == "1.22.1"
     assert parse_tool_version("# comment\n1.21\n", "golang") == "1.21"
-
-
-@pytest.mark.parametrize(
-    ("range_", "requirement"),
-    [
-        ("x", "uv"),
-        ("0.5.x", "uv==0.5.*"),
-        ("0.5.11", "uv==0.5.11"),
-        (">= 0.4 <0.6", "uv>=0.4,<0.6"),
-        ("~=0.5", "uv~=0.5"),
-    ],
-)
-def test_converts_a_range_to_a_pip_requirement(range_: str, requirement: str) -> None:
-    assert to_pip_requirement(range_) == requirement
+    assert parse_java_version("java=21.0.5-tem") == parse_java_version("java temurin-21.0.5+11") == "21.0.5"
+    assert parse_java_version("openjdk64-11.0.2") == "11.0.2"
+    assert parse_uv_version("requirements.txt", "uvloop==1\nuv==0.5.1\n") == "==0.5.1"
+    assert parse_uv_version("pyproject.toml", 'dependencies = ["uv>=0.1"]') == ""
 
 
 @pytest.mark.parametrize(
@@ -207,48 +187,35 @@ async def test_setup_node_configures_prefix_and_registry(tmp_path: Path) -> None
     assert result.status == "success", harness.log.text
 
 
-NPM = """#!/bin/sh
-for package; do :; done
-echo "$package" >>{folder}/asked
-mkdir -p "$3/node_modules/${{package%@*}}/bin"
-printf '#!/bin/sh\\necho v99.0.1\\n' >"$3/node_modules/${{package%@*}}/bin/node"
-chmod +x "$3/node_modules/${{package%@*}}/bin/node"
-"""
-
-
-async def test_missing_node_version_is_downloaded_once(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-    (tmp_path / "npm").write_text(NPM.format(folder=tmp_path))
-    (tmp_path / "npm").chmod(0o755)
-    monkeypatch.setenv("PATH", f"{tmp_path}:{os.environ['PATH']}")
-    harness = RunnerHarness(tmp_path / "harness")
+async def test_npm_can_replace_itself(tmp_path: Path) -> None:
     steps = """
-- id: node
-  uses: actions/setup-node@v4
-  with: {node-version: 99}
-- run: '[ "$(node --version)-${{ steps.node.outputs.cache-hit }}" = v99.0.1- ]'
+- uses: actions/setup-node@v4
+- run: |
+    mkdir package
+    echo '{"name": "npm", "version": "99.0.0", "bin": {"npm": "cli.js"}}' >package/package.json
+    printf '#!/bin/sh\\necho 99.0.0\\n' >package/cli.js
+    tar czf npm.tgz package
+    npm install -g --offline --no-audit ./npm.tgz
+- run: test "$(npm --version)" = 99.0.0
 """
-    for _ in range(2):
-        result = await harness.run(harness.make_task(make_single_job_workflow(steps)), seconds=60)
-        assert result.status == "success", harness.log.text
-    assert len((tmp_path / "asked").read_text().splitlines()) == 1
-    assert any(
-        line.startswith("Using Node.js 99.0.1 from an earlier download (installed: ") for line in harness.log.lines
-    )
+    harness = RunnerHarness(tmp_path)
+    result = await harness.run(harness.make_task(make_single_job_workflow(steps)), seconds=60)
+    assert result.status == "success", harness.log.text
 
 
 async def test_npm_cache_is_restored_in_the_next_run(tmp_path: Path) -> None:
     harness = RunnerHarness(tmp_path)
-    files = {"package-lock.json": "{}"}
+    files = {"package-lock.json": "{}", ".npmrc": "cache=~/moved"}
     steps = """
 - id: node
   uses: actions/setup-node@v4
   with: {cache: npm}
-- run: mkdir -p ~/.npm && echo kept > ~/.npm/it && [ '${{ steps.node.outputs.cache-hit }}' = false ]
+- run: mkdir -p ~/moved && echo kept > ~/moved/it && [ '${{ steps.node.outputs.cache-hit }}' = false ]
 """
     result = await harness.run_with_files(files, steps)
     assert result.status == "success", harness.log.text
     assert any(line.startswith("Cache saved with key: node-cache-Linux-npm-") for line in harness.log.lines)
-    result = await harness.run_with_files(files, steps.split("- run", 1)[0] + "- run: grep kept ~/.npm/it")
+    result = await harness.run_with_files(files, steps.split("- run", 1)[0] + "- run: grep kept ~/moved/it")
     assert result.status == "success", harness.log.text
 
 

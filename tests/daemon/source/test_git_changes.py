@@ -7,8 +7,6 @@ import pytest
 
 from coterie.source.git.changes import NULL_SHA, build_push_payload, find_changed_paths, find_uncommitted_paths
 
-READS = ("steps: [{uses: ./act}]",)
-
 
 class Tree:
     """A repository with one commit, which adds the file `first`."""
@@ -40,28 +38,25 @@ def tree(tmp_path: Path) -> Tree:
 
 
 def test_push_payload_has_the_unpushed_commits(tree: Tree, tmp_path: Path) -> None:
-    assert build_push_payload(tree.directory, READS)["before"] == NULL_SHA
+    assert build_push_payload(tree.directory)["before"] == NULL_SHA
     first, second = tree.git("rev-parse", "HEAD"), tree.commit("second")
-    assert build_push_payload(tree.directory, READS)["before"] == first, (
-        "without a remote, only the latest commit counts"
-    )
+    assert build_push_payload(tree.directory)["before"] == first, "without a remote, only the latest commit counts"
     tree.git("init", "-q", "--bare", str(tmp_path / "remote"))
     tree.git("remote", "add", "origin", str(tmp_path / "remote"))
     tree.git("push", "-q", "-u", "origin", "main")
-    assert build_push_payload(tree.directory, READS)["before"] == first, (
+    assert build_push_payload(tree.directory)["before"] == first, (
         "if everything is pushed, only the latest commit counts"
     )
     tree.commit("third")
     tree.commit("fourth")
-    payload = build_push_payload(tree.directory, READS)
+    payload = build_push_payload(tree.directory)
     assert (payload["before"], [commit["message"] for commit in payload["commits"]]) == (second, ["third", "fourth"])
     assert payload["head_commit"]["author"]["name"] == "me"
     assert find_changed_paths(tree.directory, "push", payload) == ["fourth", "third"]
 
 
-def test_payload_is_empty_if_unused_or_outside_a_repository(tree: Tree, tmp_path: Path) -> None:
-    assert build_push_payload(tree.directory, ("on: push",)) == {}
-    assert build_push_payload(tmp_path, READS) == {}
+def test_payload_is_empty_outside_a_repository(tmp_path: Path) -> None:
+    assert build_push_payload(tmp_path) == {}
 
 
 def test_pull_request_changes_are_relative_to_the_merge_base(tree: Tree) -> None:

@@ -74,7 +74,7 @@ def build_submission(
     )
     root, path = find_source_root(file), file.resolve()
     called = read_called_workflows(root, workflow.text)
-    event_payload = _build_payload(workflow, root, called, git, payload or {})
+    event_payload = _build_payload(workflow, root, git, payload or {})
     value_files = (*secret_file, *var_file, *env_file)
     changes = find_trial_changes(root, value_files) if "sha" in git else []
     if changes and not for_registration:
@@ -110,7 +110,6 @@ def build_submission(
 def _build_payload(
     workflow: "LocalWorkflow",
     root: Path,
-    called: Mapping[str, str],
     git: Mapping[str, str],
     supplied: Mapping[str, object],
 ) -> dict[str, "Json"]:
@@ -120,5 +119,5 @@ def _build_payload(
 
     payload = cast("dict[str, Json]", dict(supplied))
     if workflow.event == "push" and not payload and git.get("sha"):
-        payload = build_push_payload(root, (workflow.text, *called.values()))
+        payload = build_push_payload(root)
     return build_pull_request_payload(workflow.event, payload, git, workflow.plan.triggers)

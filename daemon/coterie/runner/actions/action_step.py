@@ -36,8 +36,8 @@ async def run_action(step: StepContext, action: ResolvedAction, run_step: RunSte
             step.job.started_actions.append(step.use)
     inputs = await step.evaluate_with_hashes(lambda: evaluate_inputs(step, definition))
     if isinstance(definition, BuiltInAction):
-        if definition.inputs:
-            _warn_about_unexpected_inputs(step, definition.inputs, inputs)
+        if step.stage == "main":
+            _report_unused_inputs(step, definition, inputs)
         await run_built_in(step, definition, inputs)
         return
     _warn_about_usage(step, definition)
@@ -107,6 +107,17 @@ def _warn_about_unexpected_inputs(step: StepContext, valid: Sequence[str], input
         step.output.warning(f"Unexpected input(s) '{names}', valid inputs are ['{valid_names}']")
 
 
+def _report_unused_inputs(step: StepContext, action: BuiltInAction, inputs: Mapping[str, str]) -> None:
+    _warn_about_unexpected_inputs(step, (*action.inputs, *action.unsupported, *action.unneeded), inputs)
+    supplied = {name.lower() for name, value in inputs.items() if value.strip()}
+    for name, reason in action.unsupported.items():
+        if name.lower() in supplied:
+            step.output.warning(f"Input '{name}' is not supported: {reason}.")
+    for name, reason in action.unneeded.items():
+        if name.lower() in supplied:
+            step.job.write(f"Input '{name}' has no effect: {reason}.")
+
+
 async def run_built_in(step: StepContext, action: BuiltInAction, inputs: Mapping[str, str]) -> None:
     """Run the handler of the current stage. Raise JobStepFailed on failure."""
     handler = action.post if step.stage == "post" else action.main
@@ -174,7 +185,7 @@ def _create_scope(step: StepContext, directory: Path, inputs: Mapping[str, str])
     """Create the scope that the nested steps share. The `post` stage sees the results of the earlier stage."""
     previous = step.use.inner_scope
     step.use.inner_scope = StepScope(
-        github={**step.github, "action_path": str(directory)},
+        github={**step.github, "action_path": str(step.job.config.workspace.to_job(directory))},
         inputs=inputs,
         steps=previous.steps if previous is not None and step.stage == "post" else {},
         caller_env={**step.scope.caller_env, **step.step_env},

@@ -6,10 +6,11 @@ import shutil
 from collections.abc import Iterator, Mapping
 from glob import glob
 
-from coterie.runner.job_helpers.tool_setup import TOOLS
+from coterie.runner.job_helpers.tools.node import Node
 from coterie.runner.steps.step_context import StepContext
 from coterie.runner.steps.step_use import JobStepFailed
 from coterie.sandbox.isolation.job_processes import JobCommand
+from coterie.sandbox.workspace import HOSTED_TOOL_CACHE
 from coterie.system.locations import get_home_dir
 
 
@@ -48,8 +49,8 @@ def _iter_node_candidates(host_path: str, job_path: str) -> Iterator[str]:
         yield from filter(None, (shutil.which("node", path=job_path),))
         return
     yield first
-    for pattern in TOOLS["node"].extra_globs:
-        for directory in sorted(glob(pattern.format(home=get_home_dir())), reverse=True):
+    for pattern in Node.dir_globs:
+        for directory in sorted(glob(pattern.format(home=get_home_dir(), cache=HOSTED_TOOL_CACHE)), reverse=True):
             node = os.path.join(directory, "node")
             if os.path.isfile(node) and not os.path.samefile(node, first):
                 yield node
@@ -63,6 +64,6 @@ def _parse_major(version: str) -> int:
 async def _query_version(step: StepContext, node: str, env: Mapping[str, str]) -> str:
     """Run `node --version` as a job process and return the first line of its output."""
     output: list[str] = []
-    command = JobCommand((node, "--version"), env, step.job.config.workspace.source)
+    command = JobCommand((node, "--version"), env, step.job.config.workspace.job_source)
     await step.job.resources.processes.run(command, output.append)
     return output[0] if output else ""

@@ -7,6 +7,7 @@ import hashlib
 import re
 from collections.abc import Mapping
 from dataclasses import dataclass
+from functools import partial
 from pathlib import Path
 from typing import Final, cast
 
@@ -22,8 +23,9 @@ from coterie.runner.containers.factory import (
     copy_context,
     split_command,
 )
-from coterie.runner.containers.job_container import HOME, map_action_paths
+from coterie.runner.containers.job_container import HOME, map_action_paths, to_action_container
 from coterie.runner.containers.spec import ContainerSpec
+from coterie.runner.containers.workspace_mover import WorkspaceMover
 from coterie.runner.jobs.contexts import NODE_HOOK_VARIABLE
 from coterie.runner.steps.step_context import StepContext, format_section
 from coterie.runner.steps.step_process import open_files, run_process
@@ -60,7 +62,8 @@ async def run_javascript(step: StepContext, action: JavaScript, directory: Path,
         raise JobStepFailed(f"File not found: '{script}'")
     node = await find_node(step, action.node, env) if container is None else await container.find_node()
     preload = ("--require", env[NODE_HOOK_VARIABLE]) if container is None and NODE_HOOK_VARIABLE in env else ()
-    command = JobCommand((node, *preload, str(script)), env, step.job.config.workspace.source)
+    workspace = step.job.config.workspace
+    command = JobCommand((node, *preload, str(workspace.to_job(script))), env, workspace.job_source)
     await run_process(step, files, command, step.job.write)  # the action reports its own errors
 
 
@@ -97,12 +100,13 @@ async def run_docker(step: StepContext, action: Docker, directory: Path, inputs:
     await step.log_start((*format_section("with", inputs), *format_section("env", step.env)))
     container = _ActionContainer(
         factory=factory,
+        mover=containers.workspace_mover,
         image=await _prepare_image(step, factory, action, directory),
         network=tuple(containers.build_network_options()),
         entrypoint=entrypoints[step.stage],
         arguments=tuple(arguments or split_command(lowercase_inputs.get("args", ""))),
     )
-    command = JobCommand((), env, step.job.config.workspace.source)
+    command = JobCommand((), env, step.job.config.workspace.job_source)
     await run_process(step, files, command, step.job.write, container.run)
 
 
@@ -111,6 +115,7 @@ class _ActionContainer:
     """One run of an action's image, with the job's directories mounted."""
 
     factory: ContainerFactory
+    mover: WorkspaceMover
     image: str
     network: tuple[str, ...]
     entrypoint: str | None
@@ -118,16 +123,21 @@ class _ActionContainer:
 
     async def run(self, command: JobCommand, listener: OutputListener) -> Exit:
         """Run the container to completion with the environment of `command`, then remove it."""
+        with self.mover.move_to_root():
+            return await self._run_container(command, listener)
+
+    async def _run_container(self, command: JobCommand, listener: OutputListener) -> Exit:
         factory, client = self.factory, self.factory.client
+        to_container = partial(to_action_container, factory.rules.workspace)
         paths = map_action_paths(factory.rules.workspace)
-        env = {name: paths.to_container(value) for name, value in command.env.items()}
+        env = {name: to_container(value) for name, value in command.env.items()}
         env_options, client_env = build_env_options(env, client.allocate_path("env"))
         id_file = client.allocate_path("id")
         network = self.network or (() if factory.rules.network else ("--network", "none"))
         finished = False
         try:
             exit_ = await client.run(
-                *("run", "--rm", "--cidfile", str(id_file), "--workdir", paths.to_container(str(command.cwd))),
+                *("run", "--rm", "--cidfile", str(id_file), "--workdir", to_container(str(command.cwd))),
                 *network,
                 *(["--entrypoint", self.entrypoint] if self.entrypoint else []),
                 *(
@@ -135,7 +145,7 @@ class _ActionContainer:
                     *env_options,
                     *factory.build_enforced_options(),
                     self.image,
-                    *self.arguments,
+                    *map(to_container, self.arguments),
                 ),
                 env=client_env,
                 listener=listener,

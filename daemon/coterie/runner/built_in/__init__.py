@@ -15,13 +15,13 @@ _ACTIONS: Final[Mapping[str, str]] = {
     "actions/cache/save": "cache:CACHE_SAVE",
     "actions/checkout": "checkout:CHECKOUT",
     "actions/download-artifact": "download_artifact:DOWNLOAD_ARTIFACT",
-    "actions/setup-go": "setup_tools:SETUP_GO",
-    "actions/setup-java": "setup_tools:SETUP_JAVA",
-    "actions/setup-node": "setup_tools:SETUP_NODE",
+    "actions/setup-go": "setup_go:SETUP_GO",
+    "actions/setup-java": "setup_java:SETUP_JAVA",
+    "actions/setup-node": "setup_node:SETUP_NODE",
     "actions/setup-python": "setup_python:SETUP_PYTHON",
     "actions/upload-artifact": "upload_artifact:UPLOAD_ARTIFACT",
     "actions/upload-artifact/merge": "download_artifact:MERGE_ARTIFACTS",
-    "astral-sh/setup-uv": "setup_python:SETUP_UV",
+    "astral-sh/setup-uv": "setup_uv:SETUP_UV",
     "coterie/runner": "self_hosted_runner:SELF_HOSTED_RUNNER",
 }
 """`module:name` by lower-case `owner/repository[/path]`. All versions of an action share one implementation."""

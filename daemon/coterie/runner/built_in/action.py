@@ -66,12 +66,15 @@ class ActionFailed(Exception):
 class BuiltInAction:
     """An action implemented in Python. The optional `post` handler runs after the job's last step.
 
-    `inputs` lists the input names in the action's `action.yml`. If it is not empty, other inputs cause a warning.
+    Each input in the real action's `action.yml` is in one of three groups. `inputs` are implemented. `unsupported` ones
+    cause a warning, and `unneeded` ones, which cannot change the result, a line in the log. Both map to the reason.
     """
 
     main: StageHandler
     post: StageHandler | None = None
     inputs: tuple[str, ...] = ()
+    unsupported: Mapping[str, str] = field(default_factory=dict[str, str])
+    unneeded: Mapping[str, str] = field(default_factory=dict[str, str])
 
 
 _TRUE, _FALSE = ("true", "True", "TRUE"), ("false", "False", "FALSE")

@@ -29,6 +29,7 @@ from coterie.runner.caches import (
 )
 from coterie.runner.files.exchange import UnexpectedFile
 from coterie.runner.files.hash_files import hash_files
+from coterie.sandbox.workspace import translate_path
 from coterie_protocols.clock.ops import Cache
 from coterie_protocols.encoding import Cid
 from coterie_protocols.errors import UserError
@@ -147,41 +148,61 @@ def _is_same_key(first: str, second: str) -> bool:
 
 
 _ENTRY_INPUTS: Final = ("path", "key", "restore-keys")
-_RESTORE_INPUTS: Final = ("enableCrossOsArchive", "fail-on-cache-miss", "lookup-only")
+_RESTORE_INPUTS: Final = (*_ENTRY_INPUTS, "fail-on-cache-miss", "lookup-only")
+_CROSS_OS: Final = {"enableCrossOsArchive": "all jobs run on Linux"}
+_UNNEEDED: Final = {**_CROSS_OS, "upload-chunk-size": "caches are not uploaded"}
 
 CACHE: Final = BuiltInAction(
-    main=_restore, post=_save_post_job, inputs=(*_ENTRY_INPUTS, "upload-chunk-size", *_RESTORE_INPUTS, "save-always")
+    main=_restore,
+    post=_save_post_job,
+    inputs=_RESTORE_INPUTS,
+    unsupported={"save-always": "as on GitHub, use actions/cache/save with `if: always()`"},
+    unneeded=_UNNEEDED,
 )
-CACHE_RESTORE: Final = BuiltInAction(main=_restore_only, inputs=(*_ENTRY_INPUTS, *_RESTORE_INPUTS))
-CACHE_SAVE: Final = BuiltInAction(main=_save_only, inputs=("path", "key", "upload-chunk-size", "enableCrossOsArchive"))
+CACHE_RESTORE: Final = BuiltInAction(main=_restore_only, inputs=_RESTORE_INPUTS, unneeded=_CROSS_OS)
+CACHE_SAVE: Final = BuiltInAction(main=_save_only, inputs=("path", "key"), unneeded=_UNNEEDED)
 
 
 _PATHS_STATE = "CACHE_PATHS"
 
 
+class NoDependencyFiles(ActionFailed):
+    """None of the files that determine a package cache's key exists."""
+
+
 async def restore_packages(
-    call: ActionCall, name: str, paths: Sequence[str], files: Sequence[str], fall_back: bool = False
+    call: ActionCall,
+    name: str,
+    paths: Sequence[str],
+    files: Sequence[str],
+    fall_back: bool = False,
+    restore: bool = True,
 ) -> None:
     """Restore `paths` from the cache that is keyed by the content of `files`.
 
     `files` holds glob patterns; the `cache-dependency-path` input overrides them. With `fall_back`, a cache for
-    different content also matches. Raise ActionFailed if no file matches.
+    different content also matches. Without `restore`, the cache is only saved. Raise NoDependencyFiles.
     """
     patterns = get_input(call, "cache-dependency-path")
+    files = [patterns] if patterns else files
     digest = ""
-    for pattern in [patterns] if patterns else files:
+    for pattern in files:
         digest = digest or await _hash_dependency_files(call, pattern)
-    if not digest:
-        searched = patterns.replace("\n", ",") or " or ".join(files)
-        raise ActionFailed(
-            f"No file in {call.workspace.source} matched to [{searched}], "
+    if files and not digest:
+        searched = " or ".join(files).replace("\n", ",")
+        raise NoDependencyFiles(
+            f"No file in {call.workspace.job_source} matched to [{searched}], "
             "make sure you have checked out the target repository"
         )
-    call.state[_PATHS_STATE] = "\n".join(paths)
-    keys = {"key": f"{name}-{digest}", "restore-keys": name if fall_back else ""}
-    await CACHE.main(replace(call, inputs={"path": call.state[_PATHS_STATE], **keys}))
+    # The paths are part of a cache's identity, and differ between jobs that have no fixed paths.
+    portable_dirs = ((str(call.workspace.job_source), "."), (call.variables["HOME"], "~"))
+    call.state[_PATHS_STATE] = "\n".join(translate_path(path, portable_dirs) for path in paths)
+    key = call.state[_KEY_STATE] = f"{name}-{digest}"
+    if restore:
+        inputs = {"path": call.state[_PATHS_STATE], "key": key, "restore-keys": name if fall_back else ""}
+        await _restore(replace(call, inputs=inputs))
     call.outputs.setdefault("cache-hit", "false")
-    call.outputs["cache-primary-key"] = keys["key"]
+    call.outputs |= {"cache-primary-key": key, "cache-matched-key": call.state.get(_MATCHED_STATE, "")}
 
 
 async def save_packages(call: ActionCall) -> None:
@@ -191,7 +212,7 @@ async def save_packages(call: ActionCall) -> None:
 
 
 async def _hash_dependency_files(call: ActionCall, patterns: str) -> str:
-    arguments = tuple(line.strip() for line in patterns.splitlines())
+    arguments = tuple(call.workspace.to_host(line.strip()) for line in patterns.splitlines())
     try:
         return await trio.to_thread.run_sync(
             hash_files, call.workspace.source, arguments, trio.from_thread.check_cancelled

@@ -96,7 +96,7 @@ def _pack_mirror(mirror: Path, archive: Path, url: str, ref: str, full_history: 
 
 
 def _get_checkout_dir(call: ActionCall) -> str:
-    workspace = str(call.workspace.source)
+    workspace = str(call.workspace.job_source)
     directory = os.path.normpath(os.path.join(workspace, get_input(call, "path")))
     if not f"{directory}/".startswith(f"{workspace}/"):
         raise ActionFailed(f"Repository path '{directory}' is not under '{workspace}'")
@@ -149,6 +149,10 @@ CHECKOUT: Final = BuiltInAction(
     inputs=(
         *("repository", "ref", "token", "ssh-key", "ssh-known-hosts", "ssh-strict", "ssh-user", "persist-credentials"),
         *("path", "clean", "filter", "sparse-checkout", "sparse-checkout-cone-mode", "fetch-depth", "fetch-tags"),
-        *("show-progress", "lfs", "submodules", "set-safe-directory", "github-server-url"),
+        *("lfs", "submodules", "set-safe-directory", "github-server-url"),
     ),
+    unneeded={
+        "show-progress": "progress is never shown",
+        "allow-unsafe-pr-checkout": "checking out a pull request is never blocked",
+    },
 )

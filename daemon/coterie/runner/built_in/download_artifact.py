@@ -15,7 +15,7 @@ from coterie.formats.artifact_file import check_artifact_name, compute_artifact_
 from coterie.formats.log_lines import ARTIFACT_UNAVAILABLE
 from coterie.runner.built_in.action import ActionCall, ActionFailed, BuiltInAction, get_boolean_input, get_input
 from coterie.runner.built_in.helper_process import copy_to_job, generate_file_name, run_helper
-from coterie.runner.built_in.upload_artifact import upload_files
+from coterie.runner.built_in.upload_artifact import RETENTION_INPUT, upload_files
 from coterie_protocols.clock.ops import Artifact
 from coterie_protocols.errors import UserError
 
@@ -69,7 +69,7 @@ def _get_download_dir(call: ActionCall) -> str:
     path = get_input(call, "path")
     if path.startswith("~"):
         path = call.variables["HOME"] + path[1:]
-    return os.path.normpath(os.path.join(call.workspace.source, path))
+    return os.path.normpath(os.path.join(call.workspace.job_source, path))
 
 
 def _select_artifacts(call: ActionCall) -> Sequence[Artifact]:
@@ -151,9 +151,10 @@ async def unpack_artifact(call: ActionCall, artifact: Artifact, directory: str, 
 DOWNLOAD_ARTIFACT: Final = BuiltInAction(
     main=_download,
     inputs=(
-        *("name", "artifact-ids", "path", "pattern", "merge-multiple", "github-token", "repository", "run-id"),
+        *("name", "artifact-ids", "path", "pattern", "merge-multiple", "run-id"),
         *("skip-decompress", "digest-mismatch"),
     ),
+    unneeded={"github-token": "artifacts come from the coterie", "repository": "`run-id` identifies the run"},
 )
 
 
@@ -176,7 +177,11 @@ async def _merge(call: ActionCall) -> None:
             call.store.delete_artifact(artifact.name)
 
 
-MERGE_ARTIFACTS: Final = BuiltInAction(main=_merge)
+MERGE_ARTIFACTS: Final = BuiltInAction(
+    main=_merge,
+    inputs=("name", "pattern", "separate-directories", "compression-level", "delete-merged", "include-hidden-files"),
+    unneeded=RETENTION_INPUT,
+)
 
 
 MATCH_S_MAX: Final = 0.1

@@ -38,9 +38,10 @@ async def run_helper(
 
     argv = (sys.executable, "-I", "-m", "coterie.runner.job_helpers", task)
     variables = {**call.variables, **env, REQUEST_VARIABLE: json.dumps(request)}
+    variables.pop("LD_LIBRARY_PATH", None)  # after setup-python, it would give the helper another Python's library
     try:
         exit_status = await call.processes.run(
-            JobCommand(argv, variables, call.workspace.source), OutputListener(on_line, split_policy=call.masker)
+            JobCommand(argv, variables, call.workspace.job_source), OutputListener(on_line, split_policy=call.masker)
         )
     except (CannotStart, SupervisorLost) as error:
         raise ActionFailed(str(error)) from None

@@ -1,12 +1,9 @@
-"""`actions/setup-python` and `astral-sh/setup-uv`: provide a local Python, in a per-job virtual environment, and uv.
-
-Source: actions/setup-python, action.yml and src/{setup-python,find-python}.ts; astral-sh/setup-uv, action.yml and src.
-"""
+"""`actions/setup-python`. Source: actions/setup-python, action.yml and docs/advanced-usage.md."""
 
 import os
 import re
-from pathlib import Path
-from typing import Final, cast
+import shlex
+from typing import Final
 
 from coterie.runner.built_in.action import (
     ActionCall,
@@ -17,140 +14,114 @@ from coterie.runner.built_in.action import (
     get_multiline_input,
 )
 from coterie.runner.built_in.cache import restore_packages, save_packages
-from coterie.runner.built_in.helper_process import run_helper
-from coterie.runner.built_in.tools import fetch_with_cache
-from coterie.runner.built_in.version_file import parse_tool_version, read_project_file, read_version_file
-from coterie.runner.job_helpers.python_setup import DOWNLOADED_PYTHONS_DIR
-from coterie.system.locations import get_home_dir
-from coterie_protocols.workflow.model import Json
+from coterie.runner.built_in.tools import NO_TOKEN_NEEDED, Installation, read_output, set_up_tool
+from coterie.runner.built_in.version_file import parse_python_versions, read_project_file, read_version_file
 
-_PYTHON_CACHES: Final = {
-    "pip": (("~/.cache/pip",), ("**/requirements.txt", "**/pyproject.toml")),
-    "pipenv": (("~/.local/share/virtualenvs",), ("**/Pipfile.lock",)),
-    "poetry": (("~/.cache/pypoetry",), ("**/poetry.lock",)),
+_PYPY: Final = re.compile(r"pypy-?(\d+(?:\.\d+){0,2})(?:-v?(.+))?")
+_FREE_THREADED: Final = re.compile(r"(?<=\d)t(?=-dev$|$)")
+_DEPENDENCY_FILES: Final = {
+    "pip": ("**/requirements.txt", "**/pyproject.toml"),
+    "pipenv": ("**/Pipfile.lock",),
+    "poetry": ("**/poetry.lock",),
 }
-"""The cache directories and dependency files of each package manager."""
-_PYTHON_REQUIRED: Final = re.compile(r'^[^\S\n]*requires-python\s*=\s*"([^"]+)"', re.MULTILINE)
 
 
 async def _set_up_python(call: ActionCall) -> None:
-    ranges = get_multiline_input(call, "python-version") or _read_python_versions(call)
-    response = await _create_environments(call, ranges, may_fetch=False) or await fetch_with_cache(
-        call,
-        "python",
-        ranges,
-        (DOWNLOADED_PYTHONS_DIR, "uv"),
-        lambda: _create_environments(call, ranges, may_fetch=True),
-    )
-    directory = str(response["folder"])
-    call.outputs.update({"python-version": str(response["version"]), "python-path": f"{directory}/bin/python"})
+    installations = [await set_up_tool(call, "python", *_parse_request(call, text)) for text in _get_requests(call)]
+    default = installations[-1]
+    python = f"{default.directory}/bin/python"
+    call.outputs.update({"python-version": default.version, "python-path": python})
     if get_lenient_boolean_input(call, "update-environment", True):
-        call.path.extend(f"{environment_dir}/bin" for environment_dir in cast(list[object], response["folders"]))
-        for name in ("pythonLocation", "Python_ROOT_DIR", "Python3_ROOT_DIR"):
-            call.env[name] = directory
-    manager = get_input(call, "cache")
-    if manager:
-        if manager not in _PYTHON_CACHES:
+        _update_environment(call, installations)
+    if pip_version := get_input(call, "pip-version"):
+        await _install_packages(call, python, f"pip=={pip_version}" + ("" if pip_version.count(".") > 1 else ".*"))
+    if manager := get_input(call, "cache"):
+        if manager not in _DEPENDENCY_FILES:
             raise ActionFailed(f"Caching for '{manager}' is not supported")
-        paths, files = _PYTHON_CACHES[manager]
-        await restore_packages(
-            call, f"setup-python-Linux-python-{response['version']}-{manager}", paths, files, fall_back=manager == "pip"
+        name, paths = f"setup-python-Linux-python-{default.version}-{manager}", await _find_cache(call, manager, python)
+        await restore_packages(call, name, paths, _DEPENDENCY_FILES[manager], fall_back=manager == "pip")
+    if packages := get_input(call, "pip-install"):
+        await _install_packages(call, python, packages)
+
+
+def _get_requests(call: ActionCall) -> list[str]:
+    if requests := get_multiline_input(call, "python-version"):
+        if get_input(call, "python-version-file"):
+            call.warn("Both python-version and python-version-file are specified; only python-version is used.")
+        return requests
+    name, content = read_version_file(call, "python-version-file") or (
+        ".python-version",
+        read_project_file(call, ".python-version") or "",
+    )
+    requests = parse_python_versions(name, content)
+    if not requests:
+        call.warn(f"Neither python-version nor {name} specifies a version; using the newest installed Python.")
+    return requests or ["x"]
+
+
+def _parse_request(call: ActionCall, text: str) -> tuple[str, dict[str, str | bool]]:
+    """Split a version such as `pypy3.10`, `3.13t` or `3.15-dev` into a range and the options of the Python tool."""
+    options: dict[str, str | bool] = {
+        "allow-prereleases": get_lenient_boolean_input(call, "allow-prereleases") or text.endswith("-dev")
+    }
+    if text.startswith("graalpy") or text.endswith("-nightly"):
+        raise ActionFailed(f"Python version '{text}' is not supported: use a release of CPython or PyPy")
+    if pypy := _PYPY.fullmatch(text):
+        return pypy[1], {**options, "variant": "pypy", "pypy-range": pypy[2] or ""}
+    range_, suffix_count = _FREE_THREADED.subn("", text)
+    has_suffix = suffix_count or get_input(call, "architecture").endswith("-freethreaded")
+    if has_suffix or get_lenient_boolean_input(call, "freethreaded"):
+        options["variant"] = "freethreaded"
+    return range_.removesuffix("-dev"), options
+
+
+def _update_environment(call: ActionCall, installations: list[Installation]) -> None:
+    directory = installations[-1].directory
+    for installation in installations:
+        call.path.extend((installation.directory, f"{installation.directory}/bin"))
+    call.env |= dict.fromkeys(("pythonLocation", "Python_ROOT_DIR", "Python2_ROOT_DIR", "Python3_ROOT_DIR"), directory)
+    call.env["PKG_CONFIG_PATH"] = f"{directory}/lib/pkgconfig"
+    call.env["LD_LIBRARY_PATH"] = ":".join(filter(None, (f"{directory}/lib", call.variables.get("LD_LIBRARY_PATH"))))
+
+
+async def _install_packages(call: ActionCall, python: str, arguments: str) -> None:
+    try:
+        output = await read_output(
+            call, python, "-m", "pip", "--disable-pip-version-check", "install", *shlex.split(arguments)
         )
+    except (ActionFailed, ValueError) as error:
+        raise ActionFailed(f"pip failed to install {arguments}: {error}") from None
+    for line in output.splitlines():
+        call.write(line)
 
 
-async def _create_environments(call: ActionCall, ranges: list[str], may_fetch: bool) -> dict[str, Json]:
-    return await run_helper(
-        call,
-        "python_setup.set_up_python",
-        ranges=[*ranges],
-        home=str(get_home_dir()),
-        tools=str(call.workspace.tools),
-        pip=get_input(call, "pip-version"),
-        packages=get_input(call, "pip-install"),
-        may_fetch=may_fetch,
-    )
+async def _find_cache(call: ActionCall, manager: str, python: str) -> list[str]:
+    if manager == "pip":
+        return [await read_output(call, python, "-m", "pip", "cache", "dir")]
+    if manager == "pipenv":
+        return [call.variables.get("WORKON_HOME") or "~/.local/share/virtualenvs"]
+    lock_files = get_multiline_input(call, "cache-dependency-path")
+    paths: list[str] = []
+    for project in dict.fromkeys(os.path.dirname(file) for file in lock_files or [""]):
+        directory = "." if "*" in project else project or "."
+        try:
+            listing = await read_output(call, "poetry", "config", "--list", directory=directory)
+        except ActionFailed as error:
+            raise ActionFailed(f"cannot locate Poetry's cache: {error}. Install Poetry before this step.") from None
+        settings = dict(re.findall(r'^([\w.-]+) = "?([^"\n]*)', listing, re.MULTILINE))
+        environments = settings.get("virtualenvs.path", "{cache-dir}/virtualenvs")
+        paths.append(environments.replace("{cache-dir}", settings.get("cache-dir", "~/.cache/pypoetry")))
+        if settings.get("virtualenvs.in-project") == "true":
+            paths.append(os.path.join(project, ".venv"))
+    return list(dict.fromkeys(paths))
 
 
-def _read_python_versions(call: ActionCall) -> list[str]:
-    """Read the Python version from a file in the workspace. Default to any version."""
-    version_file = read_version_file(call, "python-version-file")
-    content = (
-        version_file[1] if version_file else read_project_file(call, call.workspace.source / ".python-version") or ""
-    )
-    if version_file and version_file[0].suffix == ".toml":
-        match = _PYTHON_REQUIRED.search(content)
-        return [match[1]] if match else ["x"]
-    versions = [line.strip() for line in content.splitlines() if line.strip() and not line.startswith("#")]
-    return versions[:1] or ["x"]
-
-
-SETUP_PYTHON: Final = BuiltInAction(_set_up_python, post=save_packages)
-
-
-_UV_REQUIRED: Final = re.compile(r"""^required-version\s*=\s*["']([^"']+)["']""", re.MULTILINE)
-_UV_FILES: Final = "**/*requirements*.txt\n**/*requirements*.in\n**/*constraints*.txt\n**/pyproject.toml\n**/uv.lock"
-
-
-async def _set_up_uv(call: ActionCall) -> None:
-    directory = os.path.join(str(call.workspace.source), get_input(call, "working-directory"))
-    venv = (
-        os.path.join(directory, get_input(call, "venv-path", ".venv"))
-        if get_lenient_boolean_input(call, "activate-environment")
-        else ""
-    )
-    range_ = get_input(call, "version") or _read_uv_version(call, Path(directory))
-    range_ = "x" if range_.startswith("latest") else range_.removeprefix("==")
-    version = get_input(call, "python-version")
-    if version:
-        call.env["UV_PYTHON"] = version
-    response = await run_helper(
-        call,
-        "python_setup.set_up_uv",
-        env=dict(call.env),
-        range_=range_,
-        home=str(get_home_dir()),
-        tools=str(call.workspace.tools),
-        venv=venv,
-    )
-    bin_dir = f"{response['folder']}/bin"
-    call.path.extend((str(response["pythons"]), f"{call.workspace.home}/.local/bin", bin_dir))
-    call.outputs.update(
-        {
-            "uv-version": str(response["version"]),
-            "uv-path": f"{bin_dir}/uv",
-            "uvx-path": f"{bin_dir}/uvx",
-            "python-version": version,
-            "cache-hit": "false",
-        }
-    )
-    if venv:
-        call.path.append(f"{venv}/bin")
-        call.env["VIRTUAL_ENV"] = call.outputs["venv"] = venv
-    if get_lenient_boolean_input(call, "enable-cache"):
-        await _restore_uv_cache(call, version)
-
-
-async def _restore_uv_cache(call: ActionCall, python: str) -> None:
-    cache_dir = get_input(call, "cache-local-path") or call.variables.get("UV_CACHE_DIR", "~/.cache/uv")
-    if get_input(call, "cache-local-path"):
-        call.env["UV_CACHE_DIR"] = cache_dir
-    name = "-".join(filter(None, ("setup-uv-Linux", python, get_input(call, "cache-suffix"))))
-    await restore_packages(
-        call, name, [cache_dir], ["\n".join(get_multiline_input(call, "cache-dependency-glob")) or _UV_FILES]
-    )
-
-
-def _read_uv_version(call: ActionCall, directory: Path) -> str:
-    """Read the uv version that the project requires. Default to any version."""
-    version_file = read_version_file(call, "version-file")
-    if version_file is not None:
-        match = _UV_REQUIRED.search(version_file[1])
-        return match[1] if match else parse_tool_version(version_file[1], "uv")
-    for name in ("uv.toml", "pyproject.toml"):
-        match = _UV_REQUIRED.search(read_project_file(call, directory / name) or "")
-        if match is not None:
-            return match[1]
-    return "x"
-
-
-SETUP_UV: Final = BuiltInAction(main=_set_up_uv, post=save_packages)
+SETUP_PYTHON: Final = BuiltInAction(
+    main=_set_up_python,
+    post=save_packages,
+    inputs=(
+        *("python-version", "python-version-file", "cache", "architecture", "check-latest", "cache-dependency-path"),
+        *("update-environment", "allow-prereleases", "freethreaded", "pip-version", "pip-install"),
+    ),
+    unneeded={"token": NO_TOKEN_NEEDED},
+)

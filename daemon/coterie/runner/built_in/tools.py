@@ -1,60 +1,89 @@
-"""Locates toolchains for a job. A missing toolchain is downloaded once and then stored as a cache."""
+"""The logic that setup actions share. A missing tool is downloaded once and then stored as a cache."""
 
+import hashlib
 import platform
 import re
-from collections.abc import Awaitable, Callable, Iterable
-from dataclasses import replace
-from typing import Any, TypeVar, cast
+from collections.abc import Mapping
+from dataclasses import dataclass, replace
+from typing import Final
 
-from coterie.runner.built_in.action import ActionCall
+from coterie.runner.built_in.action import ActionCall, get_input, get_lenient_boolean_input
 from coterie.runner.built_in.cache import CACHE_RESTORE, CACHE_SAVE
 from coterie.runner.built_in.helper_process import run_helper
+from coterie.runner.caches import get_cache_scopes
 from coterie.system.locations import get_home_dir
+from coterie.system.machine import get_architecture
 from coterie_protocols.workflow.model import Json
 
-T = TypeVar("T")
+NO_TOKEN_NEEDED: Final = "downloads need no token"
+_ARCHITECTURE_ALIASES: Final = {"amd64": "x64", "x86_64": "x64", "aarch64": "arm64"}
+_SOURCE_OPTIONS: Final = ("variant", "mirror", "go-download-base-url", "early-access")
 
 
-async def set_up_tool(call: ActionCall, tool: str, *ranges: str) -> list[tuple[str, str]]:
-    """Return the version and directory of the installation that matches each range. Raise ActionFailed on failure.
+@dataclass(frozen=True, slots=True)
+class Installation:
+    """A tool that is ready to use. Its programs are in the `bin` of `directory`, which is a path in the job."""
 
-    Executables are in the directory's `bin`. The installation for the last range comes first in the PATH of later
-    steps.
+    version: str
+    directory: str
+
+
+def get_tool_locations(call: ActionCall) -> dict[str, Json]:
+    """Return the helper arguments that say where to look for tools."""
+    return {"home": str(get_home_dir()), "cache": str(call.workspace.to_job(call.workspace.tools))}
+
+
+async def set_up_tool(call: ActionCall, kind: str, request: str, options: Mapping[str, str | bool]) -> Installation:
+    """Find or download the version that `request` selects. Raise ActionFailed on failure.
+
+    `kind` is a module in `job_helpers/tools`, which documents the `options`. The inputs `architecture` and
+    `check-latest` apply to all tools.
     """
-    installations = await _find_installations(call, tool, ranges, may_fetch=False)
-    if not all(version for version, _ in installations):
-        installations = await fetch_with_cache(
-            call, tool, ranges, (tool,), lambda: _find_installations(call, tool, ranges, may_fetch=True)
-        )
-    call.path.extend(f"{directory}/bin" for _, directory in installations)
-    return installations
+    _check_architecture(call)
+    all_options = {"check-latest": get_lenient_boolean_input(call, "check-latest"), **options}
+    arguments: dict[str, Json] = {"kind": kind, **get_tool_locations(call)}
+    arguments["options"] = {name: str(value) for name, value in all_options.items() if value}
+    # Builds from another source, or of another variant, are different tools.
+    source = "".join(f"-{options[name]}" for name in _SOURCE_OPTIONS if options.get(name))
+    prefix = f"tool-{kind}-{platform.node()}-{hashlib.sha256(source.encode()).hexdigest()[:8]}-"
+    scopes = get_cache_scopes(call.submission)
+    keys = {cache.key for cache in call.store.list_caches() if cache.key.startswith(prefix) and cache.scope in scopes}
+    downloaded: list[Json] = [key.removeprefix(prefix) for key in keys]
+    response = await _run_task(call, "select", {**arguments, "request": request, "downloaded": downloaded})
+    if "download_dir" in response:
+        version = str(response["version"])
+        outputs: dict[str, str] = {}  # the step's own outputs describe its `cache` input
+        inputs = {"path": str(response["download_dir"]), "key": f"{prefix}{version}"}
+        cache_call = replace(call, inputs=inputs, outputs=outputs, state={})
+        await CACHE_RESTORE.main(cache_call)
+        response = await _run_task(call, "install", {**arguments, "version": version})
+        if outputs.get("cache-hit") != "true":
+            await CACHE_SAVE.main(cache_call)
+    return Installation(str(response.get("version")), str(response.get("directory")))
 
 
-async def fetch_with_cache(
-    call: ActionCall, tool: str, ranges: Iterable[str], directories: Iterable[str], fetch: Callable[[], Awaitable[T]]
-) -> T:
-    """Return the result of `fetch`, caching the tool `directories` that it fills for later jobs on this machine."""
-    key_suffix = re.sub(r"[^\w.]+", "_", "-".join(ranges))
-    paths = "\n".join(f"{call.workspace.tools}/{directory}" for directory in directories)
-    cache = {"path": paths, "key": f"fetched-{tool}-{platform.node()}-{key_suffix}"}
-    outputs: dict[str, str] = {}
-    cache_call = replace(call, inputs=cache, outputs=outputs, state={})  # the step's outputs describe its `cache` input
-    await CACHE_RESTORE.main(cache_call)
-    result = await fetch()
-    if "cache-matched-key" not in outputs:
-        await CACHE_SAVE.main(cache_call)
-    return result
+async def _run_task(call: ActionCall, task: str, arguments: Mapping[str, Json]) -> dict[str, Json]:
+    response = await run_helper(call, f"tool_setup.{task}", {}, **arguments)
+    warnings = response.get("warnings")
+    for warning in warnings if isinstance(warnings, list) else ():
+        call.warn(str(warning))
+    return response
 
 
-async def _find_installations(
-    call: ActionCall, tool: str, ranges: tuple[str, ...], may_fetch: bool
-) -> list[tuple[str, str]]:
-    requested: list[Json] = [*ranges]
-    home, tools = str(get_home_dir()), str(call.workspace.tools)
-    response = await run_helper(
-        call, "tool_setup.set_up_tools", tool=tool, ranges=requested, home=home, tools=tools, may_fetch=may_fetch
-    )
-    return [
-        (str(installation["version"]), str(installation["folder"]))
-        for installation in cast(list[dict[str, Any]], response["found"])
-    ]
+def _check_architecture(call: ActionCall) -> None:
+    requested = get_input(call, "architecture").lower().removesuffix("-freethreaded")
+    if requested and _ARCHITECTURE_ALIASES.get(requested, requested) != get_architecture():
+        call.warn(f"Architecture '{requested}' is not supported on this machine; using {get_architecture()}.")
+
+
+async def read_output(call: ActionCall, *command: str, directory: str = ".") -> str:
+    """Run a command with the action's changes to the environment, and return its stdout. Raise ActionFailed."""
+    env = {**call.env, "PATH": ":".join((*reversed(call.path), call.variables.get("PATH", "")))}
+    response = await run_helper(call, "programs.read_output", env, command=[*command], directory=directory)
+    return str(response.get("output"))
+
+
+def is_at_least(call: ActionCall, major: int) -> bool:
+    """Return whether the workflow uses at least this major version of the action. A commit or branch counts as new."""
+    match = re.match(r"v(\d{1,4})(?:\.|$)", str(call.github.get("action_ref") or ""))
+    return match is None or int(match[1]) >= major

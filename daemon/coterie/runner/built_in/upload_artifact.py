@@ -110,10 +110,12 @@ def _report_no_files(call: ActionCall, no_files_policy: str, patterns: str) -> N
     (call.warn if no_files_policy == "warn" else call.write)(message)
 
 
+RETENTION_INPUT: Final = {"retention-days": "an artifact is retained as long as its run"}
 UPLOAD_ARTIFACT: Final = BuiltInAction(
     main=_upload,
     inputs=(
-        *("name", "path", "if-no-files-found", "retention-days", "compression-level", "overwrite"),
+        *("name", "path", "if-no-files-found", "compression-level", "overwrite"),
         *("include-hidden-files", "archive"),
     ),
+    unneeded=RETENTION_INPUT,
 )

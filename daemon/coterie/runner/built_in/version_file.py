@@ -1,27 +1,34 @@
 """Parses the files in which a project specifies the version of a tool."""
 
+import codecs
 import json
+import os
 import re
 import tomllib
-from collections.abc import Sequence
-from pathlib import Path
+from collections.abc import Callable
 from typing import Any, Final, cast
 
 from coterie.runner.built_in.action import ActionCall, ActionFailed, get_input
 from coterie.sandbox.untrusted_files import read_guarded
 
-_FILE_BYTES_MAX: Final = 256 * 1024
+_FILE_BYTES_MAX: Final = 8 * 1024 * 1024
+_UV_SETTINGS: Final = ("uv.toml", "pyproject.toml")
+"""The files that are read by default. In them, a dependency on uv does not select its version."""
 
 
-def read_project_file(call: ActionCall, path: Path) -> str | None:
-    """Read a file in the workspace. Return None if it is missing or a symlink points outside the workspace."""
-    source = call.workspace.source
-    root = source.parent.resolve() / source.name  # a step may have replaced the workspace itself with a symlink
-    data = read_guarded(path, root, _FILE_BYTES_MAX)
-    return None if data is None else data.decode("utf-8", "replace")
+def read_project_file(call: ActionCall, path: str) -> str | None:
+    """Read a file by its path in the job. Return None if it is missing or a symlink points outside the workspace."""
+    workspace = call.workspace
+    # Only the root is resolved, because a step may have replaced any directory under it with a symlink.
+    inside = workspace.root.resolve() / workspace.source.relative_to(workspace.root)
+    data = read_guarded(workspace.source / workspace.to_host(path), inside, _FILE_BYTES_MAX)
+    if data is None:
+        return None
+    encoding = "utf-16" if data.startswith((codecs.BOM_UTF16_LE, codecs.BOM_UTF16_BE)) else "utf-8-sig"
+    return data.decode(encoding, "replace").replace("\r\n", "\n")
 
 
-def read_version_file(call: ActionCall, input_: str) -> tuple[Path, str] | None:
+def read_version_file(call: ActionCall, input_: str, directory: str = "") -> tuple[str, str] | None:
     """Return the path and content of the file that an input names, or None if the input is missing.
 
     Raise ActionFailed if the file does not exist.
@@ -29,54 +36,98 @@ def read_version_file(call: ActionCall, input_: str) -> tuple[Path, str] | None:
     name = get_input(call, input_)
     if not name:
         return None
-    path = call.workspace.source / name
+    path = os.path.join(directory, name)
     content = read_project_file(call, path)
     if content is None:
-        raise ActionFailed(f"The specified version file at: {path} does not exist")
+        raise ActionFailed(f"The specified version file at: {call.workspace.job_source / path} does not exist")
     return path, content
 
 
 def parse_tool_version(content: str, tool: str) -> str:
-    """Return the version of `tool` (a regular expression) in `.tool-versions`, or the first line of another file."""
-    match = re.search(rf"^(?:{tool})[ \t]+v?(\S+)", content, re.MULTILINE)
-    if match is not None:
+    """Return the version of `tool` (a regular expression) in `.tool-versions`, `mise.toml` or a one-line file.
+
+    Return "" if the file specifies no version for the tool.
+    """
+    if re.search(r"^[^\S\n]*\[tools\]", content, re.MULTILINE):
+        tools = _parse_document(tomllib.loads, content)["tools"]
+        entry = next((item for name in tools if re.fullmatch(tool, name) for item in to_list(tools[name])), "")
+        return str((get_nested(entry, "version") if isinstance(entry, dict) else entry) or "")
+    if match := re.search(rf"^[ \t]*(?:{tool})[ \t]+v?([^\s#]+)", content, re.MULTILINE):
         return match[1]
-    lines = (line.partition("#")[0].strip() for line in content.splitlines())
-    return next(filter(None, lines), "").removeprefix("v")
+    line = next(iter(_list_lines(content)), "")
+    return "" if re.match(r"[a-z][\w-]+\s+\S", line) and not re.match(r"v\d", line) else line.removeprefix("v")
+
+
+def _list_lines(content: str) -> list[str]:
+    return list(filter(None, (line.partition("#")[0].strip() for line in content.splitlines())))
+
+
+def parse_python_versions(path: str, content: str) -> list[str]:
+    """Return the versions in `pyproject.toml`, `Pipfile`, `.tool-versions`, `mise.toml` or `.python-version`."""
+    name = os.path.basename(path)
+    if name == ".tool-versions" or name.endswith("mise.toml"):
+        version = parse_tool_version(content, "python")
+    elif name == "Pipfile":
+        requires = _parse_document(tomllib.loads, content).get("requires")
+        version = get_nested(requires, "python_full_version") or get_nested(requires, "python_version")
+    elif name.endswith(".toml"):
+        document = _parse_document(tomllib.loads, content)
+        version = get_nested(document, "project", "requires-python") or get_nested(
+            document, "tool", "poetry", "dependencies", "python"
+        )
+    else:  # pyenv writes a virtual environment as VERSION/envs/NAME, and Heroku's runtime.txt has a prefix
+        return [re.sub(r"^c?python[-@]", "", line.partition("/")[0]) for line in _list_lines(content)]
+    return [str(version)] if version else []
 
 
 def parse_node_version(content: str) -> str:
-    """Return the Node.js version in a `package.json`, `mise.toml`, `.nvmrc` or `.tool-versions` file.
-
-    Return "" if the file specifies no version. Source: actions/setup-node, src/util.ts.
-    """
-    if content.lstrip().startswith("{"):
-        return _get_package_node_version(_parse_document(json.loads, content))
-    if re.search(r"^[^\S\n]*\[tools\]", content, re.MULTILINE):
-        node = _get_nested(_parse_document(tomllib.loads, content), "tools", "node")
-        return str((_get_nested(node, "version") if isinstance(node, dict) else node) or "")
-    return parse_tool_version(content, "node(?:js)?")
-
-
-def _get_package_node_version(package: Any) -> str:
-    runtimes = _get_nested(package, "devEngines", "runtime")
-    for runtime in cast(Sequence[Any], runtimes) if isinstance(runtimes, list) else [runtimes]:
-        if str(_get_nested(runtime, "name")).lower() == "node" and _get_nested(runtime, "version"):
-            runtimes = _get_nested(runtime, "version")
-            break
-    else:
-        runtimes = None
-    return str(_get_nested(package, "volta", "node") or runtimes or _get_nested(package, "engines", "node") or "")
+    """Return the Node.js version in a `package.json`, `mise.toml`, `.nvmrc` or `.tool-versions` file, or ""."""
+    if not content.lstrip().startswith("{"):
+        return parse_tool_version(content, "node(?:js)?")
+    package = _parse_document(json.loads, content)
+    runtime_versions = (
+        get_nested(runtime, "version")
+        for runtime in to_list(get_nested(package, "devEngines", "runtime"))
+        if str(get_nested(runtime, "name")).lower() == "node"
+    )
+    versions = (get_nested(package, "volta", "node"), *runtime_versions, get_nested(package, "engines", "node"))
+    return str(next(filter(None, versions), ""))
 
 
-def _get_nested(value: Any, *names: str) -> Any:
+def parse_java_version(content: str) -> str:
+    """Return the Java version in a `.java-version`, `.tool-versions` or `.sdkmanrc` file, or ""."""
+    sdkman = re.search(r"^[ \t]*java[ \t]*=[ \t]*(\d\S*)", content, re.MULTILINE)
+    match = re.search(r"(?:^|-)(\d+(?:\.\d+){0,2})", sdkman[1] if sdkman else parse_tool_version(content, "java"))
+    return match[1] if match else ""
+
+
+def parse_uv_version(path: str, content: str) -> str:
+    """Return the uv version in `uv.toml`, `pyproject.toml`, `uv.lock`, `.tool-versions` or a requirements file."""
+    if path.endswith((".tool-versions", "mise.toml")):
+        return parse_tool_version(content, "uv")
+    patterns = (
+        r"""^[ \t]*required-version[ \t]*=[ \t]*["']([^"'\n]+)""",
+        r'^name = "uv"\nversion = "([^"\n]+)',
+        r"""(?:^|["'])uv[ \t]*([<>=~!]=?[^"';#\\\n]+)""",
+    )
+    matches = (re.search(pattern, content, re.MULTILINE) for pattern in patterns[: 1 if path in _UV_SETTINGS else None])
+    return next((match[1].strip() for match in matches if match), "")
+
+
+def get_nested(value: Any, *names: str) -> Any:
+    """Return the value under a sequence of keys, or None."""
     for name in names:
         value = cast(dict[str, Any], value).get(name) if isinstance(value, dict) else None
     return value
 
 
-def _parse_document(parse: Any, content: str) -> Any:
+def to_list(value: Any) -> list[Any]:
+    """Wrap a value in a list unless it is one."""
+    return value if isinstance(value, list) else [value]
+
+
+def _parse_document(parse: Callable[[str], Any], content: str) -> Any:
     try:
         return parse(content)
-    except ValueError as error:
+    except (ValueError, RecursionError) as error:
         raise ActionFailed(f"cannot parse the version file: {error}") from None

@@ -18,7 +18,7 @@ from coterie.runner.files.exchange import ExchangeDirectory
 from coterie.runner.steps.step_use import JobStepFailed
 from coterie.sandbox.isolation.job_processes import Exit, JobCommand, LimitExceeded
 from coterie.sandbox.output_reader import OutputListener
-from coterie.sandbox.workspace import Workspace
+from coterie.sandbox.workspace import Workspace, translate_path
 
 GITHUB_DIR = "/github"
 """The mount point of the job's root directory: /github/workspace, /github/home, /github/workflow.
@@ -35,12 +35,12 @@ class PathMapping:
 
     def to_container(self, text: str) -> str:
         """Translate a host path to a container path. Return other strings unchanged."""
-        return _translate_path(text, self.pairs)
+        return translate_path(text, self.pairs)
 
     def to_host(self, text: str) -> str:
         """Translate the container path on each line of `text` to a host path."""
         reversed_pairs = tuple((container_path, host_path) for host_path, container_path in self.pairs)
-        return "\n".join(_translate_path(line, reversed_pairs) for line in text.split("\n"))
+        return "\n".join(translate_path(line, reversed_pairs) for line in text.split("\n"))
 
     def build_mount_options(self) -> list[str]:
         """Return the volume options.
@@ -71,11 +71,10 @@ def map_action_paths(workspace: Workspace) -> PathMapping:
     return PathMapping(((str(workspace.root), GITHUB_DIR),))
 
 
-def _translate_path(text: str, pairs: tuple[tuple[str, str], ...]) -> str:
-    for old, new in pairs:
-        if text == old or text.startswith(old + "/"):
-            return new + text[len(old) :]
-    return text
+def to_action_container(workspace: Workspace, text: str) -> str:
+    """Translate a step's path to the path in an action container. Return other strings unchanged."""
+    pairs = ((str(workspace.source), f"{GITHUB_DIR}/workspace"), *map_action_paths(workspace).pairs)
+    return translate_path(workspace.to_host(text), pairs)
 
 
 HOME: Final = "/github/home"

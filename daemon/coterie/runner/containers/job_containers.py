@@ -5,7 +5,7 @@ Source: actions/runner, ContainerOperationProvider.cs.
 
 import os
 from collections.abc import AsyncGenerator, Callable, Mapping
-from contextlib import AbstractAsyncContextManager, asynccontextmanager
+from contextlib import AbstractAsyncContextManager, asynccontextmanager, suppress
 from dataclasses import dataclass
 from pathlib import Path
 from typing import TYPE_CHECKING, Final
@@ -14,11 +14,12 @@ import trio
 
 from coterie.runner.containers.engine import EngineClient, EngineFailed, NoEngine
 from coterie.runner.containers.engines import INSTALL_HINT, EngineProvider, generate_owner_id, remove_owned
+from coterie.runner.containers.workspace_mover import WorkspaceMover
 from coterie.runner.files.exchange import ExchangeDirectory
 from coterie.runner.steps.step_use import JobStepFailed
 from coterie.sandbox.isolation.isolation import Level, ResourceLimits
 from coterie.sandbox.isolation.job_processes import JobProcesses
-from coterie.sandbox.untrusted_files import remove_tree
+from coterie.sandbox.untrusted_files import open_directory, remove_tree
 from coterie.sandbox.workspace import Workspace
 from coterie_protocols.workflow.model import Json
 
@@ -71,6 +72,7 @@ class JobContainers:
         self._factory: ContainerFactory | None = None
         self.job: JobContainer | None = None
         self.network = ""
+        self.workspace_mover = WorkspaceMover(setup.workspace)
         self._services: ServiceContainers | None = None
 
     async def open(self) -> "ContainerFactory":
@@ -181,7 +183,11 @@ def make_world_writable(workspace: Workspace) -> None:
     """Make the job's directories writable by any user. The private parent directory keeps other host users out."""
     workspace.root.parent.chmod(0o700)
     for directory in (workspace.source, workspace.home, workspace.temp, workspace.tools, workspace.files):
-        directory.chmod(0o777)
+        with (
+            suppress(NotADirectoryError, FileNotFoundError),  # a step has replaced the directory
+            open_directory(workspace.root, directory.relative_to(workspace.root).parts) as descriptor,
+        ):
+            os.fchmod(descriptor, 0o777)
     workspace.actions.chmod(0o755)
 
 

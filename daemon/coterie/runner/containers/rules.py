@@ -74,7 +74,7 @@ class ContainerRules:
             return text  # an anonymous volume
         if not source.startswith(("/", ".", "~")):
             return f"{self.owner}-{source}:{target}"
-        directory, job_root = os.path.normpath(source), os.path.realpath(self.workspace.root)
+        directory, job_root = os.path.normpath(self.workspace.to_host(source)), os.path.realpath(self.workspace.root)
         if os.path.realpath(directory).startswith(job_root + "/"):
             os.makedirs(directory, exist_ok=True)  # as Docker does
         elif self.level != "host":

@@ -13,6 +13,7 @@ import trio
 
 from coterie.runner.files.file_patterns import BadFilePattern, FilePatterns
 from coterie.sandbox.untrusted_files import FILE_SYSTEM_ROOT, open_guarded
+from coterie.sandbox.workspace import Workspace
 from coterie_protocols.workflow.expressions import ExpressionError, to_text
 from coterie_protocols.workflow.model import Json
 
@@ -38,7 +39,7 @@ class FileHashes:
     expression is evaluated again. This is safe because evaluation has no side effects.
     """
 
-    def __init__(self, workspace: Path) -> None:
+    def __init__(self, workspace: Workspace) -> None:
         self._workspace = workspace
         self._cache: dict[tuple[str, ...], str] = {}
 
@@ -63,7 +64,8 @@ class FileHashes:
         raise ExpressionError("evaluation", f"more than {HASHES_MAX} calls of hashFiles in one step")
 
     def _hash(self, patterns: tuple[str, ...]) -> str:
-        return hash_files(self._workspace, patterns, trio.from_thread.check_cancelled)
+        lines = tuple(self._workspace.to_host(line.strip()) for pattern in patterns for line in pattern.split("\n"))
+        return hash_files(self._workspace.source, lines, trio.from_thread.check_cancelled)
 
 
 def hash_files(workspace: Path, arguments: tuple[str, ...], checkpoint: Callable[[], None]) -> str:

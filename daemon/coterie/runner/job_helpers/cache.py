@@ -16,9 +16,30 @@ from typing import IO, Final
 
 from coterie.runner.files.file_patterns import BadFilePattern, FilePatterns
 from coterie.runner.job_helpers import remove_on_failure
+from coterie.sandbox.workspace import HOSTED_HOME
 from coterie_protocols.errors import UserError
 
 _COMPRESSORS: Final = {"zstd": ("zstd -T0", "zstd -d"), "gzip": ("gzip", "gzip -d")}
+_ARCHIVED_HOME: Final = "../home/"
+"""The name of HOME in archives: its path relative to a workspace without fixed paths.
+
+Jobs with fixed paths use the same name, so that machines with different isolation levels can share caches.
+"""
+
+
+def _get_home() -> str:
+    """Return HOME with a trailing slash if the job has fixed paths, and otherwise an empty string."""
+    return f"{HOSTED_HOME}/" if os.getcwd().startswith(f"{HOSTED_HOME}/work/") else ""
+
+
+def _to_member_name(path: str, workspace: str) -> str:
+    is_in_home = _get_home() and path.startswith(_get_home()) and not f"{path}/".startswith(f"{workspace}/")
+    return path if is_in_home else os.path.relpath(path, workspace)
+
+
+def _rename_members(old: str, new: str) -> tuple[str, ...]:
+    """Return the tar option that replaces a prefix of member names, but not of symlink targets."""
+    return (f"--transform=s,^{re.escape(old)},{new},S",) if old and new else ()
 
 
 def pack(patterns: str, out: str, compression: str) -> dict[str, int]:
@@ -28,14 +49,18 @@ def pack(patterns: str, out: str, compression: str) -> dict[str, int]:
         search = FilePatterns(patterns, workspace, os.environ["HOME"], descendants=False)
     except BadFilePattern as error:
         raise UserError(str(error)) from None
-    paths = [os.path.relpath(match.path, workspace) for match in search.find()]
+    paths = [_to_member_name(match.path, workspace) for match in search.find()]
     if not paths:
         return {"paths": 0}
     with remove_on_failure(out), tempfile.NamedTemporaryFile() as manifest:
         manifest.write(b"\0".join(map(os.fsencode, paths)))
         manifest.flush()
         manifest_options = ("--null", "--verbatim-files-from", f"--files-from={manifest.name}")
-        run_tar(("--posix", "-cf", out, *manifest_options), compression, packing=True)
+        run_tar(
+            ("--posix", *_rename_members(_get_home(), _ARCHIVED_HOME), "-cf", out, *manifest_options),
+            compression,
+            packing=True,
+        )
     return {"paths": len(paths)}
 
 
@@ -52,7 +77,7 @@ def unpack(archive: str, compression: str, patterns: str) -> dict[str, int]:
     """
     try:
         check_members(archive, compression, patterns)
-        run_tar(("-xf", archive), compression, packing=False)
+        run_tar((*_rename_members(_ARCHIVED_HOME, _get_home()), "-xf", archive), compression, packing=False)
     finally:
         os.unlink(archive)
     return {}
@@ -99,6 +124,8 @@ def check_members(archive: str, compression: str, patterns: str) -> None:
 def _resolve_member_path(workspace: str, name: str) -> str:
     if ".." in name.lstrip("./").split("/"):  # after a symlink, `..` could lead anywhere
         raise UserError(f"cache member {name!r} escapes its directory")
+    if name.startswith(_ARCHIVED_HOME) and _get_home():
+        name = _get_home() + name.removeprefix(_ARCHIVED_HOME)
     return os.path.normpath(os.path.join(workspace, name))
 
 

@@ -1,189 +1,164 @@
-"""Finds a local installation of Node.js, Go, Java or uv, and prepares it for the front of the job's PATH."""
+"""Selects, downloads and prepares the version of a tool that a setup action asks for.
 
-import os
-import re
-from collections.abc import Iterable
-from dataclasses import dataclass
+`select` finishes the work if the version is installed. Otherwise the daemon restores an earlier download, if there is
+one, and calls `install`.
+"""
+
+import shutil
+from collections.abc import Collection, Generator, Mapping
+from contextlib import contextmanager
+from importlib import import_module
 from pathlib import Path
-from typing import Final
 
 from coterie.runner.job_helpers import log_line
-from coterie.runner.job_helpers.programs import Version, is_in_range, list_program_dirs, query_program
-from coterie.runner.job_helpers.tool_download import fetch_node, fetch_uv
+from coterie.runner.job_helpers.tools.tool import Release, Tool
+from coterie.runner.job_helpers.versions import Version, filter_versions, is_in_range, parse_version
 from coterie_protocols.errors import UserError
 
+_HINT = "Install it, or use --matrix to run only the installed versions"
 
-@dataclass(frozen=True, slots=True)
-class Tool:
-    """Describes how to find a toolchain.
 
-    Running `program` with `version_argument` prints the version, which is group 1 of `version_pattern`. `extra_globs`
-    match directories to search in addition to PATH. `executables` lists the programs in the same directory that belong
-    to the tool; if it is empty, the whole directory does.
+def _create_tool(kind: str, home: str, cache: str, options: Mapping[str, str]) -> Tool:
+    module = import_module(f"coterie.runner.job_helpers.tools.{kind}")
+    tool: Tool = getattr(module, kind.capitalize())(home, Path(cache), options)
+    return tool
+
+
+def select(
+    kind: str, home: str, cache: str, options: Mapping[str, str], request: str, downloaded: list[str]
+) -> dict[str, object]:
+    """Select a version for `request`, a range or an alias. `downloaded` lists the versions that can be restored.
+
+    Return the result of `install` if the version is installed, and otherwise the `version` and its `download_dir`.
+    The options for all tools are `check-latest`, `allow-prereleases`, `lowest`, and `fallback`, a range to use if no
+    releases can be listed.
     """
-
-    name: str
-    program: str
-    version_argument: str
-    version_pattern: re.Pattern[str]
-    extra_globs: tuple[str, ...]
-    executables: tuple[str, ...] = ()
-
-
-TOOLS: Final = {
-    "node": Tool(
-        "Node.js",
-        "node",
-        "--version",
-        re.compile(r"^v(\d+\.\d+\.\d+)"),
-        (
-            "{home}/.nvm/versions/node/*/bin",
-            "{home}/.volta/tools/image/node/*/bin",
-            "{home}/.local/share/fnm/node-versions/*/installation/bin",
-            "{home}/.asdf/installs/nodejs/*/bin",
-            "{home}/.local/share/mise/installs/node/*/bin",
-            "/opt/hostedtoolcache/node/*/*/bin",
-            "/usr/local/bin",
-            "/usr/bin",
-        ),
-        ("node", "npm", "npx", "corepack", "yarn", "yarnpkg", "pnpm", "pnpx"),
-    ),
-    "go": Tool(
-        "Go",
-        "go",
-        "version",
-        re.compile(r"go version go(\d+(?:\.\d+)+)"),
-        (
-            "{home}/sdk/go*/bin",
-            "{home}/.asdf/installs/golang/*/go/bin",
-            "{home}/.local/share/mise/installs/go/*/bin",
-            "/opt/hostedtoolcache/go/*/*/bin",
-            "/usr/local/go/bin",
-            "/usr/lib/go-*/bin",
-            "/usr/bin",
-        ),
-        ("go", "gofmt"),
-    ),
-    "java": Tool(
-        "Java",
-        "javac",
-        "-version",
-        re.compile(r"javac (?:1\.(?=8))?(\d+(?:[._]\d+)*)"),
-        (
-            "{home}/.sdkman/candidates/java/*/bin",
-            "{home}/.asdf/installs/java/*/bin",
-            "{home}/.local/share/mise/installs/java/*/bin",
-            "/opt/hostedtoolcache/Java_*/*/*/bin",
-            "/usr/lib/jvm/*/bin",
-            "/usr/bin",
-        ),
-    ),
-    "uv": Tool(
-        "uv",
-        "uv",
-        "--version",
-        re.compile(r"^uv (\d+\.\d+\.\d+)"),
-        ("{home}/.local/bin", "{home}/.cargo/bin", "/opt/hostedtoolcache/uv/*/*", "/usr/local/bin", "/usr/bin"),
-        ("uv", "uvx"),
-    ),
-}
-
-_DOWNLOADERS: Final = {"node": fetch_node, "uv": fetch_uv}
-
-
-def set_up_tools(
-    tool: str, ranges: list[str], home: str, tools: str, may_fetch: bool = True
-) -> dict[str, list[dict[str, str]]]:
-    """Return the version and installation directory of the newest local installation in each range.
-
-    Both are empty if a download is needed and `may_fetch` is false.
-    """
-    spec = TOOLS[tool]
-    installed = _find_versions(spec, list_program_dirs(spec.extra_globs, home))
-    return {"found": [_set_up_one(spec, installed, range_, Path(tools, spec.program), may_fetch) for range_ in ranges]}
-
-
-def _set_up_one(spec: Tool, installed: dict[Version, str], range_: str, tools: Path, may_fetch: bool) -> dict[str, str]:
-    version = _find_newest(spec, installed, range_)
-    if version is None:
-        can_fetch = spec.program in _DOWNLOADERS
-        return (
-            _download_missing(spec, installed, range_, tools)
-            if may_fetch or not can_fetch
-            else {"version": "", "folder": ""}
-        )
-    program, name = installed[version], _format_version(version)
-    log_line(f"Using {spec.name} {name} from {program}")
-    directory = (
-        _link_executables(program, spec.executables, tools / name / "x64")
-        if spec.executables
-        else Path(program).parent.parent
-    )
-    return {"version": name, "folder": str(directory)}
-
-
-def _download_missing(spec: Tool, installed: dict[Version, str], range_: str, tools: Path) -> dict[str, str]:
-    """Download a missing tool from a package index, if it is available there. Raise UserError on failure."""
-    installed_list = ", ".join(map(_format_version, sorted(installed, reverse=True))) or "none"
-    message = f"{spec.name} {range_} is not installed on this machine (installed: {installed_list})"
-    hint = "Install it, or use --matrix to run only the installed versions"
-    if spec.program not in _DOWNLOADERS:
-        raise UserError(f"{message}. {hint}")
-    downloaded = _find_versions(spec, map(str, (*tools.glob("*/x64/bin"), *tools.glob("*/bin"))))
-    cached_version = _find_newest(spec, downloaded, range_)
-    if cached_version is not None:
-        log_line(
-            f"Using {spec.name} {_format_version(cached_version)} from an earlier download (installed: "
-            f"{installed_list})"
-        )
-        return {
-            "version": _format_version(cached_version),
-            "folder": str(Path(downloaded[cached_version]).parent.parent),
-        }
+    tool = _create_tool(kind, home, cache, options)
     try:
-        version, directory = _DOWNLOADERS[spec.program](range_, tools)
-    except UserError as error:
-        raise UserError(f"{message}, and {error.message}. {hint}") from None
-    log_line(f"Downloaded {spec.name} {version} from a package index (installed: {installed_list})")
-    return {"version": version, "folder": str(directory)}
-
-
-def _find_newest(spec: Tool, installed: dict[Version, str], range_: str) -> Version | None:
-    try:
-        return max((version for version in installed if is_in_range(version, range_)), default=None)
+        is_in_range(Version((0, 0, 0)), tool.get_offline_range(request) or request)
     except ValueError:
         raise UserError(
-            f"invalid {spec.name} version {range_!r}; use a version or range such as 20, 20.x or >=18"
+            f"invalid or unsupported {tool.name} version {request[:100]!r}; use a version or range such as 3.12, 20.x "
+            "or >=18"
         ) from None
+    installed = tool.find_installed()
+    version = _choose_version(tool, request, {*installed, *filter(None, map(parse_version, downloaded))})
+    if version in installed:
+        return _prepare(tool, version, installed[version])
+    return {"version": str(version), "download_dir": str(tool.get_download_dir(version)), "warnings": tool.warnings}
 
 
-def _format_version(version: Version) -> str:
-    return ".".join(map(str, version))
+def _choose_version(tool: Tool, request: str, available: Collection[Version]) -> Version:
+    offline_range, check_latest = tool.get_offline_range(request), tool.options.get("check-latest")
+    if offline_range is None and not check_latest and (version := _pick(tool, available, request)):
+        return version
+    try:
+        releases = _list_releases(tool, request)
+        range_ = request if offline_range is None else tool.resolve_alias(request, releases)
+    except LookupError as error:
+        raise UserError(str(error)) from None
+    except UserError as error:
+        version = _pick(tool, available, offline_range or request) or _pick(
+            tool, available, tool.options.get("fallback") or request if offline_range is None else "x"
+        )
+        if version is None:
+            raise UserError(
+                _describe_missing(tool, request, available, f"cannot be downloaded ({error.message})")
+            ) from None
+        tool.warnings.append(
+            f"Using {tool.name} {version}, which may not be what '{request}' selects on GitHub: cannot list the "
+            f"releases ({error.message})"
+        )
+        return version
+    version = (None if check_latest else _pick(tool, available, range_)) or _pick(tool, {*available, *releases}, range_)
+    if version is None:
+        raise UserError(_describe_missing(tool, request, available, "matches no downloadable release"))
+    return version
 
 
-def _find_versions(spec: Tool, directories: Iterable[str]) -> dict[Version, str]:
-    """Return the tool's programs in `directories` by their reported version. The first of each version wins."""
-    programs = (os.path.realpath(os.path.join(directory, spec.program)) for directory in directories)
-    versions: dict[Version, str] = {}
-    for program in dict.fromkeys(programs):
-        # A program that resolves to another name is a shim, whose target depends on the working directory.
-        if os.path.basename(program) == spec.program and os.access(program, os.X_OK):
-            version = _query_version(spec, program)
-            if version is not None:
-                versions.setdefault(version, program)
-    return versions
+def _pick(tool: Tool, versions: Collection[Version], range_: str) -> Version | None:
+    matches = filter_versions(versions, range_, bool(tool.options.get("allow-prereleases")))
+    return matches[0 if tool.options.get("lowest") else -1] if matches else None
 
 
-def _query_version(spec: Tool, program: str) -> Version | None:
-    match = spec.version_pattern.search(query_program(program, spec.version_argument))
-    return None if match is None else tuple(map(int, re.split("[._]", match[1])))
+def _list_releases(tool: Tool, request: str) -> Mapping[Version, Release]:
+    try:
+        return tool.list_releases(request)
+    except (AttributeError, LookupError, TypeError, ValueError) as error:
+        raise UserError(f"the list of releases has an unexpected format: {error!r}") from None
 
 
-def _link_executables(program: str, names: tuple[str, ...], directory: Path) -> Path:
-    """Create a directory that links only to `names`, so that their neighbors do not shadow other tools in PATH."""
-    (directory / "bin").mkdir(parents=True, exist_ok=True)
-    for name in names:
-        source, link = os.path.join(os.path.dirname(program), name), directory / "bin" / name
-        if os.path.exists(source) and not os.path.lexists(link):
-            link.symlink_to(source)
-    return directory
+def _describe_missing(tool: Tool, request: str, available: Collection[Version], problem: str) -> str:
+    versions = ", ".join(map(str, sorted(available, reverse=True))) or "none"
+    return f"{tool.name} {request} was not found on this machine (installed: {versions}), and {problem}. {_HINT}"
+
+
+def install(kind: str, home: str, cache: str, options: Mapping[str, str], version: str) -> dict[str, object]:
+    """Download a version unless it has been restored, and prepare it.
+
+    Return its `version` as the action outputs it, its `directory`, and `warnings`.
+    """
+    tool, parsed = _create_tool(kind, home, cache, options), parse_version(version)
+    assert parsed is not None, "`select` returned this version"
+    directory = tool.get_download_dir(parsed)
+    program = tool.find_downloaded(directory)
+    if program is None:
+        log_line(f"Downloading {tool.name} {version}")
+        try:
+            program = _download(tool, parsed, directory)
+        except UserError as error:
+            problem = f"cannot be downloaded ({error.message})"
+            raise UserError(_describe_missing(tool, version, tool.find_installed(), problem)) from None
+    return _prepare(tool, parsed, program)
+
+
+def _download(tool: Tool, version: Version, directory: Path) -> str:
+    release = _list_releases(tool, str(version)).get(version)
+    if release is None:
+        raise UserError("it is no longer listed")
+    with _create_empty_dir(directory):
+        tool.download(version, release, directory)
+        program = tool.find_downloaded(directory)
+        if program is None:
+            raise UserError("the build does not run on this machine")
+    return program
+
+
+@contextmanager
+def _create_empty_dir(directory: Path) -> Generator[None]:
+    """Create an empty directory, and remove it if the block fails, so that no later step finds a partial download."""
+    if directory.is_symlink():
+        directory.unlink()
+    shutil.rmtree(directory, ignore_errors=True)
+    directory.mkdir(parents=True)
+    try:
+        yield
+    except BaseException:
+        shutil.rmtree(directory, ignore_errors=True)
+        raise
+
+
+def _prepare(tool: Tool, version: Version, program: str) -> dict[str, object]:
+    directory = tool.prepare(version, program)
+    if directory.is_relative_to(tool.cache):
+        Path(f"{directory}.complete").touch()  # other actions look for tools through this marker
+    log_line(f"Using {tool.name} {version} from {program}")
+    return {"version": tool.describe(version, directory), "directory": str(directory), "warnings": tool.warnings}
+
+
+def link_pythons(home: str, cache: str) -> dict[str, str]:
+    """Link the newest installed Python of each minor version into one `directory`, in which uv can find them."""
+    directory = Path(cache, "pythons")
+    directory.mkdir(exist_ok=True)
+    for version, program in sorted(_create_tool("python", home, cache, {}).find_installed().items(), reverse=True):
+        if not (link := directory / "python{}.{}".format(*version.numbers)).is_symlink():
+            link.symlink_to(program)
+    return {"directory": str(directory)}
+
+
+def write_file(path: str, text: str, overwrite: bool) -> dict[str, str]:
+    """Write a settings file for a tool."""
+    if overwrite or not Path(path).exists():
+        Path(path).parent.mkdir(parents=True, exist_ok=True)
+        Path(path).write_text(text, encoding="utf-8")
+    return {}

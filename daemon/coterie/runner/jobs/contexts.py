@@ -139,19 +139,20 @@ def build_github_context(config: JobConfig, job: str) -> dict[str, Json]:
         "workflow": git.get("workflow", submission.plan.name),
         "workflow_ref": git.get("workflow_ref") or format_workflow_ref(submission),
         "workflow_sha": git.get("sha", ""),
-        "workspace": str(config.workspace.source),
+        "workspace": str(config.workspace.job_source),
     }
 
 
 def build_runner_context(config: JobConfig) -> dict[str, Json]:
+    workspace = config.workspace
     return {
         "name": config.peer_name,
         "os": platform.system(),
         "arch": get_architecture().upper(),
         "environment": "self-hosted",
-        "temp": str(config.workspace.temp),
-        "tool_cache": str(config.workspace.tools),
-        "workspace": str(config.workspace.root),
+        "temp": str(workspace.to_job(workspace.temp)),
+        "tool_cache": str(workspace.to_job(workspace.tools)),
+        "workspace": str(workspace.job_source.parent),
         **({"debug": "1"} if any(map(_is_debug_enabled, (config.secrets, config.variables))) else {}),
     }
 
@@ -238,8 +239,9 @@ def _to_github_variables(github: Mapping[str, Json], keys: Iterable[str]) -> dic
 
 def build_default_variables(config: JobConfig) -> dict[str, str]:
     """Return the variables that a workflow may override."""
-    temp = str(config.workspace.temp)
-    directories = {"HOME": str(config.workspace.home), "TMPDIR": temp, "TMP": temp, "TEMP": temp}
+    workspace = config.workspace
+    temp = str(workspace.to_job(workspace.temp))
+    directories = {"HOME": str(workspace.to_job(workspace.home)), "TMPDIR": temp, "TMP": temp, "TEMP": temp}
     return {**config.base_env, **directories, "CI": "true"}
 
 

@@ -13,6 +13,8 @@ from pathlib import Path
 from typing import Final
 
 from coterie.runner.job_helpers import as_root
+from coterie.runner.jobs.hosted_tools import ON_DEMAND
+from coterie.runner.jobs.package_mirrors import NPM_FILE, PackageMirrors
 from coterie.sandbox.isolation.isolation import Confinement
 from coterie.sandbox.isolation.toolchains import (
     append_toolchain_bins,
@@ -32,6 +34,13 @@ _LOCALE_VARIABLES: Final = ("LANG", "LC_ALL", "LC_CTYPE")
 _NPM_SETTINGS: Final = tuple(map(Path, ("/usr/etc/npmrc", "/usr/local/etc/npmrc", "/etc/npmrc")))
 _ASDF_VERSIONS: Final = ".tool-versions"
 _SETTING_BYTES_MAX: Final = 64 * 1024
+_LOAD_NVM: Final = 'if [ -s "${NVM_DIR-}/nvm.sh" ]; then . "$NVM_DIR/nvm.sh" --no-use; fi\n'
+_HOME_FILES: Final = {
+    ".bash_profile": "if [ -f ~/.profile ]; then . ~/.profile; fi\n" + _LOAD_NVM,
+    ".bashrc": _LOAD_NVM,
+    ".mavenrc": 'MAVEN_OPTS="-Duser.home=$HOME ${MAVEN_OPTS-}"\n',
+}
+"""The files in every job's HOME. nvm is a shell function, so it is available only after a profile has loaded it."""
 
 
 def build_base_environment(host_env: Mapping[str, str]) -> dict[str, str]:
@@ -45,23 +54,33 @@ def build_base_environment(host_env: Mapping[str, str]) -> dict[str, str]:
     return {**env, **build_toolchain_variables(homes), "LANG": "C.UTF-8", "TZ": "UTC"}
 
 
-def prepare_job_environment(workspace: Workspace, env: Mapping[str, str], confinement: Confinement) -> dict[str, str]:
+def prepare_job_environment(
+    workspace: Workspace, env: Mapping[str, str], confinement: Confinement, mirrors: PackageMirrors
+) -> dict[str, str]:
     """Create the files that package managers and scripts expect, and return the job's environment."""
     level = confinement.level
     commands = _create_command_shims(workspace)
     path = env.get("PATH", "")
     # Setuid programs do not work in a sandbox. Outside a sandbox, the host's sudo takes precedence if installed.
     system_path = f"{path}:{commands}" if level == "host" else f"{commands}:{path}"
-    user_path = ":".join(f"{workspace.home}/{directory}" for directory in _USER_BIN_DIRS)
+    home = workspace.to_job(workspace.home)
+    user_path = ":".join(f"{home}/{directory}" for directory in _USER_BIN_DIRS)
     job_env = {
+        **mirrors.variables,
+        # Java takes the home directory from the account database instead of HOME.
+        "GRADLE_USER_HOME": f"{home}/.gradle",
         **env,
-        "PATH": f"{user_path}:{system_path}",
-        "NPM_CONFIG_GLOBALCONFIG": str(_write_npm_settings(workspace)),
+        "PATH": f"{user_path}:{system_path}:{_create_on_demand_shims(workspace)}",
+        "NPM_CONFIG_GLOBALCONFIG": str(_write_npm_settings(workspace, mirrors.files.get(NPM_FILE, ""))),
     }
     if level != "host" or os.geteuid() != 0:
         job_env["PIP_BREAK_SYSTEM_PACKAGES"] = "1"  # safe: pip installs for the job's user only
     if level != "host" and not confinement.overlay_dirs:
         job_env |= _link_toolchains(workspace)
+    for name, text in {**_HOME_FILES, **mirrors.files}.items():
+        if name != NPM_FILE:
+            (workspace.home / name).parent.mkdir(parents=True, exist_ok=True)
+            (workspace.home / name).write_text(text, encoding="utf-8")
     _copy_asdf_versions(workspace)
     return job_env
 
@@ -102,7 +121,18 @@ def _create_command_shims(workspace: Workspace) -> Path:
     return directory
 
 
-def _write_npm_settings(workspace: Workspace) -> Path:
+def _create_on_demand_shims(workspace: Workspace) -> Path:
+    """Create the commands that download a missing program. Their directory goes last in PATH."""
+    directory = workspace.root / "on-demand"
+    directory.mkdir()
+    program = shlex.join((sys.executable, "-I", "-m", "coterie.runner.job_helpers.on_demand"))
+    for name in ON_DEMAND:
+        (directory / name).write_text(f'#!/bin/sh\nexec {program} {name} "$@"\n')
+        (directory / name).chmod(0o755)
+    return directory
+
+
+def _write_npm_settings(workspace: Workspace, registries: str) -> Path:
     """Write the host's npm settings with a per-job prefix, so that `npm install --global` works.
 
     Setting the prefix through an environment variable would break nvm.
@@ -112,7 +142,9 @@ def _write_npm_settings(workspace: Workspace) -> Path:
         text = next(file for file in _NPM_SETTINGS if file.is_file()).read_text(encoding="utf-8", errors="replace")
         lines = [line for line in text.splitlines() if not line.startswith("prefix")]
     file = workspace.root / "npmrc"
-    file.write_text("\n".join([*lines, f"prefix={workspace.home}/.local", ""]), encoding="utf-8")
+    file.write_text(
+        "\n".join([*lines, registries, f"prefix={workspace.to_job(workspace.home)}/.local", ""]), encoding="utf-8"
+    )
     return file
 
 

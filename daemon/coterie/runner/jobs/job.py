@@ -105,8 +105,9 @@ class JobRun:
                     await containers.open()  # fail before any step runs if there is no engine
                 return True
         except (ExpressionError, JobStepFailed) as error:
-            state.error(str(error))
-            state.fail(str(error))
+            hints = {hint for printed, hint in state.resources.failure_hints.items() if printed in str(error)}
+            state.error(message := " ".join((str(error), *hints)))
+            state.fail(message)
         return False
 
     async def _run_steps(self, uses: Sequence[StepInstance]) -> None:

@@ -1,9 +1,9 @@
 """Runs individual jobs on this machine, each in a separate workspace."""
 
+import fnmatch
 import json
 import platform
-import re
-from collections.abc import AsyncGenerator, Awaitable, Callable, Mapping
+from collections.abc import AsyncGenerator, Awaitable, Callable, Iterable, Mapping
 from contextlib import AbstractAsyncContextManager, AsyncExitStack, asynccontextmanager, nullcontext
 from dataclasses import dataclass, field, replace
 from functools import partial
@@ -31,6 +31,8 @@ from coterie.runner.jobs.contexts import (
 from coterie.runner.jobs.environment import build_base_environment, prepare_job_environment
 from coterie.runner.jobs.job import JobLimits, JobOutcome, JobRun
 from coterie.runner.jobs.job_state import GuardedArtifactStore, JobResources
+from coterie.runner.jobs.package_mirrors import PackageMirrors
+from coterie.runner.jobs.tool_cache import link_tool_caches
 from coterie.runner.output.masks import MaskedLog
 from coterie.runner.output.step_records import StepResult, ignore_step_result
 from coterie.runner.steps.conditions import build_needs_functions, decide_step
@@ -69,7 +71,6 @@ INHERITED_VARIABLES: Final = (
     *("SSL_CERT_FILE", "SSL_CERT_DIR", "NODE_EXTRA_CA_CERTS", "REQUESTS_CA_BUNDLE", "CURL_CA_BUNDLE"),
     *("GIT_SSL_CAINFO", "PIP_CERT", "AWS_CA_BUNDLE"),
 )
-_MAY_NEED_ROOT: Final = re.compile(r"\b(?:sudo|apt|apt-get|corepack)\b|\.sh\b")
 SEARCH_PATH: Final = "/usr/local/sbin:/usr/local/bin:/usr/sbin:/usr/bin:/sbin:/bin"
 
 
@@ -79,6 +80,7 @@ class RunnerSettings:
 
     name: str = "coterie"
     env: Mapping[str, str] = field(default_factory=dict[str, str])
+    mirrors: PackageMirrors = field(default_factory=PackageMirrors)
     grace: Grace = field(default_factory=Grace)
     limits: JobLimits = field(default_factory=JobLimits)
     keep_failed: bool = False
@@ -190,7 +192,10 @@ class JobRunner:
 
     async def run(self, request: JobRequest) -> JobOutcome:
         """Run the job. No process or file remains after it returns or is cancelled. Raise DiskFailed on disk errors."""
+        isolation = await self.find_isolation()
         with self._workspaces.allocate() as workspace:
+            if isolation.level == "bwrap" and request.job.container is None:  # a container has its own fixed paths
+                workspace = workspace.with_fixed_paths(request.config.submission.git.get("repository", ""))
             store = GuardedArtifactStore(request.store, request.config.masker, request.cache_access)
             return await self._run_in_workspace(
                 replace(request, config=replace(request.config, workspace=workspace), store=store)
@@ -224,15 +229,20 @@ class JobRunner:
             request.config.submission.plan.file,
         )
         isolation = await self.find_isolation()
-        if _may_need_root(request.job, settings.actions):
-            isolation = await self._overlay.apply_to(isolation, self.supervisors, self._work_dir, log.handle_line)
+        isolation = await self._overlay.apply_to(isolation, self.supervisors, self._work_dir, log.handle_line)
         log.handle_line(f"Isolation: {isolation}")
         if isolation.problem:
             log.handle_line(
                 f"Not isolated: steps have all the privileges of the user who runs coterie. Fix: {isolation.remedy}"
             )
         repository = request.config.submission.git.get("repository", "")
-        env = prepare_job_environment(request.config.workspace, request.config.base_env, isolation.confinement)
+        env = prepare_job_environment(
+            request.config.workspace, request.config.base_env, isolation.confinement, settings.mirrors
+        )
+        for credential in settings.mirrors.credentials:
+            request.config.masker.add(credential)
+        if request.job.container is None:
+            link_tool_caches(request.config.workspace, settings.isolation.tool_caches)
         link_repository_name(request.config.workspace, repository)
         request = replace(request, config=replace(request.config, base_env=env))
         online = settings.policy.network == "any" and OFFLINE_LABEL not in map(str.lower, request.job.labels)
@@ -318,15 +328,6 @@ class JobRunner:
             yield config
 
 
-def _may_need_root(job: PlannedJob, sources: ActionSources) -> bool:
-    """Return whether a step names a program that needs root, or runs a script, action or runner that might."""
-    scripts = (step.run for step in job.steps if step.run)
-    actions = (step.uses for step in job.steps if step.uses)
-    return any(map(_MAY_NEED_ROOT.search, scripts)) or any(
-        may_use_toolkit(action, sources) or action.startswith("coterie/runner@") for action in actions
-    )
-
-
 async def _open_port(processes: JobProcesses, port: int, job_port: int = 0) -> None:
     try:
         await processes.open_port(port, job_port)
@@ -379,6 +380,7 @@ def evaluate_job_condition(config: JobConfig, job: PlannedJob, cancelled: bool =
     return JobOutcome("skipped", decision.reason if job.if_ or not missing else " and ".join(missing))
 
 
-def filter_environment(environ: Mapping[str, str]) -> dict[str, str]:
-    """Return the part of the daemon's environment that steps inherit."""
-    return {"PATH": SEARCH_PATH, **{name: environ[name] for name in INHERITED_VARIABLES if name in environ}}
+def filter_environment(environ: Mapping[str, str], patterns: Iterable[str] = ()) -> dict[str, str]:
+    """Return the part of the daemon's environment that steps inherit, including names that match `patterns`."""
+    names = (*INHERITED_VARIABLES, *(name for pattern in patterns for name in fnmatch.filter(environ, pattern)))
+    return {"PATH": SEARCH_PATH, **{name: environ[name] for name in names if name in environ}}

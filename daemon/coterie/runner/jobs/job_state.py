@@ -73,11 +73,13 @@ class JobRuntimeState:
         self.exchange = resources.exchange
         self.masker = config.masker
         self.matchers = ProblemMatchers()
-        self.hashes = FileHashes(config.workspace.source)
+        self.hashes = FileHashes(config.workspace)
         self.contexts = build_base_contexts(config, job)
         self.env: dict[str, str] = {}
         self.progress: Progress = "success"
         self.reason = ""
+        self.explanations: dict[str, None] = {}
+        """The failure hints seen so far. A background server can print one long before a step fails."""
         self.nodes: dict[int, str] = {}
         """The Node.js executable for each major version that an action targets."""
         self.started_actions: list[StepInstance] = []

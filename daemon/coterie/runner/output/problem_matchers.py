@@ -5,7 +5,7 @@ Source: actions/runner, src/Runner.Worker/IssueMatcher.cs and Handlers/OutputMan
 
 import re
 import time
-from collections.abc import Iterable, Mapping
+from collections.abc import Callable, Iterable, Mapping
 from dataclasses import dataclass, field
 from pathlib import Path
 from typing import Final
@@ -101,7 +101,7 @@ class ProblemMatchers:
         removed_owners = {owner.lower() for owner in owners}
         self._matchers = [matcher for matcher in self._matchers if matcher.file.owner.lower() not in removed_owners]
 
-    def match(self, line: str, workspace: Path) -> tuple[Annotation, str] | None:
+    def match(self, line: str, workspace: Path, to_host: Callable[[str], str] = str) -> tuple[Annotation, str] | None:
         """Return the annotation for `line` and the line without color codes, or None if nothing matches.
 
         Raise MatcherTooSlow once for each matcher that is removed for timing out.
@@ -121,7 +121,7 @@ class ProblemMatchers:
             for other in self._matchers:
                 if other is not matcher:
                     other.reset()
-            annotation = _build_annotation(matcher.file, captures, workspace)
+            annotation = _build_annotation(matcher.file, captures, workspace, to_host)
             if annotation is not None:
                 return annotation, plain
         return None
@@ -136,7 +136,9 @@ class ProblemMatchers:
             )
 
 
-def _build_annotation(file: MatcherFile, captures: Captures, workspace: Path) -> Annotation | None:
+def _build_annotation(
+    file: MatcherFile, captures: Captures, workspace: Path, to_host: Callable[[str], str]
+) -> Annotation | None:
     level = (captures.get("severity") or file.severity or "error").lower()
     message = captures.get("message", "")
     if level not in LEVELS or not message.strip():
@@ -145,7 +147,9 @@ def _build_annotation(file: MatcherFile, captures: Captures, workspace: Path) ->
         level=level,
         message=message,
         title=captures.get("code", "").strip(),
-        file=_resolve_file(captures.get("file", ""), captures.get("fromPath") or file.from_path, workspace),
+        file=_resolve_file(
+            to_host(captures.get("file", "")), to_host(captures.get("fromPath") or file.from_path), workspace
+        ),
         line=parse_position(captures.get("line")),
         column=parse_position(captures.get("column")),
     )

@@ -3,11 +3,12 @@
 Source: actions/runner, src/Runner.Worker/{ActionCommandManager,Handlers/OutputManager}.cs and ActionCommand.cs.
 """
 
-from collections.abc import Collection, Mapping
+from collections.abc import Callable, Collection, Mapping
 from dataclasses import dataclass
 from pathlib import Path
 from typing import Final, cast
 
+from coterie.runner.jobs.hosted_tools import explain_missing_programs
 from coterie.runner.output.masks import Masker
 from coterie.runner.output.matcher_file import BadMatcher, read_matchers
 from coterie.runner.output.problem_matchers import MatcherTooSlow, ProblemMatchers
@@ -70,7 +71,8 @@ class CommandReader:
     """Processes the output of one step and stores the results in `effects` and `output`.
 
     `failure` is the error of the first failed command, which fails the step regardless of its exit code. `explanations`
-    holds the `failure_hints` whose messages appeared in the output.
+    holds the `failure_hints` whose messages appeared in the output, and `missing_programs` holds installation
+    instructions. `to_host` translates the paths that the step prints.
     """
 
     def __init__(
@@ -82,9 +84,13 @@ class CommandReader:
         workspace: Path,
         env: Mapping[str, str],
         failure_hints: Mapping[str, str] = _NO_HINTS,
+        to_host: Callable[[str], str] = str,
+        explanations: dict[str, None] | None = None,
     ) -> None:
         self.failure: str | None = None
-        self.explanations: dict[str, None] = {}
+        self.explanations = {} if explanations is None else explanations
+        self.missing_programs: dict[str, None] = {}
+        self._to_host = to_host
         self._failure_hints = failure_hints
         self._output = output
         self._effects = effects
@@ -126,6 +132,7 @@ class CommandReader:
         for printed, explanation in self._failure_hints.items():
             if printed in lines:
                 self.explanations[explanation] = None
+        self.missing_programs.update(dict.fromkeys(explain_missing_programs(lines)))
 
     def _handle_plain_line(self, line: str) -> None:
         self._collect_hints(line)
@@ -133,7 +140,7 @@ class CommandReader:
             self._output.write(line)
             return
         try:
-            problem = self._matchers.match(line, self._workspace)
+            problem = self._matchers.match(line, self._workspace, self._to_host)
         except MatcherTooSlow as error:
             self._output.warning(str(error))
             problem = None
@@ -183,7 +190,8 @@ class CommandReader:
 
     def _annotate(self, command: WorkflowCommand) -> None:
         level = cast(Level, command.name)  # only annotation commands remain
-        self._output.annotate(build_annotation(level, command.data, command.properties, self._workspace))
+        properties = {**command.properties, "file": self._to_host(command.properties.get("file", ""))}
+        self._output.annotate(build_annotation(level, command.data, properties, self._workspace))
 
     def _add_mask(self, value: str) -> None:
         if not value.strip():
@@ -228,7 +236,7 @@ class CommandReader:
         if not file:
             self._output.warning("File path must be specified.")
             return
-        self._matchers.add(read_matchers(self._workspace / file))
+        self._matchers.add(read_matchers(self._workspace / self._to_host(file)))
 
     def _remove_matcher(self, owner: str, file: str) -> None:
         if bool(owner) == bool(file):
@@ -239,7 +247,7 @@ class CommandReader:
             )
             return
         self._matchers.remove(
-            [owner] if owner else [matcher.owner for matcher in read_matchers(self._workspace / file)]
+            [owner] if owner else [matcher.owner for matcher in read_matchers(self._workspace / self._to_host(file))]
         )
 
 

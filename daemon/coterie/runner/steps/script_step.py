@@ -58,7 +58,7 @@ async def run_script(step: StepContext) -> None:
     command = await _prepare_command(step, text, shell or defaults.shell or None, env.get("PATH", ""))
     await step.log_start((*text.strip().splitlines(), f"shell: {command.display}", *format_section("env", step.env)))
     # The step's working-directory overrides the default even if it evaluates to an empty string.
-    cwd = workspace.source / (
+    cwd = workspace.job_source / (
         directory if definition.working_directory is not None else defaults.working_directory or ""
     )
     await run_process(step, files, JobCommand(command.argv, env, cwd), step.output.error)

@@ -60,6 +60,8 @@ async def run_process(
         job.config.workspace.source,
         command.env,
         job.resources.failure_hints,
+        job.config.workspace.to_host,
+        job.explanations,
     )
     failure: str | None = None
     try:
@@ -72,7 +74,11 @@ async def run_process(
         failure = await process_files(files, step.effects, step.output)
         files.remove()
     if not exit_.ok:
-        raise JobStepFailed(" ".join((_describe_exit(exit_), *reader.explanations)), already_logged=True)
+        is_on_host = run is None and job.resources.containers.job is None
+        hints = (*reader.explanations, *(reader.missing_programs if is_on_host else ()))
+        for hint in hints:
+            job.write(hint)
+        raise JobStepFailed(" ".join((_describe_exit(exit_), *hints)), already_logged=True)
     if (failure := reader.failure or failure) is not None:
         raise JobStepFailed(failure, already_logged=True)
 

@@ -7,6 +7,7 @@ from typing import Final
 from coterie.sandbox.isolation.isolation import Confinement
 
 DOCKER_SOCKET: Final = "/var/run/docker.sock"
+_PORT_ERRORS: Final = ("already in use", "EADDRINUSE", "port is already allocated")
 _PORT_HINT: Final = (
     "If another job or program on this machine is using the port, set `job_network: own` "
     "(COTERIE_JOB_NETWORK=own) to give each job a private network."
@@ -20,7 +21,7 @@ def build_failure_hints(confinement: Confinement, docker_socket: str = DOCKER_SO
     """Return a mapping from substrings of step output to the hints that explain them."""
     hints: dict[str, str] = {}
     if confinement.network and confinement.slirp_program is None:
-        hints["ddress already in use"] = _PORT_HINT
+        hints |= dict.fromkeys(_PORT_ERRORS, _PORT_HINT)
     if confinement.level != "host" and os.path.exists(docker_socket):
         hints["connect to the Docker daemon"] = _DOCKER_HINT
     return hints

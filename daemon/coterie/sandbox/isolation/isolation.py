@@ -13,7 +13,7 @@ import coterie
 import coterie_protocols
 from coterie.sandbox.isolation.toolchains import find_installation_root, find_toolchain_dirs, get_user_homes
 from coterie.sandbox.processes.landlock import can_scope_abstract_sockets
-from coterie.sandbox.workspace import Workspace
+from coterie.sandbox.workspace import HOSTED_TOOL_CACHE, SHADOWED_TOOL_CACHE, Workspace
 from coterie.system.locations import SYSTEM_DATA_DIR, get_user_data_dir
 from coterie_protocols.errors import UserError
 from coterie_protocols.names import OFFLINE_LABEL
@@ -87,7 +87,7 @@ class Confinement:
     `slirp_program` is the path of slirp4netns, an empty string if it is required but not installed, or None if it is
     not needed. `overlay_dirs` lists the directories that get a private writable overlay. `skeleton_dir` is the
     directory that holds user-owned copies of the system directories. `subordinate` holds the subordinate IDs for the
-    job's other users.
+    job's other users. `aliases` pairs directories with additional paths at which they are mounted.
     """
 
     level: Level = "host"
@@ -98,6 +98,7 @@ class Confinement:
     overlay_dirs: tuple[str, ...] = ()
     skeleton_dir: str = ""
     subordinate: tuple[int, ...] = ()
+    aliases: tuple[tuple[str, str], ...] = ()
     network: bool = True
     slirp_program: str | None = None
     groups: tuple[str, ...] = ()
@@ -129,12 +130,14 @@ class IsolationSettings:
     """The machine's isolation settings.
 
     `hidden` lists the daemon's directories. `shown` lists directories inside hidden ones that steps may still read.
+    `tool_caches` are shown too, with overlay mounts where possible.
     """
 
     level: RequestedLevel = "host"
     hidden: tuple[Path, ...] = ()
     shown: tuple[Path, ...] = ()
     network: JobNetwork = True
+    tool_caches: tuple[Path, ...] = ()
 
 
 @dataclass(frozen=True, slots=True)
@@ -202,9 +205,21 @@ class Isolation:
         hidden = tuple(path for path in base.hidden if os.path.isdir(path))  # may have been created since startup
         # A toolchain may have been removed since startup.
         overlay_dirs = tuple(path for path in base.overlay_dirs if os.path.isdir(path))
+        shown = tuple(filter(os.path.exists, base.shown))
         online = base.network and network
+        aliases = tuple((os.path.realpath(directory), path) for directory, path in workspace.mounts)
+        if aliases and os.path.isdir(HOSTED_TOOL_CACHE):
+            aliases += ((HOSTED_TOOL_CACHE, SHADOWED_TOOL_CACHE),)
         return replace(
-            base, job_dir=job_dir, tmp=tmp, hidden=hidden, overlay_dirs=overlay_dirs, limits=limits, network=online
+            base,
+            job_dir=job_dir,
+            tmp=tmp,
+            shown=shown,
+            hidden=hidden,
+            overlay_dirs=overlay_dirs,
+            aliases=aliases,
+            limits=limits,
+            network=online,
         )
 
 
@@ -231,7 +246,7 @@ def build_confinement(settings: IsolationSettings, work_dir: Path, search_path: 
     hidden = {os.path.realpath(path) for path in dirs_to_hide if path} - _NEVER_HIDDEN
     toolchains, read_only_paths = find_toolchain_dirs(homes)
     needed = (
-        *map(str, settings.shown),
+        *map(str, (*settings.shown, *settings.tool_caches)),
         *(find_installation_root(path) for path in search_path.split(":") if path.startswith("/")),
         *(*toolchains, *read_only_paths),
         *(sys.prefix, sys.base_prefix),
@@ -246,6 +261,10 @@ def build_confinement(settings: IsolationSettings, work_dir: Path, search_path: 
     if os.geteuid() == 0:
         system_dirs = {path for path in _SYSTEM_DIRS if os.path.isdir(path) and not os.path.islink(path)}
         overlay_dirs = {path for path in overlay_dirs if not _is_below(path, system_dirs)} | system_dirs
+    # A tool cache may be created later, and it needs an overlay of its own even if a system directory contains it.
+    tool_caches = {str(path) for path in settings.tool_caches if not os.path.isdir(path) or os.access(path, os.W_OK)}
+    overlay_dirs |= tool_caches - covered
+    shown |= tool_caches - covered
     return Confinement(
         shown=tuple(sorted(shown)),
         hidden=tuple(sorted(hidden)),

@@ -7,6 +7,8 @@ from dataclasses import replace
 from pathlib import Path
 from typing import Final
 
+import trio
+
 from coterie.sandbox.isolation.isolation import (
     SLIRP_PROGRAM,
     Confinement,
@@ -24,8 +26,9 @@ from coterie.sandbox.isolation.job_processes import CannotStart, Exit, Grace, Jo
 from coterie.sandbox.isolation.probe_cache import ProbeCache
 from coterie.sandbox.isolation.supervisors import Supervisors
 from coterie.sandbox.workspace import Workspace, make_workspace
+from coterie.system.disk import translate_disk_errors
 
-_PROBE_COMMAND: Final = ("/bin/sh", "-c", "touch here && ! cat ../../other 2>/dev/null")
+_PROBE_COMMAND: Final = ("/bin/sh", "-c", 'touch here && ! cat "$0" 2>/dev/null')
 
 
 async def find_isolation(
@@ -82,16 +85,25 @@ async def probe_isolation(isolation: Isolation, supervisors: Supervisors, work_d
         return f"`job_network: own` requires {SLIRP_PROGRAM}, which is not installed"
     if isolation.level == "host":
         return None
+    with translate_disk_errors(work_dir):
+        await trio.Path(work_dir).mkdir(mode=0o700, parents=True, exist_ok=True)
     with tempfile.TemporaryDirectory(prefix="try-", dir=work_dir) as probe_dir:
         workspace = Workspace(Path(probe_dir) / "own")
+        if isolation.level == "bwrap":
+            workspace = workspace.with_fixed_paths("")
         make_workspace(workspace)
         (Path(probe_dir) / "other").touch()
         job_confinement = isolation.build_job_confinement(workspace, ResourceLimits(), network=True)
+        overlay_dirs, shown = _sample_file_systems(job_confinement.overlay_dirs), job_confinement.shown
+        if confinement.overlay_dirs and not overlay_dirs:  # a tool cache that does not exist yet will need an overlay
+            overlay_dirs = (tempfile.mkdtemp(dir=os.path.dirname(job_confinement.job_dir)),)
+            shown += overlay_dirs
+        job_confinement = replace(job_confinement, overlay_dirs=overlay_dirs, shown=shown)
         try:
             exit_status = await _run_probe(
                 supervisors,
-                replace(job_confinement, overlay_dirs=_sample_file_systems(job_confinement.overlay_dirs)),
-                workspace.source,
+                job_confinement,
+                workspace,
             )
         except NotConfined as error:
             return error.reason
@@ -105,11 +117,12 @@ def _sample_file_systems(directories: Iterable[str]) -> tuple[str, ...]:
     return tuple({os.stat(directory).st_dev: directory for directory in directories}.values())
 
 
-async def _run_probe(supervisors: Supervisors, confinement: Confinement, directory: Path) -> Exit:
+async def _run_probe(supervisors: Supervisors, confinement: Confinement, workspace: Workspace) -> Exit:
+    argv = (*_PROBE_COMMAND, str(workspace.root.with_name("other")))
     async with job_processes(supervisors, Grace(), confinement) as processes:
         try:
             return await processes.run(
-                JobCommand(_PROBE_COMMAND, {"PATH": "/usr/bin:/bin"}, directory), _discard_output
+                JobCommand(argv, {"PATH": "/usr/bin:/bin"}, workspace.job_source), _discard_output
             )
         except (CannotStart, NotConfined, SupervisorLost) as error:
             failure = error

@@ -3,7 +3,7 @@
 In an overlay mount, users can only modify the files that they own, and the system directories belong to root. A
 user-owned skeleton is therefore stacked between the system directories and the job's upper layer. The skeleton contains
 an empty copy of every directory, and the few files that are modified in place. Packages can create files in these
-directories without extra privileges. The skeleton is created when a job first needs root, and is reused afterward.
+directories without extra privileges. The skeleton is created before the first job, and is reused afterward.
 """
 
 import os
@@ -43,6 +43,7 @@ _FORMAT_VERSION: Final = "2"
 _SHADOW_FILES: Final = (("passwd", "shadow", "*:1:0:99999:7:::"), ("group", "gshadow", "*::"))
 """For users and groups: the account file, its shadow file, and the shadow entry for an account with no password."""
 _OPAQUE_XATTR: Final = "user.overlay.opaque"
+PROGRESS_INTERVAL_S: Final = 5.0
 
 
 class RootlessOverlay:
@@ -65,14 +66,26 @@ class RootlessOverlay:
         overlaid = replace(
             isolation, confinement=replace(base, overlay_dirs=overlay_dirs, skeleton_dir=str(self._directory))
         )
-        async with self._lock:
-            if self._is_usable is None:
-                if not self._directory.exists():
-                    write("Copying the system directory structure so that jobs can install packages (first time only)")
-                self._is_usable = await trio.to_thread.run_sync(_try_update_skeleton, self._directory) and (
-                    await self._probe(overlaid, supervisors, work_dir)
-                )
+        if self._is_usable is None:
+            async with trio.open_nursery() as nursery:
+                if not _is_current(self._directory):
+                    nursery.start_soon(_report_progress, write)
+                async with self._lock:
+                    if self._is_usable is None:
+                        self._is_usable = await self._prepare(overlaid, supervisors, work_dir, write)
+                nursery.cancel_scope.cancel()
         return _add_subordinate_ids(overlaid, self._subordinate) if self._is_usable else isolation
+
+    async def _prepare(
+        self, isolation: Isolation, supervisors: Supervisors, work_dir: Path, write: Callable[[str], None]
+    ) -> bool:
+        """Update the skeleton, and return whether the overlay works."""
+        try:
+            await trio.to_thread.run_sync(update_skeleton, self._directory, abandon_on_cancel=True)
+        except OSError as error:  # the destination is not writable, or the disk is full
+            write(f"Steps cannot install system packages, because {self._directory} cannot be prepared: {error}")
+            return False
+        return await self._probe(isolation, supervisors, work_dir)
 
     async def _probe(self, isolation: Isolation, supervisors: Supervisors, work_dir: Path) -> bool:
         """Return whether the overlay works.
@@ -83,6 +96,14 @@ class RootlessOverlay:
             if await probe_isolation(_add_subordinate_ids(isolation, self._subordinate), supervisors, work_dir) is None:
                 return True
         return False
+
+
+async def _report_progress(write: Callable[[str], None]) -> None:
+    write("Preparing the sandbox for `sudo`. This takes up to a minute, and is repeated only after system updates.")
+    start = trio.current_time()
+    while True:
+        await trio.sleep(PROGRESS_INTERVAL_S)
+        write(f"Still preparing the sandbox ({trio.current_time() - start:.0f} s)")
 
 
 def _add_subordinate_ids(isolation: Isolation, subordinate: SubordinateIds) -> Isolation:
@@ -109,19 +130,22 @@ def _exclude_mounts(directories: Iterable[str], mount_points: tuple[str, ...]) -
             )
 
 
-def _try_update_skeleton(skeleton_dir: Path) -> bool:
+def _compute_stamp() -> str:
+    return f"{_DPKG_STATUS.stat().st_mtime_ns} {_FORMAT_VERSION}"
+
+
+def _is_current(skeleton_dir: Path) -> bool:
     try:
-        update_skeleton(skeleton_dir)
-    except OSError:  # the destination is not writable, or the disk is full
+        return (skeleton_dir / _STAMP).read_text() == _compute_stamp()
+    except OSError:
         return False
-    return True
 
 
 def update_skeleton(skeleton_dir: Path, directories: tuple[str, ...] = _SYSTEM_DIRS) -> None:
     """Create the skeleton, or update it if the host's installed packages have changed."""
-    stamp, current_stamp = skeleton_dir / _STAMP, f"{_DPKG_STATUS.stat().st_mtime_ns} {_FORMAT_VERSION}"
-    if stamp.exists() and stamp.read_text() == current_stamp:
+    if _is_current(skeleton_dir):
         return
+    stamp = _compute_stamp()
     for directory in directories:
         os.makedirs(os.path.dirname(f"{skeleton_dir}{directory}"), exist_ok=True)
         _copy_skeleton(directory, skeleton_dir)
@@ -129,7 +153,7 @@ def update_skeleton(skeleton_dir: Path, directories: tuple[str, ...] = _SYSTEM_D
     for file in _EMPTY_FILES:
         with suppress(FileNotFoundError):  # the parent directory does not exist on this machine
             Path(f"{skeleton_dir}{file}").touch()
-    stamp.write_text(current_stamp)
+    (skeleton_dir / _STAMP).write_text(stamp)
 
 
 def _write_shadow_files(config_dir: Path) -> None:

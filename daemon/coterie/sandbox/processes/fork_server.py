@@ -183,6 +183,7 @@ def confine(
     overlay_dirs: tuple[str, ...],
     skeleton_dir: str,
     subordinate: tuple[int, ...],
+    aliases: tuple[tuple[str, str], ...],
     network: bool,
     slirp_program: str | None,
     cgroup_files: list[str],
@@ -191,8 +192,8 @@ def confine(
 ) -> tuple[LimitEnforcer, PrivateNetwork | None]:
     """Apply the resource limits and enter the sandbox for `level`: "bwrap", "landlock" or "host" (no sandbox).
 
-    All of the job's files are under `job_dir`, including the directory that becomes its /tmp. `overlay_dirs` and
-    `skeleton_dir` apply only to "bwrap". `cgroup_files` are the `cgroup.procs` files of the cgroups to join. For
+    All of the job's files are under `job_dir`, including the directory that becomes its /tmp. `overlay_dirs`,
+    `skeleton_dir` and `aliases` apply only to "bwrap". `cgroup_files` are the `cgroup.procs` files to join. For
     `oom_event_files` and `limits`, see `LimitEnforcer`. `slirp_program` connects the job's private network, or is None
     to use the host's network. Raise OSError on failure.
     """
@@ -205,7 +206,17 @@ def confine(
     match level:
         case "bwrap":
             enter_sandbox(
-                job_dir, tmp, shown, hidden, network, memory, private_network, overlay_dirs, skeleton_dir, subordinate
+                job_dir,
+                tmp,
+                shown,
+                hidden,
+                network,
+                memory,
+                private_network,
+                overlay_dirs,
+                skeleton_dir,
+                subordinate,
+                aliases,
             )
             scope_abstract_sockets()
         case "landlock":

@@ -76,6 +76,7 @@ def enter_sandbox(
     overlay_dirs: tuple[str, ...] = (),
     skeleton_dir: str = "",
     subordinate: SubordinateIds = (),
+    aliases: tuple[tuple[str, str], ...] = (),
 ) -> None:
     """Enter the sandbox and continue as PID 1 of its namespace. Raise OSError if the kernel denies it.
 
@@ -85,7 +86,7 @@ def enter_sandbox(
 
     `memory` is the job's memory limit. Without a `private_network`, the job shares the host's network. `overlay_dirs`
     are writable, but only the job sees its changes. For `skeleton_dir`, see `create_overlay`. `subordinate` IDs let an
-    unprivileged user's job have other users.
+    unprivileged user's job have other users. `aliases` pairs directories with additional paths to mount them on.
     """
     is_root = os.geteuid() == 0
     flags = (
@@ -105,7 +106,9 @@ def enter_sandbox(
     if private_network:
         private_network.connect()
     features = {"has_gateway": private_network is not None, "has_users": bool(subordinate)}
-    _build_mounts(job_dir, tmp, shown, hidden, (overlay_dirs, skeleton_dir), build_shm_options(memory), **features)
+    _build_mounts(
+        job_dir, tmp, shown, hidden, aliases, (overlay_dirs, skeleton_dir), build_shm_options(memory), **features
+    )
     _fork_init(is_root, subordinate)
 
 
@@ -114,6 +117,7 @@ def _build_mounts(
     tmp: str,
     shown: list[str],
     hidden: list[str],
+    aliases: tuple[tuple[str, str], ...],
     overlay_config: tuple[tuple[str, ...], str],
     shared_memory: str,
     has_gateway: bool,
@@ -148,6 +152,7 @@ def _build_mounts(
             for hidden_path in sorted(hidden)
             if hidden_path.startswith(f"{path}/") and _mount_tmpfs(hidden_path, _EMPTY_TMPFS_OPTIONS)
         ]
+    covers += _mount_aliases(aliases, list(mount_points))
     _populate_dev(shared_memory)
     if has_users:
         _create_mount_point(ROOT_NAMESPACE_FILE, is_dir=False)
@@ -158,6 +163,42 @@ def _build_mounts(
             make_read_only(path, recursive=False)
     if system_overlays:
         enter_private_root(f"{job_dir}/layers/root")
+
+
+def _mount_aliases(aliases: tuple[tuple[str, str], ...], mount_points: list[str]) -> list[str]:
+    """Mount each directory on its alias, and return the directories that had to be replaced by a tmpfs for that.
+
+    The `mount_points` that an alias would cover are mounted again on top of it.
+    """
+    covered = [path for path in mount_points if any(path.startswith(f"{alias}/") for _, alias in aliases)]
+    trees = [
+        (alias, clone_tree(path), os.path.isdir(path))
+        for path, alias in (*aliases, *zip(covered, covered, strict=True))
+    ]
+    covers: list[str] = []
+    for alias, tree, is_dir in trees:
+        parent = os.path.dirname(alias)
+        if not os.path.exists(alias) and os.path.isdir(parent) and not os.access(parent, os.W_OK):
+            _make_extensible(parent)
+            covers.append(parent)
+        _create_mount_point(alias, is_dir)
+        attach_tree(tree, alias)
+        os.close(tree)
+    return covers
+
+
+def _make_extensible(directory: str) -> None:
+    """Replace a read-only directory by a tmpfs with the same entries, so that mount points can be added to it."""
+    paths = [f"{directory}/{name}" for name in os.listdir(directory)]
+    links = {path: os.readlink(path) for path in paths if os.path.islink(path)}
+    trees = [(path, clone_tree(path), os.path.isdir(path)) for path in paths if path not in links]
+    _mount_tmpfs(directory, _EMPTY_TMPFS_OPTIONS)
+    for path, target in links.items():
+        os.symlink(target, path)
+    for path, tree, is_dir in trees:
+        _create_mount_point(path, is_dir)
+        attach_tree(tree, path)
+        os.close(tree)
 
 
 def _mount_tmpfs(path: str, options: str) -> bool:

@@ -1,6 +1,6 @@
 """Finds the commits and paths that a push or pull request from the user's work tree would contain."""
 
-from collections.abc import Iterable, Mapping
+from collections.abc import Mapping
 from pathlib import Path
 from typing import Any, Final
 
@@ -17,8 +17,6 @@ NULL_SHA: Final = "0" * 40
 COMMIT_FORMAT: Final = "%H%x00%T%x00%cI%x00%an%x00%ae%x00%cn%x00%ce%x00%B%x00%x01"
 """The `git log` format that `parse_commit` reads."""
 
-_PAYLOAD_KEYWORDS: Final = ("event", "uses:", "paths")
-
 
 def parse_commit(text: str) -> dict[str, Json]:
     """Convert a commit in COMMIT_FORMAT to its representation in event payloads."""
@@ -34,14 +32,11 @@ def parse_commit(text: str) -> dict[str, Json]:
     }
 
 
-def build_push_payload(directory: Path, workflows: Iterable[str]) -> dict[str, Json]:
+def build_push_payload(directory: Path) -> dict[str, Json]:
     """Return the payload for a push of the unpushed commits, or of HEAD if all commits are pushed.
 
-    The payload is empty outside a repository, or if the source of the workflows shows that they cannot use the
-    payload.
+    The payload is empty outside a repository.
     """
-    if not any(word in text for text in workflows for word in _PAYLOAD_KEYWORDS):
-        return {}
     before = _find_push_base(directory)
     exclusions = [f"^{before}"] if before else []
     format_options = ("--topo-order", "--no-show-signature", f"--format={COMMIT_FORMAT}")

@@ -1,0 +1,31 @@
+"""uv, from the Python package index."""
+
+import re
+from collections.abc import Mapping
+from pathlib import Path
+
+from coterie.runner.job_helpers.programs import run_pip
+from coterie.runner.job_helpers.tools.tool import Release, Tool
+from coterie.runner.job_helpers.versions import Version, parse_version
+
+
+class Uv(Tool):
+    """There are no options."""
+
+    name = "uv"
+    program = "uv"
+    version_pattern = r"^uv (\d+\.\d+\.\d+)"
+    dir_globs = (
+        *("{cache}/uv/*/*", "{cache}/uv/*/*/bin"),
+        *("{home}/.local/bin", "{home}/.cargo/bin", "/usr/local/bin", "/usr/bin"),
+    )
+
+    def list_releases(self, request: str) -> Mapping[Version, Release]:
+        listing = run_pip("index", "versions", "uv").partition("Available versions:")[2].partition("\n")[0]
+        return dict.fromkeys(filter(None, map(parse_version, re.split(r"[,\s]+", listing))), Release("uv"))
+
+    def download(self, version: Version, release: Release, directory: Path) -> None:
+        run_pip("install", "--no-deps", "--only-binary=:all:", "--target", str(directory), f"uv=={version}")
+
+    def prepare(self, version: Version, program: str) -> Path:
+        return self.link_programs(version, program, ("uv", "uvx"))

@@ -1,0 +1,189 @@
+"""Tests the parts of a job's environment that imitate GitHub's runners: paths, the tool cache, mirrors and tools."""
+
+import os
+import tomllib
+from dataclasses import replace
+from pathlib import Path
+
+import pytest
+import trio
+
+from coterie.runner.jobs.hosted_tools import explain_missing_programs
+from coterie.runner.jobs.job_runner import RunnerSettings, filter_environment
+from coterie.runner.jobs.package_mirrors import read_package_mirrors
+from coterie.sandbox.isolation import rootless_overlay
+from coterie.sandbox.isolation.isolation import IsolationSettings, Level
+from support.runner_harness import SHORT_GRACE, RunnerHarness
+
+SETTINGS = RunnerSettings(env=filter_environment({}), grace=SHORT_GRACE)
+
+
+def make_harness(directory: Path, level: Level) -> RunnerHarness:
+    isolation = IsolationSettings(level, hidden=(directory,), tool_caches=(directory / "tools",))
+    return RunnerHarness(directory, replace(SETTINGS, isolation=isolation))
+
+
+async def test_paths_are_those_of_github(tmp_path: Path) -> None:
+    harness = make_harness(tmp_path, "bwrap")
+    matcher = (
+        '{"problemMatcher": [{"owner": "it", "pattern": [{"regexp": "^bad (.*) (.*)", "file": 1, "message": 2}]}]}'
+    )
+    steps = """
+- run: |
+    [ "$(pwd -P) ${{ github.workspace }}" = "/home/runner/work/it/it /home/runner/work/it/it" ]
+    [ "$HOME $RUNNER_TEMP ${{ runner.tool_cache }}" = "/home/runner /home/runner/work/_temp /opt/hostedtoolcache" ]
+    ln a ~/linked && ln a "$RUNNER_TEMP/linked"
+    [ "${{ hashFiles(format('{0}/a', github.workspace)) }}" = "${{ hashFiles('a') }}" ]
+    echo "::warning file=$PWD/a::look"
+    echo "::add-matcher::$PWD/matcher.json"
+    echo "bad $PWD/a matched"
+- {uses: actions/upload-artifact@v4, with: {path: "${{ github.workspace }}/a"}}
+- {uses: actions/download-artifact@v5, with: {path: "${{ runner.temp }}/got"}}
+- run: cmp a "$RUNNER_TEMP/got/a"
+"""
+    result = await harness.run_with_files({"a": "text", "matcher.json": matcher}, steps)
+    assert result.status == "success", harness.log.text
+    assert "##[warning]a: look" in harness.log.lines
+
+
+@pytest.mark.parametrize("levels", [("bwrap", "host"), ("host", "bwrap")])
+async def test_caches_are_shared_between_layouts(tmp_path: Path, levels: tuple[Level, Level]) -> None:
+    cache = '- {uses: actions/cache@v4, with: {path: "~/.kept\\nbuild", key: it}}\n'
+    saver = make_harness(tmp_path, levels[0])
+    await saver.run_steps(cache + "- run: mkdir ~/.kept; echo a | tee build >~/.kept/a; ln ~/.kept/a ~/.kept/b")
+    restorer = make_harness(tmp_path, levels[1])
+    restorer.store = saver.store
+    result = await restorer.run_steps(cache + "- run: cmp build ~/.kept/a && cmp build ~/.kept/b")
+    assert result.status == "success", restorer.log.text
+
+
+@pytest.mark.parametrize("level", ["bwrap", "landlock"])
+async def test_a_job_cannot_modify_the_tool_cache(tmp_path: Path, level: Level) -> None:
+    harness = make_harness(tmp_path, level)
+    assert (await harness.run_steps("- run: touch $RUNNER_TOOL_CACHE/it")).status == "success", harness.log.text
+    ruby = tmp_path / "tools" / "Ruby" / "3.3.0" / "x64"
+    ruby.mkdir(parents=True)
+    (ruby / "file").write_text("original")
+    ruby.with_suffix(".complete").touch()
+    steps = """
+- run: |
+    cd "$RUNNER_TOOL_CACHE/Ruby"
+    mkdir 3.4.0
+    [ -f 3.3.0/x64.complete ] && grep original 3.3.0/x64/file
+    echo changed >3.3.0/x64/file || echo read-only
+"""
+    for _ in range(2):
+        assert (await harness.run_steps(steps)).status == "success", harness.log.text
+    assert ("read-only" in harness.log.lines) == (level == "landlock")
+    assert (ruby / "file").read_text() == "original"
+
+
+def write_mirror_settings(home: Path) -> dict[str, str]:
+    files = {
+        ".config/pip/pip.conf": "\ufeff[global]\r\nindex_url = https://me:pip-word@m.test/simple\r\nuser = true\r\n",
+        ".config/uv/uv.toml": 'cache-dir = "/x"\n[[index]]\nurl = "https://uv-token@m.test/simple"\ndefault = true\n',
+        ".cargo/config.toml": "not toml",
+        ".npmrc": "registry=https://m.test/npm/\n//m.test/npm/:_authToken=npm-token\n//other.test/:_authToken=publish",
+    }
+    for name, text in files.items():
+        (home / name).parent.mkdir(parents=True, exist_ok=True)
+        (home / name).write_text(text)
+    return {"GOPROXY": "https://me:go@word@m.test/go,direct", "NPM_TOKEN": "publish"}
+
+
+def test_mirrors_are_passed_without_credentials(tmp_path: Path) -> None:
+    mirrors = read_package_mirrors(write_mirror_settings(tmp_path), tmp_path)
+    assert mirrors.variables == {"GOPROXY": "https://m.test/go,direct"}
+    files = dict(mirrors.files)
+    assert tomllib.loads(files.pop(".config/uv/uv.toml")) == {
+        "index": [{"url": "https://m.test/simple", "default": True}]
+    }
+    assert files == {
+        ".config/pip/pip.conf": "[global]\nindex-url = https://m.test/simple\n",
+        ".npmrc": "registry=https://m.test/npm/\n",
+    }
+
+
+async def test_mirror_credentials_are_masked_if_the_owner_passes_them(tmp_path: Path) -> None:
+    mirrors = read_package_mirrors(write_mirror_settings(tmp_path), tmp_path, keep_credentials=True)
+    harness = RunnerHarness(tmp_path, replace(SETTINGS, mirrors=mirrors))
+    await harness.run_steps("- run: echo $GOPROXY; cat ~/.config/pip/pip.conf $NPM_CONFIG_GLOBALCONFIG")
+    expected = (
+        "https://me:***@m.test/go,direct",
+        "index-url = https://me:***@m.test/simple",
+        "//m.test/npm/:_authToken=***",
+    )
+    assert set(expected) <= set(harness.log.lines)
+    assert "publish" not in harness.log.text
+
+
+def test_further_variables_are_passed_by_pattern() -> None:
+    env = filter_environment({"SCCACHE_DIR": "a", "CC": "b", "CCX": "c"}, ("SCCACHE_*", "CC"))
+    assert env.keys() == {"PATH", "SCCACHE_DIR", "CC"}
+
+
+@pytest.mark.parametrize(
+    "line",
+    [
+        "script_1.sh: line 1: ninja: command not found",
+        "/bin/sh: 1: ninja: not found",
+        "make: ninja: No such file or directory",
+        "/usr/bin/env: \u2018ninja\u2019: No such file or directory",
+    ],
+)
+def test_a_missing_program_names_its_package(line: str) -> None:
+    [hint] = explain_missing_programs(line)
+    assert "apt install ninja-build" in hint
+
+
+async def test_hints_reach_the_result_of_a_later_step(tmp_path: Path) -> None:
+    steps = """
+- run: 'echo "listen EADDRINUSE :::3000"'
+- run: PATH=; shellcheck
+"""
+    result = await RunnerHarness(tmp_path).run_steps(steps)
+    assert "`job_network: own`" in result.reason
+    assert "apt install shellcheck" in result.reason
+
+
+FAKE_NPM = """#!/bin/sh
+mkdir -p "$3/node_modules/.bin"
+printf '#!/bin/sh\\necho "yarn $*"' >"$3/node_modules/.bin/yarn"
+chmod +x "$3/node_modules/.bin/yarn"
+"""
+
+
+async def test_yarn_is_downloaded_on_demand(tmp_path: Path) -> None:
+    (tmp_path / "npm").write_text(FAKE_NPM)
+    (tmp_path / "npm").chmod(0o755)
+    harness = RunnerHarness(tmp_path, replace(SETTINGS, env={"PATH": f"{tmp_path}:/usr/bin:/bin"}))
+    result = await harness.run_steps(
+        '- run: yarn=${PATH##*:}/yarn; [ "$($yarn a; $yarn b)" = "$(printf "yarn a\\nyarn b")" ]'
+    )
+    assert result.status == "success", harness.log.text
+    assert harness.log.text.count("Downloading yarn") == 1
+
+
+async def test_a_login_shell_has_nvm(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    (tmp_path / "nvm").mkdir()
+    (tmp_path / "nvm" / "nvm.sh").write_text("nvm() { true; }")
+    monkeypatch.setenv("NVM_DIR", str(tmp_path / "nvm"))
+    harness = RunnerHarness(tmp_path)
+    assert (await harness.run_steps("- {shell: 'bash -el {0}', run: nvm}")).status == "success", harness.log.text
+
+
+async def test_every_job_gets_the_overlay_and_reports_its_preparation(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    harness = make_harness(tmp_path, "bwrap")
+
+    def fail_after_progress(_: Path) -> None:
+        trio.from_thread.run(harness.log.wait_for, "Still preparing the sandbox (0 s)")
+        raise OSError("disk full")
+
+    monkeypatch.setattr(rootless_overlay, "update_skeleton", fail_after_progress)
+    monkeypatch.setattr(rootless_overlay, "PROGRESS_INTERVAL_S", 0.01)
+    monkeypatch.setattr(rootless_overlay, "_DPKG_STATUS", tmp_path)
+    monkeypatch.setattr(os, "geteuid", lambda: 1000)
+    assert (await harness.run_steps("- run: exit 0")).status == "success", harness.log.text
+    assert "Steps cannot install system packages" in harness.log.text
