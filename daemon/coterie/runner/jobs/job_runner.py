@@ -306,14 +306,14 @@ class JobRunner:
     ) -> AsyncGenerator[JobConfig]:
         """Yield the job's configuration, with a token and a gateway if its repository provides them.
 
-        A GITHUB_TOKEN secret takes precedence, and a job without network access gets no gateway.
+        A job without network access gets no gateway.
         """
         config, task = request.config, request.config.task
         async with AsyncExitStack() as stack:
             token = None
-            if self.tokens is not None and online and not config.secrets.get(TOKEN_NAME):
+            if self.tokens is not None and online:
                 token = await stack.enter_async_context(
-                    self.tokens.issue(task.run, task.claim, request.get_permissions)
+                    self.tokens.issue(task.run, task.claim, request.get_permissions, config.secrets.get(TOKEN_NAME, ""))
                 )
             if token is not None:
                 from coterie.runner.service.gateway import open_gateway
@@ -324,7 +324,8 @@ class JobRunner:
                 await _open_port(processes, gateway.port)
                 config = gateway.config
                 granted = ", ".join(f"{scope}: {level}" for scope, level in sorted(token.permissions.items()))
-                write(f"##[warning]{token.problem}" if token.problem else f"Token permissions: {granted or 'none'}")
+                granted = "those of the secret GITHUB_TOKEN" if token.is_supplied else granted or "none"
+                write(f"##[warning]{token.problem}" if token.problem else f"Token permissions: {granted}")
             yield config
 
 
