@@ -56,6 +56,7 @@ class DaemonComponents:
     submitters: SubmitterResolver
     quotas: DiskQuotas
     snapshot: SnapshotFile
+    runner: LocalRunner
     uploads: UploadProgress = field(default_factory=UploadProgress)
 
 
@@ -106,7 +107,7 @@ def build_components(
         replica.log.get_author_bytes,
     )
     return DaemonComponents(
-        store, blobs, logs, peer, checks, executions, tracing, isolation, submitters, quotas, snapshot
+        store, blobs, logs, peer, checks, executions, tracing, isolation, submitters, quotas, snapshot, runner
     )
 
 

@@ -7,6 +7,7 @@ from shutil import disk_usage
 
 import trio
 
+from coterie.api.job_server import JobApiServer
 from coterie.api.services import ApiServices
 from coterie.app.components import DaemonComponents
 from coterie.app.runner_settings import build_runner_settings
@@ -16,6 +17,7 @@ from coterie.cluster.members.membership import MembershipService
 from coterie.cluster.members.older_releases import OldReleaseTracker
 from coterie.cluster.members.secret_resealer import SecretResealer
 from coterie.cluster.overview.overview import OverviewService
+from coterie.cluster.runs.discovered import DiscoveredRuns
 from coterie.cluster.runs.submission import Submitter
 from coterie.cluster.secrets.shared_service import SharedValueService
 from coterie.cluster.secrets.shared_store import SharedStore
@@ -94,6 +96,9 @@ def build_services(
         peer.metrics.register(metrics)
     older_releases = OldReleaseTracker(peer, components.store)
     shared_store = SharedStore(peer.replica, key)
+    tasks = TaskService(peer, components.blobs, blob_fetcher)
+    job_api = JobApiServer(tasks, lambda: components.submitters.policy)
+    components.runner.set_job_api(job_api)
     services = ApiServices(
         executions=components.executions,
         triggers=TriggerServices(registered, repositories, discovery),
@@ -101,7 +106,8 @@ def build_services(
         blobs=_build_shared_blobs(settings, components, network),
         network_reporter=network,
         audit_log=JobAuditLog.in_directory(settings.data_dir, unix_ms),
-        tasks=TaskService(peer, components.blobs, blob_fetcher),
+        tasks=tasks,
+        discovered_runs=DiscoveredRuns(settings.policy.allow, peer, components.blobs, daemon.submitter),
         disk=DiskService(settings.data_dir, inventory, collector),
         overview=OverviewService(daemon),
         membership=MembershipService(peer, components.blobs, key, settings.data_dir, daemon.invite, older_releases),
@@ -114,6 +120,7 @@ def build_services(
         blob_fetcher.run,
         components.checks.run,
         collector.run,
+        job_api.run,
         partial(peer.run, network, blob_fetcher),
         partial(components.quotas.report_changes, peer.deliver, peer.replica.members.get_name),
         older_releases.run,

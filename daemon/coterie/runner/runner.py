@@ -7,6 +7,7 @@ from pathlib import Path
 from typing import assert_never
 
 from coterie.ports.blobs import Blobs
+from coterie.ports.job_api import JobApi
 from coterie.ports.tasks import ArtifactStore, LogWriter
 from coterie.runner.containers.engine import Engine, NoEngine
 from coterie.runner.jobs.contexts import JobAttempt
@@ -66,6 +67,10 @@ class LocalRunner:
         Entering it raises IsolationFailed if the required isolation is unavailable.
         """
         return self._jobs.prepare()
+
+    def set_job_api(self, api: JobApi) -> None:
+        """Let the jobs that start from now on submit worker tasks through `api`."""
+        self._jobs.api = api
 
     async def find_engine(self) -> Engine | None:
         """Return this machine's container engine, or None if there is none."""

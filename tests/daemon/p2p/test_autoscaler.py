@@ -11,7 +11,7 @@ import pytest
 
 from coterie.forge.runners.autoscaler import AutoscalerStatus
 from coterie.p2p import P2PTask, P2PWorkflowScheduler
-from coterie.p2p.autoscaler import format_report
+from coterie.p2p.autoscaler import count_runnable_tasks, format_report
 from support.fake_forge.runner_program import install_fake_runner
 from support.fake_forge.scale_set_server import serve_fake_scale_set
 from support.real_daemon import make_isolated_env
@@ -76,3 +76,8 @@ def test_waiting_tasks_keep_half_of_the_runners(options: tuple[str, ...], capaci
     rounds = [document for document in map(json.loads, stdout.splitlines()) if "tasks" in document]
     assert capacity in {document_["queue"]["capacity"] for document_ in rounds}
     assert {document_["tasks"]["pending_tasks"] for document_ in rounds} == {5}
+
+
+def test_denied_workflows_reserve_runners_only_while_a_worker_is_active() -> None:
+    assert count_runnable_tasks({"pending_tasks": 3, "assigned_tasks": 0}, denied=2) == 1
+    assert count_runnable_tasks({"pending_tasks": 3, "assigned_tasks": 1}, denied=2) == 3

@@ -1,15 +1,19 @@
-"""Tests that tagged workflows in repositories become worker tasks, using a fake GitHub."""
+"""Tests that tagged workflows in repositories become runs or worker tasks, using a fake GitHub."""
 
 import threading
+from dataclasses import replace
 from functools import partial
 
 import pytest
 
+from coterie.app.init_and_join import init_coterie
 from coterie.p2p import P2PWorkflowDiscoveryService, P2PWorkflowScheduler
 from coterie_protocols.errors import UserError
 from support.cli_runner import run_command
 from support.fake_forge.forge import FakeForge
 from support.fake_forge.server import serve_forge
+from support.fake_forge.state import ForgeState
+from support.real_daemon import DaemonProcess, kill_on_exit
 
 FILE = ".github/workflows/scrape.yml"
 SCRAPE = "name: Scrape\non: push\nenv: {WORKFLOW_TAGS: 'p2p-only, web-scraping, unheard-of'}\njobs: {}\n"
@@ -91,3 +95,36 @@ def test_commands_submit_workflows_to_workers(github, capsys):
     rejected = cli("github", "p2p-discover", "once", "--owner", "nobody")
     assert rejected.code != 0
     assert "Traceback" not in rejected.err
+
+
+def test_discovery_finishes_with_graphql_when_the_rest_limit_is_used_up(github, capsys):
+    github.get_quota("token", "core").remaining = 0
+    assert run_command(capsys, "github", "p2p-discover", "once", "--owner", "acme", "--json").json()["discovered"] == 2
+
+
+@pytest.mark.daemons
+def test_workflows_of_allowed_repositories_run_once(tmp_path, monkeypatch):
+    steps = "[{uses: actions/checkout@v4}, {run: 'cat note; echo $GITHUB_REPOSITORY $GITHUB_REF'}]"
+    text = f"# P2P: p2p-only\non: push\njobs: {{a: {{runs-on: ubuntu-latest, steps: {steps}}}}}\n"
+    init_coterie(tmp_path / "one", "home")
+    offline = {"public_network": False, "local_discovery": False, "port_mapping": False}
+    daemon = DaemonProcess(tmp_path / "one", settings={**offline, "policy": {"allow": ["127.0.0.1*/acme/app*"]}})
+    with kill_on_exit(daemon), serve_forge(FakeForge(state=ForgeState(git_root=tmp_path / "git"))) as forge:
+        daemon.start().wait_until_ready()
+        for name, value in {**forge.get_environment(), "HOME": str(tmp_path)}.items():
+            monkeypatch.setenv(name, value)
+        forge.state.push("acme/app", {FILE: text, "note": "from the repository\n"})
+        forge.state.push("acme/app-broken", {FILE: text.replace("runs-on", "needs: none, runs-on")})
+        forge.state.push("acme/other", {FILE: text})
+        scheduler = P2PWorkflowScheduler("worker", socket=daemon.socket)
+        service = P2PWorkflowDiscoveryService("acme", scheduler=scheduler)
+        (earlier,) = service.discover_workflows_in_repo("acme", "app")
+        assert service.submit_workflow_to_scheduler(replace(earlier, host=None))  # a task from before it was allowed
+        stats = service.run_discovery_cycle()
+        assert (stats["submitted"], stats["started"], stats["denied"]) == (2, 1, 1)
+        assert "acme/app-broken" in stats["problem"]
+        assert [task.name for task in scheduler.pending_tasks.values()] == ["acme/other: scrape.yml"]
+        (run,) = (run["run"] for run in daemon.client.runs(10)["runs"] if run["event"] == "push")
+        status, log = daemon.wait_until_finished(run, 120)["status"], daemon.run_command("logs", run, "a").stdout
+        assert (status, "from the repository" in log, "acme/app refs/heads/main" in log) == ("success", True, True), log
+        assert P2PWorkflowDiscoveryService("acme", scheduler=scheduler).run_discovery_cycle()["submitted"] == 0

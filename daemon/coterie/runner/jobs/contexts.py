@@ -30,7 +30,7 @@ REMOTE_VARIABLE: Final = "COTERIE_REMOTE"
 """The URL or path of the repository, if the job has a gateway to it."""
 NODE_HOOK_VARIABLE: Final = "COTERIE_NODE_HOOK"
 """The script to preload into JavaScript actions, if the job has a gateway."""
-HOST_ONLY_VARIABLES: Final = frozenset({"COTERIE_PYTHON", "TEMP", "TMP", "TMPDIR"})
+HOST_ONLY_VARIABLES: Final = frozenset({"COTERIE_JOB_TOKEN", "COTERIE_PYTHON", "TEMP", "TMP", "TMPDIR"})
 """Variables that are not passed to containers."""
 # The keys of the `github` context that are exported as GITHUB_ variables, per job and per step.
 _JOB_KEYS: Final = (

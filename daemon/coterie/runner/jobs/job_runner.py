@@ -12,6 +12,7 @@ from typing import TYPE_CHECKING, Final
 
 import trio
 
+from coterie.ports.job_api import JobApi
 from coterie.ports.relay import TokenIssuer
 from coterie.ports.tasks import ArtifactStore, LogWriter
 from coterie.runner.actions.action_finder import ActionFinder, may_use_toolkit
@@ -32,6 +33,7 @@ from coterie.runner.jobs.environment import build_base_environment, prepare_job_
 from coterie.runner.jobs.job import JobLimits, JobOutcome, JobRun
 from coterie.runner.jobs.job_state import GuardedArtifactStore, JobResources
 from coterie.runner.jobs.package_mirrors import PackageMirrors
+from coterie.runner.jobs.task_access import grant_task_access
 from coterie.runner.jobs.tool_cache import link_tool_caches
 from coterie.runner.output.masks import MaskedLog
 from coterie.runner.output.step_records import StepResult, ignore_step_result
@@ -145,6 +147,8 @@ class JobRunner:
         self._isolation: Isolation | None = None
         self._probe_cache = probe_cache
         self._overlay = RootlessOverlay()
+        self.api: JobApi | None = None
+        """The API through which jobs submit worker tasks. Only a daemon has one."""
         self.tokens: TokenIssuer | None = None
         """The source of `github.token`. Only a daemon has one, and sets it once its network is up."""
         self._env = build_base_environment(settings.env)
@@ -269,7 +273,8 @@ class JobRunner:
             )
             async with (
                 job_processes(self.supervisors, settings.grace, confinement) as processes,
-                self._grant_token(request, processes, log.handle_line, online) as config,
+                self._grant_token(request, processes, log.handle_line, online) as token_config,
+                grant_task_access(self.api, token_config, request.job) as config,
                 _open_toolkit_service(request, settings, partial(_open_port, processes), isolation.level) as service,
                 job_containers(
                     self.engines,

@@ -13,6 +13,7 @@ from coterie.ports.job_api import JobApi, JobIdentity
 from coterie.runner.jobs.contexts import JobConfig
 from coterie.system.locations import JOB_SOCKET_VARIABLE, JOB_TOKEN_VARIABLE
 from coterie_protocols.workflow.environments import is_from_fork
+from coterie_protocols.workflow.model import PlannedJob
 
 _PACKAGE_DIRS: Final = [str(Path(__file__).parents[3]), str(Path(coterie_protocols.__path__[0]).parent)]
 _PROGRAM: Final = f"import sys; sys.path += {_PACKAGE_DIRS!r}; from coterie.cli.main import main; main()"
@@ -20,7 +21,7 @@ _PROGRAM: Final = f"import sys; sys.path += {_PACKAGE_DIRS!r}; from coterie.cli.
 
 
 @asynccontextmanager
-async def grant_task_access(api: JobApi | None, config: JobConfig) -> AsyncGenerator[JobConfig]:
+async def grant_task_access(api: JobApi | None, config: JobConfig, job: PlannedJob) -> AsyncGenerator[JobConfig]:
     """Yield the configuration with the command on PATH and, unless the job is from a fork, with a credential.
 
     A job without a credential still gets the socket variable, so that commands fail instead of keeping tasks locally.
@@ -32,10 +33,12 @@ async def grant_task_access(api: JobApi | None, config: JobConfig) -> AsyncGener
     command.chmod(0o755)
     path = f"{command.parent}:{config.base_env.get('PATH', '')}"
     env = {**config.base_env, "PATH": path, JOB_SOCKET_VARIABLE: str(socket_path)}
-    if api is None or is_from_fork(config.submission.event, config.submission.payload):
+    # A self-hosted runner executes the forge's jobs, which may come from forks.
+    hosts_runner = any(step.uses and step.uses.startswith("coterie/runner@") for step in job.steps)
+    if api is None or hosts_runner or is_from_fork(config.submission.event, config.submission.payload):
         yield replace(config, base_env=env)
         return
-    job = JobIdentity(config.task.run, config.task.owners, config.masker.contains_secret)
-    async with api.open(socket_path, job) as token:
+    identity = JobIdentity(config.task.run, config.task.owners, config.masker.contains_secret)
+    async with api.open(socket_path, identity) as token:
         config.masker.add(token)
         yield replace(config, base_env={**env, JOB_TOKEN_VARIABLE: token})
