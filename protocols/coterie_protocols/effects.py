@@ -92,6 +92,13 @@ class SaveGroupKey:
     data: bytes
 
 
+@dataclass(frozen=True, slots=True)
+class SavePromises:
+    """Replace the stored votes of this peer, after the events of the same batch and before any other effect."""
+
+    data: bytes
+
+
 class Aliases(NamedTuple):
     """The aliases of the coterie (see `membership.group_key`) that a peer uses.
 
@@ -149,6 +156,8 @@ class StartTask:
     account: PeerId | None = None
     owners: tuple[PeerId, ...] = ()
     worker: int | None = None
+    fencing_token: int | None = None
+    """For a protected job, a number that is greater than for every protected job that was granted before."""
     approver: PeerId | None = None
     first_run: RunId | None = None
     role: TaskRole = ""
@@ -315,6 +324,7 @@ Effect = (
     | SendClockChunk
     | Broadcast
     | SaveGroupKey
+    | SavePromises
     | UseAliases
     | StartTask
     | StartWorkflow

@@ -152,6 +152,18 @@ class SuccessorChosen:
 
 
 @dataclass(frozen=True, slots=True)
+class VotersChosen:
+    """The user named the voters or, if `voters` is empty, chose the default. The replica responds with a `Reply`.
+
+    With `force`, the new voters take over without the consent of the current ones.
+    """
+
+    request: int
+    voters: tuple[PeerId, ...]
+    force: bool = False
+
+
+@dataclass(frozen=True, slots=True)
 class RecoveryKeyCreated:
     """The user created a recovery invitation. A peer that joins with the key `invite` outranks this admin.
 
@@ -223,6 +235,8 @@ class TaskEnded:
     result: TaskResult | None
     reason: str = ""
     ineligible: bool = False
+    unstarted: bool = False
+    """Whether the attempt ended before any step had begun."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -298,6 +312,7 @@ Stimulus = (
     | RemovalRequested
     | RoleChangeRequested
     | SuccessorChosen
+    | VotersChosen
     | RecoveryKeyCreated
     | DrainRequested
     | TriggerFilteredOut

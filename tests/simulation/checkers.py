@@ -145,12 +145,10 @@ class Checkers:
             require(digest == expected, machine, "the same set of events produced a different state")
 
     def _results_stand(self, machine: str, replica: Replica, events: Sequence[Event]) -> None:
-        """Check that an accepted result matches a claim by its author and is replaced only by a lower (attempt,
-        order).
-        """
+        """Check that, under the older rules, a result matches its author's claim and yields only to earlier ones."""
         for op in (op for event in events for op in event.ops if isinstance(op, Done)):
             run = replica.state.run(op.run)
-            if run is None or op.task not in run.specs:
+            if run is None or op.task not in run.specs or run.sequence is not None:
                 continue
             task_state = run.get_task_state(op.task, replica.state.authority)
             key = (machine, op.run, op.task)

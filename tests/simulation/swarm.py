@@ -18,7 +18,7 @@ from coterie_protocols.encoding import Cid
 from coterie_protocols.identity import PeerId, SigningKey
 from coterie_protocols.replica.settings import ReplicaSettings
 from coterie_protocols.scheduling.settings import SchedulerSettings
-from coterie_protocols.sync.messages import HORIZON_PARTS_VERSION
+from coterie_protocols.sync.messages import VERSION
 from simulation.checkers import Checkers, CheckFailed
 from simulation.faults import (
     Crash,
@@ -57,7 +57,7 @@ class Member:
     joins_at_s: float = 0.0
     keep_s: float | None = 30 * 86_400.0
     known_s: float = 7 * 86_400.0
-    version: int = HORIZON_PARTS_VERSION
+    version: int = VERSION
 
 
 @dataclass(frozen=True, slots=True)

@@ -99,11 +99,10 @@ def test_isolated_holder_continues_if_the_policy_allows_it() -> None:
     assert second.started_s < FAULT_AT_S + 5.0
 
 
-def test_at_most_once_waits_for_its_holder() -> None:
+def test_at_most_once_does_not_start_again_after_its_holder_crashed() -> None:
     fault = Crash(holder(guarantee="at-most-once"), FAULT_AT_S, down_s=60.0)
-    first, second = attempts_after(fault, guarantee="at-most-once")
-    assert first.ended_s == FAULT_AT_S
-    assert second.started_s >= FAULT_AT_S + 60.0
+    [only] = attempts_after(fault, guarantee="at-most-once")
+    assert only.ended_s == FAULT_AT_S
 
 
 def test_no_takeover_from_an_online_holder() -> None:

@@ -46,6 +46,7 @@ from coterie_protocols.effects import (
     Reply,
     Save,
     SaveGroupKey,
+    SavePromises,
     Send,
     SendClockChunk,
     SendEvents,
@@ -79,6 +80,7 @@ from coterie_protocols.stimuli import (
     Stimulus,
     SuccessorChosen,
     TriggerFilteredOut,
+    VotersChosen,
 )
 
 NOTES_PER_OP_MAX: Final = 64
@@ -87,6 +89,7 @@ BOOT_TIME_KEY: Final = "boot-ms"
 DUPLICATE_IDENTITY_HINT: Final = "on the cloned machine, run `coterie down` and then `coterie peer renew`"
 DRAIN_KEY: Final = "draining"
 GROUP_KEY_METADATA_KEY: Final = "group-key"
+PROMISES_KEY: Final = "promises"
 
 log = structlog.get_logger(__name__)
 
@@ -128,6 +131,7 @@ class Peer:
         self.metrics = Metrics(version("coterie"), replica.me)
         self._store = store
         replica.persistence.restore_group_key(bytes.fromhex(store.get_metadata(GROUP_KEY_METADATA_KEY) or ""))
+        replica.persistence.restore_promises(bytes.fromhex(store.get_metadata(PROMISES_KEY) or ""))
         self._launcher = launcher
         self._wall_ms = wall_ms
         self._settings = settings
@@ -216,12 +220,14 @@ class Peer:
         return boot_ms
 
     def _execute(self, effects: Sequence[Effect]) -> None:
-        # Anything sent to other peers must survive a crash, so save the events first.
+        # Anything sent to other peers must survive a crash, so save the events and votes first.
         events = [effect.event for effect in effects if isinstance(effect, Save)]
         if events:
             with self.metrics.time_save():
                 self._store.append(events)
             self._count_events(events)
+        if promises := [effect for effect in effects if isinstance(effect, SavePromises)]:
+            self._store.set_metadata(PROMISES_KEY, promises[-1].data.hex())
         self._stage_events(effects)
         for effect in effects:
             self._execute_one(effect)
@@ -247,7 +253,7 @@ class Peer:
 
     def _execute_one(self, effect: Effect) -> None:
         match effect:
-            case Save() | StageEvent() | DiscardStagedEvents():
+            case Save() | SavePromises() | StageEvent() | DiscardStagedEvents():
                 pass  # already executed as a batch
             case ReplaceLog():
                 self.history.reset()
@@ -389,6 +395,10 @@ class Peer:
     async def set_successor(self, member: PeerId) -> None:
         """Make `member` the admin that ranks directly after this machine. Raise UserError on failure."""
         await self._requests.request(lambda request_id: SuccessorChosen(request_id, member))
+
+    async def set_voters(self, voters: tuple[PeerId, ...], *, force: bool) -> None:
+        """Name the voters, or return to the default if there are none. Raise UserError on failure."""
+        await self._requests.request(lambda request_id: VotersChosen(request_id, voters, force))
 
     async def create_recovery_key(self, invite: PeerId) -> None:
         """Record that whoever joins with the invitation key `invite` ranks directly before this machine.

@@ -124,8 +124,8 @@ class RunningTasks:
         self.metrics.jobs.record_end(task, status, max(0, self.wall_ms() - started_ms) / 1000)
         del self._scopes[task.claim]
         self._cleaning_up.discard(task.claim)
-        self.steps.pop(task.claim, None)
-        await self.deliver(TaskEnded(task.run, task.task, task.claim, result, reason, ineligible))
+        unstarted = self.steps.pop(task.claim, None) is None and task.worker is None
+        await self.deliver(TaskEnded(task.run, task.task, task.claim, result, reason, ineligible, unstarted))
 
     def _track_unfinished(self, task: StartTask) -> AbstractContextManager[None]:
         """Record a running job on disk, so that the job is a suspected cause if this daemon is killed.

@@ -4,6 +4,11 @@ from collections.abc import Callable
 from dataclasses import replace
 from typing import Final, cast
 
+from coterie_protocols.clock.decision_encoding import (
+    parse_decision_untrusted,
+    parse_discard_untrusted,
+    parse_set_voters_untrusted,
+)
 from coterie_protocols.clock.ops import (
     ARTIFACTS_MAX,
     ATTEMPT_MAX,
@@ -136,7 +141,9 @@ def _parse_rules(fields: Fields) -> Rules:
 def _parse_remove(fields: Fields) -> Remove:
     seq, last, keep = _parse_log_position(fields)
     reason = fields.text("reason", REASON_CHARS_MAX) if fields.has("reason") else ""
-    return Remove(decode_peer_id_untrusted(fields.raw("member")), seq, last, reason, keep)
+    return Remove(
+        decode_peer_id_untrusted(fields.raw("member")), seq, last, reason, keep, fields.raw("retroactive") is True
+    )
 
 
 def _parse_set_roles(fields: Fields) -> SetRoles:
@@ -254,6 +261,7 @@ def _parse_release(fields: Fields) -> Release:
         claim=event_cid_from_text_untrusted(fields.raw("claim")),
         reason=fields.text("reason", REASON_CHARS_MAX),
         stopped=fields.raw("stopped") is True,  # never an error: older peers ignore this field
+        unstarted=fields.raw("unstarted") is True,
     )
 
 
@@ -302,6 +310,7 @@ def _parse_done(fields: Fields) -> Done:
         artifacts=fields.items("artifacts", ARTIFACTS_MAX, _parse_artifact),
         caches=fields.items("caches", CACHES_MAX, _parse_cache),
         steps=blob_cid_from_text_untrusted(fields.raw("steps")) if fields.has("steps") else None,
+        inputs=inputs if isinstance(inputs := fields.raw("inputs"), str) else "",
     )
 
 
@@ -351,4 +360,7 @@ _PARSERS: Final[dict[str, Callable[[Fields], Op]]] = {
     "note": _make_lenient(_parse_note),
     "checkpoint": _make_lenient(_parse_checkpoint),
     "cut": _make_lenient(_parse_horizon_part),
+    "decision": _make_lenient(parse_decision_untrusted),
+    "voters": _make_lenient(parse_set_voters_untrusted),
+    "discard": _make_lenient(parse_discard_untrusted),
 }

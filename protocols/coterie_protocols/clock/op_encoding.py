@@ -2,6 +2,8 @@
 
 from collections.abc import Iterable, Mapping
 
+from coterie_protocols.clock.decision_encoding import decision_op_to_value
+from coterie_protocols.clock.decisions import Decision, Discard, SetVoters
 from coterie_protocols.clock.ops import (
     RULES_VERSION,
     Cancel,
@@ -77,7 +79,13 @@ def op_to_value(op: Op) -> dict[str, Value]:
         case Rules():
             return {"op": "rules", "version": op.version, "void": list(op.invalidated_entries)}
         case Remove():
-            return {"op": "remove", "member": op.member, **_log_position_to_value(op), "reason": op.reason}
+            return {
+                "op": "remove",
+                "member": op.member,
+                **_log_position_to_value(op),
+                "reason": op.reason,
+                **({"retroactive": True} if op.retroactive else {}),
+            }
         case SetRoles():
             return {
                 "op": "role",
@@ -100,8 +108,13 @@ def op_to_value(op: Op) -> dict[str, Value]:
                 "consumed": dict(op.consumed),
             }
         case Release():
-            stopped: dict[str, Value] = {"stopped": True} if op.stopped else {}
-            return {**_attempt_to_value("release", op), "claim": op.claim, "reason": op.reason, **stopped}
+            return {
+                **_attempt_to_value("release", op),
+                "claim": op.claim,
+                "reason": op.reason,
+                **({"stopped": True} if op.stopped else {}),
+                **({"unstarted": True} if op.unstarted else {}),
+            }
         case Done():
             return _done_to_value(op)
         case Cancel():
@@ -138,6 +151,8 @@ def op_to_value(op: Op) -> dict[str, Value]:
             return _checkpoint_to_value(op)
         case HorizonPart():
             return {"op": "cut", "cut": horizon_to_value(op.horizon)}
+        case Decision() | SetVoters() | Discard():
+            return decision_op_to_value(op)
         case Unknown():
             raise ValueError(f"cannot encode an op of unknown kind {op.kind!r}")
 
@@ -226,6 +241,8 @@ def _submit_to_value(op: Submit) -> dict[str, Value]:
         **({"rerun": _rerun_to_value(op.rerun)} if op.rerun else {}),
         **({"facts": _facts_to_value(op.facts)} if op.facts else {}),
         **({"rules": op.rules} if op.rules != RULES_VERSION else {}),
+        **({"epoch": op.epoch} if op.epoch else {}),
+        **({"order": op.order} if op.order else {}),
     }
 
 
@@ -285,4 +302,5 @@ def _done_to_value(op: Done) -> dict[str, Value]:
         **({"artifacts": artifacts} if artifacts else {}),
         **({"caches": caches} if caches else {}),
         **({"steps": op.steps} if op.steps else {}),
+        **({"inputs": op.inputs} if op.inputs else {}),
     }

@@ -7,6 +7,7 @@ from collections.abc import Mapping
 from dataclasses import dataclass, field
 from typing import Final, Literal
 
+from coterie_protocols.clock.decisions import Decision, Discard, SetVoters
 from coterie_protocols.clock.job_files import Artifact as Artifact
 from coterie_protocols.clock.job_files import Cache as Cache
 from coterie_protocols.clock.submission import EXECUTION_GUARANTEES as EXECUTION_GUARANTEES
@@ -114,6 +115,7 @@ class Remove:
 
     `last` is the member's event with the sequence number `seq`, or None if no event stays effective. `retained_entries`
     has the hash prefixes (`get_entry_prefix`) of the entries that used the member's invitations and remain valid.
+    A `retroactive` removal withdraws events that the admin knew, and reopens the final runs that depend on them.
     """
 
     member: PeerId
@@ -121,6 +123,7 @@ class Remove:
     last: Cid | None
     reason: str = ""
     retained_entries: frozenset[bytes] = frozenset()
+    retroactive: bool = False
 
 
 @dataclass(frozen=True, slots=True)
@@ -175,7 +178,8 @@ class Claim:
 class Release:
     """The author's release of its claim, which allows the next attempt to be claimed immediately.
 
-    `stopped` means that the author's daemon was killed while executing the task (see `task_results`).
+    `stopped` means that the author's daemon was killed while executing the task (see `task_results`). `unstarted`
+    assures that a protected task has not started under this claim, so that another claim may be granted.
     """
 
     run: RunId
@@ -184,6 +188,7 @@ class Release:
     claim: Cid
     reason: str
     stopped: bool = False
+    unstarted: bool = False
 
 
 @dataclass(frozen=True, slots=True)
@@ -200,7 +205,8 @@ class JobReport:
 class Done:
     """The result of one attempt. `claim` is the fencing token. Times are in Unix milliseconds.
 
-    `steps` is a blob with the result of each step (see `step_records`).
+    `steps` is a blob with the result of each step (see `step_records`). `inputs` is a hash of what the task received
+    from its needs (see `task_inputs`).
     """
 
     run: RunId
@@ -217,6 +223,7 @@ class Done:
     artifacts: tuple[Artifact, ...] = ()
     caches: tuple[Cache, ...] = ()
     steps: Cid | None = None
+    inputs: str = ""
 
 
 @dataclass(frozen=True, slots=True)
@@ -342,6 +349,9 @@ Op = (
     | Note
     | Checkpoint
     | HorizonPart
+    | Decision
+    | SetVoters
+    | Discard
     | Unknown
 )
 

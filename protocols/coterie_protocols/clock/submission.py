@@ -142,6 +142,13 @@ class Submit:
     facts: RunFacts | None = None
     rules: int = RULES_VERSION
     """The version of the rules that the run follows. The replica sets it when it records the submission."""
+    epoch: int = 0
+    """The position at which the voters of the run were appointed."""
+    order: int = 0
+    """Determines which of two runs with protected jobs is newer.
+
+    It is the time of submission in Unix milliseconds, but always greater than that of any run that the submitter knew.
+    """
 
 
 @dataclass(frozen=True, slots=True)

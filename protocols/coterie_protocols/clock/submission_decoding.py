@@ -65,6 +65,8 @@ def parse_submit_untrusted(fields: Fields) -> Submit:
         rerun=_parse_optional_rerun(fields.raw("rerun")),
         facts=_parse_optional_facts(fields.raw("facts")),
         rules=fields.lenient_integer("rules", RULES_VERSION, MS_MAX),
+        epoch=fields.lenient_integer("epoch", 0, MS_MAX),
+        order=fields.lenient_integer("order", 0, MS_MAX),
     )
 
 

@@ -24,7 +24,7 @@ from coterie_protocols.membership.entries import (
 from coterie_protocols.membership.entries import Member as Member
 from coterie_protocols.membership.entries import build_rules_op as build_rules_op
 from coterie_protocols.membership.entries import extract_authority_ops as extract_authority_ops
-from coterie_protocols.membership.ranking import find_secondary_keys
+from coterie_protocols.membership.ranking import find_secondary_keys, rank_peers
 from coterie_protocols.membership.role_history import LogOrder, RoleHistory, UnforkedLogOrder
 
 REVOKED_INVITATION_REASON: Final = "its invitation had been revoked"
@@ -50,7 +50,16 @@ class Authority:
     invitation and that no admin has explicitly removed yet.
     """
 
-    __slots__ = ("_owners", "_recovery_keys", "_role_histories", "former", "members", "revoked_joins", "rules_from")
+    __slots__ = (
+        "_owners",
+        "_recovery_keys",
+        "_role_histories",
+        "former",
+        "members",
+        "ranking",
+        "revoked_joins",
+        "rules_from",
+    )
 
     def __init__(
         self,
@@ -60,8 +69,11 @@ class Authority:
         role_histories: RoleHistories = NO_ROLE_HISTORIES,
         owners: Mapping[PeerId, PeerId] | None = None,
         recovery_keys: frozenset[PeerId] = frozenset(),
+        ranking: Iterable[PeerId] | None = None,
     ) -> None:
         self.members = members
+        self.ranking = tuple(peer for peer in (members if ranking is None else ranking) if peer in members)
+        """The current members, the most senior first."""
         self.rules_from = rules_from
         self.former = former or {}
         self._role_histories = role_histories
@@ -99,6 +111,10 @@ class Authority:
     def is_after_removal(self, event: Header) -> bool:
         """Return whether the author wrote the event after its removal."""
         return event.author in self.former and not self._role_histories[event.author].precedes_removals(event)
+
+    def is_retracted(self, event: Header) -> bool:
+        """Return whether an admin has deliberately withdrawn the event, by removing its author retroactively."""
+        return event.author in self.former and self._role_histories[event.author].is_retracted(event)
 
     @property
     def all_peers(self) -> frozenset[PeerId]:
@@ -177,7 +193,9 @@ def _build_authority(
         for peer, history in histories.items()
         if history.first_removal is not None
     }
-    return Authority(members, rules_from, former, histories, owners, recovery_keys)
+    return Authority(
+        members, rules_from, former, histories, owners, recovery_keys, rank_peers(admissions.entries, owners)
+    )
 
 
 def _build_former_member(member: Member, history: RoleHistory) -> FormerMember:

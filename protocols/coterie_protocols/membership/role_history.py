@@ -110,6 +110,10 @@ class RoleHistory:
         """Return whether the peer wrote `event` before all of its removals."""
         return all(self._is_unaffected_by(action, event) for action in self.removals)
 
+    def is_retracted(self, event: Header) -> bool:
+        """Return whether a retroactive removal has withdrawn `event`."""
+        return any(action.op.retroactive and not self._is_unaffected_by(action, event) for action in self.removals)
+
     @property
     def is_removed_by_others(self) -> bool:
         """Whether another admin has explicitly removed the peer."""

@@ -1,7 +1,6 @@
 """Records or rejects the requests of the local user and runner. Requests are queued while the peer is recovering."""
 
 from collections.abc import Callable, Iterator, Mapping
-from dataclasses import replace
 from typing import Final, assert_never
 
 from coterie_protocols.clock.event import Event
@@ -12,9 +11,9 @@ from coterie_protocols.errors import NotAllowed, NotFound, TryLater, UserError
 from coterie_protocols.identity import PeerId
 from coterie_protocols.replica.drain import DrainController
 from coterie_protocols.replica.event_log import EventLog
+from coterie_protocols.replica.finality.finalizer import Finalizer
 from coterie_protocols.replica.member_requests import MemberRequest, MemberRequests
 from coterie_protocols.replica.reaction import Reaction
-from coterie_protocols.replica.versions import MemberVersions
 from coterie_protocols.scheduling.approval import format_decision
 from coterie_protocols.scheduling.permissions import may_change
 from coterie_protocols.scheduling.reruns import get_reused_results
@@ -32,6 +31,7 @@ from coterie_protocols.stimuli import (
     RunSubmitted,
     TaskEnded,
     TaskResult,
+    VotersChosen,
     WorkerWaiting,
 )
 
@@ -48,6 +48,7 @@ LocalRequest = (
     | TaskEnded
     | MemberRequest
     | DrainRequested
+    | VotersChosen
 )
 
 
@@ -61,7 +62,7 @@ class LocalRequests:
         event_log: EventLog,
         members: MemberRequests,
         drain: DrainController,
-        versions: MemberVersions,
+        finalizer: Finalizer,
     ) -> None:
         self._me = me
         self._state = state
@@ -70,7 +71,7 @@ class LocalRequests:
         self._event_log = event_log
         self._members = members
         self._drain = drain
-        self._versions = versions
+        self._finalizer = finalizer
         self._queued: list[LocalRequest] = []
 
     def enqueue(self, request: LocalRequest, reaction: Reaction) -> None:
@@ -104,12 +105,15 @@ class LocalRequests:
         if isinstance(request, DrainRequested):
             self._drain.handle_request(request, reaction)
             return
+        if isinstance(request, VotersChosen):
+            self._finalizer.choose_voters(request, reaction)
+            return
         if isinstance(request, MemberRequest):
             self._members.handle_request(request, reaction)
             return
         op = _build_op(request, self._state)
         if isinstance(op, Submit):
-            op = replace(op, rules=self._versions.get_rules_version())
+            op = self._finalizer.apply_rules(op, reaction.now.wall_ms)
         try:
             _check(op, self._me, self._state, self._scheduler.get_name)
         except UserError as error:

@@ -102,7 +102,7 @@ class MemberRequests:
             last = self._find_last_effective_event(member, request.since)
             keep = self._get_invitees(member)
             seq, cid = (0, None) if last is None else (last.seq, last.cid)
-            return Remove(member, seq, cid, request.reason, keep)
+            return Remove(member, seq, cid, request.reason, keep, retroactive=request.since is not None)
         return self._build_role_op(request)
 
     def _require_member(self, request: _MemberChange) -> None:

@@ -71,7 +71,10 @@ class PartialSnapshotBuilder:
         authority = self._state.authority
         runs = [run for run in self._state.runs if not self._state.is_archived(run)]
         ended = {
-            run.id: run for run in runs if run.invalidation or (run.has_ended(authority) and run.is_over(authority))
+            run.id: run
+            for run in runs
+            if (run.invalidation or (run.has_ended(authority) and run.is_over(authority)))
+            and not run.awaits_seal(authority)
         }
         in_progress = [run for run in runs if run.id not in ended]
         repeated = {

@@ -10,6 +10,7 @@ from coterie_protocols.clock.partial_snapshot import PartialSnapshot
 from coterie_protocols.encoding import Cid
 from coterie_protocols.identity import PeerId
 from coterie_protocols.replica.credentials import Credentials, CredentialsSnapshot
+from coterie_protocols.replica.finality.promises import Promises
 from coterie_protocols.replica.group_keys import GroupKeys
 from coterie_protocols.replica.pruning import Pruner
 from coterie_protocols.scheduling.state import State
@@ -37,6 +38,7 @@ class Persistence:
     _pruner: Pruner
     _group_keys: GroupKeys
     _peer_exchange: PeerExchange
+    _promises: Promises
 
     def export_derived_state(self) -> DerivedState:
         """Return everything derived from the events so far, for `Replica.load` after a restart of the same code."""
@@ -57,6 +59,10 @@ class Persistence:
     def restore_group_key(self, stored: bytes) -> None:
         """Restore the content of the last `SaveGroupKey` effect."""
         self._group_keys.restore(stored)
+
+    def restore_promises(self, stored: bytes) -> None:
+        """Restore the content of the last `SavePromises` effect."""
+        self._promises.restore(stored)
 
     @property
     def last_in_sync(self) -> dict[PeerId, int]:

@@ -11,6 +11,7 @@ from dataclasses import dataclass, field, replace
 from typing import Final, Literal
 
 from coterie_protocols.clock.clock import Clock
+from coterie_protocols.clock.decisions import COTERIE_SEQUENCE
 from coterie_protocols.clock.event import Event
 from coterie_protocols.clock.horizon_parts import PART_AUTHORS_MAX, split_checkpoint
 from coterie_protocols.clock.op_limits import find_op_error
@@ -231,7 +232,9 @@ class Pruner:
         retained = set[RunId]()
         for run in self.state.runs:
             ended_ms = run.get_ended_ms(authority)
-            is_in_progress = ended_ms is None or not run.is_over(authority)
+            # An open vote on a pruned run would block all later decisions of the coterie's sequence.
+            is_undecided = run.sequence == COTERIE_SEQUENCE and run.awaits_seal(authority)
+            is_in_progress = ended_ms is None or not run.is_over(authority) or is_undecided
             if self._is_old(run) and (
                 is_in_progress or run.id in pinned or (ended_ms or 0) > self._history_age.retention_ms
             ):

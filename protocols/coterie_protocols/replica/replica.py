@@ -18,6 +18,7 @@ The main components are:
 - `name_publisher`: publishes this machine's name
 - `local_requests`: handles requests of the local user and runner
 - `decisions`: claims and starts tasks
+- `finality`: votes on and proposes quorum decisions
 
 The daemon does not access them directly. It reads through the `queries` package and stores through `persistence`.
 """
@@ -27,6 +28,7 @@ from typing import Final, assert_never
 
 from coterie_protocols.clock.clock import Clock, EmptyEventReader, EventReader
 from coterie_protocols.clock.event import Event
+from coterie_protocols.clock.ops import RunId
 from coterie_protocols.clock.partial_snapshot import PartialSnapshot
 from coterie_protocols.effects import (
     Disconnect,
@@ -49,6 +51,7 @@ from coterie_protocols.replica.drain import DrainController
 from coterie_protocols.replica.duplicate_identity import DuplicateIdentityDetector
 from coterie_protocols.replica.event_exchange import EventExchange
 from coterie_protocols.replica.event_log import EventLog, HeadMerger
+from coterie_protocols.replica.finality.finalizer import Finalizer
 from coterie_protocols.replica.group_keys import GroupKeys
 from coterie_protocols.replica.issuer_key import IssuerKey
 from coterie_protocols.replica.join_checker import JoinChecker
@@ -62,6 +65,7 @@ from coterie_protocols.replica.prober import Prober
 from coterie_protocols.replica.pruning import Pruner
 from coterie_protocols.replica.queries.capacity import CapacityQueries
 from coterie_protocols.replica.queries.coterie import CoterieQueries
+from coterie_protocols.replica.queries.finality import FinalityQueries
 from coterie_protocols.replica.queries.local import LocalQueries
 from coterie_protocols.replica.queries.log import LogQueries
 from coterie_protocols.replica.queries.members import MemberQueries
@@ -104,6 +108,7 @@ from coterie_protocols.stimuli import (
     SuccessorChosen,
     TaskEnded,
     TriggerFilteredOut,
+    VotersChosen,
     WorkerLeft,
     WorkerWaiting,
 )
@@ -133,12 +138,14 @@ from coterie_protocols.sync.messages import (
 )
 from coterie_protocols.sync.peer_exchange import PeerExchange
 from coterie_protocols.sync.sync import RandomSource, StartupRecovery, SyncScheduler
+from coterie_protocols.sync.votes import LeaseAck, LeaseRequest, Vote, VoteRequest
 
 SUSPICION_LEASE_FRACTIONS: Final = (1 / 12, 1 / 2)
 """The minimum and maximum suspicion timeout, as fractions of the lease period.
 
 The leases of a suspect's claims have expired by the time the suspicion times out.
 """
+FINALITY_ROUNDS_MAX: Final = 4
 
 
 class Replica:
@@ -195,9 +202,6 @@ class Replica:
             self.me, self.state, self.presence, self.scheduler, self.announcer, self.scheduler.get_name
         )
         self._versions = MemberVersions(self.me, settings.version, self.state, self.presence)
-        self._requests = LocalRequests(
-            self.me, self.state, self.scheduler, self.starter, self._event_log, members, self._drain, self._versions
-        )
         self._removal_notices = RemovalNotices(
             self.me, self.state, self.presence, self._credentials, self.scheduler.get_name
         )
@@ -213,6 +217,12 @@ class Replica:
         partial_snapshots = PartialSnapshotBuilder(self.clock, self.state, self._credentials)
         self._event_exchange = EventExchange(
             self.me, self.sync, self.clock, self.state, self.presence, self.scheduler, self._recovery, partial_snapshots
+        )
+        self._finalizer = Finalizer(
+            key, self.clock, self.scheduler, self._versions, self._event_log, self._event_exchange.request_events
+        )
+        self._requests = LocalRequests(
+            self.me, self.state, self.scheduler, self.starter, self._event_log, members, self._drain, self._finalizer
         )
         self._state_transfer = StateTransfer(
             self.clock,
@@ -245,11 +255,18 @@ class Replica:
             self.me, self.state, self.presence, self.scheduler, self.announcer, self._credentials, self._versions
         )
         self.coterie = CoterieQueries(self.clock, self.state, self.group_keys, self.issuer_key)
+        self.finality = FinalityQueries(self.scheduler, self._finalizer)
         self.capacity = CapacityQueries(self.scheduler)
         self.local = LocalQueries(self.me, self.state, self.scheduler, self.duplicate_detector)
         self.log = LogQueries(self.clock, self.state, self._pruner)
         self.persistence = Persistence(
-            self.clock, self.state, self._credentials, self._pruner, self.group_keys, self.peer_exchange
+            self.clock,
+            self.state,
+            self._credentials,
+            self._pruner,
+            self.group_keys,
+            self.peer_exchange,
+            self._finalizer.promises,
         )
 
     def load(
@@ -279,6 +296,7 @@ class Replica:
         self.announcer.start(now.wall_ms if boot_ms is None else boot_ms)
         self.announcer.addresses = addresses
         self.peer_exchange.set_addresses(addresses, now.wall_ms if boot_ms is None else boot_ms)
+        self._finalizer.start(now.wall_ms if boot_ms is None else boot_ms)
         self._drain.set_draining(draining)
         self.sync.start(now.monotonic)
         if len(self.state.members) > 1:
@@ -292,9 +310,13 @@ class Replica:
         self._decisions.defer({(run.id, None) for run in runs if self._needs_reconsidering(run, now)})
 
     def _needs_reconsidering(self, run: Run, now: Instant) -> bool:
-        """Return whether a run may need a decision: it is not over, or ended recently enough to trigger a workflow."""
+        """Return whether a run may need a decision: it is not over or final, or recent enough to trigger a workflow."""
         authority = self.state.authority
-        return not run.is_over(authority) or now.wall_ms - (run.get_ended_ms(authority) or 0) < TRIGGER_AGE_MS_MAX
+        return (
+            not run.is_over(authority)
+            or run.awaits_seal(authority)
+            or now.wall_ms - (run.get_ended_ms(authority) or 0) < TRIGGER_AGE_MS_MAX
+        )
 
     def handle(self, stimulus: Stimulus, now: Instant) -> list[Effect]:
         """Process a stimulus and return its effects."""
@@ -328,6 +350,7 @@ class Replica:
                 | SuccessorChosen()
                 | RecoveryKeyCreated()
                 | DrainRequested()
+                | VotersChosen()
             ):
                 if self._recovery.is_in_progress(now.monotonic):
                     self._requests.enqueue(stimulus, reaction)
@@ -417,6 +440,9 @@ class Replica:
                     self._event_exchange.request_missing_heads((message.claim,), peer, reaction)
             case ClaimAck():
                 self.scheduler.held.record_ack(message.claim, peer)
+            case VoteRequest() | Vote() | LeaseRequest() | LeaseAck():
+                if not self._recovery.is_in_progress(reaction.now.monotonic):
+                    self._finalizer.on_message(peer, message, reaction)
             case DrainCommand():
                 self._drain.on_remote_request(peer, message, reaction)
             case GroupKey():
@@ -472,6 +498,7 @@ class Replica:
         if not self.sync.is_receiving_response:
             self._decisions.release(reaction)
         self._decisions.copy_blobs(reaction)
+        self._finalizer.detect_rollback(reaction)
         changed = {run for run, _ in reaction.touched}
         if self._recovery.is_in_progress(now):
             self._decisions.defer(reaction.touched)
@@ -488,7 +515,7 @@ class Replica:
             self.issuer_key.enroll_secondary_key(reaction)
             if not self.sync.is_receiving_response:
                 self._revoked_joins.remove_when_due(reaction)
-            changed |= self._decisions.decide(reaction)
+            changed |= self._decide(reaction)
         self.group_keys.update(
             reaction, may_create=not self._recovery.is_in_progress(now) and not self.sync.is_receiving_response
         )
@@ -500,7 +527,20 @@ class Replica:
         self._state_transfer.request_when_due(reaction)
         self._state_transfer.track_concurrent_events(reaction)
         reaction.effects += [ViewChanged(run) for run in sorted(changed)]
+        self._finalizer.save(reaction)
         return reaction.effects
+
+    def _decide(self, reaction: Reaction) -> set[RunId]:
+        """Run the scheduler and the finalizer in turn, because each reacts to the events of the other."""
+        changed = set[RunId]()
+        for _ in range(FINALITY_ROUNDS_MAX):
+            self._finalizer.prepare(reaction)
+            runs, count = self._decisions.decide(reaction), self.clock.count
+            self._finalizer.decide(runs, reaction, is_synced=not self.sync.is_receiving_response)
+            changed |= runs
+            if self.clock.count == count:
+                break
+        return changed
 
     def deadline(self, now: Instant) -> float:
         """Return the monotonic time at which `DeadlineReached` is due, or infinity if nothing is scheduled."""
@@ -517,7 +557,7 @@ class Replica:
         if self._recovery.is_in_progress(now.monotonic):
             times.append(self._recovery.until)
         else:
-            times.append(self.scheduler.deadline())
+            times += self.scheduler.deadline(), self._finalizer.deadline(now)
             times.append(float("inf") if self.sync.is_receiving_response else self.group_keys.deadline())
             times.append(float("inf") if self.scheduler.stopping else self.starter.deadline(now))
             times.append(now.monotonic if self._decisions else float("inf"))

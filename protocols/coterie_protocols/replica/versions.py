@@ -34,7 +34,10 @@ class MemberVersions:
 
     def find_outdated(self) -> list[PeerId]:
         """Return the members that must be upgraded before new runs can follow the newest rules."""
-        return [peer for peer in self.state.members if self._get_version(peer) < FINALITY_VERSION]
+        return [peer for peer in self.state.members if self.is_outdated(peer)]
+
+    def is_outdated(self, member: PeerId) -> bool:
+        return self._get_version(member) < FINALITY_VERSION
 
     def get_rules_version(self) -> int:
         """Return the version of the rules for a run that is submitted now."""

@@ -90,7 +90,7 @@ class Claimer:
             combined=run.compute_ranking_hash(key[1], attempt),
             # Any peer can record a predetermined result.
             labels=frozenset() if is_finished else frozenset(label.lower() for label in run.specs[key[1]].labels),
-            careful=run.submission.op.guarantee != "normal",
+            careful=run.submission.op.guarantee != "normal" and key[1] not in run.protected_tasks,
             facts=None if is_finished else self.candidates.get_task_facts(run, run.specs[key[1]]),
             tags=None if is_finished else get_worker_tags(run.submission.op),
         )

@@ -14,6 +14,7 @@ from coterie_protocols.scheduling.open_tasks import TaskKey
 from coterie_protocols.scheduling.reruns import get_run_attempt
 from coterie_protocols.scheduling.run import Run
 from coterie_protocols.scheduling.task import ClaimRecord
+from coterie_protocols.scheduling.task_inputs import InputHasher
 from coterie_protocols.scheduling.task_results import PredeterminedResults, abandon_claim, build_result_ops
 from coterie_protocols.scheduling.workers import is_for_workers
 from coterie_protocols.stimuli import TaskEnded, TaskResult
@@ -32,9 +33,14 @@ class HeldClaim:
     reason: str = ""
     worker: int | None = None
     """The worker that the task is assigned to. None for a job, which occupies a slot instead."""
+    is_protected: bool = False
+    """Whether the task runs only under a lease from a quorum, which requires a grant (see `lease_renewal`)."""
+    inputs: str = ""
+    """The hash of the inputs with which the task started."""
 
-    def build_release(self) -> Release:
-        return Release(self.key[0], self.key[1], self.claim.op.attempt, self.claim.cid, self.reason)
+    def build_release(self, *, unstarted: bool = False) -> Release:
+        unstarted = self.is_protected and (unstarted or self.start_at is not None)
+        return Release(*self.key, self.claim.op.attempt, self.claim.cid, self.reason, unstarted=unstarted)
 
 
 class HeldClaims(Mapping[Cid, HeldClaim]):
@@ -65,6 +71,10 @@ class HeldClaims(Mapping[Cid, HeldClaim]):
     def hold(self, key: TaskKey, run: Run, claim: ClaimRecord, now: float, worker: int | None = None) -> None:
         """Start holding a claim. Its task starts once competing claims have had time to arrive."""
         settings, state = self._settings, self._state
+        if key[1] in run.protected_tasks:  # the grant decides between competing claims
+            acks = AwaitedAcks(claim.cid, set(), now)
+            self._held[claim.cid] = HeldClaim(key, claim, now, float("-inf"), acks, worker=worker, is_protected=True)
+            return
         is_careful = run.submission is not None and run.submission.op.guarantee != "normal"
         stable = now - self._candidates.presence.changed_at >= settings.stable_after_s
         has_competitors = any(
@@ -112,12 +122,20 @@ class HeldClaims(Mapping[Cid, HeldClaim]):
                     del self._held[cid]
                     held.reason = "no worker is waiting on this machine anymore"
                     ops.append(held.build_release())
-                else:
-                    held.start_at = None
+                elif not held.is_protected or held.lease_until > now:
+                    held.start_at, held.inputs = None, self._hash_inputs(held)
                     if held.worker is not None:
                         self._candidates.workers.mark_working(held.worker)
                     effects.append(self._build_start_effect(cid, held))
         return ops
+
+    def _hash_inputs(self, held: HeldClaim) -> str:
+        run = self._state.run(held.key[0])
+        return (
+            ""
+            if run is None or run.sequence is None
+            else InputHasher(run, self._state.authority).hash_inputs(held.key[1])
+        )
 
     def _is_for_worker(self, held: HeldClaim) -> bool:
         run = self._state.run(held.key[0])
@@ -129,7 +147,7 @@ class HeldClaims(Mapping[Cid, HeldClaim]):
         assert run is not None, "a held claim belongs to a known run"
         assert run.submission is not None, "a known run has a submission"
         op, spec = run.submission.op, run.specs[task]
-        approval = get_approval(run, task, authority)
+        approval, grant = get_approval(run, task, authority), run.get_grant(task, authority)
         return StartTask(
             run=id,
             task=task,
@@ -151,6 +169,7 @@ class HeldClaims(Mapping[Cid, HeldClaim]):
             gate=get_gate(spec) is not None,
             owners=self._state.get_owners(run),
             worker=held.worker,
+            fencing_token=None if grant is None else grant.position,
         )
 
     def release_unstarted(self) -> list[Op]:
@@ -161,22 +180,31 @@ class HeldClaims(Mapping[Cid, HeldClaim]):
         ops: list[Op] = []
         for cid, held in stopped:
             del self._held[cid]
-            if held.stop != "lost":
+            if held.stop != "lost" or held.is_protected:  # a protected claim may still be granted
                 ops.append(held.build_release())
         return ops
 
     def renew(self, announced_at: float) -> None:
         """Renew all leases from `announced_at`, the time of a heartbeat after which another member responded."""
         for held in self._held.values():
-            held.lease_until = max(held.lease_until, announced_at + self._settings.lease_s)
+            if not held.is_protected:
+                held.lease_until = max(held.lease_until, announced_at + self._settings.lease_s)
 
     def expire(self, now: float, effects: list[Effect]) -> None:
         """Stop the tasks whose leases have expired, if they may not continue while this peer is isolated."""
         for cid, held in self._held.items():
-            if held.lease_until <= now and held.stop is None and self._must_stop_when_isolated(held):
-                self.stop(cid, "released", "the lease expired while no other member was reachable", effects)
+            if held.lease_until <= now and self._can_expire(held):
+                missing = "no quorum" if held.is_protected else "no other member"
+                self.stop(cid, "released", f"the lease expired while {missing} was reachable", effects)
+
+    def _can_expire(self, held: HeldClaim) -> bool:
+        if held.is_protected:  # its cleanup after a cancellation needs the lease too
+            return held.start_at is None and held.stop in (None, "cancelled")
+        return held.stop is None and self._must_stop_when_isolated(held)
 
     def _must_stop_when_isolated(self, held: HeldClaim) -> bool:
+        if held.is_protected:
+            return False
         run = self._state.run(held.key[0])
         return self._candidates.requires_connectivity(
             run is not None and run.submission is not None and run.submission.op.guarantee != "normal"
@@ -188,11 +216,11 @@ class HeldClaims(Mapping[Cid, HeldClaim]):
 
     def get_deadlines(self) -> list[float]:
         """Return the times at which claims settle and leases expire."""
-        live = [held for held in self._held.values() if held.stop is None]
+        live = [held for held in self._held.values() if held.stop is None and not held.is_protected]
         starts = [
             held.acks.query_at if held.acks.peers else held.start_at for held in live if held.start_at is not None
         ]
-        return starts + [held.lease_until for held in live if self._must_stop_when_isolated(held)]
+        return starts + [held.lease_until for held in self._held.values() if self._can_expire(held)]
 
     def on_task_ended(self, stimulus: TaskEnded) -> list[Op]:
         """Drop the claim of a task that has finished locally, and return the ops that record the outcome."""
@@ -204,20 +232,25 @@ class HeldClaims(Mapping[Cid, HeldClaim]):
             case "lost":  # the release has no effect on the task, but shows in its history that the attempt started
                 return [] if self._state.run(held.key[0]) is None else [held.build_release()]
             case "released" if result is not None and result.status != "cancelled":
-                return build_result_ops(held.claim, result)  # it finished before it could be stopped
+                return build_result_ops(held.claim, result, held.inputs)  # it finished before it could be stopped
             case "released":
-                return self._abandon(held)
+                return self._abandon(held, result)
             case "cancelled":
-                return build_result_ops(held.claim, result or TaskResult("cancelled", reason=held.reason))
+                return build_result_ops(held.claim, result or TaskResult("cancelled", reason=held.reason), held.inputs)
             case None:
                 if result is not None:
-                    return build_result_ops(held.claim, result)
+                    return build_result_ops(held.claim, result, held.inputs)
                 held.reason = stimulus.reason[:REASON_CHARS_MAX]
-                return self._abandon(held)
+                is_returned = held.is_protected and stimulus.unstarted
+                return [held.build_release(unstarted=True)] if is_returned else self._abandon(held, None)
 
-    def _abandon(self, held: HeldClaim) -> list[Op]:
+    def _abandon(self, held: HeldClaim, partial: TaskResult | None) -> list[Op]:
         run = self._state.run(held.key[0])
-        return [held.build_release()] if run is None else abandon_claim(run, held.claim, held.reason)
+        return (
+            [held.build_release()]
+            if run is None
+            else abandon_claim(run, held.claim, held.reason, self._state.authority, partial)
+        )
 
     def _apply_approval(self, held: HeldClaim, result: TaskResult | None) -> TaskResult | None:
         """Return the result to record. A gate may succeed only if the user approved it on this machine."""

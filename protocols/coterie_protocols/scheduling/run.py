@@ -4,8 +4,10 @@ from collections.abc import Callable, Iterable, Mapping
 from dataclasses import dataclass, field, replace
 from functools import lru_cache
 
+from coterie_protocols.clock.decisions import get_event_prefix
 from coterie_protocols.clock.event import Header
 from coterie_protocols.clock.ops import Artifact, Cancel, RunId, Status, TaskSpec
+from coterie_protocols.consensus.sequence import CoterieSequence
 from coterie_protocols.encoding import Cid
 from coterie_protocols.identity import PeerId
 from coterie_protocols.membership.authority import Authority
@@ -44,8 +46,10 @@ class DerivedTasks:
 class Run(RunRecords):
     """A run. All peers that have the same events derive the same state for it."""
 
-    def __init__(self, id: RunId, permissions: RunPermissions, reload: Callable[[RunRecords], None]) -> None:
-        super().__init__(id, reload)
+    def __init__(
+        self, id: RunId, permissions: RunPermissions, shared: CoterieSequence, reload: Callable[[RunRecords], None]
+    ) -> None:
+        super().__init__(id, shared, reload)
         self._permissions = permissions
         self._invalidation = ""
 
@@ -70,7 +74,14 @@ class Run(RunRecords):
                 self.get_ended_ms(authority),
                 self.is_valid(authority),
             )
-            self._outcome = RunOutcome(status, ended_ms, is_valid, self.is_over(authority), _intern(self.get_authors()))
+            self._outcome = RunOutcome(
+                status,
+                ended_ms,
+                is_valid,
+                self.is_over(authority),
+                _intern(self.get_authors()),
+                self.awaits_seal(authority),
+            )
         self.digest(authority)
         self._drop_records()
 
@@ -162,6 +173,8 @@ class Run(RunRecords):
             return TaskView(
                 spec, task_state, False, task_state.done.op.status, task_state.done, task_state.done.op.reason
             )
+        if task_state.ending is not None:
+            return TaskView(spec, task_state, False, task_state.ending.status, None, task_state.ending.reason)
         cancel = self.get_workflow_cancel(spec, authority)
         if cancel is None or self._survives(spec, cancel, authority):
             cancel = self.get_cancel_op(authority, spec.id) if self.cancels else None
@@ -221,6 +234,11 @@ class Run(RunRecords):
     def get_cancellation(self, authority: Authority, task: str = "") -> tuple[Header, Cancel] | None:
         """Return the effective cancel op together with the header of its event."""
         keys = [key for key, (_, op) in self.cancels.items() if op.task == task]
+        if keys and (seal := self.get_decisions(authority).seal) is not None:
+            if not task:
+                return next((self.cancels[key] for key in keys if get_event_prefix(key[0]) == seal.cancel), None)
+            if task in self.specs and self._get_cached_view(task, authority).status != "cancelled":
+                return None
         valid = [key for key in keys if self._is_effective_cancel(*self.cancels[key], authority)]
         if valid and self.get_first_claim(authority, task):
             valid = [key for key in valid if not self.cancels[key][1].waiting]
@@ -305,6 +323,8 @@ class Run(RunRecords):
         """Return the status of the run by GitHub's rules. A failure with `continue-on-error` counts as a success."""
         if self._outcome is not None:
             return self._outcome.status
+        if (seal := self.get_decisions(authority).seal) is not None:
+            return seal.status
         if self.invalidation:
             return "cancelled"
         views = [self._get_cached_view(task, authority) for task in self.specs]
@@ -323,6 +343,8 @@ class Run(RunRecords):
         """Return when the run ended (Unix milliseconds, by the clocks of the peers that ended it), or None."""
         if self._outcome is not None:
             return self._outcome.ended_ms
+        if (seal := self.get_decisions(authority).seal) is not None:
+            return seal.ended_ms
         if self.submission is None or self.get_status(authority) in ("queued", "running"):
             return None
         dones = [done for task in self.specs if (done := self.get_view(task, authority).done) is not None]
@@ -363,6 +385,21 @@ class Run(RunRecords):
         """Return the result of every job that the task depends on, directly or indirectly."""
         jobs = self._graph.get_ancestors(spec.id)
         return {job: self._get_job_result(job, authority).result for job in jobs}
+
+    def get_ancestor_tasks(self, task: str) -> list[str]:
+        """Return the tasks that a task depends on, directly or indirectly."""
+        return [ancestor for job in self._graph.get_ancestors(task) for ancestor in self._graph.jobs[job]]
+
+    def has_settled_needs(self, task: str, authority: Authority) -> bool:
+        """Return whether all direct and indirect dependencies of a task have ended."""
+        return not any(blocks_dependents(self.get_view(item, authority)) for item in self.get_ancestor_tasks(task))
+
+    def get_enclosing_groups(self, spec: TaskSpec) -> list[str]:
+        """Return the concurrency groups of the run and of the called workflows that contain a task."""
+        scopes = (spec.callers[:depth] for depth in range(1, len(spec.callers) + 1))
+        locks = [self.specs[lock].group for scope in scopes for lock in self._graph.locks.get(scope, ())]
+        run_group = None if self.submission is None else self.submission.op.group
+        return [group.name for group in (run_group, *locks) if group is not None]
 
     def get_omissions(self, spec: TaskSpec, authority: Authority) -> Mapping[str, str]:
         """Return the omission of every direct or indirect dependency that has one."""

@@ -5,6 +5,7 @@ from collections.abc import Callable, Iterator, Mapping
 from dataclasses import dataclass
 from typing import Final, Protocol
 
+from coterie_protocols.clock.decisions import Decision, Discard
 from coterie_protocols.clock.event import SEQ_MAX, Event, Header
 from coterie_protocols.clock.horizon import Horizon
 from coterie_protocols.clock.ops import (
@@ -18,11 +19,24 @@ from coterie_protocols.clock.ops import (
     Submit,
     TaskSpec,
 )
+from coterie_protocols.consensus.certificates import DecisionRecord
+from coterie_protocols.consensus.sequence import CoterieSequence
 from coterie_protocols.encoding import Cid, Value, encode, encode_base32
 from coterie_protocols.identity import PeerId
 from coterie_protocols.membership.authority import Authority
 from coterie_protocols.scheduling.assignment import combine_hashes, compute_head, hash_task
 from coterie_protocols.scheduling.droppable_records import DroppableRecords
+from coterie_protocols.scheduling.run_decisions import (
+    NO_DECISIONS,
+    GrantRecord,
+    RunDecisions,
+    RunEvents,
+    find_sequence,
+    is_returned_unstarted,
+    resolve_decisions,
+    resolve_granted,
+    select_protected_tasks,
+)
 from coterie_protocols.scheduling.run_summary import RunOrigin as RunOrigin
 from coterie_protocols.scheduling.run_summary import build_origin
 from coterie_protocols.scheduling.task import (
@@ -33,6 +47,7 @@ from coterie_protocols.scheduling.task import (
     TaskRecord,
     build_claim_record,
     build_digest_value,
+    find_discarded_claims,
     is_released,
     resolve,
 )
@@ -52,7 +67,7 @@ def get_run_id(event: Event, index: int) -> RunId | None:
     op = event.ops[index]
     if isinstance(op, Submit):
         return compute_run_id(event.cid, index)
-    return op.run if isinstance(op, Claim | Release | Done | Expand | Cancel) else None
+    return op.run if isinstance(op, Claim | Release | Done | Expand | Cancel | Decision | Discard) else None
 
 
 @dataclass(frozen=True, slots=True)
@@ -74,10 +89,15 @@ class CausalOrder(Protocol):
 class RunRecords(DroppableRecords):
     """All ops about one run, effective or not. It is created by the first op that refers to the run."""
 
-    def __init__(self, id: RunId, reload: "Callable[[RunRecords], None]") -> None:
+    def __init__(self, id: RunId, shared: CoterieSequence, reload: "Callable[[RunRecords], None]") -> None:
         """`reload` must apply all events of the run again. It is called on the first access to an evicted attribute."""
         self.id = id
         self.origin: RunOrigin | None = None
+        self.sequence: str | None = None
+        """The sequence in which the run is decided. None if the run follows the older rules."""
+        self.epoch = 0
+        """The epoch in which the run was submitted."""
+        self._shared = shared
         self.has_cancels = False
         self.has_competing_claims = False
         """Whether several peers have claimed the same attempt of a task."""
@@ -95,6 +115,10 @@ class RunRecords(DroppableRecords):
         self.groups: frozenset[str] = frozenset()
         """The concurrency groups that the run or its tasks name."""
         self._records: dict[str, TaskRecord] = {}
+        self._decision_records: list[DecisionRecord] = []
+        self._decisions: RunDecisions | None = None
+        self.protected_tasks: Mapping[str, TaskSpec] = {}
+        """The tasks that start only with a grant."""
         self._graph = NO_TASKS
         self.deferred: Mapping[str, TaskSpec] = {}
         """The tasks that other tasks replace or are to replace, including those that an expansion created."""
@@ -125,7 +149,8 @@ class RunRecords(DroppableRecords):
         for record in self._records.values():
             ops += [(claim.header, claim.op) for claim in record.claims.values()]
             ops += [(done.header, done.op) for done in record.dones.values()]
-            ops += [*record.releases.values(), *record.expands.values()]
+            ops += [*record.releases.values(), *record.expands.values(), *record.discards.values()]
+        ops += [(decision.header, decision.op) for decision in self._decision_records]
         submission = self.submission
         self._init_records()
         self.has_cancels = self.has_competing_claims = False
@@ -135,7 +160,7 @@ class RunRecords(DroppableRecords):
             if not exclude(header):
                 self.apply(header, 0, op, clock)
         self.clear_derived()
-        return submission is not None or bool(self._records or self.cancels)
+        return submission is not None or bool(self._records or self.cancels or self._decision_records)
 
     def get_event_times_ms(self) -> Iterator[int]:
         """Return the time of each event about the run except its submission, by the authors' clocks."""
@@ -158,6 +183,8 @@ class RunRecords(DroppableRecords):
             yield from (claim.header for claim in record.claims.values())
             yield from (done.header for done in record.dones.values())
             yield from (header for header, _ in (*record.releases.values(), *record.expands.values()))
+            yield from (header for header, _ in record.discards.values())
+        yield from (decision.header for decision in self._decision_records)
 
     def apply(self, header: Header, index: int, op: Op, clock: CausalOrder) -> None:
         """Apply op `index` of an event, if it refers to this run."""
@@ -174,6 +201,12 @@ class RunRecords(DroppableRecords):
                 self.add_expansion(header, op)
             case Cancel() if op.run == self.id:
                 self.add_cancel(header, op)
+            case Discard() if op.run == self.id:
+                self._get_record(op.task).discards[header.cid] = (header, op)
+                self._invalidate_task(op.task)
+            case Decision() if op.run == self.id:
+                self._decision_records.append(DecisionRecord(header, op))
+                self.clear_derived()
             case _:
                 pass
 
@@ -184,6 +217,7 @@ class RunRecords(DroppableRecords):
         """
         self.submission = submission
         self.origin = self.origin or build_origin(submission.header, submission.op)
+        self.sequence, self.epoch = find_sequence(self.id, submission.op), submission.op.epoch
         self._head = compute_head(submission.header.parents)
         self.deferred = {task.id: task for task in submission.op.tasks if task.is_expandable}
         self._set_graph(TaskGraph(submission.op.tasks, {}))
@@ -242,6 +276,8 @@ class RunRecords(DroppableRecords):
         run_group = self.submission.op.group if self.submission is not None else None
         groups = (run_group, *(spec.group for spec in graph.specs.values()))
         self._graph, self.groups = graph, frozenset(group.name for group in groups if group is not None)
+        if self.submission is not None and self.sequence is not None:
+            self.protected_tasks = select_protected_tasks(self.submission.op, graph.specs.values())
 
     def get_combinations(self, task: str, authority: Authority) -> tuple[TaskSpec, ...]:
         """Return the matrix combinations of a deferred task's accepted result. Empty for any other task."""
@@ -251,7 +287,9 @@ class RunRecords(DroppableRecords):
         expansions = {
             cid: op.tasks
             for cid, (header, op) in self._records[task].expands.items()
-            if op.claim == done.op.claim and header.author == done.header.author and authority.had_role(header, "work")
+            if op.claim == done.op.claim
+            and header.author == done.header.author
+            and (authority.had_role(header, "work") or self.is_decided(task, authority))
         }
         return expansions[min(expansions)] if expansions else ()
 
@@ -268,6 +306,8 @@ class RunRecords(DroppableRecords):
         self._digest = self._outcome = None
         self._first_claim = ()
         self._task_states.pop(task, None)
+        if self._decisions is not None and self._decisions.is_incomplete:
+            self.clear_derived()
 
     def clear_derived(self) -> None:
         """Discard all derived values after the submission, a cancel or the authority has changed."""
@@ -275,6 +315,7 @@ class RunRecords(DroppableRecords):
         if self.is_loaded:
             self._first_claim = ()
             self._task_states.clear()
+            self._decisions = None
 
     @property
     def specs(self) -> Mapping[str, TaskSpec]:
@@ -299,8 +340,8 @@ class RunRecords(DroppableRecords):
         return self._graph.get_dependents(task)
 
     def is_awaited(self, task: str) -> bool:
-        """Return whether another task or a concurrency group waits for the task's last claim to be released."""
-        return bool(self.groups or self._graph.get_dependents(task))
+        """Return whether a task, a concurrency group or the seal waits for the task's last claim to be released."""
+        return self.sequence is not None or bool(self.groups or self._graph.get_dependents(task))
 
     def compute_ranking_hash(self, task: str, attempt: int) -> bytes:
         """Return the hash that ranks peers for one attempt (see `assignment.combine_hashes`)."""
@@ -316,13 +357,58 @@ class RunRecords(DroppableRecords):
         return task_state
 
     def _resolve(self, task: str, authority: Authority) -> TaskAttemptState:
+        if (fixed := self.get_decisions(authority).get_fixed_state(task)) is not None:
+            return fixed
         record = self._records.get(task)
         if record is None:
             return OPEN
+        if (grant := self.get_grant(task, authority)) is not None:
+            return resolve_granted(record, grant.claim, authority)
         if self.submission is None:
             return resolve(record, 0, authority)
         submit = self.submission.op
-        return resolve(record, submit.retries, authority, once=submit.guarantee == "at-most-once")
+        return resolve(
+            record, submit.retries, authority, once=submit.guarantee == "at-most-once" and self.sequence is None
+        )
+
+    def get_decisions(self, authority: Authority) -> RunDecisions:
+        """Return the combined effect of the quorum decisions about the run."""
+        if not self._decision_records or self.submission is None:
+            return NO_DECISIONS
+        if self._decisions is None:
+            valid = (
+                record
+                for record in self._decision_records
+                if record.op.slot.sequence == self.sequence
+                and record.op.epoch >= self.epoch
+                and self._shared.is_valid(record, authority)
+            )
+            self._decisions = resolve_decisions(valid, self.get_named_events(), authority)
+        return self._decisions
+
+    def get_named_events(self) -> RunEvents:
+        assert self.submission is not None, "only submitted runs are decided"
+        return RunEvents(self.submission.header, self._records, [cid for cid, _ in self.cancels])
+
+    def get_grant(self, task: str, authority: Authority) -> GrantRecord | None:
+        """Return the grant of a protected task, unless its holder has returned it without starting the task."""
+        grants = self.get_decisions(authority).grants.get(task, ())
+        return next((item for item in grants if not is_returned_unstarted(self._records[task], item.claim)), None)
+
+    def is_decided(self, task: str, authority: Authority) -> bool:
+        """Return whether a quorum has fixed the outcome of a task or granted one of its claims."""
+        is_fixed = self.get_decisions(authority).get_fixed_state(task) is not None
+        return is_fixed or self.get_grant(task, authority) is not None
+
+    def is_discarded(self, claim: ClaimRecord, authority: Authority) -> bool:
+        """Return whether the result of a claim was withdrawn because the task's inputs had changed."""
+        return claim.cid in find_discarded_claims(self._records[claim.op.task], authority)
+
+    def awaits_seal(self, authority: Authority) -> bool:
+        """Return whether the run follows the rules under which it becomes final, and is not final yet."""
+        if self._outcome is not None:
+            return self._outcome.awaits_seal
+        return self.sequence is not None and self.get_decisions(authority).seal is None
 
     def get_first_claim(self, authority: Authority, task: str = "") -> tuple[int, Cid] | None:
         """Return (Lamport time, event) of the first claim in the run or, if `task` is set, of that task.
@@ -350,7 +436,7 @@ class RunRecords(DroppableRecords):
         record = self._records[claim.op.task]
 
         def is_own(header: Header, op: Done | Release) -> bool:
-            return op.claim == claim.cid and header.author == claim.author and authority.had_role(header, "work")
+            return op.claim == claim.cid and header.author == claim.author and not authority.is_retracted(header)
 
         dones = (done for _, done in sorted(record.dones.items()) if is_own(done.header, done.op))
         releases = (release for _, release in sorted(record.releases.items()) if is_own(*release))
@@ -389,10 +475,15 @@ class RunRecords(DroppableRecords):
         return not (self.deferred or self.groups or self.cancels or has_trigger_key)
 
     def is_valid(self, authority: Authority) -> bool:
-        """Return whether the run was submitted by a member with the `submit` role."""
+        """Return whether the run was submitted by a member with the `submit` role, or a quorum has acted on it."""
         if self._outcome is not None:
             return self._outcome.is_valid
-        return self.submission is not None and authority.had_role(self.submission.header, "submit")
+        if self.submission is None:
+            return False
+        header = self.submission.header
+        return authority.had_role(header, "submit") or (
+            self.get_decisions(authority).last is not None and not authority.is_retracted(header)
+        )
 
     def digest(self, authority: Authority) -> bytes:
         """Return the SHA-256 hash of all events about the run and the states of its tasks."""

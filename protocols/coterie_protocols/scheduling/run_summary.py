@@ -46,6 +46,7 @@ class RunOutcome:
     is_valid: bool
     is_over: bool
     authors: frozenset[PeerId]
+    awaits_seal: bool
 
 
 def build_origin(header: Header, op: Submit) -> RunOrigin:

@@ -12,7 +12,7 @@ from collections.abc import Set as AbstractSet
 from dataclasses import dataclass, field
 
 from coterie_protocols.clock.ops import Op, Release, RunId
-from coterie_protocols.effects import Effect, StopCause
+from coterie_protocols.effects import Effect, StartTask, StopCause
 from coterie_protocols.encoding import Cid
 from coterie_protocols.identity import PeerId
 from coterie_protocols.presence.presence import Presence
@@ -24,6 +24,7 @@ from coterie_protocols.scheduling.group_watcher import GroupWatcher
 from coterie_protocols.scheduling.held_claims import HeldClaims
 from coterie_protocols.scheduling.leases import Leases
 from coterie_protocols.scheduling.open_tasks import OpenTasks, TaskKey
+from coterie_protocols.scheduling.quorum import Quorum
 from coterie_protocols.scheduling.run import Run
 from coterie_protocols.scheduling.settings import MemberLimits, SchedulerSettings
 from coterie_protocols.scheduling.state import State, Touched
@@ -46,6 +47,7 @@ class Scheduler:
     group_watcher: GroupWatcher = field(init=False)
     held: HeldClaims = field(init=False)
     leases: Leases = field(init=False)
+    quorum: Quorum = field(init=False)
     acknowledger: ClaimAcknowledger = field(init=False)
     member_limits: MemberLimits = field(init=False)
     open_tasks: OpenTasks = field(init=False)
@@ -56,6 +58,7 @@ class Scheduler:
     def __post_init__(self) -> None:
         self.candidates = Candidates(self.me, self.settings, self.state, self.presence)
         self.leases = Leases(self.settings.lease_s)
+        self.quorum = Quorum(self.me, self.state, self.presence)
         self.acknowledger = ClaimAcknowledger(self.leases)
         self.group_watcher = GroupWatcher(self.me, self.state, self.presence)
         self.member_limits = MemberLimits(self.me, self.settings.member_queued, self.settings.member_running)
@@ -92,6 +95,9 @@ class Scheduler:
                 self._drop_replaced_tasks(run, effects)
             for item in run.specs if task is None else {task} & run.specs.keys():
                 affected[(id, item)] = (run, item)
+            if task is not None and run.get_dependents(task):
+                # A protected task also waits for its indirect dependencies.
+                affected |= {(id, item): (run, item) for item in run.protected_tasks if run.get_needs(item)}
         return affected
 
     def _drop_run(self, id: RunId, effects: list[Effect]) -> None:
@@ -134,6 +140,8 @@ class Scheduler:
         self._stop_losing_claims(key, view, stop_kind, effects)
         claim = view.state.claim if view.state.phase == "claimed" else None
         wait_reason = self.state.groups.get_wait_reason(run, view.spec, self.state.authority) if run.groups else ""
+        if not wait_reason and view.status is None and (view.ready or claim is not None):
+            wait_reason = self.quorum.get_wait_reason(run, task)
         if view.status is not None:
             self.claimer.drop_task(key, run)
             self._handle_finished(key, run, claim, now, ops)
@@ -178,7 +186,7 @@ class Scheduler:
             self._observe(key, claim, now)
         else:
             self._close(key)
-            if claim.cid not in self.held:
+            if claim.cid not in self.held and self.me in self.state.members:
                 ops.append(Release(key[0], key[1], claim.op.attempt, claim.cid, "the task is no longer running"))
 
     def _release_if_blocked(self, claim: Cid, wait_reason: str, effects: list[Effect]) -> None:
@@ -200,8 +208,8 @@ class Scheduler:
             return
         if claim.op.attempt in self.claimer.local_attempts.get(key, ()):
             self.held.hold(key, run, claim, now, self.claimer.workers.chosen.get((*key, claim.op.attempt)))
-        else:
-            ops += abandon_claim(run, claim, "the peer was restarted")
+        elif self.me in self.state.members:
+            ops += abandon_claim(run, claim, "the peer was restarted", self.state.authority)
 
     def _is_held_by_duplicate(self, claim: ClaimRecord) -> bool:
         """Return whether another daemon with our key holds the claim."""
@@ -220,6 +228,9 @@ class Scheduler:
         """Start settled claims, expire leases, and claim due tasks while there are free slots."""
         effects: list[Effect] = []
         ops = self.held.start_settled(now, effects)
+        for start in effects:
+            if isinstance(start, StartTask) and start.fencing_token is not None:  # never hold that claim again
+                self.claimer.local_attempts.get((start.run, start.task), set()).discard(start.attempt)
         self.held.expire(now, effects)
         self._expire_remote_leases(now)
         effects += self.acknowledger.answer(now)
@@ -239,8 +250,10 @@ class Scheduler:
             run = self.state.run(key[0])
             if run is None or run.submission is None:
                 continue
+            if run.get_grant(key[1], self.state.authority) is not None:
+                continue  # only the voters can end a granted task
             is_finished = run.get_view(key[1], self.state.authority).status is not None
-            if is_finished or run.submission.op.guarantee != "at-most-once":
+            if is_finished or run.submission.op.guarantee != "at-most-once" or run.sequence is not None:
                 # If the task has already killed a daemon, give the holder time to restart and report a kill too.
                 delay = (
                     self.settings.kill_report_timeout_s if run.get_kill_reports(key[1], self.state.authority) else 0.0

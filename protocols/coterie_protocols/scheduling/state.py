@@ -10,6 +10,7 @@ from collections.abc import Set as AbstractSet
 from typing import assert_never
 
 from coterie_protocols.clock.clock import Clock
+from coterie_protocols.clock.decisions import Abort, Decision, Discard, Grant, SetVoters
 from coterie_protocols.clock.event import Event, Header
 from coterie_protocols.clock.ops import (
     INVALIDATED_ENTRIES_MAX,
@@ -40,6 +41,8 @@ from coterie_protocols.clock.ops import (
     get_entry_prefix,
     get_referenced_blobs,
 )
+from coterie_protocols.consensus.certificates import DecisionRecord
+from coterie_protocols.consensus.sequence import CoterieSequence, Epoch
 from coterie_protocols.encoding import Cid, Value, encode
 from coterie_protocols.identity import PeerId
 from coterie_protocols.membership.authority import Authority, find_changed_permissions, resolve_authority
@@ -86,6 +89,12 @@ class State:
         self._loaded = LoadedRuns(clock, self._get_authority, loaded_max)
         self._first_seen = FirstSeenTracker(clock)
         self._checkpoints = CheckpointIndex(clock)
+        self.sequence = CoterieSequence()
+        self._uncertified: set[RunId] = set()  # runs with a decision by voters that are not known yet
+        self.abort_count = 0
+        """The number of aborts that have been applied."""
+        self.greatest_order = 0
+        """The greatest `Submit.order` that has been applied."""
         self.coterie_name = ""
 
     def replace_with(self, other: "State") -> None:
@@ -104,10 +113,12 @@ class State:
 
     def apply(self, event: Event) -> set[Touched]:
         """Apply an event whose parents have been applied, and return the runs and tasks that it may have changed."""
+        touched = self._apply_to_sequence(event)
         if self._clock.horizon.covers(event.header):
-            return self._apply_below_horizon(event)
+            return touched | self._apply_below_horizon(event)
         self._first_seen.add_event(event.header)
-        touched: set[Touched] = self._reevaluate_causal_order() if self._clock.order_changed else set()
+        if self._clock.order_changed:
+            touched |= self._reevaluate_causal_order()
         if ops := extract_authority_ops(event):
             touched |= self._apply_membership_ops(ops)
         if any(isinstance(op, Cancel) for op in event.ops):
@@ -115,6 +126,63 @@ class State:
         for index, op in enumerate(event.ops):
             touched |= self._apply_op(event.header, index, op)
         return touched | self._propagate_changes({id for id, _ in touched})
+
+    def _apply_to_sequence(self, event: Event) -> set[Touched]:
+        """Apply the ops about voters and the coterie's sequence. They stay effective below the horizon."""
+        ops = [op for op in event.ops if isinstance(op, Decision | SetVoters)]
+        if not ops:
+            return set()
+        epochs = self.sequence.get_epochs(self.authority)
+        for op in ops:
+            if isinstance(op, SetVoters):
+                self.sequence.add_choice(event.header, op)
+                continue
+            self.sequence.add_decision(DecisionRecord(event.header, op))
+            self.abort_count += isinstance(op.value, Abort) and self.authority.had_role(event.header, "work")
+            if op.run is not None and all(epoch.position != op.epoch for epoch in epochs):
+                self._uncertified.add(op.run)
+        touched = self._reevaluate_decisions(epochs)
+        return touched | self._propagate_changes({id for id, _ in touched})
+
+    def _reevaluate_decisions(self, previous: Sequence[Epoch]) -> set[Touched]:
+        """Reevaluate the runs whose decisions may have become valid or invalid since the epochs were `previous`."""
+        epochs = self.sequence.get_epochs(self.authority)
+        if epochs == previous:
+            return set()
+        is_extension = epochs[: len(previous)] == previous
+        candidates = (self._runs.get(id) for id in self._uncertified) if is_extension else self._runs.values()
+        runs = [run for run in candidates if run is not None and run.sequence is not None]
+        for run in runs:
+            run.clear_derived()
+        return {(run.id, None) for run in runs}
+
+    def find_current_grants(self, group: str) -> list[tuple[Header, Grant]]:
+        """Return the grants that constrain the next grant in a concurrency group, newest first.
+
+        These are the grants of the run that had the group last, and all grants back to the last one that was used.
+        """
+        grants, has_used = list[tuple[Header, Grant]](), False
+        for record, grant in self.sequence.iterate_grants(group, self.authority):
+            if has_used and grant.run != grants[0][1].run:
+                break
+            grants.append((record.header, grant))
+            run = self.run(grant.run)
+            is_running = run is not None and run.get_task_state(grant.task, self.authority).phase == "claimed"
+            has_used |= not is_running and self.was_used(grant)
+        return grants
+
+    def was_used(self, grant: Grant) -> bool:
+        """Return whether a granted task may have run steps. It has not if it was returned or its `if` was false."""
+        run = self.run(grant.run)
+        if run is None or run.get_decisions(self.authority).is_incomplete:
+            return True
+        current, done = run.get_grant(grant.task, self.authority), run.get_task_state(grant.task, self.authority).done
+        return current is not None and current.op == grant and (done is None or done.op.status != "skipped")
+
+    def _get_sequence_events(self) -> set[Cid]:
+        grants = (item for group in self.sequence.groups for item in self.find_current_grants(group))
+        used = {header.cid for header, grant in grants if self.was_used(grant)}
+        return used | self.sequence.get_permanent_events(self.authority)
 
     def _apply_below_horizon(self, event: Event) -> set[Touched]:
         """Apply the ops of an event below the horizon that remain effective."""
@@ -137,7 +205,7 @@ class State:
         """Apply an op about a run that other members have pruned. The run is kept only for display."""
         run = self._archived.get(id)
         if run is None:
-            run = self._archived[id] = Run(id, self._permissions, self._loaded.reload)
+            run = self._archived[id] = Run(id, self._permissions, self.sequence, self._loaded.reload)
         run.load()
         run.newest_event = header.cid
         run.apply(header, index, op, UnprunedCausalOrder(self._clock))
@@ -146,7 +214,8 @@ class State:
     def prune(self, checkpoint: Checkpoint) -> set[Touched]:
         """Prune the runs below a checkpoint's horizon, and return the remaining runs that pruning may have changed."""
         self._clock.apply_checkpoint(checkpoint)
-        horizon = self._clock.horizon
+        horizon, decisions = self._clock.horizon, self._get_sequence_events()
+        self.sequence.prune(lambda header: header.cid in decisions or not horizon.covers(header))
         pruned = {
             run.id for run in self._runs.values() if run.is_below(horizon) and run.id not in horizon.retained_runs
         }
@@ -202,14 +271,15 @@ class State:
     def get_retained_events(self) -> set[Cid]:
         """Return the events that pruning must retain.
 
-        An event is retained if it contains a current note, cache, shared workflow or checkpoint, or if a removal or a
-        role change refers to it.
+        An event is retained if it contains a current note, cache, shared workflow, checkpoint or decision of the
+        coterie's sequence, or if a removal or a role change refers to it.
         """
         referenced = {op.last for _, op in self._authority_ops if isinstance(op, Remove | SetRoles) and op.last}
         referenced |= self._checkpoints.get_events()
         return (
             referenced
             | self._notes.get_events()
+            | self._get_sequence_events()
             | self._caches.get_events(self.authority)
             | self._registrations.get_shared_events()
         )
@@ -236,10 +306,11 @@ class State:
 
     def _apply_membership_ops(self, ops: Sequence[AuthorityOp]) -> set[Touched]:
         """Resolve the authority again, and return the runs whose authors may have gained or lost roles."""
+        epochs = self.sequence.get_epochs(self.authority)
         self._authority_ops += ops
         previous, self._authority = self._authority, None
         if isinstance(ops[0][1], Genesis):
-            self.coterie_name = ops[0][1].name
+            self.coterie_name, self.sequence.founder = ops[0][1].name, ops[0][0].author
         runs = list(self._runs.values())
         if (
             previous is not None and self._loaded.has_evicted
@@ -248,7 +319,7 @@ class State:
             runs = [run for run in runs if run.is_affected_by(changed)]
         for run in runs:
             run.clear_derived()
-        return {(run.id, None) for run in runs}
+        return {(run.id, None) for run in runs} | self._reevaluate_decisions(epochs)
 
     def unload_ended(self, *, saved: bool = False) -> None:
         """Evict the records of finished runs whose events are stored. `saved` means that all events are stored."""
@@ -274,6 +345,13 @@ class State:
         match op:
             case Genesis() | Join() | Rules() | Remove() | SetRoles() | SetSuccessor() | RecoveryKey() | Unknown():
                 return set()
+            case SetVoters():
+                return set()
+            case Decision():
+                if op.run is None:
+                    return set()
+                self._touch_run(op.run, header).apply(header, index, op, self._clock)
+                return {(op.run, None)}
             case Register() | Unregister():
                 self._registrations.add(header, index, op, self.authority)
                 return self._reevaluate_cancels(op.name)
@@ -288,13 +366,15 @@ class State:
                 run.apply(header, index, op, self._clock)
                 self._permissions.automatic_cancels.add_submission(run.id, header, op)
                 self._triggers.add_run(run)
+                if op.order > self.greatest_order and self.authority.had_role(header, "submit"):
+                    self.greatest_order = op.order
                 self._first_seen.add_run(header, run)
                 return {(run.id, None)}
             case Expand():
                 self._permissions.automatic_cancels.add_expansion(header, op)
             case Done():
                 self._caches.add_result(header, index, op)
-            case Claim() | Release() | Cancel():
+            case Claim() | Release() | Cancel() | Discard():
                 pass
             case _:
                 assert_never(op)
@@ -316,7 +396,7 @@ class State:
         """Return the run that an event refers to, creating or reloading it if necessary, and mark it as changed."""
         run = self._runs.get(id)
         if run is None:
-            run = self._runs[id] = Run(id, self._permissions, self._loaded.reload)
+            run = self._runs[id] = Run(id, self._permissions, self.sequence, self._loaded.reload)
         run.load()
         run.newest_event = header.cid
         run.least_lamport = min(run.least_lamport, header.lamport)
@@ -363,6 +443,11 @@ class State:
         """Return the run with this id, if its submitter had the `submit` role."""
         matches = (runs.get(id) for runs in (self._runs, self._archived))
         return next((run for run in matches if run is not None and run.is_valid(self.authority)), None)
+
+    def get_submitted_run(self, id: RunId) -> Run | None:
+        """Return the run with this id if its submission is known and not pruned, even if it is unauthorized."""
+        run = self._runs.get(id)
+        return None if run is None or run.origin is None else run
 
     def is_archived(self, run: Run) -> bool:
         """Return whether other members have pruned the run, so that it is kept only for display."""

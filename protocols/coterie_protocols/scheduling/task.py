@@ -7,6 +7,7 @@ from collections.abc import Iterable
 from dataclasses import dataclass, field
 from typing import TYPE_CHECKING, Final, Literal
 
+from coterie_protocols.clock.decisions import Discard, Ending
 from coterie_protocols.clock.event import Header
 from coterie_protocols.clock.ops import Claim, Done, Expand, Release, Status, TaskSpec
 from coterie_protocols.encoding import Cid, Value
@@ -59,6 +60,7 @@ class TaskRecord:
     releases: dict[Cid, tuple[Header, Release]] = field(default_factory=dict[Cid, tuple[Header, Release]])
     dones: dict[Cid, DoneRecord] = field(default_factory=dict[Cid, DoneRecord])
     expands: dict[Cid, tuple[Header, Expand]] = field(default_factory=dict[Cid, tuple[Header, Expand]])
+    discards: dict[Cid, tuple[Header, Discard]] = field(default_factory=dict[Cid, tuple[Header, Discard]])
 
 
 Phase = Literal["open", "claimed", "ended"]
@@ -72,7 +74,8 @@ class TaskAttemptState:
     - claimed: `claim` holds `attempt`.
     - ended: `done` is the accepted result.
 
-    `failures` is the number of attempts that failed and were retried.
+    `failures` is the number of attempts that failed and were retried. `ending` is set if the task has ended for good
+    without a result.
     """
 
     phase: Phase
@@ -81,6 +84,7 @@ class TaskAttemptState:
     done: DoneRecord | None = None
     failures: int = 0
     lost: bool = False
+    ending: Ending | None = None
 
     @property
     def first_claim(self) -> tuple[int, Cid] | None:
@@ -102,7 +106,8 @@ def resolve(record: TaskRecord, retries: int, authority: "Authority", *, once: b
     If the holder loses the `work` role, the next attempt opens. If `once` is set, the task is marked as lost instead.
     """
     attempts = _find_valid_claims(record, authority)
-    best_done = _find_winning_results(record, attempts, authority)
+    discarded = find_discarded_claims(record, authority)
+    best_done = _find_winning_results(record, attempts, discarded, authority)
     task_state, failures, previous = OPEN, 0, None
     for attempt in sorted(attempts):
         winner = min(attempts[attempt].values(), key=lambda claim: claim.order)
@@ -112,7 +117,9 @@ def resolve(record: TaskRecord, retries: int, authority: "Authority", *, once: b
                 return TaskAttemptState("ended", attempt, record.claims[done.op.claim], done, failures)
             failures += 1
             task_state = TaskAttemptState("open", attempt + 1, winner, None, failures)
-        elif (released := is_released(record, winner, authority)) or not authority.has_role(winner.author, "work"):
+        elif (released := winner.cid in discarded or is_released(record, winner, authority)) or not authority.has_role(
+            winner.author, "work"
+        ):
             is_last = attempt - failures >= ATTEMPTS_LOST_MAX or (once and not released and attempt == max(attempts))
             task_state = TaskAttemptState("open", attempt + 1, winner, None, failures, lost=is_last)
             if task_state.lost:
@@ -137,17 +144,24 @@ def _find_valid_claims(record: TaskRecord, authority: "Authority") -> dict[int, 
 
 
 def _find_winning_results(
-    record: TaskRecord, attempts: dict[int, dict[Cid, ClaimRecord]], authority: "Authority"
+    record: TaskRecord, attempts: dict[int, dict[Cid, ClaimRecord]], discarded: set[Cid], authority: "Authority"
 ) -> dict[int, DoneRecord]:
     best: dict[int, tuple[tuple[Order, Cid], DoneRecord]] = {}
     for done in record.dones.values():
         claim = attempts.get(done.op.attempt, {}).get(done.op.claim)
         if claim is None or claim.author != done.header.author or not authority.had_role(done.header, "work"):
             continue
+        if claim.cid in discarded:
+            continue
         key = (claim.order, done.header.cid)
         if done.op.attempt not in best or key < best[done.op.attempt][0]:
             best[done.op.attempt] = (key, done)
     return {attempt: done for attempt, (_, done) in best.items()}
+
+
+def find_discarded_claims(record: TaskRecord, authority: "Authority") -> set[Cid]:
+    """Return the claims whose results were withdrawn because the task's inputs had changed."""
+    return {op.claim for header, op in record.discards.values() if authority.had_role(header, "work")}
 
 
 def is_released(record: TaskRecord, claim: ClaimRecord, authority: "Authority") -> bool:
@@ -223,5 +237,5 @@ def has_failed(spec: TaskSpec, task_state: TaskAttemptState) -> bool:
 
 
 def is_finished(task_state: TaskAttemptState) -> bool:
-    """Return whether the task has a result or is lost."""
-    return task_state.done is not None or task_state.lost
+    """Return whether the task has a result or will never have one."""
+    return task_state.done is not None or task_state.lost or task_state.ending is not None

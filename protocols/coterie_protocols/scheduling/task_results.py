@@ -7,6 +7,7 @@ executing the task. Older releases understand that failure too.
 """
 
 from collections.abc import Callable, Mapping
+from dataclasses import replace
 from typing import Final
 
 from coterie_protocols.clock.event import Header
@@ -17,6 +18,7 @@ from coterie_protocols.membership.authority import Authority
 from coterie_protocols.scheduling.open_tasks import TaskKey
 from coterie_protocols.scheduling.reruns import get_reused_results
 from coterie_protocols.scheduling.run import Run
+from coterie_protocols.scheduling.run_decisions import NOT_RETRIED
 from coterie_protocols.scheduling.state import State
 from coterie_protocols.scheduling.task import ClaimRecord
 from coterie_protocols.scheduling.workers import is_for_workers
@@ -49,27 +51,34 @@ def build_kill_failure(
     return TaskResult("failure", started_ms=at_ms, ended_ms=at_ms, reason=reason)
 
 
-def build_result_ops(claim: ClaimRecord, result: TaskResult) -> list[Op]:
+def build_result_ops(claim: ClaimRecord, result: TaskResult, inputs: str = "") -> list[Op]:
     """Return the ops that record the result of an attempt.
 
     The `expand` of a deferred task comes first, so that no peer sees the result without its matrix combinations.
     """
     if not result.combinations:
-        return [_build_done(claim, result)]
+        return [_build_done(claim, result, inputs)]
     op = claim.op
     expand = Expand(op.run, op.task, op.attempt, claim.cid, result.combinations)
     if problem := find_op_error(expand):
         reason = f"cannot record its {len(result.combinations)} jobs: {problem}; submit the run with --placement run"
         return [_build_done(claim, TaskResult("failure", log=result.log, reason=reason))]
-    return [expand, _build_done(claim, result)]
+    return [expand, _build_done(claim, result, inputs)]
 
 
-def abandon_claim(run: Run, claim: ClaimRecord, reason: str) -> list[Op]:
+def abandon_claim(
+    run: Run, claim: ClaimRecord, reason: str, authority: Authority, partial: TaskResult | None = None
+) -> list[Op]:
     """Release the claim of a started task, so that other peers can retry it.
 
-    An at-most-once worker task fails instead, because it is unknown how much of it the worker has executed.
+    A granted task fails instead, because it is unknown how much of it was executed. `partial` provides its log. Under
+    the older rules, the same applies to an at-most-once worker task.
     """
-    once = run.submission is not None and run.submission.op.guarantee == "at-most-once"
+    grant = run.get_grant(claim.op.task, authority)
+    if grant is not None and grant.claim.cid == claim.cid:
+        failure = replace(partial or TaskResult("failure"), status="failure", reason=f"{reason}; {NOT_RETRIED}")
+        return build_result_ops(claim, failure)
+    once = run.submission is not None and run.submission.op.guarantee == "at-most-once" and run.sequence is None
     if once and is_for_workers(run):
         return build_result_ops(
             claim, TaskResult("failure", reason=f"{reason}; not retried because the task is at-most-once")
@@ -77,7 +86,7 @@ def abandon_claim(run: Run, claim: ClaimRecord, reason: str) -> list[Op]:
     return [Release(claim.op.run, claim.op.task, claim.op.attempt, claim.cid, reason)]
 
 
-def _build_done(claim: ClaimRecord, result: TaskResult) -> Done:
+def _build_done(claim: ClaimRecord, result: TaskResult, inputs: str = "") -> Done:
     return Done(
         run=claim.op.run,
         task=claim.op.task,
@@ -93,6 +102,7 @@ def _build_done(claim: ClaimRecord, result: TaskResult) -> Done:
         artifacts=result.artifacts,
         caches=result.caches,
         steps=result.steps,
+        inputs=inputs,
     )
 
 

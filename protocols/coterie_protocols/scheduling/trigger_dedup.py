@@ -3,6 +3,8 @@
 Partitioned peers may each start a run. Once they see each other's runs, they all pick the same winner. A finished run
 beats an unfinished one, so that completed work is not repeated. Ties go to the least (Lamport time, run id). The
 remaining tasks of the other runs are cancelled.
+
+Quorum decisions come first: a run with a granted task wins, and a final run keeps the role with which it was sealed.
 """
 
 from collections.abc import Iterable
@@ -64,7 +66,8 @@ class TriggerDeduplicator:
         trigger_key = _get_trigger_key(run)
         competitors = () if trigger_key is None else self._runs.get(trigger_key, ())
         if len(competitors) < 2 and not any(
-            competitor.invalidation or _is_late(competitor, horizon) for competitor in competitors
+            competitor.invalidation or _is_late(competitor, horizon) or _is_sealed_duplicate(competitor, authority)
+            for competitor in competitors
         ):
             return set()
         authorized = [competitor for competitor in competitors if competitor.is_valid(authority)]
@@ -81,6 +84,8 @@ class TriggerDeduplicator:
                 if is_late
                 else duplicate_reason
             )
+            if (seal := competitor.get_decisions(authority).seal) is not None:
+                reason = seal.invalidation
             if competitor.invalidation != reason:
                 competitor.invalidation = reason
                 changed.add(competitor.id)
@@ -99,6 +104,18 @@ def _get_trigger_key(run: Run) -> TriggerKey | None:
     return run.origin.trigger_key if run.origin is not None else None
 
 
-def _get_precedence(run: Run, authority: Authority) -> tuple[bool, int, RunId]:
+def _is_sealed_duplicate(run: Run, authority: Authority) -> bool:
+    seal = run.get_decisions(authority).seal
+    return seal is not None and bool(seal.invalidation)
+
+
+def _get_precedence(run: Run, authority: Authority) -> tuple[tuple[bool, ...], int, RunId]:
     assert run.submission is not None, "only submitted runs have a trigger key"
-    return not run.is_complete(authority), run.submission.header.lamport, run.id
+    decisions = run.get_decisions(authority)
+    flaws = (
+        _is_sealed_duplicate(run, authority),
+        not decisions.has_grants,
+        decisions.seal is None,
+        not run.is_complete(authority),
+    )
+    return flaws, run.submission.header.lamport, run.id

@@ -54,6 +54,14 @@ from coterie_protocols.sync.messages import (
     SyncDone,
     SyncRequest,
 )
+from coterie_protocols.sync.votes import (
+    LeaseAck,
+    LeaseRequest,
+    Vote,
+    VoteRequest,
+    parse_vote_message_untrusted,
+    vote_message_to_value,
+)
 
 
 def encode_message(message: Message) -> bytes:
@@ -91,6 +99,8 @@ def encode_message(message: Message) -> bytes:
             return encode({"kind": "claim-query", "claim": encode_link(message.claim)})
         case ClaimAck():
             return encode({"kind": "claim-ack", "claim": encode_link(message.claim)})
+        case VoteRequest() | Vote() | LeaseRequest() | LeaseAck():
+            return encode(vote_message_to_value(message))
         case EventsPruned():
             return encode({"kind": "forgotten", "checkpoints": list(message.checkpoints)})
         case PartialSnapshot():
@@ -216,6 +226,8 @@ def decode_frame_untrusted(data: bytes) -> Message:
             return ClaimQuery(event_cid_from_link_untrusted(fields.raw("claim")))
         case "claim-ack":
             return ClaimAck(event_cid_from_link_untrusted(fields.raw("claim")))
+        case "propose" | "vote" | "renew" | "renewed" as kind:
+            return parse_vote_message_untrusted(kind, fields)
         case "forgotten":
             return EventsPruned(fields.items("checkpoints", CHECKPOINTS_PER_FRAME_MAX, _parse_event_bytes))
         case "excerpt":

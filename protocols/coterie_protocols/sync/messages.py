@@ -18,6 +18,7 @@ from coterie_protocols.encoding import (
 )
 from coterie_protocols.identity import PeerId
 from coterie_protocols.policy import ALLOW_ALL, Policy
+from coterie_protocols.sync.votes import VoteMessage
 
 FRAME_BYTES_MAX: Final = 128 * 1024
 EVENTS_FRAME_BYTES: Final = 48 * 1024
@@ -255,6 +256,7 @@ Message = (
     | PartialSnapshot
     | ClockChunkRequest
     | ClockChunk
+    | VoteMessage
 )
 
 

@@ -1,0 +1,1 @@
+"""Quorum decisions: the Paxos algorithm, the voters, and the sequence of decisions that the coterie shares."""

@@ -1,0 +1,152 @@
+"""Connects the voter, the proposer and the lease renewal of a replica."""
+
+from collections.abc import Callable, Iterable
+from dataclasses import replace
+from typing import assert_never
+
+from coterie_protocols.clock.clock import Clock
+from coterie_protocols.clock.decisions import COTERIE_SEQUENCE
+from coterie_protocols.clock.ops import FINALITY_RULES, MS_MAX, RunId, Submit
+from coterie_protocols.effects import Prune, Reply, Save, Send
+from coterie_protocols.errors import UserError
+from coterie_protocols.identity import PeerId, SigningKey
+from coterie_protocols.replica.event_log import EventLog
+from coterie_protocols.replica.finality.lease_renewal import LeaseRenewal
+from coterie_protocols.replica.finality.proposer import Proposer
+from coterie_protocols.replica.finality.rounds import Rounds
+from coterie_protocols.replica.finality.voter import Voter
+from coterie_protocols.replica.finality.voter_selection import VoterSelection
+from coterie_protocols.replica.reaction import Reaction
+from coterie_protocols.replica.versions import MemberVersions
+from coterie_protocols.scheduling.run_decisions import find_sequence
+from coterie_protocols.scheduling.scheduler import Scheduler
+from coterie_protocols.stimuli import Instant, VotersChosen
+from coterie_protocols.sync.message_encoding import encode_message
+from coterie_protocols.sync.messages import FINALITY_VERSION
+from coterie_protocols.sync.votes import LeaseAck, LeaseRequest, Vote, VoteMessage, VoteRequest
+
+
+class Finalizer:
+    """Takes part in quorum decisions on behalf of the local peer."""
+
+    def __init__(
+        self,
+        key: SigningKey,
+        clock: Clock,
+        scheduler: Scheduler,
+        versions: MemberVersions,
+        event_log: EventLog,
+        request_events: Callable[[PeerId, Reaction], object],
+    ) -> None:
+        self._scheduler = scheduler
+        self._state = scheduler.state
+        self._versions = versions
+        self._event_log = event_log
+        self._voter = Voter(key, clock, scheduler.quorum, request_events)
+        self.promises = self._voter.promises
+        self.selection = VoterSelection(scheduler, versions, self.promises)
+        self._rounds = Rounds(clock, scheduler.quorum, self._voter, event_log)
+        self._proposer = Proposer(scheduler, self._voter, self._rounds, self.selection, event_log)
+        self._leases = LeaseRenewal(scheduler, self._voter)
+        self._voters_view: object = None
+
+    def start(self, boot_ms: int) -> None:
+        self._rounds.boot_ms = boot_ms
+        self.selection.nonce = f"{self._scheduler.me}/{boot_ms}"
+
+    @property
+    def _is_active(self) -> bool:
+        """Whether this peer may vote. Two daemons with one key could contradict each other."""
+        is_supported = self._versions.version >= FINALITY_VERSION
+        return (
+            is_supported and not self._scheduler.candidates.has_duplicate and self._scheduler.me in self._state.members
+        )
+
+    def apply_rules(self, op: Submit, wall_ms: int) -> Submit:
+        """Return a submission with the newest rules that all members support, and the fields that they require."""
+        op = replace(op, rules=self._versions.get_rules_version(), epoch=0, order=0)
+        if op.rules < FINALITY_RULES:
+            return op
+        is_ordered = find_sequence(RunId("new"), op) == COTERIE_SEQUENCE
+        order = min(MS_MAX, max(wall_ms, self._state.greatest_order + 1)) if is_ordered else 0
+        return replace(op, epoch=self._state.sequence.get_epochs(self._state.authority)[-1].position, order=order)
+
+    def choose_voters(self, request: VotersChosen, reaction: Reaction) -> None:
+        """Record an admin's choice of voters, and respond to the request."""
+        try:
+            op = self.selection.build_choice(request, reaction.now)
+        except UserError as error:
+            reaction.effects.append(Reply(request.request, None, error))
+            return
+        self._event_log.write_event((op,), reaction)
+        reaction.effects.append(Reply(request.request, None))
+
+    def on_message(self, peer: PeerId, message: VoteMessage, reaction: Reaction) -> None:
+        if not self._is_active:
+            return
+        match message:
+            case VoteRequest():
+                self._voter.on_request(peer, message, reaction)
+                if message.slot.sequence == COTERIE_SEQUENCE:
+                    self._proposer.watch_open_vote(reaction.now.monotonic)
+            case Vote():
+                self._rounds.on_vote(peer, message, reaction)
+            case LeaseRequest():
+                if (ack := self._voter.acknowledge(message)) is not None:
+                    reaction.effects.append(Send(peer, encode_message(ack)))
+            case LeaseAck():
+                self._leases.on_acknowledgement(peer, message, reaction.now.monotonic)
+            case _:
+                assert_never(message)
+
+    def detect_rollback(self, reaction: Reaction) -> None:
+        """Distrust the stored votes if another member sent one of our own events: our data was rolled back."""
+        if any(event.header.author == self._scheduler.me and event.header.prev for event in reaction.received):
+            self.promises.mark_forgotten()
+
+    def prepare(self, reaction: Reaction) -> None:
+        """Do the work that must precede the scheduler: notice changes of the voters, and renew leases."""
+        if not self._is_active:
+            return
+        if self.promises.has_forgotten:
+            epochs = self._state.sequence.get_epochs(self._state.authority)
+            own = (epoch.position for epoch in epochs if epoch.nonce == self.selection.nonce)
+            self.promises.reliable_from = next(own, self.promises.reliable_from)
+        view = self._describe_voters()
+        if view != self._voters_view:
+            self._voters_view = view
+            self._proposer.on_voters_changed()
+            reaction.touched |= {(run.id, None) for run in self._state.unfinished if run.protected_tasks}
+        self._leases.renew_when_due(reaction)
+
+    def _describe_voters(self) -> object:
+        """Return a value that changes whenever the current or the desired voters change, or their reachability."""
+        authority, presence = self._state.authority, self._scheduler.presence
+        epochs, desired = self._state.sequence.get_epochs(authority), self.selection.select()
+        peers = {voter for epoch in epochs for voter in epoch.voters}.union(desired)
+        reachable = {peer: peer in presence.suspicions for peer in peers if self._scheduler.quorum.is_reachable(peer)}
+        return authority, epochs, desired, reachable, self.promises.has_forgotten
+
+    def decide(self, changed: Iterable[RunId], reaction: Reaction, *, is_synced: bool) -> None:
+        """Vote on deferred requests, and propose the decisions that are due."""
+        self._proposer.add_changes(changed)
+        if self._is_active:
+            if reaction.received:
+                self._voter.retry_deferred(reaction)
+            self._event_log.write(self.selection.build_replacement(reaction.now, may_write=is_synced), reaction)
+            self._proposer.propose_when_due(reaction)
+
+    def save(self, reaction: Reaction) -> None:
+        """Store the new votes. The daemon does so before it sends any message of the same batch."""
+        if any(isinstance(effect, Save | Prune) for effect in reaction.effects):
+            self._voter.drop_decided()
+        reaction.effects += self.promises.build_save_effect()
+
+    def deadline(self, now: Instant) -> float:
+        if not self._is_active:
+            return float("inf")
+        if self._describe_voters() != self._voters_view:
+            return now.monotonic
+        return min(
+            self._proposer.deadline(now.monotonic), self._leases.deadline(now.monotonic), self.selection.replace_at
+        )

@@ -1,0 +1,101 @@
+"""Selects the members that should vote, and replaces voters that can no longer form a quorum."""
+
+from dataclasses import dataclass
+from itertools import islice
+from typing import Final
+
+from coterie_protocols.clock.decisions import VOTERS_MAX, SetVoters, VoterChange
+from coterie_protocols.consensus.sequence import Epoch
+from coterie_protocols.errors import NotAllowed, TryLater, UserError
+from coterie_protocols.identity import PeerId
+from coterie_protocols.replica.finality.promises import Promises
+from coterie_protocols.replica.versions import MemberVersions
+from coterie_protocols.scheduling.scheduler import Scheduler
+from coterie_protocols.stimuli import Instant, VotersChosen
+
+DEFAULT_VOTERS_MAX: Final = 5
+REPLACEMENT_DELAY_S: Final = 3.0
+"""How long an admin waits for other events before it replaces voters that were removed."""
+FORCED_GAP_MIN: Final = 1_000_000
+"""The number of positions that a forced change skips, because the lost voters may have decided more than is known."""
+
+
+@dataclass(slots=True)
+class VoterSelection:
+    """Compares the current voters with the desired ones."""
+
+    scheduler: Scheduler
+    versions: MemberVersions
+    promises: Promises
+    nonce: str = ""
+    """A value that this peer has never used before its current start."""
+    replace_at: float = float("inf")
+
+    def select(self, named: tuple[PeerId, ...] | None = None) -> tuple[PeerId, ...]:
+        """Return the members that should vote: those that an admin named, or else the most senior ones."""
+        state = self.scheduler.state
+        named = state.sequence.get_named_voters(state.authority) if named is None else named
+        by_seniority = filter(self._is_eligible, state.authority.ranking)
+        return tuple(filter(self._is_eligible, named)) or tuple(islice(by_seniority, DEFAULT_VOTERS_MAX))
+
+    def _is_eligible(self, peer: PeerId) -> bool:
+        return self.scheduler.state.authority.has_role(peer, "work") and not self.versions.is_outdated(peer)
+
+    def build_change(self, current: Epoch) -> VoterChange | None:
+        """Return the change that the current voters should decide, if any."""
+        if self.promises.has_forgotten:
+            return VoterChange(current.voters, self.nonce)
+        desired = self.select()
+        is_due = desired and desired != current.voters and self.scheduler.quorum.has_quorum(desired)
+        return VoterChange(desired) if is_due else None
+
+    def build_replacement(self, now: Instant, *, may_write: bool) -> list[SetVoters]:
+        """Force a change if so many voters were removed that the rest can never form a quorum."""
+        state, quorum = self.scheduler.state, self.scheduler.quorum
+        authority = state.authority
+        desired = () if state.sequence.get_epochs(authority)[-1].is_viable(authority) else self.select()
+        admins = (peer for peer in authority.ranking if authority.has_role(peer, "admin") and quorum.is_reachable(peer))
+        if not (may_write and desired and quorum.has_quorum(desired) and next(admins, None) == quorum.me):
+            self.replace_at = float("inf")
+            return []
+        self.replace_at = min(self.replace_at, now.monotonic + REPLACEMENT_DELAY_S)
+        if now.monotonic < self.replace_at:
+            return []
+        self.replace_at = float("inf")
+        return [self._force(desired, bool(state.sequence.get_named_voters(authority)), now)]
+
+    def build_choice(self, request: VotersChosen, now: Instant) -> SetVoters:
+        """Return the op for an admin's request. Raise UserError if the request cannot be granted."""
+        self._check(request)
+        voters = self.select(request.voters)
+        if not voters:
+            raise UserError(
+                "no member can vote: none has the work role and runs this release", "see: coterie peer list"
+            )
+        if not request.force:
+            return SetVoters(voters, bool(request.voters))
+        if not self.scheduler.quorum.has_quorum(voters):
+            names = ", ".join(self.scheduler.get_name(peer) for peer in voters)
+            raise TryLater(f"too few of {names} are online to form a quorum", "name only machines that are online")
+        return self._force(voters, bool(request.voters), now)
+
+    def _check(self, request: VotersChosen) -> None:
+        authority, quorum = self.scheduler.state.authority, self.scheduler.quorum
+        if not authority.has_role(quorum.me, "admin"):
+            raise NotAllowed("only an admin may choose the voters", "run the command on an admin's machine")
+        if len(request.voters) > VOTERS_MAX or len(set(request.voters)) < len(request.voters):
+            raise UserError(f"expected at most {VOTERS_MAX} different voters", "three or five voters are typical")
+        for peer in request.voters:
+            name = self.scheduler.get_name(peer)
+            if not authority.has_role(peer, "work"):
+                raise UserError(f"{name} cannot vote because it does not have the work role", "see: coterie peer list")
+            if self.versions.is_outdated(peer):
+                raise UserError(f"{name} cannot vote because it runs an older release", f"upgrade Coterie on {name}")
+
+    def _force(self, voters: tuple[PeerId, ...], named: bool, now: Instant) -> SetVoters:
+        # The time keeps the positions of concurrent forced changes apart, and usually in order.
+        state = self.scheduler.state
+        position = max(state.sequence.get_next_position(state.authority) + FORCED_GAP_MIN, 1000 * now.wall_ms)
+        if self.promises.has_forgotten:
+            self.promises.reliable_from = position
+        return SetVoters(voters, named, position)

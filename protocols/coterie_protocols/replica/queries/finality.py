@@ -1,0 +1,110 @@
+"""Queries about final results, protected tasks and the voters."""
+
+from dataclasses import dataclass
+from typing import Literal
+
+from coterie_protocols.clock.decisions import COTERIE_SEQUENCE
+from coterie_protocols.consensus.paxos import is_quorum
+from coterie_protocols.consensus.sequence import Epoch
+from coterie_protocols.identity import PeerId
+from coterie_protocols.replica.finality.finalizer import Finalizer
+from coterie_protocols.scheduling.run import Run
+from coterie_protocols.scheduling.scheduler import Scheduler
+from coterie_protocols.scheduling.task import ClaimRecord
+
+Finality = Literal["unsupported", "pending", "provisional", "final"]
+"""`unsupported`: the run follows the older rules, and never becomes final. `pending`: the run has not ended."""
+
+
+@dataclass(frozen=True, slots=True)
+class FinalityQueries:
+    """Evaluates runs and voters against the current roles and connections."""
+
+    _scheduler: Scheduler
+    _finalizer: Finalizer
+
+    def get_state(self, run: Run) -> Finality:
+        """Return whether a run's result is final. Every result is provisional until the voters have responded."""
+        authority = self._scheduler.state.authority
+        if run.sequence is None:
+            return "unsupported"
+        if not run.awaits_seal(authority):
+            return "final"
+        return "provisional" if run.has_ended(authority) else "pending"
+
+    def is_forced(self, run: Run) -> bool:
+        """Return whether a run was sealed by other voters because an admin had replaced or removed its own."""
+        state = self._scheduler.state
+        if self.get_state(run) != "final":
+            return False
+        sealed_in = run.get_decisions(state.authority).seal_epoch
+        if run.sequence != COTERIE_SEQUENCE:
+            return sealed_in != run.epoch
+        epochs = state.sequence.get_epochs(state.authority)
+        return any(epoch.forced_by and run.epoch < epoch.position <= sealed_in for epoch in epochs)
+
+    def get_missing_voters(self, run: Run) -> tuple[PeerId, ...]:
+        """Return the unreachable voters that prevent decisions about a run. Empty if a quorum is reachable."""
+        quorum = self._scheduler.quorum
+        epoch = quorum.get_epoch(run) if run.awaits_seal(self._scheduler.state.authority) else None
+        return () if epoch is None else self._find_missing(epoch)
+
+    def _find_missing(self, epoch: Epoch) -> tuple[PeerId, ...]:
+        quorum = self._scheduler.quorum
+        missing = tuple(voter for voter in epoch.voters if not quorum.is_reachable(voter))
+        is_restored = self._finalizer.promises.is_restored(epoch.position)
+        reliable = [
+            voter for voter in epoch.voters if voter not in missing and not (is_restored and voter == quorum.me)
+        ]
+        return () if is_quorum(epoch.voters, reliable) else missing
+
+    def get_wait_reason(self, run: Run, task: str) -> str:
+        """Return why a protected task that is ready or claimed has not been allowed to start, or ""."""
+        authority = self._scheduler.state.authority
+        view = run.get_view(task, authority)
+        is_waiting = view.status is None and (view.ready or view.state.phase == "claimed")
+        if not is_waiting or task not in run.protected_tasks or run.get_grant(task, authority) is not None:
+            return ""
+        if missing := self.get_missing_voters(run):
+            return f"waiting for a quorum; unreachable voters: {', '.join(map(self._scheduler.get_name, missing))}"
+        if view.ready:
+            return ""
+        return "waiting for the voters to confirm that no other protected job of its concurrency group is running"
+
+    def is_protected(self, run: Run, task: str) -> bool:
+        """Return whether a task starts at most once, and only with the consent of a quorum."""
+        return task in run.protected_tasks
+
+    def is_discarded(self, run: Run, claim: ClaimRecord) -> bool:
+        """Return whether the result of a claim was withdrawn because the results of the task's needs had changed."""
+        return run.is_discarded(claim, self._scheduler.state.authority)
+
+    @property
+    def epoch(self) -> Epoch:
+        """The current voters, and who forced their appointment if anyone did."""
+        state = self._scheduler.state
+        return state.sequence.get_epochs(state.authority)[-1]
+
+    @property
+    def voters(self) -> tuple[PeerId, ...]:
+        """The current voters, the most senior first."""
+        return self.epoch.voters
+
+    @property
+    def missing_voters(self) -> tuple[PeerId, ...]:
+        """The current voters that are unreachable. Empty if a quorum is reachable."""
+        return self._find_missing(self.epoch)
+
+    @property
+    def desired_voters(self) -> tuple[PeerId, ...]:
+        """The members to which the current voters hand over once both have a quorum."""
+        return self._finalizer.selection.select()
+
+    @property
+    def has_named_voters(self) -> bool:
+        """Whether an admin has named the voters."""
+        state = self._scheduler.state
+        return bool(state.sequence.get_named_voters(state.authority))
+
+    def is_reachable(self, voter: PeerId) -> bool:
+        return self._scheduler.quorum.is_reachable(voter)

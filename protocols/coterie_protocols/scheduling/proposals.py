@@ -1,0 +1,161 @@
+"""Determines what the voters should decide next about a run: a grant, an abort or the seal.
+
+A proposer knows all earlier decisions of its sequence, so each value is consistent with them.
+"""
+
+from collections.abc import Callable, Iterable
+from dataclasses import dataclass, replace
+from typing import Final, TypeVar
+
+from coterie_protocols.clock.decision_encoding import LEASE_MS_MAX, decided_to_value
+from coterie_protocols.clock.decisions import (
+    COTERIE_SEQUENCE,
+    Abort,
+    Discard,
+    Ending,
+    Grant,
+    Outcome,
+    Result,
+    RunValue,
+    Seal,
+    compute_task_key,
+    get_event_prefix,
+)
+from coterie_protocols.clock.op_limits import OP_BYTES_MAX, truncate_reason
+from coterie_protocols.encoding import encode
+from coterie_protocols.scheduling.leases import OBSERVER_LEASE_FACTOR
+from coterie_protocols.scheduling.run import Run
+from coterie_protocols.scheduling.run_decisions import NOT_RETRIED
+from coterie_protocols.scheduling.scheduler import Scheduler
+from coterie_protocols.scheduling.task import ClaimRecord, TaskView
+from coterie_protocols.scheduling.task_inputs import find_stale_results, iterate_with_placeholders
+
+VALUE_BYTES_MAX: Final = OP_BYTES_MAX - 2048
+"""The rest of the op is reserved for the ballot and the signatures."""
+_V = TypeVar("_V", Grant, Seal)
+
+
+@dataclass(slots=True)
+class Proposals:
+    """Builds values from the local state. Times are monotonic seconds."""
+
+    scheduler: Scheduler
+    get_abort_time: Callable[[], float]
+    """Return a time that is no earlier than the latest abort that this peer knows."""
+
+    def build(self, run: Run, now: float, *, may_expire: bool) -> RunValue | list[Discard] | None:
+        """Return the next value, or the results to discard first, or None if there is nothing to decide yet.
+
+        Without `may_expire`, no holder is considered lost.
+        """
+        state = self.scheduler.state
+        if run.get_decisions(state.authority).is_incomplete:
+            return None
+        if run.has_ended(state.authority) and run.is_over(state.authority):
+            return self._build_seal(run)
+        proposal: RunValue | list[Discard] | None
+        for view in self.find_claimed_tasks(run):
+            assert view.state.claim is not None
+            if run.get_grant(view.spec.id, state.authority) is not None:
+                proposal = self._build_abort(run, view, view.state.claim) if may_expire else None
+            else:
+                proposal = self._build_grant(run, view, view.state.claim, now)
+            if proposal is not None:
+                return proposal
+        return None
+
+    def find_claimed_tasks(self, run: Run) -> list[TaskView]:
+        """Return the protected tasks of a run that are claimed."""
+        views = (run.get_view(task, self.scheduler.state.authority) for task in run.protected_tasks)
+        return [view for view in views if view.state.phase == "claimed"]
+
+    def _build_seal(self, run: Run) -> Seal | list[Discard] | None:
+        state = self.scheduler.state
+        authority = state.authority
+        if run.invalidation and run.origin is not None and run.origin.trigger_key is not None:
+            winner = state.get_run_for_trigger(run.origin.trigger_key)
+            if winner is not None and winner.awaits_seal(authority):
+                return None  # until then, this run can still turn out to be the winner
+        if discards := find_stale_results(run, run.specs, authority):
+            return discards
+        status, ended_ms = run.get_status(authority), run.get_ended_ms(authority)
+        assert status != "queued" and status != "running" and ended_ms is not None  # noqa: PT018
+        cancellation = run.get_cancellation(authority)
+        cancel = b"" if cancellation is None else get_event_prefix(cancellation[0].cid)
+        outcomes = self._collect_outcomes(run, run.specs)
+        return _shrink_to_fit(Seal(run.id, status, ended_ms, outcomes, cancel, run.invalidation))
+
+    def _build_abort(self, run: Run, view: TaskView, claim: ClaimRecord) -> Abort | None:
+        lease = self.scheduler.leases.get((run.id, view.spec.id))
+        if lease is None or not lease.expired:
+            return None
+        reason = f"lost contact with {self.scheduler.get_name(claim.author)}, which was running it; {NOT_RETRIED}"
+        ending = Ending(view.status or "failure", truncate_reason(view.reason or reason), get_event_prefix(claim.cid))
+        return Abort(run.id, view.spec.id, ending)
+
+    def _build_grant(self, run: Run, view: TaskView, claim: ClaimRecord, now: float) -> RunValue | list[Discard] | None:
+        scheduler, task = self.scheduler, view.spec.id
+        authority, lease = scheduler.state.authority, scheduler.leases.get((run.id, task))
+        is_holder_offline = claim.author != scheduler.me and not scheduler.presence.is_alive(claim.author)
+        if view.status is not None or is_holder_offline or (lease is not None and lease.expired):
+            return None
+        if scheduler.claimer.results.get((run.id, task)) is not None or not run.has_settled_needs(task, authority):
+            return None
+        ancestors = run.get_ancestor_tasks(task)
+        if discards := find_stale_results(run, [*ancestors, task], authority):
+            return discards
+        assert run.submission is not None, "only submitted runs have tasks"
+        submit = run.submission.op
+        enclosing = run.get_enclosing_groups(view.spec)
+        named = [*enclosing, *([view.spec.group.name] if view.spec.group else [])]
+        groups = tuple(dict.fromkeys(named)) if run.sequence == COTERIE_SEQUENCE else ()
+        for group in groups:
+            grants = [grant for _, grant in scheduler.state.find_current_grants(group)]
+            # The group of a workflow excludes other runs, but not the workflow's own jobs.
+            if not all((grant.run == run.id and group in enclosing) or self._has_ended(grant, now) for grant in grants):
+                return None
+            newer = next((item for item in grants if self._supersedes(item, run)), None)
+            if newer is not None:
+                reason = f"run {newer.run} is newer and has already started {newer.task} in concurrency group {group}"
+                return Abort(run.id, task, Ending("cancelled", truncate_reason(reason), get_event_prefix(claim.cid)))
+        outcomes = self._collect_outcomes(run, [*ancestors, task])
+        lease_ms = min(LEASE_MS_MAX, max(1, round(1000 * scheduler.settings.lease_s)))
+        return _shrink_to_fit(Grant(run.id, task, claim.cid, outcomes, groups, submit.order, lease_ms))
+
+    def _supersedes(self, grant: Grant, run: Run) -> bool:
+        assert run.submission is not None, "only submitted runs have tasks"
+        return (grant.order, grant.run) > (run.submission.op.order, run.id) and self.scheduler.state.was_used(grant)
+
+    def _has_ended(self, earlier: Grant, now: float) -> bool:
+        """Return whether a granted task has stopped. After an abort, its holder's lease must have run out."""
+        state = self.scheduler.state
+        has_waited = now >= self.get_abort_time() + OBSERVER_LEASE_FACTOR * earlier.lease_ms / 1000
+        other = state.run(earlier.run)
+        if other is None:  # pruned, or invalid because its submitter was removed
+            return has_waited
+        if other.get_decisions(state.authority).is_incomplete:
+            return False
+        task_state = other.get_task_state(earlier.task, state.authority)
+        if task_state.claim is None or task_state.claim.cid != earlier.claim:
+            return True  # the holder returned the grant unused
+        is_aborted = task_state.done is None and other.get_decisions(state.authority).get_fixed_state(earlier.task)
+        return has_waited if is_aborted else task_state.phase != "claimed"
+
+    def _collect_outcomes(self, run: Run, tasks: Iterable[str]) -> dict[str, Outcome]:
+        """Return the outcomes of those tasks that have ended, and of the deferred tasks that they replace."""
+        authority, outcomes = self.scheduler.state.authority, dict[str, Outcome]()
+        for task in (source for item in tasks for source in iterate_with_placeholders(run, item)):
+            task_state = run.get_task_state(task, authority)
+            if task_state.done is not None:
+                outcomes[compute_task_key(task)] = Result(get_event_prefix(task_state.done.header.cid))
+            elif (view := run.get_view(task, authority)).status is not None:
+                claim = b"" if task_state.claim is None else get_event_prefix(task_state.claim.cid)
+                outcomes[compute_task_key(task)] = Ending(view.status, truncate_reason(view.reason), claim)
+        return outcomes
+
+
+def _shrink_to_fit(value: _V) -> _V | None:
+    """Drop the reasons and claims of tasks without a result if the value is too large. None if that is not enough."""
+    brief = {key: Ending(item.status) if isinstance(item, Ending) else item for key, item in value.outcomes.items()}
+    candidates = (value, replace(value, outcomes=brief))
+    return next((item for item in candidates if len(encode(decided_to_value(item))) <= VALUE_BYTES_MAX), None)
