@@ -282,7 +282,7 @@ class DaemonService:
         self._require_submitter()
         if is_for_workers(self._find_run(prefix)):
             raise UserError("a worker task cannot be rerun", "submit a new task: coterie task submit --help")
-        planner = RerunPlanner(self.key, self._replica, self.blobs, self.blob_fetcher, self.values)
+        planner = RerunPlanner(self.key, self._replica, self.blobs, self.blob_fetcher, self.values, self.submitter)
         submit = await planner.build_op(self._find_run(prefix), request)
         require_capacity(submit, self._replica)
         new_run = self._find_run(await self.peer.submit(submit))

@@ -7,6 +7,7 @@ from collections.abc import Iterable, Mapping
 from dataclasses import dataclass, field, replace
 from typing import Final, cast
 
+from coterie_protocols.clock.ops import Submit
 from coterie_protocols.clock.provenance import read_provenance
 from coterie_protocols.errors import BadMessage, InvalidWorkflow, UserError
 from coterie_protocols.fields import Fields
@@ -34,11 +35,13 @@ class EnvironmentRules:
     """The protection rules of an environment: allowed branch and tag patterns, and the peers that can approve a job.
 
     If there are no patterns, all refs are allowed. If there are approvers, one of them must approve each job.
+    `protected` makes its jobs protected. By default, they are protected only in repositories that were added.
     """
 
     branches: tuple[str, ...] = ()
     tags: tuple[str, ...] = ()
     approvers: tuple[PeerId, ...] = ()
+    protected: bool | None = None
 
     def allows(self, ref: str) -> bool:
         """Return whether jobs for this git ref can use the environment.
@@ -55,10 +58,15 @@ Rules = Mapping[str, EnvironmentRules]
 """Protection rules by lower-case environment name."""
 
 
-def serialize_rules(rules: Rules) -> dict[str, dict[str, list[str]]]:
+def serialize_rules(rules: Rules) -> dict[str, dict[str, list[str] | bool]]:
     """Convert the rules to JSON values."""
     return {
-        name: {"branches": list(rule.branches), "tags": list(rule.tags), "approvers": list(rule.approvers)}
+        name: {
+            "branches": list(rule.branches),
+            "tags": list(rule.tags),
+            "approvers": list(rule.approvers),
+            **({} if rule.protected is None else {"protected": rule.protected}),
+        }
         for name, rule in rules.items()
     }
 
@@ -69,7 +77,8 @@ def parse_rules_untrusted(value: object) -> EnvironmentRules:
     branches, tags = (fields.strings(kind, PATTERNS_MAX, PATTERN_CHARS_MAX) for kind in ("branches", "tags"))
     for problem in filter(None, map(validate_pattern, (*branches, *tags))):
         raise BadMessage(f"environment: {problem}")
-    return EnvironmentRules(branches, tags, tuple(map(PeerId, fields.strings("approvers", APPROVERS_MAX))))
+    approvers = tuple(map(PeerId, fields.strings("approvers", APPROVERS_MAX)))
+    return EnvironmentRules(branches, tags, approvers, fields.flag("protected") if fields.has("protected") else None)
 
 
 def is_from_fork(event: str, payload: Mapping[str, object]) -> bool:
@@ -233,6 +242,29 @@ def build_gates(
             )
         gates[job.id] = Gate(names, approvers)
     return gates
+
+
+def mark_protected_tasks(op: Submit, submission: Submission, rules: Rules) -> Submit:
+    """Mark the tasks whose jobs may use a protected environment. A placeholder passes the mark on to its jobs."""
+    provenance = read_provenance(submission.git)
+    by_default = provenance is not None and provenance.is_added
+    marks = {name: rule.protected for name, rule in rules.items() if rule.protected is not None}
+    marks[ALL] = by_default or any(marks.values())
+    if not marks[ALL]:
+        return op
+    jobs = [
+        job
+        for job in submission.plan.jobs
+        if any(marks.get(name, by_default) for name in _find_environments(submission, job))
+    ]
+    ids, keys, is_whole_run = {job.id for job in jobs}, {job.job for job in jobs}, bool(jobs) and op.placement == "run"
+    tasks = (
+        replace(task, protected=True)
+        if is_whole_run or task.id in ids or (task.deferred and task.job in keys)
+        else task
+        for task in op.tasks
+    )
+    return replace(op, tasks=tuple(tasks))
 
 
 def _find_environments(submission: Submission, job: PlannedJob) -> set[str]:

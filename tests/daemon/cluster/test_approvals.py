@@ -5,11 +5,13 @@ from pathlib import Path
 
 import pytest
 
-from coterie.cluster.requests import RegisterRequest, SubmitRequest, TriggerRequest
+from coterie.cluster.requests import RegisterRequest, RerunRequest, SubmitRequest, TriggerRequest
 from coterie.cluster.secrets.environment_store import EnvironmentStore
 from coterie.cluster.secrets.value_store import ValueStores
 from coterie.cluster.triggers.registry import WorkflowRegistry
 from coterie.cluster.views import EnvironmentView
+from coterie_protocols.clock.ops import RunId
+from coterie_protocols.clock.provenance import Provenance
 from coterie_protocols.errors import NotAllowed, NotFound, UserError
 from coterie_protocols.identity import PeerId
 from coterie_protocols.workflow.document import decode_submission_untrusted
@@ -161,3 +163,49 @@ async def test_only_listed_approvers_can_approve(tmp_path: Path) -> None:
         assert harness.service.get_status().approvals == (own_run.run,)
         (job,) = (await harness.service.approve(own_run.run, "deploy", True, "no")).jobs
         assert (job.status, job.reason) == ("failure", "rejected: no")
+
+
+PIPELINE = """
+on: push
+jobs:
+  build: {runs-on: ubuntu-latest, outputs: {to: prod}, steps: [{run: make}]}
+  deploy:
+    runs-on: ubuntu-latest
+    strategy: {matrix: {to: [staging, Prod]}}
+    environment: ${{ matrix.to }}
+    steps: [{run: ./deploy}]
+  late: {needs: build, runs-on: ubuntu-latest, environment: '${{ needs.build.outputs.to }}', steps: [{run: ./deploy}]}
+"""
+
+
+@pytest.mark.parametrize(
+    ("rules", "is_added", "expected"),
+    [
+        (MAIN, False, []),
+        (EnvironmentRules(protected=True), False, ["deploy (Prod)", "late (...)"]),
+        (MAIN, True, ["deploy (staging)", "deploy (Prod)", "late (...)"]),
+        (EnvironmentRules(protected=False), True, ["deploy (staging)", "late (...)"]),
+    ],
+)
+async def test_jobs_that_may_use_a_protected_environment_are_marked(
+    tmp_path: Path, rules: EnvironmentRules, is_added: bool, expected: list[str]
+) -> None:
+    harness = ServiceHarness(tmp_path)
+    harness.service.values.environments.set("prod", "", rules)
+    assert EnvironmentStore(tmp_path / "environments.json").get_rules() == {"prod": rules}
+    provenance = Provenance("app", "git", "", is_added=is_added)
+    op = await harness.submitter.build_op(replace(PUSH, text=PIPELINE), None, provenance=provenance)
+    assert [task.id for task in op.tasks if task.protected] == expected
+    op = await harness.submitter.build_op(replace(PUSH, placement="run"), None, provenance=provenance)
+    assert op.tasks[0].protected == ("deploy (Prod)" in expected)
+
+
+async def test_rerun_is_protected_if_its_environment_has_been_marked_since(tmp_path: Path) -> None:
+    harness = ServiceHarness(tmp_path, slots=0)
+    async with harness.peer_harness.start():
+        run = (await harness.service.submit(PUSH)).run
+        await harness.service.cancel(run, "")
+        harness.service.values.environments.set("prod", "", EnvironmentRules(protected=True))
+        rerun = harness.peer_harness.replica.runs.get(RunId((await harness.service.rerun(run, RerunRequest())).run))
+        assert rerun is not None
+        assert rerun.specs["deploy"].protected

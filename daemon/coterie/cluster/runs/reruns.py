@@ -5,7 +5,7 @@ from contextlib import suppress
 from dataclasses import dataclass, replace
 
 from coterie.cluster.requests import RerunRequest
-from coterie.cluster.runs.submission import attach_facts
+from coterie.cluster.runs.submission import Submitter, attach_facts
 from coterie.cluster.secrets.value_store import ValueStores
 from coterie.cluster.view_builders import find_task_specs
 from coterie.peer.blob_fetcher import BlobFetcher
@@ -61,6 +61,7 @@ class RerunPlanner:
     blobs: Blobs
     blob_fetcher: BlobFetcher
     values: ValueStores
+    submitter: Submitter
 
     async def build_op(self, run: Run, request: RerunRequest) -> Submit:
         """Build the op that reruns `run` with the same plan, source, secrets and variables. May raise UserError."""
@@ -94,7 +95,7 @@ class RerunPlanner:
             trigger_key=None,
             rerun=rerun,
         )
-        return attach_facts(rerun_op, submission)
+        return attach_facts(self.submitter.protect_rerun(rerun_op, submission), submission)
 
     async def _fetch_plan(self, op: Submit, author: PeerId) -> Submission:
         """Fetch the plan and source tree, so that other peers can get them from this machine, and return the plan."""

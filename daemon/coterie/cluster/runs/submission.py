@@ -31,6 +31,7 @@ from coterie_protocols.workflow.document import encode_submission
 from coterie_protocols.workflow.environments import (
     build_gates,
     evaluate_access,
+    mark_protected_tasks,
 )
 from coterie_protocols.workflow.garbage_collection import pause_gc
 from coterie_protocols.workflow.inputs import DISPATCH, resolve_inputs
@@ -45,6 +46,7 @@ from coterie_protocols.workflow.registration import (
 )
 from coterie_protocols.workflow.run_options import check_matrix, is_other_platform, select_jobs
 from coterie_protocols.workflow.secret_usage import ALL, SecretUsage, find_secret_usage, resolve_for_environment
+from coterie_protocols.workflow.shared_values import select_records
 from coterie_protocols.workflow.static_contexts import build_static_github_context, complete_payload, merge_git_metadata
 from coterie_protocols.workflow.task_specs import (
     build_group,
@@ -138,6 +140,14 @@ class Submitter:
         used = find_secret_usage((request.text, *request.files.values()))
         return resolve_run_values(self._read_own_values(request, used), request, used, self._shared, self._replica)
 
+    def protect_rerun(self, op: Submit, submission: Submission) -> Submit:
+        """Mark the tasks of a rerun whose environments have become protected since the original run."""
+        used, names = find_secret_usage(submission.files.values()), (get_repository_name(submission.git),)
+        shared = select_records(self._shared.records.read_all().values(), used, read_provenance(submission.git)).rules
+        own = self._values.environments.get_rules(names)
+        rules = {**own, **shared, **{name: rule for name, rule in own.items() if rule.protected}}
+        return mark_protected_tasks(op, submission, rules)
+
     def build_registration(self, request: SubmitRequest) -> RegisteredWorkflow:
         """Return a workflow with this machine's own values. Shared values are added whenever a run starts.
 
@@ -225,7 +235,7 @@ def plan_submission(
         group=build_group(plan.concurrency),
         trigger_key=trigger_key,
     )
-    return attach_facts(op, submission)
+    return attach_facts(mark_protected_tasks(op, submission, run_values.rules), submission)
 
 
 def _build_options(request: SubmitRequest, replica: Replica, skips_by_default: bool | None) -> RunOptions:

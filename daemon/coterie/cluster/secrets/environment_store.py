@@ -121,8 +121,10 @@ def validate_rules(name: str, rules: EnvironmentRules) -> str:
     name = validate_environment(name)
     if not name or len(name) > NAME_CHARS_MAX:
         raise BadValue(f"invalid environment name {name[:80]!r}", f"use 1 to {NAME_CHARS_MAX} characters")
-    if not (rules.branches or rules.tags or rules.approvers):
-        raise BadValue(f"no rules were specified for the environment {name}", "use --branch, --tag or --approver")
+    if not (rules.branches or rules.tags or rules.approvers) and rules.protected is None:
+        raise BadValue(
+            f"no rules were specified for the environment {name}", "use --branch, --tag, --approver or --protected"
+        )
     if len(rules.approvers) > APPROVERS_MAX or max(len(rules.branches), len(rules.tags)) > PATTERNS_MAX:
         limits = f"{APPROVERS_MAX} approvers, {PATTERNS_MAX} branch patterns and {PATTERNS_MAX} tag patterns"
         raise BadValue(f"the environment {name} has too many rules", f"the limits are {limits}")

@@ -90,6 +90,8 @@ def _merge_rules(own: Rules, shared: Rules, request: SubmitRequest) -> Rules:
             merged[name] = rules
         elif name not in denied_by_own:
             merged[name] = replace(rules, approvers=rules.approvers or own[name].approvers)
+        if name in own and (rules.protected is not None or own[name].protected is not None):
+            merged[name] = replace(merged[name], protected=bool(rules.protected or own[name].protected))
     return merged
 
 
