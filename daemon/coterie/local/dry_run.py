@@ -1,11 +1,13 @@
 """Predicts which jobs a run would start, by simulating it as if every job succeeded."""
 
 from collections.abc import Sequence
-from dataclasses import dataclass, replace
+from dataclasses import asdict, dataclass, replace
 from typing import Any, Final
 
 from coterie.local.execute import build_run_work
+from coterie.local.preflight import Capabilities, InspectedJob, Obstacle, find_obstacles, get_search_path
 from coterie.local.preparation import PreparedRun
+from coterie.local.request import RunRequest
 from coterie.local.resume import ReusableOutcomes
 from coterie.local.standalone_settings import LocalLabels, load_standalone_settings
 from coterie.local.store.run_file import SavedRun
@@ -17,8 +19,11 @@ from coterie.runner.runs.workflow_instance import MatrixJob, WorkflowInstance
 from coterie.runner.runs.workflow_run import WorkflowRun
 from coterie_protocols.workflow.expressions import find_contexts, parse_expression, to_condition_source
 from coterie_protocols.workflow.model import PlannedJob
+from coterie_protocols.workflow.secret_validation import TOKEN_NAME
 
 SCHEMA: Final = "coterie.dry-run/1"
+_DEPENDENCY_REJECTED: Final = "was cancelled"
+"""In a dry run, a job is cancelled only if this machine lacks one of its labels."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -33,9 +38,13 @@ class JobForecast:
     steps: tuple[str, ...]
 
 
-def forecast_jobs(prepared: PreparedRun, run: SavedRun) -> list[JobForecast]:
-    """Return a forecast for each job in start order. Jobs of a called workflow follow their caller."""
-    return _DryRun(prepared, run).forecast()
+def forecast_run(prepared: PreparedRun, run: SavedRun) -> tuple[list[JobForecast], list[Obstacle]]:
+    """Return a forecast for each job in start order, and what will not work on this machine.
+
+    Jobs of a called workflow follow their caller.
+    """
+    dry_run = _DryRun(prepared, run)
+    return dry_run.forecast(), dry_run.find_obstacles(run.request)
 
 
 class _NullObserver:
@@ -53,7 +62,8 @@ class _NullObserver:
 class _DryRun(WorkflowRun):
     def __init__(self, prepared: PreparedRun, run: SavedRun) -> None:
         jobs = JobRunner(run.directory, RunnerSettings(jobs_max=1))
-        self._labels = LocalLabels(run.request.labels, load_standalone_settings().containers, run.request.as_act)
+        self._settings = load_standalone_settings()
+        self._labels = LocalLabels(run.request.labels, self._settings.containers, run.request.as_act)
         super().__init__(build_run_work(prepared, run, None, self._labels), jobs, _NullObserver())
         self._undecided: dict[int, str] = {}
         """Reasons why a job cannot be evaluated yet, by `id()` of the job."""
@@ -65,6 +75,23 @@ class _DryRun(WorkflowRun):
         while self._started:
             self.machine.finish_job(self._started.pop(0), JobOutcome("success"))
         return [self._forecast_job(job) for job in self.machine.iter_jobs()]
+
+    def find_obstacles(self, request: RunRequest) -> list[Obstacle]:
+        """Inspect the jobs that the forecast did not skip, and those that only a missing label holds back."""
+        capabilities = Capabilities(
+            find_missing_labels=self._labels.find_missing,
+            skips_other_platforms=request.skips_other_platforms,
+            skipped_actions=self._settings.actions.skipped,
+            search_path=request.env.get("PATH") or get_search_path(self._settings),
+            label_fix="if this machine is suitable, add --label {}",
+            token_fix="" if TOKEN_NAME in request.secrets else f"add --secret {TOKEN_NAME}",
+        )
+        jobs = (
+            InspectedJob(job.id, job.planned, job.workflow.submission)
+            for job in self.machine.iter_jobs()
+            if job.outcome.status != "skipped" or job.outcome.reason.endswith(_DEPENDENCY_REJECTED)
+        )
+        return find_obstacles(jobs, capabilities)
 
     def start(self, job: MatrixJob) -> None:
         self._started.append(job)
@@ -110,10 +137,12 @@ class _DryRun(WorkflowRun):
         return ", ".join(f"{label}: {self._labels.explain_match(label)}" for label in job.labels)
 
 
-def build_forecast_document(run: SavedRun, jobs: Sequence[JobForecast]) -> dict[str, Any]:
+def build_forecast_document(
+    run: SavedRun, jobs: Sequence[JobForecast], obstacles: Sequence[Obstacle]
+) -> dict[str, Any]:
     """Return the forecast as a JSON document with stable keys."""
     entries = [
         {"id": job.job, "runs": job.runs, "why": job.why, "labels": job.labels, "needs": job.needs, "steps": job.steps}
         for job in jobs
     ]
-    return {"schema": SCHEMA, "file": run.request.file, "jobs": entries}
+    return {"schema": SCHEMA, "file": run.request.file, "jobs": entries, "obstacles": [*map(asdict, obstacles)]}

@@ -126,11 +126,11 @@ class LocalLabels:
             return None
         if not self.as_act:
             return JobOutcome("cancelled", reason)
-        return JobOutcome("failure" if CONTAINERS_LABEL in self._find_missing(job) else "skipped", reason)
+        return JobOutcome("failure" if CONTAINERS_LABEL in self.find_missing(job) else "skipped", reason)
 
     def explain_rejection(self, job: PlannedJob) -> str:
         """Return why the job cannot run here and how to fix that, or "" if all its labels match."""
-        missing = self._find_missing(job)
+        missing = self.find_missing(job)
         if not missing:
             return ""
         if CONTAINERS_LABEL in missing:
@@ -149,7 +149,8 @@ class LocalLabels:
             f"or select other jobs with {filter_option}"
         )
 
-    def _find_missing(self, job: PlannedJob) -> list[str]:
+    def find_missing(self, job: PlannedJob) -> list[str]:
+        """Return the labels that prevent the job from running here."""
         has_extra_match = self.as_act and any(label in self.extra for label in job.labels)
         return [
             label

@@ -13,6 +13,7 @@ from coterie_protocols.scheduling.claim_acks import ACK_WAIT_S_MAX, AwaitedAcks
 from coterie_protocols.scheduling.open_tasks import TaskKey
 from coterie_protocols.scheduling.reruns import get_run_attempt
 from coterie_protocols.scheduling.run import Run
+from coterie_protocols.scheduling.run_numbers import get_first_run
 from coterie_protocols.scheduling.task import ClaimRecord
 from coterie_protocols.scheduling.task_inputs import InputHasher
 from coterie_protocols.scheduling.task_results import PredeterminedResults, abandon_claim, build_result_ops
@@ -148,6 +149,7 @@ class HeldClaims(Mapping[Cid, HeldClaim]):
         assert run.submission is not None, "a known run has a submission"
         op, spec = run.submission.op, run.specs[task]
         approval, grant = get_approval(run, task, authority), run.get_grant(task, authority)
+        cancel = run.get_workflow_cancel(spec, authority)
         return StartTask(
             run=id,
             task=task,
@@ -170,6 +172,12 @@ class HeldClaims(Mapping[Cid, HeldClaim]):
             owners=self._state.get_owners(run),
             worker=held.worker,
             fencing_token=None if grant is None else grant.position,
+            approver=None if approval is None else approval[1].header.author,
+            first_run=get_first_run(run),
+            role=spec.role,
+            callers=run.get_callers(spec),
+            cancellation=None if cancel is None else cancel.reason,
+            omissions=run.get_omissions(spec, authority),
         )
 
     def release_unstarted(self) -> list[Op]:

@@ -34,6 +34,12 @@ def resolve_permissions(submission: Submission, job: str, caller: Permissions | 
     return intersect_permissions(_read_permissions(node), WRITE_ALL if caller is None else caller)
 
 
+def requests_identity(submission: Submission, job: str) -> bool:
+    """Return whether a job asks for an OpenID Connect token by name, rather than through `write-all`."""
+    permissions = resolve_permissions(submission, job)
+    return permissions.get("id-token") == "write" and permissions != WRITE_ALL
+
+
 def _read_permissions(node: Node) -> Permissions:
     if isinstance(node, Scalar):
         return {"read-all": READ_ALL, "write-all": WRITE_ALL}.get(str(node.value), {})

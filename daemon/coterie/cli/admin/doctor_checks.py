@@ -22,6 +22,7 @@ from coterie.cli.admin.doctor_machine import (
     check_runner_programs,
     check_toolchains,
 )
+from coterie.cli.admin.doctor_workflows import check_workflows
 from coterie.cli.workflow.targets import HTTP_NOT_FOUND
 from coterie.client.calls.client import Client, DaemonNotRunning, RequestRejected, find_client
 from coterie.formats.documents import MemberDocument, StatusDocument
@@ -63,6 +64,7 @@ def run_checks(socket: Path | None, data_dir: Path | None, config: Path | None) 
         *_check_tools(),
         check_toolchains(),
         _check_libp2p(),
+        *([] if settings is None else check_workflows(settings, client if status else None)),
     ]
 
 

@@ -176,12 +176,12 @@ def _format_job_note(job: "SavedJob") -> str:
 
 def show_dry_run(prepared: PreparedRun, run: SavedRun | None, request: RunRequest, as_json: bool) -> None:
     """Print whether each job would run, and why."""
-    from coterie.local.dry_run import build_forecast_document, forecast_jobs
+    from coterie.local.dry_run import build_forecast_document, forecast_run
 
     run = run or SavedRun(Path(request.tree), "0", request)
-    jobs = forecast_jobs(prepared, run)
+    jobs, obstacles = forecast_run(prepared, run)
     if as_json:
-        print_json(build_forecast_document(run, jobs))
+        print_json(build_forecast_document(run, jobs, obstacles))
         return
     submission = prepared.workflow.submission
     print(f"{colorize(submission.plan.name, 'bold')} on {submission.event}")
@@ -196,6 +196,10 @@ def show_dry_run(prepared: PreparedRun, run: SavedRun | None, request: RunReques
         for job in jobs
     ]
     print_table(["", "job", "needs", "reason"], rows)
+    for obstacle in obstacles:
+        print()
+        print_text(f"{colorize('!', 'yellow')} {obstacle.problem}")
+        print_text(f"  {colorize('fix:', 'cyan')} {obstacle.fix}")
 
 
 class ActJsonReporter:

@@ -1,0 +1,90 @@
+"""The checks of `coterie doctor` for the workflows of the repository in the current directory."""
+
+from collections.abc import Iterator, Sequence
+from functools import partial
+from pathlib import Path
+
+from coterie.app.runner_settings import build_runner_settings
+from coterie.cli.admin.doctor_machine import Check
+from coterie.cli.cluster.secrets import filter_by_repository
+from coterie.cli.options import find_workflows_dir
+from coterie.client.calls.client import Client
+from coterie.formats.humanize import format_names
+from coterie.local.preflight import Capabilities, InspectedJob, find_obstacles, get_search_path
+from coterie.local.standalone_settings import LocalLabels
+from coterie.settings.settings import Settings
+from coterie.source.git.repository_names import find_repository_names
+from coterie.system.input_files import read_workflow_text
+from coterie_protocols.errors import UserError
+from coterie_protocols.workflow.model import PlannedJob, Submission
+from coterie_protocols.workflow.plan import plan_workflow
+from coterie_protocols.workflow.secret_usage import ALL, find_secret_usage
+from coterie_protocols.workflow.secret_validation import TOKEN_NAME
+
+
+def check_workflows(settings: Settings, client: Client | None) -> Iterator[Check]:
+    """Report what will not work on the coterie or, if `client` is None, in local runs. Nothing is downloaded."""
+    directory = find_workflows_dir()
+    files = sorted(file for file in directory.iterdir() if file.suffix in (".yml", ".yaml")) if directory else []
+    if directory is None or not files:
+        return
+    checks: list[Check] = []
+    jobs: list[InspectedJob] = []
+    texts: list[str] = []
+    for file in files:
+        try:
+            text = read_workflow_text(file)
+            jobs += _list_jobs(file, text)
+            texts.append(text)
+        except UserError as error:
+            checks.append(Check("workflow", "warn", error.message.partition("\n")[0], f"see: coterie run {file} -n"))
+    secrets = _list_secrets(client, directory)
+    capabilities = _find_capabilities(settings, client, directory, has_token=TOKEN_NAME in secrets)
+    for obstacle in find_obstacles(jobs, capabilities):
+        checks.append(Check(f"workflow {obstacle.kind}", "warn", obstacle.problem, obstacle.fix))
+    if missing := sorted(find_secret_usage(texts).secrets - secrets - {ALL, TOKEN_NAME}):
+        command = "coterie secret set" if client else "coterie run --secret"
+        problem = f"secrets that are used but not set: {format_names(missing)}"
+        checks.append(Check("workflow token", "warn", problem, f"set each one, as in: {command} {missing[0]}"))
+    yield from checks or [Check("workflows", "ok", f"no obstacles found in {directory}")]
+
+
+def _list_jobs(file: Path, text: str) -> list[InspectedJob]:
+    plan = plan_workflow(file.name, text, event=None, require_inputs=False)
+    submission = Submission(plan, plan.events[0], {}, {}, {}, {file.name: text})
+    return [InspectedJob(f"{file.name}/{job.job}", job, submission) for job in plan.jobs]
+
+
+def _list_secrets(client: Client | None, directory: Path) -> set[str]:
+    stored = client.list_values("secret")["values"] if client else []
+    return {entry["name"] for entry in filter_by_repository(stored, find_repository_names(directory))}
+
+
+def _find_capabilities(settings: Settings, client: Client | None, directory: Path, has_token: bool) -> Capabilities:
+    is_added = client is not None and _is_added(client, directory)
+    token_fix = "add the repository with `coterie repository add`, or set the secret GITHUB_TOKEN"
+    return Capabilities(
+        find_missing_labels=(
+            LocalLabels((), settings.container_engine).find_missing
+            if client is None
+            else partial(_find_unoffered, [{*member["labels"]} for member in client.members()["members"]])
+        ),
+        skips_other_platforms=is_added if settings.skip_other_platforms is None else settings.skip_other_platforms,
+        skipped_actions=settings.skip_actions,
+        search_path=get_search_path(build_runner_settings(settings)),
+        label_fix="add {} to `labels` in the coterie.yaml of a suitable machine",
+        token_fix="" if has_token or is_added else token_fix,
+    )
+
+
+def _find_unoffered(offers: Sequence[set[str]], job: PlannedJob) -> list[str]:
+    """Return the labels that the most suitable member lacks."""
+    return min(([label for label in job.labels if label not in offered] for offered in offers), key=len)
+
+
+def _is_added(client: Client, directory: Path) -> bool:
+    names = set(find_repository_names(directory))
+    repositories = client.repositories()["repositories"]
+    return any(
+        entry.get("mode") == "added" and names.intersection(entry.get("bound_names", ())) for entry in repositories
+    )

@@ -1,0 +1,71 @@
+"""Tests for the obstacles that `coterie doctor` and `--dry-run` report in advance."""
+
+from pathlib import Path
+
+import pytest
+
+from coterie.cli.admin.doctor_workflows import check_workflows
+from coterie.settings.settings import Settings
+from support.cli_runner import run_command
+
+WORKFLOW = """
+on: push
+jobs:
+  test:
+    strategy: {matrix: {os: [ubuntu-latest, windows-latest]}}
+    runs-on: ${{ matrix.os }}
+    steps:
+      - run: |
+          echo helm is only mentioned
+          cd src && CI=1 bazel test //...
+      - uses: actions/setup-dotnet@v4
+      - run: sudo apt-get install -y ninja-build && ninja && dotnet test
+      - uses: codecov/codecov-action@v5
+  database: {runs-on: ubuntu-latest, services: {db: {image: postgres}}, steps: [{run: 'true'}]}
+  publish:
+    needs: test
+    runs-on: [self-hosted, gpu]
+    permissions: {id-token: write}
+    steps: [{run: 'true', env: {GH_TOKEN: "${{ github.token }}", KEY: "${{ secrets.KEY }}"}}]
+"""
+KINDS = ["label", "platform", "service", "service", "token", "token", "tool"]
+
+
+@pytest.fixture
+def workflow(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Path:
+    file = tmp_path / ".github/workflows/ci.yml"
+    file.parent.mkdir(parents=True)
+    file.write_text(WORKFLOW)
+    monkeypatch.chdir(tmp_path)
+    monkeypatch.setenv("XDG_STATE_HOME", str(tmp_path / "state"))
+    monkeypatch.setenv("COTERIE_CONTAINER_ENGINE", "none")
+    for module in ("coterie.local.dry_run", "coterie.cli.admin.doctor_workflows"):
+        monkeypatch.setattr(f"{module}.get_search_path", lambda _: str(tmp_path))
+    return file
+
+
+def test_dry_run_lists_each_obstacle_with_its_fix(workflow: Path, capsys: pytest.CaptureFixture[str]) -> None:
+    obstacles = run_command(capsys, "run", str(workflow), "--dry-run", "--json").json()["obstacles"]
+    assert sorted(obstacle["kind"] for obstacle in obstacles) == KINDS
+    text = run_command(capsys, "run", str(workflow), "--dry-run").out
+    for expected in ("--skip-other-platforms", "bazel is not installed", "skip_actions: [codecov/", "--label gpu"):
+        assert expected in text
+
+
+def test_fixed_obstacles_are_not_reported(
+    workflow: Path, capsys: pytest.CaptureFixture[str], monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setenv("COTERIE_SKIP_ACTIONS", "codecov/*")
+    monkeypatch.setenv("COTERIE_SKIP_OTHER_PLATFORMS", "true")
+    forecast = run_command(capsys, "run", str(workflow), "--dry-run", "--json", "--job", "publish").json()
+    assert [obstacle["kind"] for obstacle in forecast["obstacles"]] == ["tool"]
+    assert [job["id"] for job in forecast["jobs"] if job["runs"]] == ["test (ubuntu-latest)"]
+
+
+def test_doctor_checks_every_workflow_of_the_repository(workflow: Path) -> None:
+    workflow.with_name("broken.yml").write_text("on: push\njob: {}")
+    checks = list(check_workflows(Settings(container_engine="none"), None))
+    assert all(check.level == "warn" and check.fix for check in checks)
+    assert checks[0].value.startswith("broken.yml:")
+    assert sorted(check.name.removeprefix("workflow ") for check in checks[1:-1]) == KINDS
+    assert checks[-1].value.endswith("not set: KEY")
