@@ -2,6 +2,7 @@
 
 import json
 import re
+from collections.abc import Mapping
 from dataclasses import dataclass
 from typing import Any, Final
 from urllib.parse import quote
@@ -44,7 +45,28 @@ class ApiRelay:
         scheme = "Bearer" if grant.host.kind == "github" else "token"
         authorization = f"{scheme} {grant.credential.value}" if grant.credential else ""
         url = f"{base_url}/repos/{grant.repository.full_name}"
-        return await self.upstream.forward(request, url, path, authorization, body)
+        # Actions such as create-pull-request expect GitHub's behavior when they look for their earlier pull request.
+        is_adapted = (
+            grant.host.kind != "github" and path == "/pulls" and "octokit" in request.headers.get("user-agent", "")
+        )
+        if is_adapted and request.method == "GET" and request.query.get("head"):
+            return await self._find_pull_requests(request.query)
+        response = await self.upstream.forward(request, url, path, authorization, body)
+        if is_adapted and response.status == 409:
+            raise RelayError("A pull request already exists for this branch.", 422)
+        return response
+
+    async def _find_pull_requests(self, query: Mapping[str, str]) -> Response:
+        """Apply the filters `head` and `base`, which Gitea ignores, to pull requests within the repository."""
+        head, base = query["head"].rpartition(":")[2], query.get("base")
+
+        def select(pull: Mapping[str, Any]) -> Mapping[str, Any] | None:
+            is_own = pull["head"]["repo_id"] == pull["base"]["repo_id"]
+            return pull if is_own and pull["head"]["ref"] == head and base in (None, pull["base"]["ref"]) else None
+
+        path, state = f"/repos/{self.rules.grant.repository.full_name}/pulls", query.get("state", "open")
+        pulls = await self.rules.create_api().list_all(path, select, params={"state": state})
+        return build_json_response([pull for pull in pulls if pull])
 
     async def _check(self, kind: RouteKind, method: str, path: str, fields: dict[str, Any]) -> None:
         match kind:

@@ -135,7 +135,7 @@ def _add_git_config(env: dict[str, str], key: str, value: str) -> None:
 def _install_node_hook(api_url: str, port: int, directory: Path) -> Mapping[str, str]:
     """Return the variables that redirect JavaScript actions which ignore GITHUB_API_URL."""
     api = urlsplit(api_url)
-    hosts = [f"{api.hostname}:{api.port or (443 if api.scheme == 'https' else 80)}"]
+    hosts = [f"{api.hostname}:{api_port}" for api_port in ((api.port,) if api.port else (443, 80))]
     hosts += [f"uploads.{hosts[0].removeprefix('api.')}"] if not api.path else []
     hook = directory / _NODE_HOOK.name
     hook.write_text(f"{_NODE_HOOK.read_text()}\nredirect({hosts!r}, {port});\n")
