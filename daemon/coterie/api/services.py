@@ -15,6 +15,7 @@ from coterie.cluster.triggers.views import TriggerServices
 from coterie.engine.service.service import ExecutionService
 from coterie.monitoring.notifications.views import NotificationsApi
 from coterie.retention.disk import DiskService
+from coterie.settings.reloader import SettingsReloader
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -34,4 +35,5 @@ class ApiServices:
     notifications: NotificationsApi | None = None
     membership: MembershipService | None = None
     disk: DiskService | None = None
+    settings: SettingsReloader | None = None
     shared_values: SharedValueService | None = None

@@ -1,6 +1,7 @@
 """Parses and validates the schedule options of `register`."""
 
 import os
+import re
 from collections.abc import Iterable, Mapping, Sequence
 from dataclasses import dataclass
 from difflib import get_close_matches
@@ -12,6 +13,15 @@ if TYPE_CHECKING:
     from coterie_protocols.clock.ops import MissedRunPolicy, OverlapPolicy
 
 CRON_FIELDS: Final = ("minute", "hour", "day of month", "month", "day of week")
+CRON_ALIASES: Final = {
+    "@hourly": "0 * * * *",
+    "@daily": "0 0 * * *",
+    "@midnight": "0 0 * * *",
+    "@weekly": "0 0 * * 0",
+    "@monthly": "0 0 1 * *",
+    "@yearly": "0 0 1 1 *",
+    "@annually": "0 0 1 1 *",
+}
 CRON_EXAMPLE: Final = "'0 3 * * *' runs daily at 03:00"
 
 
@@ -74,13 +84,29 @@ def _parse_strings(argument: str, value: object, expected: str) -> tuple[str, ..
     return items
 
 
+def _normalize_cron(cron: str) -> list[str]:
+    """Split an expression into fields, and translate crontab(5) forms that GitHub's syntax lacks."""
+    fields = CRON_ALIASES.get(cron.strip().lower(), cron).split()
+    if len(fields) == len(CRON_FIELDS):
+        fields[-1] = ",".join(map(_replace_weekday_seven, fields[-1].split(",")))
+    return fields
+
+
+def _replace_weekday_seven(item: str) -> str:
+    """Rewrite a weekday or range that ends in 7, which is Sunday."""
+    match = re.fullmatch(r"(?:([0-7])-)?7(?:/([1-7]))?", item)
+    if match is None:
+        return item
+    return ",".join(map(str, sorted({day % 7 for day in range(int(match[1] or 7), 8, int(match[2] or 1))})))
+
+
 def _parse_crons(value: object) -> tuple[str, ...]:
     from coterie_protocols.scheduling.cron import check_schedule
 
     expressions = _parse_strings("cron", value, f"a cron expression: {CRON_EXAMPLE}")
     if not expressions:
         raise _build_error("cron= is required", f"add cron='0 3 * * *': {CRON_EXAMPLE}")
-    schedules = [cron.split() for cron in expressions]
+    schedules = [_normalize_cron(cron) for cron in expressions]
     for cron, fields in zip(expressions, schedules, strict=True):
         if len(fields) != len(CRON_FIELDS):
             raise _build_error(

@@ -6,24 +6,32 @@ from typing import Annotated, Final
 
 from pydantic import BeforeValidator, Field, WithJsonSchema
 
-_SECONDS: Final = {"ms": 0.001, "s": 1.0, "m": 60.0, "h": 3600.0, "d": 86_400.0, "w": 604_800.0}
+_UNITS: Final = {
+    "ms msec millisecond milliseconds": 0.001,
+    "s sec secs second seconds": 1.0,
+    "m min mins minute minutes": 60.0,
+    "h hr hrs hour hours": 3600.0,
+    "d day days": 86_400.0,
+    "w week weeks": 604_800.0,
+}
+_SECONDS: Final = {name: seconds for names, seconds in _UNITS.items() for name in names.split()}
 _BYTES: Final = {
     "": 1, "b": 1, "kb": 10**3, "mb": 10**6, "gb": 10**9, "tb": 10**12,
     "k": 10**3, "m": 10**6, "g": 10**9, "t": 10**12,
     "kib": 2**10, "mib": 2**20, "gib": 2**30, "tib": 2**40,
     "ki": 2**10, "mi": 2**20, "gi": 2**30, "ti": 2**40,
 }  # fmt: skip
-_PART: Final = re.compile(r"([0-9]+(?:\.[0-9]+)?)(ms|[smhdw])")
+_PART: Final = re.compile(rf"([0-9]+(?:\.[0-9]+)?) ?({'|'.join(_SECONDS)})(?![a-z])")
 _DURATION: Final = re.compile(rf"(?:{_PART.pattern}\s*)+")
 _SIZE: Final = re.compile(r"([0-9]+(?:\.[0-9]+)?)\s*([a-zA-Z]*)")
 
 
 def parse_duration_s(value: object) -> float:
-    """Convert a number, or a string such as `90`, `1h30m` or `250ms`, to seconds. Raise ValueError if invalid."""
+    """Convert a number, or a string such as `90`, `1h30m` or `30 days`, to seconds. Raise ValueError if invalid."""
     if isinstance(value, int | float) and not isinstance(value, bool):
         seconds = float(value)
-    elif isinstance(value, str) and _DURATION.fullmatch(value.strip()):
-        seconds = math.fsum(float(amount) * _SECONDS[unit] for amount, unit in _PART.findall(value))
+    elif isinstance(value, str) and _DURATION.fullmatch(text := _lower_words(value.strip())):
+        seconds = math.fsum(float(amount) * _SECONDS[unit] for amount, unit in _PART.findall(text))
     elif isinstance(value, str) and re.fullmatch(r"[0-9]+(\.[0-9]+)?", value.strip()):
         seconds = float(value)
     else:
@@ -31,6 +39,11 @@ def parse_duration_s(value: object) -> float:
     if not math.isfinite(seconds) or seconds < 0:
         raise ValueError(f"should be a duration of 0 or more, not {value!r}")
     return seconds
+
+
+def _lower_words(text: str) -> str:
+    """Convert units to lower case, except for a lone M, which could mean months."""
+    return re.sub(r"[A-Za-z]+", lambda unit: unit[0] if unit[0] == "M" else unit[0].lower(), text)
 
 
 def parse_size_bytes(value: object) -> int:

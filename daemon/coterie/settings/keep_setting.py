@@ -1,6 +1,7 @@
 """The `keep` setting: how long this machine retains run data, and how much disk space it may use."""
 
 import re
+from fractions import Fraction
 from typing import Annotated, Final
 
 from pydantic import AfterValidator, BaseModel, BeforeValidator, ConfigDict, Field
@@ -10,7 +11,7 @@ from coterie.formats.quantities import parse_size_bytes
 from coterie.settings.settings_fields import Days, build_map_parser
 
 ALL: Final = "all"
-_PERCENTAGE: Final = re.compile(r"(\d{1,3})\s*%")
+_PERCENTAGE: Final = re.compile(r"(\d{1,3}(?:\.\d+)?)\s*%")
 _PERCENT: Final = 100
 
 
@@ -23,7 +24,7 @@ def _validate_quota(text: str) -> str:
             raise ValueError(
                 f"must be a percentage of the disk, like 20%, or a size, like 50GiB; got `{text}`"
             ) from None
-    elif int(percentage[1]) > _PERCENT:
+    elif float(percentage[1]) > _PERCENT:
         raise ValueError(f"`{text}` exceeds 100%")
     return text
 
@@ -44,7 +45,9 @@ class KeepConfig(BaseModel):
         if self.disk is None:
             return None
         percentage = _PERCENTAGE.fullmatch(self.disk)
-        return parse_size_bytes(self.disk) if percentage is None else available_bytes * int(percentage[1]) // _PERCENT
+        if percentage is None:
+            return parse_size_bytes(self.disk)
+        return available_bytes * Fraction(percentage[1]) // _PERCENT
 
 
 def _parse_keep(value: object) -> object:

@@ -167,10 +167,10 @@ class Settings(BaseSettings):
     github: GitHubSetting = GitHubConfig()
 
     inbox_max: Integer = Field(default=1024, ge=16, le=1_000_000)
-    blob_bytes_max: Integer = Field(default=2 * 1024**3, ge=1024**2, le=1024**4)
+    blob_bytes_max: Size = Field(default=2 * 1024**3, ge=1024**2, le=1024**4)
     keep: KeepSetting = KeepConfig()
-    cache_bytes_max: Integer = Field(default=10 * 1024**3, ge=0, le=1024**5)
-    log_bytes_max: Integer = Field(default=1024**3, ge=64 * 1024, le=64 * 1024**3)
+    cache_bytes_max: Size = Field(default=10 * 1024**3, ge=0, le=1024**5)
+    log_bytes_max: Size = Field(default=1024**3, ge=64 * 1024, le=64 * 1024**3)
 
     action_overrides: ActionDirectories = Field(default_factory=dict[str, Path])
     action_mirrors: AbsolutePath | None = None
@@ -184,7 +184,7 @@ class Settings(BaseSettings):
     engine_resources: Amounts = Field(default_factory=get_machine_resources)
     engine_durability: Literal["strict", "relaxed"] = "strict"
     engine_keep_days: Days = Field(default=30.0, ge=0.0, le=36_500.0)
-    engine_keep_bytes: Integer = Field(default=4 * 1024**3, ge=1024**2, le=1024**4)
+    engine_keep_bytes: Size = Field(default=4 * 1024**3, ge=1024**2, le=1024**4)
     otel_endpoint: HttpAddress = ""
 
     metrics: MetricsSetting = MetricsConfig()
@@ -245,6 +245,11 @@ def load_settings(config: Path | None = None, overrides: Mapping[str, object] | 
     file = _load_settings_file(config)
     environment = EnvSettingsSource(Settings)()
     options = {key: value for key, value in (overrides or {}).items() if value is not None}
+    return validate_settings(file, environment, options)
+
+
+def validate_settings(file: SettingsFile, environment: Mapping[str, object], options: Mapping[str, object]) -> Settings:
+    """Merge and validate the three sources. Raise UserError like `load_settings`."""
     try:
         return Settings.model_validate({**file.values, **environment, **options})
     except ValidationError as error:
@@ -262,15 +267,21 @@ def find_setting_origins(config: Path | None = None) -> dict[str, str]:
     return {**{key: file.locate((key,)) for key in file.values}, **variables}
 
 
+def find_settings_path(config: Path | None = None) -> Path:
+    """Return the settings file in use or, if there is none, the place to create it."""
+    if config is not None or os.environ.get(CONFIG_VARIABLE):
+        return (config or Path(os.environ[CONFIG_VARIABLE])).absolute()
+    paths = list(list_default_config_files())
+    return next(filter(os.path.exists, paths), paths[0])  # an inaccessible file belongs to another user
+
+
 def _load_settings_file(config: Path | None) -> SettingsFile:
     if config is None and (configured_path := os.environ.get(CONFIG_VARIABLE)):
         config = Path(configured_path)
     if config is not None:
         return read_settings_file(config)
-    for path in list_default_config_files():
-        if os.path.exists(path):  # an inaccessible file belongs to another user
-            return read_settings_file(path)
-    return SettingsFile(SYSTEM_CONFIG)
+    path = find_settings_path()
+    return read_settings_file(path) if os.path.exists(path) else SettingsFile(SYSTEM_CONFIG)
 
 
 def find_inaccessible_settings() -> Path | None:

@@ -11,7 +11,7 @@ from urllib.parse import urlsplit
 from pydantic import AfterValidator, BaseModel, BeforeValidator, Field, TypeAdapter, ValidationError
 from pydantic_settings import NoDecode
 
-from coterie.formats.quantities import parse_size_bytes
+from coterie.formats.quantities import parse_duration_s, parse_size_bytes
 from coterie.system.locations import SOCKET_PATH_BYTES_MAX
 
 ITEMS_MAX: Final = 16
@@ -23,6 +23,7 @@ _ADDRESS = re.compile(r"/(?P<kind>ip4|ip6|dns|dns4|dns6)/(?P<host>[^/]+)/tcp/(?P
 _PEER_ADDRESS = re.compile(r"(/dnsaddr/[^/]+|/(ip4|ip6|dns|dns4|dns6)/[^/]+/.+)/p2p/[1-9A-HJ-NP-Za-km-z]{20,100}")
 _DNS_SERVER = re.compile(r"(?P<host>[0-9.]+|\[[0-9a-fA-F:]+\])(:(?P<port>\d{1,5}))?")
 _HOST_PORT = re.compile(r"(?P<host>[0-9.]+|\[[0-9a-fA-F:]+\]|localhost):(?P<port>\d{1,5})")
+_DAY_S: Final = 86_400
 _PORT_MAX: Final = 65_535
 _ACTION = re.compile(r"[^/@\s]+/[^/@\s]+@[^@\s]+")
 _GIT_ADDRESS = re.compile(r"(https?|ssh|git|file)://")
@@ -58,6 +59,20 @@ def _validate_variable_pattern(pattern: str) -> str:
     if not re.fullmatch(r"[A-Za-z_][\w*]*", pattern, re.ASCII):
         raise ValueError("expected the name of a variable, such as CCACHE_DIR or SCCACHE_*, without a value")
     return pattern
+
+
+def _parse_seconds(value: object) -> object:
+    """Parse a number of seconds or a duration such as 1.5h."""
+    return parse_duration_s(value) if _has_unit(value) else _reject_bool(value)
+
+
+def _parse_days(value: object) -> object:
+    """Parse a number of days or a duration such as 2 weeks."""
+    return parse_duration_s(value) / _DAY_S if _has_unit(value) else _reject_bool(value)
+
+
+def _has_unit(value: object) -> bool:
+    return isinstance(value, str) and re.fullmatch(r"\s*[0-9].*[a-zA-Z]\s*", value) is not None
 
 
 def _parse_job_network(value: object) -> object:
@@ -243,10 +258,10 @@ SocketPath = Annotated[Path, AfterValidator(_make_absolute), AfterValidator(_val
 HostPort = Annotated[str, AfterValidator(_validate_host_port)]
 Name = Annotated[str, Field(min_length=1, max_length=NAME_CHARS_MAX, pattern=r"^[^\x00-\x1f\x7f-\x9f]+$")]
 Integer = Annotated[int, BeforeValidator(_reject_bool)]
-Seconds = Annotated[float, BeforeValidator(_reject_bool), Field(allow_inf_nan=False)]
+Seconds = Annotated[float, BeforeValidator(_parse_seconds), Field(allow_inf_nan=False)]
 Cores = Annotated[float, BeforeValidator(_reject_bool), Field(allow_inf_nan=False)]
 Size = Annotated[int, BeforeValidator(_parse_size)]
-Days = Annotated[float, BeforeValidator(_reject_bool), Field(allow_inf_nan=False)]
+Days = Annotated[float, BeforeValidator(_parse_days), Field(allow_inf_nan=False)]
 Labels = Annotated[
     tuple[Annotated[str, AfterValidator(_normalize_label)], ...],
     NoDecode,

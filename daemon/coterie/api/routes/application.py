@@ -41,6 +41,7 @@ from coterie.api.routes.members import build_member_router
 from coterie.api.routes.network import build_bootstrap_router, build_network_router
 from coterie.api.routes.overview import build_overview_router
 from coterie.api.routes.secrets import build_environment_router, build_value_router
+from coterie.api.routes.settings import build_settings_router
 from coterie.api.routes.tasks import build_task_router
 from coterie.api.routes.triggers import build_trigger_router
 from coterie.api.services import ApiServices
@@ -102,13 +103,15 @@ def create_app(daemon: Daemon, services: ApiServices, uploads: Uploads, version:
         app.include_router(build_member_router(services.membership))
     if services.disk is not None:
         app.include_router(build_disk_router(services.disk))
-    warning = services.membership.get_warning if services.membership is not None else str
+    if services.settings is not None:
+        app.include_router(build_settings_router(daemon, services.settings))
+    warning_sources = [service for service in (services.membership, services.settings) if service is not None]
     body_limits = {EXECUTIONS_PATH: DOCUMENT_BYTES_MAX}
     app.add_middleware(
         cast("Any", RequestGuard),
         streamed=frozenset({SOURCES_PATH, BLOBS_PATH}),
         body_limits=body_limits,
-        warning=warning,
+        warning=lambda: "; ".join(filter(None, (source.get_warning() for source in warning_sources))),
     )
     app.add_exception_handler(RequestValidationError, handle_validation_error)
     app.add_exception_handler(HTTPException, _handle_http_error)

@@ -1,0 +1,162 @@
+"""Changes one setting in a settings file, preserving the comments and layout of the others."""
+
+import os
+import stat
+import tempfile
+from collections.abc import Sequence
+from contextlib import suppress
+from pathlib import Path
+from typing import Any, Final
+
+import yaml
+
+from coterie.settings.settings import Settings, validate_settings
+from coterie.settings.settings_file import SettingsFile, read_settings_file
+from coterie.settings.suspicious_values import find_suspicious_values
+from coterie_protocols.errors import UserError
+
+_LINE_WIDTH_MAX: Final = 1_000_000
+
+
+def set_setting(path: Path, name: str, words: Sequence[str]) -> None:
+    """Set a setting such as `slots` or `keep.days`. Several `words` form a list. Raise UserError if that fails."""
+    errors = []
+    for value in _list_interpretations(words):
+        try:
+            values = _build_values(path, name, value)
+        except UserError as error:
+            errors.append(error)
+        else:
+            _write(path, name.split("."), values)
+            return
+    raise errors[0]
+
+
+def unset_setting(path: Path, name: str) -> None:
+    """Remove a setting, so that its default applies. Raise UserError if that fails."""
+    values = _build_values(path, name, None)
+    if values != _read_values(path):
+        _write(path, name.split("."), values)
+
+
+def _list_interpretations(words: Sequence[str]) -> list[object]:
+    """Return the YAML value of the words, then the plain text, which makes `name 007` and `name no` work."""
+    parsed: list[object] = []
+    with suppress(yaml.YAMLError, RecursionError, ValueError):
+        parsed = [yaml.safe_load(word) for word in words]
+    if len(words) > 1:
+        return [list(words), *([parsed] if parsed else []), " ".join(words)]
+    return [*(value for value in parsed if value is not None), words[0]]
+
+
+def _read_values(path: Path) -> dict[str, Any]:
+    return dict(read_settings_file(path).values) if os.path.exists(path) else {}
+
+
+def _build_values(path: Path, name: str, value: object) -> dict[str, Any]:
+    """Return the new values. Only the changed setting is validated, so that errors can be fixed in turn."""
+    keys = name.split(".")
+    old_values = _read_values(path)
+    values = _replace(old_values, keys, value)
+    if value is None and values == old_values and keys[0] not in Settings.model_fields:
+        _validate({keys[0]: ""})  # reports the unknown name
+    warnings = _validate({keys[0]: values[keys[0]]} if keys[0] in values else {})
+    with suppress(UserError):  # the old value may be invalid
+        warnings -= _validate({keys[0]: old_values[keys[0]]} if len(keys) > 1 and keys[0] in old_values else {})
+    if warnings:
+        raise UserError("\n".join(sorted(warnings)), "the settings file was not changed")
+    return values
+
+
+def _validate(values: dict[str, Any]) -> set[str]:
+    return set(find_suspicious_values(validate_settings(SettingsFile(Path("config set"), values), {}, {})))
+
+
+def _replace(mapping: object, keys: Sequence[str], value: object) -> dict[str, Any]:
+    """Return a copy of `mapping` with a nested key replaced, or removed if `value` is None."""
+    result = dict(mapping) if isinstance(mapping, dict) else {}
+    new_value = value if len(keys) == 1 else _replace(result.get(keys[0]), keys[1:], value) or None
+    if new_value is None:
+        result.pop(keys[0], None)
+    else:
+        result[keys[0]] = new_value
+    return result
+
+
+def _write(path: Path, keys: Sequence[str], values: dict[str, Any]) -> None:
+    try:
+        old_text = path.read_bytes().decode("utf-8-sig") if os.path.exists(path) else ""
+        text = _edit_text(old_text.replace("\r\n", "\n"), keys, values)
+        if not _has_values(text, values):
+            raise UserError(f"cannot edit {path} without changing its other settings", "edit the file by hand")
+        _replace_file(path.resolve(), text.replace("\n", "\r\n") if "\r\n" in old_text else text)
+    except UnicodeDecodeError:
+        raise UserError(f"cannot edit {path}: it is not UTF-8", "save it as UTF-8, or edit it by hand") from None
+    except OSError as error:
+        hint = "run the command with sudo" if isinstance(error, PermissionError) else "check the path and the disk"
+        raise UserError(f"cannot write {path}: {error.strerror}", hint) from error
+
+
+def _has_values(text: str, values: dict[str, Any]) -> bool:
+    try:
+        loaded = yaml.safe_load(text) or {}
+    except yaml.YAMLError:
+        return False
+    return {key: value for key, value in loaded.items() if value is not None} == values
+
+
+def _edit_text(text: str, keys: Sequence[str], values: dict[str, Any]) -> str:
+    """Rewrite the innermost entry of a block mapping that contains the changed key."""
+    text += "" if not text or text.endswith("\n") else "\n"
+    node = yaml.compose(text)
+    if not isinstance(node, yaml.MappingNode):
+        return text + _format_entry(keys[0], values) + "\n"
+    if node.flow_style:
+        return yaml.safe_dump(values, sort_keys=False, allow_unicode=True)
+    while True:
+        entry = next(((key, value) for key, value in node.value if key.value == keys[0]), None)
+        if entry is None:
+            indent, end = " " * node.value[0][0].start_mark.column, _find_line_end(text, _find_end(node))
+            return f"{text[:end]}{indent}{_format_entry(keys[0], values)}\n{text[end:]}"
+        key, node = entry
+        start, end = key.start_mark.index, _find_end(node)
+        if keys[0] not in values:
+            return text[: start - key.start_mark.column] + text[_find_line_end(text, end) :]
+        if len(keys) == 1 or not isinstance(node, yaml.MappingNode) or node.flow_style:
+            return text[:start] + _format_entry(keys[0], values) + text[len(text[:end].rstrip()) :]
+        keys, values = keys[1:], values[keys[0]]
+
+
+def _find_end(node: yaml.Node) -> int:
+    """Return the offset after a node's last value. The end mark of a block collection includes later comments."""
+    while isinstance(node, yaml.CollectionNode) and not node.flow_style:
+        node = node.value[-1][1] if isinstance(node, yaml.MappingNode) else node.value[-1]
+    return int(node.end_mark.index)
+
+
+def _find_line_end(text: str, offset: int) -> int:
+    return text.index("\n", offset - 1) + 1
+
+
+def _format_entry(key: str, values: dict[str, Any]) -> str:
+    options: dict[str, Any] = {"width": _LINE_WIDTH_MAX, "allow_unicode": True, "sort_keys": False}
+    value = yaml.safe_dump([values[key]], default_flow_style=True, **options).strip()[1:-1]
+    return f"{key}: {value}"
+
+
+def _replace_file(path: Path, text: str) -> None:
+    """Replace the file atomically, keeping its owner and mode. A new file is private, because URLs may be secrets."""
+    path.parent.mkdir(parents=True, exist_ok=True)
+    descriptor, temporary = tempfile.mkstemp(dir=path.parent, prefix=f".{path.name}.")
+    try:
+        with open(descriptor, "wb") as file:
+            if path.exists():
+                old = path.stat()
+                os.fchown(descriptor, old.st_uid, old.st_gid)
+                os.fchmod(descriptor, stat.S_IMODE(old.st_mode))
+            file.write(text.encode())
+            file.flush()
+            os.fsync(descriptor)
+        os.replace(temporary, path)
+    finally:
+        Path(temporary).unlink(missing_ok=True)

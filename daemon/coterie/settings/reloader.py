@@ -1,0 +1,118 @@
+"""Applies changes in the settings file to a running daemon, and reports the changes that need a restart."""
+
+from collections.abc import Callable, Collection, Mapping
+from dataclasses import dataclass
+from pathlib import Path
+from typing import Final, Literal
+
+import structlog
+import trio
+
+from coterie.settings.settings import Settings, find_settings_path, load_settings
+from coterie.settings.suspicious_values import find_suspicious_values
+from coterie_protocols.errors import UserError
+
+POLL_INTERVAL_S: Final = 2.0
+
+log = structlog.get_logger(__name__)
+
+
+@dataclass(frozen=True, slots=True)
+class SettingsStatusView:
+    """The relation between the running daemon and its settings file.
+
+    - `restart_needed`: the changed settings that take effect only after a restart.
+    - `error`: why the file cannot be used. The daemon then keeps its last valid settings.
+    - `warnings`: valid values that are probably mistakes.
+    """
+
+    file: str
+    restart_needed: tuple[str, ...]
+    error: str
+    warnings: tuple[str, ...]
+    schema: Literal["coterie.settings-status/1"] = "coterie.settings-status/1"
+
+
+class SettingsReloader:
+    """The settings of a running daemon. `config` and `overrides` are the arguments of `load_settings`."""
+
+    def __init__(self, config: Path | None, overrides: Mapping[str, object]) -> None:
+        self._config, self._overrides = config, overrides
+        self._file_state = self._read_file_state()
+        self.initial = self.current = load_settings(config, overrides)
+        """`current` follows the file. Components may read from it only the settings passed to `subscribe`."""
+        self.restart_requested = False
+        self._error = ""
+        self._subscribers: list[tuple[Collection[str], Callable[[Settings], None] | None]] = []
+
+    def subscribe(self, names: Collection[str], apply: Callable[[Settings], None] | None = None) -> None:
+        """Declare that these settings need no restart, and call `apply` whenever one of them changes."""
+        self._subscribers.append((names, apply))
+
+    async def run(self) -> None:
+        """Poll the settings file until cancelled."""
+        for warning in find_suspicious_values(self.current):
+            log.warning("suspicious setting", problem=warning)
+        while True:
+            await trio.sleep(POLL_INTERVAL_S)
+            self.refresh()
+
+    def refresh(self) -> None:
+        """Reload the settings file if it has changed."""
+        if (file_state := self._read_file_state()) == self._file_state:
+            return
+        self._file_state = file_state
+        try:
+            settings = load_settings(self._config, self._overrides)
+        except UserError as error:
+            self._error = error.message
+            log.warning("ignoring the invalid settings file", reason=error.message)
+            return
+        changed = _find_changes(self.current, settings)
+        self.current, self._error = settings, ""
+        for names, apply in self._subscribers:
+            if apply is not None and not changed.isdisjoint(names):
+                apply(settings)
+        if changed:
+            log.info("settings changed", names=sorted(changed), restart_needed=self._list_restart_needed())
+
+    def get_status(self) -> SettingsStatusView:
+        self.refresh()
+        warnings = tuple(find_suspicious_values(self.current))
+        return SettingsStatusView(str(self._file_state[0]), self._list_restart_needed(), self._error, warnings)
+
+    def get_warning(self) -> str:
+        """Return a message if the daemon's settings differ from the file, otherwise an empty string."""
+        self.refresh()
+        if self._error:
+            return f"the daemon keeps its previous settings, because the file is invalid: {self._error}"
+        names = self._list_restart_needed()
+        return f"to apply the changed settings ({', '.join(names)}), run: coterie restart" if names else ""
+
+    def request_restart(self) -> None:
+        """Make the daemon start again after it stops. Raise UserError if it would fail on an invalid file."""
+        self.refresh()
+        if self._error:
+            raise UserError(
+                self._error, "correct the file, then run `coterie restart` again; the daemon is still running"
+            )
+        self.restart_requested = True
+
+    def _list_restart_needed(self) -> tuple[str, ...]:
+        if self.current is self.initial:
+            return ()
+        reloadable = {name for names, _ in self._subscribers for name in names}
+        return tuple(sorted(_find_changes(self.initial, self.current) - reloadable))
+
+    def _read_file_state(self) -> tuple[Path, tuple[int, ...]]:
+        path = find_settings_path(self._config)
+        try:
+            stat = path.stat()
+        except OSError:
+            return path, ()
+        return path, (stat.st_ino, stat.st_size, stat.st_ctime_ns)
+
+
+def _find_changes(old: Settings, new: Settings) -> set[str]:
+    """Return the settings whose values differ. Defaults are not compared, because some depend on the hardware."""
+    return {name for name in old.model_fields_set | new.model_fields_set if getattr(old, name) != getattr(new, name)}
