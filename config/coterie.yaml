@@ -297,6 +297,16 @@ metrics: {}
 #   hosts: [ci.example.com]   # hostnames under which a reverse proxy on this machine forwards requests to the dashboard
 dashboard: {}
 
+# Read-only links to single runs, for teammates who have no daemon (docs/notifications.md). Commit statuses and
+# notifications carry these links. One machine with this setting is enough for the whole coterie.
+#   url: https://ci.example.org   # the URL at which browsers reach `address`, usually through a reverse proxy with TLS
+#   address: 127.0.0.1:7413       # where this machine listens, with plain HTTP
+run_links: {}
+
+# Whether to show the failing log lines of a pull request in one comment: `always`, `never`, or `auto`, which comments
+# only on private repositories, and only if no machine serves run links.
+pull_request_comments: auto
+
 # Targets to notify when a previously successful workflow fails, and when it succeeds again (docs/notifications.md).
 # Webhooks are built in. Chat, phone and email targets require `pip install 'coterie[notify]'`. The URLs are treated as
 # secrets, and are shown only in abbreviated form.

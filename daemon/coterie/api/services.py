@@ -8,6 +8,7 @@ from coterie.cluster.audit_log import JobAuditLog
 from coterie.cluster.members.membership import MembershipService
 from coterie.cluster.overview.overview import OverviewQueries
 from coterie.cluster.runs.discovered import DiscoveredRuns
+from coterie.cluster.runs.links import RunLinks
 from coterie.cluster.secrets.shared_service import SharedValueService
 from coterie.cluster.shared_blobs import SharedBlobs
 from coterie.cluster.tasks.tasks import TaskService
@@ -36,4 +37,5 @@ class ApiServices:
     membership: MembershipService | None = None
     disk: DiskService | None = None
     settings: SettingsReloader | None = None
+    run_links: RunLinks | None = None
     shared_values: SharedValueService | None = None

@@ -17,7 +17,14 @@ from pydantic_core import ErrorDetails
 from pydantic_settings import BaseSettings, EnvSettingsSource, PydanticBaseSettingsSource, SettingsConfigDict
 
 from coterie.settings.github_setting import GitHubConfig, GitHubSetting, RunnerSettings
-from coterie.settings.http_settings import DashboardConfig, DashboardSetting, MetricsConfig, MetricsSetting
+from coterie.settings.http_settings import (
+    DashboardConfig,
+    DashboardSetting,
+    MetricsConfig,
+    MetricsSetting,
+    RunLinksConfig,
+    RunLinksSetting,
+)
 from coterie.settings.job_defaults import ACTION_URL, JOB_FILES, JOB_PROCESSES, compute_default_job_memory
 from coterie.settings.keep_setting import KeepConfig, KeepSetting
 from coterie.settings.notify_setting import NotifySetting, PingConfig, PingSetting
@@ -189,6 +196,8 @@ class Settings(BaseSettings):
 
     metrics: MetricsSetting = MetricsConfig()
     dashboard: DashboardSetting = DashboardConfig()
+    run_links: RunLinksSetting = RunLinksConfig()
+    pull_request_comments: Literal["auto", "always", "never"] = "auto"
 
     notify: NotifySetting = ()
     pings: PingSetting = PingConfig()
@@ -310,6 +319,7 @@ def _format_problem(
         nested_keys += [f"metrics.{field_name}" for field_name in MetricsConfig.model_fields]
         nested_keys += [f"pings.{field_name}" for field_name in PingConfig.model_fields]
         nested_keys += [f"dashboard.{field_name}" for field_name in DashboardConfig.model_fields]
+        nested_keys += [f"run_links.{field_name}" for field_name in RunLinksConfig.model_fields]
         valid_keys = [*Settings.model_fields, *nested_keys]
         suggestions = difflib.get_close_matches(name.lower().replace("-", "_"), valid_keys, n=1, cutoff=0.5)
         return f"{source}: unknown setting `{name}`" + (f"; did you mean `{suggestions[0]}`?" if suggestions else "")

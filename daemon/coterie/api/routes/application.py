@@ -40,6 +40,7 @@ from coterie.api.routes.machine import (
 from coterie.api.routes.members import build_member_router
 from coterie.api.routes.network import build_bootstrap_router, build_network_router
 from coterie.api.routes.overview import build_overview_router
+from coterie.api.routes.run_links import build_run_link_router
 from coterie.api.routes.secrets import build_environment_router, build_value_router
 from coterie.api.routes.settings import build_settings_router
 from coterie.api.routes.tasks import build_task_router
@@ -79,6 +80,8 @@ def create_app(daemon: Daemon, services: ApiServices, uploads: Uploads, version:
     app.include_router(build_check_router(HealthChecks(daemon, report, services.triggers, services.notifications)))
     if services.executions is not None:
         app.include_router(build_execution_router(daemon, services.executions, uploads))
+    if services.run_links is not None:
+        app.include_router(build_run_link_router(daemon, services.run_links))
     if services.triggers is not None:
         app.include_router(build_trigger_router(services.triggers, uploads))
     if services.discovery is not None:

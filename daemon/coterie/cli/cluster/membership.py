@@ -76,7 +76,8 @@ def _print_exposed_secrets(document: "RemovalDocument", show: Callable[[str], No
         print_message("it had access to these secrets; rotate them:")
     for secret in document["secrets"]:
         scope = f" (environment {secret['environment']})" if secret["environment"] else ""
-        show(f"{secret['name']}{scope}, set on {', '.join(secret['of'])}")
+        origin = ", ".join(secret["of"])
+        show(f"{secret['name']}{scope}, {origin if secret.get('is_shared') else f'set on {origin}'}")
     if document["unnamed"]:
         runs = format_count(document["unnamed"], "run")
         print_message(

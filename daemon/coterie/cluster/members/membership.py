@@ -15,11 +15,13 @@ from coterie.cluster.members.views import (
     HeirView,
     HeldTaskView,
     LeavingView,
+    ReadableSecretView,
     RecoveryView,
     RemovalView,
     ReplacementView,
     RolesView,
 )
+from coterie.cluster.secrets.shared_store import SharedStore
 from coterie.cluster.views import InviteView
 from coterie.peer.peer import DUPLICATE_IDENTITY_HINT, Peer
 from coterie.ports.blobs import Blobs
@@ -67,13 +69,28 @@ class MembershipService:
         if member == self._replica.me:
             raise UserError("cannot remove this machine with this command", "to leave the coterie, run: coterie leave")
         member_name = self._replica.members.get_name(member)
+        shared = self._list_shared_secrets(member)  # before the removal causes them to be re-encrypted
         await self.peer.remove(member, self._find_event(since, member) if since else None, reason)
         names = {peer: self._replica.members.get_name(peer) for peer in self._replica.log.frontier}
         sealed_blobs = await list_sealed_blobs(self._replica)
         readable, unnamed = await trio.to_thread.run_sync(
             find_readable_secrets, member, sealed_blobs, self.blobs, self.key, names, abandon_on_cancel=True
         )
-        return RemovalView(member, member_name, readable, unnamed, self._list_outdated_names())
+        shared_names = {(secret.name, secret.environment) for secret in shared}
+        local = (secret for secret in readable if (secret.name, secret.environment) not in shared_names)
+        return RemovalView(member, member_name, (*shared, *local), unnamed, self._list_outdated_names())
+
+    def _list_shared_secrets(self, member: PeerId) -> list[ReadableSecretView]:
+        records = SharedStore(self._replica, self.key).list_readable_by(member)
+        return [
+            ReadableSecretView(
+                record.name,
+                record.environment,
+                (f"shared for {record.repository_name}" if record.repository_name else "shared",),
+                is_shared=True,
+            )
+            for record in sorted(records, key=lambda record: (record.name, record.environment, record.repository_name))
+        ]
 
     async def replace(self, name: str, since: str, reason: str) -> ReplacementView:
         """Remove a member, and invite a replacement with the same name, roles and labels. May raise UserError."""

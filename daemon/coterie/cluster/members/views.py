@@ -8,12 +8,13 @@ from typing import Literal
 class ReadableSecretView:
     """A secret that a machine could read. An empty `environment` means that it is available to all jobs.
 
-    `of` lists the machines on which the secret was set.
+    `of` lists the machines on which the secret was set. A shared secret has `shared` or `shared for REPOSITORY`.
     """
 
     name: str
     environment: str
     of: tuple[str, ...]
+    is_shared: bool = False
 
 
 @dataclass(frozen=True, slots=True)

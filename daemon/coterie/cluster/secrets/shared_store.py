@@ -68,6 +68,16 @@ class SharedStore:
         except BadMessage:
             return frozenset()
 
+    def list_readable_by(self, member: PeerId) -> list[SharedRecord]:
+        """Return the secrets that are encrypted for a member, in the record or in its latest copy."""
+        readable: dict[str, SharedRecord] = {}
+        for record in self.records.read_all().values():
+            for sealed in self._iter_ciphertexts(record) if record.kind == "secret" else ():
+                with suppress(BadMessage):  # nobody can read an invalid ciphertext
+                    if member in parse_recipients_untrusted(sealed):
+                        readable[record.id] = record
+        return list(readable.values())
+
     async def reseal_forever(self, peer: Peer) -> None:
         """Keep all secrets encrypted for exactly the current readers, until cancelled."""
         checked: object = None
@@ -94,7 +104,7 @@ class SharedStore:
         for record in self.records.read_all().values():
             if self._is_outdated(record) and (sealed := self._reseal(record)):
                 await self._copies.write(replace(record, content=sealed), peer.write_notes)
-                log.info("re-encrypted a shared secret for the current members", secret=record.name)
+                log.info("re-encrypted a shared secret for the current members", name=record.name)
 
     def _is_outdated(self, record: SharedRecord) -> bool:
         return record.kind == "secret" and self.get_recipients(record) != set(self.list_readers())
