@@ -1,8 +1,8 @@
 """Runs a workflow both locally (`coterie workflow run`) and distributed as tasks, so that tests can compare results."""
 
-import os
 import re
-from collections.abc import Mapping
+from collections.abc import AsyncGenerator, Callable, Mapping
+from contextlib import asynccontextmanager
 from dataclasses import dataclass, field
 from pathlib import Path
 
@@ -10,26 +10,16 @@ import trio
 
 from coterie.cli.render.run_reporter import SilentReporter
 from coterie.cluster.requests import SubmitRequest
-from coterie.cluster.runs.submission import Submitter
-from coterie.cluster.secrets.value_store import ValueStores
+from coterie.cluster.views import RunView
 from coterie.local.execute import execute_local_run
 from coterie.local.preparation import prepare_local_run
 from coterie.local.request import RunRequest
 from coterie.local.store.directories import LOGS
-from coterie.local.store.run_file import SavedJob, SavedRun
-from coterie.runner.actions.action_sources import ActionSources
-from coterie.runner.jobs.job_runner import RunnerSettings, filter_environment
-from coterie.runner.output.logs import FileLogs
-from coterie.runner.runner import LocalRunner
-from coterie.sandbox.isolation.isolation import IsolationSettings
-from coterie.store.blobs import FileBlobs
-from coterie.system.wall_clock import unix_ms
+from coterie.local.store.run_file import SavedRun
 from coterie_protocols.clock.ops import RunId
-from coterie_protocols.names import CALL_SEPARATOR
-from coterie_protocols.scheduling.run import Run, get_effective_status
-from coterie_protocols.scheduling.settings import SchedulerSettings
-from protocols.builders import key
-from support.peer_harness import PeerHarness
+from coterie_protocols.scheduling.run import get_effective_status
+from coterie_protocols.sync.messages import VERSION
+from support.service_harness import ServiceHarness
 
 FILE = ".github/workflows/main.yml"
 RUN_S_MAX = 120.0
@@ -57,6 +47,7 @@ class WorkflowCase:
     secrets: Mapping[str, str] = field(default_factory=dict[str, str])
     variables: Mapping[str, str] = field(default_factory=dict[str, str])
     files: Mapping[str, str] = field(default_factory=dict[str, str])
+    skips_other_platforms: bool = False
 
     @property
     def payload(self) -> Mapping[str, str]:
@@ -90,37 +81,29 @@ def run_standalone(case: WorkflowCase, directory: Path) -> RunOutcome:
         variables=case.variables,
         secrets=tuple(case.secrets),
         isolation="host",
+        skips_other_platforms=case.skips_other_platforms,
     )
     run = SavedRun(run_dir, "1", request)
     status = execute_local_run(
         prepare_local_run(request, GIT, case.secrets, directory, print), run, SilentReporter(), 4, print
     ).status
-    jobs = {job.id: _get_visible_result(job) for job in run.jobs.values()}
+    jobs = {job.id: "success" if job.tolerated else job.status for job in run.jobs.values()}
     logs = {job.id: (run_dir / LOGS / job.log).read_text() for job in run.jobs.values() if job.log}
     return RunOutcome(status, jobs, _extract_marked_lines(logs))
 
 
-def _get_visible_result(job: SavedJob) -> str:
-    """Apply `continue-on-error`, except to the jobs of a called workflow, for which the clock does not record it."""
-    return "success" if job.tolerated and CALL_SEPARATOR not in job.id else job.status
-
-
-def run_distributed(case: WorkflowCase, directory: Path) -> RunOutcome:
+def run_distributed(case: WorkflowCase, directory: Path, version: int = VERSION) -> RunOutcome:
     """Run the case as a coterie does: each job is a separate task, and the results are recorded in the clock."""
-    return trio.run(_run_distributed, case, directory)
+
+    async def run() -> RunOutcome:
+        async with open_cluster(directory, version) as cluster:
+            return await cluster.finish((await cluster.service.submit(build_request(case))).run)
+
+    return trio.run(run)
 
 
-async def _run_distributed(case: WorkflowCase, directory: Path) -> RunOutcome:
-    blobs, logs = FileBlobs(directory / "blobs", 10**8), FileLogs(directory / "logs", 10**7, unix_ms)
-    settings = RunnerSettings("here", filter_environment(os.environ), isolation=IsolationSettings("host"))
-    runner = LocalRunner(directory / "work", blobs, settings, unix_ms, key(1))
-    await runner.clean()
-    scheduler_settings = SchedulerSettings(frozenset({"ubuntu-latest"}), 4, settle_s=0, group_settle_s=0)
-    harness = PeerHarness(scheduler=scheduler_settings, blobs=blobs, logs=logs, runner=runner)
-    secret_store = ValueStores.in_directory(directory, unix_ms)
-    submitter = Submitter(harness.replica, blobs, secret_store, ActionSources(), directory / "called", harness.key)
-    files = {f"./{Path(FILE).parent}/{name}": text for name, text in case.files.items()}
-    request = SubmitRequest(
+def build_request(case: WorkflowCase) -> SubmitRequest:
+    return SubmitRequest(
         FILE,
         case.text,
         case.event,
@@ -129,32 +112,45 @@ async def _run_distributed(case: WorkflowCase, directory: Path) -> RunOutcome:
         git=GIT,
         secrets=case.secrets,
         variables=case.variables,
-        files=files,
+        files={f"./{Path(FILE).parent}/{name}": text for name, text in case.files.items()},
+        skip_other_platforms=case.skips_other_platforms,
     )
-    async with harness.start():
-        submit = await submitter.build_op(request, None)
-        id_ = await harness.peer.submit(submit)
-        run = harness.replica.state.run(id_)
+
+
+class OneMemberCluster(ServiceHarness):
+    """A coterie of one member that really executes its jobs."""
+
+    async def wait_until(self, run: str, predicate: Callable[[RunView], object]) -> RunView:
+        with self.service.watch_changes() as changes:
+            while not predicate(view := self.service.run(run)):
+                await anext(changes)
+            return view
+
+    async def finish(self, run_id: str) -> RunOutcome:
+        """Wait until a run is over, and return its outcome."""
+        state = self.peer_harness.replica.state
+        run = state.run(RunId(run_id))
         assert run is not None
+        shown = await self.wait_until(run_id, lambda _: run.is_over(state.authority))
+        jobs: dict[str, str] = {}
+        log_texts: dict[str, str] = {}
+        for view in (run.get_view(job.id, state.authority) for job in shown.jobs):
+            jobs[view.spec.id] = str(get_effective_status(view))
+            if view.done is not None:
+                jobs.update({report.id: report.status for report in view.done.op.jobs})
+                path = self.logs.find_finished(run.id, view.spec.id, view.done.op.attempt)
+                log_texts[view.spec.id] = "" if path is None else path.read_text()
+        return RunOutcome(shown.status, jobs, _extract_marked_lines(log_texts))
+
+
+@asynccontextmanager
+async def open_cluster(directory: Path, version: int = VERSION) -> AsyncGenerator[OneMemberCluster]:
+    cluster = OneMemberCluster(directory, slots=4, version=version, runs_steps=True)
+    assert cluster.runner is not None
+    await cluster.runner.clean()
+    async with cluster.runner.ready(), cluster.peer_harness.start():
         with trio.fail_after(RUN_S_MAX):
-            with harness.peer.changes.watch() as changes:
-                while not run.is_over(harness.replica.state.authority):
-                    await anext(changes)
-        return _collect_outcome(harness, run, logs, id_)
-
-
-def _collect_outcome(harness: PeerHarness, run: Run, logs: FileLogs, id_: RunId) -> RunOutcome:
-    jobs: dict[str, str] = {}
-    log_texts: dict[str, str] = {}
-    for task in run.specs:
-        view = run.get_view(task, harness.replica.state.authority)
-        jobs[task] = str(get_effective_status(view))
-        done = view.done
-        if done is not None:
-            jobs.update({report.id: report.status for report in done.op.jobs})
-            path = logs.find_finished(id_, task, done.op.attempt)
-            log_texts[task] = "" if path is None else path.read_text()
-    return RunOutcome(run.get_status(harness.replica.state.authority), jobs, _extract_marked_lines(log_texts))
+            yield cluster
 
 
 def _extract_marked_lines(logs: Mapping[str, str]) -> dict[str, list[str]]:

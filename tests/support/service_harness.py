@@ -1,5 +1,6 @@
 """A peer with its service, for testing user-visible behavior."""
 
+import os
 from pathlib import Path
 
 import trio
@@ -10,9 +11,14 @@ from coterie.cluster.runs.submission import Submitter
 from coterie.cluster.secrets.value_store import ValueStores
 from coterie.cluster.views import RunView
 from coterie.runner.actions.action_sources import ActionSources
+from coterie.runner.jobs.job_runner import RunnerSettings, filter_environment
 from coterie.runner.output.logs import FileLogs
+from coterie.runner.runner import LocalRunner
+from coterie.sandbox.isolation.isolation import IsolationSettings
 from coterie.store.blobs import BlobStore
 from coterie.system.wall_clock import unix_ms
+from coterie_protocols.scheduling.settings import SchedulerSettings
+from coterie_protocols.sync.messages import HORIZON_PARTS_VERSION
 from protocols.builders import EventBuilder, key
 from support.peer_harness import PeerHarness
 
@@ -42,10 +48,29 @@ class ServiceHarness:
         number: int = 1,
         slots: int = 1,
         labels: tuple[str, ...] = ("ubuntu-latest",),
+        version: int = HORIZON_PARTS_VERSION,
+        runs_steps: bool = False,
     ) -> None:
+        """With `runs_steps`, jobs are really executed, without a sandbox."""
         blobs = BlobStore(tmp_path / "blobs", 10_000_000)
         logs = FileLogs(tmp_path / "logs", 1_000_000, unix_ms)
-        self.peer_harness = PeerHarness(author, number, slots=slots, labels=labels, blobs=blobs, logs=logs)
+        runner, scheduler = None, None
+        if runs_steps:
+            settings = RunnerSettings("home", filter_environment(os.environ), isolation=IsolationSettings("host"))
+            runner = LocalRunner(tmp_path / "work", blobs, settings, unix_ms, key(number))
+            scheduler = SchedulerSettings(frozenset(labels), slots, settle_s=0, group_settle_s=0)
+        self.runner = runner
+        self.peer_harness = PeerHarness(
+            author,
+            number,
+            slots=slots,
+            labels=labels,
+            scheduler=scheduler,
+            blobs=blobs,
+            logs=logs,
+            runner=runner,
+            version=version,
+        )
         self.blobs, self.logs, self.stopping = blobs, logs, trio.Event()
         secret_store = ValueStores.in_directory(tmp_path, unix_ms)
         self.submitter = Submitter(

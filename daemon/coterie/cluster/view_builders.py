@@ -121,8 +121,8 @@ def _build_job_view(view: TaskView, replica: Replica, run: Run, steps: Mapping[C
         needs=_list_shown_needs(view.spec, run),
         labels=() if get_gate(view.spec) or is_for_workers(run) else view.spec.labels,
         step=steps.get(claim.cid) if running and claim else None,
-        reason=_describe_end_reason(view)
-        or concurrency_reason
+        reason=concurrency_reason
+        or _describe_end_reason(view)
         or approval_reason
         or explain_queued(view, replica, run, is_rejected=bool(rejections))
         or (_describe_retry(attempts, replica) if view.ready else ""),
@@ -149,8 +149,8 @@ def _describe_retry(attempts: Sequence[AttemptView], replica: Replica) -> str:
 def _describe_concurrency_wait(view: TaskView, replica: Replica, run: Run) -> str:
     """Return the concurrency group that the job, or the called workflow that it belongs to, is waiting for."""
     is_in_call = view.status is None and (view.spec.callers or view.spec.role == "close")
-    locks = (need for need in run.get_needs(view.spec.id) if run.specs[need].role == "lock") if is_in_call else ()
-    views = (view, *(replica.runs.get_task(run, lock) for lock in locks))
+    needs = run.get_needs(view.spec.id) if is_in_call else ()
+    views = (view, *(replica.runs.get_task(run, need) for need in needs if run.specs[need].role in _HIDDEN_ROLES))
     return next((replica.runs.get_concurrency_wait(run, waiting.spec) for waiting in views if waiting.ready), "")
 
 

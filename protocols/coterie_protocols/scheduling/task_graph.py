@@ -20,7 +20,7 @@ class TaskGraph:
         self.specs = {spec.id: spec for spec in tasks}
         self.combinations = combinations
         self.has_calls = any(spec.role for spec in tasks)
-        self.opened_calls = _pair_calls(tasks)
+        self.opened_calls = {opening: call.id for opening, call in _pair_calls(tasks).items()}
         self.locks: dict[tuple[str, ...], list[str]] = {}
         """The `lock` tasks of each call, by the `callers` of its tasks."""
         self.needs: dict[str, tuple[str, ...]] = {}
@@ -62,9 +62,9 @@ class TaskGraph:
         return jobs
 
 
-def _pair_calls(tasks: Sequence[TaskSpec]) -> dict[str, str]:
+def _pair_calls(tasks: Sequence[TaskSpec]) -> dict[str, TaskSpec]:
     """Map each `open` task to its `close` task."""
-    return {first.id: second.id for first, second in pairwise(tasks) if (first.role, second.role) == ("open", "close")}
+    return {first.id: second for first, second in pairwise(tasks) if (first.role, second.role) == ("open", "close")}
 
 
 NO_TASKS = TaskGraph((), {})
@@ -115,12 +115,14 @@ def expand_tasks(tasks: Sequence[TaskSpec], get_expansion: Callable[[str], tuple
     return expanded
 
 
-def _adopt(child: TaskSpec, placeholder: TaskSpec, call: str | None) -> TaskSpec:
+def _adopt(child: TaskSpec, placeholder: TaskSpec, call: TaskSpec | None) -> TaskSpec:
     """Place a task of an expansion in the graph. It also needs everything that its placeholder needed."""
     if not placeholder.role:
         return _inherit_from_job(child, placeholder)
-    callers = placeholder.callers if call is None else (*placeholder.callers, call)
-    return replace(child, needs=tuple(dict.fromkeys((*placeholder.needs, *child.needs))), callers=callers)
+    child = replace(child, needs=tuple(dict.fromkeys((*placeholder.needs, *child.needs))))
+    if call is None:
+        return replace(child, callers=placeholder.callers, protected=placeholder.protected)
+    return replace(child, callers=(*placeholder.callers, call.id), protected=child.protected and call.protected)
 
 
 def _inherit_from_job(combination: TaskSpec, deferred_task: TaskSpec) -> TaskSpec:

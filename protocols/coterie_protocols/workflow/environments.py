@@ -3,11 +3,11 @@
 Source: docs.github.com, "Deployments and environments".
 """
 
-from collections.abc import Iterable, Mapping
+from collections.abc import Iterable, Mapping, Sequence
 from dataclasses import dataclass, field, replace
 from typing import Final, cast
 
-from coterie_protocols.clock.ops import Submit
+from coterie_protocols.clock.ops import Submit, TaskSpec
 from coterie_protocols.clock.provenance import read_provenance
 from coterie_protocols.errors import BadMessage, InvalidWorkflow, UserError
 from coterie_protocols.fields import Fields
@@ -257,14 +257,22 @@ def mark_protected_tasks(op: Submit, submission: Submission, rules: Rules) -> Su
         for job in submission.plan.jobs
         if any(marks.get(name, by_default) for name in _find_environments(submission, job))
     ]
-    ids, keys, is_whole_run = {job.id for job in jobs}, {job.job for job in jobs}, bool(jobs) and op.placement == "run"
-    tasks = (
-        replace(task, protected=True)
-        if is_whole_run or task.id in ids or (task.deferred and task.job in keys)
-        else task
-        for task in op.tasks
+    if jobs and op.placement == "run":
+        return replace(op, tasks=tuple(replace(task, protected=True) for task in op.tasks))
+    return replace(op, tasks=_mark_tasks(op.tasks, jobs))
+
+
+def mark_called_tasks(tasks: Iterable[TaskSpec], called: Submission) -> tuple[TaskSpec, ...]:
+    """Mark the tasks of a called workflow that may use an environment. The marks count only in a protected call."""
+    return _mark_tasks(tasks, [job for job in called.plan.jobs if _find_environments(called, job)])
+
+
+def _mark_tasks(tasks: Iterable[TaskSpec], jobs: Sequence[PlannedJob]) -> tuple[TaskSpec, ...]:
+    ids, keys = {job.id for job in jobs}, {job.job for job in jobs}
+    return tuple(
+        replace(task, protected=True) if task.id in ids or (task.deferred and task.job in keys) else task
+        for task in tasks
     )
-    return replace(op, tasks=tuple(tasks))
 
 
 def _find_environments(submission: Submission, job: PlannedJob) -> set[str]:

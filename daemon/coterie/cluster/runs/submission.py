@@ -17,7 +17,7 @@ from coterie.ports.blobs import Blobs
 from coterie.runner.actions.action_finder import load_called_workflows
 from coterie.runner.actions.action_sources import ActionSources
 from coterie_protocols.clock.op_limits import find_op_error
-from coterie_protocols.clock.ops import Submit, TaskSpec, TriggerKey
+from coterie_protocols.clock.ops import FINALITY_RULES, Submit, TaskSpec, TriggerKey
 from coterie_protocols.clock.provenance import Provenance, read_provenance, replace_provenance
 from coterie_protocols.encoding import Cid
 from coterie_protocols.errors import TryLater, UserError
@@ -244,7 +244,8 @@ def _build_options(request: SubmitRequest, replica: Replica, skips_by_default: b
     skips = next(choice for choice in choices if choice is not None)
     workers = replica.members.find_with_role("work") if skips else ()
     offered = {label for peer in workers for label in replica.capacity.get_labels(peer) if is_other_platform(label)}
-    return RunOptions(request.matrix, request.env, skips, tuple(sorted(offered)), False)
+    has_current_rules = replica.members.rules_version >= FINALITY_RULES
+    return RunOptions(request.matrix, request.env, skips, tuple(sorted(offered)), has_current_rules)
 
 
 def attach_facts(op: Submit, submission: Submission) -> Submit:

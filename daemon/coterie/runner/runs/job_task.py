@@ -16,7 +16,7 @@ from coterie_protocols.effects import NeedResult, StartTask
 from coterie_protocols.errors import UserError
 from coterie_protocols.workflow.call_tasks import add_locks, format_opening_name, qualify_name, qualify_tasks
 from coterie_protocols.workflow.calls import get_declared_outputs
-from coterie_protocols.workflow.environments import build_gates
+from coterie_protocols.workflow.environments import build_gates, mark_called_tasks
 from coterie_protocols.workflow.model import PlannedJob
 from coterie_protocols.workflow.task_specs import (
     build_group,
@@ -131,7 +131,7 @@ class JobTask:
             if outcome := _find_deadlock(name, self.workflow.list_held_groups()):
                 return outcome
         gates = build_gates(submission, submission.approvers, split_calls=True)
-        tasks = build_job_tasks(submission.plan.jobs, gates, submission.options)
+        tasks = mark_called_tasks(build_job_tasks(submission.plan.jobs, gates, submission.options), submission)
         return qualify_tasks(called.prefix, add_locks(_drop_held_groups(called, tasks), [*groups.values()][::-1]))
 
     def _close_call(self) -> JobOutcome:

@@ -1,0 +1,218 @@
+"""Tests for called workflows, cancellation, reruns and skipped platforms in a cluster whose jobs really run."""
+
+from dataclasses import replace
+from pathlib import Path
+
+import pytest
+
+from coterie.cluster.requests import RerunRequest, SubmitRequest
+from coterie.cluster.views import JobView, RunView
+from coterie_protocols.errors import UserError
+from coterie_protocols.results import NO_MACHINE, WITHHELD
+from coterie_protocols.sync.messages import HORIZON_PARTS_VERSION, VERSION
+from coterie_protocols.workflow.environments import EnvironmentRules
+from support.differential_run import WorkflowCase, build_request, open_cluster, run_distributed, run_standalone
+
+LINUX = "runs-on: ubuntu-latest"
+CALL = "uses: ./.github/workflows/called.yml"
+PASSES = f"{LINUX}, steps: [{{run: 'true'}}]"
+BLOCKS = f"{LINUX}, steps: [{{run: 'sleep 50'}}]"
+
+
+def build(jobs: str, called: str = "", header: str = "") -> SubmitRequest:
+    files = {"called.yml": f"on: workflow_call\n{header}\njobs: {{{called}}}"} if called else {}
+    return build_request(WorkflowCase(f"on: push\njobs: {{{jobs}}}", files=files))
+
+
+def get_job(view: RunView, id: str) -> JobView | None:
+    return next((job for job in view.jobs if job.id == id), None)
+
+
+def is_running(view: RunView, id: str) -> bool:
+    return (job := get_job(view, id)) is not None and job.step is not None
+
+
+async def test_called_jobs_have_their_own_labels(tmp_path: Path) -> None:
+    request = build(f"call: {{{CALL}}}", f"here: {{{PASSES}}}, there: {{runs-on: gpu, steps: [{{run: 'true'}}]}}")
+    async with open_cluster(tmp_path) as cluster:
+        run = (await cluster.service.submit(request)).run
+        view = await cluster.wait_until(run, lambda view: view.jobs[0].status == "success")
+    assert [(job.id, job.status, job.labels) for job in view.jobs] == [
+        ("call / here", "success", ("ubuntu-latest",)),
+        ("call / there", "queued", ("gpu",)),
+        ("call", "waiting", ()),
+    ]
+
+
+async def test_called_workflow_holds_its_group_between_its_jobs(tmp_path: Path) -> None:
+    called = f"first: {{{PASSES}}}, second: {{needs: first, {BLOCKS}}}"
+    request = build(f"call: {{{CALL}}}", called, "concurrency: production")
+    async with open_cluster(tmp_path) as cluster:
+        older = (await cluster.service.submit(request)).run
+        await cluster.wait_until(older, lambda view: is_running(view, "call / second"))
+        newer = (await cluster.service.submit(request)).run
+        view = await cluster.wait_until(newer, lambda view: len(view.jobs) == 3)
+        assert [(job.status, "concurrency group production" in job.reason) for job in view.jobs] == [
+            ("waiting", True)
+        ] * 3
+        await cluster.service.cancel(older, "")
+        await cluster.wait_until(newer, lambda view: is_running(view, "call / second"))
+
+
+async def test_newer_call_cancels_the_older_one_but_not_its_cleanup(tmp_path: Path) -> None:
+    called = f"work: {{{BLOCKS}}}, clean: {{needs: work, if: cancelled(), {PASSES}}}"
+    request = build(f"call: {{{CALL}}}", called, "concurrency: {group: production, cancel-in-progress: true}")
+    async with open_cluster(tmp_path) as cluster:
+        older = (await cluster.service.submit(request)).run
+        await cluster.wait_until(older, lambda view: is_running(view, "call / work"))
+        await cluster.service.submit(request)
+        outcome = await cluster.finish(older)
+    assert outcome.jobs == {"call / work": "cancelled", "call / clean": "success", "call": "cancelled"}
+
+
+async def test_called_job_in_the_group_of_its_caller_reports_the_deadlock(tmp_path: Path) -> None:
+    request = build(f"call: {{concurrency: one, {CALL}}}", f"work: {{concurrency: One, {PASSES}}}")
+    async with open_cluster(tmp_path) as cluster:
+        view = await cluster.wait_for_status((await cluster.service.submit(request)).run, "cancelled")
+    assert view.jobs[0].reason.startswith("deadlock")
+
+
+async def test_approval_is_requested_after_the_preceding_called_jobs(tmp_path: Path) -> None:
+    request = build(f"call: {{{CALL}}}", f"build: {{{PASSES}}}, deploy: {{needs: build, environment: prod, {PASSES}}}")
+    async with open_cluster(tmp_path) as cluster:
+        cluster.service.values.environments.set("prod", "", EnvironmentRules(approvers=(cluster.service.key.peer_id,)))
+        run = (await cluster.service.submit(request)).run
+        view = await cluster.wait_until(run, lambda view: any(job.approvers for job in view.jobs))
+        assert [job.status for job in view.jobs] == ["success", "waiting", "waiting"]
+        await cluster.service.approve(run, "call", reject=False, comment="")
+        assert (await cluster.finish(run)).jobs == dict.fromkeys(("call / build", "call / deploy", "call"), "success")
+
+
+async def test_rerun_keeps_the_run_id_and_repeats_only_the_failed_called_job(tmp_path: Path) -> None:
+    report = "echo SAID $GITHUB_RUN_ID $GITHUB_RUN_ATTEMPT"
+    called = (
+        f"good: {{{LINUX}, steps: [{{run: {report}}}]}}, "
+        f"flaky: {{{LINUX}, steps: [{{run: '{report}; test $GITHUB_RUN_ATTEMPT = 2'}}]}}"
+    )
+    async with open_cluster(tmp_path) as cluster:
+        first = (await cluster.service.submit(build(f"call: {{{CALL}}}", called))).run
+        number = (await cluster.finish(first)).output["call / good"][0].split()[0]
+        second = (await cluster.service.rerun(number, RerunRequest(failed=True))).run
+        outcome = await cluster.finish(second)
+        assert (outcome.status, outcome.output) == ("success", {"call / flaky": [f"{number} 2"]})
+        assert cluster.service.run(number).run == second != first
+        third = (await cluster.service.rerun(number, RerunRequest(job="call"))).run
+        assert (await cluster.finish(third)).output == {job: [f"{number} 3"] for job in ("call / good", "call / flaky")}
+
+
+async def test_cleanup_jobs_run_after_a_cancellation(tmp_path: Path) -> None:
+    conditions = {"always": "always()", "cancelled": "cancelled()", "unless": "'!cancelled()'", "plain": "true"}
+    dependents = ", ".join(f"{key}: {{needs: next, if: {text}, {PASSES}}}" for key, text in conditions.items())
+    request = build(
+        f"work: {{{BLOCKS}}}, next: {{needs: work, {PASSES}}}, {dependents}, "
+        f"call: {{needs: work, if: always(), {CALL}}}",
+        f"stop: {{{PASSES}}}",
+    )
+    async with open_cluster(tmp_path) as cluster:
+        run = (await cluster.service.submit(request)).run
+        await cluster.wait_until(run, lambda view: is_running(view, "work"))
+        stopping = await cluster.service.cancel(run, "")
+        assert [job.status for job in stopping.jobs if job.id == "always"] == ["waiting"]
+        outcome = await cluster.finish(run)
+    assert outcome.status == "cancelled"
+    succeeded = {job for job, status in outcome.jobs.items() if status == "success"}
+    assert succeeded == {"always", "cancelled", "call / stop", "call"}
+
+
+async def test_second_cancellation_ends_a_cleanup_job_that_has_no_machine(tmp_path: Path) -> None:
+    request = build(f"work: {{{BLOCKS}}}, clean: {{needs: work, if: always(), runs-on: gpu, steps: [{{run: x}}]}}")
+    async with open_cluster(tmp_path) as cluster:
+        run = (await cluster.service.submit(request)).run
+        await cluster.wait_until(run, lambda view: is_running(view, "work"))
+        assert (await cluster.service.cancel(run, "")).status == "running"
+        assert (await cluster.service.cancel(run, "")).status == "cancelled"
+
+
+async def test_run_that_never_started_has_nothing_to_clean_up(tmp_path: Path) -> None:
+    request = build(f"work: {{runs-on: gpu, steps: [{{run: x}}]}}, clean: {{needs: work, if: always(), {PASSES}}}")
+    async with open_cluster(tmp_path) as cluster:
+        run = (await cluster.service.submit(request)).run
+        assert (await cluster.service.cancel(run, "")).status == "cancelled"
+
+
+PLATFORMS = f"""
+on: push
+jobs:
+  test:
+    strategy: {{matrix: {{os: [ubuntu-latest, windows-latest]}}}}
+    runs-on: ${{{{ matrix.os }}}}
+    steps: [{{run: 'true'}}]
+  installer: {{runs-on: [self-hosted, macOS], steps: [{{run: exit 1}}]}}
+  tagged: {{if: false, runs-on: macos-14, steps: [{{run: exit 1}}]}}
+  after-tagged: {{needs: tagged, {PASSES}}}
+  report: {{needs: [test, installer], {PASSES}}}
+  deploy: {{needs: report, environment: prod, {PASSES}}}
+  release: {{needs: test, permissions: {{contents: write}}, {PASSES}}}
+  announce: {{needs: release, {PASSES}}}
+  green:
+    if: always()
+    needs: [test, installer, release, announce]
+    runs-on: ubuntu-latest
+    steps: [{{run: "echo SAID ${{{{ join(needs.*.result, ' ') }}}}"}}]
+"""
+
+
+@pytest.mark.parametrize("version", [HORIZON_PARTS_VERSION, VERSION])
+def test_skipped_platforms_let_dependents_run_but_not_publish(tmp_path: Path, version: int) -> None:
+    case = WorkflowCase(PLATFORMS, skips_other_platforms=True)
+    outcome = run_distributed(case, tmp_path / "distributed", version)
+    assert outcome == run_standalone(case, tmp_path / "standalone")
+    assert outcome.status == "success"
+    assert {job for job, status in outcome.jobs.items() if status != "skipped"} == {
+        "test (ubuntu-latest)",
+        "report",
+        "green",
+    }
+    assert outcome.output == {"green": ["success success success success"]}
+
+
+async def test_withheld_job_does_not_ask_for_approval(tmp_path: Path) -> None:
+    request = build(
+        f"build: {{runs-on: windows-2025, steps: [{{run: x}}]}}, deploy: {{needs: build, environment: prod, {PASSES}}}"
+    )
+    async with open_cluster(tmp_path) as cluster:
+        cluster.service.values.environments.set("prod", "", EnvironmentRules(approvers=(cluster.service.key.peer_id,)))
+        run = (await cluster.service.submit(replace(request, skip_other_platforms=True))).run
+        view = await cluster.wait_until(run, lambda view: view.ended_at)
+    assert [job.reason for job in view.jobs] == [NO_MACHINE, WITHHELD]
+    assert view.status == "cancelled", "a run in which everything was skipped is not a success"
+
+
+async def test_submission_selects_jobs_and_combinations_and_sets_variables(tmp_path: Path) -> None:
+    steps = f"{LINUX}, steps: [{{run: 'echo SAID $WORD'}}]"
+    request = build(
+        f"first: {{{PASSES}}}, other: {{{BLOCKS}}}, "
+        f"test: {{needs: first, strategy: {{matrix: {{n: [1, 2]}}}}, {steps}}}"
+    )
+    async with open_cluster(tmp_path) as cluster:
+        with pytest.raises(UserError, match="has no job 'tset'"):
+            await cluster.service.submit(replace(request, jobs=("tset",)))
+        selected = replace(request, jobs=("TEST",), matrix={"n": ("2",)}, env={"WORD": "${{ 1 }}"})
+        outcome = await cluster.finish((await cluster.service.submit(selected)).run)
+    assert (outcome.jobs, outcome.output) == ({"first": "success", "test (2)": "success"}, {"test (2)": ["${{ 1 }}"]})
+
+
+@pytest.mark.parametrize("protected", [True, False])
+async def test_only_the_called_job_with_a_protected_environment_is_protected(tmp_path: Path, protected: bool) -> None:
+    matrix = "strategy: {matrix: {n: ['${{ needs.first.result }}']}}"
+    request = build(
+        f"first: {{{PASSES}}}, call: {{needs: first, {matrix}, {CALL}}}",
+        f"build: {{{PASSES}}}, deploy: {{needs: build, environment: prod, {PASSES}}}",
+        "concurrency: production",
+    )
+    async with open_cluster(tmp_path) as cluster:
+        cluster.service.values.environments.set("prod", "", EnvironmentRules(("main",), protected=protected))
+        run = (await cluster.service.submit(request)).run
+        assert (await cluster.finish(run)).status == "success"
+        [state] = cluster.peer_harness.replica.runs.find(run)
+        assert list(state.protected_tasks) == ["call (success) / deploy"] * protected

@@ -1,0 +1,100 @@
+"""Runs generated workflows through the local scheduler and the cluster's, and compares the results."""
+
+import json
+import tempfile
+from pathlib import Path
+from typing import Any, Final
+
+import pytest
+from hypothesis import Phase, given, settings
+from hypothesis import strategies as st
+
+from support.differential_run import RunOutcome, WorkflowCase, run_distributed, run_standalone
+
+CONDITIONS: Final = (
+    *(None, None, None, None, "always()", "failure()", "!cancelled()", "false", "success() || failure()"),
+    *("always() && contains(needs.*.result, 'skipped')", "contains(needs.*.outputs.value, 'j0')"),
+)
+REPORT: Final = (
+    "echo SAID ${{ join(needs.*.result, '+') }} ${{ join(needs.*.outputs.value, '+') }} "
+    "in=${{ inputs.text }} secret=${{ secrets.KEY != '' }}"
+)
+INTERFACE: Final = {"inputs": {"text": {"type": "string"}}, "secrets": {"KEY": {}}}
+DYNAMIC_VALUES: Final = "${{ fromJSON(join(needs.*.result, '') && '[1, 2]' || '[3]') }}"
+
+
+@st.composite
+def jobs(draw: st.DrawFn, key: str, earlier: list[str], callees: list[str]) -> dict[str, Any]:
+    job: dict[str, Any] = {}
+    if earlier and (needs := draw(st.lists(st.sampled_from(earlier), max_size=2, unique=True))):
+        job["needs"] = needs
+    if condition := draw(st.sampled_from(CONDITIONS)):
+        job["if"] = condition
+    if values := draw(st.sampled_from([None, None, [1, 2], DYNAMIC_VALUES])):
+        # Which combinations fail-fast cancels depends on timing, unless they run one at a time.
+        is_serial = draw(st.booleans())
+        job["strategy"] = {"matrix": {"n": values}, "fail-fast": is_serial, "max-parallel": int(is_serial)}
+    if draw(st.integers(0, 5)) == 0:
+        job["permissions"] = {"contents": "write"}
+    if callees and draw(st.booleans()):
+        secrets = draw(st.sampled_from(["inherit", {}, {"KEY": "${{ secrets.KEY }}"}]))
+        arguments = {"text": f"{key}-${{{{ join(needs.*.outputs.value, '-') }}}}"}
+        return {
+            **job,
+            "uses": f"./.github/workflows/{draw(st.sampled_from(callees))}",
+            "with": arguments,
+            "secrets": secrets,
+        }
+    labels = ["ubuntu-latest"] * 4 + ["windows-latest", "${{ matrix.n == 2 && 'macos-14' || 'ubuntu-latest' }}"]
+    exit_code = draw(st.sampled_from(["0", "0", "0", "0", "1", "${{ matrix.n == 1 && 1 || 0 }}"]))
+    return {
+        **job,
+        "runs-on": draw(st.sampled_from(labels)),
+        "continue-on-error": draw(st.integers(0, 5)) == 0,
+        "outputs": {"value": key},
+        "steps": [{"run": f"{REPORT}; exit {exit_code}"}],
+    }
+
+
+@st.composite
+def workflows(draw: st.DrawFn, count_max: int, callees: list[str], is_called: bool) -> str:
+    keys = [f"j{number}" for number in range(draw(st.integers(1, count_max)))]
+    outputs = {"value": {"value": f"${{{{ jobs.{keys[-1]}.outputs.value }}}}"}}
+    return json.dumps(
+        {
+            "on": {"workflow_call": {**INTERFACE, "outputs": outputs}} if is_called else "push",
+            "jobs": {key: draw(jobs(key, keys[:index], callees)) for index, key in enumerate(keys)},
+        }
+    )
+
+
+@st.composite
+def cases(draw: st.DrawFn) -> WorkflowCase:
+    files = {"inner.yml": draw(workflows(2, [], True)), "outer.yml": draw(workflows(2, ["inner.yml"], True))}
+    text = draw(workflows(4, sorted(files), False))
+    return WorkflowCase(text, secrets={"KEY": "hush-hush"}, files=files, skips_other_platforms=True)
+
+
+def normalize(outcome: RunOutcome) -> RunOutcome:
+    """Drop the jobs that never started. One scheduler may list them where the other lists only their caller."""
+    started = {job: status for job, status in outcome.jobs.items() if status not in ("skipped", "cancelled")}
+    return RunOutcome(outcome.status, started, outcome.output)
+
+
+def compare_schedulers(case: WorkflowCase) -> None:
+    with tempfile.TemporaryDirectory() as directory:
+        standalone = run_standalone(case, Path(directory, "standalone"))
+        assert normalize(run_distributed(case, Path(directory, "distributed"))) == normalize(standalone)
+
+
+@settings(max_examples=5, phases=[Phase.generate])
+@given(cases())
+def test_both_schedulers_agree(case: WorkflowCase) -> None:
+    compare_schedulers(case)
+
+
+@pytest.mark.nightly
+@settings(max_examples=100, phases=[Phase.generate])
+@given(cases())
+def test_both_schedulers_agree_on_many_workflows(case: WorkflowCase) -> None:
+    compare_schedulers(case)
