@@ -205,7 +205,7 @@ class NATHelper:
 
 
 def _get_network_report(section: str) -> dict[str, Any]:
-    """Return a section of the daemon's network report, or an empty dict if no daemon is running."""
+    """Return a section of the daemon's network report, or an empty dict without a daemon or in a job."""
     try:
         return cast(dict[str, Any], find_client(None).network()["report"].get(section) or {})
     except DaemonNotRunning:
@@ -213,7 +213,7 @@ def _get_network_report(section: str) -> dict[str, Any]:
 
 
 def _list_members() -> list[DiscoveredPeer]:
-    """Return the other members, or an empty list if no daemon is running."""
+    """Return the other members, or an empty list without a daemon or in a job."""
     with suppress(DaemonNotRunning):
         return [
             DiscoveredPeer(

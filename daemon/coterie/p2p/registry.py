@@ -51,6 +51,8 @@ class WorkflowRegistry:
         try:
             self._client.health()
         except DaemonNotRunning as error:
+            if self._client.is_job_socket:  # a workflow that is kept locally would be deleted with the job
+                raise
             self.standalone_reason = error.message
             return None
         return DaemonRuns(self._client, self._name, lambda id: SUBMITTED_FIELD in self.metadata.get_fields(id))

@@ -82,5 +82,7 @@ def test_command_in_a_job_without_a_credential_fails(tmp_path: Path, monkeypatch
     monkeypatch.setenv("XDG_STATE_HOME", str(tmp_path))
     monkeypatch.setenv("COTERIE_JOB_SOCKET", str(tmp_path / "none"))
     assert run_command(capsys, "p2p-workflow", "submit", "--task-id", "t").code == 69
+    (tmp_path / "ci.yml").write_text("on: push\njobs: {a: {runs-on: x, steps: [{run: a}]}}\n")
+    assert run_command(capsys, "p2p", "workflow", "submit", str(tmp_path / "ci.yml")).code == 69
     with pytest.warns(UserWarning, match="kept only in this job"):
         assert P2PWorkflowScheduler("program").submit_task(P2PTask("t"))

@@ -205,6 +205,12 @@ class Connection:
         headers: Mapping[str, str] | None = None,
         timeout_s: float = REQUEST_TIMEOUT_S,
     ) -> Generator[_Response]:
+        if self.is_job_socket and not target.startswith("/v1/tasks"):
+            # The daemon would reject the request. This error lets commands fall back to the job's local runs.
+            raise DaemonNotRunning(
+                "job steps may only submit worker tasks and read the tasks of their own run",
+                "run the command outside a job",
+            )
         with closing(_UnixConnection(self.path, timeout_s)) as connection:
             try:
                 connection.connect()
