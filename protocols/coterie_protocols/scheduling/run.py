@@ -178,6 +178,8 @@ class Run(RunRecords):
         cancel = self.get_workflow_cancel(spec, authority)
         if cancel is None or self._survives(spec, cancel, authority):
             cancel = self.get_cancel_op(authority, spec.id) if self.cancels else None
+        if cancel is None and (call := self._graph.opened_calls.get(spec.id)) is not None:
+            cancel = self._get_call_cancel(self.specs[call], (*spec.callers, call), authority)
         if cancel is not None:
             return TaskView(spec, task_state, False, "cancelled", None, cancel.reason or "the run was cancelled")
         if task_state.lost:

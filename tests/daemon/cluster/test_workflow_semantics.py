@@ -216,3 +216,13 @@ async def test_only_the_called_job_with_a_protected_environment_is_protected(tmp
         assert (await cluster.finish(run)).status == "success"
         [state] = cluster.peer_harness.replica.runs.find(run)
         assert list(state.protected_tasks) == ["call (success) / deploy"] * protected
+
+
+async def test_fail_fast_does_not_open_the_calls_that_max_parallel_held_back(tmp_path: Path) -> None:
+    request = build(
+        f"call: {{strategy: {{max-parallel: 1, matrix: {{n: [1, 2]}}}}, {CALL}}}",
+        f"work: {{if: always(), {LINUX}, steps: [{{run: exit 1}}]}}",
+    )
+    async with open_cluster(tmp_path) as cluster:
+        outcome = await cluster.finish((await cluster.service.submit(request)).run)
+    assert outcome.jobs == {"call (1) / work": "failure", "call (1)": "failure", "call (2)": "cancelled"}
