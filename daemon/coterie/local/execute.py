@@ -29,6 +29,7 @@ from coterie.runner.runs.workflow_instance import MatrixJob
 from coterie.runner.runs.workflow_run import RunExecutionRequest, WorkflowRun
 from coterie.sandbox.isolation.job_processes import Grace
 from coterie.sandbox.isolation.probe_cache import ProbeCache
+from coterie.sandbox.processes.process_calls import spawn_session
 from coterie.sandbox.untrusted_files import remove_tree
 from coterie.sandbox.workspace import TRASH_DIR
 from coterie.system.disk import translate_disk_errors
@@ -193,7 +194,7 @@ def _remove_in_background(directory: Path, parent_dir: Path) -> None:
     directory.rename(Path(mkdtemp(prefix=f"{TRASH_DIR}-", dir=parent_dir)) / directory.name)
     null_stdio = [(os.POSIX_SPAWN_OPEN, number, os.devnull, os.O_RDWR, 0) for number in range(3)]
     command = [sys.executable, "-I", "-c", _CLEANUP_SCRIPT, *map(str, parent_dir.glob(f"{TRASH_DIR}-*"))]
-    os.posix_spawn(sys.executable, command, os.environ, file_actions=null_stdio, setsid=True)
+    spawn_session(command, os.environ, null_stdio)
 
 
 def _try_lock(work_dir: Path) -> tuple[Path, int] | None:

@@ -45,7 +45,7 @@ from coterie.sandbox.processes.supervisor import (
     Supervisor,
     prepare_supervision,
 )
-from coterie.sandbox.processes.system_calls import DESCRIPTOR_MAX, deny_tracing, open_sigchld_fd
+from coterie.sandbox.processes.system_calls import close_descriptors, deny_tracing, open_sigchld_fd
 
 HANG_UP_S_MAX = 2 * KILL_S_MAX
 """How long supervisors have to exit on their own after the runner disconnects."""
@@ -55,7 +55,7 @@ _SUPERVISED = 1  # the owner ID for descendants of a live supervisor
 def main() -> None:
     """Serve one runner until it disconnects."""
     os.set_inheritable(ENGINE_FD, False)
-    os.closerange(ENGINE_FD + 1, DESCRIPTOR_MAX)
+    close_descriptors(ENGINE_FD + 1)
     prepare_supervision()
     ForkServer(socket.socket(fileno=ENGINE_FD)).serve()
 
@@ -157,7 +157,7 @@ def _supervise(control: int, apply_confinement: Callable[[], tuple[LimitEnforcer
     """Run a supervisor in the forked child. Never returns."""
     try:
         os.dup2(control, ENGINE_FD, inheritable=False)
-        os.closerange(ENGINE_FD + 1, DESCRIPTOR_MAX)
+        close_descriptors(ENGINE_FD + 1)
         engine = socket.socket(fileno=ENGINE_FD)
         try:
             limits, private_network = apply_confinement()

@@ -23,7 +23,6 @@ from coterie.sandbox.processes.system_calls import (
     CLONE_NEWNS,
     CLONE_NEWPID,
     CLONE_NEWUTS,
-    DESCRIPTOR_MAX,
     MS_NODEV,
     MS_NOEXEC,
     MS_NOSUID,
@@ -31,6 +30,7 @@ from coterie.sandbox.processes.system_calls import (
     MS_REC,
     attach_tree,
     clone_tree,
+    close_descriptors,
     die_with_parent,
     drop_privileges,
     make_read_only,
@@ -247,7 +247,7 @@ def _fork_init(is_root: bool, subordinate: SubordinateIds) -> None:
     """Fork PID 1 of the new PID namespace and return in it. The parent waits outside, then exits."""
     inner = os.fork()
     if inner:
-        os.closerange(0, DESCRIPTOR_MAX)
+        close_descriptors(0)
         os.waitpid(inner, 0)
         os._exit(0)
     mount("proc", "/proc", MS_NOSUID | MS_NODEV | MS_NOEXEC)
