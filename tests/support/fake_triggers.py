@@ -71,6 +71,7 @@ class FakeTriggers:
         self.directories = {"/srv/app": APP}
         self.requests: list[RegisterRequest] = []
         self.events: list[TriggerRequest] = []
+        self.added: list[tuple[str, str, bool | None]] = []
         self.discovery = DISCOVERY
 
     def status(self) -> DiscoveryView:
@@ -103,13 +104,23 @@ class FakeTriggers:
             "other", None, "it is deaf"
         )
 
-    def list_watched(self) -> tuple[RepositoryView, ...]:
+    def list_repositories(self) -> tuple[RepositoryView, ...]:
         return tuple(self.directories.values())
 
     async def watch(self, directory: str, name: str, branches: tuple[str, ...]) -> RepositoryView:
         name = name or Path(directory).name
         view = self.directories[directory] = replace(APP, directory=directory, repository=name, branches=branches)
         return view
+
+    async def add(self, location: str, name: str, token: str, pull_request_target: bool | None) -> RepositoryView:
+        self.added.append((location, token, pull_request_target))
+        name = name or Path(location).name
+        view = self.directories[location] = replace(APP, directory=location, repository=name, branches=(), mode="added")
+        return view
+
+    async def remove(self, name: str, *, is_local: bool) -> None:
+        locations = [location for location, view in self.directories.items() if name in (location, view.repository)]
+        await self.unwatch(locations[0] if locations else name)
 
     async def unwatch(self, directory: str) -> None:
         if self.directories.pop(directory, None) is None:

@@ -102,6 +102,25 @@ class WatchBody(_Body):
     branches: Annotated[tuple[PathText, ...], Field(max_length=BRANCHES_MAX)] = ()
 
 
+class AddRepositoryBody(_Body):
+    """A repository to add: a URL, or an absolute path on the daemon's machine, which `name` can name.
+
+    The daemon stores `token` and uses it instead of the one in its environment. A null option stays unchanged.
+    """
+
+    location: PathText
+    name: Annotated[str, Field(max_length=100)] = ""
+    token: Annotated[str, Field(max_length=4096, repr=False)] = ""
+    pull_request_target: bool | None = None
+
+
+class RemoveRepositoryBody(_Body):
+    """The ID, name, URL or path of a repository to remove. With `local`, only this machine's access is removed."""
+
+    repository: PathText
+    local: bool = False
+
+
 class UnwatchBody(_Body):
     """A git repository to stop watching."""
 

@@ -30,12 +30,10 @@ from coterie.cluster.triggers.views import TriggerServices
 from coterie.dashboard.dashboard import Dashboard
 from coterie.forge.app_key import read_app_key
 from coterie.forge.reporting.reporter import CommitReportingService, ReportingSettings
-from coterie.forge.repositories.watch_list import WatchList
-from coterie.forge.repositories.watcher import RepositoryWatcher
 from coterie.forge.runners.runner_queues import RunnerQueues
-from coterie.forge.sync.lister import RepositoryLister
 from coterie.forge.sync.mirrors import Mirrors
-from coterie.forge.sync.service import ForgeSync, ForgeSyncSettings
+from coterie.forge.sync.poller import DiscoveryRules
+from coterie.forge.sync.service import RepositoryService, RepositorySettings
 from coterie.monitoring.alert_metrics import AlertMetrics, DiskMetrics
 from coterie.monitoring.metrics_server import MetricsServer, read_token
 from coterie.monitoring.notifications.service import NotificationService
@@ -83,8 +81,10 @@ def build_services(
     runner_configs = [entry.to_queue_settings() for entry in settings.github.runners]
     queues = RunnerQueues(runner_configs, peer, daemon.submitter, singleton_tasks, settings.name)
     registered = WorkflowRegistry(peer, components.blobs, blob_fetcher, key, daemon.submitter)
-    repositories = _build_watched_repositories(settings, components, registered)
-    discovery = _build_discovery(settings, components, registered, singleton_tasks, reporting, queues)
+    repositories = RepositoryService(
+        _build_repository_settings(settings), peer, registered, components.blobs, blob_fetcher, singleton_tasks
+    )
+    repositories.unreported, repositories.runner_queues = reporting.problems, queues.list_views
     explainer = ChangeSummarizer(daemon, peer.replica.members.get_name)
     pings = PingService(
         settings.pings.resolve_coterie_target(), settings.pings.resolve_schedule_targets(), peer, explainer
@@ -101,7 +101,7 @@ def build_services(
     components.runner.set_job_api(job_api)
     services = ApiServices(
         executions=components.executions,
-        triggers=TriggerServices(registered, repositories, discovery),
+        triggers=TriggerServices(registered, repositories, repositories),
         discovery=network,
         blobs=_build_shared_blobs(settings, components, network),
         network_reporter=network,
@@ -127,7 +127,6 @@ def build_services(
         SecretResealer(peer, components.blobs, key).run,
         partial(shared_store.reseal_forever, peer),
         repositories.run,
-        discovery.run,
         queues.run,
         notifications.run,
         pings.run,
@@ -138,42 +137,16 @@ def build_services(
     return RunningServices(daemon, services, background_tasks)
 
 
-def _build_watched_repositories(
-    settings: Settings, components: DaemonComponents, registered: WorkflowRegistry
-) -> RepositoryWatcher:
-    return RepositoryWatcher(
-        WatchList(settings.data_dir / "repositories.json"),
-        registered,
-        components.blobs,
-        settings.data_dir / "commits",
-        settings.repository_interval_s,
-    )
-
-
-def _build_discovery(
-    settings: Settings,
-    components: DaemonComponents,
-    registered: WorkflowRegistry,
-    singleton_tasks: ClusterSingletonTasks,
-    reporting: CommitReportingService,
-    queues: RunnerQueues,
-) -> ForgeSync:
-    config = ForgeSyncSettings(
-        owners=settings.github.owners,
-        allow=settings.policy.allow,
-        interval_s=settings.github.interval_s,
-        webhook=settings.github.webhook,
+def _build_repository_settings(settings: Settings) -> RepositorySettings:
+    github = settings.github
+    return RepositorySettings(
         data_dir=settings.data_dir,
-    )
-    return ForgeSync(
-        config,
-        components.peer,
-        registered,
-        components.blobs,
-        singleton_tasks,
-        RepositoryLister().list,
-        unreported=reporting.problems,
-        runner_queues=queues.list_views,
+        interval_s=settings.repository_interval_s,
+        forge_interval_s=github.interval_s if "interval_s" in github.model_fields_set else None,
+        owners=github.owners,
+        rules=DiscoveryRules(settings.policy.allow, github.pull_requests, github.pull_request_target),
+        job_tokens=github.job_tokens,
+        webhook=github.webhook,
     )
 
 

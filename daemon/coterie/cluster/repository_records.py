@@ -1,7 +1,7 @@
 """Writes the replicated state of repositories. It is read through `replica.coterie.repositories`."""
 
 import hashlib
-from collections.abc import Mapping
+from collections.abc import Iterable, Mapping
 from typing import Final
 
 from coterie.peer.peer import Peer
@@ -34,11 +34,11 @@ async def save_repository(peer: Peer, repository: Repository) -> None:
     await update_notes(peer, INDEX_TOPIC, {repository.id: repository.bound_name})
 
 
-async def delete_repository(peer: Peer, repository_id: str) -> None:
-    """Delete a repository's record. Raise UserError on failure."""
+async def delete_repository(peer: Peer, repository_id: str, subjects: Iterable[str] = ()) -> None:
+    """Delete a repository's record, and its notes about `subjects`. Raise UserError on failure."""
     await update_notes(peer, INDEX_TOPIC, {repository_id: ""})
-    topic = build_topic(repository_id)
-    await update_notes(peer, topic, dict.fromkeys(read_notes(peer, topic), ""))
+    for topic in (build_topic(repository_id), *(build_topic(repository_id, subject) for subject in subjects)):
+        await update_notes(peer, topic, dict.fromkeys(read_notes(peer, topic), ""))
 
 
 def build_job_push_key(ref: str, after: str) -> str:

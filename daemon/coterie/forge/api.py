@@ -35,14 +35,18 @@ REQUEST_S_MAX: Final = 30.0
 _PROXY_HINT: Final = "set HTTPS_PROXY to an HTTP proxy, such as http://proxy.example.org:3128, and unset ALL_PROXY"
 
 
-@asynccontextmanager
-async def http_client() -> AsyncGenerator[httpx.AsyncClient]:
-    """Open an HTTP client for `GitHubApi` that honors `HTTPS_PROXY`. Raise UserError if the proxy is unsupported."""
+def create_http_client() -> httpx.AsyncClient:
+    """Create an HTTP client for `GitHubApi` that honors `HTTPS_PROXY`. Raise UserError if the proxy is unsupported."""
     try:
-        client = httpx.AsyncClient(timeout=REQUEST_S_MAX, headers={"User-Agent": "coterie"}, verify=_load_ssl_context())
+        return httpx.AsyncClient(timeout=REQUEST_S_MAX, headers={"User-Agent": "coterie"}, verify=_load_ssl_context())
     except (ImportError, ValueError, httpx.InvalidURL):
         raise UserError("the proxy configured in the environment is invalid or unsupported", _PROXY_HINT) from None
-    async with client as http:
+
+
+@asynccontextmanager
+async def http_client() -> AsyncGenerator[httpx.AsyncClient]:
+    """Open a client from `create_http_client`."""
+    async with create_http_client() as http:
         yield http
 
 
@@ -107,6 +111,8 @@ class GitHubApi:
         response = await self.get(path, {**size, **(params or {})})
         yield response
         while next_url := response.find_link("next"):
+            if self.host.kind != "github":  # Gitea builds its links from ROOT_URL, which may not be the URL in use
+                next_url = f"{response.url.partition('?')[0]}?{next_url.partition('?')[2]}"
             response = await self.get(next_url)
             yield response
 

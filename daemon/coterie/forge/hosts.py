@@ -27,6 +27,8 @@ _WELL_KNOWN_HOSTS: Final[Mapping[str, ForgeKind]] = {
     "gitea.com": "gitea",
 }
 _VERSION: Final = re.compile(r'"version"\s*:\s*"([^"]+)"')
+_SIGN_IN_REQUIRED: Final = "Only signed in user is allowed to call APIs"
+"""What Gitea answers to any anonymous request if REQUIRE_SIGNIN_VIEW is set."""
 _OWNER_HINT: Final = "specify a user or an organization: acme, github.com/acme or https://git.example.org/team"
 
 
@@ -92,9 +94,16 @@ async def detect_forge(host: Host, http: "httpx.AsyncClient") -> Host:
     except httpx.RequestError as error:
         raise ForgeUnreachable(host.web, error) from error
     version = _VERSION.search(response.text) if response.status_code == OK else None
+    if version is None and _SIGN_IN_REQUIRED in response.text:
+        return apply_kind(host, "gitea")
     if version is None:
         return replace(host, is_assumed=False)
-    return _apply_kind(host, "forgejo" if "+gitea" in version[1] else "gitea")
+    return apply_kind(host, "forgejo" if "+gitea" in version[1] else "gitea")
+
+
+def is_public_host(web: str) -> bool:
+    """Return whether a URL is that of a well-known public forge."""
+    return urlsplit(web).netloc in _WELL_KNOWN_HOSTS
 
 
 def _build_host(web: str) -> Host:
@@ -110,10 +119,11 @@ def _build_host(web: str) -> Host:
     name = f"{authority}{url.path.rstrip('/')}"
     host = Host(name, "github", f"{url.scheme}://{name}", "")
     kind = _WELL_KNOWN_HOSTS.get(name) or ("github" if name.endswith(".ghe.com") else None)
-    return _apply_kind(host, kind) if kind else replace(_apply_kind(host, "github"), is_assumed=True)
+    return apply_kind(host, kind) if kind else replace(apply_kind(host, "github"), is_assumed=True)
 
 
-def _apply_kind(host: Host, kind: ForgeKind) -> Host:
+def apply_kind(host: Host, kind: ForgeKind) -> Host:
+    """Return a host with the API URLs of the given kind of forge."""
     if kind != "github":
         return replace(host, kind=kind, api=f"{host.web}/api/v1", graphql="", is_assumed=False)
     if host.name == "github.com" or host.name.endswith(".ghe.com"):

@@ -45,6 +45,7 @@ class ListedRepository:
     tree: str = ""
     """The tree ID of the workflow directory, or empty if the listing does not include it."""
     files: tuple[RepositoryFile, ...] | None = None
+    is_empty: bool = False
 
 
 @dataclass(frozen=True, slots=True)

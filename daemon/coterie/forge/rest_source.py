@@ -124,4 +124,5 @@ def _parse_repository(node: Mapping[str, Any]) -> ListedRepository | None:
         is_private=node["private"],
         is_fork=node["fork"],
         files=() if node.get("empty") else None,
+        is_empty=bool(node.get("empty")),
     )

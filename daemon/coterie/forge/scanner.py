@@ -78,11 +78,16 @@ class RepositoryScanner:
         """The number of malformed entries in the host's repository listing."""
         return self._source.unreadable
 
-    async def scan(self) -> list[ScanResult]:
+    @property
+    def uses_graphql(self) -> bool:
+        return self._source is not self._rest
+
+    async def scan(self, *, full: bool = False) -> list[ScanResult]:
         """Scan for changes. Return the repositories that are new, have changed or were unreadable before.
 
         Raise ApiError if the listing fails. Partial results remain in `results`.
         """
+        self._full_scan_at = -inf if full else self._full_scan_at
         try:
             return await self._scan()
         except (RateLimited, OwnerUnavailable):

@@ -1,6 +1,6 @@
 """Lookup of forge tokens in the same places as GitHub's own tools.
 
-A token is never stored, and only its last characters are ever displayed.
+Only the last characters of a token are ever displayed.
 """
 
 import hashlib
@@ -54,15 +54,20 @@ def list_token_variables(host: Host) -> tuple[str, ...]:
     return host_variable, *(_GITHUB if host.name == "github.com" or host.name.endswith(".ghe.com") else _ENTERPRISE)
 
 
+def parse_token(value: str, source: str) -> Token:
+    """Raise UserError if a token is malformed. The HTTP library's error would reveal its value."""
+    if not _TOKEN.fullmatch(value):
+        raise UserError(
+            f"{source} is not a valid token: it contains whitespace or invalid characters", "copy the token again"
+        )
+    return Token(value, source)
+
+
 async def find_token(host: Host, environment: Mapping[str, str]) -> Token | None:
     """Return a token from the environment or `gh auth token`, or None. Raise UserError if a variable is malformed."""
     for name in list_token_variables(host):
         if value := environment.get(name, "").strip():
-            if not _TOKEN.fullmatch(value):  # the HTTP library's error would reveal the value
-                raise UserError(
-                    f"{name} is not a valid token: it contains whitespace or invalid characters", "copy the token again"
-                )
-            return Token(value, name)
+            return parse_token(value, name)
     if host.kind != "github":
         return None
     value = await trio.to_thread.run_sync(read_gh_token, host.name, abandon_on_cancel=True)

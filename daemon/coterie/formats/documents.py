@@ -334,6 +334,15 @@ class RepositoryDocument(TypedDict):
     looked_at: str | None
     problem: str
     bound_names: NotRequired[list[str]]
+    id: NotRequired[str]
+    mode: NotRequired[str]
+    host_type: NotRequired[str]
+    url: NotRequired[str]
+    state: NotRequired[str]
+    polled_by: NotRequired[str]
+    pollers: NotRequired[list[str]]
+    problems: NotRequired[list[str]]
+    unserved_events: NotRequired[list[str]]
     schema: Literal["coterie.repository/1"]
 
 

@@ -91,7 +91,7 @@ class HealthChecks:
 
         Anyone who can push to a watched repository can read these secrets.
         """
-        watched = [item.repository for item in triggers.watcher.list_watched()]
+        watched = [item.repository for item in triggers.repositories.list_repositories() if item.looked_at or item.refs]
         secrets = [item for item in self.daemon.get_value_store("secrets").list() if not item.repository]
         protected_environments = {item.name for item in self.daemon.environments.list() if not item.repository}
         names = sorted({item.name for item in secrets if item.environment not in protected_environments})

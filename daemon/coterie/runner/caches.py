@@ -13,6 +13,7 @@ from coterie.ports.blobs import Blobs
 from coterie.ports.tasks import ArtifactStore
 from coterie.runner.built_in.action import ActionFailed
 from coterie_protocols.clock.job_files import Cache
+from coterie_protocols.clock.provenance import read_provenance
 from coterie_protocols.errors import UserError
 from coterie_protocols.names import Cid
 from coterie_protocols.workflow.model import Submission
@@ -76,6 +77,8 @@ def get_cache_scopes(submission: Submission) -> tuple[str, ...]:
     branch.
     """
     git = merge_git_metadata(submission.event, submission.payload, submission.git)
+    if (provenance := read_provenance(git)) is not None and provenance.pull_request:
+        git["ref"] = f"refs/pull/{provenance.pull_request}/merge"  # also for events that run on the base branch
     branches = [git.get(name, "") for name in ("base_ref", "default_branch")]
     refs = (git.get("ref", ""), *(f"refs/heads/{branch.removeprefix('refs/heads/')}" for branch in branches if branch))
     return tuple(dict.fromkeys(_format_scope(_identify_repository(git), ref) for ref in refs))
@@ -83,6 +86,8 @@ def get_cache_scopes(submission: Submission) -> tuple[str, ...]:
 
 def _identify_repository(git: Mapping[str, str]) -> str:
     """Return the repository that the run belongs to. The source tree may come from a fork on the same host."""
+    if (provenance := read_provenance(git)) is not None and provenance.is_added and provenance.is_fetched:
+        return provenance.repository_id
     origin, name = git.get(ORIGIN_KEY, ""), git.get("repository", "").lower()
     if origin.endswith(f"/{name}"):
         return origin

@@ -82,6 +82,9 @@ class GitHubConfig(BaseModel):
     interval_s: Seconds = Field(default=60.0, ge=0.1, le=86_400.0)
     webhook: HostPort = ""
     report: bool = False
+    pull_requests: bool = False
+    pull_request_target: bool = False
+    job_tokens: bool = False
     app_id: Annotated[str, BeforeValidator(_coerce_to_string)] = ""
     app_key: AbsolutePath | None = None
     runners: Annotated[tuple[RunnerSettings, ...], BeforeValidator(_coerce_to_queues)] = Field(

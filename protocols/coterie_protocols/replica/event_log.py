@@ -20,6 +20,7 @@ from coterie_protocols.presence.presence import Presence
 from coterie_protocols.replica.credentials import Credentials
 from coterie_protocols.replica.reaction import Reaction
 from coterie_protocols.scheduling.notes import is_name_note
+from coterie_protocols.scheduling.repositories import is_repository_note
 from coterie_protocols.scheduling.state import State, Touched
 
 
@@ -103,7 +104,10 @@ class EventLog:
             reaction.joined.append(event.header.author)
         reaction.touched |= self._apply(event)
         self._state.unload_ended()
-        if any(isinstance(op, Register | Unregister | AdminOp) or is_name_note(op) for op in event.ops):
+        if any(
+            isinstance(op, Register | Unregister | AdminOp) or is_name_note(op) or is_repository_note(op)
+            for op in event.ops
+        ):
             reaction.effects.append(ViewChanged(None))
 
     def _apply(self, event: Event) -> set[Touched]:

@@ -9,10 +9,15 @@ from collections.abc import Mapping
 from dataclasses import asdict, dataclass, fields
 from typing import Any, Final, Literal
 
+from coterie_protocols.clock.ops import Note, Op
 from coterie_protocols.clock.provenance import HOST_TYPES, HostType, Provenance
 
 TOPIC_PREFIX: Final = "repositories/"
 INDEX_TOPIC: Final = f"{TOPIC_PREFIX}index"
+DISPATCH_TOPIC: Final = "dispatch"
+"""The topic in which any submitter asks a poller to start a workflow."""
+PROBLEMS: Final = "problems"
+"""The subject of the topic in which a repository's poller lists its problems."""
 NOTE_CHARS_MAX: Final = 256
 _ID_CHARS: Final = 16
 
@@ -37,7 +42,7 @@ class Repository:
     server_url: str = ""
     api_url: str = ""
     host_id: str = ""
-    """The forge's numeric ID for the repository."""
+    """The forge's numeric ID for the repository. For a watched directory, this is its first commit."""
     member: str = ""
     """The peer ID of the member whose disk holds a directory."""
     default_branch: str = ""
@@ -45,6 +50,10 @@ class Repository:
     """`public` or `private`, or empty if the host does not say."""
     state: str = ""
     """`archived` or `deleted`, or empty while the repository is active."""
+    former_names: str = ""
+    """Earlier values of `name`, newest first and separated by spaces."""
+    pull_request_target: str = ""
+    """`true` if an added repository serves the `pull_request_target` event."""
 
     @property
     def bound_name(self) -> str:
@@ -64,6 +73,10 @@ def derive_repository_id(*identity: str) -> str:
 def build_topic(repository_id: str, subject: str = "record") -> str:
     """Return the topic of a repository's record, or of other state that only authorized pollers can write."""
     return f"{TOPIC_PREFIX}{repository_id}/{subject}"
+
+
+def is_repository_note(op: Op) -> bool:
+    return isinstance(op, Note) and (op.topic.startswith(TOPIC_PREFIX) or op.topic == DISPATCH_TOPIC)
 
 
 def repository_to_notes(repository: Repository) -> dict[str, str]:

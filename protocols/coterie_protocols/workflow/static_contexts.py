@@ -6,6 +6,7 @@ Source: docs.github.com, "Webhook events and payloads". Fields that only GitHub'
 from collections.abc import Mapping
 from typing import Final
 
+from coterie_protocols.clock.provenance import read_provenance
 from coterie_protocols.workflow.expressions.values import to_text
 from coterie_protocols.workflow.inputs import DISPATCH, stringify_inputs
 from coterie_protocols.workflow.model import Json, Strategy, Submission
@@ -110,7 +111,12 @@ def build_user_payload(name: str) -> dict[str, Json]:
 
 
 def merge_git_metadata(event: str, payload: Mapping[str, Json], git: Mapping[str, str]) -> dict[str, str]:
-    """Return the git metadata of the source tree, overridden by the values in the event payload."""
+    """Return the git metadata of the source tree, overridden by the values in the event payload.
+
+    A poller's metadata is already complete.
+    """
+    if (provenance := read_provenance(git)) is not None and provenance.is_fetched:
+        return dict(git)
     overrides: dict[str, str] = {}
     if event == "push":
         overrides = {"ref": get_string_at(payload, "ref"), "sha": get_string_at(payload, "after")}

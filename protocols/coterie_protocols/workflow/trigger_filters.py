@@ -136,7 +136,7 @@ def _check_push(trigger: Trigger, payload: Mapping[str, Json]) -> str | None:
     ref = get_string_at(payload, "ref")
     if payload.get("deleted") is True:
         return f"{ref} was deleted"
-    if marker := _find_skip_marker(get_string_at(payload, "head_commit", "message")):
+    if marker := find_skip_marker(get_string_at(payload, "head_commit", "message")):
         return f"the commit message contains {marker}"
     has_branch_filter = trigger.branches is not None or trigger.branches_ignore is not None
     has_tag_filter = trigger.tags is not None or trigger.tags_ignore is not None
@@ -149,7 +149,7 @@ def _check_push(trigger: Trigger, payload: Mapping[str, Json]) -> str | None:
     return _check_ref_name("branch", ref.removeprefix(_BRANCH_PREFIX), trigger.branches, trigger.branches_ignore)
 
 
-def _find_skip_marker(message: str) -> str | None:
+def find_skip_marker(message: str) -> str | None:
     last_line = message.rstrip().rpartition("\n")[2]
     if last_line.replace(" ", "").lower() == "skip-checks:true":
         return last_line

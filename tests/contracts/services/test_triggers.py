@@ -1,17 +1,15 @@
-"""The contracts of `RegistrationService` and `RepositoryWatchService`."""
+"""The contracts of `RegistrationService` and `RepositoryOperations`."""
 
 from pathlib import Path
 
 import pytest
 
 from coterie.cluster.requests import RegisterRequest, TriggerRequest
-from coterie.cluster.triggers.registry import WorkflowRegistry
 from coterie.cluster.triggers.views import TriggerServices
-from coterie.forge.repositories.watch_list import WatchList
-from coterie.forge.repositories.watcher import RepositoryWatcher
 from coterie_protocols.errors import NotFound
 from support.checkout_harness import run_git
 from support.fake_triggers import FakeTriggers
+from support.repository_harness import RepositoryHarness
 from support.service_harness import REQUEST, ServiceHarness
 
 
@@ -23,12 +21,8 @@ async def triggers(harness: ServiceHarness | None, tmp_path: Path) -> TriggerSer
         fake.registrations.clear()
         fake.directories.clear()
         return TriggerServices(fake, fake)
-    peer_harness = harness.peer_harness
-    workflows = WorkflowRegistry(
-        peer_harness.peer, harness.blobs, peer_harness.blob_fetcher, peer_harness.key, harness.submitter
-    )
-    watch_list = WatchList(tmp_path / "repositories.json")
-    return TriggerServices(workflows, RepositoryWatcher(watch_list, workflows, harness.blobs, tmp_path, 60.0))
+    member = RepositoryHarness(tmp_path, node=harness)
+    return TriggerServices(member.registry, member.service)
 
 
 async def test_registrations_are_sorted_by_name_and_replaced(triggers: TriggerServices) -> None:
@@ -57,12 +51,24 @@ async def test_an_event_starts_a_registered_workflow(triggers: TriggerServices) 
 
 
 async def test_a_repository_is_listed_only_while_it_is_watched(triggers: TriggerServices, tmp_path: Path) -> None:
-    repositories, directory = triggers.watcher, str(tmp_path / "app")
+    repositories, directory = triggers.repositories, str(tmp_path / "app")
     run_git(tmp_path, "init", "-q", "-b", "main", directory)
     view = await repositories.watch(directory, "", ("main",))
     assert (view.directory, view.repository, view.branches) == (directory, "app", ("main",))
-    assert repositories.list_watched() == (view,)
+    assert repositories.list_repositories() == (view,)
     await repositories.unwatch(directory)
-    assert repositories.list_watched() == ()
+    assert repositories.list_repositories() == ()
     with pytest.raises(NotFound):
         await repositories.unwatch(directory)
+
+
+async def test_an_added_repository_is_listed_until_it_is_removed(triggers: TriggerServices, tmp_path: Path) -> None:
+    repositories, directory = triggers.repositories, str(tmp_path / "app")
+    run_git(tmp_path, "init", "-q", "-b", "main", directory)
+    view = await repositories.add(directory, "", "", None)
+    assert (view.directory, view.repository, view.mode) == (directory, "app", "added")
+    assert repositories.list_repositories() == (view,)
+    await repositories.remove("app", is_local=False)
+    assert repositories.list_repositories() == ()
+    with pytest.raises(NotFound):
+        await repositories.remove("app", is_local=False)

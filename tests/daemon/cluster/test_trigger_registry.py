@@ -13,6 +13,7 @@ from coterie.cluster.triggers.registry import WorkflowRegistry
 from coterie.cluster.views import RunView
 from coterie_protocols.encoding import Cid
 from coterie_protocols.errors import InvalidWorkflow, NotAllowed, NotFound, UserError
+from coterie_protocols.scheduling.run_numbers import to_numeric_id
 from coterie_protocols.stimuli import DeadlineReached
 from coterie_protocols.workflow.document import decode_submission_untrusted
 from coterie_protocols.workflow.model import Submission
@@ -183,7 +184,7 @@ jobs: {a: {runs-on: nowhere, steps: [{run: 'true'}]}}
         assert payload["action"] == "completed"
         assert payload["workflow_run"]["conclusion"] == "cancelled"
         assert payload["workflow_run"]["head_branch"] == "main"
-        assert payload["workflow_run"]["id"] == run.run
+        assert payload["workflow_run"]["id"] == to_numeric_id(run.run)
 
 
 async def test_invalid_and_call_only_workflows_cannot_be_registered(

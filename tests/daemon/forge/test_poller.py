@@ -9,74 +9,53 @@ import pytest
 import trio
 import trio.testing
 
-from coterie.cluster.triggers.registry import WorkflowRegistry
 from coterie.forge.api import GitHubApi
 from coterie.forge.hosts import Host, Owner, detect_forge, parse_host
+from coterie.forge.repositories.repository_sync import SyncState
 from coterie.forge.responses import ApiError, ApiResponse, RateLimited
-from coterie.forge.sync.fetcher import RepositoryFetcher
 from coterie.forge.sync.lister import RepositoryLister, RepositorySummary
-from coterie.forge.sync.mirrors import Mirrors, RemoteRepository
-from coterie.forge.sync.poller import OwnerPoller
-from coterie.forge.sync.repository_sync import RepositorySync
+from coterie.forge.sync.mirrors import RemoteRepository
+from coterie.forge.sync.poller import DiscoveryRules
 from coterie.forge.tokens import Token
 from coterie.peer.peer import Peer
 from coterie_protocols.errors import TryLater
 from support.fake_forge.forge import FakeForge
 from support.git_repository import WorkTree
-from support.local_singleton_tasks import LocalSingletonTasks
-from support.service_harness import ServiceHarness
+from support.repository_harness import RepositoryHarness
 
 WORKFLOW = "# P2P: p2p-only\non: push\njobs: {a: {runs-on: nowhere, steps: [{run: make}]}}\n"
 
 
-class PollingHarness:
+class PollingHarness(RepositoryHarness):
     """A member that polls two owners whose repositories are local directories."""
 
     def __init__(self, tmp_path: Path) -> None:
-        self.tmp_path, self.node = tmp_path, ServiceHarness(tmp_path / "node")
+        rules = DiscoveryRules(("github.com/acme/*",))
+        super().__init__(tmp_path, {"GH_TOKEN": "x"}, self.list_repositories, owners=("acme", "bee"), rules=rules)
         self.host = Host("github.com", "github", f"file://{tmp_path}", "https://api.github.test")
-        peer_harness, self.now = self.node.peer_harness, 1
-        registry = WorkflowRegistry(
-            peer_harness.peer, self.node.blobs, peer_harness.blob_fetcher, peer_harness.key, self.node.submitter
-        )
-        (tmp_path / "commits").mkdir()
-        repository_sync = RepositorySync(
-            peer_harness.peer,
-            registry,
-            self.node.blobs,
-            tmp_path / "commits",
-            ("github.com/acme/*",),
-        )
-        self.fetcher = RepositoryFetcher(Mirrors(tmp_path / "mirrors"), repository_sync, lambda: self.now)
         self.lists: dict[str, list[RepositorySummary] | ApiError] = {}
         self.requests: list[str] = []
-        self.pollers = {
-            name: OwnerPoller(
-                Owner(self.host, name),
-                1.0,
-                self.fetcher,
-                LocalSingletonTasks(),
-                {"GH_TOKEN": "x"},
-                self.list_repositories,
-            )
-            for name in ("acme", "bee")
-        }
+        self.pollers = {poller.owner.name: poller for poller in self.service.owner_pollers}
+        for poller in self.pollers.values():
+            poller.owner = Owner(self.host, poller.owner.name)
+        forge = httpx.MockTransport(lambda _: httpx.Response(404))
+        self.service.clients.http = httpx.AsyncClient(transport=forge)
 
-    async def list_repositories(self, _: GitHubApi, owner: Owner) -> Sequence[RepositorySummary]:
+    async def list_repositories(self, _: GitHubApi, owner: Owner, _is_allowed: object) -> Sequence[RepositorySummary]:
         self.requests.append(owner.name)
         result = self.lists.get(owner.name, [])
         if isinstance(result, ApiError):
             raise result
         return result
 
-    def make_summary(self, name: str, commit: str, is_tagged: bool = True, owner: str = "acme") -> RepositorySummary:
-        return RepositorySummary(RemoteRepository(self.host, owner, name, "main"), commit, commit, is_tagged)
+    def make_summary(
+        self, name: str, commit: str, is_tagged: bool = True, owner: str = "acme", host_id: str = ""
+    ) -> RepositorySummary:
+        return RepositorySummary(RemoteRepository(self.host, owner, name, "main", host_id), commit, commit, is_tagged)
 
-    async def poll(self) -> list[float]:
-        """Poll every owner once and return the backoff that each host requests, in seconds."""
-        self.now += 1
-        async with httpx.AsyncClient() as http:
-            return [await poller.poll(http) for poller in self.pollers.values()]
+    @property
+    def states(self) -> dict[str, SyncState]:
+        return {state.subscription.repository.name: state for state in self.service.sync.states.values()}
 
     def list_pushed_commits(self) -> list[str]:
         submits = [run.submission.op for run in self.node.peer_harness.replica.state.runs if run.submission]
@@ -86,7 +65,7 @@ class PollingHarness:
 @pytest.fixture
 async def harness(tmp_path: Path) -> AsyncGenerator[PollingHarness]:
     harness = PollingHarness(tmp_path)
-    async with harness.node.peer_harness.start():
+    async with harness.start():
         yield harness
 
 
@@ -104,25 +83,26 @@ async def test_a_broken_repository_or_owner_does_not_block_others(harness: Polli
     ]
     await harness.poll()
     assert harness.list_pushed_commits() == [second]
-    assert "gone" in harness.fetcher.states["github.com/acme/gone"].problem
-    assert "invalid repository name" in harness.fetcher.states["github.com/acme/.."].problem
+    assert "gone" in harness.states["github.com/acme/gone"].problem
+    assert "invalid repository name" in harness.states["github.com/acme/.."].problem
     assert [poller.problem for poller in harness.pollers.values()] == ["", "Bad credentials"]
 
 
 async def test_an_unchanged_repository_is_not_fetched_again(harness: PollingHarness) -> None:
     work = WorkTree.create(harness.tmp_path / "acme" / "app.git")
     harness.lists["acme"] = [harness.make_summary("app", work.commit({".github/workflows/a.yml": WORKFLOW}))]
-    for _ in range(4):
+    for _ in range(2):  # The second fetch catches a push within the same second.
         await harness.poll()
-    # The second fetch catches a push within the same second.
-    assert harness.fetcher.states["github.com/acme/app"].at_ms == 3
+    work.directory.rename(harness.tmp_path / "unreachable")
+    await harness.poll()
+    assert harness.states["github.com/acme/app"].problem == ""
 
 
 async def test_the_push_that_adds_the_first_tag_starts_a_run(harness: PollingHarness) -> None:
     work = WorkTree.create(harness.tmp_path / "acme" / "app.git")
     harness.lists["acme"] = [harness.make_summary("app", work.commit({"a": "1"}), is_tagged=False)]
     await harness.poll()
-    assert harness.fetcher.states == {}
+    assert harness.states == {}
     tagged = work.commit({".github/workflows/a.yml": WORKFLOW})
     harness.lists["acme"] = [harness.make_summary("app", tagged)]
     await harness.poll()
@@ -139,7 +119,7 @@ async def test_workflows_are_unregistered_while_their_repository_is_missing(harn
         assert list(harness.node.peer_harness.replica.state.registrations) == [
             "acme/app:.github/workflows/a.yml"
         ] * len(lists)
-        assert len(harness.fetcher.states) == len(lists)
+        assert len(harness.states) == len(lists)
 
 
 async def test_a_failed_note_write_affects_only_that_poll(
@@ -160,13 +140,13 @@ async def test_a_failed_note_write_affects_only_that_poll(
 async def test_disallowed_repositories_are_not_fetched(harness: PollingHarness) -> None:
     harness.lists["bee"] = [harness.make_summary("app", "1", owner="bee")]
     await harness.poll()
-    assert harness.fetcher.states == {}
+    assert harness.states == {}
     assert harness.pollers["bee"].repositories == 1
 
 
 async def test_a_rate_limited_host_is_given_a_backoff(harness: PollingHarness) -> None:
     harness.lists["acme"] = RateLimited("too many requests", 100.0)
-    assert await harness.poll() == [100.0, 0.0]
+    assert [await poller.poll() for poller in harness.pollers.values()] == [100.0, 0.0]
 
 
 async def test_a_member_with_a_rejected_token_steps_down(harness: PollingHarness, autojump_clock: object) -> None:
@@ -190,11 +170,11 @@ async def test_a_non_leader_handles_webhook_deliveries(harness: PollingHarness) 
     work = WorkTree.create(harness.tmp_path / "acme" / "app.git")
     work.commit({".github/workflows/a.yml": WORKFLOW})
     repository = {"full_name": "acme/app", "html_url": f"{harness.host.web}/acme/app", "default_branch": "main"}
-    await harness.pollers["acme"].handle_push({"repository": repository})
+    await harness.pollers["acme"].handle_delivery(repository, {})
     pushed = work.commit({"a": "2"})
-    await harness.pollers["acme"].handle_push({"repository": {**repository, "html_url": "https://evil.test/acme/app"}})
+    await harness.pollers["acme"].handle_delivery({**repository, "html_url": "https://evil.test/acme/app"}, {})
     assert harness.list_pushed_commits() == []
-    await harness.pollers["acme"].handle_push({"repository": repository})
+    await harness.pollers["acme"].handle_delivery(repository, {})
     assert harness.list_pushed_commits() == [pushed]
     assert not harness.pollers["acme"].is_leader
 
@@ -203,6 +183,8 @@ async def test_a_member_with_an_unusable_proxy_does_not_become_leader(
     harness: PollingHarness, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setenv("ALL_PROXY", "socks5://127.0.0.1:1080")
+    await harness.service.clients.aclose()
+    harness.service.clients.http = None
     poller = harness.pollers["acme"]
     async with trio.open_nursery() as nursery:
         nursery.start_soon(poller.run)
@@ -214,9 +196,9 @@ async def test_a_member_with_an_unusable_proxy_does_not_become_leader(
 
 async def test_a_delivery_is_skipped_if_the_token_is_malformed(harness: PollingHarness) -> None:
     repository = {"full_name": "acme/app", "html_url": f"{harness.host.web}/acme/app", "default_branch": "main"}
-    harness.pollers["acme"].environment = {"GH_TOKEN": "two words"}
-    await harness.pollers["acme"].handle_push({"repository": repository})
-    assert harness.fetcher.states == {}
+    harness.environment["GH_TOKEN"] = "two words"
+    await harness.pollers["acme"].handle_delivery(repository, {})
+    assert harness.states == {}
 
 
 async def test_the_listed_version_changes_after_a_push() -> None:
@@ -227,11 +209,15 @@ async def test_the_listed_version_changes_after_a_push() -> None:
     host = parse_host("", forge.get_environment())
     async with httpx.AsyncClient(transport=forge.make_transport()) as http:
         api, lister = GitHubApi(host, Token("token", "test"), http), RepositoryLister()
-        before = {entry.repository.name: entry for entry in await lister.list(api, Owner(host, "acme"))}
-        assert {name: entry.is_tagged for name, entry in before.items()} == {"app": True, "plain": False}
+        before = {entry.repository.name: entry for entry in await lister.list(api, Owner(host, "acme"), lambda _: True)}
+        assert {name: entry.is_tagged for name, entry in before.items()} == {
+            "app": True,
+            "plain": False,
+            "empty": False,
+        }
         forge.state.push("acme/app", {"a": "1"})
-        after = {entry.repository.name: entry for entry in await lister.list(api, Owner(host, "acme"))}
-        assert api.requests == 2  # One request per poll.
+        after = {entry.repository.name: entry for entry in await lister.list(api, Owner(host, "acme"), lambda _: True)}
+        assert api.requests == 4  # Two requests per poll.
     assert after["app"].version != before["app"].version
     assert after["plain"] == before["plain"]
 
@@ -243,7 +229,9 @@ async def test_all_repositories_count_as_tagged_on_gitea_and_forgejo(kind: Liter
     forge.state.push("acme/plain", {"a": "1"})
     async with httpx.AsyncClient(transport=forge.make_transport()) as http:
         host = await detect_forge(parse_host(forge.url, {}), http)
-        listed = await RepositoryLister().list(GitHubApi(host, Token("token", "test"), http), Owner(host, "acme"))
+        listed = await RepositoryLister().list(
+            GitHubApi(host, Token("token", "test"), http), Owner(host, "acme"), lambda _: True
+        )
     assert host.kind == kind
     assert {(entry.repository.name, entry.repository.default_branch, entry.is_tagged) for entry in listed} == {
         ("app", "main", True),

@@ -3,9 +3,9 @@ from pathlib import Path
 import pytest
 
 from coterie.forge.repositories import pushes
+from coterie.forge.repositories.directories import derive_repository_name, find_default_branch
 from coterie.forge.repositories.git import GitReadError, GitRepository, open_repository
-from coterie.forge.repositories.pushes import NULL_SHA, Push, Refs, iter_pushed_refs, read_push, read_refs
-from coterie.forge.repositories.watcher import derive_repository_name, find_default_branch
+from coterie.forge.repositories.pushes import NULL_SHA, Push, Refs, iter_changed_refs, read_push, read_refs
 from coterie.source.git import git_command
 from support.git_repository import WorkTree
 
@@ -20,7 +20,7 @@ def work(tmp_path: Path) -> WorkTree:
 async def read_pushes(work: WorkTree, old: Refs) -> tuple[Refs, dict[str, Push]]:
     repository = await open_repository(work.directory)
     new = await read_refs(repository)
-    return new, {ref: await read_push(repository, ref, old, new) for ref in iter_pushed_refs(old, new)}
+    return new, {ref: await read_push(repository, ref, old, new) for ref in iter_changed_refs(old, new) if ref in new}
 
 
 async def get_refs(work: WorkTree) -> Refs:
@@ -91,13 +91,13 @@ async def test_derives_the_repository_name_and_default_branch(work: WorkTree, tm
     repository = await open_repository(work.directory / "docs")
     assert await derive_repository_name(repository) == "app"
     work.git("checkout", "--quiet", "-b", "topic")
-    assert await find_default_branch(repository, await read_refs(repository)) == "main"
+    assert await find_default_branch(repository) == "main"
     work.git("remote", "add", "origin", "git@example.org:acme/app.git")
     assert await derive_repository_name(repository) == "acme/app"
     work.git("clone", "--quiet", "--bare", ".", str(tmp_path / "hub.git"))
     bare = await open_repository(tmp_path / "hub.git")
     assert bare == GitRepository(tmp_path / "hub.git")
-    assert await find_default_branch(bare, await read_refs(bare)) == "topic"
+    assert await find_default_branch(bare) == "topic"
 
 
 async def test_a_missing_repository_is_reported(tmp_path: Path) -> None:

@@ -5,51 +5,46 @@ from pathlib import Path
 
 import pytest
 
-from coterie.cluster.triggers.registry import WorkflowRegistry
 from coterie.forge.hosts import parse_host
 from coterie.forge.repositories.git import open_repository
+from coterie.forge.repositories.subscription import Subscription
 from coterie.forge.sync.mirrors import RemoteRepository
-from coterie.forge.sync.repository_sync import RepositorySync
+from coterie.forge.sync.poller import build_cursors
 from coterie_protocols.clock.ops import Submit
 from support.git_repository import WorkTree
-from support.service_harness import ServiceHarness
+from support.repository_harness import JOBS, WORKFLOWS_DIR, RepositoryHarness
 
-JOBS = "jobs: {a: {runs-on: nowhere, steps: [{run: make}]}}\n"
 SCRAPE = f"# P2P: p2p-only\non: push\n{JOBS}"
 NIGHTLY = f"# P2P: p2p-eligible\non: {{schedule: [{{cron: '0 5 * * *'}}]}}\n{JOBS}"
 CI = f"on: push\n{JOBS}"
-WORKFLOWS_DIR = ".github/workflows"
 REPOSITORY = RemoteRepository(parse_host("github.com", {}), "Acme", "app", "main")
 NAME = "Acme/app:.github/workflows/nightly.yml"
 
 
-class SyncHarness:
-    """A member that syncs a repository on demand."""
+class SyncHarness(RepositoryHarness):
+    """A member that syncs a discovered repository on demand."""
 
     def __init__(self, tmp_path: Path) -> None:
-        self.node = ServiceHarness(tmp_path / "node")
-        self.commits_dir = tmp_path / "commits"
-        self.commits_dir.mkdir()
+        super().__init__(tmp_path)
         self.work = WorkTree.create(tmp_path / "app")
         self.commit({"ci": CI, "scrape": SCRAPE}, a="1")
-        peer_harness = self.node.peer_harness
-        self.registry = WorkflowRegistry(
-            peer_harness.peer, self.node.blobs, peer_harness.blob_fetcher, peer_harness.key, self.node.submitter
-        )
         self.replace_syncer()
 
     def replace_syncer(self, *allow: str) -> None:
         """Start a new syncer that knows only what is in the event log."""
-        patterns = allow or ("github.com/acme/app",)
-        self.repository_sync = RepositorySync(
-            self.node.peer_harness.peer, self.registry, self.node.blobs, self.commits_dir, patterns
-        )
+        self.allow = allow or ("github.com/acme/app",)
+        self.restart()
 
     def commit(self, workflows: dict[str, str], **files: str) -> str:
         return self.work.commit({**{f"{WORKFLOWS_DIR}/{name}.yml": text for name, text in workflows.items()}, **files})
 
-    async def sync(self) -> None:
-        await self.repository_sync.sync(REPOSITORY, await open_repository(self.work.directory))
+    async def sync(self, is_leader: bool = True) -> None:
+        record = REPOSITORY.build_record("discovered")
+        cursors = build_cursors(self.peer, record.name)
+        subscription = Subscription(
+            record, (record.name,), lambda _: open_repository(self.work.directory), cursors, allow=self.allow
+        )
+        assert not (await self.service.sync.sync(subscription, is_leader=is_leader)).problem
 
     def list_runs(self) -> list[tuple[str, str]]:
         """Return the workflow file and trigger key of each triggered run."""
@@ -144,5 +139,5 @@ async def test_workflows_are_unregistered_when_the_default_branch_is_disallowed(
 
 async def test_a_non_leader_registers_nothing(harness: SyncHarness) -> None:
     harness.commit({"nightly": NIGHTLY})
-    await harness.repository_sync.sync(REPOSITORY, await open_repository(harness.work.directory), is_leader=False)
+    await harness.sync(is_leader=False)
     assert registered(harness) == {}

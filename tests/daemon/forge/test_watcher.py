@@ -7,9 +7,6 @@ from pathlib import Path
 import pytest
 import trio
 
-from coterie.cluster.triggers.registry import WorkflowRegistry
-from coterie.forge.repositories.watch_list import WatchList
-from coterie.forge.repositories.watcher import RepositoryWatcher
 from coterie.source.extraction import unpack_source
 from coterie.system.disk import DiskFailed
 from coterie_protocols.clock.ops import Submit
@@ -17,42 +14,22 @@ from coterie_protocols.encoding import Cid
 from coterie_protocols.errors import NotFound, UserError
 from coterie_protocols.workflow.document import decode_submission_untrusted
 from support.git_repository import WorkTree
-from support.service_harness import ServiceHarness
+from support.repository_harness import WORKFLOWS_DIR, RepositoryHarness
 
 CI = "on: {push: {branches: [main]}}\njobs: {a: {runs-on: nowhere, steps: [{run: make}]}}\n"
 NIGHTLY = "on: {schedule: [{cron: '0 5 * * *'}]}\njobs: {a: {runs-on: nowhere, steps: [{run: make}]}}\n"
-WORKFLOWS_DIR = ".github/workflows"
 
 
-class WatcherHarness:
-    """A member that watches a repository and polls it on demand."""
+class WatcherHarness(RepositoryHarness):
+    """A member that watches a repository."""
 
     def __init__(self, tmp_path: Path) -> None:
-        self.node = ServiceHarness(tmp_path / "node")
-        self.tmp_path = tmp_path
+        super().__init__(tmp_path)
         self.work = WorkTree.create(tmp_path / "app")
         self.work.commit({f"{WORKFLOWS_DIR}/ci.yml": CI, "a": "1"}, "first")
-        peer_harness = self.node.peer_harness
-        self.registry = WorkflowRegistry(
-            peer_harness.peer, self.node.blobs, peer_harness.blob_fetcher, peer_harness.key, self.node.submitter
-        )
-        self.watcher = self.make_watcher()
-
-    def make_watcher(self) -> RepositoryWatcher:
-        """Create a watcher from the persisted state, as after a restart."""
-        directory = self.tmp_path / "commits"
-        directory.mkdir(exist_ok=True)
-        watch_list = WatchList(self.tmp_path / "repositories.json")
-        return RepositoryWatcher(watch_list, self.registry, self.node.blobs, directory, 0.05)
 
     async def watch(self, *branches: str) -> None:
-        await self.watcher.watch(str(self.work.directory), "", branches)
-
-    async def poll(self) -> None:
-        await self.watcher.poll_all()
-
-    def list_submits(self) -> list[Submit]:
-        return [run.submission.op for run in self.node.peer_harness.replica.state.runs if run.submission]
+        await self.service.watch(str(self.work.directory), "", branches)
 
     def unpack_files(self, submit: Submit) -> Path:
         assert submit.source is not None
@@ -64,7 +41,7 @@ class WatcherHarness:
 @pytest.fixture
 async def harness(tmp_path: Path) -> AsyncGenerator[WatcherHarness]:
     harness = WatcherHarness(tmp_path)
-    async with harness.node.peer_harness.start():
+    async with harness.start():
         yield harness
 
 
@@ -88,11 +65,11 @@ async def test_a_restarted_daemon_starts_missed_pushes_without_duplicates(harnes
     await harness.watch()
     before = (harness.tmp_path / "repositories.json").read_bytes()
     harness.work.commit({"a": "2"})
-    harness.watcher = harness.make_watcher()
+    harness.restart()
     await harness.poll()
     assert len(harness.list_submits()) == 1
     (harness.tmp_path / "repositories.json").write_bytes(before)  # Simulate a crash before the refs were saved.
-    harness.watcher = harness.make_watcher()
+    harness.restart()
     await harness.poll()
     assert len(harness.list_submits()) == 1
 
@@ -101,10 +78,10 @@ async def test_two_watched_clones_produce_one_run(harness: WatcherHarness) -> No
     other = harness.tmp_path / "clone" / "app"
     harness.work.git("clone", "--quiet", ".", str(other))
     await harness.watch()
-    await harness.watcher.watch(str(other), "", ())
+    await harness.service.watch(str(other), "", ())
     harness.work.commit({"a": "2"})
     WorkTree(other).git("pull", "--quiet")
-    await harness.watcher.watch(str(other), "app", ())
+    await harness.service.watch(str(other), "app", ())
     await harness.poll()
     assert len(harness.list_submits()) == 1
 
@@ -140,21 +117,21 @@ async def test_schedules_follow_the_default_branch(harness: WatcherHarness) -> N
 async def test_unwatch_removes_the_registrations(harness: WatcherHarness) -> None:
     harness.work.commit({f"{WORKFLOWS_DIR}/nightly.yml": NIGHTLY})
     await harness.watch()
-    await harness.watcher.unwatch(str(harness.work.directory))
-    assert harness.watcher.list_watched() == ()
+    await harness.service.unwatch(str(harness.work.directory))
+    assert harness.service.list_repositories() == ()
     assert harness.registry.list_registrations() == ()
     with pytest.raises(NotFound):
-        await harness.watcher.unwatch(str(harness.work.directory))
+        await harness.service.unwatch(str(harness.work.directory))
 
 
-async def test_a_broken_workflow_is_skipped_and_a_missing_repository_is_reported(harness: WatcherHarness) -> None:
+async def test_a_broken_workflow_blocks_no_other_and_a_missing_repository_is_reported(harness: WatcherHarness) -> None:
     await harness.watch()
     harness.work.commit({f"{WORKFLOWS_DIR}/bad.yml": "on: push\njobs: 7\n", "a": "2"})
     await harness.poll()
-    assert len(harness.list_submits()) == 1
+    assert len(harness.list_submits()) == 2
     harness.work.directory.rename(harness.tmp_path / "elsewhere")
     await harness.poll()
-    (view,) = harness.watcher.list_watched()
+    (view,) = harness.service.list_repositories()
     assert "No such file" in view.problem
 
 
@@ -169,17 +146,17 @@ async def test_a_push_is_retried_after_a_disk_failure(harness: WatcherHarness, m
         patch.setattr(harness.node.blobs, "put_file", full)
         await harness.poll()
         assert harness.list_submits() == []
-        assert "no space left" in harness.watcher.list_watched()[0].problem
+        assert "no space left" in harness.service.list_repositories()[0].problem
     await harness.poll()
     assert len(harness.list_submits()) == 1
-    assert harness.watcher.list_watched()[0].problem == ""
+    assert harness.service.list_repositories()[0].problem == ""
 
 
 async def test_the_watcher_polls_periodically(harness: WatcherHarness) -> None:
     await harness.watch()
     harness.work.commit({"a": "2"})
     async with trio.open_nursery() as nursery:
-        nursery.start_soon(harness.watcher.run)
+        nursery.start_soon(harness.service.watcher.run)
         with harness.node.service.watch_changes() as changes:
             with trio.fail_after(20):
                 while not harness.list_submits():
@@ -209,7 +186,7 @@ async def test_changing_the_origin_does_not_rebind_a_watched_repository(harness:
     await harness.watch()
     harness.work.git("remote", "set-url", "origin", "git@github.com:acme/web.git")
     assert await push_and_read_variable(harness) == "app's"
-    harness.watcher = harness.make_watcher()
+    harness.restart()
     assert await push_and_read_variable(harness) == "app's"
     await harness.watch()  # Watching again explicitly binds the new origin.
     assert await push_and_read_variable(harness) == "web's"
@@ -223,6 +200,6 @@ async def test_an_entry_from_release_0_1_0_is_bound_to_its_origin_and_directory(
     del document["watched"][0]["bound_names"]
     path.write_text(json.dumps(document))
     harness.node.service.values.variables.set("WHOSE", "", "app's", "github.com/acme/app")
-    harness.watcher = harness.make_watcher()
+    harness.restart()
     assert await push_and_read_variable(harness) == "app's"
-    assert harness.watcher.list_watched()[0].bound_names == ("github.com/acme/app", str(harness.work.directory))
+    assert harness.service.list_repositories()[0].bound_names == ("github.com/acme/app", str(harness.work.directory))

@@ -1,5 +1,6 @@
 """Exposes the fake forge's state through GitHub's GraphQL API."""
 
+import zlib
 from typing import Any
 
 from support.fake_forge.forge import Reply, RouteCall, make_error_reply, make_json_reply
@@ -77,8 +78,26 @@ def _make_repo_node(repo: Repo) -> Any:
         "isFork": repo.fork,
         "pushedAt": format_rfc3339(repo.pushed_at),
         "defaultBranchRef": {"__typename": "Ref", "name": repo.branch, "target": commit} if repo.files else None,
+        "pullRequests": lambda first, **_: _make_connection("PullRequest", repo.pulls, first),
+        "releases": lambda first, **_: _make_connection("Release", repo.releases, first),
         "object": lambda expression=None, oid=None: _resolve_object(repo, expression, oid),
     }
+
+
+def _make_connection(kind: str, items: list[dict[str, Any]], first: int) -> dict[str, Any]:
+    """Return the newest pull requests or releases. Any change to an item changes its `updatedAt`."""
+    nodes = [
+        {
+            "__typename": kind,
+            "number": item.get("number"),
+            "databaseId": item.get("id"),
+            "headRefOid": item.get("head", {}).get("sha"),
+            "isDraft": item.get("draft", False),
+            "updatedAt": format_rfc3339(zlib.crc32(repr(item).encode())),
+        }
+        for item in items[::-1][:first]
+    ]
+    return {"__typename": f"{kind}Connection", "totalCount": len(items), "nodes": nodes}
 
 
 def _resolve_object(repo: Repo, expression: str | None, oid: str | None) -> Any:

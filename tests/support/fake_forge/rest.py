@@ -275,6 +275,45 @@ def get_rate_limit(call: RouteCall) -> Reply:
     return make_json_reply({"resources": resources, "rate": resources["core"]})
 
 
+def list_pulls(call: RouteCall, repo: Repo) -> Reply:
+    matching = [pull for pull in reversed(repo.pulls) if pull["state"] == call.query.get("state", "open")]
+    return call.paginate([_serialize_pull(call, repo, pull, "pull-request-simple") for pull in matching])
+
+
+def get_pull(call: RouteCall, repo: Repo) -> Reply:
+    pull = next((pull for pull in repo.pulls if str(pull["number"]) == call.parameters["pull_number"]), None)
+    if pull is None:
+        return make_error_reply(404, "Not Found")
+    return make_json_reply(_serialize_pull(call, repo, pull, "pull-request"))
+
+
+def _serialize_pull(call: RouteCall, repo: Repo, pull: dict[str, Any], schema: str) -> dict[str, Any]:
+    """Serialize a pull request. Its head may name a fork under `repo`."""
+    fill = call.forge.description.fill_required
+    user, repos = fill("simple-user", {"login": "ada"}), call.forge.state.repos
+    sides = {
+        side: {
+            **pull[side],
+            "label": pull[side]["ref"],
+            "user": user,
+            "repo": serialize_repo(call, repos.get(pull[side].get("repo", ""), repo), "repository"),
+        }
+        for side in ("head", "base")
+    }
+    return fill(schema, {**pull, **sides, "user": user})
+
+
+def list_releases(call: RouteCall, repo: Repo) -> Reply:
+    return call.paginate([call.forge.description.fill_required("release", item) for item in reversed(repo.releases)])
+
+
+def list_activity(call: RouteCall, repo: Repo) -> Reply:
+    """List the last push to the default branch."""
+    fill = call.forge.description.fill_required
+    push = {"ref": f"refs/heads/{repo.branch}", "after": repo.commit, "actor": fill("simple-user", {"login": "ada"})}
+    return call.paginate([fill("activity", push)] if call.query.get("ref") == push["ref"] else [])
+
+
 REPO = "/repos/{owner}/{repo}"
 ROUTES: dict[str, Route] = {
     "POST /graphql": handle_graphql,
@@ -298,6 +337,11 @@ ROUTES: dict[str, Route] = {
     f"GET {REPO}/commits/{{commit_sha}}/comments": with_repo(list_comments),
     f"POST {REPO}/commits/{{commit_sha}}/comments": with_repo(add_comment),
     f"PATCH {REPO}/comments/{{comment_id}}": with_repo(update_comment),
+    f"GET {REPO}/pulls": with_repo(list_pulls),
+    f"GET {REPO}/pulls/{{pull_number}}": with_repo(get_pull),
+    f"GET {REPO}/releases": with_repo(list_releases),
+    f"GET {REPO}/activity": with_repo(list_activity),
+    f"GET {REPO}/commits/{{ref}}": with_repo(lambda call, repo: make_error_reply(404, "Not Found")),
     f"GET {REPO}/installation": with_repo(get_installation),
     "POST /app/installations/{installation_id}/access_tokens": create_installation_token,
 }

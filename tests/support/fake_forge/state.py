@@ -43,6 +43,10 @@ class Repo:
     checks: list[dict[str, Any]] = field(default_factory=list)
     comments: list[dict[str, Any]] = field(default_factory=list)
     """Comments on commits."""
+    pulls: list[dict[str, Any]] = field(default_factory=list)
+    """Pull requests, each with at least `number`, `state`, `head` and `base`."""
+    releases: list[dict[str, Any]] = field(default_factory=list)
+    """Releases, each with at least `id` and `tag_name`, oldest first."""
     has_app: bool = True
     """Whether the test's GitHub App is installed."""
 

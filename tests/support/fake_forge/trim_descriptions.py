@@ -32,6 +32,8 @@ POST /orgs/{org}/actions/runners/registration-token, POST /repos/{owner}/{repo}/
 POST /orgs/{org}/actions/runners/generate-jitconfig, POST /repos/{owner}/{repo}/actions/runners/generate-jitconfig
 GET /orgs/{org}/actions/runners, GET /repos/{owner}/{repo}/actions/runners, GET /orgs/{org}/actions/runner-groups
 DELETE /orgs/{org}/actions/runners/{runner_id}, DELETE /repos/{owner}/{repo}/actions/runners/{runner_id}
+GET /repos/{owner}/{repo}/pulls, GET /repos/{owner}/{repo}/pulls/{pull_number}, GET /repos/{owner}/{repo}/releases
+GET /repos/{owner}/{repo}/activity, GET /repos/{owner}/{repo}/commits/{ref}
 """
 GITEA = """
 GET /user, GET /users/{username}, GET /orgs/{org}, GET /repos/search, GET /repos/{owner}/{repo}
@@ -46,7 +48,8 @@ GET /orgs/{org}/actions/runners/jobs, GET /orgs/{org}/actions/runners/registrati
 GET /repos/{owner}/{repo}/actions/runners/jobs, GET /repos/{owner}/{repo}/actions/runners/registration-token
 """
 GRAPHQL = (
-    "Query RepositoryOwner RepositoryConnection PageInfo Repository Ref GitObject Tree TreeEntry Blob Commit RateLimit"
+    "Query RepositoryOwner RepositoryConnection PageInfo Repository Ref GitObject Tree TreeEntry Blob Commit RateLimit "
+    "PullRequestConnection PullRequest ReleaseConnection Release"
 )
 DOCUMENTATION_KEYS = ("description", "summary", "example", "examples", "externalDocs", "title", "deprecated")
 

@@ -18,6 +18,8 @@ from coterie.app.data_directory import IDENTITY_FILE, MEMBERSHIP_FILE, STORE_FIL
 from coterie.cluster.secrets.value_store import ValueStores
 from coterie.engine.journal.file import MIGRATIONS
 from coterie.forge.repositories.watch_list import WatchList
+from coterie.forge.sync.added_list import FILE_NAME as ADDED_FILE_NAME
+from coterie.forge.sync.added_list import AddedList
 from coterie.network.identity_file import load_identity
 from coterie.store.database import Migration, check_schema_version, load_migrations, sync_directory
 from coterie.store.errors import build_corruption_error, translate_store_errors
@@ -162,6 +164,7 @@ def _validate_data(archive: Path, data: Path) -> None:
     read_membership(data, load_identity(data / IDENTITY_FILE))
     ValueStores.in_directory(data, lambda: 0)
     WatchList(data / "repositories.json")
+    AddedList(data / ADDED_FILE_NAME)
     _check_database(data / STORE_FILE, load_migrations())
     if (data / "engine.db").exists():
         _check_database(data / "engine.db", load_migrations(MIGRATIONS))

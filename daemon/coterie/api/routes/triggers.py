@@ -1,4 +1,4 @@
-"""The routes for registered workflows, triggers and watched repositories."""
+"""The routes for registered workflows, triggers and repositories."""
 
 from fastapi import APIRouter
 from starlette.responses import Response
@@ -15,7 +15,7 @@ def build_trigger_router(triggers: views.TriggerServices, uploads: Uploads) -> A
     """Create the routes under /v1/registrations, /v1/triggers, /v1/repositories and /v1/github."""
     router = APIRouter()
     _add_registration_routes(router, triggers.registry, uploads)
-    _add_repository_routes(router, triggers.watcher)
+    _add_repository_routes(router, triggers.repositories)
     if triggers.forge_status is not None:
         _add_forge_routes(router, triggers.forge_status)
     return router
@@ -52,24 +52,36 @@ def _add_registration_routes(router: APIRouter, registry: views.RegistrationServ
     mark_used(registrations, inputs, register, unregister, trigger)
 
 
-def _add_repository_routes(router: APIRouter, watcher: views.RepositoryWatchService) -> None:
+def _add_repository_routes(router: APIRouter, service: views.RepositoryOperations) -> None:
     @router.get("/v1/repositories", **describe_response(views.RepositoriesView))
     async def repositories() -> Response:
-        """List the git repositories that this daemon watches."""
-        return build_json_response(views.RepositoriesView(watcher.list_watched()))
+        """List the repositories of the coterie, with their problems."""
+        return build_json_response(views.RepositoriesView(service.list_repositories()))
 
     @router.post("/v1/repositories", **describe_response(views.RepositoryView, 201))
     async def watch(body: bodies.WatchBody) -> Response:
         """Start watching a git repository."""
-        return build_json_response(await watcher.watch(body.directory, body.name, body.branches), 201)
+        return build_json_response(await service.watch(body.directory, body.name, body.branches), 201)
 
     @router.post("/v1/repositories/remove", **describe_response(views.RepositoriesView))
     async def unwatch(body: bodies.UnwatchBody) -> Response:
         """Stop watching a git repository, and list the remaining ones."""
-        await watcher.unwatch(body.directory)
-        return build_json_response(views.RepositoriesView(watcher.list_watched()))
+        await service.unwatch(body.directory)
+        return build_json_response(views.RepositoriesView(service.list_repositories()))
 
-    mark_used(repositories, watch, unwatch)
+    @router.post("/v1/repositories/add", **describe_response(views.RepositoryView, 201))
+    async def add(body: bodies.AddRepositoryBody) -> Response:
+        """Add a repository to the coterie, or give this machine access to one that has been added."""
+        view = await service.add(body.location, body.name, body.token, body.pull_request_target)
+        return build_json_response(view, 201)
+
+    @router.post("/v1/repositories/delete", **describe_response(views.RepositoriesView))
+    async def remove(body: bodies.RemoveRepositoryBody) -> Response:
+        """Remove a repository from the coterie, and list the remaining ones."""
+        await service.remove(body.repository, is_local=body.local)
+        return build_json_response(views.RepositoriesView(service.list_repositories()))
+
+    mark_used(repositories, watch, unwatch, add, remove)
 
 
 def _add_forge_routes(router: APIRouter, forge_status: ForgeStatusProvider) -> None:

@@ -1,24 +1,129 @@
-"""`coterie repository`: watch local git repositories."""
+"""`coterie repository`: add, watch and list repositories."""
 
+import os
+import sys
 from pathlib import Path
+from typing import Final
 
 import click
 
 from coterie.cli.lazy import CommandGroup
 from coterie.cli.options import AdvisedCommand, daemon_options, get_client
 from coterie.cli.render.formatting import format_age
-from coterie.cli.render.output import colorize, print_json, print_message, print_raw, print_table
+from coterie.cli.render.output import colorize, print_json, print_message, print_raw, print_table, print_text
 from coterie.client.calls.client import Client
 from coterie.formats.documents import RepositoryDocument
+from coterie_protocols.errors import UserError
+
+TOKEN_CHARS_MAX: Final = 4096
 
 
 @click.group("repository", cls=CommandGroup)
 def repository() -> None:
-    """Watch git repositories and run their workflows on push.
+    """Run the workflows of Git repositories automatically.
 
-    A new commit or tag starts the `push` workflows in `.github/workflows` whose filters match. Schedules and other
-    automatic triggers are read from the default branch and updated when it changes.
+    Pushes, pull requests and releases start the workflows in their commit. Schedules and other automatic triggers are
+    read from the default branch and updated when it changes.
     """
+
+
+@repository.command("add", epilog="Example:  coterie repository add https://git.example.org/acme/app")
+@daemon_options
+@click.argument("location", metavar="[URL|PATH]", required=False)
+@click.option("--with-token", is_flag=True, help="Read the forge's access token from standard input, and store it.")
+@click.option(
+    "--pull-request-target/--no-pull-request-target",
+    default=None,
+    help="Also run `pull_request_target` workflows, which get secrets even for a fork's pull request.",
+)
+@click.option("--name", default="", help="Name of a directory's repository  [default: from its origin or its path]")
+def add(
+    socket: Path | None,
+    as_json: bool,
+    location: str | None,
+    with_token: bool,
+    pull_request_target: bool | None,
+    name: str,
+) -> None:
+    """Add a repository to the coterie, and run all of its workflows from now on.
+
+    Inside a clone, the default is its origin. Run the command on several machines so that one can take over the
+    polling from another.
+    """
+    request = {
+        "location": _resolve_location(location),
+        "name": name,
+        "token": _read_token() if with_token else "",
+        "pull_request_target": pull_request_target,
+    }
+    client = get_client(socket)
+    document = client.add_repository(request)
+    if as_json:
+        print_json(document)
+        return
+    print_raw(document["repository"])
+    print_message(f"default branch: {document['default_branch'] or 'none yet'}; the next push starts its workflows")
+    if document.get("host_type") != "directory" and len(document.get("pollers", ())) == 1:
+        print_message("only this machine can poll it; run the same command on another so that it can take over")
+    _print_warnings(document)
+    _print_readable_secrets(client, document)
+
+
+def _resolve_location(location: str | None) -> str:
+    """Return a URL, or an absolute path, which the daemon needs because it has another working directory."""
+    from coterie.source.git.git_command import query_git
+
+    directory = Path.cwd()
+    if location is None:
+        root = query_git(directory, "rev-parse", "--show-toplevel") or query_git(
+            directory, "rev-parse", "--absolute-git-dir"
+        )
+        if not root:
+            raise UserError("this directory is not in a Git repository", "give the repository's URL or path")
+        directory = Path(root)
+        location = query_git(directory, "remote", "get-url", "origin") or root
+    location = location.strip()
+    path = directory / os.path.expanduser(location)
+    is_path = location.startswith(("/", ".", "~")) or (bool(location) and os.path.exists(path))
+    return os.path.abspath(path) if is_path else location
+
+
+def _read_token() -> str:
+    text: str = (
+        click.prompt("Token", hide_input=True, err=True) if sys.stdin.isatty() else sys.stdin.read(TOKEN_CHARS_MAX)
+    )
+    if not (token := text.removeprefix("\ufeff").strip()):
+        raise UserError("standard input has no token", "for example: coterie repository add URL --with-token < FILE")
+    return token
+
+
+def _print_warnings(document: RepositoryDocument) -> None:
+    for warning in _list_warnings(document):
+        print_message(f"warning: {warning}")
+
+
+def _list_warnings(document: RepositoryDocument) -> list[str]:
+    warnings = list(document.get("problems") or filter(None, [document["problem"]]))
+    if events := document.get("unserved_events"):
+        warnings.append(f"these triggers in its workflows are not served: {', '.join(events)}")
+    return warnings
+
+
+@repository.command("remove", epilog="Example:  coterie repository remove acme/app")
+@daemon_options
+@click.argument("name", metavar="REPOSITORY")
+@click.option("--local", is_flag=True, help="Only stop this machine from accessing the repository.")
+def remove(socket: Path | None, as_json: bool, name: str, local: bool) -> None:
+    """Remove a repository from the coterie, and end its schedules.
+
+    REPOSITORY is a name from `coterie repository list`, a URL or a path. Past runs are kept.
+    """
+    target = _resolve_location(name) if name.startswith((".", "~")) else name
+    document = get_client(socket).remove_repository(target, local=local)
+    if as_json:
+        print_json(document)
+    else:
+        print_message(f"this machine no longer accesses {name}" if local else f"{name} was removed")
 
 
 @repository.command(
@@ -47,6 +152,7 @@ def watch(socket: Path | None, as_json: bool, directory: Path, branches: tuple[s
         return
     print_raw(document["repository"])
     print_message(f"default branch: {document['default_branch'] or 'none yet'}; see `coterie workflow registered`")
+    _print_warnings(document)
     _print_readable_secrets(client, document)
 
 
@@ -89,24 +195,28 @@ def unwatch(socket: Path | None, as_json: bool, directory: Path) -> None:
 @repository.command("list", epilog="Example:  coterie repository list")
 @daemon_options
 def list_(socket: Path | None, as_json: bool) -> None:
-    """List the watched git repositories."""
+    """List the repositories of the coterie, and their problems."""
     document = get_client(socket).repositories()
     if as_json:
         print_json(document)
         return
     if not document["repositories"]:
-        print_message("no repositories are watched; add one with: coterie repository watch DIR")
+        print_message("no repositories are watched or added; add one with: coterie repository add URL")
         return
-    headings = ["repository", "default branch", "branches", "last polled", "directory"]
-    print_table(headings, [_format_row(watched) for watched in document["repositories"]])
+    headings = ["repository", "default branch", "branches", "mode", "polled by", "last polled", "directory"]
+    print_table(headings, [_format_row(item) for item in document["repositories"]])
+    for item in document["repositories"]:
+        for warning in _list_warnings(item):
+            print_text(f"{item['repository']}: {colorize(warning, 'red')}")
 
 
-def _format_row(watched: RepositoryDocument) -> list[str]:
-    problem = watched["problem"]
+def _format_row(document: RepositoryDocument) -> list[str]:
     return [
-        watched["repository"],
-        watched["default_branch"],
-        ",".join(watched["branches"]) or "all",
-        colorize(problem, "red") if problem else format_age(watched["looked_at"]),
-        watched["directory"],
+        document["repository"],
+        document["default_branch"],
+        ",".join(document["branches"]) or ("allowed" if document.get("mode") == "discovered" else "all"),
+        document.get("mode", "watched"),
+        document.get("polled_by", ""),
+        format_age(document["looked_at"]) if document["looked_at"] else "",
+        document["directory"],
     ]

@@ -299,11 +299,19 @@ class Client(ExecutionCalls, TaskCalls):
 
     def trigger(self, request: Mapping[str, object]) -> OutcomesDocument:
         """Dispatch an event to all registered workflows."""
-        return self._post("/v1/triggers", request)
+        return self._post("/v1/triggers", request, GIT_TIMEOUT_S)
 
     def repositories(self) -> RepositoriesDocument:
-        """Return the Git repositories that the daemon watches."""
+        """Return the repositories of the coterie."""
         return self._get("/v1/repositories")
+
+    def add_repository(self, request: Mapping[str, object]) -> RepositoryDocument:
+        """Add a repository. `request` has the fields of `AddRepositoryBody` in coterie.api.bodies."""
+        return self._post("/v1/repositories/add", request, GIT_TIMEOUT_S)
+
+    def remove_repository(self, repository: str, *, local: bool = False) -> RepositoriesDocument:
+        """Remove a repository, or only this machine's access to it, and return the remaining ones."""
+        return self._post("/v1/repositories/delete", {"repository": repository, "local": local}, GIT_TIMEOUT_S)
 
     def watch_repository(self, request: Mapping[str, object]) -> RepositoryDocument:
         """Start watching a Git repository."""

@@ -10,27 +10,25 @@ from coterie.cluster.requests import SubmitRequest
 from coterie.cluster.runs.submission import apply_event_context, plan_submission
 from coterie.cluster.secrets.run_values import OwnValues, RunValues, resolve_run_values
 from coterie.cluster.secrets.shared_store import SharedStore
-from coterie.cluster.triggers.listeners import ListenerCache
+from coterie.cluster.triggers.listeners import Listener, ListenerCache
+from coterie.cluster.triggers.workflow_runs import build_workflow_run_event
 from coterie.ports.blobs import Blobs
-from coterie.system.wall_clock import format_rfc3339
 from coterie_protocols.clock.ops import RunId, Submit
 from coterie_protocols.clock.provenance import read_provenance, replace_provenance
 from coterie_protocols.effects import StartWorkflow
 from coterie_protocols.encoding import Cid
 from coterie_protocols.errors import NotFound
 from coterie_protocols.identity import PeerId, SigningKey
-from coterie_protocols.replica.queries.runs import RunQueries
 from coterie_protocols.replica.replica import Replica
-from coterie_protocols.scheduling.reruns import get_run_attempt
 from coterie_protocols.workflow.document import decode_submission_untrusted
-from coterie_protocols.workflow.model import Json
+from coterie_protocols.workflow.model import Json, Submission
 from coterie_protocols.workflow.registration import RegisteredWorkflow, decode_registration_untrusted
+from coterie_protocols.workflow.repository_scope import may_follow
 from coterie_protocols.workflow.sealed_secrets import open_sealed_untrusted
 from coterie_protocols.workflow.secret_usage import find_secret_usage
 from coterie_protocols.workflow.trigger_filters import decide
 
 SCHEDULE: Final = "schedule"
-RUN_STATUSES: dict[str, str] = {"requested": "queued", "in_progress": "in_progress", "completed": "completed"}
 
 log = structlog.get_logger(__name__)
 
@@ -43,16 +41,19 @@ class WorkflowLauncher:
         self._blobs = blobs
         self._key = key
         self._listeners = ListenerCache(blobs)
-        self._last_plan: tuple[Cid, Mapping[str, str]] | None = None
-        """The most recently read plan and its git metadata, cached because one run can trigger several workflows."""
+        self._last_plan: tuple[Cid, Submission] | None = None
+        """The most recently read plan, cached because one run can trigger several workflows."""
 
     def prepare(self, start: StartWorkflow, replica: Replica) -> Submit | None:
         """Return the op to submit, or None if the workflow's filters do not match.
 
         May raise UserError or BadMessage.
         """
-        payload = self._build_payload(start, replica)
-        decision = decide(self._listeners.read(start.register.workflow).triggers, start.event, payload, None)
+        listener = self._listeners.read(start.register.workflow)
+        payload = self._build_payload(start, listener, replica)
+        if payload is None:
+            return None
+        decision = decide(listener.triggers, start.event, payload, None)
         if not decision.starts:
             log.info("registered workflow not started", workflow=start.trigger_key.workflow, reason=decision.reason)
             return None
@@ -70,12 +71,19 @@ class WorkflowLauncher:
             self._skips_other_platforms,
         )
 
-    def _build_payload(self, start: StartWorkflow, replica: Replica) -> Mapping[str, Json]:
+    def _build_payload(self, start: StartWorkflow, listener: Listener, replica: Replica) -> Mapping[str, Json] | None:
+        """Return the event's payload, or None if the event belongs to another repository."""
         if start.event == SCHEDULE or start.plan is None:
             return {"schedule": start.subject}
+        run = replica.runs.get(RunId(start.subject))
+        if run is None or run.submission is None:
+            raise NotFound(f"run {start.subject} not found")
         if self._last_plan is None or self._last_plan[0] != start.plan:
-            self._last_plan = start.plan, decode_submission_untrusted(self._blobs.read_bytes(start.plan)).git
-        return build_workflow_run_event(start, replica.runs, self._last_plan[1])
+            self._last_plan = start.plan, decode_submission_untrusted(self._blobs.read_bytes(start.plan))
+        submission, provenance = self._last_plan[1], replica.coterie.repositories.get_provenance(run)
+        if not may_follow(listener.git, submission.git, is_upstream_fetched=bool(provenance and provenance.is_fetched)):
+            return None
+        return build_workflow_run_event(start.action, run, submission, replica.runs)
 
 
 def read_registration(blobs: Blobs, cid: Cid) -> RegisteredWorkflow:
@@ -126,29 +134,3 @@ def build_request(
         files=workflow.files,
     )
     return apply_event_context(request)
-
-
-def build_workflow_run_event(start: StartWorkflow, runs: RunQueries, git: Mapping[str, str]) -> dict[str, Json]:
-    """Build `github.event` for a `workflow_run` event. `git` is the git metadata of the triggering run.
-
-    Raise NotFound if that run's submission has been invalidated. Source: docs.github.com, "Webhook events and
-    payloads".
-    """
-    run = runs.get(RunId(start.subject))
-    if run is None or run.submission is None:
-        raise NotFound(f"run {start.subject} not found")
-    op, header = run.submission.op, run.submission.header
-    completed = start.action == "completed"
-    workflow_run: dict[str, Json] = {
-        "id": run.id,
-        "name": op.workflow,
-        "event": op.event,
-        "status": RUN_STATUSES[start.action],
-        "conclusion": runs.get_status(run) if completed else None,
-        "head_branch": git.get("ref_name", ""),
-        "head_sha": git.get("sha", ""),
-        "run_attempt": get_run_attempt(run),
-        "created_at": format_rfc3339(header.time_ms),
-        "actor": {"login": header.author, "type": "User"},
-    }
-    return {"action": start.action, "workflow_run": workflow_run, "workflow": {"name": op.workflow}}

@@ -3,7 +3,7 @@
 import secrets
 from collections.abc import Collection, Mapping
 from pathlib import Path
-from typing import Final
+from typing import Final, Protocol
 
 import trio
 
@@ -17,22 +17,30 @@ from coterie.peer.peer import Peer
 from coterie.ports.blobs import Blobs
 from coterie.system.wall_clock import format_rfc3339, unix_ms
 from coterie_protocols.clock.ops import MissedRunPolicy, OverlapPolicy, Register, RunId, TriggerKey, Unregister
-from coterie_protocols.clock.provenance import Provenance
+from coterie_protocols.clock.provenance import Provenance, read_provenance
 from coterie_protocols.encoding import Cid
-from coterie_protocols.errors import BadMessage, NotFound, UserError
+from coterie_protocols.errors import BadMessage, NotFound, UserError, format_truncated_list
 from coterie_protocols.identity import SigningKey
 from coterie_protocols.scheduling.cron import find_next_time
 from coterie_protocols.scheduling.registrations import Registration
 from coterie_protocols.workflow.calls import CALL
-from coterie_protocols.workflow.inputs import resolve_inputs
+from coterie_protocols.workflow.inputs import DISPATCH, resolve_inputs
 from coterie_protocols.workflow.model import InputSpec, Plan
 from coterie_protocols.workflow.plan import plan_workflow, read_workflow
 from coterie_protocols.workflow.registration import RegisteredWorkflow, encode_registration
-from coterie_protocols.workflow.trigger_filters import format_missing_trigger
+from coterie_protocols.workflow.trigger_filters import format_missing_trigger, get_string_at
 
 NAME_CHARS_MAX: Final = 200
 CRON_CHARS_MAX: Final = 200
 """The cron expression becomes part of a trigger key, which is limited to 256 characters."""
+
+
+class RepositoryDispatcher(Protocol):
+    """The source of a repository's current commits for `workflow_dispatch`."""
+
+    async def dispatch(self, repository_id: str, path: str, ref: str, inputs: Mapping[str, str]) -> RunId:
+        """Run a workflow at the head of a ref, by default the default branch. Raise UserError on failure."""
+        ...
 
 
 class WorkflowRegistry:
@@ -45,13 +53,14 @@ class WorkflowRegistry:
         self._blobs = blobs
         self._blob_fetcher = blob_fetcher
         self._key = key
-        self._submitter = submitter
+        self.submitter = submitter
         self._listeners = ListenerCache(blobs)
+        self.dispatcher: RepositoryDispatcher | None = None
 
     @property
     def values_revision(self) -> int:
         """A number that increases when this machine's own values change, which outdates its registrations."""
-        return self._submitter.values_revision
+        return self.submitter.values_revision
 
     def list_registrations(self) -> tuple[RegistrationView, ...]:
         """Return all registered workflows, ordered by name."""
@@ -99,7 +108,7 @@ class WorkflowRegistry:
         Return its name. A `shared` registration belongs to whichever member currently polls the repository, and this
         call transfers it to the local peer.
         """
-        submit = await self._submitter.resolve_called_workflows(self._submitter.attach_provenance(submit, provenance))
+        submit = await self.submitter.resolve_called_workflows(self.submitter.attach_provenance(submit, provenance))
         plan = _validate_registration(submit)
         name = name or plan.name
         schedules = tuple(dict.fromkeys(pair for trigger in plan.triggers for pair in trigger.schedules))
@@ -108,7 +117,7 @@ class WorkflowRegistry:
                 f"the name is limited to {NAME_CHARS_MAX} characters, and each schedule to {CRON_CHARS_MAX}",
                 "use --name",
             )
-        blob = self._blobs.put(encode_registration(self._submitter.build_registration(submit)))
+        blob = self._blobs.put(encode_registration(self.submitter.build_registration(submit)))
         op = Register(name, blob, source, plan.events, schedules, missed, overlap, shared)
         existing = self._peer.replica.coterie.registrations.get(name)
         if existing is None or existing.op != op or (shared and existing.header.author != self._peer.replica.me):
@@ -132,13 +141,13 @@ class WorkflowRegistry:
                 await self._peer.register(Unregister(name, shared))
 
     async def submit(
-        self, request: SubmitRequest, source: Cid, trigger_key: TriggerKey, provenance: Provenance | None = None
+        self, request: SubmitRequest, source: Cid | None, trigger_key: TriggerKey, provenance: Provenance | None = None
     ) -> RunId:
         """Submit a run for a trigger key unless one exists, and return its ID. May raise UserError."""
         existing = self._peer.replica.runs.find_by_trigger(trigger_key)
         if existing is not None:
             return existing.id
-        return await self._peer.submit(await self._submitter.build_op(request, source, trigger_key, provenance))
+        return await self._peer.submit(await self.submitter.build_op(request, source, trigger_key, provenance))
 
     async def trigger(self, request: TriggerRequest) -> tuple[OutcomeView, ...]:
         """Start every registered workflow whose triggers and filters match the event."""
@@ -165,10 +174,17 @@ class WorkflowRegistry:
         )
 
     def _get_registration(self, name: str) -> Registration:
-        registration = self._peer.replica.coterie.registrations.get(name)
-        if registration is None:
+        """Return the workflow with this name, or the only one of a repository whose path ends like this."""
+        registrations = self._peer.replica.coterie.registrations
+        suffixes = f"/{name}", f":{name}"
+        matches = (
+            [name] if name in registrations else [key for key in registrations if ":" in key and key.endswith(suffixes)]
+        )
+        if len(matches) > 1:
+            raise NotFound(f"{len(matches)} workflows match {name!r}", f"use one of: {format_truncated_list(matches)}")
+        if not matches:
             raise NotFound(f"the workflow {name!r} is not registered", "see: coterie workflow registered")
-        return registration
+        return registrations[matches[0]]
 
     async def _fetch_workflow(self, registration: Registration) -> RegisteredWorkflow:
         """Read a registered workflow, fetching its blob if necessary. May raise UserError or BadMessage."""
@@ -183,17 +199,38 @@ class WorkflowRegistry:
             await trio.lowlevel.checkpoint()  # Parsing takes 0.5 ms per workflow, and there may be a thousand.
         return self._listeners.read(registration.op.workflow)
 
+    async def _dispatch(self, registration: Registration, request: TriggerRequest) -> RunId | None:
+        """Start a repository's workflow from its poller's commit. Return None if the registered commit has to serve.
+
+        That is so for a workflow that was registered by hand, for a custom payload, and while a watcher is offline.
+        Raise UserError if the request names a ref that cannot be served.
+        """
+        replica, author = self._peer.replica, registration.header.author
+        ref, listener = get_string_at(request.payload, "ref"), await self._fetch_listener(registration)
+        provenance = read_provenance(listener.git)
+        is_polled = provenance is not None and provenance.is_fetched and request.payload.keys() <= {"ref"}
+        if (
+            provenance
+            and is_polled
+            and self.dispatcher
+            and (registration.op.shared or replica.members.is_online(author))
+        ):
+            return await self.dispatcher.dispatch(provenance.repository_id, listener.file, ref, request.inputs)
+        registered_ref = listener.git.get("ref", "")
+        if ref and registered_ref and ref not in (registered_ref, listener.git.get("ref_name")):
+            raise UserError(f"only {registered_ref} is available, not {ref}")
+        return None
+
     async def _trigger_workflow(self, registration: Registration, request: TriggerRequest, key: str) -> OutcomeView:
         op, author = registration.op, registration.header.author
-        if op.shared and author != self._peer.replica.me:
-            return OutcomeView(
-                op.name,
-                None,
-                f"it is managed by {self._peer.replica.members.get_name(author)}: trigger it on that machine",
-            )
         if request.event not in op.events:
             return OutcomeView(op.name, None, format_missing_trigger(op.events, request.event))
         try:
+            if request.event == DISPATCH and (run := await self._dispatch(registration, request)):
+                return OutcomeView(op.name, run, f"it is triggered by {DISPATCH}")
+            if op.shared and author != self._peer.replica.me:
+                name = self._peer.replica.members.get_name(author)
+                return OutcomeView(op.name, None, f"it is managed by {name}: trigger it on that machine")
             decision = (await self._fetch_listener(registration)).decide(
                 request.event, request.payload, request.changed
             )
@@ -215,7 +252,7 @@ class WorkflowRegistry:
                     run_values,
                     self._peer.replica,
                     trigger_key,
-                    self._submitter.skips_other_platforms,
+                    self.submitter.skips_other_platforms,
                 )
             )
         except (UserError, BadMessage) as error:

@@ -1,4 +1,4 @@
-"""API views and service protocols for registered workflows and watched repositories."""
+"""API views and service protocols for registered workflows and repositories."""
 
 from dataclasses import dataclass
 from pathlib import Path
@@ -83,10 +83,12 @@ class OutcomesView:
 
 @dataclass(frozen=True, slots=True)
 class RepositoryView:
-    """A git repository that this daemon watches. `problem` is git's error message if it cannot be read.
+    """A repository that was added, watched or discovered on any member. `directory` is empty unless it is one.
 
-    `looked_at` is the time of the last poll. Runs for its pushes can read the secrets and variables for all
-    repositories, and those whose `repository` is in `bound_names`.
+    `looked_at` is the time of this machine's last poll. Runs for its pushes can read the secrets and variables for all
+    repositories, and those whose `repository` is in `bound_names`. `polled_by` names the member that polls it now, and
+    `pollers` the members with access to an added repository. `problem` is the first of `problems`. `unserved_events`
+    are the triggers in its default branch's workflows that never start a run.
     """
 
     directory: str
@@ -97,12 +99,21 @@ class RepositoryView:
     looked_at: str | None
     problem: str
     bound_names: tuple[str, ...] = ()
+    id: str = ""
+    mode: str = "watched"
+    host_type: str = "directory"
+    url: str = ""
+    state: str = "active"
+    polled_by: str = ""
+    pollers: tuple[str, ...] = ()
+    problems: tuple[str, ...] = ()
+    unserved_events: tuple[str, ...] = ()
     schema: Literal["coterie.repository/1"] = "coterie.repository/1"
 
 
 @dataclass(frozen=True, slots=True)
 class RepositoriesView:
-    """The git repositories that this daemon watches."""
+    """The repositories of the coterie."""
 
     repositories: tuple[RepositoryView, ...]
     schema: Literal["coterie.repositories/1"] = "coterie.repositories/1"
@@ -132,11 +143,19 @@ class RegistrationService(Protocol):
         ...
 
 
-class RepositoryWatchService(Protocol):
-    """The service behind the routes for watched repositories. Errors are UserErrors."""
+class RepositoryOperations(Protocol):
+    """The service behind the routes for repositories. Errors are UserErrors."""
 
-    def list_watched(self) -> tuple[RepositoryView, ...]:
-        """Return the watched git repositories."""
+    def list_repositories(self) -> tuple[RepositoryView, ...]:
+        """Return all repositories, with this machine's watched directories first."""
+        ...
+
+    async def add(self, location: str, name: str, token: str, pull_request_target: bool | None) -> RepositoryView:
+        """Add the repository at a URL or an absolute path, or give this machine access to it."""
+        ...
+
+    async def remove(self, name: str, *, is_local: bool) -> None:
+        """Remove a repository from the coterie, or only this machine's access. Raise NotFound if it is unknown."""
         ...
 
     async def watch(self, directory: str, name: str, branches: tuple[str, ...]) -> RepositoryView:
@@ -153,5 +172,5 @@ class TriggerServices:
     """The services that start workflows automatically."""
 
     registry: RegistrationService
-    watcher: RepositoryWatchService
+    repositories: RepositoryOperations
     forge_status: ForgeStatusProvider | None = None

@@ -89,13 +89,13 @@ async function startWorkflow(workflow, inputs) {
 }
 
 function Repositories({ repositories }) {
-  return html`<section><h2>Watched repositories</h2><table>
+  return html`<section><h2>Repositories</h2><table>
     <${TableHead} names=${["Repository", "Branches", "Last polled"]} />
-    <tbody>${repositories.map((repository) => html`<tr key=${repository.directory}>
+    <tbody>${repositories.map((repository) => html`<tr key=${repository.id}>
       <td class="wide"><b>${repository.repository}</b> <code class="quiet-text">${repository.directory}</code>
-        ${repository.problem ? html`<p class="message">${repository.problem}</p>` : null}</td>
+        ${repository.problems.map((problem) => html`<p class="message" key=${problem}>${problem}</p>`)}</td>
       <td>${repository.branches.join(", ") || "all branches"}</td>
-      <td><${RelativeTime} at=${repository.looked_at} /></td>
+      <td>${repository.looked_at ? html`<${RelativeTime} at=${repository.looked_at} />` : repository.polled_by && `by ${repository.polled_by}`}</td>
     </tr>`)}</tbody>
   </table></section>`;
 }

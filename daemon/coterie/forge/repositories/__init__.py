@@ -1,4 +1,5 @@
-"""Polling of local Git repositories to start workflows on push.
+"""The repository model: turns changes in a repository into runs, and keeps its record and schedules up to date.
 
-Programs named in a repository's Git configuration are never run.
+`repository add`, `repository watch` and owner-wide discovery (`forge.sync`) each decide which repositories to poll and
+when. They describe each one as a `Subscription` and pass it to `RepositorySync`, which does everything else.
 """

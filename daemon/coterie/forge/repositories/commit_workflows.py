@@ -1,9 +1,9 @@
-"""Starts the workflows that a push triggers, and registers the default branch's workflows."""
+"""Starts the workflows that an event triggers, and registers the default branch's workflows."""
 
-import hashlib
 import secrets
-from collections.abc import Callable, Mapping
-from dataclasses import dataclass, field
+from collections.abc import Mapping
+from dataclasses import dataclass, field, replace
+from functools import lru_cache
 from pathlib import Path
 from typing import Final
 
@@ -12,155 +12,266 @@ import trio
 
 from coterie.cluster.requests import SubmitRequest
 from coterie.cluster.triggers.registry import WorkflowRegistry
-from coterie.forge.repositories.commit_files import WORKFLOWS_DIR, pack_commit, read_workflow_files
+from coterie.forge.repositories.commit_files import pack_commit, read_workflow_files
+from coterie.forge.repositories.events import RepositoryEvent
+from coterie.forge.repositories.generated_workflows import build_failing_workflow
 from coterie.forge.repositories.git import GitReadError, GitRepository
-from coterie.forge.repositories.pushes import BRANCH, Push, read_commit
+from coterie.forge.repositories.names import build_name_prefix, get_canonical_name, shorten_name
+from coterie.forge.repositories.pushes import read_commit
+from coterie.forge.repositories.subscription import Subscription
+from coterie.peer.peer import Peer
 from coterie.ports.blobs import Blobs
 from coterie.source.git.repository_names import build_repository_facts
 from coterie.system.disk import DiskFailed
-from coterie_protocols.clock.ops import TriggerKey
+from coterie_protocols.clock.ops import RunId, TriggerKey
+from coterie_protocols.clock.provenance import Provenance
 from coterie_protocols.encoding import Cid
-from coterie_protocols.errors import TryLater, UserError
-from coterie_protocols.workflow.model import Json
+from coterie_protocols.errors import NotAllowed, TryLater, UserError
+from coterie_protocols.scheduling.repositories import Repository
+from coterie_protocols.workflow.model import Json, Trigger
 from coterie_protocols.workflow.plan import parse_triggers
-from coterie_protocols.workflow.static_contexts import parse_ref_metadata
+from coterie_protocols.workflow.repository_scope import FORMER_NAMES_KEY
+from coterie_protocols.workflow.static_contexts import build_repository_payload, parse_ref_metadata
+from coterie_protocols.workflow.tags import read_tags_untrusted
 from coterie_protocols.workflow.trigger_filters import decide, get_string_at
 
 COMMIT_EVENTS: Final = frozenset({"push", "pull_request", "pull_request_target", "workflow_call"})
-"""Events that do not take their workflows from the default branch, and so need no registration."""
+"""A workflow that has no other triggers is not registered."""
 TRANSIENT_ERRORS: Final = (TryLater, DiskFailed, GitReadError)
 """Errors that may not recur on the next poll. Any other error is caused by the workflow itself."""
-NAME_CHARS_MAX: Final = 200
-PREFIX_CHARS: Final = NAME_CHARS_MAX // 2 - 17
-"""The number of leading characters that are retained when a name is shortened."""
+SUBJECT_CHARS_MAX: Final = 180
+VERSIONS_MAX: Final = 50
+"""The number of earlier versions of an invalid workflow that are searched for a valid one."""
+PARSED_MAX: Final = 128
 
 log = structlog.get_logger(__name__)
 
 
-@dataclass(slots=True)
-class CommitWorkflows:
-    """The workflows of the repository `name`.
+@dataclass(frozen=True, slots=True)
+class RunStarter:
+    """The services that turn a commit into runs. Commits are archived in `staging_dir`."""
 
-    `bound_names` are the repository names under which secrets and variables are looked up.
-
-    Commits are archived in `staging_dir`. Workflows are read from the first existing directory of `workflow_dirs`, and
-    run only if `is_enabled` accepts their text. The coterie identifies the repository by `canonical_name`, which
-    defaults to `name`. If `shared` is true, other members may also register this repository's workflows.
-    """
-
-    repository: GitRepository
-    name: str
-    bound_names: tuple[str, ...]
-    default_branch: str
-    registered: WorkflowRegistry
+    peer: Peer
+    registry: WorkflowRegistry
     blobs: Blobs
     staging_dir: Path
-    is_enabled: Callable[[str], bool] = lambda _: True
-    canonical_name: str = ""
-    workflow_dirs: tuple[str, ...] = (WORKFLOWS_DIR,)
-    shared: bool = False
+
+
+@dataclass(slots=True)
+class CommitWorkflows:
+    """The workflows of one repository, during one sync. `synced` is the Lamport time of the previous sync."""
+
+    starter: RunStarter
+    subscription: Subscription
+    git: GitRepository
+    synced: int = 0
+    _files: dict[str, Mapping[str, str]] = field(default_factory=dict[str, Mapping[str, str]])
     _archives: dict[tuple[str, str], Cid] = field(default_factory=dict[tuple[str, str], Cid])
 
-    async def handle_push(self, push: Push) -> None:
-        """Start each workflow in the pushed commit whose filters match the push.
+    @property
+    def repository(self) -> Repository:
+        return self.subscription.repository
 
-        Raise one of TRANSIENT_ERRORS on a temporary failure. A workflow that cannot be planned is logged and skipped.
+    async def read_files(self, commit: str) -> Mapping[str, str]:
+        """Return the text of each workflow file in a commit, by path. Raise UserError on failure."""
+        if commit not in self._files:
+            self._files[commit] = await read_workflow_files(self.git, commit, self.subscription.workflow_dirs)
+        return self._files[commit]
+
+    def is_enabled(self, text: str) -> bool:
+        """Return whether a workflow runs on the coterie. In a discovered repository, its tags must say so."""
+        return self.repository.mode != "discovered" or read_tags_untrusted(text).route != "github"
+
+    async def select(self, event: RepositoryEvent) -> list[str]:
+        """Return the workflows that an event starts. Raise UserError on failure.
+
+        As on GitHub, every push also reports the files that cannot be parsed. So does a pull request from a fork, for
+        whose commits there are no pushes.
         """
-        files = await read_workflow_files(self.repository, push.after, self.workflow_dirs)
-        for path, text in files.items():
+        if event.name not in self.subscription.served_events:
+            return []
+        paths: list[str] = []
+        for path, text in (await self.read_files(event.commit)).items():
             if not self.is_enabled(text):
                 continue
+            triggers = _parse(path, text)
+            if isinstance(triggers, UserError):
+                is_new_head = event.payload.get("action") in ("opened", "synchronize")
+                paths += [path] if event.name == "push" or (event.is_fork and is_new_head) else []
+            elif (decision := decide(triggers, event.name, event.payload, event.changed)).starts:
+                paths.append(path)
+            elif any(trigger.event == event.name for trigger in triggers):
+                log.info("workflow filtered out", workflow=path, ref=event.ref, reason=decision.reason)
+        return paths
+
+    async def handle(self, event: RepositoryEvent) -> None:
+        """Start the workflows that an event triggers. One that cannot start becomes a failed run.
+
+        Raise UserError if the event has to be retried.
+        """
+        for path in await self.select(event):
             try:
-                decision = decide(parse_triggers(path, text), "push", push.payload, push.changed)
-                if decision.starts:
-                    await self._start(path, files, push)
-                log.info("push", workflow=path, ref=push.ref, starts=decision.starts, reason=decision.reason)
-            except TRANSIENT_ERRORS:
+                await self.start(path, event)
+            except (*TRANSIENT_ERRORS, NotAllowed):
                 raise
             except UserError as error:
-                log.warning("workflow not started", workflow=path, ref=push.ref, reason=error.message)
+                log.warning("invalid workflow", workflow=path, ref=event.ref, reason=error.message)
+                text = build_failing_workflow(path, self._files[event.commit][path], event.name, error)
+                await self._submit(self.build_request(path, {path: text}, event), None, event)
 
-    async def _start(self, path: str, files: Mapping[str, str], push: Push) -> None:
-        git = self._build_git_facts(push.after, push.ref, get_string_at(push.payload, "head_commit", "author", "name"))
-        request = self._build_request(path, files, "push", push.payload, git)
-        trigger_key = TriggerKey(self.qualify_name(path), f"push/{shorten_name(push.ref)}/{push.after}")
-        await self.registered.submit(request, await self._archive_commit(push.after, push.ref), trigger_key)
+    async def start(self, path: str, event: RepositoryEvent) -> RunId:
+        """Start one workflow unless the event has already started it. Raise UserError on failure."""
+        files = await self.read_files(event.commit)
+        if isinstance(error := _parse(path, files[path]), UserError):
+            raise error.with_traceback(None)
+        source = await self._archive_commit(event.commit, event.ref)
+        return await self._submit(self.build_request(path, files, event), source, event)
+
+    async def _submit(self, request: SubmitRequest, source: Cid | None, event: RepositoryEvent) -> RunId:
+        trigger_key = self._build_trigger_key(request.file, event)
+        return await self.starter.registry.submit(request, source, trigger_key, self.build_provenance(event))
+
+    def _build_trigger_key(self, path: str, event: RepositoryEvent) -> TriggerKey:
+        """Return the key that makes an event run once, however often and by whomever it is handled.
+
+        The same event can happen twice, as with a force push back to an earlier commit. A run that predates the
+        previous sync belongs to the earlier occurrence. Each machine that watches a clone has its own cursors and may
+        lag behind the others, so only its own runs count there.
+        """
+        key = TriggerKey(self.qualify_name(path), f"{event.name}/{shorten_name(event.subject, SUBJECT_CHARS_MAX)}")
+        replica = self.starter.peer.replica
+        run = replica.runs.find_by_trigger(key)
+        header = run.submission.header if run and run.submission else None
+        if header is None or (self.repository.mode == "watched" and header.author != replica.me):
+            return key
+        return replace(key, key=f"{key.key}/{self.synced}") if header.lamport <= self.synced else key
 
     def qualify_name(self, path: str) -> str:
         """Return the coterie-wide name of a workflow in this repository."""
-        return shorten_name(f"{self.canonical_name or self.name}:{path}")
+        return shorten_name(f"{get_canonical_name(self.repository)}:{path}")
 
-    async def register(self, commit: str) -> None:
-        """Register the workflows in `commit` that have triggers outside COMMIT_EVENTS.
+    async def inspect(self, commit: str) -> tuple[dict[str, str], set[str]]:
+        """Return the first error of each invalid workflow in a commit, and the triggers that are not served."""
+        errors: dict[str, str] = {}
+        events: set[str] = set()
+        for path, text in (await self.read_files(commit)).items():
+            triggers = _parse(path, text) if self.is_enabled(text) else ()
+            if isinstance(triggers, UserError):
+                errors[path] = triggers.message.partition("\n")[0]
+            else:
+                events |= {trigger.event for trigger in triggers}
+        return errors, events - self.subscription.served_events
 
-        `commit` is the head of the default branch. Workflows that have been removed from it are unregistered.
+    async def register(self, commit: str) -> tuple[set[str], dict[str, str]]:
+        """Register the workflows in the default branch's head `commit`, and unregister those that it no longer has.
+
+        Return the registered names, and the errors by path. Raise one of TRANSIENT_ERRORS on a temporary failure.
         """
-        author = get_string_at(await read_commit(self.repository, commit), "author", "name")
-        ref = BRANCH + self.default_branch
-        git = self._build_git_facts(commit, ref, author)
-        names: list[str] = []
-        files = await read_workflow_files(self.repository, commit, self.workflow_dirs)
-        for path, text in files.items():
+        author = get_string_at(await read_commit(self.git, commit), "author", "name")
+        event = RepositoryEvent("", "", self.subscription.default_ref, commit, author, {})
+        registry, is_shared = self.starter.registry, self.repository.mode != "watched"
+        files, names, errors = await self.read_files(commit), set[str](), dict[str, str]()
+        for path, current_text in files.items():
             name = self.qualify_name(path)
+            text = await self._find_valid_version(path, commit) if self.is_enabled(current_text) else None
+            triggers = () if text is None else _parse(path, text)
+            if text is None or isinstance(triggers, UserError) or {item.event for item in triggers} <= COMMIT_EVENTS:
+                continue
+            names.add(name)
             try:
-                events = {trigger.event for trigger in parse_triggers(path, text)}
-                if self.is_enabled(text) and not events <= COMMIT_EVENTS:
-                    names.append(name)
-                    request = self._build_request(path, files, "", {}, git)
-                    await self.registered.ensure_registered(
-                        name, request, await self._archive_commit(commit, ref), shared=self.shared
-                    )
+                await registry.ensure_registered(
+                    name,
+                    self.build_request(path, {**files, path: text}, event),
+                    await self._archive_commit(commit, event.ref),
+                    shared=is_shared,
+                    provenance=self.build_provenance(event),
+                )
             except TRANSIENT_ERRORS:
                 raise
+            except NotAllowed as error:  # the first machine that watched the repository keeps its schedules
+                log.info("workflow not registered", workflow=path, reason=error.message)
             except UserError as error:
-                log.warning("workflow not registered", workflow=path, reason=error.message)
-        await self.registered.unregister_stale(
-            build_name_prefix(self.canonical_name or self.name), names, shared=self.shared
-        )
+                errors[path] = error.message.partition("\n")[0]
+        await registry.unregister_stale(build_name_prefix(self.repository), names, shared=is_shared)
+        return names, errors
 
-    def _build_git_facts(self, commit: str, ref: str, actor: str) -> dict[str, str]:
-        return {
-            "sha": commit,
-            "ref": ref,
-            **parse_ref_metadata(ref),
-            "repository": self.name,
-            **build_repository_facts(self.bound_names),
-            "default_branch": self.default_branch,
-            "actor": actor,
-        }
+    async def _find_valid_version(self, path: str, commit: str) -> str | None:
+        """Return a workflow's text or, if it is invalid but registered, its last valid version.
 
-    def _build_request(
-        self, path: str, files: Mapping[str, str], event: str, payload: Mapping[str, Json], git: Mapping[str, str]
-    ) -> SubmitRequest:
+        A mistake in a file therefore does not end its schedule.
+        """
+        text = (await self.read_files(commit))[path]
+        if not isinstance(_parse(path, text), UserError):
+            return text
+        if self.qualify_name(path) not in self.starter.peer.replica.coterie.registrations:
+            return None
+        history = ("rev-list", "--first-parent", f"--max-count={VERSIONS_MAX}", commit, "--", f":(literal){path}")
+        for earlier in (await self.git.run_git(*history)).split():
+            earlier_text = (await self.read_files(earlier)).get(path)
+            if earlier_text is not None and not isinstance(_parse(path, earlier_text), UserError):
+                return earlier_text
+        return text
+
+    def build_provenance(self, event: RepositoryEvent) -> Provenance:
+        provenance = self.repository.build_provenance()
+        return replace(provenance, is_fetched=True, is_fork=event.is_fork, pull_request=event.pull_request)
+
+    def build_request(self, path: str, files: Mapping[str, str], event: RepositoryEvent) -> SubmitRequest:
+        git = self._build_git_metadata(event)
+        details: dict[str, Json] = {}
+        if self.repository.host_id.isdecimal() and self.repository.visibility:
+            visibility = self.repository.visibility
+            details = {"id": int(self.repository.host_id), "private": visibility != "public", "visibility": visibility}
         return SubmitRequest(
             file=path,
             text=files[path],
-            event=event,
-            payload=payload,
+            event=event.name,
+            payload={"repository": build_repository_payload(git) | details, **event.payload},
+            inputs=event.inputs,
             git=git,
             files={f"./{name}": text for name, text in files.items()},
-            repositories=self.bound_names,
+            repositories=self.subscription.bound_names,
         )
+
+    def _build_git_metadata(self, event: RepositoryEvent) -> dict[str, str]:
+        repository, api = self.repository, self.subscription.api
+        optional = {
+            "server_url": repository.server_url,
+            "api_url": repository.api_url,
+            "graphql_url": api.host.graphql if api else "",
+            "repository_id": repository.host_id if api else "",
+            "head_ref": get_string_at(event.payload, "pull_request", "head", "ref"),
+            "base_ref": get_string_at(event.payload, "pull_request", "base", "ref"),
+            FORMER_NAMES_KEY: repository.former_names,
+        }
+        return {
+            "sha": event.commit,
+            "ref": event.ref,
+            **parse_ref_metadata(event.ref),
+            "repository": repository.full_name,
+            **build_repository_facts(self.subscription.bound_names),
+            "default_branch": repository.default_branch,
+            "actor": event.actor,
+            **{name: value for name, value in optional.items() if value},
+        }
 
     async def _archive_commit(self, commit: str, ref: str) -> Cid:
         """Return the CID of a blob that contains the commit's files."""
-        cached = self._archives.get((commit, ref))
-        if cached is None or not self.blobs.touch(cached):
-            path = self.staging_dir / f"{secrets.token_hex(8)}.tar"
+        blobs, cached = self.starter.blobs, self._archives.get((commit, ref))
+        if cached is None or not blobs.touch(cached):
+            path = self.starter.staging_dir / f"{secrets.token_hex(8)}.tar"
             try:
-                await pack_commit(self.repository, commit, ref, path, self.workflow_dirs)
-                self._archives[commit, ref] = await trio.to_thread.run_sync(self.blobs.put_file, path)
+                await pack_commit(self.git, commit, ref, path, self.subscription.workflow_dirs)
+                self._archives[commit, ref] = await trio.to_thread.run_sync(blobs.put_file, path)
             finally:
                 path.unlink(missing_ok=True)
         return self._archives[commit, ref]
 
 
-def shorten_name(name: str) -> str:
-    """Shorten a name to fit in a trigger key, by replacing the end of a long name with a hash."""
-    digest = hashlib.sha256(name.encode()).hexdigest()[:16]
-    return name if len(name) <= NAME_CHARS_MAX // 2 else f"{name[:PREFIX_CHARS]}~{digest}"
-
-
-def build_name_prefix(repository: str) -> str:
-    """Return the prefix that the names of all workflows of a repository share."""
-    return f"{repository}:"[:PREFIX_CHARS]
+@lru_cache(maxsize=PARSED_MAX)
+def _parse(path: str, text: str) -> tuple[Trigger, ...] | UserError:
+    """Return a workflow's triggers or its error. Most commits leave the workflows unchanged."""
+    try:
+        return parse_triggers(path, text)
+    except UserError as error:
+        return error.with_traceback(None)

@@ -53,12 +53,12 @@ def _parse_refs(listing: str) -> Refs:
     return {ref: peeled or object_ for ref, object_, peeled in refs if len(ref) <= PATH_CHARS_MAX}
 
 
-def iter_pushed_refs(old: Refs, new: Refs) -> Iterator[str]:
-    """Yield the refs that were created or updated. Deleted refs trigger nothing."""
-    pushed = [ref for ref, commit in new.items() if old.get(ref) != commit]
-    tags = [ref for ref in pushed if ref.startswith(TAG)]
-    yield from (ref for ref in pushed if ref.startswith(BRANCH))
-    yield from tags if len(tags) <= TAGS_PER_PUSH_MAX else ()
+def iter_changed_refs(old: Refs, new: Refs) -> Iterator[str]:
+    """Yield the refs that were created or updated, and then those that were deleted."""
+    for refs in ([ref for ref in new if old.get(ref) != new[ref]], [ref for ref in old if ref not in new]):
+        tags = [ref for ref in refs if ref.startswith(TAG)]
+        yield from (ref for ref in refs if ref.startswith(BRANCH))
+        yield from tags if len(tags) <= TAGS_PER_PUSH_MAX else ()
 
 
 async def read_push(repository: GitRepository, ref: str, old: Refs, new: Refs) -> Push:

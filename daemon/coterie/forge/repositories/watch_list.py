@@ -7,6 +7,7 @@ from pathlib import Path
 from typing import Final
 
 from coterie.system.disk import require_known_format, write_file_durably
+from coterie_protocols.clock.ops import MS_MAX
 from coterie_protocols.errors import BadMessage, UserError
 from coterie_protocols.fields import Fields
 
@@ -31,6 +32,8 @@ class WatchEntry:
     branches: tuple[str, ...] = ()
     refs: Mapping[str, str] = field(default_factory=dict[str, str])
     bound_names: tuple[str, ...] = ()
+    synced: int = 0
+    """The Lamport time at which `refs` were saved."""
 
 
 class WatchList:
@@ -91,4 +94,5 @@ def _parse_entry(value: object) -> WatchEntry:
         fields.strings("branches", BRANCHES_MAX, PATH_CHARS_MAX),
         fields.string_map("refs", REFS_MAX, PATH_CHARS_MAX),
         fields.strings("bound_names", REPOSITORY_NAMES_MAX, PATH_CHARS_MAX),
+        fields.integer("synced", 0, MS_MAX) if fields.has("synced") else 0,
     )

@@ -1,195 +1,185 @@
-"""Polling of watched Git repositories. A new commit or tag starts the workflows in that commit.
+"""`coterie repository watch`: polls directories on this machine, and keeps their cursors in the watch list.
 
-The trigger key of a push consists of the repository, ref and commit. A push therefore runs once per coterie, even if
-several machines watch clones or this daemon is killed while handling it. As on GitHub, workflows for other events
-(schedules, dispatches, completed runs) come from the default branch and are updated when it changes.
+Several machines may watch clones of one repository. Their runs have the same trigger keys, so a push runs once.
 """
 
-import shutil
-from collections.abc import Sequence
-from dataclasses import replace
+import os
+from collections.abc import Mapping, Sequence
+from dataclasses import dataclass, replace
 from pathlib import Path
-from typing import Final
 
-import structlog
 import trio
 
-from coterie.cluster.triggers.registry import WorkflowRegistry
-from coterie.cluster.triggers.views import RepositoryView
-from coterie.forge.repositories.commit_workflows import TRANSIENT_ERRORS, CommitWorkflows
+from coterie.forge.repositories.access import RepositoryAccess
+from coterie.forge.repositories.commit_workflows import CommitWorkflows
+from coterie.forge.repositories.cursors import ALL_REFS, SYNCED_KEY, mark_applied
+from coterie.forge.repositories.directories import derive_repository_name, find_default_branch, find_root_commit
 from coterie.forge.repositories.git import GitRepository, open_repository
-from coterie.forge.repositories.pushes import BRANCH, Refs, iter_pushed_refs, read_push, read_refs
+from coterie.forge.repositories.pushes import BRANCH, read_refs
+from coterie.forge.repositories.repository_sync import RepositorySync, format_with_hint
+from coterie.forge.repositories.subscription import Subscription
 from coterie.forge.repositories.watch_list import WatchEntry, WatchList
-from coterie.ports.blobs import Blobs
-from coterie.source.git.git_command import parse_repository_slug
-from coterie.source.git.repository_names import list_repository_names
-from coterie.system.wall_clock import format_rfc3339, unix_ms
+from coterie.source.git.repository_names import build_host_facts, list_repository_names
 from coterie_protocols.errors import NotFound, UserError
-from coterie_protocols.workflow.filter_pattern import find_including_pattern, validate_pattern
+from coterie_protocols.scheduling.repositories import Repository, derive_repository_id
+from coterie_protocols.workflow.filter_pattern import validate_pattern
 
-CONCURRENT_POLLS_MAX: Final = 4
-_COMMON_DEFAULT_BRANCHES: Final = ("main", "master")
 
-log = structlog.get_logger(__name__)
+@dataclass(frozen=True, slots=True)
+class _ListCursors:
+    watch_list: WatchList
+    lock: trio.Lock
+    directory: str
+
+    def read(self) -> Mapping[str, str]:
+        entry = self.watch_list.get(self.directory)
+        return {**entry.refs, **mark_applied(ALL_REFS), SYNCED_KEY: str(entry.synced)} if entry else {}
+
+    async def update(self, changes: Mapping[str, str]) -> None:
+        async with self.lock:
+            if (entry := self.watch_list.get(self.directory)) is not None:  # it may have been unwatched
+                refs = {ref: commit for ref, commit in {**entry.refs, **changes}.items() if commit}
+                synced = int(refs.pop(SYNCED_KEY, entry.synced))
+                await trio.to_thread.run_sync(self.watch_list.put, replace(entry, refs=refs, synced=synced))
 
 
 class RepositoryWatcher:
-    """The poller of this daemon's watched repositories. Commits are archived in `staging_dir`."""
+    """The poller of this daemon's watched directories. `problems` has the errors of those that cannot be opened."""
 
-    def __init__(
-        self,
-        watch_list: WatchList,
-        registered: WorkflowRegistry,
-        blobs: Blobs,
-        staging_dir: Path,
-        interval_s: float,
-    ) -> None:
+    def __init__(self, watch_list: WatchList, sync: RepositorySync, interval_s: float, job_tokens: bool) -> None:
         self._list = watch_list
-        self._registered = registered
-        self._blobs = blobs
-        self._staging_dir = staging_dir
+        self._sync = sync
         self._interval_s = interval_s
+        self._job_tokens = job_tokens
+        self._me = sync.starter.peer.replica.me
         self._save_lock = trio.Lock()
-        self._polled_at: dict[str, int] = {}
-        self._problems: dict[str, str] = {}
-        self._default_branches: dict[str, str] = {}
+        self.problems: dict[str, str] = {}
+
+    @property
+    def entries(self) -> dict[str, WatchEntry]:
+        """The watched directories by repository ID."""
+        return {self._derive_id(entry): entry for entry in self._list}
+
+    def _derive_id(self, entry: WatchEntry) -> str:
+        return derive_repository_id("watched", self._me, entry.directory)
 
     async def run(self) -> None:
         """Poll every directory each `interval_s` seconds until cancelled."""
-        shutil.rmtree(self._staging_dir, ignore_errors=True)  # partial archives left by a killed daemon
-        self._staging_dir.mkdir(mode=0o700, parents=True)
         while True:
             await self.poll_all()
             await trio.sleep(self._interval_s)
 
     async def poll_all(self) -> None:
-        """Poll every directory once and start workflows for new pushes."""
-        limit = trio.CapacityLimiter(CONCURRENT_POLLS_MAX)
+        """Poll every directory once."""
         async with trio.open_nursery() as nursery:
-            for watched in self._list:
-                nursery.start_soon(self._try_poll, watched.directory, limit)
+            for repository_id in self.entries:
+                nursery.start_soon(self._poll, repository_id)
 
-    async def _try_poll(self, directory: str, limit: trio.CapacityLimiter) -> None:
-        async with limit:
-            try:
-                await self._poll(directory)
-                problem = ""
-            except UserError as error:
-                problem = error.message
-        if problem and self._problems.get(directory) != problem:
-            log.warning("cannot read watched repository", directory=directory, reason=problem)
-        self._problems[directory] = problem
-        self._polled_at[directory] = unix_ms()
-
-    async def _poll(self, directory: str) -> None:
-        """Start workflows for the pushes since the last poll, and only then record the refs as seen."""
-        watched = self._list.get(directory)
-        if watched is None:
+    async def _poll(self, repository_id: str) -> None:
+        try:
+            entry = self.entries.get(repository_id)
+            if entry is not None and not await trio.Path(entry.directory).exists():
+                await self._sync.suspend(self.describe(entry))
+            async with self._sync.limit:
+                subscription = await self.subscribe(repository_id)
+        except UserError as error:
+            self.problems[repository_id] = error.message
+            if entry := self.entries.get(repository_id):
+                await self._sync.publish_problems(self.describe(entry), {"poll": format_with_hint(error)})
             return
-        repository = await open_repository(Path(directory))
-        refs = await read_refs(repository)
-        if refs == watched.refs and directory in self._default_branches:
-            return
-        default = await find_default_branch(repository, refs)
-        bound_names = watched.bound_names or list_repository_names(directory, await repository.read_origin_url())
-        workflows = self._create_workflows(repository, replace(watched, bound_names=bound_names), default)
-        problems: dict[str, UserError] = {}
-        for ref in [ref for ref in iter_pushed_refs(watched.refs, refs) if _is_watched_ref(watched, ref)]:
-            try:
-                await workflows.handle_push(await read_push(repository, ref, watched.refs, refs))
-            except TRANSIENT_ERRORS as error:  # retry on the next poll, without blocking the other refs
-                problems[ref] = error
-        head = refs.get(BRANCH + default)
-        if head is not None and head != watched.refs.get(BRANCH + default):
-            await workflows.register(head)
-        self._default_branches[directory] = default
-        unseen = {ref: watched.refs[ref] for ref in problems if ref in watched.refs}
-        seen = {ref: commit for ref, commit in refs.items() if ref not in problems}
-        async with self._save_lock:
-            if self._list.get(directory) == watched:  # the directory may have been unwatched in the meantime
-                await trio.to_thread.run_sync(
-                    self._list.put, replace(watched, refs=seen | unseen, bound_names=bound_names)
-                )
-        for problem in problems.values():
-            raise problem
+        self.problems.pop(repository_id, None)
+        if subscription is not None and repository_id in self.entries:
+            await self._sync.sync(subscription)
 
-    def _create_workflows(self, repository: GitRepository, watched: WatchEntry, default: str) -> CommitWorkflows:
-        name, bound_names = watched.repository, watched.bound_names
-        return CommitWorkflows(repository, name, bound_names, default, self._registered, self._blobs, self._staging_dir)
+    def describe(self, entry: WatchEntry) -> Repository:
+        """Return the record of a directory as of its last poll."""
+        state = self._sync.states.get(self._derive_id(entry))
+        if state is not None and state.subscription.repository.name == entry.repository:
+            return state.subscription.repository
+        name = entry.repository
+        return Repository(self._derive_id(entry), name, "watched", "directory", full_name=name, member=self._me)
 
-    # -- user commands --
+    async def subscribe(self, repository_id: str) -> Subscription | None:
+        """Return the subscription to a repository, or None if it is not watched. Raise UserError on failure."""
+        entry = self.entries.get(repository_id)
+        if entry is None:
+            return None
+        git = await open_repository(Path(entry.directory))
+        if not entry.bound_names:
+            entry = replace(entry, bound_names=list_repository_names(entry.directory, await git.read_origin_url()))
+            async with self._save_lock:
+                await trio.to_thread.run_sync(self._list.put, entry)
+        return await self._build_subscription(entry, git)
 
-    async def watch(self, directory: str, name: str, branches: Sequence[str]) -> RepositoryView:
-        """Start watching a directory. Existing commits trigger nothing. Raise UserError on failure."""
+    async def _build_subscription(self, entry: WatchEntry, git: GitRepository) -> Subscription:
+        async def fetch(_: Sequence[str]) -> GitRepository:
+            return git
+
+        repository = replace(self.describe(entry), default_branch=await find_default_branch(git))
+        if not repository.host_id:
+            host = build_host_facts(await git.read_origin_url())
+            repository = replace(
+                repository,
+                host_id=await find_root_commit(git, repository.default_branch),
+                server_url=host.get("server_url", ""),
+                api_url=host.get("api_url", ""),
+            )
+        cursors = _ListCursors(self._list, self._save_lock, entry.directory)
+        return Subscription(repository, entry.bound_names, fetch, cursors, branches=entry.branches)
+
+    async def find_access(self, repository_id: str) -> RepositoryAccess | None:
+        """Return the access to a watched repository. Raise UserError if it cannot be opened."""
+        entry = self.entries.get(repository_id)
+        if entry is None:
+            return None
+        git_dir = (await open_repository(Path(entry.directory))).git_dir
+        return RepositoryAccess(self.describe(entry), entry.directory, git_dir, allows_job_token=self._job_tokens)
+
+    async def watch(self, directory: str, name: str, branches: Sequence[str]) -> Repository:
+        """Start watching a directory, and return its record. Existing commits trigger nothing. May raise UserError."""
         for pattern in branches:
             if problem := validate_pattern(pattern):
                 raise UserError(problem, "see the GitHub Actions documentation on filter patterns")
-        repository = await open_repository(Path(directory))
-        refs = await read_refs(repository)
-        default = await find_default_branch(repository, refs)
-        bound_names = list_repository_names(directory, await repository.read_origin_url())
-        watched = WatchEntry(
-            directory, name or await derive_repository_name(repository), tuple(branches), refs, bound_names
-        )
-        if (head := refs.get(BRANCH + default)) is not None:
-            await self._create_workflows(repository, watched, default).register(head)
+        git = await open_repository(Path(directory))
+        refs = await read_refs(git)
+        bound_names = list_repository_names(directory, await git.read_origin_url())
+        name, synced = name or await derive_repository_name(git), self._sync.starter.peer.replica.log.lamport
+        entry = WatchEntry(directory, name, tuple(branches), refs, bound_names, synced)
+        self._sync.states.pop(self._derive_id(entry), None)
+        subscription = await self._build_subscription(entry, git)
+        self._require_unique(entry, subscription.repository)
+        if head := refs.get(BRANCH + subscription.repository.default_branch):
+            await CommitWorkflows(self._sync.starter, subscription, git).register(head)
         async with self._save_lock:
-            await trio.to_thread.run_sync(self._list.put, watched)
-        self._default_branches[directory] = default
-        return self._build_view(watched)
+            await trio.to_thread.run_sync(self._list.put, entry)
+        await self._sync.sync(subscription)
+        return subscription.repository
+
+    def _require_unique(self, entry: WatchEntry, repository: Repository) -> None:
+        """Raise UserError if an unrelated repository has the same name: they would replace each other's workflows."""
+        entries = self.entries
+        recorded = self._sync.starter.peer.replica.coterie.repositories
+        for other in (*map(self.describe, entries.values()), *recorded):
+            if other.mode == "added" and other.member == self._me and other.url == os.path.realpath(entry.directory):
+                raise UserError(f"{entry.directory} has already been added", "see: coterie repository list")
+            if other.id == repository.id or other.name != repository.name:
+                continue
+            if other.id in entries:
+                is_clone = not set(entry.bound_names).isdisjoint(entries[other.id].bound_names)
+            else:
+                is_clone = other.mode == "watched" and len({other.host_id, repository.host_id} - {""}) < 2
+            if not is_clone:
+                raise UserError(
+                    f"another repository is named {repository.name}", "choose a name with --name OWNER/NAME"
+                )
 
     async def unwatch(self, directory: str) -> None:
         """Stop watching a directory and unregister its workflows. Raise NotFound if it is not watched."""
         async with self._save_lock:
-            watched = self._list.get(directory)
+            entry = self._list.get(directory)
             was_removed = await trio.to_thread.run_sync(self._list.remove, directory)
-        if watched is None or not was_removed:
+        if entry is None or not was_removed:
             raise NotFound(
                 f"{directory} is not watched", "run `coterie repository list` to see the watched directories"
             )
-        await self._registered.unregister_stale(f"{watched.repository}:", ())
-
-    def list_watched(self) -> tuple[RepositoryView, ...]:
-        """Return the watched directories and the result of their last poll."""
-        return tuple(self._build_view(entry) for entry in self._list)
-
-    def _build_view(self, watched: WatchEntry) -> RepositoryView:
-        polled_at = self._polled_at.get(watched.directory)
-        return RepositoryView(
-            directory=watched.directory,
-            repository=watched.repository,
-            branches=watched.branches,
-            default_branch=self._default_branches.get(watched.directory, ""),
-            refs=len(watched.refs),
-            looked_at=None if polled_at is None else format_rfc3339(polled_at),
-            problem=self._problems.get(watched.directory, ""),
-            bound_names=watched.bound_names,
-        )
-
-
-def _is_watched_ref(watched: WatchEntry, ref: str) -> bool:
-    """Return whether a ref is a tag, or a branch that matches the entry's patterns."""
-    if not ref.startswith(BRANCH) or not watched.branches:
-        return True
-    return find_including_pattern(watched.branches, ref.removeprefix(BRANCH)) is not None
-
-
-async def derive_repository_name(repository: GitRepository) -> str:
-    """Return the `owner/name` of the origin remote, or the directory name if there is none."""
-    if origin := parse_repository_slug(await repository.read_origin_url()):
-        return origin
-    git_dir = repository.git_dir
-    return (git_dir.parent if git_dir.name == ".git" else git_dir).name.removesuffix(".git")
-
-
-async def find_default_branch(repository: GitRepository, refs: Refs) -> str:
-    """Return the branch that a new clone would check out.
-
-    For a bare repository, this is HEAD. For a clone, it is the HEAD of `origin`.
-    """
-    bare = await repository.is_bare()
-    if not bare and (remote := await repository.query_line("symbolic-ref", "-q", "refs/remotes/origin/HEAD")):
-        return remote.removeprefix("refs/remotes/origin/")
-    candidates = () if bare else (name for name in _COMMON_DEFAULT_BRANCHES if BRANCH + name in refs)
-    head = await repository.query_line("symbolic-ref", "-q", "HEAD") or ""
-    return next(iter(candidates), head.removeprefix(BRANCH))
+        await self._sync.remove(self.describe(entry))

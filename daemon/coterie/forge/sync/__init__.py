@@ -1,5 +1,4 @@
-"""Synchronization of forge repositories, so that their tagged workflows run in the coterie.
+"""Decides which repositories this machine polls, and when: the added ones and those of the configured owners.
 
-For each owner, one member synchronizes on behalf of all. A tag only requests a run: nothing runs unless this machine's
-policy allows it.
+`service.py` is the entry point. It also runs the poller of watched directories.
 """

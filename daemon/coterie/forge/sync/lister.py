@@ -1,11 +1,12 @@
 """Lists an owner's repositories, and reports which of them have tagged workflows."""
 
 from collections.abc import Awaitable, Callable, Sequence
-from dataclasses import dataclass, field
+from dataclasses import dataclass, field, replace
 
 from coterie.forge.api import GitHubApi
 from coterie.forge.hosts import Owner
 from coterie.forge.models import ScanResult
+from coterie.forge.repositories.forge_queries import fetch_statuses
 from coterie.forge.scanner import RepositoryScanner, TagCache
 from coterie.forge.sync.mirrors import RemoteRepository
 
@@ -14,16 +15,28 @@ from coterie.forge.sync.mirrors import RemoteRepository
 class RepositorySummary:
     """A repository in an owner's listing. `version` changes with every push; `commit` is the default branch's head.
 
-    A repository without tagged workflows is not fetched.
+    A repository is fetched only if `is_tagged`, which is assumed if the listing is incomplete. `has_tags` is certain.
+    With `has_activity`, the version also changes with every pull request and release.
     """
 
     repository: RemoteRepository
     version: str
     commit: str
     is_tagged: bool = True
+    has_tags: bool = True
+    has_activity: bool = False
+    is_fork: bool = False
+    is_empty: bool = False
+
+    @property
+    def number(self) -> int:
+        """The forge's ID for the repository. Forges assign them in ascending order."""
+        return int(self.repository.host_id or 0)
 
 
-ListRepositories = Callable[[GitHubApi, Owner], Awaitable[Sequence[RepositorySummary]]]
+ListRepositories = Callable[
+    [GitHubApi, Owner, Callable[[RemoteRepository], bool]], Awaitable[Sequence[RepositorySummary]]
+]
 
 
 @dataclass(slots=True)
@@ -31,27 +44,53 @@ class RepositoryLister:
     """One incremental scanner per owner. A scanner is replaced when the API client changes."""
 
     tag_cache: TagCache = field(default_factory=TagCache)
-    _scanners: dict[str, tuple[GitHubApi, RepositoryScanner]] = field(
-        default_factory=dict[str, tuple[GitHubApi, RepositoryScanner]]
-    )
+    _scanners: dict[str, RepositoryScanner] = field(default_factory=dict[str, RepositoryScanner])
 
-    async def list(self, api: GitHubApi, owner: Owner) -> Sequence[RepositorySummary]:
-        """Return all repositories visible to the token, except archived and empty ones. Raise ApiError on failure."""
-        cached = self._scanners.get(str(owner))
-        scanner = cached[1] if cached and cached[0] is api else RepositoryScanner(api, owner.name, self.tag_cache)
-        self._scanners[str(owner)] = api, scanner
-        await scanner.scan()
-        return [_summarize(api, result) for result in scanner.results.values() if result.repository.branch]
+    async def list(
+        self, api: GitHubApi, owner: Owner, is_allowed: Callable[[RemoteRepository], bool]
+    ) -> Sequence[RepositorySummary]:
+        """Return all unarchived repositories that are visible to the token. Raise ApiError on failure.
+
+        An incremental scan misses renamed, archived and deleted repositories. With GraphQL, a second request checks
+        those that are allowed and tagged. Otherwise every scan is a full one.
+        """
+        scanner = self._scanners.get(str(owner))
+        if scanner is None or scanner.api is not api:
+            scanner = self._scanners[str(owner)] = RepositoryScanner(api, owner.name, self.tag_cache)
+        await scanner.scan(full=not scanner.uses_graphql)
+        summaries = [_summarize(api, result) for result in scanner.results.values()]
+        if not scanner.uses_graphql:
+            return summaries
+        active = [summary.repository for summary in summaries if summary.has_tags and is_allowed(summary.repository)]
+        statuses = await fetch_statuses(api, {remote.host_id: remote.full_name for remote in active})
+        for remote in active:
+            status = statuses[remote.host_id]
+            current = status and (status.full_name, status.default_branch, status.is_archived)
+            if current != (remote.full_name, remote.default_branch, False):
+                await scanner.scan(full=True)
+                summaries = [_summarize(api, result) for result in scanner.results.values()]
+                break
+        return [
+            replace(summary, version=f"{summary.version} {status.version}", has_activity=True)
+            if (status := statuses.get(summary.repository.host_id))
+            else summary
+            for summary in summaries
+        ]
 
 
 def _summarize(api: GitHubApi, result: ScanResult) -> RepositorySummary:
-    """Summarize a scan result. If the result is incomplete, assume that the repository has a tagged workflow."""
     repository = result.repository
     owner, _, name = repository.full_name.partition("/")
-    is_tagged = any(workflow.tags.route != "github" for workflow in result.workflows)
+    has_tags = any(workflow.tags.route != "github" for workflow in result.workflows)
+    is_empty = repository.is_empty or not repository.branch
     return RepositorySummary(
-        repository=RemoteRepository(api.host, owner, name, repository.branch),
+        repository=RemoteRepository(
+            api.host, owner, name, repository.branch, str(repository.id), repository.is_private
+        ),
         version=f"{repository.pushed_at} {repository.commit}",
         commit=repository.commit,
-        is_tagged=is_tagged or bool(result.problem) or not repository.commit,
+        is_tagged=not is_empty and (has_tags or bool(result.problem) or not repository.commit),
+        has_tags=has_tags,
+        is_fork=repository.is_fork,
+        is_empty=is_empty,
     )

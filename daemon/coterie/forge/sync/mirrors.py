@@ -1,9 +1,9 @@
-"""Bare mirrors of the watched forge repositories."""
+"""Bare mirrors of remote repositories."""
 
 import base64
 import os
 import re
-from collections.abc import Mapping
+from collections.abc import Mapping, Sequence
 from dataclasses import dataclass
 from pathlib import Path
 from typing import Final
@@ -16,13 +16,16 @@ from coterie.sandbox.untrusted_files import remove_tree
 from coterie.source.git.git_command import GitFailed, git
 from coterie.system.disk import translate_disk_errors
 from coterie_protocols.errors import UserError
+from coterie_protocols.scheduling.repositories import Repository, RepositoryMode, derive_repository_id
 
 FETCH_S_MAX: Final = 900.0
 LOCAL_S_MAX: Final = 60.0
 _REFSPECS: Final = tuple(f"+{refs}*:{refs}*" for refs in (BRANCH, TAG))
 _GIT_CONFIG: Final = ("http.followRedirects=false", "gc.autoDetach=false", "transfer.fsckObjects=false")
 """A redirect would leak the token to another server, and Git must not leave background processes behind."""
+_CONFIG_ARGUMENTS: Final = tuple(argument for setting in _GIT_CONFIG for argument in ("-c", setting))
 _DELETED_SUFFIX: Final = ".gone"
+_ADDED_DIR: Final = "+added"
 _NAME: Final = re.compile(r"[A-Za-z0-9_.-]+")
 
 
@@ -34,6 +37,13 @@ class RemoteRepository:
     owner: str
     name: str
     default_branch: str
+    host_id: str = ""
+    is_private: bool = True
+
+    @property
+    def id(self) -> str:
+        """The ID of the repository's record."""
+        return derive_repository_id("forge", self.host.name, self.host_id or self.hosted_name)
 
     @property
     def full_name(self) -> str:
@@ -48,13 +58,20 @@ class RemoteRepository:
         """
         return f"{self.host.name}/{self.full_name}".lower()
 
-    @property
-    def canonical_name(self) -> str:
-        """The repository's name in the coterie.
-
-        On github.com, a watched clone has the same name, so the clone and the original count as one repository.
-        """
-        return self.full_name if self.host.name == "github.com" else self.hosted_name
+    def build_record(self, mode: RepositoryMode) -> Repository:
+        return Repository(
+            id=self.id,
+            name=self.hosted_name,
+            mode=mode,
+            host_type=self.host.kind,
+            full_name=self.full_name,
+            url=f"{self.host.web}/{self.full_name}.git",
+            server_url=self.host.web,
+            api_url=self.host.api,
+            host_id=self.host_id,
+            default_branch=self.default_branch,
+            visibility="private" if self.is_private else "public",
+        )
 
 
 @dataclass(frozen=True, slots=True)
@@ -63,43 +80,51 @@ class Mirrors:
 
     directory: Path
 
-    async def fetch(self, repository: RemoteRepository, token: Token | None) -> GitRepository:
-        """Fetch all branches and tags into the repository's mirror and return the mirror.
+    def locate(self, repository: Repository) -> Path:
+        """Return the path of a repository's mirror. An added repository keeps it when it is renamed."""
+        if repository.mode == "added":
+            return self.directory / _ADDED_DIR / repository.host_type / f"{repository.id}.git"
+        host = repository.name.removesuffix(f"/{repository.full_name.lower()}")
+        return self.directory / host.replace("/", "+") / f"{repository.full_name.lower()}.git"
 
-        Raise GitReadError on failure.
-        """
-        if not all(_NAME.fullmatch(name) and name.strip(".") for name in (repository.owner, repository.name)):
+    async def fetch(self, repository: RemoteRepository, token: Token | None) -> GitRepository:
+        """Fetch all branches and tags of a repository on a forge. Raise GitReadError on failure."""
+        return await self.fetch_record(repository.build_record("discovered"), repository.host, token)
+
+    async def fetch_record(
+        self, repository: Repository, host: Host | None, token: Token | None, refspecs: Sequence[str] = ()
+    ) -> GitRepository:
+        """Fetch `refspecs`, or else all branches and tags, and return the mirror. Raise GitReadError on failure."""
+        parts = repository.full_name.split("/")
+        if host is not None and (
+            len(parts) != 2 or not all(_NAME.fullmatch(part) and part.strip(".") for part in parts)
+        ):
             raise GitReadError(f"invalid repository name {repository.full_name!r}", "rename the repository")
-        git_dir = (
-            self.directory
-            / repository.host.name.replace("/", "+")
-            / repository.owner.lower()
-            / f"{repository.name.lower()}.git"
-        )
-        url = f"{repository.host.web}/{repository.full_name}.git"
-        config_args = [argument for setting in _GIT_CONFIG for argument in ("-c", setting)]
+        git_dir = self.locate(repository)
+        git_dir_arg, head = f"--git-dir={git_dir}", BRANCH + repository.default_branch
         try:
             if not (git_dir / "HEAD").exists():
                 git_dir.mkdir(mode=0o700, parents=True, exist_ok=True)
                 await git("init", "--quiet", "--bare", "--template=", str(git_dir), timeout_s=LOCAL_S_MAX)
-            git_dir_arg = f"--git-dir={git_dir}"
-            await git(git_dir_arg, "symbolic-ref", "HEAD", BRANCH + repository.default_branch, timeout_s=LOCAL_S_MAX)
+            if repository.default_branch and (git_dir / "HEAD").read_bytes() != f"ref: {head}\n".encode():
+                await git(git_dir_arg, "symbolic-ref", "HEAD", head, timeout_s=LOCAL_S_MAX)
             fetch = ("fetch", "--quiet", "--prune", "--no-tags", "--no-write-fetch-head", "--no-recurse-submodules")
             await git(
-                *config_args,
+                *_CONFIG_ARGUMENTS,
                 git_dir_arg,
                 *fetch,
                 "--",
-                url,
-                *_REFSPECS,
+                repository.url,
+                *(refspecs or _REFSPECS),
                 timeout_s=FETCH_S_MAX,
-                env=_build_auth_environment(repository.host, token),
+                env=_build_auth_environment(host, token) if host else {},
             )
             os.utime(git_dir)  # mark the mirror as used, even if Git wrote nothing
         except GitFailed as error:
             message = token.redact(str(error)) if token else str(error)
+            reader = "the token" if host else "the daemon's user"
             raise GitReadError(
-                f"{repository.hosted_name}: {message}", "check that the token may read the repository's contents"
+                f"{repository.name}: {message}", f"check that {reader} may read the repository's contents"
             ) from None
         except OSError as error:
             raise UserError(f"{git_dir}: {error.strerror}", "check the free disk space") from None
@@ -117,6 +142,16 @@ class Mirrors:
                     git_dir.rename(git_dir.with_suffix(_DELETED_SUFFIX))
             for deleted_dir in self.directory.glob(f"*/*/*{_DELETED_SUFFIX}"):
                 remove_tree(deleted_dir)
+
+
+async def find_remote_default_branch(url: str) -> str:
+    """Return the branch that HEAD names on a Git server, or an empty string. Raise GitReadError on failure."""
+    try:
+        output = await git(*_CONFIG_ARGUMENTS, "ls-remote", "--symref", "--", url, "HEAD", timeout_s=LOCAL_S_MAX)
+    except GitFailed as error:
+        raise GitReadError(f"{url}: {error}", "check that the daemon's user can clone it") from None
+    match = re.search(f"^ref: {BRANCH}(.+)\tHEAD$", output, re.MULTILINE)
+    return match[1] if match else ""
 
 
 def _build_auth_environment(host: Host, token: Token | None) -> Mapping[str, str]:

@@ -1,47 +1,65 @@
-"""Polling of an owner's repositories. One member polls for the whole coterie, and another takes over if it fails."""
+"""Owner-wide discovery. One member polls an owner for the whole coterie, and another takes over if it fails."""
 
-from collections.abc import Mapping, Sequence
-from dataclasses import dataclass, field, replace
+from collections.abc import Collection, Mapping, Sequence
+from dataclasses import dataclass, replace
+from functools import partial
 from math import inf
 from typing import Any, Final
 
-import httpx
 import structlog
 import trio
 
+from coterie.cluster.repository_records import read_notes, update_notes
 from coterie.cluster.singleton_tasks import REJECTIONS_MAX, STEP_DOWN_S, SingletonTasks
-from coterie.forge.api import GitHubApi, http_client
-from coterie.forge.hosts import Host, Owner, detect_forge
-from coterie.forge.rate_limits import RESERVED_FRACTION, RateLimiter
-from coterie.forge.repositories.commit_workflows import build_name_prefix
-from coterie.forge.responses import RateLimited, is_access_error
-from coterie.forge.sync.fetcher import RepositoryFetcher, format_with_hint
+from coterie.forge.api import GitHubApi
+from coterie.forge.clients import ForgeClients
+from coterie.forge.hosts import Owner
+from coterie.forge.repositories.cursors import NoteCursors, mark_applied
+from coterie.forge.repositories.names import build_name_prefix
+from coterie.forge.repositories.pushes import BRANCH
+from coterie.forge.repositories.repository_sync import RepositorySync, format_with_hint
+from coterie.forge.repositories.subscription import Subscription
+from coterie.forge.responses import ApiError, RateLimited, is_access_error
 from coterie.forge.sync.lister import ListRepositories, RepositorySummary
-from coterie.forge.sync.mirrors import RemoteRepository
-from coterie.forge.tokens import find_token
+from coterie.forge.sync.mirrors import Mirrors, RemoteRepository
+from coterie.peer.peer import Peer
+from coterie.system.wall_clock import unix_ms
 from coterie_protocols.errors import UserError
+from coterie_protocols.policy import matches_pattern
 from coterie_protocols.scheduling.registrations import Registration
+from coterie_protocols.scheduling.repositories import NOTE_CHARS_MAX, Repository
 
-CONCURRENT_FETCHES_MAX: Final = 4
+NEWEST_KEY: Final = "newest"
+"""The key, in an owner's topic, of the highest repository ID so far. A higher ID means a new repository."""
 
 log = structlog.get_logger(__name__)
 
 
+@dataclass(frozen=True, slots=True)
+class DiscoveryRules:
+    """What runs in discovered repositories. `allow` comes from the policy."""
+
+    allow: tuple[str, ...] = ()
+    pull_requests: bool = False
+    pull_request_target: bool = False
+
+    def match_patterns(self, name: str) -> tuple[str, ...]:
+        """Return the `allow` patterns that match a hosted name, ignoring their ref part."""
+        return tuple(pattern for pattern in self.allow if matches_pattern(pattern.partition("@")[0], name))
+
+
 @dataclass(slots=True)
 class OwnerPoller:
-    """The poller of one owner. Tokens come from `environment`, and `limits` holds the rate limiter of each token.
-
-    `versions` holds each repository's version at its last two successful syncs. A push in the same second as a sync may
-    not change the version, so a repository is skipped only after two syncs at the same version.
-    """
+    """The poller of one owner."""
 
     owner: Owner
     interval_s: float
-    fetcher: RepositoryFetcher
+    rules: DiscoveryRules
+    sync: RepositorySync
+    mirrors: Mirrors
     duties: SingletonTasks
-    environment: Mapping[str, str]
+    clients: ForgeClients
     lister: ListRepositories
-    limits: dict[str, RateLimiter] = field(default_factory=dict[str, RateLimiter])
     api: GitHubApi | None = None
     is_leader: bool = False
     next_at: float = inf
@@ -50,17 +68,32 @@ class OwnerPoller:
     problem: str = ""
     access_errors: int = 0
     repositories: int = 0
-    versions: dict[str, tuple[str, str]] = field(default_factory=dict[str, tuple[str, str]])
 
     @property
     def singleton_name(self) -> str:
         """The name of the singleton task that polls this owner."""
         return f"repositories of {self.owner}".lower()
 
+    @property
+    def _peer(self) -> Peer:
+        return self.sync.starter.peer
+
+    @property
+    def is_enabled(self) -> bool:
+        """Whether this machine may submit runs and its policy may match some of the owner's repositories."""
+        names = (pattern.partition("@")[0].rpartition("/")[0] for pattern in self.rules.allow)
+        return self._peer.replica.local.may("submit") and any(
+            matches_pattern(n, str(self.owner).lower()) for n in names
+        )
+
     def covers(self, registration: Registration) -> bool:
         """Return whether a registered workflow comes from one of this owner's repositories."""
         owner = str(self.owner).lower().removeprefix("github.com/")
         return registration.op.name.lower().startswith(f"{owner}/")
+
+    def owns(self, repository: Repository) -> bool:
+        """Return whether a repository was discovered among this owner's."""
+        return repository.mode == "discovered" and repository.name.rpartition("/")[0] == str(self.owner).lower()
 
     async def run(self) -> None:
         """Poll whenever this member holds the singleton task, until cancelled."""
@@ -68,125 +101,157 @@ class OwnerPoller:
             async with self.duties.hold(self.singleton_name):
                 self.is_leader = True
                 try:
-                    await self._poll_until_denied()
+                    while self.access_errors < REJECTIONS_MAX:
+                        wait_s = await self.poll()
+                        self.next_at = trio.current_time() + max(wait_s, self.interval_s)
+                        await trio.sleep_until(self.next_at if self.access_errors < REJECTIONS_MAX else -inf)
                 finally:
                     self.is_leader, self.next_at, self.api = False, inf, None
-                    self.versions.clear()  # another member may poll in the meantime
-                    self.fetcher.release(self._belongs_to_owner)
+                    self._drop_states(())  # another member may poll in the meantime
             if self.access_errors:
                 await trio.sleep(STEP_DOWN_S)
                 self.access_errors = 0
 
-    async def _poll_until_denied(self) -> None:
-        try:
-            async with http_client() as http:
-                while self.access_errors < REJECTIONS_MAX:
-                    wait_s = await self.poll(http)
-                    self.next_at = trio.current_time() + max(wait_s, self.interval_s)
-                    await trio.sleep_until(self.next_at)
-        except UserError as error:  # this machine's proxy is unusable, but another member's may work
-            self._record_problem(format_with_hint(error))
-            self.access_errors = REJECTIONS_MAX
-
-    async def poll(self, http: httpx.AsyncClient) -> float:
+    async def poll(self) -> float:
         """List the repositories and sync those that changed.
 
         Return the seconds to wait if the rate limit was exceeded, otherwise 0.
         """
-        problem, wait_s, is_denied = "", 0.0, False
+        problem, wait_s, access_errors = "", 0.0, 0
         try:
-            await self._poll_repositories(http)
-        except RateLimited as error:
-            problem, wait_s = format_with_hint(error), error.wait_s
+            await self._poll_repositories()
         except UserError as error:
-            problem, is_denied = format_with_hint(error), is_access_error(error)
-        self.access_errors = self.access_errors + 1 if is_denied else 0
-        self.api = None if is_denied else self.api  # look up the token again, since it may have been replaced
-        self._record_problem(problem)
-        self.polled_at_ms = self.fetcher.wall_ms()
-        return wait_s
-
-    def _record_problem(self, problem: str) -> None:
+            problem = format_with_hint(error)
+            if isinstance(error, RateLimited):
+                wait_s = error.wait_s
+            elif is_access_error(error):
+                access_errors = self.access_errors + 1
+                self.clients.discard(self.owner.host)
+            elif self.api is None and not isinstance(error, ApiError):  # this machine's proxy or token is unusable
+                access_errors = REJECTIONS_MAX
         if problem and problem != self.problem:
             log.warning("cannot list the owner's repositories", owner=str(self.owner), reason=problem)
-        self.problem = problem
+        self.problem, self.access_errors, self.polled_at_ms = problem, access_errors, unix_ms()
+        return wait_s
 
-    async def handle_push(self, payload: Mapping[str, Any]) -> None:
-        """Sync the repository named in a webhook delivery, if the repository belongs to this owner.
+    async def subscribe(self, repository: Repository) -> Subscription | None:
+        """Return the subscription to a recorded repository, or None unless it is this owner's and allowed here.
 
-        The sync runs even if another member is the poller. If it fails, the next poll picks up the push.
+        Raise UserError on failure.
         """
-        repository_payload = payload["repository"]
-        fields = {key: str(repository_payload.get(key, "")) for key in ("full_name", "html_url", "default_branch")}
+        owner, _, name = repository.full_name.partition("/")
+        is_private = repository.visibility != "public"
+        remote = RemoteRepository(
+            self.owner.host, owner, name, repository.default_branch, repository.host_id, is_private
+        )
+        subscription = await self._subscribe_remote(remote) if self.owns(repository) else None
+        return subscription if subscription and subscription.repository.id == repository.id else None
+
+    async def _subscribe_remote(self, remote: RemoteRepository) -> Subscription | None:
+        if remote.owner.lower() != self.owner.name.lower() or not self._is_discoverable(remote):
+            return None
+        api = await self.clients.get(self.owner.host)
+        return self._build_subscription(api, replace(remote, host=api.host))
+
+    def _is_discoverable(self, remote: RemoteRepository) -> bool:
+        """Return whether the policy allows a repository, and nobody has added it explicitly."""
+        recorded = self._peer.replica.coterie.repositories.get(remote.id)
+        return bool(self.rules.match_patterns(remote.hosted_name)) and (recorded is None or recorded.mode != "added")
+
+    def _build_subscription(self, api: GitHubApi, remote: RemoteRepository, has_tags: bool = True) -> Subscription:
+        repository = remote.build_record("discovered")
+        return Subscription(
+            repository,
+            (repository.name,),
+            partial(self.mirrors.fetch_record, repository, api.host, api.token),
+            build_cursors(self._peer, repository.name),
+            api,
+            allow=self.rules.match_patterns(repository.name),
+            pull_requests=self.rules.pull_requests and has_tags,
+            pull_request_target=self.rules.pull_request_target,
+        )
+
+    async def handle_delivery(self, described: Mapping[str, Any], actors: Mapping[str, str]) -> None:
+        """Sync the repository that a webhook delivery describes, if it belongs to this owner.
+
+        The sync runs even if another member is the poller. If it fails, the next poll picks up the change.
+        """
+        fields = {key: str(described.get(key, "")) for key in ("full_name", "html_url", "default_branch", "id")}
         owner, _, name = fields["full_name"].partition("/")
-        repository = RemoteRepository(self.owner.host, owner, name, fields["default_branch"])
-        is_same_host = fields["html_url"].startswith(f"{repository.host.web}/")
-        if (
-            not is_same_host
-            or not self._belongs_to_owner(repository)
-            or not self.fetcher.repository_sync.match_patterns(repository)
-        ):
+        is_private = described.get("private") is not False
+        remote = RemoteRepository(self.owner.host, owner, name, fields["default_branch"], fields["id"], is_private)
+        recorded = self._peer.replica.coterie.repositories.get(remote.id)
+        is_known = recorded is not None and recorded.name == remote.hosted_name
+        if not is_known and not fields["html_url"].startswith(f"{remote.host.web}/"):
             return
         try:
-            async with http_client() as http:
-                host = await self._detect_host(http)
-            token = await find_token(host, self.environment)
+            subscription = await (self.subscribe(recorded) if recorded else self._subscribe_remote(remote))
         except UserError as error:
-            log.info(
-                "cannot handle webhook delivery; deferring to the next poll",
-                repository=repository.hosted_name,
-                reason=error.message,
-            )
+            log.info("cannot handle webhook delivery", repository=remote.hosted_name, reason=error.message)
             return
-        await self.fetcher.fetch_and_sync(replace(repository, host=host), token, is_leader=self.is_leader)
+        if subscription is not None:
+            await self.sync.sync(subscription, is_leader=self.is_leader and is_known, actors=actors)
 
-    async def _detect_host(self, http: httpx.AsyncClient) -> Host:
-        """Return the owner's host, detecting the kind of forge on first use."""
-        self.owner = replace(self.owner, host=await detect_forge(self.owner.host, http))
-        return self.owner.host
-
-    def _belongs_to_owner(self, repository: RemoteRepository) -> bool:
-        return (repository.host.name, repository.owner.lower()) == (self.owner.host.name, self.owner.name.lower())
-
-    async def _poll_repositories(self, http: httpx.AsyncClient) -> None:
-        api = self.api = self.api or await self._create_api(http)
-        summaries = await self.lister(api, self.owner)
-        self.repositories = len(summaries)
-        allowed = [summary for summary in summaries if self.fetcher.repository_sync.match_patterns(summary.repository)]
+    async def _poll_repositories(self) -> None:
+        api = self.api = await self.clients.get(self.owner.host)
+        summaries = await self.lister(api, self.owner, self._is_discoverable)
+        self.repositories = sum(bool(summary.repository.default_branch) for summary in summaries)
+        allowed = [summary for summary in summaries if self._is_discoverable(summary.repository)]
+        await self._prepare_cursors(summaries, allowed)
         tagged = [summary for summary in allowed if summary.is_tagged]
-        await self._release_others([summary.repository for summary in tagged])
-        for summary in allowed:
-            if not summary.is_tagged:
-                await self.fetcher.repository_sync.record_head(summary.repository, summary.commit)
-        limit = trio.CapacityLimiter(CONCURRENT_FETCHES_MAX)
+        await self._release_others([summary.repository.build_record("discovered") for summary in tagged])
         async with trio.open_nursery() as nursery:
             for summary in tagged:
-                if self.versions.get(summary.repository.hosted_name) != (summary.version, summary.version):
-                    nursery.start_soon(self._sync_repository, api, summary, limit)
+                subscription = self._build_subscription(api, summary.repository, summary.has_tags)
+                version = "" if subscription.pull_requests and not summary.has_activity else summary.version
+                if not self.sync.is_current(subscription, version):
+                    nursery.start_soon(partial(self.sync.sync, subscription, version=version))
 
-    async def _release_others(self, active: Sequence[RemoteRepository]) -> None:
+    async def _prepare_cursors(self, listed: Sequence[RepositorySummary], allowed: Sequence[RepositorySummary]) -> None:
+        """Record what is known about repositories before their first fetch, so that their next push starts runs."""
+        topic = f"owner {self.owner}".lower()[:NOTE_CHARS_MAX]
+        newest = read_notes(self._peer, topic).get(NEWEST_KEY, "")
+        for summary in allowed:
+            remote = summary.repository
+            cursors = build_cursors(self._peer, remote.hosted_name)
+            recorded = self._peer.replica.coterie.repositories.get(remote.id)
+            is_new = newest.isdecimal() and summary.number > int(newest) and not summary.is_fork
+            if recorded is not None and recorded.name != remote.hosted_name:
+                await _replace_cursors(cursors, build_cursors(self._peer, recorded.name).read())
+            elif recorded is None and (is_new or summary.is_empty):
+                await _replace_cursors(cursors, mark_applied(self.rules.match_patterns(remote.hosted_name)))
+            if not summary.is_tagged and summary.commit:
+                await cursors.update({BRANCH + remote.default_branch: summary.commit})
+        numbers = (int(newest) if newest.isdecimal() else 0, *(summary.number for summary in listed))
+        await update_notes(self._peer, topic, {NEWEST_KEY: str(max(numbers))})
+
+    async def _release_others(self, active: Sequence[Repository]) -> None:
         """Release the owner's repositories that are not in `active`.
 
-        These were deleted, archived or renamed, have no tagged workflows left, or are no longer allowed.
+        These were deleted or archived, have no tagged workflows left, or are no longer allowed.
         """
-        prefix_by_name = {remote.hosted_name: build_name_prefix(remote.canonical_name) for remote in active}
-        self.fetcher.release(
-            lambda repository: self._belongs_to_owner(repository) and repository.hosted_name not in prefix_by_name
-        )
-        self.versions = {name: versions for name, versions in self.versions.items() if name in prefix_by_name}
-        prefixes = tuple(prefix_by_name.values())
-        await self.fetcher.repository_sync.unregister(
-            lambda registration: self.covers(registration) and not registration.op.name.startswith(prefixes)
-        )
+        ids, recorded = {repository.id for repository in active}, tuple(self._peer.replica.coterie.repositories)
+        self._drop_states(ids)
+        for repository in recorded:
+            if self.owns(repository) and repository.id not in ids:
+                await self.sync.remove(repository)
+        added = (repository for repository in recorded if repository.mode == "added")
+        prefixes = tuple(map(build_name_prefix, (*active, *added)))
+        for name, registration in tuple(self._peer.replica.coterie.registrations.items()):
+            if registration.op.shared and self.covers(registration) and not name.startswith(prefixes):
+                await self.sync.starter.registry.unregister(name)
 
-    async def _create_api(self, http: httpx.AsyncClient) -> GitHubApi:
-        host = await self._detect_host(http)
-        token = await find_token(host, self.environment)
-        limits = self.limits.setdefault(f"{host.name} {token.digest if token else ''}", RateLimiter(RESERVED_FRACTION))
-        return GitHubApi(host, token, http, limits=limits)
+    def _drop_states(self, retained: Collection[str]) -> None:
+        for id_, state in tuple(self.sync.states.items()):
+            if self.owns(state.subscription.repository) and id_ not in retained:
+                del self.sync.states[id_]
 
-    async def _sync_repository(self, api: GitHubApi, summary: RepositorySummary, limit: trio.CapacityLimiter) -> None:
-        async with limit:
-            if await self.fetcher.fetch_and_sync(summary.repository, api.token):
-                name = summary.repository.hosted_name
-                self.versions[name] = (self.versions.get(name, ("", ""))[1], summary.version)
+
+def build_cursors(peer: Peer, hosted_name: str) -> NoteCursors:
+    """Return a discovered repository's cursors. Members of every release keep them under this topic."""
+    return NoteCursors(peer, f"repository {hosted_name}"[:NOTE_CHARS_MAX])
+
+
+async def _replace_cursors(cursors: NoteCursors, values: Mapping[str, str]) -> None:
+    """Replace all cursors. Any others belong to an earlier repository with the same name."""
+    await cursors.update({**dict.fromkeys(cursors.read(), ""), **values})

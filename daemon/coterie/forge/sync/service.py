@@ -1,10 +1,9 @@
-"""The daemon component that watches forge repositories: polling, the webhook and status reporting."""
+"""The daemon component for repositories: the commands, the three pollers and the webhook."""
 
 import os
 import shutil
 from collections.abc import Callable, Mapping
-from dataclasses import dataclass
-from math import inf
+from dataclasses import dataclass, field, replace
 from pathlib import Path
 from typing import Any, Final
 
@@ -12,114 +11,196 @@ import structlog
 import trio
 
 from coterie.cluster.singleton_tasks import SingletonTasks, find_holder
-from coterie.cluster.triggers.polling_views import (
-    DiscoveryView,
-    DueView,
-    LimitView,
-    LookedAfterView,
-    OwnerView,
-    RunnerQueueView,
-    WebhookView,
-)
+from coterie.cluster.triggers.polling_views import DiscoveryView, RunnerQueueView, WebhookView
 from coterie.cluster.triggers.registry import WorkflowRegistry
+from coterie.cluster.triggers.views import RepositoryView
+from coterie.forge.clients import ForgeClients
 from coterie.forge.hosts import parse_owner
-from coterie.forge.rate_limits import RateLimiter
-from coterie.forge.repositories.commit_workflows import build_name_prefix
-from coterie.forge.sync.fetcher import FetchState, RepositoryFetcher
-from coterie.forge.sync.lister import ListRepositories
+from coterie.forge.repositories.access import RepositoryAccess
+from coterie.forge.repositories.commit_workflows import RunStarter
+from coterie.forge.repositories.dispatch import Dispatcher
+from coterie.forge.repositories.names import build_name_prefix
+from coterie.forge.repositories.repository_sync import RepositorySync
+from coterie.forge.repositories.subscription import Subscription
+from coterie.forge.repositories.watch_list import WatchList
+from coterie.forge.repositories.watcher import RepositoryWatcher
+from coterie.forge.sync.added import AddedRepositories
+from coterie.forge.sync.added_list import FILE_NAME, AddedList
+from coterie.forge.sync.added_poller import AddedPoller, elect_leader
+from coterie.forge.sync.commands import RepositoryCommands
+from coterie.forge.sync.discovery_status import build_owner_view, build_polled_view, format_time
+from coterie.forge.sync.lister import ListRepositories, RepositoryLister
+from coterie.forge.sync.listing import build_repository_view
 from coterie.forge.sync.mirrors import Mirrors
-from coterie.forge.sync.poller import OwnerPoller
-from coterie.forge.sync.repository_sync import RepositorySync
+from coterie.forge.sync.poller import DiscoveryRules, OwnerPoller
 from coterie.forge.sync.webhook import SECRET_VARIABLE, WebhookServer
+from coterie.peer.blob_fetcher import BlobFetcher
 from coterie.peer.peer import Peer
 from coterie.ports.blobs import Blobs
-from coterie.system.wall_clock import format_rfc3339, unix_ms
+from coterie.system.wall_clock import unix_ms
 from coterie_protocols.errors import UserError
-from coterie_protocols.scheduling.cron import find_next_time
+from coterie_protocols.identity import PeerId
+from coterie_protocols.scheduling.repositories import Repository
+from coterie_protocols.workflow.trigger_filters import get_string_at
 
 NO_SECRET_MESSAGE: Final = f"set {SECRET_VARIABLE} in the daemon's environment to the webhook's secret"
+DISCOVERY_INTERVAL_S: Final = 60.0
+REFRESH_S_MAX: Final = 20.0
+"""How long a scheduled run waits for the newest commit. It then starts with the last known one."""
 
 log = structlog.get_logger(__name__)
 
 
 @dataclass(frozen=True, slots=True)
-class ForgeSyncSettings:
-    """The sync settings. `owners` are as written by the user, and `allow` comes from the policy.
+class RepositorySettings:
+    """The settings of repositories. `owners` are as written by the user.
 
-    `webhook` is HOST:PORT, or empty if the webhook is disabled.
+    `forge_interval_s` is None unless the user chose it. `webhook` is HOST:PORT, or empty if the webhook is disabled.
+    `job_tokens` applies to watched and discovered repositories.
     """
 
-    owners: tuple[str, ...]
-    allow: tuple[str, ...]
-    interval_s: float
-    webhook: str
     data_dir: Path
+    interval_s: float
+    forge_interval_s: float | None = None
+    owners: tuple[str, ...] = ()
+    rules: DiscoveryRules = field(default_factory=DiscoveryRules)
+    job_tokens: bool = False
+    webhook: str = ""
 
 
-class ForgeSync:
-    """The synchronization of the repositories of the configured owners."""
+class RepositoryService:
+    """All repositories, whether added, watched or discovered."""
 
     def __init__(
         self,
-        settings: ForgeSyncSettings,
+        settings: RepositorySettings,
         peer: Peer,
-        registered: WorkflowRegistry,
+        registry: WorkflowRegistry,
         blobs: Blobs,
+        blob_fetcher: BlobFetcher,
         duties: SingletonTasks,
-        lister: ListRepositories,
-        unreported: Callable[[], Mapping[str, str]] = dict,
-        runner_queues: Callable[[], tuple[RunnerQueueView, ...]] = tuple,
+        lister: ListRepositories | None = None,
+        environment: Mapping[str, str] = os.environ,
     ) -> None:
-        self._settings, self._peer, self._unreported = settings, peer, unreported
-        self._runner_queues = runner_queues
-        staging_dir = settings.data_dir / "found-commits"
-        shutil.rmtree(staging_dir, ignore_errors=True)  # partial archives left by a killed daemon
-        staging_dir.mkdir(mode=0o700, parents=True)
-        repository_sync = RepositorySync(peer, registered, blobs, staging_dir, settings.allow)
-        fetcher = RepositoryFetcher(Mirrors(settings.data_dir / "mirrors"), repository_sync, unix_ms)
-        limits: dict[str, RateLimiter] = {}
-        self._fetcher = fetcher
-        self._pollers = tuple(
-            OwnerPoller(
-                parse_owner(owner, os.environ), settings.interval_s, fetcher, duties, os.environ, lister, limits
-            )
-            for owner in settings.owners
+        self._settings, self._peer = settings, peer
+        self.unreported: Callable[[], Mapping[str, str]] = dict
+        self.runner_queues: Callable[[], tuple[RunnerQueueView, ...]] = tuple
+        directory, rules = settings.data_dir, settings.rules
+        shutil.rmtree(directory / "commits", ignore_errors=True)  # partial archives left by a killed daemon
+        (directory / "commits").mkdir(mode=0o700, parents=True)
+        self.sync = RepositorySync(RunStarter(peer, registry, blobs, directory / "commits"))
+        self.clients, self._mirrors = ForgeClients(environment), Mirrors(directory / "mirrors")
+        watch_list = WatchList(directory / "repositories.json")
+        self.watcher = RepositoryWatcher(watch_list, self.sync, settings.interval_s, settings.job_tokens)
+        owners = tuple(parse_owner(owner, environment) for owner in settings.owners)
+        added_list = AddedList(directory / FILE_NAME)
+        self.added = AddedRepositories(peer, added_list, self.clients, self._mirrors, rules.allow, owners)
+        self.added_poller = AddedPoller(self.added, self.sync, settings.interval_s, settings.forge_interval_s)
+        self._interval_s, lister = settings.forge_interval_s or DISCOVERY_INTERVAL_S, lister or RepositoryLister().list
+        self.owner_pollers = tuple(
+            OwnerPoller(owner, self._interval_s, rules, self.sync, self._mirrors, duties, self.clients, lister)
+            for owner in owners
         )
-        secret = os.environ.get(SECRET_VARIABLE, "")
+        self._commands = RepositoryCommands(self.added_poller, self.watcher)
+        self._dispatcher = Dispatcher(self.sync, blob_fetcher, self.subscribe, self._is_leader)
+        registry.dispatcher = self._dispatcher
+        secret = environment.get(SECRET_VARIABLE, "")
         self._webhook = (
-            WebhookServer(secret.encode(), self._handle_push, unix_ms) if settings.webhook and secret else None
+            WebhookServer(secret.encode(), self.handle_delivery, unix_ms) if settings.webhook and secret else None
         )
         self._webhook_problem = "" if secret else NO_SECRET_MESSAGE
 
-    @property
-    def _enabled_pollers(self) -> tuple[OwnerPoller, ...]:
-        """The pollers of owners that have repositories allowed by this machine's policy."""
-        return tuple(poller for poller in self._pollers if self._fetcher.repository_sync.allows_owner(poller.owner))
-
     async def run(self) -> None:
         """Poll and serve the webhook until cancelled."""
-        async with trio.open_nursery() as nursery:
-            nursery.start_soon(self._unregister_stale)
-            for poller in self._enabled_pollers:
-                nursery.start_soon(poller.run)
-            nursery.start_soon(self._listen)
-
-    async def _unregister_stale(self) -> None:
-        """Unregister the workflows that this member registered for owners that are no longer watched here."""
-        me = self._peer.replica.me
         try:
-            await self._fetcher.repository_sync.unregister(
-                lambda registration: (
-                    registration.header.author == me
-                    and not any(poller.covers(registration) for poller in self._enabled_pollers)
-                )
-            )
+            async with trio.open_nursery() as nursery:
+                for task in (self.watcher.run, self.added_poller.run, self._dispatcher.run, self._listen):
+                    nursery.start_soon(task)
+                nursery.start_soon(self._release_unwatched_owners)
+                for poller in self.owner_pollers:
+                    if poller.is_enabled:
+                        nursery.start_soon(poller.run)
+        finally:
+            await self.clients.aclose()
+
+    async def _release_unwatched_owners(self) -> None:
+        """Unregister the workflows that this member registered for owners that it no longer polls."""
+        replica, pollers = self._peer.replica, [poller for poller in self.owner_pollers if poller.is_enabled]
+        recorded = tuple(replica.coterie.repositories)
+        added = tuple(build_name_prefix(repository) for repository in recorded if repository.mode == "added")
+        try:
+            for name, registration in tuple(replica.coterie.registrations.items()):
+                is_mine = registration.op.shared and registration.header.author == replica.me
+                if is_mine and not name.startswith(added) and not any(p.covers(registration) for p in pollers):
+                    await self.sync.starter.registry.unregister(name)
         except UserError as error:
             log.warning("cannot unregister the workflows of owners that are no longer watched", reason=error.message)
 
-    async def _handle_push(self, payload: Mapping[str, Any]) -> None:
-        for poller in self._pollers:
-            await poller.handle_push(payload)
+    # -- access ---------------------------------------------------------------------------------------------------
+
+    async def subscribe(self, repository_id: str) -> Subscription | None:
+        """Return this machine's subscription to a repository, or None if it has no access. May raise UserError."""
+        repository = self._peer.replica.coterie.repositories.get(repository_id)
+        if repository is None or repository.mode == "watched":
+            return await self.watcher.subscribe(repository_id)
+        if (entry := self.added.find_entry(repository)) is not None:
+            return await self.added.subscribe(repository, entry)
+        poller = next((poller for poller in self.owner_pollers if poller.owns(repository)), None)
+        return await poller.subscribe(repository) if poller else None
+
+    async def find_access(self, repository_id: str) -> RepositoryAccess | None:
+        """Return None unless this machine's owner added, watched or allowed a repository. May raise UserError."""
+        repository = self._peer.replica.coterie.repositories.get(repository_id)
+        if repository is None or repository.mode == "watched":
+            return await self.watcher.find_access(repository_id)
+        if repository.mode == "added":
+            return await self.added.find_access(repository)
+        subscription = await self.subscribe(repository_id)
+        if subscription is None or subscription.api is None:
+            return None
+        repository, api = subscription.repository, subscription.api
+        mirror = self._mirrors.locate(repository)
+        return RepositoryAccess(repository, repository.url, mirror, api.host, api.token, self._settings.job_tokens)
+
+    def _find_poller(self, repository: Repository) -> PeerId | None:
+        replica = self._peer.replica
+        if repository.mode == "added":
+            return elect_leader(self._peer, repository)
+        if repository.mode == "discovered":
+            return find_holder(f"repositories of {repository.name.rpartition('/')[0]}", replica.runs)
+        return PeerId(repository.member) if replica.members.is_online(PeerId(repository.member)) else None
+
+    def _is_leader(self, repository_id: str) -> bool:
+        repository = self._peer.replica.coterie.repositories.get(repository_id)
+        return repository is not None and self._find_poller(repository) == self._peer.replica.me
+
+    async def refresh(self, repository_id: str) -> None:
+        """Register a repository's workflows from its newest commit, if this machine has access."""
+        with trio.move_on_after(REFRESH_S_MAX):
+            try:
+                subscription = await self.subscribe(repository_id)
+            except UserError as error:
+                log.warning("cannot fetch the newest commit", repository=repository_id, reason=error.message)
+                return
+            if subscription is not None and not subscription.repository.state:
+                await self.sync.sync(subscription)
+
+    # -- webhook --------------------------------------------------------------------------------------------------
+
+    async def handle_delivery(self, payload: Mapping[str, Any]) -> None:
+        """Sync the repository that a webhook delivery names."""
+        described = payload["repository"]
+        push = f"{get_string_at(payload, 'ref')} {get_string_at(payload, 'after')}"
+        actors = {push: get_string_at(payload, "sender", "login")}
+        for repository in self._peer.replica.coterie.repositories:
+            is_named = (repository.host_id, repository.full_name) == (
+                str(described.get("id")),
+                described.get("full_name"),
+            )
+            if is_named and (entry := self.added.find_entry(repository)) is not None:
+                await self.added_poller.sync_one(repository, entry, actors=actors)
+        for poller in self.owner_pollers:
+            await poller.handle_delivery(described, actors)
 
     async def _listen(self) -> None:
         if self._webhook is None:
@@ -133,67 +214,58 @@ class ForgeSync:
             self._webhook_problem = f"cannot listen on {self._settings.webhook}: {error.strerror}"
             log.warning("the webhook is disabled", reason=self._webhook_problem)
 
+    # -- commands -------------------------------------------------------------------------------------------------
+
+    async def add(self, location: str, name: str, token: str, pull_request_target: bool | None) -> RepositoryView:
+        """Add a repository, or give this machine access to one. Raise UserError on failure."""
+        return self._build_view(await self._commands.add(location, name, token, pull_request_target))
+
+    async def remove(self, name: str, *, is_local: bool) -> None:
+        """Remove a repository from the coterie, or only this machine's access. Raise UserError on failure."""
+        repository = self._commands.find(name, self._list_records())
+        if repository.mode == "discovered" and self._find_poller(repository) is not None:
+            raise UserError(f"{repository.name} was discovered", "remove it from `allow` in the `policy` setting")
+        await self._commands.remove(repository, is_local=is_local)
+
+    async def watch(self, directory: str, name: str, branches: tuple[str, ...]) -> RepositoryView:
+        """Start watching a directory. Raise UserError on failure."""
+        return self._build_view(await self.watcher.watch(directory, name, branches))
+
+    async def unwatch(self, directory: str) -> None:
+        """Stop watching a directory. Raise NotFound if it is not watched."""
+        await self.watcher.unwatch(directory)
+
+    def list_repositories(self) -> tuple[RepositoryView, ...]:
+        """Return all repositories, with this machine's watched directories first."""
+        return tuple(map(self._build_view, self._list_records()))
+
+    def _list_records(self) -> list[Repository]:
+        watched = self.watcher.entries
+        others = (repository for repository in self._peer.replica.coterie.repositories if repository.id not in watched)
+        return [*map(self.watcher.describe, watched.values()), *others]
+
+    def _build_view(self, repository: Repository) -> RepositoryView:
+        state, problem = self.sync.states.get(repository.id), self.watcher.problems.get(repository.id, "")
+        view = build_repository_view(self._peer, repository, self._find_poller(repository), state, problem)
+        if (entry := self.watcher.entries.get(repository.id)) is None:
+            return view
+        refs, names = len(entry.refs), entry.bound_names
+        return replace(view, directory=entry.directory, branches=entry.branches, refs=refs, bound_names=names)
+
     def status(self) -> DiscoveryView:
-        """Return the state of the owners, repositories and runner queues."""
-        return DiscoveryView(
-            interval_s=self._settings.interval_s,
-            allow=self._settings.allow,
-            owners=tuple(map(self._build_owner_view, self._pollers)),
-            repositories=tuple(self._build_repository_view(state) for _, state in sorted(self._fetcher.states.items())),
-            webhook=self._build_webhook_view() if self._settings.webhook else None,
-            unreported=self._unreported(),
-            runner_queues=self._runner_queues(),
-        )
-
-    def _build_owner_view(self, poller: OwnerPoller) -> OwnerView:
-        now, now_ms = trio.current_time(), unix_ms()
-
-        def at(when: float) -> str | None:
-            """Convert a time on trio's clock to RFC 3339."""
-            return None if when == inf else format_rfc3339(now_ms + round(1000 * (when - now)))
-
-        buckets = poller.api.limits.buckets if poller.api else {}
-        return OwnerView(
-            owner=str(poller.owner),
-            member=find_holder(poller.singleton_name, self._peer.replica.runs) or "",
-            is_here=poller.is_leader,
-            repositories=poller.repositories,
-            looked_at=_format_time(poller.polled_at_ms),
-            next_at=at(poller.next_at),
-            problem=poller.problem,
-            limits=tuple(
-                LimitView(name, bucket.limit, bucket.remaining, at(bucket.reset_at))
-                for name, bucket in sorted(buckets.items())
-            ),
-        )
-
-    def _build_repository_view(self, state: FetchState) -> LookedAfterView:
-        prefix, now = build_name_prefix(state.repository.canonical_name), unix_ms()
-        registrations = self._peer.replica.coterie.registrations.items()
-        ops = [
-            registration.op
-            for name, registration in registrations
-            if registration.op.shared and name.startswith(prefix)
-        ]
-        return LookedAfterView(
-            repository=state.repository.hosted_name,
-            default_branch=state.repository.default_branch,
-            looked_at=_format_time(state.at_ms),
-            problem=state.problem,
-            schedules=tuple(
-                DueView(
-                    op.name.removeprefix(prefix), cron, zone or "UTC", _format_time(find_next_time(cron, zone, now))
-                )
-                for op in ops
-                for cron, zone in op.schedules
-            ),
-        )
-
-    def _build_webhook_view(self) -> WebhookView:
+        """Return the state of the owners, their repositories and the runner queues."""
         hook = self._webhook
-        counts = (hook.accepted, hook.rejected, _format_time(hook.last_ms)) if hook else (0, 0, None)
-        return WebhookView(self._settings.webhook, *counts, self._webhook_problem)
-
-
-def _format_time(ms: int | None) -> str | None:
-    return format_rfc3339(ms) if ms else None
+        counts = (hook.accepted, hook.rejected, format_time(hook.last_ms)) if hook else (0, 0, None)
+        states = (state for state in self.sync.states.values() if state.subscription.api is not None)
+        views = (build_polled_view(self._peer, state) for state in states)
+        return DiscoveryView(
+            interval_s=self._interval_s,
+            allow=self._settings.rules.allow,
+            owners=tuple(build_owner_view(self._peer, poller) for poller in self.owner_pollers),
+            repositories=tuple(sorted(views, key=lambda view: view.repository)),
+            webhook=WebhookView(self._settings.webhook, *counts, self._webhook_problem)
+            if self._settings.webhook
+            else None,
+            unreported=self.unreported(),
+            runner_queues=self.runner_queues(),
+        )

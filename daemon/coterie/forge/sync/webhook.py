@@ -22,6 +22,7 @@ BODY_BYTES_MAX: Final = 4 * 1024 * 1024
 DELIVERIES_MAX: Final = 10_000
 WAITING_MAX: Final = 256
 SECRET_VARIABLE: Final = "COTERIE_WEBHOOK_SECRET"
+EVENTS: Final = frozenset({"push", "create", "delete", "pull_request", "merge_group", "release"})
 _ACCEPTED: Final = Response(202, body=b"thanks\n")
 
 
@@ -39,17 +40,17 @@ def is_signed(secret: bytes, headers: Mapping[str, str], body: bytes) -> bool:
 
 @dataclass(slots=True)
 class WebhookServer:
-    """The webhook server. `on_push` is called once with the payload of each push, after the response has been sent."""
+    """The webhook server. `on_delivery` is called with each payload, after the response has been sent."""
 
     secret: bytes
-    on_push: Callable[[Mapping[str, Any]], Awaitable[None]]
+    on_delivery: Callable[[Mapping[str, Any]], Awaitable[None]]
     wall_ms: Callable[[], int]
     accepted: int = 0
     rejected: int = 0
     last_ms: int = 0
     _seen_deliveries: BoundedCache[str, None] = field(default_factory=lambda: BoundedCache(DELIVERIES_MAX))
     _pending: dict[str, Mapping[str, Any]] = field(default_factory=dict[str, Mapping[str, Any]])
-    """The latest unprocessed push of each repository."""
+    """The latest unprocessed delivery of each repository."""
     _wakeup: trio.Event = field(default_factory=trio.Event)
 
     async def run(self, host: str, port: int, task_status: trio.TaskStatus[int] = trio.TASK_STATUS_IGNORED) -> None:
@@ -65,7 +66,7 @@ class WebhookServer:
                 await self._wakeup.wait()
                 self._wakeup = trio.Event()
                 while self._pending:
-                    await self.on_push(self._pending.pop(next(iter(self._pending))))
+                    await self.on_delivery(self._pending.pop(next(iter(self._pending))))
 
     async def handle_request(self, request: HttpRequest) -> Response:
         """Handle one delivery. Reject it with an error if it is too large, malformed or not correctly signed."""
@@ -84,11 +85,11 @@ class WebhookServer:
         if delivery in self._seen_deliveries:
             return _ACCEPTED
         self._seen_deliveries.put(delivery, None)
-        if (request.headers.get("x-github-event") or request.headers.get("x-gitea-event")) == "push":
-            self._enqueue_push(bytes(body))
+        if (request.headers.get("x-github-event") or request.headers.get("x-gitea-event")) in EVENTS:
+            self._enqueue(bytes(body))
         return _ACCEPTED
 
-    def _enqueue_push(self, body: bytes) -> None:
+    def _enqueue(self, body: bytes) -> None:
         try:
             payload: object = json.loads(body)
         except (ValueError, RecursionError):
@@ -99,7 +100,7 @@ class WebhookServer:
             raise ToolkitHttpError(
                 400,
                 "malformed",
-                "the body is not a push event in JSON: set the webhook's content type to application/json",
+                "the body is not a repository event in JSON: set the webhook's content type to application/json",
             )
         if len(self._pending) < WAITING_MAX:  # the next poll picks up any dropped pushes
             self._pending[str(cast("dict[str, Any]", repository).get("full_name"))] = event

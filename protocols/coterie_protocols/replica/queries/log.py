@@ -34,6 +34,11 @@ class LogQueries:
         return tuple(head.cid for head in self._clock.heads)
 
     @property
+    def lamport(self) -> int:
+        """The greatest Lamport time of any event."""
+        return max((head.lamport for head in self._clock.heads), default=0)
+
+    @property
     def frontier(self) -> Frontier:
         """The latest event of each author."""
         return self._clock.frontier

@@ -1,0 +1,63 @@
+"""The payload of the `workflow_run` event. Source: docs.github.com, "Webhook events and payloads"."""
+
+from typing import Final
+
+from coterie.system.wall_clock import format_rfc3339
+from coterie_protocols.replica.queries.runs import RunQueries
+from coterie_protocols.scheduling.reruns import get_run_attempt
+from coterie_protocols.scheduling.run import Run
+from coterie_protocols.scheduling.run_numbers import to_numeric_id
+from coterie_protocols.workflow.model import Json, Submission
+from coterie_protocols.workflow.static_contexts import build_repository_payload, build_user_payload
+from coterie_protocols.workflow.trigger_filters import get_string_at
+
+RUN_STATUSES: Final = {"requested": "queued", "in_progress": "in_progress", "completed": "completed"}
+
+
+def build_workflow_run_event(action: str, run: Run, submission: Submission, runs: RunQueries) -> dict[str, Json]:
+    """Build `github.event` for an activity of `run`, whose plan is `submission`."""
+    assert run.origin is not None, "only submitted runs have activities"
+    git, payload, plan, origin = submission.git, submission.payload, submission.plan, run.origin
+    repository, actor = build_repository_payload(git), build_user_payload(git.get("actor", ""))
+    pull_request = payload.get("pull_request")
+    head = pull_request.get("head") if isinstance(pull_request, dict) else None
+    head_repository = head.get("repo", repository) if isinstance(head, dict) else repository
+    is_own_branch = get_string_at({"head": head_repository}, "head", "full_name") == repository["full_name"]
+    head_sha = get_string_at(payload, "pull_request", "head", "sha") or git.get("sha", "")
+    title = get_string_at(payload, "pull_request", "title") or get_string_at(payload, "head_commit", "message")
+    id_, number = to_numeric_id(runs.get_original(run).id), git.get("run_number", "")
+    workflow_id = to_numeric_id(f"{git.get('repository', '')}:{plan.file}")
+    workflow_run: dict[str, Json] = {
+        "id": id_,
+        "name": plan.name,
+        "display_title": plan.run_name or title.partition("\n")[0] or plan.name,
+        "path": plan.file,
+        "workflow_id": workflow_id,
+        "run_number": int(number) if number.isdecimal() else 1,
+        "run_attempt": get_run_attempt(run),
+        "event": submission.event,
+        "status": RUN_STATUSES[action],
+        "conclusion": runs.get_status(run) if action == "completed" else None,
+        "head_branch": git.get("head_ref") or git.get("ref_name", ""),
+        "head_sha": head_sha,
+        "head_commit": payload.get("head_commit") or {"id": head_sha, "message": git.get("title", "")},
+        "repository": repository,
+        "head_repository": head_repository,
+        # GitHub lists only pull requests from the repository's own branches.
+        "pull_requests": [_summarize(pull_request)] if isinstance(pull_request, dict) and is_own_branch else [],
+        "html_url": f"{repository['html_url']}/commit/{head_sha}",  # the host has no page for the run itself
+        "created_at": format_rfc3339(origin.submitted_ms),
+        "run_started_at": format_rfc3339(origin.submitted_ms),
+        "updated_at": format_rfc3339(runs.get_ended_ms(run) or origin.submitted_ms),
+        "actor": actor,
+        "triggering_actor": actor,
+    }
+    workflow: dict[str, Json] = {"id": workflow_id, "name": plan.name, "path": plan.file, "state": "active"}
+    return {"action": action, "workflow_run": workflow_run, "workflow": workflow}
+
+
+def _summarize(pull_request: dict[str, Json]) -> Json:
+    sides: dict[str, Json] = {
+        side: {key: get_string_at(pull_request, side, key) for key in ("ref", "sha")} for side in ("head", "base")
+    }
+    return {**{key: pull_request.get(key) for key in ("id", "number", "url")}, **sides}

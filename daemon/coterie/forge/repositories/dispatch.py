@@ -1,0 +1,130 @@
+"""`workflow_dispatch` on any branch or tag of a repository, requested on any member.
+
+A member without access to the repository asks the poller through a note, which names a blob with the request. The
+poller replaces the note with its answer.
+"""
+
+import secrets
+from collections.abc import Awaitable, Callable, Mapping
+from dataclasses import dataclass
+from typing import Final
+
+import structlog
+import trio
+from pydantic import BaseModel, ValidationError
+
+from coterie.cluster.repository_records import update_notes
+from coterie.forge.repositories.commit_workflows import CommitWorkflows
+from coterie.forge.repositories.events import RepositoryEvent
+from coterie.forge.repositories.pushes import BRANCH, TAG, read_refs
+from coterie.forge.repositories.repository_sync import RepositorySync, SyncState, format_with_hint
+from coterie.forge.repositories.subscription import Subscription
+from coterie.peer.blob_fetcher import BlobFetcher
+from coterie.system.wall_clock import unix_ms
+from coterie_protocols.clock.ops import RunId
+from coterie_protocols.encoding import blob_cid_from_text_untrusted
+from coterie_protocols.errors import BadMessage, NotAllowed, NotFound, TryLater, UserError
+from coterie_protocols.identity import PeerId
+from coterie_protocols.scheduling.repositories import DISPATCH_TOPIC
+from coterie_protocols.workflow.inputs import DISPATCH
+
+ANSWER_S_MAX: Final = 25.0
+REQUEST_AGE_MS_MAX: Final = 300_000
+"""The age at which the request of a member that has gone away is no longer served."""
+REQUEST_BYTES_MAX: Final = 1024 * 1024
+_REQUEST, _RUN, _ERROR = "request ", "run ", "error "
+
+log = structlog.get_logger(__name__)
+
+
+class DispatchRequest(BaseModel):
+    """The workflow file to run. An empty `ref` means the default branch."""
+
+    path: str
+    ref: str
+    inputs: Mapping[str, str]
+
+
+@dataclass(frozen=True, slots=True)
+class Dispatcher:
+    """Dispatches workflows. `subscribe` returns this machine's subscription to a repository, if it has access."""
+
+    sync: RepositorySync
+    blob_fetcher: BlobFetcher
+    subscribe: Callable[[str], Awaitable[Subscription | None]]
+    is_leader: Callable[[str], bool]
+
+    async def dispatch(self, repository_id: str, path: str, ref: str, inputs: Mapping[str, str]) -> RunId:
+        """Run a workflow at the current head of a ref. Raise UserError on failure."""
+        request, nonce = DispatchRequest(path=path, ref=ref, inputs=inputs), secrets.token_hex(8)
+        peer = self.sync.starter.peer
+        if (subscription := await self.subscribe(repository_id)) is not None:
+            return await self._start(subscription, request, nonce, peer.replica.me)
+        key, blob = f"{repository_id}/{nonce}", self.sync.starter.blobs.put(request.model_dump_json().encode())
+        answer = ""
+        with peer.changes.watch() as changes:
+            await peer.write_notes(DISPATCH_TOPIC, {key: f"{_REQUEST}{peer.replica.me} {blob}"})
+            with trio.move_on_after(ANSWER_S_MAX):
+                while not answer or answer.startswith(_REQUEST):
+                    await changes.wait()
+                    note = peer.replica.coterie.get_notes(DISPATCH_TOPIC).get(key)
+                    answer = note.text if note else ""
+        await peer.write_notes(DISPATCH_TOPIC, {key: ""})
+        if answer.startswith(_RUN):
+            return RunId(answer.removeprefix(_RUN))
+        if answer.startswith(_ERROR):
+            raise UserError(answer.removeprefix(_ERROR))
+        raise TryLater("the member that polls the repository did not answer", "see: coterie repository list")
+
+    async def run(self) -> None:
+        """Answer the requests for the repositories that this machine polls, until cancelled."""
+        peer = self.sync.starter.peer
+        with peer.changes.watch() as changes:
+            async for change in changes:
+                notes = peer.replica.coterie.get_notes(DISPATCH_TOPIC) if change is None else {}
+                for key, note in notes.items():
+                    is_open = note.text.startswith(_REQUEST) and unix_ms() - note.time_ms < REQUEST_AGE_MS_MAX
+                    if is_open and self.is_leader(key.partition("/")[0]):
+                        await self._answer(key, note.text.removeprefix(_REQUEST))
+
+    async def _answer(self, key: str, text: str) -> None:
+        try:
+            answer = _RUN + await self._serve(key, text)
+        except UserError as error:
+            answer = _ERROR + format_with_hint(error)
+        except (BadMessage, ValidationError):
+            answer = f"{_ERROR}the request is malformed"
+        try:
+            await update_notes(self.sync.starter.peer, DISPATCH_TOPIC, {key: answer})
+        except UserError as error:
+            log.warning("cannot answer a dispatch request", request=key, reason=error.message)
+
+    async def _serve(self, key: str, text: str) -> RunId:
+        (repository_id, _, nonce), (member, _, cid) = key.partition("/"), text.partition(" ")
+        blob, blobs = blob_cid_from_text_untrusted(cid), self.sync.starter.blobs
+        await self.blob_fetcher.require((blob,), (PeerId(member),), member=PeerId(member))
+        subscription = await self.subscribe(repository_id)
+        if subscription is None or len(data := blobs.read_bytes(blob)) > REQUEST_BYTES_MAX:
+            raise NotAllowed("the poller cannot serve the request", "see: coterie repository list")
+        return await self._start(subscription, DispatchRequest.model_validate_json(data), nonce, PeerId(member))
+
+    async def _start(self, subscription: Subscription, request: DispatchRequest, nonce: str, member: PeerId) -> RunId:
+        name = subscription.repository.name
+        async with self.sync.states.setdefault(subscription.repository.id, SyncState(subscription)).lock:
+            git = await subscription.fetch(())
+        refs, wanted = await read_refs(git), request.ref or subscription.default_ref
+        short = wanted.removeprefix(BRANCH)
+        ref = next((ref for ref in (wanted, BRANCH + short, TAG + short) if ref in refs), None)
+        if ref is None:
+            raise NotFound(f"{name} has no branch or tag {short}", "push it first")
+        if not subscription.allows(ref):
+            raise NotAllowed(
+                f"{short} of {name} is not among the watched or allowed refs", "see: coterie repository list"
+            )
+        workflows = CommitWorkflows(self.sync.starter, self.sync.track_renames(subscription), git)
+        text = (await workflows.read_files(refs[ref])).get(request.path)
+        if text is None or not workflows.is_enabled(text):
+            raise NotFound(f"{short} of {name} has no workflow {request.path} that runs here", "choose another --ref")
+        actor = self.sync.starter.peer.replica.members.get_name(member)
+        event = RepositoryEvent(DISPATCH, nonce, ref, refs[ref], actor, {}, inputs=request.inputs)
+        return await workflows.start(request.path, event)

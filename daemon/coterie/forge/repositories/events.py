@@ -1,0 +1,71 @@
+"""The events of a repository, and those among them that follow from its branches and tags alone.
+
+Source: docs.github.com, "Events that trigger workflows".
+"""
+
+import re
+from collections.abc import Mapping
+from dataclasses import dataclass, field
+from typing import Final
+
+from coterie.forge.repositories.git import GitRepository
+from coterie.forge.repositories.names import shorten_name
+from coterie.forge.repositories.pushes import BRANCH, Push, read_commit
+from coterie_protocols.workflow.model import Json
+from coterie_protocols.workflow.static_contexts import parse_ref_metadata
+
+_MERGE_QUEUE_BRANCH: Final = re.compile(r"refs/heads/gh-readonly-queue/(?P<base>.+)/pr-\d+-(?P<base_sha>[0-9a-f]{40,})")
+
+
+@dataclass(frozen=True, slots=True)
+class RepositoryEvent:
+    """An event that starts the workflows in `commit`.
+
+    `subject` distinguishes it from other events with the same name, and is the same for every member that sees it.
+    `changed` is None if the changed paths are unknown. `is_fork` means that `commit` contains a fork's code.
+    """
+
+    name: str
+    subject: str
+    ref: str
+    commit: str
+    actor: str
+    payload: Mapping[str, Json]
+    changed: tuple[str, ...] | None = None
+    pull_request: int = 0
+    is_fork: bool = False
+    inputs: Mapping[str, str] = field(default_factory=dict[str, str])
+
+
+async def build_push_events(
+    git: GitRepository, push: Push, actor: str, *, is_new: bool, default_branch: str
+) -> list[RepositoryEvent]:
+    """Return the events of a push. `is_new` means that the push created the ref. Raise GitReadError on failure."""
+    payloads: dict[str, Mapping[str, Json]] = {}
+    if is_new:
+        payloads["create"] = {**_describe_ref(push.ref), "master_branch": default_branch}
+    payloads["push"] = push.payload
+    if queue := _MERGE_QUEUE_BRANCH.fullmatch(push.ref):
+        group: dict[str, Json] = {
+            "head_sha": push.after,
+            "head_ref": push.ref,
+            "base_sha": queue["base_sha"],
+            "base_ref": BRANCH + queue["base"],
+            "head_commit": await read_commit(git, push.after),
+        }
+        payloads["merge_group"] = {"action": "checks_requested", "merge_group": group}
+    subject = f"{shorten_name(push.ref)}/{push.after}"
+    return [
+        RepositoryEvent(name, subject, push.ref, push.after, actor, payload, push.changed if name == "push" else None)
+        for name, payload in payloads.items()
+    ]
+
+
+def build_delete_event(ref: str, before: str, default_ref: str, head: str, actor: str) -> RepositoryEvent:
+    """Return the event for a deleted ref, which runs `head`, the head of the default branch."""
+    return RepositoryEvent("delete", f"{shorten_name(ref)}/{before}", default_ref, head, actor, _describe_ref(ref))
+
+
+def _describe_ref(ref: str) -> dict[str, Json]:
+    metadata = parse_ref_metadata(ref)
+    return {"ref": metadata["ref_name"], "ref_type": metadata["ref_type"], "pusher_type": "user"}

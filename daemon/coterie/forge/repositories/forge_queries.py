@@ -1,0 +1,175 @@
+"""The questions that polling asks a forge about one repository. All answers are untrusted input."""
+
+from collections.abc import Mapping, Sequence
+from contextlib import aclosing
+from dataclasses import dataclass
+from typing import Any, Final
+
+import structlog
+
+from coterie.forge.api import PAGE_ITEMS, GitHubApi
+from coterie.forge.responses import ApiError, build_api_error
+from coterie.forge.rest_source import NOT_FOUND
+
+OPEN_PULL_REQUESTS_MAX: Final = 1000
+RECENT_ITEMS: Final = 20
+"""The number of closed pull requests, releases and activities that one poll reads."""
+BATCH_SIZE: Final = 100
+_ACTIVITY: Final = """
+databaseId nameWithOwner isArchived isPrivate pushedAt
+defaultBranchRef { name target { oid } }
+pullRequests(first: 3, orderBy: {field: UPDATED_AT, direction: DESC}) { nodes { number updatedAt headRefOid } }
+releases(first: 3, orderBy: {field: CREATED_AT, direction: DESC}) { totalCount nodes { databaseId updatedAt isDraft } }
+"""
+
+Document = Mapping[str, Any]
+
+log = structlog.get_logger(__name__)
+
+
+@dataclass(frozen=True, slots=True)
+class RepositoryStatus:
+    """What a forge reports about a repository.
+
+    `version` changes with every push, pull request and release. It is empty if the forge has no such value.
+    """
+
+    id: str
+    full_name: str
+    default_branch: str
+    is_private: bool
+    is_archived: bool
+    version: str = ""
+
+
+async def fetch_status(api: GitHubApi, full_name: str, host_id: str = "") -> RepositoryStatus | None:
+    """Return a repository's status, following renames, or None if it is not found. Raise ApiError on failure.
+
+    If `host_id` is given, another repository that took over the name does not count.
+    """
+    paths = [f"/repos/{full_name}", *([f"/repositories/{host_id}"] if host_id and api.host.kind != "github" else ())]
+    for path in paths:
+        try:
+            response = await api.get(path)
+        except ApiError as error:
+            if error.status != NOT_FOUND:
+                raise
+            continue
+        with response.read() as node:
+            names = str(node["id"]), str(node["full_name"]), str(node.get("default_branch") or "")
+            status = RepositoryStatus(*names, bool(node["private"]), bool(node.get("archived")))
+        if host_id in ("", status.id):
+            return status
+    return None
+
+
+def supports_batches(api: GitHubApi) -> bool:
+    """Return whether `fetch_statuses` needs only one request per BATCH_SIZE repositories."""
+    return bool(api.host.graphql and api.token)
+
+
+async def fetch_statuses(api: GitHubApi, names_by_id: Mapping[str, str]) -> dict[str, RepositoryStatus | None]:
+    """Return the status of each repository by the forge's ID, as `fetch_status` does. Raise ApiError on failure."""
+    if not supports_batches(api):
+        return {host_id: await fetch_status(api, name, host_id) for host_id, name in names_by_id.items()}
+    items, statuses = list(names_by_id.items()), dict[str, RepositoryStatus | None]()
+    for start in range(0, len(items), BATCH_SIZE):
+        statuses |= await _query_statuses(api, items[start : start + BATCH_SIZE])
+    return statuses
+
+
+async def _query_statuses(api: GitHubApi, items: Sequence[tuple[str, str]]) -> dict[str, RepositoryStatus | None]:
+    variables: dict[str, str] = {}
+    for index, (_, full_name) in enumerate(items):
+        variables[f"o{index}"], _, variables[f"n{index}"] = full_name.partition("/")
+    fields = (f"r{index}: repository(owner: $o{index}, name: $n{index}) {{{_ACTIVITY}}}" for index in range(len(items)))
+    declarations = ", ".join(f"${name}: String!" for name in variables)
+    result = await api.graphql(f"query({declarations}) {{ {' '.join(fields)} }}", variables)
+    missing = {tuple(error.get("path") or ()) for error in result.errors if error.get("type") == "NOT_FOUND"}
+    statuses: dict[str, RepositoryStatus | None] = {}
+    with result.response.read():
+        for index, (host_id, _) in enumerate(items):
+            node = result.data[f"r{index}"]
+            if node is None and (f"r{index}",) not in missing:  # a server error must not look like a deletion
+                raise build_api_error("GraphQL", result.response, api.token.source if api.token else "")
+            statuses[host_id] = _parse_node(node) if node and str(node["databaseId"]) == host_id else None
+    return statuses
+
+
+def _parse_node(node: Document) -> RepositoryStatus:
+    names = str(node["databaseId"]), str(node["nameWithOwner"]), str((node["defaultBranchRef"] or {}).get("name", ""))
+    return RepositoryStatus(*names, bool(node["isPrivate"]), bool(node["isArchived"]), version=repr(node))
+
+
+async def list_pull_requests(api: GitHubApi, full_name: str) -> list[Document]:
+    """Return the open pull requests and the most recently updated closed ones. Raise ApiError on failure."""
+    path = f"/repos/{full_name}/pulls"
+    newest = {"sort": "updated", "direction": "desc"} if api.host.kind == "github" else {"sort": "recentupdate"}
+    pages = OPEN_PULL_REQUESTS_MAX // PAGE_ITEMS[api.host.kind]
+    return [
+        *await _list(api, path, {"state": "open", **newest}, pages),
+        *await _list(api, path, {"state": "closed", **newest, **_limit_page(api)}),
+    ]
+
+
+async def fetch_pull_request(api: GitHubApi, full_name: str, number: int) -> Document | None:
+    """Return a pull request, or None if it was deleted. Raise ApiError on failure."""
+    try:
+        return (await api.get(f"/repos/{full_name}/pulls/{number}")).json_object()
+    except ApiError as error:
+        if error.status != NOT_FOUND:
+            raise
+        return None
+
+
+async def list_releases(api: GitHubApi, full_name: str) -> list[Document]:
+    """Return the newest releases. Raise ApiError on failure."""
+    return await _list(api, f"/repos/{full_name}/releases", _limit_page(api))
+
+
+async def find_actor(api: GitHubApi, full_name: str, ref: str, commit: str) -> str:
+    """Return the login of whoever moved a ref to `commit` or, if `commit` is empty, deleted it.
+
+    Forges record activity with a delay, so fall back to the login of the commit's author, and then to an empty string.
+    """
+    is_github, base = api.host.kind == "github", f"/repos/{full_name}"
+    try:
+        if is_github:
+            activities = await _list(api, f"{base}/activity", {"ref": ref, **_limit_page(api)})
+            users = [item.get("actor") for item in activities if str(item.get("after")).strip("0") == commit.strip("0")]
+        else:
+            activities = await _list(api, f"{base}/activities/feeds", _limit_page(api))
+            users = [item.get("act_user") for item in activities if _is_gitea_push(item, ref, commit)]
+        if not users and commit:
+            path = f"{base}/commits/{commit}" if is_github else f"{base}/git/commits/{commit}"
+            users = [(await api.get(path)).json_object().get("author")]
+    except ApiError as error:
+        log.info("cannot determine who pushed", repository=full_name, ref=ref, reason=error.message)
+        return ""
+    return next((str(user.get("login") or "") for user in users if isinstance(user, dict)), "")
+
+
+def _is_gitea_push(activity: Document, ref: str, commit: str) -> bool:
+    if activity.get("ref_name") not in (ref, ref.split("/", 2)[-1]):
+        return False
+    return commit in str(activity.get("content")) if commit else str(activity.get("op_type")).startswith("delete_")
+
+
+def _limit_page(api: GitHubApi) -> dict[str, int]:
+    return {"per_page" if api.host.kind == "github" else "limit": RECENT_ITEMS}
+
+
+async def _list(api: GitHubApi, path: str, params: Mapping[str, str | int], pages_max: int = 1) -> list[Document]:
+    """Return the first pages of a list. Gitea responds with 404 if the repository is empty or disables the feature."""
+    items: list[Document] = []
+    try:
+        async with aclosing(api.iter_pages(path, params)) as pages:
+            async for page in pages:
+                with page.read() as document:
+                    items += map(dict, document or ())
+                if not (pages_max := pages_max - 1):
+                    break
+    except ApiError as error:
+        if error.status != NOT_FOUND:
+            raise
+    return items

@@ -1,0 +1,64 @@
+"""Approval of pull requests from forks. None of a fork's workflows is planned or run until its commit is approved.
+
+The request is a run with one job that waits at an approval gate, so the commands, statuses and notifications for
+approvals apply to it. One approval covers all workflows of one head commit.
+"""
+
+from dataclasses import replace
+from typing import Final, Literal
+
+from coterie.forge.repositories.commit_workflows import CommitWorkflows
+from coterie.forge.repositories.events import RepositoryEvent
+from coterie.forge.repositories.generated_workflows import APPROVAL_FILE, APPROVAL_JOB, build_approval_workflow
+from coterie_protocols.clock.ops import TriggerKey
+from coterie_protocols.errors import NotAllowed
+from coterie_protocols.scheduling.approval import APPROVERS_MAX, Gate
+from coterie_protocols.scheduling.run import Run
+from coterie_protocols.workflow.model import Json
+from coterie_protocols.workflow.task_specs import format_placeholder_id
+from coterie_protocols.workflow.trigger_filters import get_string_at
+
+GATE_NAME: Final = "fork"
+Decision = Literal["approved", "rejected", "pending"]
+
+
+def find_request(workflows: CommitWorkflows, number: int, head: str) -> Run | None:
+    """Return the run that requests approval for a head commit."""
+    return workflows.starter.peer.replica.runs.find_by_trigger(_build_trigger_key(workflows, number, head))
+
+
+async def request_approval(workflows: CommitWorkflows, event: RepositoryEvent) -> tuple[Decision, Run]:
+    """Return the decision about an event's head commit, asking for one if necessary. Raise UserError on failure."""
+    head = get_string_at(event.payload, "pull_request", "head", "sha")
+    if find_request(workflows, event.pull_request, head) is None:
+        await _submit_request(workflows, event, head)
+    replica, run = workflows.starter.peer.replica, find_request(workflows, event.pull_request, head)
+    provenance = run and replica.coterie.repositories.get_provenance(run)
+    if run is None or not provenance or not provenance.is_fetched:  # its submitter chose the approvers
+        raise NotAllowed(
+            f"the approval of pull request #{event.pull_request} was not requested by an authorized poller",
+            "push a new commit to the pull request",
+        )
+    if replica.runs.get_approval(run, APPROVAL_JOB):
+        return "approved", run
+    return "rejected" if replica.runs.has_ended(run) else "pending", run
+
+
+async def _submit_request(workflows: CommitWorkflows, event: RepositoryEvent, head: str) -> None:
+    peer, number = workflows.starter.peer, event.pull_request
+    members = peer.replica.members
+    admins = [member for member in members.find_with_role("admin") if members.may(member, "work")]
+    gate = Gate((GATE_NAME,), tuple(dict.fromkeys((peer.replica.me, *admins)))[:APPROVERS_MAX])
+    payload: dict[str, Json] = {**event.payload, "action": "opened"}
+    event = replace(event, name="pull_request", ref=f"refs/pull/{number}/merge", payload=payload, is_fork=True)
+    request = workflows.build_request(APPROVAL_FILE, {APPROVAL_FILE: build_approval_workflow(number, head)}, event)
+    trigger_key = _build_trigger_key(workflows, number, head)
+    op = await workflows.starter.registry.submitter.build_op(
+        request, None, trigger_key, workflows.build_provenance(event)
+    )
+    placeholder = replace(op.tasks[0], id=format_placeholder_id(APPROVAL_JOB), labels=gate.to_labels(), deferred=True)
+    await peer.submit(replace(op, tasks=(placeholder,)))
+
+
+def _build_trigger_key(workflows: CommitWorkflows, number: int, head: str) -> TriggerKey:
+    return TriggerKey(f"{workflows.repository.id}:{APPROVAL_FILE}", f"{number}/{head}")

@@ -1,0 +1,44 @@
+"""The merge commit that the runs of a pull request check out."""
+
+from typing import Final
+
+from coterie.forge.repositories.git import GitReadError, GitRepository
+
+_IDENTITY: Final = {"NAME": "Coterie", "EMAIL": "coterie@localhost"}
+
+
+async def merge_pull_request(git: GitRepository, number: int, base: str, head: str) -> str | None:
+    """Return a commit that merges `head` into `base`, or None if they conflict. Raise GitReadError on failure.
+
+    The forge's own merge commit is preferred, because its API knows that commit. Otherwise the result depends only on
+    the two commits, so every member creates the same one.
+    """
+    published = await git.query_line("rev-list", "--parents", "--max-count=1", f"refs/pull/{number}/merge", "--") or ""
+    if published.split()[1:] == [base, head]:
+        return published.split()[0]
+    if await git.query_line("merge-base", base, head) is None:
+        return None
+    # With --stdin, conflicts are reported in the output instead of the exit code.
+    try:
+        output = await git.run_git("merge-tree", "--stdin", "--no-messages", stdin=f"{base} {head}\n")
+    except GitReadError as error:
+        raise GitReadError(
+            f"cannot merge pull request #{number}: {error.message}", "pull requests need Git 2.39 or later"
+        ) from None
+    is_clean, tree, *_ = output.split("\0")
+    if is_clean != "1":
+        return None
+    time = await git.query_line("log", "--max-count=1", "--format=%ct", head, "--")
+    identity = {**_IDENTITY, "DATE": f"@{time} +0000"}
+    environ = {f"GIT_{role}_{key}": value for role in ("AUTHOR", "COMMITTER") for key, value in identity.items()}
+    message = f"Merge {head} into {base}"
+    return (await git.run_git("commit-tree", "-p", base, "-p", head, "-m", message, tree, environ=environ)).strip()
+
+
+async def list_changed_paths(git: GitRepository, base: str, head: str) -> tuple[str, ...] | None:
+    """Return the paths that `head` changed since it diverged from `base`, or None if they share no history."""
+    merge_base = await git.query_line("merge-base", base, head)
+    if merge_base is None:
+        return None
+    names = await git.run_git("diff", "--name-only", "--no-renames", "--no-ext-diff", "-z", merge_base, head, "--")
+    return tuple(name for name in names.split("\0") if name)

@@ -1,0 +1,32 @@
+"""The outcome of one sync of a repository."""
+
+from collections.abc import Generator
+from contextlib import contextmanager
+from dataclasses import dataclass, field
+
+from coterie_protocols.clock.ops import RunId
+from coterie_protocols.errors import UserError
+
+
+@dataclass(slots=True)
+class Progress:
+    """The cursors that a sync advanced, and why it left others behind.
+
+    `errors` are retried at the next poll. `notices` describe pull requests that wait for a person, such as for one of
+    the `approvals`.
+    """
+
+    cursors: dict[str, str] = field(default_factory=dict[str, str])
+    errors: list[UserError] = field(default_factory=list[UserError])
+    notices: dict[str, str] = field(default_factory=dict[str, str])
+    approvals: set[RunId] = field(default_factory=set[RunId])
+
+    @contextmanager
+    def isolate(self) -> Generator[None]:
+        """Record an error instead of raising it, so that one ref or pull request does not block the others."""
+        try:
+            yield
+        except UserError as error:
+            self.errors.append(error)
+        except (LookupError, TypeError, ValueError) as error:
+            self.errors.append(UserError(f"unexpected response from the forge: {error!r}", "check the forge's version"))

@@ -1,0 +1,200 @@
+"""Turns changes to pull requests into `pull_request` and `pull_request_target` runs.
+
+The cursor NEWEST_KEY is the highest number seen so far. Each open pull request has its state under `pull/NUMBER/`.
+"""
+
+import re
+from collections.abc import Mapping, Sequence
+from dataclasses import dataclass, replace
+from typing import Final
+
+from coterie.forge.api import GitHubApi
+from coterie.forge.repositories.activities import (
+    UNOPENED,
+    Activity,
+    State,
+    describe_pull_request,
+    list_pull_request_activities,
+)
+from coterie.forge.repositories.commit_workflows import CommitWorkflows
+from coterie.forge.repositories.events import RepositoryEvent
+from coterie.forge.repositories.forge_queries import Document, fetch_pull_request, list_pull_requests
+from coterie.forge.repositories.fork_approvals import find_request, request_approval
+from coterie.forge.repositories.job_pushes import JobPushes
+from coterie.forge.repositories.merges import list_changed_paths, merge_pull_request
+from coterie.forge.repositories.progress import Progress
+from coterie.forge.repositories.pushes import BRANCH, Refs, read_commit
+from coterie_protocols.errors import TryLater
+from coterie_protocols.workflow.model import Json
+from coterie_protocols.workflow.trigger_filters import find_skip_marker, get_string_at
+
+NEWEST_KEY: Final = "pulls"
+_STATE_KEY: Final = re.compile(r"pull/(\d+)/(\w+)")
+_COMMIT: Final = re.compile(r"[0-9a-f]{40,64}")
+
+
+@dataclass(slots=True)
+class PullRequestSync:
+    """The pull requests of one repository, during one sync. `refs` are its branches and tags."""
+
+    workflows: CommitWorkflows
+    api: GitHubApi
+    refs: Refs
+    job_pushes: JobPushes
+    progress: Progress
+
+    async def run(self, cursors: Mapping[str, str]) -> None:
+        """Handle every change since `cursors`. Pull requests that exist at the first sync trigger nothing yet."""
+        name, states = self.workflows.repository.full_name, _parse_states(cursors)
+        listed: dict[int, Document | None] = {
+            int(item["number"]): item for item in await list_pull_requests(self.api, name)
+        }
+        for number in sorted(states.keys() - listed.keys()):
+            listed[number] = await fetch_pull_request(self.api, name, number)
+        newest = int(cursors[NEWEST_KEY]) if NEWEST_KEY in cursors else None
+        for number, pull_request in sorted(listed.items()):
+            old = states.get(number, {})
+            if newest is not None and number > newest:
+                old = UNOPENED
+                self._save(number, {}, old)
+            with self.progress.isolate():
+                if newest is None or pull_request is None or await self._handle(number, old, pull_request):
+                    self._save(number, old, describe_pull_request(pull_request) if pull_request else {})
+        self.progress.cursors[NEWEST_KEY] = str(max((newest or 0, *listed)))
+
+    def _save(self, number: int, old: State, new: State) -> None:
+        state = {**dict.fromkeys(old, ""), **new}
+        self.progress.cursors |= {f"pull/{number}/{name}": value for name, value in state.items()}
+
+    async def _handle(self, number: int, old: State, pull_request: Document) -> bool:
+        """Start the runs for a pull request's activities. Return False if they have to wait for a person."""
+        activities = list_pull_request_activities(old, pull_request)
+        is_fork, head = _is_from_fork(pull_request), _get_commit(pull_request["head"]["sha"])
+        if not is_fork and activities and activities[0].action == "synchronize":
+            branch = BRANCH + str(pull_request["head"]["ref"])
+            if self.job_pushes.rewind(branch, old["head"], head, include_handled=True) == old["head"]:
+                activities.pop(0)
+        if not activities or not self.workflows.subscription.allows(BRANCH + str(pull_request["base"]["ref"])):
+            return True
+        events = await self._build_events(number, pull_request, activities)
+        if events is None:
+            self.progress.notices[f"pull/{number}"] = f"pull request #{number} does not run: it has merge conflicts"
+            return False
+        events = [event for event in events if await self.workflows.select(event)]
+        if is_fork and events and not _is_merged(pull_request):
+            decision, request = await request_approval(self.workflows, events[0])
+            if decision == "pending":
+                self.progress.approvals.add(request.id)
+                self.progress.notices[f"pull/{number}"] = (
+                    f"pull request #{number} is from a fork; to run {head[:7]}: coterie workflow approve {request.id}"
+                )
+            if decision != "approved":
+                return decision == "rejected"
+        elif is_fork and pull_request["state"] != "open":
+            await self._withdraw_request(number, head)
+        for event in events:
+            await self.workflows.handle(event)
+        return True
+
+    async def _withdraw_request(self, number: int, head: str) -> None:
+        peer, request = self.workflows.starter.peer, find_request(self.workflows, number, head)
+        is_waiting = request is not None and not peer.replica.runs.has_ended(request)
+        if is_waiting and request and request.origin and peer.replica.local.may_change((request.origin.submitter,)):
+            await peer.cancel(request.id, "the pull request was closed")
+
+    async def _build_events(
+        self, number: int, pull_request: Document, activities: Sequence[Activity]
+    ) -> list[RepositoryEvent] | None:
+        """Return the events for the activities, or None if an open pull request has merge conflicts."""
+        git, subscription = self.workflows.git, self.workflows.subscription
+        head, base_ref = await self._fetch_head(number, pull_request), BRANCH + str(pull_request["base"]["ref"])
+        base, is_merged = self.refs.get(base_ref), _is_merged(pull_request)
+        if base is None:  # the base branch was deleted, and the forge will close or retarget the pull request
+            return []
+        if is_merged:
+            ref, commit = base_ref, await self._require_commit(number, pull_request.get("merge_commit_sha") or base)
+            base = await git.query_line("rev-parse", "--verify", "-q", f"{commit}^") or base
+        else:
+            ref, merge = f"refs/pull/{number}/merge", await merge_pull_request(git, number, base, head)
+            if merge is None and pull_request["state"] == "open":
+                return None
+            commit = merge or head
+        document = _normalize(pull_request, commit, base)
+        actor = get_string_at(document, "merged_by", "login") or get_string_at(document, "user", "login")
+        changed = await list_changed_paths(git, base, head)
+        message = get_string_at(await read_commit(git, head), "message")
+        is_skipped = pull_request["state"] == "open" and find_skip_marker(message)
+        is_fork, default = _is_from_fork(pull_request) and not is_merged, self.refs.get(subscription.default_ref)
+        events: list[RepositoryEvent] = []
+        for action, detail, extra in activities:
+            payload: dict[str, Json] = {"action": action, "number": number, "pull_request": document, **extra}
+            subject = f"{number}/{action}/{head}/{detail}".rstrip("/")
+            event = RepositoryEvent("pull_request", subject, ref, commit, actor, payload, changed, number, is_fork)
+            events += [] if is_skipped else [event]
+            if default is not None and subscription.allows(subscription.default_ref):
+                events.append(
+                    replace(
+                        event, name="pull_request_target", ref=subscription.default_ref, commit=default, is_fork=False
+                    )
+                )
+        return events
+
+    async def _fetch_head(self, number: int, pull_request: Document) -> str:
+        """Fetch a pull request's head commit and return it. Only GitHub also publishes a merge commit."""
+        is_open_on_github = self.api.host.kind == "github" and pull_request["state"] == "open"
+        head = _get_commit(pull_request["head"]["sha"])
+        if is_open_on_github or not await self._has_commit(head):
+            await self.workflows.subscription.fetch([f"+refs/pull/{number}/*:refs/pull/{number}/*"])
+        return await self._require_commit(number, head)
+
+    async def _require_commit(self, number: int, value: object) -> str:
+        commit = _get_commit(value)
+        if not await self._has_commit(commit):
+            raise TryLater(f"the forge does not serve the commit {commit[:7]} of pull request #{number} yet")
+        return commit
+
+    async def _has_commit(self, commit: str) -> bool:
+        return await self.workflows.git.query_line("cat-file", "-t", commit) == "commit"
+
+
+def _parse_states(cursors: Mapping[str, str]) -> dict[int, dict[str, str]]:
+    states: dict[int, dict[str, str]] = {}
+    for key, value in cursors.items():
+        if match := _STATE_KEY.fullmatch(key):
+            states.setdefault(int(match[1]), {})[match[2]] = value
+    return states
+
+
+def _get_commit(value: object) -> str:
+    """Return a commit ID from the forge. Anything else must not reach Git's command line."""
+    if not isinstance(value, str) or not _COMMIT.fullmatch(value):
+        raise ValueError(f"invalid commit ID {value!r:.80}")
+    return value
+
+
+def _is_merged(pull_request: Document) -> bool:
+    return bool(pull_request.get("merged") or pull_request.get("merged_at"))
+
+
+def _is_from_fork(pull_request: Document) -> bool:
+    """Return whether the head is outside the repository's own branches.
+
+    That includes a deleted fork, and Gitea's AGit flow, with which anyone who can read pushes to `refs/for/`.
+    """
+    head, base = pull_request["head"], pull_request["base"]
+    is_agit = pull_request["state"] == "open" and str(head["ref"] or "refs/").startswith("refs/")
+    return is_agit or not head.get("repo") or head["repo"]["id"] != base["repo"]["id"]
+
+
+def _normalize(pull_request: Document, merge: str, base: str) -> dict[str, Json]:
+    """Return a pull request as GitHub's webhooks describe it, with the commits that the run uses."""
+    head = dict(pull_request["head"])
+    if _is_from_fork(pull_request) and head.get("repo") and head["repo"]["id"] == pull_request["base"]["repo"]["id"]:
+        head["repo"] = None  # workflows and secrets recognize a fork by its repository
+    return {
+        **pull_request,
+        "merged": _is_merged(pull_request),
+        "merge_commit_sha": merge,
+        "head": head,
+        "base": {**pull_request["base"], "sha": base},
+    }

@@ -1,0 +1,62 @@
+"""Turns changes to the newest releases into `release` runs.
+
+The cursor NEWEST_KEY is the highest ID seen so far. Each of the newest releases has its state under `release/ID`.
+"""
+
+from collections.abc import Mapping
+from typing import Final
+
+from coterie.forge.api import GitHubApi
+from coterie.forge.repositories.activities import describe_release, list_release_activities
+from coterie.forge.repositories.commit_workflows import CommitWorkflows
+from coterie.forge.repositories.events import RepositoryEvent
+from coterie.forge.repositories.forge_queries import RECENT_ITEMS, Document, list_releases
+from coterie.forge.repositories.job_pushes import JobPushes
+from coterie.forge.repositories.progress import Progress
+from coterie.forge.repositories.pushes import TAG, Refs, read_refs
+from coterie.source.git.changes import NULL_SHA
+from coterie_protocols.workflow.model import Json
+from coterie_protocols.workflow.trigger_filters import get_string_at
+
+NEWEST_KEY: Final = "releases"
+_PREFIX: Final = "release/"
+
+
+async def sync_releases(
+    workflows: CommitWorkflows,
+    api: GitHubApi,
+    cursors: Mapping[str, str],
+    refs: Refs,
+    job_pushes: JobPushes,
+    progress: Progress,
+) -> None:
+    """Handle every change since `cursors`. Releases that exist at the first sync trigger nothing."""
+    listed = {int(item["id"]): item for item in await list_releases(api, workflows.repository.full_name)}
+    states = {int(key.removeprefix(_PREFIX)): state for key, state in cursors.items() if key.startswith(_PREFIX)}
+    newest = int(cursors[NEWEST_KEY]) if NEWEST_KEY in cursors else None
+    for id_ in sorted(listed.keys() | states.keys()):
+        release, old = listed.get(id_), states.get(id_, "")
+        new = describe_release(release) if release else ""
+        is_displaced = release is None and len(listed) >= RECENT_ITEMS  # by newer releases, rather than deleted
+        is_known = not is_displaced and (bool(old) or (newest is not None and id_ > newest))
+        if is_known and (actions := list_release_activities(old, new)):
+            release = release or {"id": id_, "tag_name": old.split(" ", 2)[2]}
+            if new and TAG + release["tag_name"] not in refs:  # publishing created the tag after the fetch
+                refs = await read_refs(await workflows.subscription.fetch(()))
+            ref = TAG + release["tag_name"]
+            is_by_job = (
+                not old and job_pushes.rewind(ref, NULL_SHA, refs.get(ref, ""), include_handled=True) == NULL_SHA
+            )
+            for action in () if is_by_job else actions:
+                await _start(workflows, action, release, new, refs)
+        progress.cursors[f"{_PREFIX}{id_}"] = new
+    progress.cursors[NEWEST_KEY] = str(max((newest or 0, *listed)))
+
+
+async def _start(workflows: CommitWorkflows, action: str, release: Document, state: str, refs: Refs) -> None:
+    ref = TAG + release["tag_name"]
+    if ref in refs and workflows.subscription.allows(ref):
+        payload: dict[str, Json] = {"action": action, "release": dict(release)}
+        actor = get_string_at(payload, "release", "author", "login")
+        subject = f"{release['id']}/{action}/{state}"
+        await workflows.handle(RepositoryEvent("release", subject, ref, refs[ref], actor, payload))

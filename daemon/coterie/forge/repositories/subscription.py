@@ -1,0 +1,62 @@
+"""A subscription: which events of a repository this machine turns into runs, and how it reads them."""
+
+from collections.abc import Awaitable, Callable, Sequence
+from dataclasses import dataclass
+from typing import Final
+
+from coterie.forge.api import GitHubApi
+from coterie.forge.repositories.commit_files import WORKFLOWS_DIR
+from coterie.forge.repositories.cursors import ALL_REFS, CursorStore
+from coterie.forge.repositories.git import GitRepository
+from coterie.forge.repositories.pushes import BRANCH
+from coterie.forge.rest_source import WORKFLOW_DIRS
+from coterie_protocols.policy import allows_discovered_workflows
+from coterie_protocols.scheduling.repositories import Repository
+from coterie_protocols.workflow.filter_pattern import find_including_pattern
+
+GIT_EVENTS: Final = frozenset(
+    {"push", "create", "delete", "schedule", "workflow_call", "workflow_dispatch", "workflow_run"}
+)
+"""The events that are served for every repository."""
+FORGE_EVENTS: Final = frozenset({"pull_request", "merge_group", "release"})
+
+
+@dataclass(frozen=True, slots=True)
+class Subscription:
+    """A repository as one poll sees it."""
+
+    repository: Repository
+    bound_names: tuple[str, ...]
+    """The names under which secrets and variables are looked up."""
+    fetch: Callable[[Sequence[str]], Awaitable[GitRepository]]
+    """Brings the given refspecs up to date, or all branches and tags if there are none. Raises UserError."""
+    cursors: CursorStore
+    api: GitHubApi | None = None
+    allow: tuple[str, ...] = ALL_REFS
+    """Patterns as in `policy.allow`. Other refs are not tracked."""
+    branches: tuple[str, ...] = ()
+    """Branch filter patterns. If there are any, other branches are tracked but start nothing."""
+    pull_requests: bool = False
+    """Whether to serve FORGE_EVENTS."""
+    pull_request_target: bool = False
+
+    @property
+    def workflow_dirs(self) -> tuple[str, ...]:
+        return WORKFLOW_DIRS[self.api.host.kind] if self.api else (WORKFLOWS_DIR,)
+
+    @property
+    def served_events(self) -> frozenset[str]:
+        if self.api is None or not self.pull_requests:
+            return GIT_EVENTS
+        return GIT_EVENTS | FORGE_EVENTS | ({"pull_request_target"} if self.pull_request_target else set[str]())
+
+    @property
+    def default_ref(self) -> str:
+        return BRANCH + self.repository.default_branch
+
+    def allows(self, ref: str) -> bool:
+        """Return whether events on a branch or tag may start runs."""
+        is_filtered = self.branches and ref.startswith(BRANCH)
+        if is_filtered and find_including_pattern(self.branches, ref.removeprefix(BRANCH)) is None:
+            return False
+        return allows_discovered_workflows(self.allow, self.repository.name, ref, self.repository.default_branch)

@@ -1,0 +1,176 @@
+"""The repositories of `coterie repository add`, and which of them this machine may access.
+
+The record in the clock says only that a repository exists. This machine contacts it only if its own owner added it or
+listed it in `policy.allow`, so a URL that another member recorded cannot collect tokens.
+"""
+
+import ipaddress
+from collections.abc import Mapping, Sequence
+from dataclasses import dataclass, field, replace
+from functools import partial
+from pathlib import Path
+from typing import Final, NamedTuple, cast
+from urllib.parse import urlsplit
+
+import trio
+
+from coterie.forge.api import GitHubApi
+from coterie.forge.clients import ForgeClients
+from coterie.forge.hosts import ForgeKind, Host, Owner, apply_kind, parse_host
+from coterie.forge.repositories.access import RepositoryAccess
+from coterie.forge.repositories.cursors import NoteCursors
+from coterie.forge.repositories.directories import find_default_branch
+from coterie.forge.repositories.forge_queries import RepositoryStatus, fetch_status
+from coterie.forge.repositories.git import GitRepository, open_repository
+from coterie.forge.repositories.subscription import Subscription
+from coterie.forge.sync.added_list import AddedEntry, AddedList
+from coterie.forge.sync.locations import STORED_TOKEN, describe_on_forge, format_access_hint
+from coterie.forge.sync.mirrors import Mirrors, find_remote_default_branch
+from coterie.forge.tokens import Token
+from coterie.peer.peer import Peer
+from coterie_protocols.errors import NotAllowed, NotFound, UserError
+from coterie_protocols.policy import matches_pattern
+from coterie_protocols.scheduling.repositories import Repository, build_topic
+
+CURSORS: Final = "cursors"
+STATUS_S_MAX: Final = 30.0
+"""How long a forge's answer about a repository's name is relied on."""
+FORGE_TYPES: Final = frozenset({"github", "gitea", "forgejo"})
+
+
+class _CachedStatus(NamedTuple):
+    status: RepositoryStatus
+    expires_at: float
+
+
+class RepositoryGone(NotFound):
+    """The host says that a repository does not exist. A forge says the same if the token has lost its access."""
+
+
+@dataclass(slots=True)
+class AddedRepositories:
+    """This machine's access to the added repositories. `allow` and `owners` come from its settings."""
+
+    peer: Peer
+    entries: AddedList
+    clients: ForgeClients
+    mirrors: Mirrors
+    allow: tuple[str, ...] = ()
+    owners: tuple[Owner, ...] = ()
+    _statuses: dict[str, _CachedStatus] = field(default_factory=dict[str, _CachedStatus])
+
+    def find_entry(self, repository: Repository) -> AddedEntry | None:
+        """Return where this machine may access a recorded repository, or None if it may not."""
+        if repository.mode != "added":
+            return None
+        if (entry := self.entries.get(repository.id)) is not None:
+            return entry
+        if repository.host_type not in FORGE_TYPES or not repository.host_id:
+            return None
+        try:
+            host = parse_host(repository.server_url, self.clients.environment)
+        except UserError:
+            return None
+        if not self._allows(host, repository.full_name):
+            return None
+        return AddedEntry(repository.id, repository.host_type, host.web, repository.host_id)
+
+    def _allows(self, host: Host, full_name: str) -> bool:
+        """Return whether `policy.allow` names the host without wildcards, and the connection to it is as intended."""
+        patterns = (pattern.partition("@")[0].partition("/") for pattern in self.allow)
+        is_listed = any(name == host.name and matches_pattern(path, full_name.lower()) for name, _, path in patterns)
+        is_configured = any(owner.host.web == host.web for owner in self.owners)
+        is_plain_name = full_name.count("/") == 1 and ".." not in full_name.split("/") and "%" not in full_name
+        return is_listed and is_plain_name and (is_configured or host.web.startswith("https:") or _is_loopback(host))
+
+    async def get_api(self, entry: AddedEntry) -> GitHubApi:
+        """Return the client for a repository on a forge. Raise UserError on failure."""
+        host = parse_host(entry.location, self.clients.environment)
+        if self.entries.get(entry.id) and host.is_assumed:
+            host = apply_kind(host, cast(ForgeKind, entry.host_type))
+        return await self.clients.get(host, Token(entry.token, STORED_TOKEN) if entry.token else None)
+
+    def record_statuses(self, statuses: Mapping[str, RepositoryStatus | None]) -> None:
+        """Remember the forge's latest answers, by repository ID."""
+        for repository_id, status in statuses.items():
+            if status is None:
+                self._statuses.pop(repository_id, None)
+            else:
+                self._statuses[repository_id] = _CachedStatus(status, trio.current_time() + STATUS_S_MAX)
+
+    async def subscribe(self, repository: Repository, entry: AddedEntry) -> Subscription:
+        """Return the subscription to a repository under its current names. Raise UserError on failure."""
+        cursors = NoteCursors(self.peer, build_topic(repository.id, CURSORS))
+        if entry.host_type == "directory":
+            git = await _open_directory(entry.location)
+            repository = replace(repository, default_branch=await find_default_branch(git), state="")
+            return Subscription(repository, (entry.location,), partial(_return_directory, git), cursors)
+        if entry.host_type == "git":
+            default_branch = await find_remote_default_branch(entry.location) or repository.default_branch
+            repository, api = replace(repository, url=entry.location, default_branch=default_branch, state=""), None
+        else:
+            api = await self.get_api(entry)
+            repository = await self._verify(repository, entry, api)
+        host, token = (api.host, api.token) if api else (None, None)
+        return Subscription(
+            repository,
+            (repository.name,),
+            partial(self.mirrors.fetch_record, repository, host, token),
+            cursors,
+            api,
+            pull_requests=True,
+            pull_request_target=bool(repository.pull_request_target),
+        )
+
+    async def _verify(self, repository: Repository, entry: AddedEntry, api: GitHubApi) -> Repository:
+        """Return the record as the forge describes the repository that this machine's owner chose."""
+        cached = self._statuses.get(repository.id)
+        status = cached.status if cached and trio.current_time() < cached.expires_at else None
+        if status is None:
+            status = await fetch_status(api, repository.full_name, entry.host_id)
+            self.record_statuses({repository.id: status})
+        if status is None:
+            error = RepositoryGone if api.token or repository.visibility == "public" else NotFound
+            raise error(f"{repository.name} was not found", format_access_hint(api.host, api.token))
+        current = describe_on_forge(api.host, status)
+        if current.id != repository.id or not (self.entries.get(entry.id) or self._allows(api.host, status.full_name)):
+            raise NotAllowed(f"{current.name} is not allowed on this machine", "run `coterie repository add` here")
+        return replace(
+            current,
+            default_branch=current.default_branch or repository.default_branch,
+            former_names=repository.former_names,
+            pull_request_target=repository.pull_request_target,
+        )
+
+    async def find_access(self, repository: Repository) -> RepositoryAccess | None:
+        """Return this machine's access to a repository, or None if it has none. Raise UserError on failure."""
+        entry = self.find_entry(repository)
+        if entry is None:
+            return None
+        if entry.host_type == "directory":
+            git_dir = (await _open_directory(entry.location)).git_dir
+            return RepositoryAccess(repository, entry.location, git_dir, allows_job_token=True)
+        if entry.host_type == "git":
+            repository = replace(repository, url=entry.location)
+            return RepositoryAccess(repository, entry.location, self.mirrors.locate(repository), allows_job_token=True)
+        api = await self.get_api(entry)
+        repository = await self._verify(repository, entry, api)
+        return RepositoryAccess(repository, repository.url, self.mirrors.locate(repository), api.host, api.token, True)
+
+
+async def _open_directory(path: str) -> GitRepository:
+    if not await trio.Path(path).is_dir():
+        raise RepositoryGone(f"{path} does not exist", "restore it, or run `coterie repository remove`")
+    return await open_repository(Path(path))
+
+
+async def _return_directory(git: GitRepository, _refspecs: Sequence[str]) -> GitRepository:
+    return git
+
+
+def _is_loopback(host: Host) -> bool:
+    name = urlsplit(host.web).hostname or ""
+    try:
+        return ipaddress.ip_address(name).is_loopback
+    except ValueError:
+        return name == "localhost"

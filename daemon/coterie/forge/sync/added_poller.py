@@ -1,0 +1,235 @@
+"""Polling of the added repositories. One member with access polls each, and another takes over if it fails.
+
+Each member with access says so in a note, which holds its error instead while it cannot reach the repository. The
+leader is the nearest healthy online member. Distance is measured from the repository's owner, so that one member
+polls all of an owner's repositories and can ask about them in one request.
+"""
+
+import hashlib
+from collections.abc import Mapping, Sequence
+from dataclasses import dataclass, field, replace
+from math import inf
+from typing import Final
+
+import structlog
+import trio
+
+from coterie.cluster.repository_records import read_notes, update_notes
+from coterie.forge.hosts import is_public_host, parse_host
+from coterie.forge.repositories.forge_queries import fetch_statuses
+from coterie.forge.repositories.repository_sync import RepositorySync, format_with_hint
+from coterie.forge.responses import RateLimited, is_access_error
+from coterie.forge.sync.added import FORGE_TYPES, AddedRepositories, RepositoryGone
+from coterie.forge.sync.added_list import AddedEntry
+from coterie.peer.peer import Peer
+from coterie.system.changes import Watcher
+from coterie_protocols.clock.ops import RunId
+from coterie_protocols.errors import UserError
+from coterie_protocols.identity import PeerId
+from coterie_protocols.scheduling.assignment import rank
+from coterie_protocols.scheduling.repositories import Repository, build_topic
+from coterie_protocols.scheduling.workflow_starter import SYNC_GRACE_PERIOD_S
+
+POLLERS: Final = "pollers"
+READY: Final = "ready"
+PUBLIC_HOST_INTERVAL_S: Final = 15.0
+"""The shortest default interval for hosts such as github.com, which limit requests."""
+RECOVERY_INTERVAL_S: Final = 60.0
+"""How often a member that handed a repository over checks whether it can reach it again."""
+ELECTION_INTERVAL_S: Final = 2.0
+"""How often leadership is checked. A member can go offline without any event."""
+TICK_S_MIN: Final = 0.05
+
+Target = tuple[Repository, AddedEntry]
+
+log = structlog.get_logger(__name__)
+
+
+def read_pollers(peer: Peer, repository: Repository) -> dict[PeerId, str]:
+    """Return the members that have access to a repository, each with READY or its error."""
+    notes = read_notes(peer, build_topic(repository.id, POLLERS))
+    is_poller = peer.replica.coterie.repositories.is_poller
+    return {PeerId(member): text for member, text in notes.items() if is_poller(PeerId(member))}
+
+
+def elect_leader(peer: Peer, repository: Repository) -> PeerId | None:
+    """Return the member that polls a repository, or None if no member with access is online."""
+    pollers = read_pollers(peer, repository)
+    online = [member for member in pollers if peer.replica.members.is_online(member)]
+    candidates = [member for member in online if pollers[member] == READY] or online
+    owner = repository.name.rpartition("/")[0]
+    return rank(hashlib.sha256(owner.encode()).digest(), candidates)[0] if candidates else None
+
+
+@dataclass(slots=True)
+class AddedPoller:
+    """The poller. `forge_interval_s` is None unless the user chose an interval for forges."""
+
+    added: AddedRepositories
+    sync: RepositorySync
+    interval_s: float
+    forge_interval_s: float | None = None
+    _next_at: dict[str, float] = field(default_factory=dict[str, float])
+    _busy: set[str] = field(default_factory=set[str])
+    _started_at: float = -inf
+    _changes: Watcher[RunId | None] | None = None
+
+    def is_leader(self, repository: Repository) -> bool:
+        """Return whether this machine polls a repository.
+
+        After a start, it first waits for the cursors that another member may have saved in the meantime.
+        """
+        peer = self.added.peer
+        is_catching_up = trio.current_time() < self._started_at + SYNC_GRACE_PERIOD_S
+        if is_catching_up and read_pollers(peer, repository).keys() - {peer.replica.me}:
+            return False
+        return elect_leader(peer, repository) == peer.replica.me
+
+    async def run(self) -> None:
+        """Poll the repositories that this machine leads, until cancelled."""
+        peer = self.added.peer
+        self._started_at = trio.current_time() if any(peer.replica.coterie.repositories) else -inf
+        async with trio.open_nursery() as nursery:
+            with peer.changes.watch() as self._changes:
+                while True:
+                    try:
+                        targets = await self.list_targets()
+                        deadline = trio.current_time() + ELECTION_INTERVAL_S if targets else inf
+                    except UserError as error:
+                        log.warning("cannot update the list of pollers", reason=error.message)
+                        targets, deadline = [], trio.current_time() + ELECTION_INTERVAL_S
+                    for batch in self._take_due(targets):
+                        nursery.start_soon(self._poll_in_background, batch)
+                    await trio.sleep(TICK_S_MIN)
+                    with trio.move_on_at(min((deadline, *self._next_at.values()))):
+                        await self._wait_for_change(self._changes)
+
+    async def _wait_for_change(self, changes: Watcher[RunId | None]) -> None:
+        async for change in changes:
+            if change is None or any(change in state.approvals for state in self.sync.states.values()):
+                return
+
+    async def list_targets(self) -> list[Target]:
+        """Return the repositories that this machine may access, and publish that it may."""
+        replica = self.added.peer.replica
+        repositories = replica.coterie.repositories
+        for id_, state in tuple(self.sync.states.items()):
+            if state.subscription.repository.mode == "added" and repositories.get(id_) is None:
+                await self.sync.remove(state.subscription.repository)  # a sync may have raced with the removal
+        targets: list[Target] = []
+        for repository in repositories if repositories.is_poller(replica.me) else ():
+            entry = self.added.find_entry(repository)
+            is_listed = replica.me in read_pollers(self.added.peer, repository)
+            if is_listed != (entry is not None):
+                await self.publish(repository, READY if entry else "")
+            targets += [(repository, entry)] if entry else []
+        return targets
+
+    async def publish(self, repository: Repository, status: str) -> None:
+        """Record READY, this machine's error, or with an empty string that it has no access. May raise UserError."""
+        peer = self.added.peer
+        if peer.replica.coterie.repositories.get(repository.id) is not None:
+            await update_notes(peer, build_topic(repository.id, POLLERS), {peer.replica.me: status})
+
+    def _take_due(self, targets: Sequence[Target]) -> list[list[Target]]:
+        """Return the batches to poll now, and mark them as busy."""
+        peer, now = self.added.peer, trio.current_time()
+        next_at: dict[str, float] = {}
+        for repository, _ in targets:
+            is_healthy = read_pollers(peer, repository).get(peer.replica.me) == READY
+            if repository.id in self._busy or (is_healthy and not self.is_leader(repository)):
+                continue
+            state = self.sync.states.get(repository.id)
+            has_decision = state is not None and is_healthy and self.sync.has_decision(state)
+            next_at[repository.id] = now if has_decision else self._next_at.get(repository.id, now)
+        batches = self.group_into_batches([target for target in targets if target[0].id in next_at])
+        due = [batch for batch in batches if any(next_at[repository.id] <= now for repository, _ in batch)]
+        self._busy |= {repository.id for batch in due for repository, _ in batch}
+        self._next_at = {id_: at for id_, at in next_at.items() if id_ not in self._busy}
+        return due
+
+    def group_into_batches(self, targets: Sequence[Target]) -> list[list[Target]]:
+        """Group the repositories about which one request can ask: those of one owner on GitHub."""
+        batches: dict[object, list[Target]] = {}
+        for repository, entry in targets:
+            owner = entry.location, entry.token, repository.full_name.partition("/")[0].lower()
+            batches.setdefault(owner if entry.host_type == "github" else repository.id, []).append((repository, entry))
+        return list(batches.values())
+
+    async def _poll_in_background(self, batch: Sequence[Target]) -> None:
+        wait_s = await self.poll(batch)
+        for repository, entry in batch:
+            interval_s = self._get_interval_s(entry) if self.is_leader(repository) else RECOVERY_INTERVAL_S
+            self._next_at[repository.id] = trio.current_time() + max(wait_s, interval_s)
+            self._busy.discard(repository.id)
+        if self._changes is not None:
+            self._changes.notify([None])
+
+    def _get_interval_s(self, entry: AddedEntry) -> float:
+        if entry.host_type not in FORGE_TYPES:
+            return self.interval_s
+        default_s = max(self.interval_s, PUBLIC_HOST_INTERVAL_S if is_public_host(entry.location) else 0.0)
+        return self.forge_interval_s or default_s
+
+    async def poll(self, batch: Sequence[Target]) -> float:
+        """Poll repositories that share a host and a token. Return the seconds that the host asks to wait, or 0."""
+        versions: dict[str, str] = {}
+        try:
+            if batch[0][1].host_type in FORGE_TYPES:
+                api = await self.added.get_api(batch[0][1])
+                found = await fetch_statuses(api, {entry.host_id: repository.full_name for repository, entry in batch})
+                statuses = {entry.id: found[entry.host_id] for _, entry in batch}
+                self.added.record_statuses(statuses)
+                versions = {id_: status.version for id_, status in statuses.items() if status}
+        except UserError as error:
+            if is_access_error(error):
+                self.added.clients.discard(parse_host(batch[0][1].location, self.added.clients.environment))
+            for repository, _ in batch:
+                await self._report(repository, error)
+            return error.wait_s if isinstance(error, RateLimited) else 0.0
+        async with trio.open_nursery() as nursery:
+            for repository, entry in batch:
+                nursery.start_soon(self.sync_one, repository, entry, versions.get(repository.id, ""))
+        return 0.0
+
+    async def sync_one(
+        self,
+        repository: Repository,
+        entry: AddedEntry,
+        version: str = "",
+        actors: Mapping[str, str] | None = None,
+        is_leader: bool | None = None,
+    ) -> None:
+        """Sync a repository unless it is unchanged at `version`, and publish whether this machine can reach it."""
+        is_leader = self.is_leader(repository) if is_leader is None else is_leader
+        try:
+            subscription = await self.added.subscribe(repository, entry)
+            if subscription.repository.state:
+                await self._deactivate(subscription.repository)
+            elif not self.sync.is_current(subscription, version):
+                state = await self.sync.sync(subscription, version=version, is_leader=is_leader, actors=actors or {})
+                if state.fetch_error is not None:
+                    raise state.fetch_error
+            await self.publish(repository, READY)
+        except UserError as error:
+            await self._report(repository, error, is_leader)
+
+    async def _deactivate(self, repository: Repository) -> None:
+        """End the schedules of an archived or deleted repository."""
+        if self.added.peer.replica.coterie.repositories.get(repository.id) is not None:
+            await self.sync.record(repository)
+            await self.sync.suspend(repository)
+            await self.sync.publish_problems(repository, {})
+
+    async def _report(self, repository: Repository, error: UserError, is_leader: bool = False) -> None:
+        """Publish an error. The repository counts as deleted only if no other member may still be able to see it."""
+        peer, problem = self.added.peer, format_with_hint(error)
+        if read_pollers(peer, repository).get(peer.replica.me) == READY:
+            log.warning("cannot poll repository", repository=repository.name, reason=problem)
+        try:
+            await self.publish(repository, problem)
+            online = (text for member, text in read_pollers(peer, repository).items() if peer.is_alive(member))
+            if isinstance(error, RepositoryGone) and is_leader and READY not in online:
+                await self._deactivate(replace(repository, state="deleted"))
+        except UserError as failure:  # the next poll tries again
+            log.warning("cannot publish a poll's result", repository=repository.name, reason=failure.message)

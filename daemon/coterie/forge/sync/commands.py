@@ -1,0 +1,134 @@
+"""Adds and removes repositories."""
+
+import os
+from collections.abc import Sequence
+from dataclasses import dataclass, field, replace
+
+import trio
+
+from coterie.forge.repositories.cursors import ALL_REFS, mark_applied
+from coterie.forge.repositories.watcher import RepositoryWatcher
+from coterie.forge.sync.added import CURSORS
+from coterie.forge.sync.added_poller import POLLERS, READY, AddedPoller
+from coterie.forge.sync.locations import locate
+from coterie.forge.sync.poller import build_cursors
+from coterie.source.git.repository_names import normalize_repository_name
+from coterie_protocols.errors import NotAllowed, NotFound, UserError
+from coterie_protocols.scheduling.repositories import Repository
+from coterie_protocols.workflow.secret_validation import BadValue
+
+
+@dataclass(slots=True)
+class RepositoryCommands:
+    """The commands, which run one at a time."""
+
+    poller: AddedPoller
+    watcher: RepositoryWatcher
+    _lock: trio.Lock = field(default_factory=trio.Lock)
+
+    async def add(self, text: str, name: str, token: str, pull_request_target: bool | None) -> Repository:
+        """Record a repository and give this machine access to it. Existing commits trigger nothing.
+
+        Raise UserError on failure.
+        """
+        added, sync = self.poller.added, self.poller.sync
+        replica = added.peer.replica
+        self._require_poller_roles("add")
+        location = await locate(text, name, token, replica.me, added.clients)
+        async with self._lock:
+            recorded, stored = replica.coterie.repositories.get(location.entry.id), added.entries.get(location.entry.id)
+            entry = replace(location.entry, token=token or (stored.token if stored else ""))
+            repository = _merge(location.repository, recorded, keeps_name=not name, target=pull_request_target)
+            if repository.state:
+                raise UserError(f"{repository.name} is archived", "unarchive it first")
+            replaced = self._find_replaced(repository)
+            added.record_statuses({repository.id: None})
+            await trio.to_thread.run_sync(added.entries.put, entry)
+            try:
+                subscription = await added.subscribe(repository, entry)
+                await subscription.fetch(())
+            except UserError:
+                if stored is None:
+                    await trio.to_thread.run_sync(added.entries.remove, entry.id)
+                raise
+            for other in replaced:
+                await self._remove(other, is_local=False)
+            if recorded is not None and recorded.mode == "discovered":  # continue where discovery stopped
+                cursors = build_cursors(added.peer, recorded.name).read()
+                await subscription.cursors.update(
+                    {key: text for key, text in cursors.items() if key not in mark_applied(ALL_REFS)}
+                )
+            await sync.record(sync.track_renames(subscription).repository)
+            await self.poller.publish(repository, READY)
+            state = await sync.sync(subscription, is_leader=self.poller.is_leader(repository))
+            return state.subscription.repository
+
+    def _find_replaced(self, repository: Repository) -> list[Repository]:
+        """Return the watch of the same directory, and a deleted namesake. Raise UserError if the name is taken."""
+        replaced: list[Repository] = []
+        entries = self.watcher.entries
+        for other in self.poller.added.peer.replica.coterie.repositories:
+            directory = entries[other.id].directory if other.id in entries else ""
+            if directory and repository.member and normalize_repository_name(directory) == repository.url:
+                replaced.append(other)
+            elif other.id != repository.id and other.name == repository.name:
+                if repository.member:
+                    raise UserError(f"another repository is named {other.name}", "choose a name with --name OWNER/NAME")
+                replaced.append(other)
+        return replaced
+
+    async def remove(self, repository: Repository, *, is_local: bool) -> None:
+        """Remove a repository from the coterie, or only this machine's access. Raise UserError on failure."""
+        async with self._lock:
+            await self._remove(repository, is_local=is_local)
+
+    async def _remove(self, repository: Repository, *, is_local: bool) -> None:
+        added = self.poller.added
+        if (watched := self.watcher.entries.get(repository.id)) is not None:
+            await self.watcher.unwatch(watched.directory)
+            return
+        members = added.peer.replica.members
+        if repository.mode == "watched" and repository.member in members:
+            raise UserError(f"another member watches {repository.name}", "run `coterie repository unwatch` there")
+        self._require_poller_roles("remove")
+        await trio.to_thread.run_sync(added.entries.remove, repository.id)
+        if not is_local:
+            await self.poller.sync.remove(repository, (CURSORS, POLLERS))
+        elif added.find_entry(repository) is None:
+            await self.poller.publish(repository, "")
+        else:
+            raise UserError(f"this machine's policy allows {repository.name}", "remove it from `allow` in `policy`")
+
+    def _require_poller_roles(self, action: str) -> None:
+        replica = self.poller.added.peer.replica
+        if not replica.coterie.repositories.is_poller(replica.me):
+            raise NotAllowed(
+                f"this machine may not {action} repositories: that takes the role submit, and work or admin",
+                "run the command on another member",
+            )
+
+    def find(self, text: str, repositories: Sequence[Repository]) -> Repository:
+        """Return the repository with this ID, name, URL or path, or the only one whose name ends like this."""
+        try:
+            name = normalize_repository_name(text)
+        except BadValue:
+            name = text.strip().lower()
+        directories = {id_: os.path.realpath(entry.directory) for id_, entry in self.watcher.entries.items()}
+        exact = [
+            item for item in repositories if name in (item.id, item.name.lower(), item.url, directories.get(item.id))
+        ]
+        matches = exact or [item for item in repositories if item.name.lower().endswith(f"/{name}")]
+        if len(matches) > 1:
+            choices = ", ".join(f"{item.id} ({item.name})" for item in matches)
+            raise NotFound(f"{len(matches)} repositories match {name!r}", f"use an ID: {choices}")
+        if not matches:
+            raise NotFound(f"no repository matches {name!r}", "see: coterie repository list")
+        return matches[0]
+
+
+def _merge(found: Repository, recorded: Repository | None, *, keeps_name: bool, target: bool | None) -> Repository:
+    """Return the record to save. Adding a repository again keeps the options that are not given."""
+    if recorded is not None and keeps_name and found.member:
+        found = replace(found, name=recorded.name, full_name=recorded.full_name)
+    is_enabled = bool(recorded and recorded.pull_request_target) if target is None else target
+    return replace(found, pull_request_target="true" if is_enabled else "")

@@ -1,0 +1,58 @@
+"""The view of a repository in `coterie repository list`, which any member can build from the clock."""
+
+from collections.abc import Iterator
+
+from coterie.cluster.repository_records import read_notes
+from coterie.cluster.triggers.views import RepositoryView
+from coterie.forge.repositories.repository_sync import UNSERVED_KEY, SyncState
+from coterie.forge.sync.added_poller import READY, read_pollers
+from coterie.peer.peer import Peer
+from coterie.system.wall_clock import format_rfc3339
+from coterie_protocols.identity import PeerId
+from coterie_protocols.scheduling.repositories import PROBLEMS, Repository, build_topic
+
+
+def build_repository_view(
+    peer: Peer, repository: Repository, poller: PeerId | None, state: SyncState | None, local_problem: str = ""
+) -> RepositoryView:
+    """Return a repository's view. `state` is this machine's last sync, and `poller` the member that polls it."""
+    notes = read_notes(peer, build_topic(repository.id, PROBLEMS))
+    if state is not None and poller == peer.replica.me and state.at_ms:  # these are not truncated
+        notes = {key: text for key, text in state.problems.items() if text}
+    unserved, poll_problem = notes.pop(UNSERVED_KEY, ""), local_problem or notes.pop("poll", "")
+    access_problems = tuple(_list_access_problems(peer, repository, poller))
+    is_repeated = any(poll_problem[:100] in problem for problem in access_problems)
+    notes.pop("poll", None)
+    problems = (*access_problems, *([poll_problem] if poll_problem and not is_repeated else ()), *notes.values())
+    get_name = peer.replica.members.get_name
+    return RepositoryView(
+        directory=repository.url if repository.host_type == "directory" else "",
+        repository=repository.name,
+        branches=(),
+        default_branch=repository.default_branch,
+        refs=len(state.refs) if state else 0,
+        looked_at=format_rfc3339(state.at_ms) if state and state.at_ms else None,
+        problem=problems[0] if problems else "",
+        bound_names=(repository.bound_name,),
+        id=repository.id,
+        mode=repository.mode,
+        host_type=repository.host_type,
+        url=repository.url,
+        state=repository.state or "active",
+        polled_by=get_name(poller) if poller else "",
+        pollers=tuple(sorted(map(get_name, read_pollers(peer, repository)))),
+        problems=problems,
+        unserved_events=tuple(unserved.split()),
+    )
+
+
+def _list_access_problems(peer: Peer, repository: Repository, poller: PeerId | None) -> Iterator[str]:
+    if repository.state == "archived":
+        yield "it is archived, so nothing runs"
+    elif repository.state:
+        yield "it was deleted or is no longer visible, so nothing runs"
+    if poller is None:
+        yield "no member with access to it is online"
+    for member, text in read_pollers(peer, repository).items():
+        if text != READY:
+            yield f"on {peer.replica.members.get_name(member)}: {text}"

@@ -1,0 +1,49 @@
+"""The repository that a run belongs to, for everything that must not leak from one repository into another."""
+
+import hashlib
+from collections.abc import Mapping
+from dataclasses import replace
+from typing import Final
+
+from coterie_protocols.clock.ops import GROUP_CHARS_MAX, ConcurrencyGroup, TaskSpec
+from coterie_protocols.clock.provenance import read_provenance
+from coterie_protocols.workflow.static_contexts import DIRECTORY_KEY, ORIGIN_KEY
+
+FORMER_NAMES_KEY: Final = "former_names"
+"""The git metadata key for the names that a repository had before it was renamed, separated by spaces."""
+_SCOPE_CHARS: Final = 8
+
+
+def get_repository_scope(git: Mapping[str, str]) -> str:
+    """Return what identifies a run's repository, or an empty string for a run outside any repository."""
+    provenance = read_provenance(git)
+    if provenance is not None and provenance.is_added:
+        return provenance.repository_id
+    return (git.get(ORIGIN_KEY) or git.get(DIRECTORY_KEY) or git.get("repository", "")) if git.get("sha") else ""
+
+
+def may_follow(listener: Mapping[str, str], upstream: Mapping[str, str], *, is_upstream_fetched: bool) -> bool:
+    """Return whether a run may trigger a `workflow_run` workflow, given the git metadata of both.
+
+    In an added repository, a run that someone submitted by hand does not count: it could hand any artifact to a
+    deployment. A workflow that was registered outside any repository follows all runs.
+    """
+    scope, provenance = get_repository_scope(listener), read_provenance(listener)
+    if provenance is None or not provenance.is_fetched:
+        return not scope or get_repository_scope(upstream) in ("", scope)
+    return get_repository_scope(upstream) == scope and (is_upstream_fetched or not provenance.is_added)
+
+
+def scope_group(group: ConcurrencyGroup | None, git: Mapping[str, str]) -> ConcurrencyGroup | None:
+    """Confine a concurrency group to the run's repository. A fork's group is confined to its pull request."""
+    scope, provenance = get_repository_scope(git), read_provenance(git)
+    if group is None or not scope:
+        return group
+    scope += f"#{provenance.pull_request}" if provenance and provenance.is_fork else ""
+    suffix = f"@{hashlib.sha256(scope.encode(errors='replace')).hexdigest()[:_SCOPE_CHARS]}"
+    return replace(group, name=group.name[: GROUP_CHARS_MAX - len(suffix)] + suffix)
+
+
+def scope_tasks(tasks: tuple[TaskSpec, ...], git: Mapping[str, str]) -> tuple[TaskSpec, ...]:
+    """Confine the concurrency groups of tasks to the run's repository."""
+    return tuple(replace(task, group=scope_group(task.group, git)) if task.group else task for task in tasks)
