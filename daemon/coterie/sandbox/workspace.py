@@ -19,7 +19,7 @@ HOSTED_HOME: Final = "/home/runner"
 HOSTED_TOOL_CACHE: Final = "/opt/hostedtoolcache"
 SHADOWED_TOOL_CACHE: Final = "/home/.hostedtoolcache"
 """Where a job with fixed paths sees the machine's own HOSTED_TOOL_CACHE, which the job's tool cache covers."""
-_REPOSITORY_NAME: Final = re.compile(r"(?!(?:\.\.?|_temp|_actions)$)[\w.-]{1,100}", re.ASCII)
+_REPOSITORY_NAME: Final = re.compile(r"(?!(?:\.\.?|_temp|_actions|_coterie)$)[\w.-]{1,100}", re.ASCII)
 """The repository names that GitHub allows, except those of the workspace's neighbors."""
 
 
@@ -90,6 +90,11 @@ class Workspace:
         return self.home / "work" / "_temp" if self.name else self.root / "tmp"
 
     @property
+    def support(self) -> Path:
+        """The directory for the commands and settings that Coterie adds to the job's environment."""
+        return self.home / "work" / "_coterie" if self.name else self.root
+
+    @property
     def system_temp(self) -> Path:
         """The directory that sandboxed steps see as /tmp."""
         return self.root / "system-tmp"
@@ -155,6 +160,7 @@ def make_workspace(workspace: Workspace) -> None:
             workspace.files,
         ):
             directory.mkdir(parents=True, mode=0o700)
+        workspace.support.mkdir(exist_ok=True)
         workspace.system_temp.mkdir()
         workspace.system_temp.chmod(0o1777)
 

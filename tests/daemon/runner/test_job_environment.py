@@ -32,6 +32,7 @@ async def test_paths_are_those_of_github(tmp_path: Path) -> None:
 - run: |
     [ "$(pwd -P) ${{ github.workspace }}" = "/home/runner/work/it/it /home/runner/work/it/it" ]
     [ "$HOME $RUNNER_TEMP ${{ runner.tool_cache }}" = "/home/runner /home/runner/work/_temp /opt/hostedtoolcache" ]
+    [ "$(echo "$PATH $NPM_CONFIG_GLOBALCONFIG" | grep -c /work/1/)" = 0 ]
     ln a ~/linked && ln a "$RUNNER_TEMP/linked"
     [ "${{ hashFiles(format('{0}/a', github.workspace)) }}" = "${{ hashFiles('a') }}" ]
     echo "::warning file=$PWD/a::look"

@@ -7,7 +7,7 @@ import os
 import shlex
 import shutil
 import sys
-from collections.abc import Mapping
+from collections.abc import Iterable, Mapping
 from contextlib import suppress
 from pathlib import Path
 from typing import Final
@@ -59,7 +59,8 @@ def prepare_job_environment(
 ) -> dict[str, str]:
     """Create the files that package managers and scripts expect, and return the job's environment."""
     level = confinement.level
-    commands = _create_command_shims(workspace)
+    commands = _create_shims(workspace, "commands", as_root.COMMANDS, "-S", as_root.__file__)
+    on_demand = _create_shims(workspace, "on-demand", ON_DEMAND, "-m", "coterie.runner.job_helpers.on_demand")
     path = env.get("PATH", "")
     # Setuid programs do not work in a sandbox. Outside a sandbox, the host's sudo takes precedence if installed.
     system_path = f"{path}:{commands}" if level == "host" else f"{commands}:{path}"
@@ -70,7 +71,7 @@ def prepare_job_environment(
         # Java takes the home directory from the account database instead of HOME.
         "GRADLE_USER_HOME": f"{home}/.gradle",
         **env,
-        "PATH": f"{user_path}:{system_path}:{_create_on_demand_shims(workspace)}",
+        "PATH": f"{user_path}:{system_path}:{on_demand}",
         "NPM_CONFIG_GLOBALCONFIG": str(_write_npm_settings(workspace, mirrors.files.get(NPM_FILE, ""))),
     }
     if level != "host" or os.geteuid() != 0:
@@ -93,7 +94,8 @@ def _link_toolchains(workspace: Workspace) -> dict[str, str]:
     variables: dict[str, str] = {}
     for toolchain, location in find_toolchains(get_user_homes()):
         if toolchain.depth:
-            variables[toolchain.variable] = str(job_dir := workspace.root / "toolchains" / toolchain.name)
+            job_dir = workspace.support / "toolchains" / toolchain.name
+            variables[toolchain.variable] = str(workspace.to_job(job_dir))
             job_dir.parent.mkdir(exist_ok=True)
             _create_link_tree(location, job_dir, toolchain.depth)
     return variables
@@ -111,25 +113,15 @@ def _create_link_tree(directory: str, dest: Path, depth: int) -> None:
             (dest / entry.name).symlink_to(entry.path)
 
 
-def _create_command_shims(workspace: Workspace) -> Path:
-    directory = workspace.root / "commands"
+def _create_shims(workspace: Workspace, directory_name: str, names: Iterable[str], *arguments: str) -> Path:
+    """Create commands that run Coterie's Python with `arguments`, and return their directory in the job."""
+    directory = workspace.support / directory_name
     directory.mkdir()
-    program = " ".join(map(shlex.quote, (sys.executable, "-I", "-S", as_root.__file__)))
-    for name in as_root.COMMANDS:
+    program = shlex.join((sys.executable, "-I", *arguments))
+    for name in names:
         (directory / name).write_text(f'#!/bin/sh\nexec {program} {name} "$@"\n')
         (directory / name).chmod(0o755)
-    return directory
-
-
-def _create_on_demand_shims(workspace: Workspace) -> Path:
-    """Create the commands that download a missing program. Their directory goes last in PATH."""
-    directory = workspace.root / "on-demand"
-    directory.mkdir()
-    program = shlex.join((sys.executable, "-I", "-m", "coterie.runner.job_helpers.on_demand"))
-    for name in ON_DEMAND:
-        (directory / name).write_text(f'#!/bin/sh\nexec {program} {name} "$@"\n')
-        (directory / name).chmod(0o755)
-    return directory
+    return workspace.to_job(directory)
 
 
 def _write_npm_settings(workspace: Workspace, registries: str) -> Path:
@@ -141,11 +133,11 @@ def _write_npm_settings(workspace: Workspace, registries: str) -> Path:
     with suppress(StopIteration, OSError):
         text = next(file for file in _NPM_SETTINGS if file.is_file()).read_text(encoding="utf-8", errors="replace")
         lines = [line for line in text.splitlines() if not line.startswith("prefix")]
-    file = workspace.root / "npmrc"
+    file = workspace.support / "npmrc"
     file.write_text(
         "\n".join([*lines, registries, f"prefix={workspace.to_job(workspace.home)}/.local", ""]), encoding="utf-8"
     )
-    return file
+    return workspace.to_job(file)
 
 
 def _copy_asdf_versions(workspace: Workspace) -> None:
