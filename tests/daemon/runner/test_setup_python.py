@@ -177,8 +177,10 @@ async def test_asks_uv_for_the_matching_build(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch, inputs: str, build: str
 ) -> None:
     install_fake_uv(tmp_path, monkeypatch, "echo 'error: no network' >&2; exit 2")
-    result = await RunnerHarness(tmp_path).run_steps(f"- {{uses: actions/setup-python@v5, with: {{{inputs}}}}}")
-    assert "cannot be downloaded (uv: error: no network). Install it" in result.reason
+    harness = RunnerHarness(tmp_path)
+    result = await harness.run_steps(f"- {{uses: actions/setup-python@v5, with: {{{inputs}}}}}")
+    assert "cannot be downloaded (uv: error: no network). Install it" in harness.log.text
+    assert (result.status == "success") == ("check-latest" in inputs), "an installed version can stand in for the latest"
     assert (tmp_path / "asked").read_text() == f"{build}-linux-x86_64-gnu\n"
 
 

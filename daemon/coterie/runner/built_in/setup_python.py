@@ -108,6 +108,10 @@ async def _find_cache(call: ActionCall, manager: str, python: str) -> list[str]:
             listing = await read_output(call, "poetry", "config", "--list", directory=directory)
         except ActionFailed as error:
             raise ActionFailed(f"cannot locate Poetry's cache: {error}. Install Poetry before this step.") from None
+        try:  # Poetry 1 would otherwise create the environment with the Python that it runs on
+            await read_output(call, "poetry", "env", "use", python, directory=directory)
+        except ActionFailed as error:
+            call.warn(f"Poetry cannot use {python}: {error}")
         settings = dict(re.findall(r'^([\w.-]+) = "?([^"\n]*)', listing, re.MULTILINE))
         environments = settings.get("virtualenvs.path", "{cache-dir}/virtualenvs")
         paths.append(environments.replace("{cache-dir}", settings.get("cache-dir", "~/.cache/pypoetry")))

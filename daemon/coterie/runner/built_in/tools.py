@@ -7,7 +7,7 @@ from collections.abc import Mapping
 from dataclasses import dataclass, replace
 from typing import Final
 
-from coterie.runner.built_in.action import ActionCall, get_input, get_lenient_boolean_input
+from coterie.runner.built_in.action import ActionCall, ActionFailed, get_input, get_lenient_boolean_input
 from coterie.runner.built_in.cache import CACHE_RESTORE, CACHE_SAVE
 from coterie.runner.built_in.helper_process import run_helper
 from coterie.runner.caches import get_cache_scopes
@@ -40,9 +40,21 @@ async def set_up_tool(call: ActionCall, kind: str, request: str, options: Mappin
     `check-latest` apply to all tools.
     """
     _check_architecture(call)
-    all_options = {"check-latest": get_lenient_boolean_input(call, "check-latest"), **options}
+    if not get_lenient_boolean_input(call, "check-latest"):
+        return await _select_and_install(call, kind, request, options)
+    try:
+        return await _select_and_install(call, kind, request, {**options, "check-latest": True})
+    except ActionFailed as error:
+        installation = await _select_and_install(call, kind, request, options)
+        call.warn(f"Using {installation.version}, which may not be the latest version: {error}")
+        return installation
+
+
+async def _select_and_install(
+    call: ActionCall, kind: str, request: str, options: Mapping[str, str | bool]
+) -> Installation:
     arguments: dict[str, Json] = {"kind": kind, **get_tool_locations(call)}
-    arguments["options"] = {name: str(value) for name, value in all_options.items() if value}
+    arguments["options"] = {name: str(value) for name, value in options.items() if value}
     # Builds from another source, or of another variant, are different tools.
     source = "".join(f"-{options[name]}" for name in _SOURCE_OPTIONS if options.get(name))
     prefix = f"tool-{kind}-{platform.node()}-{hashlib.sha256(source.encode()).hexdigest()[:8]}-"
