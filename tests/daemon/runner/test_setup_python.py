@@ -180,7 +180,9 @@ async def test_asks_uv_for_the_matching_build(
     harness = RunnerHarness(tmp_path)
     result = await harness.run_steps(f"- {{uses: actions/setup-python@v5, with: {{{inputs}}}}}")
     assert "cannot be downloaded (uv: error: no network). Install it" in harness.log.text
-    assert (result.status == "success") == ("check-latest" in inputs), "an installed version can stand in for the latest"
+    assert (result.status == "success") == ("check-latest" in inputs), (
+        "an installed version can stand in for the latest"
+    )
     assert (tmp_path / "asked").read_text() == f"{build}-linux-x86_64-gnu\n"
 
 
