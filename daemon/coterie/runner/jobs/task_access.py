@@ -26,12 +26,14 @@ async def grant_task_access(api: JobApi | None, config: JobConfig, job: PlannedJ
 
     A job without a credential still gets the socket variable, so that commands fail instead of keeping tasks locally.
     """
-    directory = config.workspace.root / "coterie"
-    command, socket_path = directory / "bin/coterie", directory / "socket"
-    command.parent.mkdir(parents=True)
+    workspace = config.workspace
+    # The root may have a symlink that is named after the repository, and no repository name contains "+".
+    command, socket_path = workspace.support / "+bin/coterie", workspace.root / "+api/socket"
+    command.parent.mkdir()
+    socket_path.parent.mkdir()
     command.write_text(f'#!/bin/sh\nexec {shlex.join((sys.executable, "-I", "-c", _PROGRAM))} "$@"\n')
     command.chmod(0o755)
-    path = f"{command.parent}:{config.base_env.get('PATH', '')}"
+    path = f"{workspace.to_job(command.parent)}:{config.base_env.get('PATH', '')}"
     env = {**config.base_env, "PATH": path, JOB_SOCKET_VARIABLE: str(socket_path)}
     # A self-hosted runner executes the forge's jobs, which may come from forks.
     hosts_runner = any(step.uses and step.uses.startswith("coterie/runner@") for step in job.steps)

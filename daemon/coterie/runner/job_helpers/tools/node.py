@@ -101,7 +101,7 @@ class Node(Tool):
         download_archive(release.location, match[1], directory, self._get_authorization())
 
     def prepare(self, version: Version, program: str) -> Path:
-        """Lay out a global prefix for npm, which replaces only the links that lead into its `lib/node_modules`."""
+        """Create a global prefix for npm, which replaces only the links that lead into its `lib/node_modules`."""
         directory = self.get_download_dir(version)
         if create_installation_dir(directory):
             (directory / "bin" / "node").symlink_to(program)

@@ -56,7 +56,7 @@ class Tool(ABC):
         return "x" if request == "latest" else None
 
     def resolve_alias(self, alias: str, releases: Mapping[Version, Release]) -> str:
-        """Return the range that an alias stands for. Raise UserError if there is none."""
+        """Return the range that an alias represents. Raise UserError if there is none."""
         return str(max((version for version in releases if version.is_final), default="x"))
 
     def prepare(self, version: Version, program: str) -> Path:
