@@ -22,7 +22,7 @@ def test_valid_schedule_is_accepted_and_has_a_next_time(cron: str, why: str) -> 
 
 @pytest.mark.parametrize(("cron", "why"), SCHEDULES.get("invalid", []))
 def test_invalid_schedule_is_rejected(cron: str, why: str) -> None:
-    assert check_schedule(cron) == FORMAT_PROBLEM, why
+    assert check_schedule(cron).startswith(FORMAT_PROBLEM), why
 
 
 @pytest.mark.parametrize(("cron", "too_frequent"), SCHEDULES.get("shorter_than_5_minutes", []))

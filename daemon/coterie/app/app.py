@@ -4,9 +4,10 @@ import random
 import secrets
 import socket
 from contextlib import closing, nullcontext
-from dataclasses import replace
+from dataclasses import dataclass, replace
 from functools import partial
 from importlib.metadata import version
+from pathlib import Path
 
 import structlog
 import trio
@@ -31,6 +32,7 @@ from coterie.peer.fetch_server import create_fetch_handler, create_log_finder
 from coterie.runner.job_helpers.runner_program import detect_runner_labels
 from coterie.runner.runner import LocalRunner
 from coterie.sandbox.processes.client import STEP_NICENESS
+from coterie.settings.reloader import SettingsReloader
 from coterie.settings.settings import Settings
 from coterie.store.blobs.blob_store import BlobStore
 from coterie.store.blobs.block_files import BlockFiles, BlockIndex
@@ -44,9 +46,24 @@ from coterie_protocols.workflow.parser import CONTAINERS_LABEL
 log = structlog.get_logger(__name__)
 
 
-def run_daemon(settings: Settings) -> int:
+@dataclass(frozen=True, slots=True)
+class DaemonControl:
+    """The objects through which the daemon is stopped, reconfigured and supervised."""
+
+    notify: SystemdNotifier
+    stop_requested: trio.Event
+    reloader: SettingsReloader
+
+
+def run_daemon(reloader: SettingsReloader, log_file: Path | None = None) -> int:
     """Run a peer until SIGTERM or SIGINT and return the exit code. Raise UserError on a fatal error."""
-    configure_log(settings.log_level, settings.log_format)
+    settings = reloader.initial
+
+    def apply_log_settings(settings: Settings) -> None:
+        configure_log(settings.log_level, settings.log_format, file=log_file)
+
+    apply_log_settings(settings)
+    reloader.subscribe(("log_level", "log_format"), apply_log_settings)
     require_membership(settings.data_dir)
     with instance_lock(settings.data_dir):
         key = load_or_create_identity(settings.data_dir / IDENTITY_FILE)
@@ -58,6 +75,7 @@ def run_daemon(settings: Settings) -> int:
                     apply_join_defaults(settings, membership),
                     key,
                     membership,
+                    reloader,
                     clock=BootClock(),
                     instruments=[watch],
                 )
@@ -66,7 +84,7 @@ def run_daemon(settings: Settings) -> int:
     return 0
 
 
-async def _run(settings: Settings, key: SigningKey, membership: MembershipRecord) -> None:
+async def _run(settings: Settings, key: SigningKey, membership: MembershipRecord, reloader: SettingsReloader) -> None:
     notify, stop_requested = SystemdNotifier.from_environment(), trio.Event()
     if removal_notice := read_removal_notice(settings.data_dir):
         await serve_removed(settings, removal_notice, notify)
@@ -102,7 +120,9 @@ async def _run(settings: Settings, key: SigningKey, membership: MembershipRecord
             runner_labels = detect_runner_labels(settings.github.runner_dir)
             labels = (*isolation.labels, *((CONTAINERS_LABEL,) if engine else ()), *runner_labels)
             components = build_components(settings, key, membership, store, blobs, runner, labels, isolation_status)
-            await _open_resources(settings, key, membership, components, notify, stop_requested)
+            await _open_resources(
+                settings, key, membership, components, DaemonControl(notify, stop_requested, reloader)
+            )
             components.snapshot.write(components.peer.replica)
             removal_notice = components.peer.removal
         if removal_notice:
@@ -121,8 +141,7 @@ async def _open_resources(
     key: SigningKey,
     membership: MembershipRecord,
     components: DaemonComponents,
-    notify: SystemdNotifier,
-    stop_requested: trio.Event,
+    control: DaemonControl,
 ) -> None:
     replica = components.peer.replica
     index = BlockIndex(settings.data_dir / "blocks.db")
@@ -154,7 +173,7 @@ async def _open_resources(
             ) as network,
         ):
             save_port(settings, network, components.store)
-            await _serve(settings, key, components, network, listener, notify, stop_requested)
+            await _serve(settings, key, components, network, listener, control)
 
 
 async def _serve(
@@ -163,13 +182,13 @@ async def _serve(
     components: DaemonComponents,
     network: Libp2pNetwork,
     listener: socket.socket,
-    notify: SystemdNotifier,
-    stop_requested: trio.Event,
+    control: DaemonControl,
 ) -> None:
     """Run the peer until the user stops it, which sets `stop_requested`, or until it is removed from the coterie."""
     peer, stopping = components.peer, trio.Event()
-    assembled = build_services(settings, key, components, network, stop_requested)
-    control = partial(
+    notify, stop_requested, reloader = control.notify, control.stop_requested, control.reloader
+    assembled = build_services(settings, key, components, network, stop_requested, reloader)
+    serve_api = partial(
         serve_control,
         incoming_dir=settings.data_dir / "incoming",
         source_bytes_max=settings.blob_bytes_max,
@@ -182,7 +201,7 @@ async def _serve(
             nursery.start_soon(_forward_event, cause, stopping)
         for work in assembled.background_tasks:
             nursery.start_soon(work)
-        nursery.start_soon(control, listener, assembled.daemon, assembled.services)
+        nursery.start_soon(serve_api, listener, assembled.daemon, assembled.services)
         nursery.start_soon(notify.watchdog, lambda: peer.inbox_depth() < settings.inbox_max)
         record_version(settings.data_dir)
         name = peer.replica.coterie.name
@@ -191,6 +210,8 @@ async def _serve(
         await stopping.wait()
         if peer.removal and not stop_requested.is_set():
             notify.status(peer.removal)  # the process keeps running to report the removal
+        elif reloader.restart_requested:
+            notify.reloading("restarting")
         else:
             notify.stopping("releasing running jobs")
         log.info("stopping")

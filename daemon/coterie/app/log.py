@@ -10,12 +10,15 @@ import os
 import re
 import sys
 from collections.abc import Mapping
+from contextlib import suppress
+from pathlib import Path
 from typing import Final, Literal, TextIO
 
 import structlog
 from structlog.typing import EventDict, Processor, WrappedLogger
 
 from coterie.formats.humanize import truncate
+from coterie.system.disk import translate_disk_errors
 from coterie_protocols.clock.genesis_and_join import TOKEN_PREFIX
 from coterie_protocols.membership.invitation import INVITATION_PREFIX
 
@@ -23,6 +26,7 @@ Level = Literal["debug", "info", "warning", "error"]
 Format = Literal["auto", "json", "console"]
 
 REDACTED: Final = "[hidden]"
+FILE_BYTES_MAX: Final = 16 * 1024**2
 VALUE_CHARS_MAX: Final = 4096
 SECRET_KEYS: Final = frozenset({"authorization", "passphrase", "password", "private_key", "secret", "seed", "token"})
 NOISY_LOGGERS: Final = ("libp2p", "hypercorn.access", "multiaddr", "async_service", "zeroconf", "aioquic", "quic")
@@ -32,10 +36,18 @@ _PRIORITIES: Final = ((logging.CRITICAL, 2), (logging.ERROR, 3), (logging.WARNIN
 
 
 def configure_log(
-    level: Level, format_: Format, stream: TextIO | None = None, environ: Mapping[str, str] = os.environ
+    level: Level,
+    format_: Format,
+    stream: TextIO | None = None,
+    environ: Mapping[str, str] = os.environ,
+    file: Path | None = None,
 ) -> None:
-    """Send this process's log records at `level` and above to `stream` (default: stderr). Safe to call again."""
+    """Send this process's log records at `level` and above to `stream` (default: stderr). Safe to call again.
+
+    With `file`, stderr is redirected to that file, which is rotated.
+    """
     out = sys.stderr if stream is None else stream
+    handler = logging.StreamHandler(out) if file is None else _RotatingStderrHandler(file)
     journal = _is_journal(out, environ)
     shared = _build_shared_processors(journal)
     structlog.configure(
@@ -48,7 +60,6 @@ def configure_log(
         wrapper_class=structlog.stdlib.BoundLogger,
         cache_logger_on_first_use=False,
     )
-    handler = logging.StreamHandler(out)
     formatter = structlog.stdlib.ProcessorFormatter(
         foreign_pre_chain=shared, processors=_build_render_processors(format_, out)
     )
@@ -87,6 +98,31 @@ def _build_render_processors(format_: Format, out: TextIO) -> list[Processor]:
             key_order=["timestamp", "level", "logger", "event"], drop_missing=True, bool_as_flag=False
         )
     return [structlog.stdlib.ProcessorFormatter.remove_processors_meta, renderer]
+
+
+class _RotatingStderrHandler(logging.Handler):
+    """Redirects stderr to a file, so that it also receives crash reports. Keeps one older file, named FILE.1."""
+
+    def __init__(self, path: Path) -> None:
+        super().__init__()
+        self._path = path
+        with translate_disk_errors(path):
+            self._redirect()
+
+    def _redirect(self) -> None:
+        file = os.open(self._path, os.O_WRONLY | os.O_CREAT | os.O_APPEND, 0o600)
+        os.dup2(file, sys.stderr.fileno())
+        os.close(file)
+
+    def emit(self, record: logging.LogRecord) -> None:
+        try:
+            if os.fstat(sys.stderr.fileno()).st_size > FILE_BYTES_MAX:
+                with suppress(FileNotFoundError):  # someone deleted the file
+                    os.replace(self._path, f"{self._path}.1")
+                self._redirect()
+            sys.stderr.write(f"{self.format(record)}\n")
+        except OSError:
+            self.handleError(record)
 
 
 class _JournalFormatter(logging.Formatter):

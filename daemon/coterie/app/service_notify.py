@@ -46,6 +46,10 @@ class SystemdNotifier:
         """Set the status line shown by `systemctl status`."""
         self._send(f"STATUS={_format_status(status)}")
 
+    def reloading(self, status: str) -> None:
+        """Report that the process will restart itself. Unlike after `stopping`, systemd does not expect it to exit."""
+        self._send(f"RELOADING=1\nSTATUS={_format_status(status)}")
+
     def stopping(self, status: str) -> None:
         """Report that a graceful shutdown has started."""
         self._send(f"STOPPING=1\nSTATUS={_format_status(status)}")

@@ -10,6 +10,7 @@ import trio
 from coterie.api.job_server import JobApiServer
 from coterie.api.services import ApiServices
 from coterie.app.components import DaemonComponents
+from coterie.app.notifications import ReloadableNotifications
 from coterie.app.runner_settings import build_runner_settings
 from coterie.cluster.audit_log import JobAuditLog
 from coterie.cluster.daemon_service import DaemonService
@@ -42,10 +43,12 @@ from coterie.monitoring.pings.service import PingService
 from coterie.network.adapter import Libp2pNetwork
 from coterie.peer.blob_fetcher import BlobFetcher
 from coterie.peer.metrics import ReachabilityMetrics
+from coterie.peer.peer import Peer
 from coterie.retention.collector import BlobCollector
 from coterie.retention.disk import DiskService
 from coterie.retention.eviction import RetentionLimits
 from coterie.retention.inventory import Inventory
+from coterie.settings.reloader import SettingsReloader
 from coterie.settings.settings import Settings
 from coterie.system.wall_clock import unix_ms
 from coterie_protocols.identity import SigningKey
@@ -63,7 +66,12 @@ class RunningServices:
 
 
 def build_services(
-    settings: Settings, key: SigningKey, components: DaemonComponents, network: Libp2pNetwork, stopping: trio.Event
+    settings: Settings,
+    key: SigningKey,
+    components: DaemonComponents,
+    network: Libp2pNetwork,
+    stopping: trio.Event,
+    reloader: SettingsReloader,
 ) -> RunningServices:
     """Build the services. Raise UserError if a file named in the settings is unusable."""
     peer = components.peer
@@ -86,11 +94,7 @@ def build_services(
     )
     repositories.unreported, repositories.runner_queues = reporting.problems, queues.list_views
     explainer = ChangeSummarizer(daemon, peer.replica.members.get_name)
-    pings = PingService(
-        settings.pings.resolve_coterie_target(), settings.pings.resolve_schedule_targets(), peer, explainer
-    )
-    targets = [entry.to_target() for entry in settings.notify]
-    notifications = NotificationService(targets, peer, explainer, singleton_tasks, pings=pings.status)
+    notifications = ReloadableNotifications(reloader, partial(_build_notifications, peer, explainer, singleton_tasks))
     coterie_metrics = AlertMetrics(peer.replica, settings.data_dir, unix_ms)
     for metrics in (ReachabilityMetrics(network.report), coterie_metrics, DiskMetrics(inventory), queues):
         peer.metrics.register(metrics)
@@ -103,7 +107,7 @@ def build_services(
         executions=components.executions,
         triggers=TriggerServices(registered, repositories, repositories),
         discovery=network,
-        blobs=_build_shared_blobs(settings, components, network),
+        blobs=_build_shared_blobs(reloader, components, network),
         network_reporter=network,
         audit_log=JobAuditLog.in_directory(settings.data_dir, unix_ms),
         tasks=tasks,
@@ -112,6 +116,7 @@ def build_services(
         overview=OverviewService(daemon),
         membership=MembershipService(peer, components.blobs, key, settings.data_dir, daemon.invite, older_releases),
         notifications=notifications,
+        settings=reloader,
         dashboard=dashboard,
         shared_values=SharedValueService(peer, shared_store, daemon.values, unix_ms),
     )
@@ -129,7 +134,7 @@ def build_services(
         repositories.run,
         queues.run,
         notifications.run,
-        pings.run,
+        reloader.run,
         partial(components.submitters.resolve_all, peer),
         *([reporting.run] if settings.github.report else ()),
         *([port.run] if port is not None else ()),
@@ -150,13 +155,26 @@ def _build_repository_settings(settings: Settings) -> RepositorySettings:
     )
 
 
-def _build_shared_blobs(settings: Settings, components: DaemonComponents, network: Libp2pNetwork) -> SharedBlobs:
+def _build_notifications(
+    peer: Peer, summarizer: ChangeSummarizer, singleton_tasks: ClusterSingletonTasks, settings: Settings
+) -> tuple[NotificationService, PingService]:
+    pings = PingService(
+        settings.pings.resolve_coterie_target(), settings.pings.resolve_schedule_targets(), peer, summarizer
+    )
+    targets = [entry.to_target() for entry in settings.notify]
+    return NotificationService(targets, peer, summarizer, singleton_tasks, pings=pings.status), pings
+
+
+def _build_shared_blobs(
+    reloader: SettingsReloader, components: DaemonComponents, network: Libp2pNetwork
+) -> SharedBlobs:
+    reloader.subscribe(("blob_readers",))
     return SharedBlobs(
         components.blobs,
         network,
         lambda: tuple(components.peer.replica.members),
         network.exchange,
-        lambda: [peer for peer in network.connected() if peer in settings.blob_readers],
+        lambda: [peer for peer in network.connected() if peer in reloader.current.blob_readers],
     )
 
 

@@ -55,7 +55,8 @@ COMMANDS = {
     "This machine and its coterie": {
         "init": ("coterie.cli.cluster.init:init", "Create a coterie with this machine as its admin."),
         "join": ("coterie.cli.cluster.init:join", "Join a coterie with a token from `coterie invite`."),
-        "up": ("coterie.cli.admin.up:up", "Run the daemon in the foreground."),
+        "up": ("coterie.cli.admin.up:up", "Start the daemon; with -d, in the background."),
+        "restart": ("coterie.cli.admin.up:restart", "Restart the daemon, to apply changed settings."),
         "down": ("coterie.cli.admin.up:down", "Stop the daemon gracefully."),
         "status": ("coterie.cli.cluster.status:status", "Show the status of the daemon."),
         "top": ("coterie.cli.cluster.top:top", "Show a live view of machines, running jobs and the queue."),
@@ -77,7 +78,7 @@ COMMANDS = {
         ),
         "notify": ("coterie.cli.admin.notify:notify", "List and test the targets of failure notifications."),
         "service": ("coterie.cli.admin.service:service", "Install or remove the daemon's systemd service."),
-        "config": ("coterie.cli.admin.config:config", "Print settings with their defaults and descriptions."),
+        "config": ("coterie.cli.admin.config:config", "Print or change settings."),
         "backup": ("coterie.cli.admin.backup:backup", "Back up this machine's key, clock and files to an archive."),
         "restore": ("coterie.cli.admin.backup:restore", "Restore this machine from a `coterie backup` archive."),
     },
@@ -119,8 +120,8 @@ SHORTCUTS = {
 EPILOG = """\b
 First steps:
   coterie run ci.yml            run a GitHub Actions workflow locally
-  coterie init && coterie up    create a coterie and start its first daemon
-  coterie invite                then `coterie join TOKEN` on another machine
+  coterie up -d                 create a coterie and start its first daemon
+  coterie invite                then `coterie join -d TOKEN` on another machine
   coterie submit ci.yml         run a workflow on any free machine
 
 \b

@@ -57,6 +57,20 @@ class WorkflowPath(click.Path):
         return directory / path.name if (directory / path.name).is_file() else path
 
 
+class Seconds(click.FloatRange):
+    """A number of seconds, or a duration with a unit, such as 90s or 1.5h."""
+
+    def convert(self, value: Any, param: click.Parameter | None, ctx: click.Context | None) -> Any:
+        if isinstance(value, str) and value[:1].isdigit() and value.strip()[-1:].isalpha():
+            from coterie.formats.quantities import parse_duration_s
+
+            try:
+                value = parse_duration_s(value)
+            except ValueError as error:
+                self.fail(str(error), param, ctx)
+        return super().convert(value, param, ctx)
+
+
 def resolve_workflow_path(file: Path | None) -> Path:
     """Return FILE, which may be a directory, or else .github/workflows. Raise UserError if there is neither."""
     if path := file or find_workflows_dir():

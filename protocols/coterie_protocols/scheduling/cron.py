@@ -35,15 +35,16 @@ _FIELDS: Final[tuple[tuple[int, int, tuple[str, ...]], ...]] = (
     (0, 6, _DAY_NAMES),
 )
 """The minimum, the maximum and the value names of each field."""
+_FIELD_NAMES: Final = ("minute", "hour", "day", "month", "weekday")
 _DIGITS_MAX: Final = 9
 _DST_MARGIN: Final = timedelta(hours=3)
 """More than the largest backward transition of any time zone."""
 
 
 def check_schedule(cron: str, zone: str = UTC_ZONE) -> str | None:
-    """Return the error in an `on.schedule` entry, or None. An invalid expression gets GitHub's message."""
+    """Return the error in an `on.schedule` entry, or None. A bad expression gets GitHub's message and the cause."""
     if not _is_valid(cron):
-        return FORMAT_PROBLEM
+        return f"{FORMAT_PROBLEM}. {_explain_invalid(cron)}"
     try:
         _load_zone(zone)
     except (ValueError, OSError, LookupError):  # raised by zoneinfo for unknown names and for directories
@@ -149,6 +150,21 @@ def _is_valid(cron: str) -> bool:
         for field, bounds in zip(fields, _FIELDS, strict=True)
         for item in field.split(",")
     )
+
+
+def _explain_invalid(cron: str) -> str:
+    fields = re.split(" +", cron)
+    if cron.startswith("@"):
+        return f"Workflow files cannot use {fields[0]}: write five fields, such as '0 0 * * *' for a daily run"
+    if len(fields) != len(_FIELDS):
+        return f"Found {len(fields)} fields instead of {len(_FIELDS)}"
+    name, item, (minimum, maximum, _) = next(
+        (name, item, bounds)
+        for name, field, bounds in zip(_FIELD_NAMES, fields, _FIELDS, strict=True)
+        for item in field.split(",")
+        if not _is_valid_item(item, *bounds)
+    )
+    return f"The {name} field has the invalid value {item[:_DIGITS_MAX]!r}: its range is {minimum}-{maximum}"
 
 
 def _is_valid_item(item: str, minimum: int, maximum: int, names: tuple[str, ...]) -> bool:

@@ -12,6 +12,7 @@ from coterie.app.app import run_daemon
 from coterie.app.event_loop import get_shutdown_signals
 from coterie.app.init_and_join import STORE_FILE, MembershipRecord, init_coterie
 from coterie.app.peer_settings import PORT_METADATA_KEY, apply_join_defaults, build_network_settings
+from coterie.settings.reloader import SettingsReloader
 from coterie.settings.settings import Settings
 from coterie.store.sqlite import SqliteStore
 from coterie_protocols.errors import UserError
@@ -61,7 +62,7 @@ def test_configured_port_is_not_changed(tmp_path: Path, home: MembershipRecord, 
 
 def test_directory_without_a_coterie_is_left_untouched(tmp_path: Path) -> None:
     with pytest.raises(UserError, match="does not belong to a coterie"):
-        run_daemon(settings(tmp_path / "new", ANY_PORT))
+        run_daemon(SettingsReloader(None, {"data_dir": tmp_path / "new"}))
     assert not (tmp_path / "new").exists()
 
 

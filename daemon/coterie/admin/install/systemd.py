@@ -10,6 +10,7 @@ from pathlib import Path
 from typing import TYPE_CHECKING, Final
 
 from coterie.admin.install.paths import ACCOUNT, ServicePaths
+from coterie.settings.settings_file import read_settings_file
 from coterie.system.locations import UNIT_NAME
 from coterie_protocols.errors import TryLater, UserError
 
@@ -149,7 +150,11 @@ def list_next_steps(paths: ServicePaths, membership: "MembershipRecord | None") 
                 (f"sudo loginctl enable-linger {_get_user_name()}", "keeps the daemon running when you log out")
             )
         return steps
-    if invoking_user not in _list_group_members():
+    group = read_settings_file(paths.settings).values.get("socket_group") if paths.settings.exists() else ACCOUNT
+    if not group:
+        command = f"sudo coterie config set socket_group {ACCOUNT} --config {paths.settings} && sudo coterie restart"
+        steps.append((command, f"lets members of the group {ACCOUNT} use the daemon without sudo"))
+    if group == ACCOUNT and invoking_user not in _list_group_members():
         name = "NAME" if invoking_user == "root" else invoking_user
         steps.append((f"sudo usermod -aG {ACCOUNT} {name}", "allows use without sudo after the next login"))
     if shutil.which("podman") and not paths.containers.exists():

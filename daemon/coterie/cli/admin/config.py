@@ -10,8 +10,9 @@ from typing import Any, Final
 
 import click
 
+from coterie.cli.admin.config_set import set_, unset
 from coterie.cli.options import json_option
-from coterie.cli.render.output import print_json, print_table
+from coterie.cli.render.output import print_json, print_message, print_table
 from coterie_protocols.errors import NotFound
 
 _BLOCK: Final = re.compile(r"((?:^#.*\n)*)^([a-z]\w*):.*\n(?:^ .*\n)*", re.MULTILINE)
@@ -33,11 +34,25 @@ def _complete(context: click.Context, parameter: click.Parameter, incomplete: st
     ]
 
 
+class ConfigCommand(click.Command):
+    """A command with the subcommands `set` and `unset`. Any other argument is the name of a setting."""
+
+    def make_context(
+        self, info_name: str | None, args: list[str], parent: click.Context | None = None, **extra: Any
+    ) -> click.Context:
+        """Return the context of the subcommand, if the arguments name one."""
+        if args and (command := {"set": set_, "unset": unset}.get(args[0])):
+            return command.make_context(f"{info_name} {args[0]}", args[1:], parent, **extra)
+        return super().make_context(info_name, args, parent, **extra)
+
+
 @click.command(
     "config",
+    cls=ConfigCommand,
     epilog="""\b
 Example:   coterie config isolation
-           coterie config isolation >> ~/.config/coterie/coterie.yaml     then edit it there
+           coterie config set slots 4
+           coterie config unset slots
            coterie config --current""",
 )
 @json_option
@@ -45,10 +60,11 @@ Example:   coterie config isolation
 @click.option("--current", is_flag=True, help="Print the effective values and the source of each.")
 @click.option("--config", "file", type=click.Path(path_type=Path), metavar="FILE", help="YAML settings file.")
 def config(as_json: bool, names: Sequence[str], current: bool, file: Path | None) -> None:
-    """Print settings with their defaults and descriptions.
+    """Print or change settings.
 
-    Prints all settings, or only each NAME. The output is a valid settings file: save your changes in
-    ~/.config/coterie/coterie.yaml, or in /etc/coterie/coterie.yaml for the system daemon. Does not need a daemon.
+    Prints all settings with their defaults and descriptions, or only each NAME. `config set NAME VALUE` and `config
+    unset NAME` change the settings file: ~/.config/coterie/coterie.yaml, or /etc/coterie/coterie.yaml for the system
+    daemon. Does not need a daemon.
     """
     text = _read_settings_template()
     selected = _select_settings(list(_parse_settings(text)), names)
@@ -88,8 +104,12 @@ def _select_settings(settings: Sequence[ExplainedSetting], names: Sequence[str])
 
 def _print_current(selected: Sequence[ExplainedSetting], file: Path | None, as_json: bool) -> None:
     from coterie.settings.settings import find_setting_origins, load_settings
+    from coterie.settings.suspicious_values import find_suspicious_values
 
-    values = load_settings(file).model_dump(mode="json")
+    settings = load_settings(file)
+    for warning in find_suspicious_values(settings):
+        print_message(f"warning: {warning}")
+    values = settings.model_dump(mode="json")
     sources = find_setting_origins(file)
     if as_json:
         _print_document(

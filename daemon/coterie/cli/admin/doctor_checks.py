@@ -29,6 +29,7 @@ from coterie.formats.documents import MemberDocument, StatusDocument
 from coterie.settings.policy_setting import PolicyConfig
 from coterie.settings.settings import Settings, load_settings
 from coterie.settings.settings_file import read_network_key
+from coterie.settings.suspicious_values import find_suspicious_values
 from coterie.system.locations import get_default_data_dir
 from coterie_protocols.errors import UserError
 
@@ -96,6 +97,10 @@ def _check_settings(config: Path | None) -> tuple[Check, Settings | None]:
             error.message.replace("\n", "; "),
             error.hint or "fix the settings file",
         ), None
+    if warnings := list(find_suspicious_values(settings)):
+        return Check(
+            "settings", "warn", "; ".join(warnings), "correct it with `coterie config set NAME VALUE`"
+        ), settings
     return Check("settings", "ok", str(config) if config else "valid"), settings
 
 
@@ -110,6 +115,8 @@ def _check_socket(client: Client, running: bool) -> Iterator[Check]:
 
 def _check_daemon(client: Client) -> tuple[StatusDocument | None, Path | None, Check]:
     """Return the daemon's status and data directory, if available, and the resulting check."""
+    warnings: list[str] = []
+    client.on_warning = warnings.append
     try:
         status = client.status()
     except DaemonNotRunning as error:
@@ -122,8 +129,10 @@ def _check_daemon(client: Client) -> tuple[StatusDocument | None, Path | None, C
         return (
             status,
             data_dir,
-            Check("daemon", "warn", f"version {daemon_version}, but the CLI is {cli_version}", "restart the daemon"),
+            Check("daemon", "warn", f"version {daemon_version}, but the CLI is {cli_version}", "run `coterie restart`"),
         )
+    if warnings:
+        return status, data_dir, Check("daemon", "warn", warnings[0])
     return status, data_dir, Check("daemon", "ok", f"process {status['pid']}, version {cli_version}")
 
 

@@ -14,7 +14,6 @@ from coterie.cli.render.output import colorize, print_json, print_message, print
 from coterie.cli.render.terminal_text import sanitize_document
 
 EXIT_DENIED: Final = 1
-UNITS: Final = {"m": "minutes", "h": "hours", "d": "days"}
 
 
 class PastTime(click.ParamType[str, str]):
@@ -23,10 +22,12 @@ class PastTime(click.ParamType[str, str]):
     name = "time"
 
     def convert(self, value: str, param: click.Parameter | None, ctx: click.Context | None) -> str:
-        ago = re.fullmatch(r"(\d{1,6})([mhd])", value)
+        from coterie.formats.quantities import parse_duration_s
+
+        ago = re.fullmatch(r"([\d.]+ ?[a-zA-Z]+ ?)+", value.strip().removesuffix(" ago"))
         try:
             if ago:
-                at = datetime.now(UTC) - timedelta(**{UNITS[ago[2]]: int(ago[1])})
+                at = datetime.now(UTC) - timedelta(seconds=parse_duration_s(ago[0]))
             else:
                 at = datetime.fromisoformat(value).astimezone(UTC)
         except (ValueError, OverflowError):

@@ -1,8 +1,9 @@
-"""`coterie up` and `coterie down`: start and stop the daemon."""
+"""`coterie up`, `coterie down` and `coterie restart`: start and stop the daemon."""
 
 import gc
 import os
 import select
+import sys
 from pathlib import Path
 
 import click
@@ -16,7 +17,8 @@ STOP_TIMEOUT_S = 20.0
 """How long `coterie down` waits for the daemon to exit."""
 
 
-@click.command("up", epilog="Example:  coterie up --slots 4 --label gpu")
+@click.command("up", epilog="Example:  coterie up -d --slots 4 --label gpu")
+@click.option("--detach", "-d", is_flag=True, help="Run in the background. Creates a coterie if this machine has none.")
 @data_dir_option
 @click.option("--socket", type=click.Path(path_type=Path), metavar="PATH", help="Path of the control socket.")
 @config_option
@@ -34,28 +36,56 @@ STOP_TIMEOUT_S = 20.0
 )
 @click.option("--log-level", type=click.Choice(["debug", "info", "warning", "error"]))
 @click.option("--log-format", type=click.Choice(["auto", "json", "console"]))
+@click.option("--log-file", type=click.Path(path_type=Path), metavar="FILE", help="Log to this file, and rotate it.")
 @click.pass_context
-def up(context: click.Context, /, config: Path | None, **options: object) -> None:
-    """Run the daemon in the foreground.
+def up(context: click.Context, /, detach: bool, config: Path | None, log_file: Path | None, **options: object) -> None:
+    """Run the daemon, in the foreground unless --detach is given.
 
     Stop it with Ctrl-C, SIGTERM or `coterie down`. Options override environment variables (such as COTERIE_SLOTS=4),
     which override the settings file.
     """
+    options["socket"] = options["socket"] or context.find_root().params.get("socket")
+    overrides = {key: value for key, value in options.items() if value is not None and value != ()}
+    if detach:
+        from coterie.cli.admin.detach import start_in_background
+
+        start_in_background(config, overrides, log_file)
+        return
+    environment = dict(os.environ)  # the daemon removes systemd's variables, which a restart needs
     gc.disable()  # Importing 2,000 modules creates no garbage, and collecting would take 10% of startup.
     from coterie.app.name_servers import patch_dns_resolver
 
     patch_dns_resolver()  # before libp2p is imported
     from coterie.app.app import run_daemon
-    from coterie.settings.settings import find_inaccessible_settings, load_settings
+    from coterie.settings.reloader import SettingsReloader
+    from coterie.settings.settings import find_inaccessible_settings
 
     gc.freeze()
     gc.enable()
-    options["socket"] = options["socket"] or context.find_root().params.get("socket")
-    overrides = {key: value for key, value in options.items() if value is not None and value != ()}
-    settings = load_settings(config, overrides)
+    reloader = SettingsReloader(config, overrides)
     if config is None and (hidden := find_inaccessible_settings()):
         print_message(f"warning: ignoring {hidden}, if it exists: permission denied on its directory")
-    context.exit(run_daemon(settings))
+    exit_code = run_daemon(reloader, log_file)
+    if reloader.restart_requested:
+        os.execve(sys.executable, [sys.executable, *sys.orig_argv[1:]], environment)
+    context.exit(exit_code)
+
+
+@click.command("restart", epilog="Example:  coterie config set slots 4 && coterie restart")
+@daemon_options
+def restart(socket: Path | None, as_json: bool) -> None:
+    """Restart the daemon, to apply changed settings or an upgrade.
+
+    The daemon keeps its options, and stays in the foreground, in the background or under systemd. Running tasks are
+    treated as by `coterie down`. If the settings file is invalid, the daemon is not stopped.
+    """
+    from coterie.cli.admin.detach import restart_daemon
+
+    status = restart_daemon(socket)
+    if as_json:
+        print_json(status)
+    else:
+        print_message("restarted")
 
 
 @click.command("down", epilog="Example:  coterie down")

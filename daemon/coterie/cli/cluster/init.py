@@ -18,6 +18,8 @@ if TYPE_CHECKING:
     from coterie.settings.settings import Settings
 
 TOKEN_CHARS_MAX = 1024 * 1024
+RECOVERY_KEY_LABEL: Final = "RECOVERY-KEY-KEEP-SECRET:"
+"""Distinguishes a recovery key from an invitation. All releases ignore text before a token."""
 LOOPBACK: Final = ("/ip4/127.", "/ip6/::1/")
 
 
@@ -42,10 +44,14 @@ def init(as_json: bool, name: str, data_dir: Path | None, config: Path | None) -
 
     Generates this machine's key. Does not need a daemon.
     """
+    settings = _try_load_settings(config)
+    create_coterie(name, data_dir or (settings.data_dir if settings else get_default_data_dir()), settings, as_json)
+
+
+def create_coterie(name: str, directory: Path, settings: "Settings | None", as_json: bool) -> None:
+    """Create a coterie in the data directory, and print the result."""
     from coterie.app.init_and_join import init_coterie, init_coterie_with_recovery_key
 
-    settings = _try_load_settings(config)
-    directory = data_dir or (settings.data_dir if settings else get_default_data_dir())
     recovery_key = ""
     if as_json or sys.stderr.isatty():  # Otherwise the recovery key could end up in a script's log.
         membership, recovery_key = init_coterie_with_recovery_key(directory, name)
@@ -98,8 +104,8 @@ def print_membership(
     if settings is not None:
         print_network_exposure(settings, file=click.get_current_context().params["config"])
     if recovery_key:
-        print_message(recovery_key)
         print_recovery_key_advice()
+        print_message(f"\n{RECOVERY_KEY_LABEL}{recovery_key}\n")
     elif verb == "created":
         print_message(
             "once the daemon is running, create a recovery key in case all admins are lost: coterie recovery new"
@@ -108,26 +114,27 @@ def print_membership(
         print_message(
             "that recovery key is now used up; once the daemon is running, create another: coterie recovery new"
         )
-    print_message(f"next: {_format_start_command()}")
+    if not click.get_current_context().params.get("detach"):
+        print_message(f"next: {_format_start_command()}")
 
 
 def print_recovery_key_advice() -> None:
-    """Explain how to store and use the recovery key that was just printed."""
-    print_message("this recovery key is shown only once: write it down and store it safely")
-    print_message("use it on any machine to regain admin access if all admins are lost: coterie join KEY && coterie up")
+    """Explain the recovery key that is printed next."""
+    print_message("the recovery key below restores admin access if all admin machines are lost: coterie join KEY")
+    print_message("it is shown only once, so store it safely; it is not an invitation (for that: coterie invite)")
 
 
 def _format_start_command() -> str:
-    """Return `coterie up` with the --config and --data-dir options of the current command."""
+    """Return `coterie up -d` with the --config and --data-dir options of the current command."""
     context = click.get_current_context()
     explicit_names = (
         name for name in ("config", "data_dir") if context.get_parameter_source(name) is ParameterSource.COMMANDLINE
     )
     options = (f" --{name.replace('_', '-')} {shlex.quote(str(context.params[name]))}" for name in explicit_names)
-    return "coterie up" + "".join(options)
+    return "coterie up -d" + "".join(options)
 
 
-@click.command("join", epilog="Example:  coterie invite | ssh other-machine coterie join -")
+@click.command("join", epilog="Example:  coterie invite | ssh other-machine coterie join -d -")
 @json_option
 @click.argument("token", metavar="TOKEN", nargs=-1, required=True)
 @data_dir_option
@@ -135,7 +142,11 @@ def _format_start_command() -> str:
 @click.option("--name", help="Name of this peer  [default: the hostname]")
 @click.option("--label", "labels", multiple=True, help="Offer this runs-on label (repeatable).")
 @click.option("--slots", type=int, help="Maximum number of concurrent tasks.")
-def join(as_json: bool, token: tuple[str, ...], config: Path | None, **options: object) -> None:
+@click.option("--detach", "-d", is_flag=True, help="Also start the daemon in the background.")
+@click.option("--yes", "-y", is_flag=True, help="Use a recovery key without asking.")
+def join(
+    as_json: bool, token: tuple[str, ...], config: Path | None, detach: bool, yes: bool, **options: object
+) -> None:
     """Join a coterie with a token from `coterie invite`.
 
     TOKEN may be quoted, split by whitespace, or pasted with surrounding text. Use `-` to read it from stdin, which
@@ -143,19 +154,26 @@ def join(as_json: bool, token: tuple[str, ...], config: Path | None, **options: 
     """
     from coterie.app import init_and_join
     from coterie.settings.settings import load_settings
-    from coterie_protocols.membership.invitation import contains_token
+    from coterie_protocols.membership.invitation import NEVER_EXPIRES_MS, contains_token
 
-    settings = load_settings(
-        config, {key: value for key, value in options.items() if value is not None and value != ()}
-    )
+    overrides = {key: value for key, value in options.items() if value is not None and value != ()}
+    settings = load_settings(config, overrides)
     if len(token) > 1 and contains_token(token[0]):
         raise UserError("expected only a TOKEN", "use --name NAME to name this machine")
     text = read_token() if token == ("-",) else " ".join(token)
     if not text.strip():
         raise UserError("the token is empty", "paste the token printed by `coterie invite`")
+    if not yes and sys.stdin.isatty() and init_and_join.read_token(text).certificate.expires_ms == NEVER_EXPIRES_MS:
+        print_message("this is a recovery key, not an invitation: it works once, and makes this machine an admin")
+        if not click.confirm("Use the recovery key?", err=True):
+            raise UserError("the recovery key was not used", "to add a machine, run on an admin: coterie invite")
     labels = settings.list_offered_labels()
     joined = init_and_join.join(settings.data_dir, text, settings.explicit_name, labels, settings.slots)
     print_membership(joined, settings.data_dir, as_json, "joined" if joined.is_admitted else "invited to", settings)
+    if detach:
+        from coterie.cli.admin.detach import start_in_background
+
+        start_in_background(config, overrides)
 
 
 @click.command("renew", epilog="Example:  coterie down && coterie peer renew && coterie up")

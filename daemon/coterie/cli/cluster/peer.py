@@ -1,13 +1,12 @@
 """`coterie peer`, `coterie invite` and `coterie recovery`: list members and create invitations."""
 
-import re
 from pathlib import Path
 from typing import TYPE_CHECKING
 
 import click
 
 from coterie.cli.cluster.drain import drain
-from coterie.cli.cluster.init import print_recovery_key_advice, renew
+from coterie.cli.cluster.init import RECOVERY_KEY_LABEL, print_recovery_key_advice, renew
 from coterie.cli.cluster.membership import ROLES, heir, remove, replace, role
 from coterie.cli.lazy import CommandGroup
 from coterie.cli.options import daemon_options, get_client
@@ -22,8 +21,6 @@ MEMBER_STATE_COLORS = {"self": "green", "alive": "green", "suspect": "yellow", "
 MEMBER_STATE_LABELS = {"alive": "online", "gone": "offline"}
 USES_MAX = 1_000_000
 VALID_S_MAX = 366 * 86_400
-UNITS_S = {"s": 1, "m": 60, "h": 3600, "d": 86_400}
-_DURATION = re.compile(r"(\d+)([smhd])")
 
 
 @click.group("peer", cls=CommandGroup)
@@ -101,14 +98,15 @@ class Duration(click.ParamType[float, str]):
     name = "duration"
 
     def convert(self, value: float | str, param: click.Parameter | None, ctx: click.Context | None) -> float:
-        text = str(value)
-        parts = _DURATION.findall(text)
-        if not parts or "".join(number + unit for number, unit in parts) != text:
-            self.fail(f"invalid duration {text!r}; expected a value like 30m, 1h30m or 7d", param, ctx)
-        seconds = sum(int(number) * UNITS_S[unit] for number, unit in parts)
-        if not 0 < seconds <= VALID_S_MAX:
+        from coterie.formats.quantities import parse_duration_s
+
+        try:
+            seconds = parse_duration_s(value if str(value).strip()[-1:].isalpha() else None)  # the unit is required
+        except ValueError:
+            self.fail(f"invalid duration {value!r}; expected a value like 30m, 1.5h or 7d", param, ctx)
+        if not 1 <= seconds <= VALID_S_MAX:
             self.fail("an invitation must be valid for between one second and one year", param, ctx)
-        return float(seconds)
+        return seconds
 
 
 @click.command("invite", epilog="Example:  coterie invite --role work --uses 3 --valid 2h")
@@ -174,8 +172,8 @@ def new(socket: Path | None, as_json: bool) -> None:
     if as_json:
         print_json(document)
         return
-    print(document["token"])
     print_recovery_key_advice()
+    print(RECOVERY_KEY_LABEL + document["token"])
 
 
 for command in (drain, renew, remove, replace, role, heir):

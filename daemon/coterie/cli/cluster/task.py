@@ -9,7 +9,7 @@ from typing import TYPE_CHECKING, Any, Final
 import click
 
 from coterie.cli.lazy import CommandGroup
-from coterie.cli.options import daemon_options, get_client, text_argument
+from coterie.cli.options import Seconds, daemon_options, get_client, text_argument
 from coterie.cli.render.formatting import format_age, shorten_run_id
 from coterie.cli.render.output import format_status, print_fields, print_json, print_message, print_raw, print_table
 from coterie_protocols.errors import UserError
@@ -53,7 +53,7 @@ def task() -> None:
     "--priority",
     default=3.0,
     show_default=True,
-    type=click.FloatRange(0.0, 1000.0),
+    type=Seconds(0.0, 1000.0),
     help="Lower is more urgent. Priority improves as a task waits.",
 )
 @click.option("--input", "json_text", default="null", metavar="JSON", help="Input for the worker; use - for stdin.")
@@ -113,14 +113,14 @@ def submit(
     is_flag=False,
     flag_value=FOREVER,
     default=0.0,
-    type=click.FloatRange(0.0),
+    type=Seconds(0.0),
     metavar="[SECONDS]",
     help="Wait for a task; without SECONDS, wait indefinitely.",
 )
 @click.option("--tag", "tags", multiple=True, type=Tag(), help="Accept tasks with this tag (repeatable).")
 @click.option(
     "--lease",
-    type=click.FloatRange(0.0, min_open=True),
+    type=Seconds(0.0, min_open=True),
     metavar="SECONDS",
     help="Release the task this long after the last heartbeat, instead of when the calling script exits.",
 )

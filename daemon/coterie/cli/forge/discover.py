@@ -9,7 +9,7 @@ from typing import TYPE_CHECKING, Any, Final
 
 import click
 
-from coterie.cli.options import config_option, json_option, reject_options
+from coterie.cli.options import Seconds, config_option, json_option, reject_options
 from coterie.cli.render.output import colorize, print_error, print_json, print_message, print_table
 from coterie_protocols.errors import UserError
 
@@ -41,7 +41,7 @@ Example:   coterie github discover --owner acme --owner https://git.example.org/
 @click.option("--once/--watch", default=True, help="Scan once, or keep polling and report changes  [default: once]")
 @click.option(
     "--interval",
-    type=click.FloatRange(INTERVAL_S_MIN, 86_400),
+    type=Seconds(INTERVAL_S_MIN, 86_400),
     metavar="SECONDS",
     help="Polling interval  [default: from the github setting]",
 )

@@ -1,0 +1,42 @@
+"""Runs the notification and ping services, and replaces them when their settings change."""
+
+from collections.abc import Callable
+
+import trio
+
+from coterie.monitoring.notifications.service import NotificationService
+from coterie.monitoring.notifications.views import NotificationsView, NotificationTestView
+from coterie.monitoring.pings.service import PingService
+from coterie.settings.reloader import SettingsReloader
+from coterie.settings.settings import Settings
+
+
+class ReloadableNotifications:
+    """The `NotificationsApi` of the services that `build` returns for the current settings."""
+
+    def __init__(
+        self, reloader: SettingsReloader, build: Callable[[Settings], tuple[NotificationService, PingService]]
+    ) -> None:
+        self._build = build
+        self._notifications, self._pings = build(reloader.current)
+        self._scope = trio.CancelScope()
+        reloader.subscribe(("notify", "pings"), self._replace_services)
+
+    def _replace_services(self, settings: Settings) -> None:
+        self._notifications, self._pings = self._build(settings)
+        self._scope.cancel()
+
+    async def run(self) -> None:
+        """Run the current services until cancelled."""
+        while True:
+            with trio.CancelScope() as self._scope:
+                async with trio.open_nursery() as nursery:
+                    nursery.start_soon(self._notifications.run)
+                    nursery.start_soon(self._pings.run)
+                    await trio.sleep_forever()
+
+    def status(self) -> NotificationsView:
+        return self._notifications.status()
+
+    async def test(self) -> NotificationTestView:
+        return await self._notifications.test()

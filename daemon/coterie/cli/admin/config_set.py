@@ -1,0 +1,86 @@
+"""`coterie config set` and `coterie config unset`."""
+
+import os
+from pathlib import Path
+
+import click
+
+from coterie.cli.options import config_option, get_client
+from coterie.cli.render.output import print_message
+from coterie.system.locations import ENVIRONMENT_PREFIX
+from coterie_protocols.errors import UserError
+
+
+@click.command(
+    "set",
+    epilog="""\b
+Example:  coterie config set slots 4
+          coterie config set keep.days 14d
+          coterie config set labels gpu large""",
+)
+@click.argument("name")
+@click.argument("values", metavar="VALUE...", nargs=-1)
+@config_option
+def set_(name: str, values: tuple[str, ...], config: Path | None) -> None:
+    """Change a setting in the settings file.
+
+    NAME may refer to a nested key, as in keep.days. VALUE is YAML or plain text, and several values form a list. An
+    invalid value leaves the file unchanged.
+    """
+    from coterie.settings.editing import set_setting
+    from coterie.settings.settings import find_settings_path
+
+    if not values:
+        name, equals, value = name.partition("=")
+        if not equals:
+            raise UserError(f"no value was given for {name}", f"to restore the default: coterie config unset {name}")
+        values = (value,)
+    path, name = find_settings_path(config), _normalize_name(name)
+    set_setting(path, name, values)
+    print_message(f"set {name} in {path}")
+    _report_effect(path, name)
+
+
+@click.command("unset", epilog="Example:  coterie config unset slots")
+@click.argument("name")
+@config_option
+def unset(name: str, config: Path | None) -> None:
+    """Remove a setting from the settings file, so that its default applies."""
+    from coterie.settings.editing import unset_setting
+    from coterie.settings.settings import find_settings_path
+
+    path, name = find_settings_path(config), _normalize_name(name)
+    unset_setting(path, name)
+    print_message(f"{name} is not set in {path}")
+    _report_effect(path, name)
+
+
+def _normalize_name(name: str) -> str:
+    setting, dot, rest = name.strip().rstrip(":").partition(".")
+    return setting.lower().replace("-", "_") + dot + rest
+
+
+def _report_effect(path: Path, name: str) -> None:
+    """Say whether the running daemon, if any, has applied the change."""
+    from coterie.client.calls.client import DaemonNotRunning
+
+    setting = name.partition(".")[0]
+    if (variable := ENVIRONMENT_PREFIX + setting.upper()) in os.environ:
+        print_message(f"warning: the environment variable {variable} overrides this setting")
+    client = get_client(None)
+    client.on_warning = lambda _: None  # the messages below are more specific
+    try:
+        status = client.settings_status()
+    except DaemonNotRunning:
+        return
+    except UserError as error:
+        print_message(f"cannot ask the daemon whether it needs a restart: {error.message}")
+        return
+    if Path(status["file"]).resolve() != path.resolve():
+        print_message(f"warning: the running daemon reads another file, {status['file']}")
+    elif status["error"]:
+        print_message(f"warning: the daemon cannot use the file: {status['error']}")
+    elif setting in status["restart_needed"]:
+        print_message("to apply the change, run: coterie restart")
+    else:
+        print_message("the running daemon needs no restart")

@@ -1,0 +1,105 @@
+"""Starts or restarts a daemon that runs in another process, and waits until it responds."""
+
+import os
+import select
+import time
+from collections.abc import Iterator, Mapping
+from pathlib import Path
+from typing import Final
+
+from coterie.admin.detached_daemon import LOG_FILE, START_TIMEOUT_S, start_detached
+from coterie.cli.options import get_client
+from coterie.cli.render.output import print_message
+from coterie.cli.workflow.targets import HTTP_NOT_FOUND
+from coterie.client.calls.client import Client, DaemonNotRunning, RequestRejected
+from coterie.formats.documents import StatusDocument
+from coterie.sandbox.processes.process_calls import open_pidfd
+from coterie_protocols.errors import TryLater, UserError
+
+POLL_INTERVAL_S: Final = 0.1
+ADMISSION_TIMEOUT_S: Final = 20.0
+RESTART_TIMEOUT_S: Final = 2 * START_TIMEOUT_S
+DEFAULT_COTERIE_NAME: Final = "home"
+
+
+def start_in_background(config: Path | None, overrides: Mapping[str, object], log_file: Path | None = None) -> None:
+    """Start the daemon unless it is running. On a new machine, create a coterie first."""
+    from coterie.app.data_directory import MEMBERSHIP_FILE
+    from coterie.cli.cluster.init import create_coterie
+    from coterie.settings.settings import load_settings
+
+    settings = load_settings(config, overrides)
+    client = Client(settings.socket)
+    if _is_running(client):
+        print_message("the daemon is already running")
+        if overrides.keys() - {"socket", "data_dir"}:
+            raise UserError("the options were not applied", "run `coterie down` first, or use `coterie config set`")
+        return
+    if not (settings.data_dir / MEMBERSHIP_FILE).exists():
+        create_coterie(DEFAULT_COTERIE_NAME, settings.data_dir, settings, as_json=False)
+    log_file = (log_file or settings.data_dir / LOG_FILE).absolute()
+    pid = start_detached(list(_format_options({"config": config, **overrides})), log_file)
+    print_message(f"the daemon is running as process {pid}; its log is {log_file}")
+    try:
+        _wait_for_status(client, pid, ADMISSION_TIMEOUT_S)
+    except TryLater as error:  # the daemon keeps trying to reach a member
+        print_message(f"warning: {error.message}")
+    print_message("to stop it: coterie down; to start it at boot: coterie service install --user")
+
+
+def _format_options(overrides: Mapping[str, object]) -> Iterator[str]:
+    from coterie.settings.settings import OPTION_NAMES
+
+    for name, values in overrides.items():
+        for value in values if isinstance(values, tuple) else () if values is None else (values,):
+            yield f"{OPTION_NAMES.get(name, '--' + name.replace('_', '-'))}={value}"
+
+
+def _is_running(client: Client) -> bool:
+    try:
+        client.status()
+    except DaemonNotRunning:
+        return False
+    except RequestRejected:  # for example, because the daemon is waiting for admission
+        return True
+    return True
+
+
+def restart_daemon(socket: Path | None) -> StatusDocument:
+    """Restart the daemon and return its new status."""
+    client = get_client(socket)
+    client.on_warning = lambda _: None  # the warning would ask for this restart
+    try:
+        pid = client.restart()["pid"]
+    except RequestRejected as error:
+        if error.problem.get("status") != HTTP_NOT_FOUND:
+            raise
+        raise UserError(
+            "the running daemon is from an earlier release, which cannot restart itself",
+            "run `coterie down`, then `coterie up -d`; for a service, run `systemctl restart coterie`",
+        ) from None
+    return _wait_for_status(client, pid, RESTART_TIMEOUT_S, is_restarting=True)
+
+
+def _wait_for_status(client: Client, pid: int, timeout_s: float, *, is_restarting: bool = False) -> StatusDocument:
+    """Poll the daemon until it reports its status. Raise UserError if it exits, and TryLater after `timeout_s`."""
+    started_at, reason = time.monotonic(), "it is still stopping"
+    exit_error = UserError("the daemon has exited", "see its log, or start it in the foreground: coterie up")
+    try:
+        process = open_pidfd(pid)
+    except ProcessLookupError:
+        raise exit_error from None
+    try:
+        while time.monotonic() - started_at < timeout_s:
+            try:
+                status = client.status()
+            except UserError as error:
+                reason = error.message
+            else:
+                if not is_restarting or status["uptime_s"] < time.monotonic() - started_at:
+                    return status
+            if select.select([process], [], [], POLL_INTERVAL_S)[0]:
+                raise exit_error
+    finally:
+        os.close(process)
+    raise TryLater(f"the daemon is not ready after {timeout_s:g} s: {reason}", "check it with: coterie status")
