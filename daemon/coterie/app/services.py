@@ -19,6 +19,7 @@ from coterie.cluster.members.older_releases import OldReleaseTracker
 from coterie.cluster.members.secret_resealer import SecretResealer
 from coterie.cluster.overview.overview import OverviewService
 from coterie.cluster.runs.discovered import DiscoveredRuns
+from coterie.cluster.runs.links import RunLinks
 from coterie.cluster.runs.submission import Submitter
 from coterie.cluster.secrets.shared_service import SharedValueService
 from coterie.cluster.secrets.shared_store import SharedStore
@@ -29,6 +30,7 @@ from coterie.cluster.tasks.tasks import TaskService
 from coterie.cluster.triggers.registry import WorkflowRegistry
 from coterie.cluster.triggers.views import TriggerServices
 from coterie.dashboard.dashboard import Dashboard
+from coterie.dashboard.run_link_server import RunLinkServer
 from coterie.forge.app_key import read_app_key
 from coterie.forge.reporting.reporter import CommitReportingService, ReportingSettings
 from coterie.forge.runners.runner_queues import RunnerQueues
@@ -37,8 +39,9 @@ from coterie.forge.sync.poller import DiscoveryRules
 from coterie.forge.sync.service import RepositoryService, RepositorySettings
 from coterie.monitoring.alert_metrics import AlertMetrics, DiskMetrics
 from coterie.monitoring.metrics_server import MetricsServer, read_token
+from coterie.monitoring.notifications.pull_request_comments import PullRequestCommenter
 from coterie.monitoring.notifications.service import NotificationService
-from coterie.monitoring.notifications.summarizer import ChangeSummarizer
+from coterie.monitoring.notifications.summarizer import ChangeSummarizer, RunDetails
 from coterie.monitoring.pings.service import PingService
 from coterie.network.adapter import Libp2pNetwork
 from coterie.peer.blob_fetcher import BlobFetcher
@@ -85,7 +88,18 @@ def build_services(
         settings, key, components, network, blob_fetcher, stopping, lambda: inventory.legacy_bytes, dashboard
     )
     singleton_tasks = ClusterSingletonTasks(peer, components.blobs)
-    reporting = CommitReportingService(_build_reporting_settings(settings), peer, daemon, singleton_tasks)
+    links = RunLinks(peer, key, settings.run_links.url)
+    details = RunDetails(peer.replica.runs, components.blobs, blob_fetcher, links.get_url)
+    explainer = ChangeSummarizer(daemon, peer.replica.members.get_name, details)
+    commenter = PullRequestCommenter(peer.replica, explainer, settings.pull_request_comments, links.get_base_url)
+    reporting = CommitReportingService(
+        _build_reporting_settings(settings),
+        peer,
+        daemon,
+        singleton_tasks,
+        get_run_url=links.get_url,
+        update_comment=commenter.update,
+    )
     runner_configs = [entry.to_queue_settings() for entry in settings.github.runners]
     queues = RunnerQueues(runner_configs, peer, daemon.submitter, singleton_tasks, settings.name)
     registered = WorkflowRegistry(peer, components.blobs, blob_fetcher, key, daemon.submitter)
@@ -93,7 +107,6 @@ def build_services(
         _build_repository_settings(settings), peer, registered, components.blobs, blob_fetcher, singleton_tasks
     )
     repositories.unreported, repositories.runner_queues = reporting.problems, queues.list_views
-    explainer = ChangeSummarizer(daemon, peer.replica.members.get_name)
     notifications = ReloadableNotifications(reloader, partial(_build_notifications, peer, explainer, singleton_tasks))
     coterie_metrics = AlertMetrics(peer.replica, settings.data_dir, unix_ms)
     for metrics in (ReachabilityMetrics(network.report), coterie_metrics, DiskMetrics(inventory), queues):
@@ -118,6 +131,7 @@ def build_services(
         notifications=notifications,
         settings=reloader,
         dashboard=dashboard,
+        run_links=links,
         shared_values=SharedValueService(peer, shared_store, daemon.values, unix_ms),
     )
     port = _build_metrics_port(settings, daemon)
@@ -134,6 +148,8 @@ def build_services(
         repositories.run,
         queues.run,
         notifications.run,
+        links.publish_url,
+        *([RunLinkServer(settings.run_links.address, links, daemon, explainer).run] if links.own_url else ()),
         reloader.run,
         partial(components.submitters.resolve_all, peer),
         *([reporting.run] if settings.github.report else ()),
