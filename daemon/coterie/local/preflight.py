@@ -38,6 +38,8 @@ _SETUP_ACTIONS: Final = {
 }
 """Words in the names of the actions that install a program, besides the name of the program itself."""
 _ALWAYS_PRESENT: Final = frozenset({"sudo", "time"})
+_FOR_OTHER_PLATFORM: Final = re.compile(r"[^|!]*(?:==|,)\s*'(?:windows|macos)[^|!]*", re.IGNORECASE)
+"""Matches conditions such as `runner.os == 'Windows'`, unless they have a negation or an alternative."""
 _USES_TOKEN: Final = re.compile(r"\bgithub\.token\b|\bsecrets\.github_token\b", re.IGNORECASE)
 
 
@@ -126,6 +128,8 @@ def _get_action(step: Step) -> RepositoryAction | None:
 
 
 def _is_skipped(step: Step, patterns: Collection[str]) -> bool:
+    if _FOR_OTHER_PLATFORM.fullmatch(step.if_ or ""):
+        return True
     action = _get_action(step)
     return action is not None and find_matching_pattern(patterns, action) is not None
 

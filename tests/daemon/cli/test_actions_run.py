@@ -338,3 +338,41 @@ def test_cannot_call_a_workflow_outside_the_repository(tmp_path: Path) -> None:
     assert read_workflow_in_tree(tmp_path / "tree", "./called.yml") == "on: workflow_call"
     for name in ("./../mine.yml", "./sub/../../mine.yml", str(tmp_path / "mine.yml")):
         assert read_workflow_in_tree(tmp_path / "tree", name) is None
+
+
+def test_skip_other_platforms_reports_what_was_left_out(project: Project) -> None:
+    (project.tree / "go").touch()
+    assert "--skip-other-platforms" in project.start("-j", "elsewhere").out
+    result = project.start("--skip-other-platforms")
+    assert result.code == 0
+    assert "4 passed, 1 skipped: no Windows or macOS machine" in result.out
+    assert project.start("--skip-other-platforms", "-j", "elsewhere").code == 1
+
+
+def test_offline_label_needs_a_sandbox_that_can_disable_the_network(project: Project) -> None:
+    project.file.write_text("on: push\njobs: {a: {runs-on: [self-hosted, offline], steps: [{run: 'true'}]}}")
+    assert project.run(str(project.file), "--dry-run", "--json").json()["jobs"][0]["runs"]
+    assert "this machine does not match offline" in project.start().out
+
+
+def test_cache_mode_limits_saving_and_restoring(project: Project) -> None:
+    save = "[{run: touch f}, {uses: actions/cache/save@v4, with: {path: f, key: '${{ github.job }}'}}]"
+
+    def restore(key: str, expected: str) -> str:
+        return f"{{uses: actions/cache/restore@v4, with: {{path: f, key: {key}}}}}, {{run: 'test {expected} -e f'}}"
+
+    project.file.write_text(f"""
+        on: push
+        cache-mode: read
+        jobs:
+          denied: {{runs-on: ubuntu-latest, steps: {save}}}
+          saved: {{runs-on: ubuntu-latest, cache-mode: write-only, steps: {save}}}
+          reads:
+            needs: [denied, saved]
+            runs-on: ubuntu-latest
+            steps: [{restore("denied", "!")}, {restore("saved", "")}]
+          none: {{needs: saved, runs-on: ubuntu-latest, cache-mode: none, steps: [{restore("saved", "!")}]}}
+    """)
+    result = project.start()
+    assert result.code == 0, result.out
+    assert "cache-mode does not allow saving" in result.out

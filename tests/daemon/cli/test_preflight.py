@@ -20,6 +20,7 @@ jobs:
           cd src && CI=1 bazel test //...
       - uses: actions/setup-dotnet@v4
       - run: sudo apt-get install -y ninja-build && ninja && dotnet test
+      - {if: runner.os == 'Windows', shell: pwsh, run: dir}
       - uses: codecov/codecov-action@v5
   database: {runs-on: ubuntu-latest, services: {db: {image: postgres}}, steps: [{run: 'true'}]}
   publish:

@@ -2,7 +2,7 @@
 
 from coterie_protocols.clock.ops import TASKS_MAX, Done, Expand, TaskSpec
 from coterie_protocols.effects import StartTask
-from coterie_protocols.scheduling.task_graph import expand_tasks
+from coterie_protocols.scheduling.task_graph import EXPANSION_DEPTH_MAX, TaskGraph, expand_tasks
 from coterie_protocols.stimuli import TaskEnded, TaskResult
 from protocols.builders import EventBuilder, claim, done, expand, run_of, spec, submit
 from protocols.replica_harness import of
@@ -91,3 +91,18 @@ def test_oversized_expansion_fails_the_job_with_a_reason() -> None:
     ((_, ended),) = play.stage.written(effects, Done)
     assert ended.status == "failure"
     assert "--placement run" in ended.reason
+
+
+def test_hostile_expansions_cannot_break_the_graph() -> None:
+    """Each expansion nests another one, drops the job that `after` needs, and names tasks that do not exist."""
+
+    def expand(task: str) -> tuple[TaskSpec, ...]:
+        return (TaskSpec(f"{task}+", "other", ("after", "missing", f"{task}+"), (), deferred=True, role="open"),)
+
+    tasks = [
+        TaskSpec("call (...)", "call", (), (), deferred=True, role="nested"),
+        TaskSpec("after", "after", ("call",), ()),
+    ]
+    expanded = expand_tasks(tasks, expand)
+    graph = TaskGraph(expanded.tasks, expanded.combinations)
+    assert graph.needs == {"call (...)" + "+" * EXPANSION_DEPTH_MAX: (), "after": ()}

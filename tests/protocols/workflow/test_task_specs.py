@@ -6,8 +6,11 @@ import pytest
 
 from coterie_protocols.clock.ops import ACTIONS_MAX, ConcurrencyGroup, RunFacts, TaskSpec
 from coterie_protocols.errors import InvalidWorkflow
+from coterie_protocols.workflow.call_tasks import qualify_name
+from coterie_protocols.workflow.cleanup_jobs import may_run_after_cancellation
 from coterie_protocols.workflow.model import Submission
 from coterie_protocols.workflow.plan import plan_workflow
+from coterie_protocols.workflow.run_options import is_other_platform
 from coterie_protocols.workflow.task_specs import build_run_facts, build_task_specs, limit_run_facts
 
 TEXT = """
@@ -139,3 +142,25 @@ def test_too_many_actions_are_omitted() -> None:
     assert limit_run_facts(RunFacts("r", "", {"a": tuple(most)})).actions is not None
     assert limit_run_facts(RunFacts("r", "", {"a": tuple(most), "b": ("c/d@1",)})) == RunFacts("r")
     assert limit_run_facts(RunFacts("r", "", {"a": ("a/b@" + "v" * 256,)})) == RunFacts("r")
+
+
+@pytest.mark.parametrize(
+    ("condition", "expected"),
+    [
+        *((text, True) for text in ("always()", "${{ Cancelled() }}", "always() && inputs.clean", "!success()")),
+        *((text, False) for text in (None, "true", "!cancelled()", "success() || failure()", "cancelled() == false")),
+        ("always() && !cancelled() && inputs.clean", False),
+    ],
+)
+def test_only_conditions_that_can_hold_survive_a_cancellation(condition: str | None, expected: bool) -> None:
+    assert may_run_after_cancellation(condition) is expected
+
+
+def test_other_platforms_are_recognized_by_whole_words() -> None:
+    assert all(map(is_other_platform, ("windows-11-arm", "macos", "macos-15-large", "depot-macos-14", "win64")))
+    assert not any(map(is_other_platform, ("ubuntu-latest", "machine", "wine", "darwinian", "gpu")))
+
+
+def test_long_names_of_called_jobs_stay_distinct_and_within_the_limit() -> None:
+    names = {qualify_name("c" * 200 + " / ", "j" * 190 + suffix) for suffix in "12"}
+    assert [len(name) for name in names] == [256, 256]

@@ -23,8 +23,9 @@ ACTIVE_STATUSES = frozenset({"queued", "pending", "running", "paused"})
 def cancel(socket: Path | None, as_json: bool, run: str, reason: str) -> None:
     """Cancel a run.
 
-    Its running jobs stop on every peer, and no more jobs start. For an execution, the command waits until it has
-    stopped. A run that has already finished is left unchanged.
+    Its running jobs stop on every peer. Only jobs with `if: always()` or `if: cancelled()` still run; cancel the run
+    again to stop them too. For an execution, the command waits until it has stopped. A run that has already finished is
+    left unchanged.
 
     Only the submitting machine or an admin can cancel a run.
     """
@@ -39,6 +40,8 @@ def cancel(socket: Path | None, as_json: bool, run: str, reason: str) -> None:
     else:
         document = client.cancel(name, reason)
         message = f"cancelled; to watch it stop: coterie workflow watch {shorten_run_id(name)}"
+        if document["status"] in ACTIVE_STATUSES:
+            message += "\njobs with always() or cancelled() still run; to stop them too, cancel the run again"
     if as_json:
         print_json(document)
     else:
