@@ -1,7 +1,7 @@
 """Invariants that are checked after every step of every machine. A violation raises `CheckFailed`."""
 
 import hashlib
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Iterable, Sequence
 from typing import Final
 
 from coterie_protocols.clock.event import Event, decode_event_untrusted
@@ -12,6 +12,7 @@ from coterie_protocols.identity import PeerId
 from coterie_protocols.replica.replica import Replica
 from coterie_protocols.scheduling.task import Order
 from coterie_protocols.stimuli import DeadlineReached, FrameReceived, GossipReceived, Instant, Stimulus
+from simulation.finality import FinalityChecker
 from simulation.machine import Machine, WatchedReplica
 from simulation.runner import Attempt, Journal
 from simulation.single_start import SingleStartChecker
@@ -36,6 +37,12 @@ def require(holds: bool, machine: str, what: str) -> None:
         raise CheckFailed(f"{machine}: {what}")
 
 
+def require_none(machine: str, violations: Iterable[str]) -> None:
+    """Raise CheckFailed for the first violation."""
+    for violation in violations:
+        raise CheckFailed(f"{machine}: {violation}")
+
+
 class Checkers:
     """Observes all machines of a swarm and hashes their steps into a trace."""
 
@@ -56,6 +63,8 @@ class Checkers:
         self._rounds: dict[str, tuple[float, int]] = {}
         self._questions: dict[tuple[PeerId, PeerId, int], int] = {}
         self._single_start = SingleStartChecker()
+        self._violations: list[str] = []
+        self.finality = FinalityChecker(journal)
         journal.on_start = self._started
 
     def watch(
@@ -68,6 +77,7 @@ class Checkers:
     ) -> None:
         """Check one step of a replica, before the peer executes its effects."""
         self.steps += 1
+        require_none("swarm", self._violations)
         self._note(machine.name, stimulus, now)
         if stimulus is None or machine.name in self._log_replaced:
             self._look_for_heads(machine)
@@ -80,6 +90,8 @@ class Checkers:
             self._single_start.forget(replica.me)
         duplicate = self._single_start.find_duplicate(replica, effects, now.monotonic)
         require(duplicate is None, machine.name, "started an attempt that a connected member has also started")
+        if machine.name not in self._log_replaced:  # the new log is not readable yet
+            require_none(machine.name, self.finality.check_step(machine.name, replica, effects))
         events = [effect.event for effect in effects if isinstance(effect, Save)]
         if events:
             self._take(machine.name, events)
@@ -103,6 +115,7 @@ class Checkers:
 
     def forget(self, machine: str) -> None:
         """Discard the accepted results of a machine that lost events."""
+        self.finality.forget(machine)
         for key in [key for key in self._accepted if key[0] == machine]:
             del self._accepted[key]
 
@@ -169,3 +182,4 @@ class Checkers:
     def _started(self, attempt: Attempt) -> None:
         running = len(self._journal.live[attempt.machine])
         require(running <= self._slots[attempt.machine], attempt.machine, f"{running} running tasks exceed the slots")
+        self._violations += self.finality.check_attempt(attempt)  # the peer would catch an exception here

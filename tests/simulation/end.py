@@ -6,7 +6,7 @@ from coterie_protocols.clock.clock import Clock
 from coterie_protocols.clock.event import Event, Header, decode_event_untrusted
 from coterie_protocols.encoding import Cid, compute_event_cid
 from coterie_protocols.scheduling.state import State
-from simulation.checkers import require
+from simulation.checkers import require, require_none
 from simulation.machine import Machine
 from simulation.runner import Attempt
 from simulation.swarm import Swarm
@@ -23,6 +23,7 @@ def check_final_state(swarm: Swarm, liars: bool = False, calm_from_s: float = fl
         _check_nothing_lost(swarm, machine)
         _check_all_ended(swarm, machine)
         _check_no_leftovers(machine, liars)
+        require_none(machine.name, swarm.checkers.finality.check_settled(machine.name, machine.replica))
     _check_convergence(swarm)
     _check_order_independence(swarm)
     _check_one_run_per_trigger_key(swarm)
@@ -62,8 +63,11 @@ def _check_one_run_per_trigger_key(swarm: Swarm) -> None:
     state = next(iter(swarm.machines.values())).replica.state
     submissions = [(run, run.submission.op.trigger_key) for run in state.runs if run.submission is not None]
     trigger_keys = {trigger_key for _, trigger_key in submissions if trigger_key is not None}
-    valid_keys = [trigger_key for run, trigger_key in submissions if trigger_key is not None and not run.invalidation]
-    require(len(valid_keys) == len(trigger_keys), "swarm", "a trigger key does not have exactly one valid run")
+    valid = [(run, trigger_key) for run, trigger_key in submissions if trigger_key is not None and not run.invalidation]
+    require({key for _, key in valid} == trigger_keys, "swarm", "a trigger key has no valid run")
+    # Two runs can both be sealed before either side knows of the other. A final result then takes precedence.
+    unsealed = [key for run, key in valid if run.get_decisions(state.authority).seal is None]
+    require(len(unsealed) == len(set(unsealed)), "swarm", "a trigger key has several valid runs")
 
 
 def _check_group_exclusion(swarm: Swarm, calm_from_s: float) -> None:

@@ -10,7 +10,7 @@ import trio
 
 from coterie.network.connections.address_book import AddressBook
 from coterie.peer.blob_fetcher import BlobFetcher
-from coterie.peer.peer import Peer, PeerSettings
+from coterie.peer.peer import PROMISES_KEY, Peer, PeerSettings
 from coterie.store.errors import StoreFailed
 from coterie_protocols.clock.clock import EventReader
 from coterie_protocols.clock.event import Event, decode_event_untrusted
@@ -19,6 +19,7 @@ from coterie_protocols.effects import Effect
 from coterie_protocols.encoding import Cid
 from coterie_protocols.errors import UserError
 from coterie_protocols.identity import PeerId, SigningKey
+from coterie_protocols.replica.finality.promises import FORGOTTEN_PROMISES
 from coterie_protocols.replica.replica import Replica
 from coterie_protocols.replica.settings import ReplicaSettings
 from coterie_protocols.stimuli import Instant, Stimulus
@@ -247,6 +248,7 @@ class Machine:
         """Replace the store with these events, as if restoring a backup."""
         self.store = self._new_store()
         self.store.append([decode_event_untrusted(data, verify=False) for data in events])
+        self.store.set_metadata(PROMISES_KEY, FORGOTTEN_PROMISES.hex())
 
     def _hold(self) -> None:
         if self._may_start.is_set():

@@ -329,6 +329,7 @@ def describe_pending_work(machine: Machine) -> str | None:
                     f"{task} of {run.id} is {task_state.phase} by {claim}, attempt {task_state.attempt}: {view.reason}"
                 )
     leftovers = {
+        "runs that are not final": sum(run.awaits_seal(authority) for run in replica.state.runs),
         "unanswered requests": machine.asking,
         "held claims": len(scheduler.held),
         "leases": len(scheduler.leases),

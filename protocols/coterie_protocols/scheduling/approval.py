@@ -62,6 +62,11 @@ def get_approval(run: "Run", task: str, authority: "Authority") -> "tuple[Gate, 
     return (gate, done) if done is not None and done.header.author in gate.approvers else None
 
 
+def has_unevaluated_condition(task: "TaskView") -> bool:
+    """Return whether a task is a gate whose job may still be skipped. The first attempt evaluates the job's `if`."""
+    return task.spec.conditional and task.state.attempt == 1 and get_gate(task.spec) is not None
+
+
 def must_evaluate_condition(run: "Run", task: "TaskView", me: PeerId, authority: "Authority") -> bool:
     """Return whether the local peer must evaluate the job's `if` before approval is requested.
 
@@ -69,7 +74,7 @@ def must_evaluate_condition(run: "Run", task: "TaskView", me: PeerId, authority:
     instead.
     """
     gate = get_gate(task.spec)
-    if gate is None or run.submission is None or not task.spec.conditional or task.state.attempt > 1:
+    if gate is None or run.submission is None or not has_unevaluated_condition(task):
         return False
     submitter = run.submission.header.author
     return submitter == me or (not authority.has_role(submitter, "work") and me in gate.approvers)

@@ -16,6 +16,7 @@ from dataclasses import dataclass
 from coterie_protocols.clock.ops import Cancel, ConcurrencyGroup, RunId, TaskSpec
 from coterie_protocols.encoding import Cid
 from coterie_protocols.membership.authority import Authority
+from coterie_protocols.scheduling.approval import has_unevaluated_condition
 from coterie_protocols.scheduling.run import Run, blocks_dependents
 from coterie_protocols.scheduling.task import TaskView
 
@@ -88,6 +89,8 @@ class ConcurrencyGroups:
             return reason
         if spec.group is None or spec.group.name == _get_group_name(run):
             return ""
+        if has_unevaluated_condition(run.get_view(spec.id, authority)):
+            return ""
         return self._format_wait_reason((run.id, spec.id), spec.group.name, authority)
 
     def _get_run_wait_reason(self, run: Run, authority: Authority) -> str:
@@ -147,6 +150,8 @@ def _find_task_participants(run: Run, name: str, authority: Authority) -> Iterat
     for position, spec in enumerate(run.specs.values(), 1):
         if spec.group is not None and spec.group.name == name:
             view = run.get_view(spec.id, authority)
+            if has_unevaluated_condition(view):
+                continue  # a job that will be skipped must not cancel or delay others
             if view.ready or view.state.phase == "claimed" or _is_held_lock(run, view, authority):
                 yield Participant(
                     run,

@@ -99,7 +99,7 @@ def build_job_tasks(
             continue
         for job in combinations:
             if job.id in gates and _will_run(job, options):
-                gate = _build_approval_placeholder(job, gates[job.id])
+                gate = _build_approval_placeholder(job, gates[job.id], options)
                 # The condition is evaluated before approval is requested, and so is whether the job is withheld.
                 conditional = gate.conditional or options.skips_other_platforms
                 tasks.append(replace(gate, conditional=conditional, always=_is_always(job, options)))
@@ -179,11 +179,16 @@ def _require_current_release(task: TaskSpec) -> TaskSpec:
     return replace(task, labels=(*task.labels, RELEASE_LABEL))
 
 
-def _build_approval_placeholder(job: PlannedJob, gate: "Gate") -> TaskSpec:
-    """Return the placeholder task that represents a job or matrix job until it is approved."""
+def _build_approval_placeholder(job: PlannedJob, gate: "Gate", options: RunOptions) -> TaskSpec:
+    """Return the placeholder task that represents a job or matrix job until it is approved.
+
+    It holds the job's place in its concurrency group, unless a member runs an older release. Such a member would let it
+    cancel other jobs before the job's `if` has been evaluated.
+    """
     task = build_task_spec(job)
     id = job.id if job.deferred else format_placeholder_id(job.id)
-    return replace(task, id=id, labels=gate.to_labels(), max_parallel=0, deferred=True, group=None)
+    group = task.group if options.has_current_rules else None
+    return replace(task, id=id, labels=gate.to_labels(), max_parallel=0, deferred=True, group=group)
 
 
 def format_placeholder_id(job: str) -> str:

@@ -217,8 +217,10 @@ def build_fixed_variables(config: JobConfig, job: str) -> dict[str, str]:
         "COTERIE_RUN": task.run,
         "COTERIE_TASK": task.task,
         "COTERIE_ATTEMPT": str(task.attempt),
-        # The fencing token: a higher attempt number supersedes this attempt.
+        # Within this job, a higher attempt number supersedes this attempt.
         "COTERIE_TOKEN": f"{task.attempt}:{task.claim}",
+        # Increases from each protected job to the next, across runs.
+        **({} if task.fencing_token is None else {"COTERIE_FENCING_TOKEN": str(task.fencing_token)}),
         # The same for every attempt, so that a service can deduplicate requests.
         "COTERIE_IDEMPOTENCY_KEY": f"{task.run}/{task.task}",
         # The `needs` context as a file, which avoids quoting and the kernel's size limit for variables.

@@ -7,7 +7,7 @@ from typing import assert_never
 from coterie_protocols.clock.clock import Clock
 from coterie_protocols.clock.decisions import COTERIE_SEQUENCE
 from coterie_protocols.clock.ops import FINALITY_RULES, MS_MAX, RunId, Submit
-from coterie_protocols.effects import Prune, Reply, Save, Send
+from coterie_protocols.effects import Prune, Reply, Save, Send, ViewChanged
 from coterie_protocols.errors import UserError
 from coterie_protocols.identity import PeerId, SigningKey
 from coterie_protocols.replica.event_log import EventLog
@@ -116,6 +116,7 @@ class Finalizer:
         if view != self._voters_view:
             self._voters_view = view
             self._proposer.on_voters_changed()
+            reaction.effects.append(ViewChanged(None))
             reaction.touched |= {(run.id, None) for run in self._state.unfinished if run.protected_tasks}
         self._leases.renew_when_due(reaction)
 

@@ -101,6 +101,17 @@ class FinalityQueries:
         return self._finalizer.selection.select()
 
     @property
+    def is_handover_due(self) -> bool:
+        """Whether the voters are about to change: they differ from the desired ones, and both have a quorum."""
+        desired = self.desired_voters
+        return (
+            bool(desired)
+            and desired != self.voters
+            and not self.missing_voters
+            and self._scheduler.quorum.has_quorum(desired)
+        )
+
+    @property
     def has_named_voters(self) -> bool:
         """Whether an admin has named the voters."""
         state = self._scheduler.state

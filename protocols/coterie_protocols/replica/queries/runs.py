@@ -127,7 +127,8 @@ class RunQueries:
 
     def get_pending_approvals(self, run: Run) -> tuple[tuple[TaskSpec, Gate], ...]:
         """Return the tasks that are waiting only for an approval."""
-        return get_pending_approvals(run, self._state.authority)
+        gates = get_pending_approvals(run, self._state.authority)
+        return tuple((spec, gate) for spec, gate in gates if not self.get_concurrency_wait(run, spec))
 
     def get_approval(self, run: Run, task: str) -> tuple[Gate, DoneRecord] | None:
         """Return the gate that a task passed, and the approver's result."""

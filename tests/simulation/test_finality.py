@@ -1,0 +1,308 @@
+"""Final results and protected jobs in small coteries. `simulation.finality` checks the invariants at every step."""
+
+from collections.abc import Awaitable, Callable, Sequence
+from dataclasses import replace
+
+import pytest
+
+from coterie_protocols.clock.decisions import Decision
+from coterie_protocols.clock.ops import RunId, Submit, TaskSpec
+from coterie_protocols.errors import NotAllowed, TryLater
+from coterie_protocols.replica.replica import Replica
+from coterie_protocols.scheduling.proposals import Proposals
+from coterie_protocols.scheduling.run import Run
+from coterie_protocols.sync.messages import HORIZON_PARTS_VERSION
+from simulation.checkers import CheckFailed
+from simulation.deployments import BUILD, DEPLOY, build_submit, simulate_deployments
+from simulation.end import check_final_state
+from simulation.faults import Crash, Fault, LoseTail, Partition, Restart
+from simulation.runner import Work
+from simulation.swarm import Member, Swarm, SwarmSettings
+from support.nightly import mark_nightly
+
+NAMES = ("founder", "b", "c")
+START_S = 5.0
+TASK_S = 10.0
+
+
+def simulate(
+    scenario: Callable[[Swarm], Awaitable[None]], *faults: Fault, members: Sequence[Member] = (), task_s: float = TASK_S
+) -> None:
+    """Run a scenario from START_S on. Each machine offers its name as a label."""
+    members = members or [Member(name, labels=frozenset({name})) for name in NAMES]
+
+    async def scene(swarm: Swarm) -> None:
+        await swarm.until(START_S)
+        await scenario(swarm)
+
+    Swarm(SwarmSettings(work=Work(median_s=task_s, sigma=0), acquainted=True), members, faults).run(scene)
+
+
+def isolate(name: str, from_s: float, to_s: float) -> Partition:
+    return Partition(frozenset({name}), frozenset(NAMES) - {name}, from_s, to_s)
+
+
+def on(name: str, task: TaskSpec) -> TaskSpec:
+    return replace(task, labels=(name,))
+
+
+async def submit(swarm: Swarm, name: str, *tasks: TaskSpec, **changes: object) -> RunId:
+    peer = swarm.machines[name].peer
+    assert peer is not None
+    for other in swarm.machines:  # so that the plan does not depend on one machine
+        plan = swarm.blob(other)
+    op: Submit = replace(build_submit(plan, *tasks), **changes)
+    return await peer.submit(op)
+
+
+def look(swarm: Swarm, name: str, id: RunId) -> tuple[Replica, Run]:
+    replica = swarm.machines[name].replica
+    run = replica.runs.get(id)
+    assert run is not None
+    return replica, run
+
+
+def describe(swarm: Swarm, name: str, id: RunId) -> tuple[str, str]:
+    replica, run = look(swarm, name, id)
+    return replica.runs.get_status(run), replica.finality.get_state(run)
+
+
+def get_reason(swarm: Swarm, name: str, id: RunId, task: str) -> str:
+    replica, run = look(swarm, name, id)
+    return replica.runs.get_task(run, task).reason
+
+
+def get_voters(swarm: Swarm, name: str) -> set[str]:
+    voters = swarm.machines[name].replica.finality.voters
+    return {machine.name for machine in swarm.machines.values() if machine.peer_id in voters}
+
+
+async def settle(swarm: Swarm) -> None:
+    await swarm.wait_for_quiescence()
+    check_final_state(swarm)
+
+
+@pytest.mark.parametrize("seed", [0, *mark_nightly(range(1, 200))])
+def test_random_deployments_keep_all_guarantees(seed: int) -> None:
+    assert simulate_deployments(seed).checkers.finality.final
+
+
+def test_the_invariants_fail_if_an_older_run_may_deploy(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(Proposals, "_supersedes", lambda *_: False)
+    with pytest.raises(CheckFailed, match="the older run started after the newer one"):
+        test_an_older_run_does_not_deploy_after_a_newer_one()
+
+
+def test_a_healthy_seal_costs_one_event_and_no_first_phase() -> None:
+    async def scenario(swarm: Swarm) -> None:
+        run = await submit(swarm, "b", BUILD)
+        await settle(swarm)
+        ops = (op for event in swarm.checkers.events.values() for op in event.ops)
+        assert [op.ballot.round for op in ops if isinstance(op, Decision) and op.run == run] == [0]
+        assert get_voters(swarm, "c") == set(NAMES)
+
+    simulate(scenario)
+
+
+@pytest.mark.parametrize("lost", NAMES)
+def test_runs_become_final_without_any_one_of_three_machines(lost: str) -> None:
+    async def scenario(swarm: Swarm) -> None:
+        run = await submit(swarm, lost)
+        await swarm.until(90)
+        assert {describe(swarm, name, run) for name in NAMES if name != lost} == {("success", "final")}
+
+    simulate(scenario, Crash(lost, START_S + 1, 1000, notice_s=15))
+
+
+def test_without_a_quorum_results_are_provisional_and_protected_jobs_wait() -> None:
+    async def scenario(swarm: Swarm) -> None:
+        ordinary, deployment = await submit(swarm, "b", BUILD), await submit(swarm, "b")
+        await swarm.until(55)
+        replica, run = look(swarm, "b", deployment)
+        assert describe(swarm, "b", ordinary) == ("success", "provisional")
+        assert "unreachable voters" in replica.finality.get_wait_reason(run, "deploy")
+        assert len(replica.finality.get_missing_voters(run)) == 2
+        assert not swarm.journal.of(deployment, "deploy")
+        await swarm.until(60)
+        await settle(swarm)
+        assert describe(swarm, "c", deployment) == describe(swarm, "c", ordinary) == ("success", "final")
+
+    simulate(scenario, isolate("b", 3, 60))
+
+
+def test_a_late_result_does_not_replace_the_final_one() -> None:
+    async def scenario(swarm: Swarm) -> None:
+        run = await submit(swarm, "founder", on("b", BUILD))
+        await swarm.until(8)
+        swarm.cancel("founder", run)
+        await swarm.until(55)
+        assert describe(swarm, "b", run) == ("success", "provisional")
+        assert describe(swarm, "c", run) == ("cancelled", "final")
+        await swarm.until(60)
+        await settle(swarm)
+        replica, record = look(swarm, "b", run)
+        assert describe(swarm, "b", run) == ("cancelled", "final")
+        assert replica.runs.get_claim_outcome(record, record.get_claims("build")[0])[0] is not None
+
+    simulate(scenario, isolate("b", 7, 60))
+
+
+def test_a_job_that_consumed_a_superseded_result_runs_again() -> None:
+    async def scenario(swarm: Swarm) -> None:
+        # Both sides of the partition build, and each then runs the test that only it can run.
+        tests = [TaskSpec(name, name, ("build",), (name,)) for name in ("b", "c")]
+        run = await submit(swarm, "founder", BUILD, *tests)
+        await swarm.until(60)
+        await settle(swarm)
+        assert describe(swarm, "b", run) == ("success", "final")
+        assert sorted(len(swarm.journal.of(run, task)) for task in ("build", "b", "c")) == [1, 2, 2]
+
+    simulate(scenario, isolate("b", START_S + 0.2, 60), isolate("c", START_S + 0.2, 60), members=_builders())
+
+
+def _builders() -> list[Member]:
+    return [Member(name, labels=frozenset({name}), slots=0 if name == "founder" else 2) for name in NAMES]
+
+
+def test_an_isolated_holder_stops_before_the_next_deployment_starts() -> None:
+    async def scenario(swarm: Swarm) -> None:
+        first = await submit(swarm, "c", on("b", replace(DEPLOY, needs=())))
+        await swarm.until(7)
+        second = await submit(swarm, "c", on("c", replace(DEPLOY, needs=())))
+        await swarm.until(100)
+        [lost], [following] = swarm.journal.of(first, "deploy"), swarm.journal.of(second, "deploy")
+        assert lost.ended_s is not None
+        assert not lost.finished
+        assert lost.ended_s + 12 < following.started_s
+        assert describe(swarm, "c", first) == ("failure", "final")
+        assert get_reason(swarm, "c", first, "deploy").startswith("lost contact with b")
+        await settle(swarm)
+
+    simulate(scenario, isolate("b", 8, 100), task_s=35)
+
+
+@pytest.mark.parametrize("fault", [Restart("b", 8, 1), Crash("b", 8, 1), LoseTail("b", 8, 1, events=50)], ids=repr)
+def test_a_protected_job_fails_if_its_daemon_restarts(fault: Fault) -> None:
+    async def scenario(swarm: Swarm) -> None:
+        run = await submit(swarm, "c", on("b", BUILD), guarantee="at-most-once", retries=2)
+        await swarm.until(20)
+        await settle(swarm)
+        assert len(swarm.journal.of(run, "build")) == 1
+        assert describe(swarm, "c", run) == ("failure", "final")
+
+    simulate(scenario, fault)
+
+
+def test_an_older_run_does_not_deploy_after_a_newer_one() -> None:
+    async def scenario(swarm: Swarm) -> None:
+        older = await submit(swarm, "b")
+        await swarm.until(6)
+        newer = await submit(swarm, "c", replace(DEPLOY, needs=()))
+        await settle(swarm)
+        assert describe(swarm, "c", older) == ("cancelled", "final")
+        assert newer in get_reason(swarm, "c", older, "deploy")
+        rollback = await submit(swarm, "b")
+        await settle(swarm)
+        assert describe(swarm, "c", rollback) == ("success", "final")
+
+    simulate(scenario)
+
+
+def test_a_restored_voter_counts_again_only_after_all_voters_have_answered() -> None:
+    async def scenario(swarm: Swarm) -> None:
+        await swarm.until(20)
+        before = await submit(swarm, "b", BUILD)
+        await swarm.until(45)
+        assert describe(swarm, "b", before) == ("success", "provisional")
+        await swarm.until(75)
+        assert describe(swarm, "b", before) == ("success", "final")
+        after = await submit(swarm, "b", BUILD)
+        await swarm.until(110)
+        assert describe(swarm, "b", after) == ("success", "final")
+
+    simulate(scenario, isolate("c", 6, 50), LoseTail("founder", 8, 1, events=1), isolate("c", 74, 1000))
+
+
+def test_an_admin_names_the_voters() -> None:
+    async def scenario(swarm: Swarm) -> None:
+        founder, b = swarm.machines["founder"].peer, swarm.machines["b"].peer
+        assert founder is not None
+        assert b is not None
+        with pytest.raises(NotAllowed):
+            await b.set_voters((b.replica.me,), force=False)
+        await founder.set_voters((b.replica.me,), force=False)
+        await swarm.until(11)
+        run = await submit(swarm, "b")
+        await swarm.until(45)
+        assert (get_voters(swarm, "b"), describe(swarm, "b", run)) == ({"b"}, ("success", "final"))
+
+    simulate(scenario, isolate("b", 10, 1000))
+
+
+def test_an_admin_forces_new_voters_after_the_quorum_is_lost() -> None:
+    async def scenario(swarm: Swarm) -> None:
+        runs = [await submit(swarm, "founder", on("founder", BUILD), *rest) for rest in ((), (on("founder", DEPLOY),))]
+        await swarm.until(40)
+        peer = swarm.machines["founder"].peer
+        assert peer is not None
+        with pytest.raises(TryLater):
+            await peer.set_voters((), force=True)
+        await peer.set_voters((peer.replica.me,), force=True)
+        await swarm.until(60)
+        for run in runs:
+            assert describe(swarm, "founder", run) == ("success", "final")
+            assert peer.replica.finality.is_forced(look(swarm, "founder", run)[1])
+        await settle(swarm)
+
+    simulate(scenario, Crash("b", 6, 54), Crash("c", 6, 54))
+
+
+@pytest.mark.parametrize("is_retroactive", [False, True])
+def test_a_removal_reopens_a_final_run_only_if_it_is_retroactive(is_retroactive: bool) -> None:
+    async def scenario(swarm: Swarm) -> None:
+        # The founder does not hear of the run until after it has removed the machine that submitted and executed it.
+        founder, b = swarm.machines["founder"].peer, swarm.machines["b"]
+        assert founder is not None
+        run = await submit(swarm, "c" if is_retroactive else "b", on("b", BUILD))
+        await swarm.until(50 if is_retroactive else 25)
+        claim = look(swarm, "c", run)[1].get_claims("build")[0]
+        swarm.checkers.finality.forget("c")
+        swarm.checkers.finality.forget("founder")
+        await founder.remove(b.peer_id, claim.cid if is_retroactive else None, "")
+        await swarm.until(70)
+        expected = ("queued", "pending") if is_retroactive else ("success", "final")
+        assert describe(swarm, "founder", run) == describe(swarm, "c", run) == expected
+
+    simulate(scenario, isolate("founder", 4, 30), Crash("b", 24, 1000))
+
+
+def test_removing_the_deciding_voter_appoints_the_remaining_members() -> None:
+    async def scenario(swarm: Swarm) -> None:
+        founder, b = swarm.machines["founder"].peer, swarm.machines["b"]
+        assert founder is not None
+        await founder.set_voters((b.peer_id,), force=False)
+        await swarm.until(11)
+        run = await submit(swarm, "c", BUILD)
+        await swarm.until(40)
+        assert describe(swarm, "c", run) == ("success", "provisional")
+        await founder.remove(b.peer_id, None, "")
+        await swarm.until(50)
+        assert (get_voters(swarm, "c"), describe(swarm, "c", run)) == ({"founder", "c"}, ("success", "final"))
+
+    simulate(scenario, Crash("b", 10, 1000))
+
+
+def test_runs_follow_the_older_rules_while_a_member_is_outdated() -> None:
+    async def scenario(swarm: Swarm) -> None:
+        founder, old = swarm.machines["founder"].peer, swarm.machines["c"]
+        assert founder is not None
+        before = await submit(swarm, "b")
+        await swarm.until(40)
+        assert founder.replica.members.outdated == [old.peer_id]
+        await founder.remove(old.peer_id, None, "")
+        after = await submit(swarm, "founder")
+        await swarm.until(80)
+        assert describe(swarm, "b", before) == ("success", "unsupported")
+        assert describe(swarm, "b", after) == ("success", "final")
+
+    simulate(scenario, members=[Member("founder"), Member("b"), Member("c", version=HORIZON_PARTS_VERSION)])
