@@ -6,6 +6,7 @@ from statistics import median_high, median_low
 from typing import Final, Literal
 
 from coterie.cluster.interface import Daemon
+from coterie.cluster.secrets.shared_service import SharedValueService
 from coterie.cluster.triggers.polling_views import DiscoveryView
 from coterie.cluster.triggers.views import TriggerServices
 from coterie.cluster.views import ClockView, IsolationView, MemberView
@@ -48,6 +49,7 @@ class HealthChecks:
     report: Callable[[], NetworkReport] | None = None
     triggers: TriggerServices | None = None
     notifying: NotificationsApi | None = None
+    sharing: SharedValueService | None = None
 
     def run_checks(self) -> ChecksView:
         return ChecksView(tuple(self._iter_checks()))
@@ -64,6 +66,7 @@ class HealthChecks:
         yield from check_time_sync(members)
         if self.triggers is not None:
             yield from self._check_secrets(self.triggers)
+            yield from self._check_local_secrets(self.triggers) if status.members > 1 else ()
             if self.triggers.forge_status is not None:
                 yield from check_repositories(self.triggers.forge_status.status())
         if self.notifying is not None:
@@ -94,13 +97,27 @@ class HealthChecks:
         watched = [item.repository for item in triggers.repositories.list_repositories() if item.looked_at or item.refs]
         secrets = [item for item in self.daemon.get_value_store("secrets").list() if not item.repository]
         protected_environments = {item.name for item in self.daemon.environments.list() if not item.repository}
-        names = sorted({item.name for item in secrets if item.environment not in protected_environments})
+        exposed = {item.name for item in secrets if item.environment not in protected_environments}
+        if self.sharing is not None:
+            shared_rules = {item.name for item in self.sharing.list_environments() if not item.repository}
+            shared = self.sharing.list_values("secret")
+            exposed |= {item.name for item in shared if not item.repository and item.environment not in shared_rules}
+        names = sorted(exposed)
         if watched and names:
             message = f"{', '.join(names)}: readable by anyone who can push to {', '.join(watched)}"
             fix = "run `coterie secret set NAME --repository REPO`, then `coterie secret remove NAME`"
             yield CheckView("secrets", "warn", message, fix)
         elif watched:
             yield CheckView("secrets", "ok", "no secret is available to all repositories and branches")
+
+    def _check_local_secrets(self, triggers: TriggerServices) -> Iterator[CheckView]:
+        """Warn about local secrets of repositories that another member may poll."""
+        repositories = [item for item in triggers.repositories.list_repositories() if item.host_type != "directory"]
+        bound_names = {name for item in repositories for name in item.bound_names}
+        secrets = self.daemon.get_value_store("secrets").list()
+        if names := sorted({item.name for item in secrets if item.repository in bound_names}):
+            message = f"{', '.join(names)}: stored only on this machine, and empty whenever another machine polls"
+            yield CheckView("local secrets", "warn", message, "run `coterie secret share NAME --repository REPO`")
 
 
 def check_isolation(isolation: IsolationView) -> CheckView:

@@ -1,10 +1,13 @@
 """Tests for the health checks of a daemon and its coterie, and for their suggested fixes."""
 
 from dataclasses import replace
+from pathlib import Path
 
 import pytest
 
+from coterie.cluster.secrets.value_store import ValueStore
 from coterie.cluster.triggers.polling_views import RunnerQueueView
+from coterie.cluster.triggers.views import RepositoryView, TriggerServices
 from coterie.cluster.views import MemberView
 from coterie.monitoring.health_checks import (
     HealthChecks,
@@ -18,7 +21,7 @@ from coterie.monitoring.health_checks import (
 from coterie.network.verdict import Trouble, Verdict
 from support.fake_daemon import FakeDaemon
 from support.fake_notifier import FakeNotifier
-from support.fake_triggers import DISCOVERY
+from support.fake_triggers import DISCOVERY, FakeTriggers
 
 ALPHA, BETA = FakeDaemon().list_members()
 
@@ -95,3 +98,17 @@ def test_unreachability_is_ok_while_all_members_are_connected() -> None:
     assert [check.level for check in check_reachability(closed, all_connected=True)] == ["ok"]
     [failed] = check_reachability(closed, all_connected=False)
     assert (failed.level, failed.value, failed.fix) == ("warn", "closed", "open it")
+
+
+def test_local_secrets_of_a_repository_that_others_may_poll_are_reported(tmp_path: Path) -> None:
+    class HostedTriggers(FakeTriggers):
+        def list_repositories(self) -> tuple[RepositoryView, ...]:
+            return (RepositoryView("", "app", (), "main", 1, None, "", ("github.com/acme/app",), host_type="github"),)
+
+    daemon, triggers = FakeDaemon(), HostedTriggers()
+    daemon.secrets = store = ValueStore(tmp_path / "secrets.json", "secret", lambda: 0)  # type: ignore[assignment]
+    store.set("DEPLOY", "", "x", "github.com/acme/app")
+    store.set("UNRELATED", "", "x", "github.com/acme/other")
+    checks = HealthChecks(daemon, triggers=TriggerServices(triggers, triggers, None)).run_checks().checks
+    (check,) = (check for check in checks if check.name == "local secrets")
+    assert (check.level, check.value.partition(":")[0]) == ("warn", "DEPLOY")

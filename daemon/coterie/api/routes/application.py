@@ -77,7 +77,8 @@ def create_app(daemon: Daemon, services: ApiServices, uploads: Uploads, version:
     app.include_router(build_value_router(daemon, services.shared_values, "variables"))
     app.include_router(build_environment_router(daemon, services.shared_values))
     report = None if services.network_reporter is None else services.network_reporter.report
-    app.include_router(build_check_router(HealthChecks(daemon, report, services.triggers, services.notifications)))
+    checks = HealthChecks(daemon, report, services.triggers, services.notifications, services.shared_values)
+    app.include_router(build_check_router(checks))
     if services.executions is not None:
         app.include_router(build_execution_router(daemon, services.executions, uploads))
     if services.run_links is not None:

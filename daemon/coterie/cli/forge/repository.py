@@ -178,6 +178,11 @@ def _print_readable_secrets(client: Client, repository: RepositoryDocument) -> N
         print_message(f"  set for all repositories: {', '.join(unscoped)}; see: coterie secret set --help")
     if protected:
         print_message(f"  subject to environment rules: {', '.join(protected)}; see: coterie environment list")
+    local = sorted({entry["name"] for entry in secrets if not entry.get("is_shared")})
+    if local and repository.get("mode") == "added":
+        print_message(
+            f"  local, so empty when another machine polls: {', '.join(local)}; see: coterie secret share --help"
+        )
 
 
 @repository.command("unwatch", epilog="Example:  coterie repository unwatch /srv/git/app.git")
