@@ -14,7 +14,9 @@ OPTIONAL_PATTERNS = ("docs", "LICENSE", "Makefile", "*.lock", ".*")
 
 
 def parse_names(requirements: list[str]) -> set[str]:
-    return {canonicalize_name(Requirement(requirement).name) for requirement in requirements}
+    return {
+        canonicalize_name(Requirement(requirement).name) for requirement in requirements if isinstance(requirement, str)
+    }
 
 
 def test_required_top_level_entries_exist() -> None:

@@ -57,7 +57,7 @@ def test_suggested_command_includes_the_config_and_data_dir(init: Cli, tmp_path:
     settings = tmp_path / "my settings.yaml"
     settings.write_text("slots: 1\n")
     stderr = init("--config", str(settings)).err
-    assert f"next: coterie up --config '{settings}' --data-dir {tmp_path}/data\n" in stderr
+    assert f"next: coterie up -d --config '{settings}' --data-dir {tmp_path}/data\n" in stderr
     assert f"settings are read from {settings};" in stderr
 
 
@@ -103,7 +103,7 @@ def test_recovery_key_is_shown_only_on_a_terminal_or_in_json(
     shutil.rmtree(tmp_path / "data")
     monkeypatch.setattr("sys.stderr.isatty", lambda: True)
     result = init()
-    assert (contains_token(result.err), "write it down" in result.err, contains_token(result.out)) == (
+    assert (contains_token(result.err), "store it safely" in result.err, contains_token(result.out)) == (
         True,
         True,
         False,

@@ -122,7 +122,7 @@ def test_a_drain_need_not_wait(cli: Cli, membership: FakeMembership) -> None:
 
 def test_a_recovery_key_goes_to_standard_output_alone(cli: Cli) -> None:
     result = cli("recovery", "new")
-    assert (result.out, "write it down" in result.err) == ("coterie2Word\n", True)
+    assert (result.out, "store it safely" in result.err) == ("coterie2Word\n", True)
 
 
 def test_an_unknown_member(cli: Cli) -> None:

@@ -10,7 +10,7 @@ from coterie_protocols.scheduling.cron import check_schedule
     ("typed", "cron"), [("@daily", "0 0 * * *"), ("0 3 * * 7", "0 3 * * 0"), ("0 3 * * 5-7", "0 3 * * 0,5,6")]
 )
 def test_own_schedules_accept_crontab_forms(typed, cron):
-    assert parse_schedule({"cron": typed}).cron == (cron,)
+    assert parse_schedule({"cron": typed}).crons == (cron,)
 
 
 def test_invalid_workflow_schedule_names_the_field():

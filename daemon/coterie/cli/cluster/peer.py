@@ -1,5 +1,6 @@
 """`coterie peer`, `coterie invite` and `coterie recovery`: list members and create invitations."""
 
+import sys
 from pathlib import Path
 from typing import TYPE_CHECKING
 
@@ -173,7 +174,7 @@ def new(socket: Path | None, as_json: bool) -> None:
         print_json(document)
         return
     print_recovery_key_advice()
-    print(RECOVERY_KEY_LABEL + document["token"])
+    print((RECOVERY_KEY_LABEL if sys.stdout.isatty() else "") + document["token"])
 
 
 for command in (drain, renew, remove, replace, role, heir):

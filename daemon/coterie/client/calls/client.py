@@ -268,6 +268,14 @@ class Client(ExecutionCalls, TaskCalls):
         """Wait a few seconds for a browser to open the login URL, and return whether one did."""
         return bool(self._post("/v1/dashboard/entered", {"url": url})["entered"])
 
+    def restart(self) -> Document:
+        """Ask the daemon to shut down gracefully and start again (coterie.stopping/1)."""
+        return self._post("/v1/restart", {})
+
+    def settings_status(self) -> Document:
+        """Return the settings that need a restart, and problems in the file (coterie.settings-status/1)."""
+        return self._call("GET", "/v1/settings/status")
+
     def stop(self) -> Document:
         """Ask the daemon to shut down gracefully (coterie.stopping/1)."""
         return self._post("/v1/stop", {})
