@@ -203,7 +203,8 @@ blob_readers: []
 
 # Watched Git repositories (coterie repository watch)
 
-# Seconds between polls of each watched repository.
+# Seconds between polls of each added or watched repository. For an added repository on a forge, `interval_s` in
+# `github` takes precedence if it is set. Otherwise, github.com, codeberg.org and gitea.com get at least 15 seconds.
 repository_interval_s: 5.0
 
 # Integration with GitHub, Gitea and Forgejo (docs/github.md). One machine polls the repositories for the whole coterie.
@@ -214,6 +215,9 @@ repository_interval_s: 5.0
 #   webhook: 0.0.0.0:8099                          # address for webhook deliveries, which only shorten the wait for the
 #                                                  # next poll; sign them with the secret in COTERIE_WEBHOOK_SECRET
 #   report: true                                   # report the status of runs on pushed commits and pull requests
+#   pull_requests: true                            # also run the pull requests, merge queues and releases of `owners`
+#   pull_request_target: true                      # with `pull_requests`, also serve the event `pull_request_target`
+#   job_tokens: true                               # give jobs of discovered and watched repositories a `github.token`
 #   app_id: 123456                                 # ID and private key of your GitHub App. With these, annotations
 #   app_key: /etc/coterie/app.pem                  # appear on the source lines that they refer to
 # The coterie can also provide self-hosted runners for jobs that are queued on GitHub. One member polls each queue.

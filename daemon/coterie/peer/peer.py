@@ -5,8 +5,8 @@ are handled synchronously, so no task ever sees a replica that is ahead of its s
 """
 
 import gc
-from collections.abc import Callable, Mapping, Sequence
-from dataclasses import dataclass
+from collections.abc import Awaitable, Callable, Mapping, Sequence
+from dataclasses import dataclass, replace
 from functools import partial
 from importlib.metadata import version
 from typing import Final, assert_never
@@ -64,6 +64,7 @@ from coterie_protocols.encoding import Cid
 from coterie_protocols.errors import BadMessage, UserError
 from coterie_protocols.identity import PeerId
 from coterie_protocols.replica.replica import Replica
+from coterie_protocols.scheduling.workflow_starter import SCHEDULE
 from coterie_protocols.stimuli import (
     ApprovalDecided,
     DeadlineReached,
@@ -133,6 +134,8 @@ class Peer:
         replica.persistence.restore_group_key(bytes.fromhex(store.get_metadata(GROUP_KEY_METADATA_KEY) or ""))
         replica.persistence.restore_promises(bytes.fromhex(store.get_metadata(PROMISES_KEY) or ""))
         self._launcher = launcher
+        self.refresh_workflow: Callable[[str], Awaitable[None]] | None = None
+        """Registers a workflow again from its repository's newest commit, before a scheduled run starts."""
         self._wall_ms = wall_ms
         self._settings = settings
         self._inbox = Inbox(settings.inbox_max, verifier)
@@ -344,6 +347,13 @@ class Peer:
         """Submit a run of a registered workflow. After a failure, this peer and others retry it."""
         workflow, trigger_key = start.trigger_key.workflow, start.trigger_key.key
         try:
+            if start.event == SCHEDULE and self.refresh_workflow is not None:
+                await self.refresh_workflow(workflow)
+                registration = self.replica.coterie.registrations.get(workflow)
+                has_run = self.replica.runs.find_by_trigger(start.trigger_key) is not None
+                if registration is None or has_run or start.subject not in dict(registration.op.schedules):
+                    return
+                start = replace(start, register=registration.op, author=registration.header.author)
             required_blobs = (start.register.workflow,) if start.plan is None else (start.register.workflow, start.plan)
             await self._copies.require(required_blobs, (start.author,), member=start.author)
             submit = self._launcher.prepare(start, self.replica)

@@ -35,6 +35,7 @@ from coterie_protocols.scheduling.step_records import JobSteps, decode_steps_unt
 from coterie_protocols.scheduling.task_facts import get_job_tags
 from coterie_protocols.stimuli import TaskResult
 from coterie_protocols.workflow.model import Expr, Submission
+from coterie_protocols.workflow.repository_scope import scope_tasks
 from coterie_protocols.workflow.secret_usage import ScopedValues
 
 SharedValueResolver = Callable[[StartTask, Submission, ScopedValues], tuple[Submission, ScopedValues]]
@@ -169,7 +170,7 @@ class LocalRunner:
         if isinstance(result, tuple):
             names = ", ".join(spec.id for spec in result if spec.role not in ("open", "lock"))
             observer.write_line(f"{names}: waiting for approval" if task.gate else f"{task.job} expanded to {names}")
-            return TaskResult("success", combinations=result)
+            return TaskResult("success", combinations=scope_tasks(result, workflow.submission))
         if result is not None:
             for job, need in task.needs.items() if task.role == "close" else ():
                 if job.startswith(task.task + CALL_SEPARATOR):

@@ -7,6 +7,7 @@ from typing import Final
 
 from coterie_protocols.clock.ops import GROUP_CHARS_MAX, ConcurrencyGroup, TaskSpec
 from coterie_protocols.clock.provenance import read_provenance
+from coterie_protocols.workflow.model import Submission
 from coterie_protocols.workflow.static_contexts import DIRECTORY_KEY, ORIGIN_KEY
 
 FORMER_NAMES_KEY: Final = "former_names"
@@ -34,16 +35,19 @@ def may_follow(listener: Mapping[str, str], upstream: Mapping[str, str], *, is_u
     return get_repository_scope(upstream) == scope and (is_upstream_fetched or not provenance.is_added)
 
 
-def scope_group(group: ConcurrencyGroup | None, git: Mapping[str, str]) -> ConcurrencyGroup | None:
-    """Confine a concurrency group to the run's repository. A fork's group is confined to its pull request."""
-    scope, provenance = get_repository_scope(git), read_provenance(git)
-    if group is None or not scope:
+def scope_group(group: ConcurrencyGroup | None, submission: Submission) -> ConcurrencyGroup | None:
+    """Confine a concurrency group to the run's repository. A fork's group is confined to its pull request.
+
+    While a member runs an older release, which names groups without a scope, only a fork's groups are confined.
+    """
+    scope, provenance = get_repository_scope(submission.git), read_provenance(submission.git)
+    if group is None or not scope or not (submission.options.has_current_rules or (provenance and provenance.is_fork)):
         return group
     scope += f"#{provenance.pull_request}" if provenance and provenance.is_fork else ""
     suffix = f"@{hashlib.sha256(scope.encode(errors='replace')).hexdigest()[:_SCOPE_CHARS]}"
     return replace(group, name=group.name[: GROUP_CHARS_MAX - len(suffix)] + suffix)
 
 
-def scope_tasks(tasks: tuple[TaskSpec, ...], git: Mapping[str, str]) -> tuple[TaskSpec, ...]:
+def scope_tasks(tasks: tuple[TaskSpec, ...], submission: Submission) -> tuple[TaskSpec, ...]:
     """Confine the concurrency groups of tasks to the run's repository."""
-    return tuple(replace(task, group=scope_group(task.group, git)) if task.group else task for task in tasks)
+    return tuple(replace(task, group=scope_group(task.group, submission)) if task.group else task for task in tasks)

@@ -44,6 +44,7 @@ from coterie_protocols.workflow.registration import (
     RegisteredWorkflow,
     build_precedence_key,
 )
+from coterie_protocols.workflow.repository_scope import FORMER_NAMES_KEY, scope_group, scope_tasks
 from coterie_protocols.workflow.run_options import check_matrix, is_other_platform, select_jobs
 from coterie_protocols.workflow.secret_usage import ALL, SecretUsage, find_secret_usage, resolve_for_environment
 from coterie_protocols.workflow.shared_values import select_records
@@ -212,8 +213,8 @@ def plan_submission(
     Inputs normally require `workflow_dispatch`, but a registered workflow gets its registered inputs on every event.
     """
     access = evaluate_access(run_values.rules, request.event, request.payload, request.git, run_values.denied)
-    file = get_repository_name(request.git), request.file
-    number = replica.runs.get_next_number(*file)
+    names = get_repository_name(request.git), *request.git.get(FORMER_NAMES_KEY, "").split()
+    number = 1 + sum(replica.runs.get_next_number(name, request.file) - 1 for name in names)
     request = replace(request, git={"run_number": str(number), **request.git})
     with pause_gc():
         options = _build_options(request, replica, skips_other_platforms)
@@ -231,8 +232,8 @@ def plan_submission(
         placement=request.placement,
         guarantee=request.care,
         retries=request.retries,
-        tasks=build_task_specs(plan, request.placement, gates, options),
-        group=build_group(plan.concurrency),
+        tasks=scope_tasks(build_task_specs(plan, request.placement, gates, options), submission),
+        group=scope_group(build_group(plan.concurrency), submission),
         trigger_key=trigger_key,
     )
     return attach_facts(mark_protected_tasks(op, submission, run_values.rules), submission)

@@ -61,4 +61,4 @@ async def _submit_request(workflows: CommitWorkflows, event: RepositoryEvent, he
 
 
 def _build_trigger_key(workflows: CommitWorkflows, number: int, head: str) -> TriggerKey:
-    return TriggerKey(f"{workflows.repository.id}:{APPROVAL_FILE}", f"{number}/{head}")
+    return TriggerKey(f"{workflows.repository.id}/{APPROVAL_FILE}", f"pull_request/{number}/{head}")

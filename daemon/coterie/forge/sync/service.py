@@ -103,7 +103,7 @@ class RepositoryService:
         )
         self._commands = RepositoryCommands(self.added_poller, self.watcher)
         self._dispatcher = Dispatcher(self.sync, blob_fetcher, self.subscribe, self._is_leader)
-        registry.dispatcher = self._dispatcher
+        registry.dispatcher, peer.refresh_workflow = self._dispatcher, self._refresh_workflow
         secret = environment.get(SECRET_VARIABLE, "")
         self._webhook = (
             WebhookServer(secret.encode(), self.handle_delivery, unix_ms) if settings.webhook and secret else None
@@ -174,13 +174,18 @@ class RepositoryService:
         repository = self._peer.replica.coterie.repositories.get(repository_id)
         return repository is not None and self._find_poller(repository) == self._peer.replica.me
 
-    async def refresh(self, repository_id: str) -> None:
-        """Register a repository's workflows from its newest commit, if this machine has access."""
+    async def _refresh_workflow(self, name: str) -> None:
+        """Sync the repository of a registered workflow, if it has one and this machine has access."""
+        replica = self._peer.replica
+        registration = replica.coterie.registrations.get(name)
+        if registration is None or registration.header.author != replica.me:
+            return
+        repository = next((item for item in self._list_records() if name.startswith(build_name_prefix(item))), None)
         with trio.move_on_after(REFRESH_S_MAX):
             try:
-                subscription = await self.subscribe(repository_id)
+                subscription = await self.subscribe(repository.id) if repository else None
             except UserError as error:
-                log.warning("cannot fetch the newest commit", repository=repository_id, reason=error.message)
+                log.warning("cannot fetch the newest commit", workflow=name, reason=error.message)
                 return
             if subscription is not None and not subscription.repository.state:
                 await self.sync.sync(subscription)
