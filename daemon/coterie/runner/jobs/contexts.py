@@ -65,6 +65,8 @@ class JobAttempt:
     owners: tuple[PeerId, ...] = ()
     first_run: RunId | None = None
     """The run that this one repeats, if it keeps that run's `github.run_id`."""
+    fencing_token: int | None = None
+    """The position of the grant under which a protected job runs."""
 
     @classmethod
     def from_task(cls, task: "StartTask") -> "JobAttempt":
@@ -79,6 +81,7 @@ class JobAttempt:
             approved=task.approved,
             owners=task.owners or (task.submitter,),
             first_run=task.first_run,
+            fencing_token=task.fencing_token,
         )
 
 
