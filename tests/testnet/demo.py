@@ -168,7 +168,7 @@ def _collapse_groups(lines: Iterator[str]) -> Iterator[str]:
 
 
 def watch(demo: Demo) -> Run:
-    """Print progress until the run finishes, killing a peer midway. Raise queue.Empty after DEMO_S_MAX."""
+    """Print progress until the run's result is final, killing a peer midway. Raise queue.Empty after DEMO_S_MAX."""
     while True:
         update = demo.updates.get(timeout=max(0.0, demo.started + DEMO_S_MAX - time.monotonic()))
         if isinstance(update, Line):
@@ -177,7 +177,7 @@ def watch(demo: Demo) -> Run:
                 kill_holder(demo)
             continue
         show_changes(demo, update)
-        if update["status"] in ENDED:
+        if update["finality"] == "final":
             return update
 
 
@@ -217,7 +217,7 @@ def print_table(demo: Demo, run: Run) -> None:
         duration = _format_duration(job["started_at"], job["ended_at"])
         rows.append((job["id"], job["status"], demo.get_peer_name(job["peer"]), str(job["attempt"]), duration))
     widths = [max(map(len, column)) for column in zip(*rows, strict=True)]
-    print(f"\nrun {run['run']}: {run['status']}")
+    print(f"\nrun {run['run']}: {run['status']}, {run['finality']}")
     for row in rows:
         print("  ".join(cell.ljust(width) for cell, width in zip(row, widths, strict=True)).rstrip())
 
@@ -236,7 +236,7 @@ def check_result(demo: Demo, run: Run) -> int:
         f"its jobs ran on {len(demo.holders)} peers": len(demo.holders) >= 2,
         f"{demo.killed.name if demo.killed else 'no peer'} was killed": demo.killed is not None,
         f"{VICTIM_JOB} took {attempts[VICTIM_JOB]} attempts": attempts[VICTIM_JOB] >= 2,
-        "the surviving peers agree on the clock and the result": wait_for_agreement(demo.get_survivors(), run),
+        "the surviving peers agree on the clock and the final result": wait_for_agreement(demo.get_survivors(), run),
     }
     print()
     for text, passed in checks.items():
@@ -249,8 +249,8 @@ def wait_for_agreement(peers: Sequence[Peer], run: Run) -> bool:
     deadline = time.monotonic() + AGREE_S_MAX
     while time.monotonic() < deadline:
         digests = {peer.client.clock()["digest"] for peer in peers}
-        statuses = {peer.client.run(run["run"])["status"] for peer in peers}
-        if len(digests) == 1 and statuses == {run["status"]}:
+        statuses = {(view["status"], view["finality"]) for view in (peer.client.run(run["run"]) for peer in peers)}
+        if len(digests) == 1 and statuses == {(run["status"], "final")}:
             return True
         time.sleep(POLL_S)
     return False

@@ -17,5 +17,6 @@ def test_demo(tmp_path: Path) -> None:
     assert ended.returncode == 0, ended.stdout + ended.stderr
     assert "kill -9" in ended.stdout
     assert "simulate: attempt 2 runs on" in ended.stdout
+    assert ": success, final" in ended.stdout
     assert list(tmp_path.glob("coterie-*")) == []
     assert str(tmp_path) not in subprocess.run(["ps", "-eo", "args"], capture_output=True, text=True, check=True).stdout

@@ -11,6 +11,7 @@ from coterie.cli.render.formatting import (
     format_ago,
     format_count,
     format_duration,
+    format_finality,
     format_run_time,
     map_peer_names,
     seconds_between,
@@ -49,7 +50,8 @@ def format_run_line(run: RunDocument) -> str:
         f"{run['submitted_at']} ({format_age(run['submitted_at'])}), {'took' if run['ended_at'] else 'for'} {elapsed}"
     )
     return (
-        f"run {shorten_run_id(run['run'])}: {run['status']}, workflow {quote_name(run['workflow'])}, "
+        f"run {shorten_run_id(run['run'])}: {run['status']}{format_finality(run)}, "
+        f"workflow {quote_name(run['workflow'])}, "
         f"{run['event']}, {time}"
     )
 

@@ -47,6 +47,7 @@ class EnvironmentBody(_Body):
     branches: Annotated[tuple[PathText, ...], Field(max_length=BRANCHES_MAX)] = ()
     tags: Annotated[tuple[PathText, ...], Field(max_length=BRANCHES_MAX)] = ()
     approvers: Annotated[tuple[ShortString, ...], Field(max_length=APPROVERS_MAX)] = ()
+    protected: bool | None = None
 
 
 class ApprovalBody(_Body):

@@ -63,6 +63,11 @@ class Run:
         return self.status in FINISHED_STATUSES
 
     @property
+    def provisional(self) -> bool:
+        """Whether the run has finished, but a quorum of the voters has not confirmed its result yet."""
+        return self.document.get("finality") == "provisional"
+
+    @property
     def outputs(self) -> Mapping[str, Any]:
         """The workflow's outputs so far. For a GitHub Actions file, each job's outputs by job ID."""
         if self._spec is None:
@@ -97,8 +102,8 @@ class Run:
         self.document = self._calls.run(self.id)
         return self
 
-    def wait(self, timeout: float | None = None) -> "Run":
-        """Wait for the run to finish and return self. This does not poll.
+    def wait(self, timeout: float | None = None, *, final: bool = False) -> "Run":
+        """Wait for the run to finish and return self. This does not poll. With `final`, wait while it is provisional.
 
         Raise RunFailed if it did not succeed, TimeoutError after `timeout` seconds, and StreamEnded if the daemon
         stops.
@@ -107,7 +112,7 @@ class Run:
             for event, document in self._calls.events(self.id, timeout):
                 if event == "run":
                     self.document = document
-                if self.done:
+                if self.done and not (final and self.provisional):
                     break
         except TimeoutError:
             raise TimeoutError(f"{self.id} is {self.status} after {timeout:g} s") from None

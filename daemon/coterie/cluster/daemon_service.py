@@ -144,6 +144,9 @@ class DaemonService:
             duties=self.peer.workers.list_singletons(),
             dashboard=self.get_dashboard_address(),
             outdated=tuple(describe_outdated_members(replica).values()),
+            voters=tuple(map(replica.members.get_name, replica.finality.voters)),
+            missing_voters=tuple(map(replica.members.get_name, replica.finality.missing_voters)),
+            to_upgrade=tuple(map(replica.members.get_name, replica.members.outdated)),
             old_runs=describe_pruning_blocker(replica) or "",
         )
 

@@ -4,6 +4,7 @@ from collections.abc import Callable, Mapping, Sequence
 from dataclasses import replace
 from typing import Final
 
+from coterie.cluster.diagnosis.finality import explain_finality
 from coterie.cluster.diagnosis.scheduling import explain_queued, find_rejections, format_limits
 from coterie.cluster.runs.artifacts import find_artifact_conflicts
 from coterie.cluster.runs.attempts import build_attempt_views
@@ -62,6 +63,9 @@ def build_run_view(replica: Replica, run: Run, steps: Mapping[Cid, str], now: fl
         rerun_of=submission.op.rerun.run if submission.op.rerun is not None else None,
         run_attempt=get_run_attempt(run),
         limits={} if has_finished else _describe_limits(replica, submission.header.author),
+        finality=replica.finality.get_state(run),
+        finality_note=explain_finality(replica, run),
+        missing_voters=replica.finality.get_missing_voters(run),
         warnings=tuple(map(str, find_artifact_conflicts(run, replica.runs))),
         is_trial=run.origin is not None and run.origin.is_trial,
     )
@@ -98,7 +102,8 @@ def _describe_pending_approval(view: TaskView, replica: Replica, run: Run) -> tu
 def _build_job_view(view: TaskView, replica: Replica, run: Run, steps: Mapping[Cid, str], now: float) -> JobView:
     claim, done = view.state.claim, view.done
     concurrency_reason = _describe_concurrency_wait(view, replica, run)
-    running = view.status is None and view.state.phase == "claimed"
+    quorum_reason = replica.finality.get_wait_reason(run, view.spec.id)
+    running = view.status is None and view.state.phase == "claimed" and not quorum_reason
     started = None
     if done is not None:
         started = format_rfc3339(done.op.started_ms)
@@ -109,11 +114,11 @@ def _build_job_view(view: TaskView, replica: Replica, run: Run, steps: Mapping[C
     visible_claim = claim if running or done is not None else None
     approvers, approval_reason = _describe_pending_approval(view, replica, run)
     rejections = () if running or view.status is not None else find_rejections(view.spec, replica, run)
-    attempts = build_attempt_views(run, view, replica.runs)
+    attempts = build_attempt_views(run, view, replica)
     return JobView(
         id=view.spec.id,
         job=view.spec.job,
-        status="waiting" if concurrency_reason or approvers else _get_job_status(view),
+        status="waiting" if concurrency_reason or approvers or quorum_reason else _get_job_status(view),
         peer=original_claim.author if visible_claim and original_claim else None,
         attempt=visible_claim.op.attempt if visible_claim else 0,
         started_at=started,
@@ -124,6 +129,7 @@ def _build_job_view(view: TaskView, replica: Replica, run: Run, steps: Mapping[C
         reason=concurrency_reason
         or _describe_end_reason(view)
         or approval_reason
+        or quorum_reason
         or explain_queued(view, replica, run, is_rejected=bool(rejections))
         or (_describe_retry(attempts, replica) if view.ready else ""),
         log=done.op.log if done else None,
@@ -134,6 +140,7 @@ def _build_job_view(view: TaskView, replica: Replica, run: Run, steps: Mapping[C
         approval=_describe_approval(view, replica, run),
         priority_now=replica.capacity.get_current_priority((run.id, view.spec.id), now),
         attempts=attempts,
+        is_protected=replica.finality.is_protected(run, view.spec.id),
     )
 
 

@@ -8,6 +8,7 @@ from dataclasses import dataclass, field
 from typing import Literal
 
 from coterie_protocols.clock.ops import Status
+from coterie_protocols.replica.queries.finality import Finality
 from coterie_protocols.scheduling.run import RunStatus
 from coterie_protocols.scheduling.step_records import Annotation
 
@@ -72,6 +73,7 @@ class JobView:
     priority_now: float | None = None
     """The effective priority of a queued job, which rises as the job waits."""
     attempts: tuple[AttemptView, ...] = ()
+    is_protected: bool = False
 
 
 @dataclass(frozen=True, slots=True)
@@ -99,6 +101,11 @@ class RunView:
     limits: Mapping[str, str] = field(default_factory=dict[str, str])
     is_trial: bool = False
     warnings: tuple[str, ...] = ()
+    finality: Finality = "unsupported"
+    """`pending` until the run ends, then `provisional`, and `final` once the result can no longer change."""
+    finality_note: str = ""
+    missing_voters: tuple[str, ...] = ()
+    """The unreachable voters, if too few are reachable for a quorum."""
     schema: Literal["coterie.run/1"] = "coterie.run/1"
 
 
@@ -331,6 +338,11 @@ class StatusView:
     old_runs: str = ""
     is_excerpt: bool = False
     """Whether this machine joined recently and is still synchronizing older runs."""
+    voters: tuple[str, ...] = ()
+    missing_voters: tuple[str, ...] = ()
+    """The names of the unreachable voters, if too few are reachable for a quorum."""
+    to_upgrade: tuple[str, ...] = ()
+    """The names of the members that must be upgraded before results can become final."""
     schema: Literal["coterie.status/1"] = "coterie.status/1"
 
 
@@ -389,7 +401,8 @@ class EnvironmentView:
     """The protection rules of a deployment environment.
 
     `branches` and `tags` are patterns for the refs whose jobs may use it. One of the `approvers` must approve each job.
-    The rules apply to runs of `repository`, or to all runs if that is empty.
+    The rules apply to runs of `repository`, or to all runs if that is empty. Jobs in a `protected` environment start at
+    most once. If it is null, they do so only in repositories that were added.
     """
 
     name: str
@@ -397,6 +410,7 @@ class EnvironmentView:
     branches: tuple[str, ...]
     tags: tuple[str, ...]
     approvers: tuple[str, ...]
+    protected: bool | None = None
     is_shared: bool = False
     schema: Literal["coterie.environment/1"] = "coterie.environment/1"
 

@@ -143,6 +143,7 @@ class ReadableSecretDocument(TypedDict):
     name: str
     environment: str
     of: list[str]
+    is_shared: NotRequired[bool]
 
 
 class RemovalDocument(TypedDict):
@@ -387,6 +388,7 @@ class JobDocument(TypedDict):
     approval: NotRequired[str]
     priority_now: NotRequired[float | None]
     attempts: NotRequired[list[AttemptDocument]]
+    is_protected: NotRequired[bool]
 
 
 class RunDocument(TypedDict):
@@ -406,6 +408,9 @@ class RunDocument(TypedDict):
     limits: NotRequired[dict[str, str]]
     is_trial: NotRequired[bool]
     warnings: NotRequired[list[str]]
+    finality: NotRequired[Literal["unsupported", "pending", "provisional", "final"]]
+    finality_note: NotRequired[str]
+    missing_voters: NotRequired[list[str]]
     schema: Literal["coterie.run/1"]
 
 
@@ -558,6 +563,9 @@ class StatusDocument(TypedDict):
     outdated: NotRequired[list[str]]
     old_runs: NotRequired[str]
     is_excerpt: NotRequired[bool]
+    voters: NotRequired[list[str]]
+    missing_voters: NotRequired[list[str]]
+    to_upgrade: NotRequired[list[str]]
     schema: Literal["coterie.status/1"]
 
 
@@ -609,6 +617,7 @@ class EnvironmentDocument(TypedDict):
     branches: list[str]
     tags: list[str]
     approvers: list[str]
+    protected: NotRequired[bool | None]
     is_shared: NotRequired[bool]
     schema: Literal["coterie.environment/1"]
 

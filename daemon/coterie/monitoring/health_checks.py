@@ -9,7 +9,7 @@ from coterie.cluster.interface import Daemon
 from coterie.cluster.secrets.shared_service import SharedValueService
 from coterie.cluster.triggers.polling_views import DiscoveryView
 from coterie.cluster.triggers.views import TriggerServices
-from coterie.cluster.views import ClockView, IsolationView, MemberView
+from coterie.cluster.views import ClockView, IsolationView, MemberView, StatusView
 from coterie.formats.humanize import format_count, format_duration, format_names
 from coterie.monitoring.notifications.views import NotificationsApi, NotificationsView, PingView, TargetView
 from coterie.network.report import NetworkReport
@@ -63,12 +63,14 @@ class HealthChecks:
             yield check_isolation(status.isolation)
         yield from check_draining(members)
         yield check_members(members)
+        yield from check_voters(status)
         yield from check_time_sync(members)
         if self.triggers is not None:
             yield from self._check_secrets(self.triggers)
             yield from self._check_local_secrets(self.triggers) if status.members > 1 else ()
             if self.triggers.forge_status is not None:
                 yield from check_repositories(self.triggers.forge_status.status())
+        yield from self._check_environments()
         if self.notifying is not None:
             yield from check_notifications(self.notifying.status())
         if self.report is not None:
@@ -89,6 +91,15 @@ class HealthChecks:
                 "run `coterie disk free` to expire them by age, or set `keep: all` to retain them",
             )
 
+    def _check_environments(self) -> Iterator[CheckView]:
+        """Suggest protecting the environments that have local rules or secrets."""
+        rules, secrets = self.daemon.environments.list(), self.daemon.get_value_store("secrets").list()
+        names = {item.environment for item in secrets if item.environment} - {item.name for item in rules}
+        if names := names | {item.name for item in rules if item.protected is None}:
+            message = f"not marked as protected, so a deployment can run twice: {format_names(sorted(names))}"
+            fix = "run `coterie environment set NAME` with its rules, and --protected or --no-protected"
+            yield CheckView("environments", "warn", message, fix)
+
     def _check_secrets(self, triggers: TriggerServices) -> Iterator[CheckView]:
         """Warn about secrets that are not bound to a repository.
 
@@ -96,8 +107,9 @@ class HealthChecks:
         """
         watched = [item.repository for item in triggers.repositories.list_repositories() if item.looked_at or item.refs]
         secrets = [item for item in self.daemon.get_value_store("secrets").list() if not item.repository]
-        protected_environments = {item.name for item in self.daemon.environments.list() if not item.repository}
-        exposed = {item.name for item in secrets if item.environment not in protected_environments}
+        environments = (item for item in self.daemon.environments.list() if not item.repository)
+        restricted = {item.name for item in environments if item.branches or item.tags or item.approvers}
+        exposed = {item.name for item in secrets if item.environment not in restricted}
         if self.sharing is not None:
             shared_rules = {item.name for item in self.sharing.list_environments() if not item.repository}
             shared = self.sharing.list_values("secret")
@@ -157,6 +169,22 @@ def check_members(members: Sequence[MemberView]) -> CheckView:
         fix = "check the firewalls and the addresses in `coterie status`"
         return CheckView("members", "warn", message, fix)
     return CheckView("members", "ok", message if others else "no other members; add one with `coterie invite`")
+
+
+def check_voters(status: StatusView) -> Iterator[CheckView]:
+    """Report whether results can become final and protected jobs can start."""
+    if status.to_upgrade:
+        message = "results cannot become final, and jobs cannot be protected, while some members run an older release"
+        yield CheckView("voters", "warn", message, f"upgrade or remove {format_names(status.to_upgrade)}")
+    elif status.missing_voters:
+        message = "no quorum: results stay provisional, and protected jobs wait"
+        fix = (
+            f"start {format_names(status.missing_voters)}; if they are often offline, make only the machines that stay "
+            "on voters: coterie voters set NAME..."
+        )
+        yield CheckView("voters", "warn", message, fix)
+    elif status.voters:
+        yield CheckView("voters", "ok", f"{format_names(status.voters)}; a quorum is reachable")
 
 
 def check_time_sync(members: Sequence[MemberView]) -> Iterator[CheckView]:

@@ -19,7 +19,16 @@ def test_rules_are_set_shown_and_removed(cli: Cli, fake_daemon: FakeDaemon) -> N
     assert (result.code, fake_daemon.environments.entries["", "prod"].branches) == (0, ("main", "v*"))
     assert "allows the branches main, v*" in result.err
     assert "require approval from beta" in result.err
-    assert cli("environment", "list").lines[1].split() == ["prod", "main,", "v*", "(none)", "beta", "(all)", "local"]
+    assert cli("environment", "list").lines[1].split() == [
+        "prod",
+        "main,",
+        "v*",
+        "(none)",
+        "beta",
+        "(all)",
+        "local",
+        "(default)",
+    ]
     assert cli("environment", "list", "--json").json()["environments"][0]["approvers"] == [OTHER]
     assert cli("environment", "remove", "prod").code == 0
     assert cli("environment", "remove", "prod").code == 5
@@ -86,3 +95,10 @@ def test_secret_set_suggests_a_branch_rule(cli: Cli, fake_daemon: FakeDaemon) ->
     )
     fake_daemon.environments.set(EnvironmentView("prod", "", ("main",), (), ()))
     assert "any branch" not in cli("secret", "set", "A", "-e", "prod", "--file", str(value)).err
+
+
+def test_protection_is_suggested_until_the_user_has_chosen(cli: Cli) -> None:
+    assert "--protected" in cli("environment", "set", "prod", "--branch", "main").err
+    assert "--protected" not in cli("environment", "set", "prod", "--no-protected").err
+    assert "at most once" in cli("environment", "set", "prod", "--protected").err
+    assert cli("environment", "list", "--json").json()["environments"][0]["protected"] is True

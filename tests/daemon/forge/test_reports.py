@@ -136,3 +136,10 @@ def test_user_text_cannot_inject_markup_or_mentions():
 def test_errors_come_before_warnings():
     markdown = make_summary(Annotation("warning", "later"), Annotation("error", "first"))
     assert markdown.index("first") < markdown.index("later")
+
+
+@pytest.mark.parametrize(("finality", "is_labelled"), [("provisional", True), ("final", False), ("unsupported", False)])
+def test_a_provisional_result_is_labelled(finality, is_labelled):
+    run = replace(RUN, finality=finality)
+    [report] = build_reports(run, COMMIT, {})
+    assert report.description.startswith("(provisional) success") == is_labelled

@@ -159,3 +159,20 @@ def test_a_timeout_counts_as_a_failure():
         run = history.begin(name)
         history.author.write(1, replace(done(run, history.author.write(1, claim(run)), "cancelled"), reason=reason))
     assert history.find_changes() == [("slow", "failed")]
+
+
+def test_a_result_that_changes_is_reported_again():
+    history = History()
+    run, author = history.begin("only"), history.author
+    first = author.write(1, claim(run))
+    author.write(1, done(run, author.write(1, claim(run, "t", 2, first)), "failure", attempt=2))
+    replica = PeerHarness(author).replica
+    [failed] = ResultChangeTracker(replica.runs, {}, 0).find_missed()
+    author.write(1, Note(TOPIC, {failed.subject.key: failed.note}))
+    assert history.find_changes() == []
+    author.write(1, done(run, first, "success"))
+    replica = PeerHarness(author).replica
+    notes = replica.coterie.get_notes(TOPIC)
+    [revised] = ResultChangeTracker(replica.runs, notes, 0).find_missed()
+    assert (revised.result, revised.is_revision) == ("fixed", True)
+    assert not is_already_notified(revised, notes, replica.runs)

@@ -72,7 +72,7 @@ def build_environment_router(daemon: Daemon, sharing: SharedValueService | None)
     @router.put("/v1/environments/{name}", **describe_response(EnvironmentView))
     async def set_environment(name: str, body: EnvironmentBody) -> Response:
         """Replace the rules of an environment. Responds once the change is durable."""
-        environment = EnvironmentView(name, body.repository, body.branches, body.tags, body.approvers)
+        environment = EnvironmentView(name, body.repository, body.branches, body.tags, body.approvers, body.protected)
         if _selects_shared(sharing, body.shared, "environment", body.repository, name, is_new=True):
             return build_json_response(await _require(sharing).set_environment(environment))
         return build_json_response(daemon.environments.set(environment))

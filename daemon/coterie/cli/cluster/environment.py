@@ -18,6 +18,7 @@ from coterie.cli.options import (
 )
 from coterie.cli.render.formatting import map_peer_names, shorten_peer_id
 from coterie.cli.render.output import colorize, print_json, print_message, print_table
+from coterie.cli.render.terminal_text import flatten_line
 from coterie.client.calls.client import Client
 from coterie.formats.documents import EnvironmentDocument
 
@@ -36,7 +37,7 @@ def environment() -> None:
     cls=AdvisedCommand,
     advice=("expected only one environment name", "use --branch PATTERN or --approver MEMBER for the rules"),
     epilog="""\b
-Example:   coterie environment set production --branch main --tag 'v*'
+Example:   coterie environment set production --branch main --tag 'v*' --protected
            coterie environment set production --branch main --approver anna --approver bert
 """,
 )
@@ -52,6 +53,11 @@ Example:   coterie environment set production --branch main --tag 'v*'
     metavar="MEMBER",
     help="Require approval from this member, by name or ID. If repeated, any one of them can approve.",
 )
+@click.option(
+    "--protected/--no-protected",
+    default=None,
+    help="Start its jobs at most once, with the consent of a quorum. The default for added repositories.",
+)
 @text_argument("name")
 def set_(
     socket: Path | None,
@@ -61,6 +67,7 @@ def set_(
     branches: tuple[str, ...],
     tags: tuple[str, ...],
     approvers: tuple[str, ...],
+    protected: bool | None,
     name: str,
 ) -> None:
     """Set the rules of the environment NAME, replacing any existing rules.
@@ -74,6 +81,7 @@ def set_(
         "branches": branches,
         "tags": tags,
         "approvers": approvers,
+        **({} if protected is None else {"protected": protected}),  # older daemons reject the key
     }
     document = client.set_environment(name, rules if shared is None else {**rules, "shared": shared})
     _report_rules(client, document, as_json)
@@ -98,6 +106,13 @@ def _report_rules(client: Client, document: EnvironmentDocument, as_json: bool) 
     print_message(f"{colorize('✓', 'green', sys.stderr)} environment {document['name']}{scope} allows {refs}")
     if approver_names:
         print_message(f"  its jobs require approval from {approver_names}")
+    if document.get("protected"):
+        print_message("  protected: its jobs start at most once, and one at a time in their concurrency group")
+        if outdated := client.status().get("to_upgrade"):
+            print_message(f"  this takes effect once these members are upgraded: {flatten_line(', '.join(outdated))}")
+    elif document.get("protected") is None:
+        print_message("  except in added repositories, a job can run twice after a machine failure")
+        print_message("  to prevent that, repeat this command with --protected")
     if document.get("is_shared"):
         print_message("  shared: the rules apply to all runs, on any machine")
         return
@@ -143,10 +158,11 @@ def list_(socket: Path | None, as_json: bool) -> None:
             _format_approvers(rules, names) or "(none)",
             rules["repository"] or "(all)",
             format_sharing(rules),
+            {True: "yes", False: "no", None: "(default)"}[rules.get("protected")],
         ]
         for rules in document["environments"]
     ]
-    print_table(["environment", "branches", "tags", "approvers", "repository", "kind"], rows)
+    print_table(["environment", "branches", "tags", "approvers", "repository", "kind", "protected"], rows)
 
 
 @environment.command("remove", epilog="Example:  coterie environment remove production")

@@ -11,6 +11,7 @@ from coterie.cli.render.formatting import PARTIAL_HISTORY, format_count, format_
 from coterie.cli.render.output import colorize, print_fields, print_json, print_text, wrap_to_terminal
 from coterie.cli.render.terminal_text import flatten_line
 from coterie.formats.documents import IsolationDocument, KeptDocument, StatusDocument
+from coterie.formats.humanize import format_names
 
 MEMBERS_SHOWN_MAX = 5
 STATUS_ORDER = ("running", "queued", "success", "failure", "cancelled")
@@ -73,11 +74,21 @@ def _print_status(status: StatusDocument, network: str) -> None:
             "stored for": _format_member_usage(status.get("kept_for", ()), status.get("kept_bytes_max", 0)),
             "old files": _format_old_files(status.get("found_bytes", 0)),
             "old runs": _format_pruning_blocker(status.get("old_runs", "")),
+            "voters": _format_voters(status),
             "update": "; ".join(map(flatten_line, status.get("outdated", ()))),
             "data": status["data_dir"],
             "process": f"{status['pid']}, up {format_duration(status['uptime_s'])}, version {status['version']}",
         }
     )
+
+
+def _format_voters(status: StatusDocument) -> str:
+    """Name the voters, or the reason why results cannot become final."""
+    if outdated := status.get("to_upgrade"):
+        return flatten_line(f"results cannot become final until these members are upgraded: {format_names(outdated)}")
+    missing = status.get("missing_voters")
+    problem = f"; no quorum, so results are provisional; unreachable: {format_names(missing)}" if missing else ""
+    return flatten_line(", ".join(status.get("voters", ())) + problem)
 
 
 def _format_isolation(isolation: IsolationDocument | None) -> dict[str, str]:

@@ -3,7 +3,7 @@
 from datetime import UTC, datetime
 from typing import Final, TypedDict
 
-from coterie.formats.documents import FormerMemberDocument, MemberDocument, MembersDocument
+from coterie.formats.documents import FormerMemberDocument, MemberDocument, MembersDocument, RunDocument
 from coterie.formats.humanize import format_count as format_count
 from coterie.formats.humanize import format_duration as format_duration
 
@@ -63,6 +63,11 @@ def format_run_time(document: Timed) -> str:
     """Format the elapsed time of a job, step or execution, or return "" if it has not started."""
     started_at = document["started_at"]
     return format_duration(seconds_between(started_at, document["ended_at"])) if started_at else ""
+
+
+def format_finality(run: RunDocument) -> str:
+    """Return the suffix for the status of a run whose result can still change, or an empty string."""
+    return " (provisional)" if run.get("finality") == "provisional" else ""
 
 
 def format_state_line(state: str, attempt: int, elapsed: str, note: str) -> str:

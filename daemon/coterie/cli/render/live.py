@@ -24,7 +24,6 @@ from coterie.cli.render.log_text import END_GROUP, GROUP, strip_timestamp
 from coterie.cli.render.output import STATUS_STYLES
 from coterie.cli.render.terminal_text import pad_to_width, sanitize_document, visible_width
 from coterie.cli.workflow.follow import (
-    RUN_FINISHED,
     ExecutionFollower,
     ExecutionSource,
     InputHandler,
@@ -65,7 +64,7 @@ def watch_run_live(client: Client, follower: RunFollower) -> RunDocument:
     def next_frame(seen: int) -> tuple[int, Tree, RunDocument | None]:
         nonlocal names
         seen, run = follower.wait_for_change(seen, TICK_S)
-        finished = run["status"] in RUN_FINISHED
+        finished = follower.is_finished(run)
         if any(job["peer"] and job["peer"] not in names for job in run["jobs"]):
             names = map_peer_names(client.members())
         tails.follow(job["id"] for job in run["jobs"] if job["status"] == "running")

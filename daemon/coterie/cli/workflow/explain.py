@@ -10,7 +10,7 @@ from coterie.cli.options import daemon_options, run_argument, text_argument
 from coterie.cli.render.execution_table import get_first_line
 from coterie.cli.render.formatting import format_clock_time, map_peer_names
 from coterie.cli.render.output import colorize, format_status, print_json, print_text, wrap_to_terminal
-from coterie.cli.render.terminal_text import sanitize_document
+from coterie.cli.render.terminal_text import flatten_line, sanitize_document
 from coterie.cli.workflow.status import format_attempts, has_superseded_attempts
 from coterie.cli.workflow.targets import find_job, find_run, is_execution
 from coterie.client.calls.client import Document
@@ -39,6 +39,8 @@ def explain(socket: Path | None, as_json: bool, run: str, step: str | None) -> N
         print_json(document)
     else:
         print_explanation(document["steps"])
+        if note := document.get("finality_note"):
+            print_text(wrap_to_terminal(flatten_line(str(note)), 2))
 
 
 def explain_run(run: RunDocument, members: MembersDocument, job_name: str | None) -> Document:
@@ -55,7 +57,13 @@ def explain_run(run: RunDocument, members: MembersDocument, job_name: str | None
             job for job in jobs if job["status"] != "success" or job["attempt"] > 1 or has_superseded_attempts(job)
         ]
     steps = [_explain_job(job, jobs, members, run["priority"]) for job in selected]
-    return {"schema": "coterie.run-explanation/1", "run": run["run"], "steps": steps}
+    return {
+        "schema": "coterie.run-explanation/1",
+        "run": run["run"],
+        "steps": steps,
+        "finality": run.get("finality"),
+        "finality_note": run.get("finality_note", ""),
+    }
 
 
 def _explain_job(job: JobDocument, jobs: Sequence[JobDocument], members: MembersDocument, priority: float) -> Document:

@@ -6,6 +6,7 @@ import threading
 from collections.abc import Callable, Iterator
 from functools import partial
 from itertools import islice
+from time import monotonic
 from typing import Any, Protocol, TypeVar
 
 from coterie.cli.render.execution_table import STEP_FINISHED, sort_steps
@@ -19,6 +20,7 @@ T = TypeVar("T")
 RUN_FINISHED = frozenset({"success", "failure", "cancelled"})
 JOB_FINISHED = RUN_FINISHED | {"skipped"}
 POLL_INTERVAL_S = 1.0  # how often a follower rechecks when there are no events
+SEAL_WAIT_S = 2.0  # how long to wait for a result to become final, which normally takes one round trip
 INITIAL_STEPS_MAX = 1000
 TRACKED_STEPS_MAX = 5000
 
@@ -85,12 +87,17 @@ class ChangeCounter:
 
 
 class RunFollower:
-    """The latest state of a run, kept up to date by a daemon thread."""
+    """The latest state of a run, kept up to date by a daemon thread.
 
-    def __init__(self, client: Client, run: str) -> None:
+    With `until_final`, a run with a provisional result does not count as finished.
+    """
+
+    def __init__(self, client: Client, run: str, until_final: bool = False) -> None:
         self._client = client
         self._changes = ChangeCounter()
-        self._run = client.run(run)
+        self._until_final = until_final
+        self._provisional_since: float | None = None
+        self._set_run(client.run(run))
         self._changes.start_reader(self._follow)
 
     @property
@@ -98,13 +105,21 @@ class RunFollower:
         """The latest run document."""
         return self._run
 
+    def is_finished(self, run: RunDocument) -> bool:
+        """Return whether to stop following the run, given a document that `wait_for_change` returned."""
+        if run.get("finality") != "provisional":
+            return run["status"] in RUN_FINISHED
+        waited_s = monotonic() - (self._provisional_since or monotonic())
+        return not self._until_final and (bool(run["missing_voters"]) or waited_s >= SEAL_WAIT_S)
+
     def wait_for_change(self, seen: int, timeout_s: float) -> tuple[int, RunDocument]:
         """Wait up to `timeout_s` for a version after `seen`, and return (version, run).
 
         Raise the UserError that ended the event stream, unless the run has finished.
         """
         version, error = self._changes.wait_for_change(seen, timeout_s)
-        if error is not None and self._run["status"] not in RUN_FINISHED:
+        is_over = self.is_finished(self._run) if self._until_final else self._run["status"] in RUN_FINISHED
+        if error is not None and not is_over:
             raise error
         return version, self._run
 
@@ -116,10 +131,12 @@ class RunFollower:
         for event, document in self._client.events(self._run["run"]):
             if event == "run":
                 self._changes.notify(partial(self._set_run, document))
-                if document["status"] in RUN_FINISHED:
+                if document["status"] in RUN_FINISHED and document.get("finality") != "provisional":
                     return
 
     def _set_run(self, run: RunDocument) -> None:
+        is_provisional = run.get("finality") == "provisional"
+        self._provisional_since = (self._provisional_since or monotonic()) if is_provisional else None
         self._run = run
 
 

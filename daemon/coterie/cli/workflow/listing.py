@@ -11,6 +11,7 @@ from coterie.cli.render.formatting import (
     format_age,
     format_count,
     format_duration,
+    format_finality,
     format_run_time,
     seconds_between,
     shorten_run_id,
@@ -67,7 +68,7 @@ def _format_run(run: RunDocument) -> list[str]:
     return [
         shorten_run_id(run["run"]),
         "local" if "folder" in run else "trial" if run.get("is_trial") else "run",
-        format_status("waiting for approval" if is_waiting_for_approval(run) else run["status"]),
+        format_status("waiting for approval" if is_waiting_for_approval(run) else run["status"]) + format_finality(run),
         f"{run['workflow']} (attempt {run['run_attempt']})" if run.get("rerun_of") else run["workflow"],
         run["event"],
         format_count(len(jobs), "job") if finished == len(jobs) else f"{finished} of {format_count(len(jobs), 'job')}",

@@ -13,6 +13,7 @@ from coterie.cli.render.formatting import (
     format_clock_time,
     format_count,
     format_duration,
+    format_finality,
     format_run_time,
     map_peer_names,
     seconds_between,
@@ -98,10 +99,16 @@ def print_run(run: RunDocument, names: Mapping[str, str]) -> None:
     )
     event = format_trigger(run.get("occasion")) or run["event"]
     print_text(
-        wrap_to_terminal(f"{format_status(run['status'])}  {colorize(run['workflow'], 'bold')}  {run['run']}", 2)
+        wrap_to_terminal(
+            f"{format_status(run['status'])}{format_finality(run)}  {colorize(run['workflow'], 'bold')}  {run['run']}",
+            2,
+        )
     )
     details = f"{event} {submitter}, {format_age(run['submitted_at'])}{elapsed}"
+    details += ", final" if run.get("finality") == "final" else ""
     print_text(f"  {colorize(wrap_to_terminal(details, 2), 'dim')}")
+    if note := run.get("finality_note"):
+        print_text(f"  {colorize(wrap_to_terminal(note, 2), 'yellow')}")
     if run.get("is_trial"):
         print_text(colorize("  trial run with uncommitted changes; it is not a result of the branch", "dim"))
     if original := run.get("rerun_of"):

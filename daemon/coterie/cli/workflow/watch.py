@@ -5,6 +5,7 @@ Shows a live view in a terminal, and otherwise prints text or JSON lines.
 
 import os
 import sys
+from collections import deque
 from collections.abc import Iterable, Iterator
 from itertools import islice
 from pathlib import Path
@@ -25,6 +26,7 @@ from coterie.cli.render.failed_steps import fetch_failed_steps, print_failures
 from coterie.cli.render.formatting import (
     format_age,
     format_duration,
+    format_finality,
     format_run_time,
     format_state_line,
     map_peer_names,
@@ -33,7 +35,7 @@ from coterie.cli.render.formatting import (
 )
 from coterie.cli.render.log_text import format_log_line
 from coterie.cli.render.output import print_json, print_message, print_text
-from coterie.cli.render.terminal_text import sanitize_document
+from coterie.cli.render.terminal_text import flatten_line, sanitize_document
 from coterie.cli.workflow.follow import (
     POLL_INTERVAL_S,
     RUN_FINISHED,
@@ -75,8 +77,9 @@ ACTIVE_STATUSES = frozenset({"queued", "pending", "running"})
 @click.command("watch", epilog="Example:  coterie workflow watch 3fk2 && echo passed")
 @daemon_options
 @optional_run_argument
+@click.option("--final", "until_final", is_flag=True, help="Wait until the result is final, and can no longer change.")
 @click.pass_context
-def watch(context: click.Context, /, socket: Path | None, as_json: bool, run: str | None) -> None:
+def watch(context: click.Context, /, socket: Path | None, as_json: bool, run: str | None, until_final: bool) -> None:
     """Watch RUN until it finishes, and exit with its result.
 
     Without RUN, watches the active run. Exits with 0 on success and 1 otherwise. Ctrl-C stops watching but does not
@@ -85,7 +88,12 @@ def watch(context: click.Context, /, socket: Path | None, as_json: bool, run: st
     client, target = _choose_active_run(socket, as_json) if run is None else find_run(socket, run)
     if is_execution(target):
         context.exit(watch_execution(client, target["id"], as_json))
-    context.exit(watch_run(client, target["run"], as_json))
+    if until_final and target.get("finality") == "unsupported" and "folder" not in target:
+        raise UserError(
+            "this run cannot become final, because a member ran an older release when it was submitted",
+            "upgrade the members that `coterie status` names and rerun it, or omit --final",
+        )
+    context.exit(watch_run(client, target["run"], as_json, until_final=until_final))
 
 
 def _choose_active_run(socket: Path | None, as_json: bool) -> tuple[Client, RunOrExecutionDocument]:
@@ -146,10 +154,10 @@ def _can_draw() -> bool:
     return sys.stdout.isatty() and os.environ.get("TERM") != "dumb"
 
 
-def watch_run(client: Client, run: str, as_json: bool, final_only: bool = False) -> int:
+def watch_run(client: Client, run: str, as_json: bool, final_only: bool = False, until_final: bool = False) -> int:
     """Show a run until it finishes and return the exit code. Ctrl-C does not cancel the run."""
     try:
-        code = show_run(client, run, as_json, final_only)
+        code = show_run(client, run, as_json, final_only, until_final)
     except KeyboardInterrupt:
         return _report_detached("the run", run)
     if code == EXIT_FAILED and not as_json:
@@ -158,14 +166,15 @@ def watch_run(client: Client, run: str, as_json: bool, final_only: bool = False)
     return code
 
 
-def show_run(client: Client, run: str, as_json: bool, final_only: bool) -> int:
+def show_run(client: Client, run: str, as_json: bool, final_only: bool, until_final: bool = False) -> int:
     """Show a run until it finishes, then its failures, and return the exit code.
 
-    With `as_json` and `final_only`, print only the final document.
+    With `as_json` and `final_only`, print only the last document.
     """
-    follower = RunFollower(client, run)
+    follower = RunFollower(client, run, until_final)
     if as_json:
-        final = _print_states(_iter_states(follower), final_only)
+        states = _iter_states(follower)
+        final = _print_states(deque(states, maxlen=1) if final_only else states, final_only)
     elif _can_draw():
         from coterie.cli.render.live import watch_run_live
 
@@ -174,6 +183,9 @@ def show_run(client: Client, run: str, as_json: bool, final_only: bool) -> int:
         final = _print_run_lines(client, follower)
     if not as_json:
         print_omissions(final)
+    if final.get("finality") == "provisional" and not as_json:
+        print_message(f"provisional: {flatten_line(final['finality_note'])}")
+        print_message(f"to wait for the final result: coterie workflow watch {shorten_run_id(run)} --final")
     if final["status"] == "failure" and not as_json:
         jobs = client.run_steps(final["run"])["jobs"]
         print_steps(final, jobs, everything=False)
@@ -186,7 +198,7 @@ def _iter_states(follower: RunFollower) -> Iterator[RunDocument]:
     while True:
         seen, run = follower.wait_for_change(seen, POLL_INTERVAL_S)
         yield run
-        if run["status"] in RUN_FINISHED:
+        if follower.is_finished(run):
             return
 
 
@@ -204,8 +216,10 @@ def _print_run_lines(client: Client, follower: RunFollower) -> RunDocument:
     """Print a line for each state change of a job."""
     printed = dict[str, str]()
     names = map_peer_names(client.members())
-    run = follower.run
+    run, last_note = follower.run, ""
     for run in _iter_states(follower):
+        if run.get("missing_voters") and run["finality_note"] != last_note and not follower.is_finished(run):
+            print_message(flatten_line(last_note := run["finality_note"]))
         for job in sanitize_document(run["jobs"]):
             if job["peer"] and job["peer"] not in names:
                 names = {**names, **_fetch_peer_names(client)}
@@ -214,7 +228,7 @@ def _print_run_lines(client: Client, follower: RunFollower) -> RunDocument:
                 printed[job["id"]] = line
                 print_text(f"{job['id']}: {line}")
     elapsed = format_duration(seconds_between(run["submitted_at"], run["ended_at"]))
-    print_text(f"{run['run']}: {run['status']} after {elapsed}")
+    print_text(f"{run['run']}: {run['status']}{format_finality(run)} after {elapsed}")
     return run
 
 

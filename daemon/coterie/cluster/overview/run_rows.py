@@ -61,8 +61,9 @@ class RunRowBuilder:
             failure=self._failures.get(run),
             why=next((job.reason for job in waiting if job.reason), None),
             is_trial=run.is_trial,
+            is_provisional=run.finality == "provisional",
         )
-        if run.ended_at is not None and self._failures.is_resolved(run):
+        if run.ended_at is not None and not row.is_provisional and self._failures.is_resolved(run):
             entry.row = row
         return row
 

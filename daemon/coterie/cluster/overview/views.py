@@ -45,6 +45,7 @@ class RunRow:
     failure: FailureView | None
     why: str | None
     is_trial: bool = False
+    is_provisional: bool = False
     schema: Literal["coterie.run-row/1"] = "coterie.run-row/1"
 
 

@@ -37,7 +37,7 @@ class EnvironmentService:
     def resolve_rules(self, environment: EnvironmentView) -> EnvironmentRules:
         """Return the rules of an environment, with its approvers as IDs. May raise UserError."""
         approvers = tuple(dict.fromkeys(self._resolve_approver(text) for text in environment.approvers))
-        return EnvironmentRules(environment.branches, environment.tags, approvers)
+        return EnvironmentRules(environment.branches, environment.tags, approvers, environment.protected)
 
     def _resolve_approver(self, text: str) -> PeerId:
         """Resolve a member's name or ID to its ID. Rules store IDs, because any machine can adopt another's name."""
@@ -54,7 +54,7 @@ class EnvironmentService:
 
 
 def build_environment_view(repository: str, name: str, rules: EnvironmentRules) -> EnvironmentView:
-    return EnvironmentView(name, repository, rules.branches, rules.tags, rules.approvers)
+    return EnvironmentView(name, repository, rules.branches, rules.tags, rules.approvers, rules.protected)
 
 
 def find_runs_awaiting_approval(replica: Replica) -> Iterator[str]:

@@ -2,31 +2,33 @@
 
 from coterie.cluster.views import AttemptStatus, AttemptView
 from coterie.system.wall_clock import format_rfc3339
-from coterie_protocols.replica.queries.runs import RunQueries
+from coterie_protocols.replica.replica import Replica
 from coterie_protocols.scheduling.run import Run
 from coterie_protocols.scheduling.task import ClaimRecord, TaskView
 
 
-def build_attempt_views(run: Run, view: TaskView, runs: RunQueries) -> tuple[AttemptView, ...]:
+def build_attempt_views(run: Run, view: TaskView, replica: Replica) -> tuple[AttemptView, ...]:
     """Return the attempts of a task, oldest first.
 
     A claim that lost to a competing claim and has no outcome is omitted, because its job never started.
     """
     claims = sorted(run.get_claims(view.spec.id), key=lambda claim: (claim.op.attempt, claim.order))
     winners = {claim.op.attempt: claim for claim in reversed(claims)}
-    attempts = ((claim, _build_attempt_view(run, view, claim, runs)) for claim in claims)
+    attempts = ((claim, _build_attempt_view(run, view, claim, replica)) for claim in claims)
     return tuple(
         attempt for claim, attempt in attempts if attempt.status != "lost" or claim is winners[claim.op.attempt]
     )
 
 
-def _build_attempt_view(run: Run, view: TaskView, claim: ClaimRecord, runs: RunQueries) -> AttemptView:
-    done, release = runs.get_claim_outcome(run, claim)
+def _build_attempt_view(run: Run, view: TaskView, claim: ClaimRecord, replica: Replica) -> AttemptView:
+    done, release = replica.runs.get_claim_outcome(run, claim)
     is_current = view.state.claim is not None and view.state.claim.cid == claim.cid
     started_ms, ended_ms = claim.header.time_ms, None
     status: AttemptStatus
     if done is not None:
         status, reason, started_ms, ended_ms = done.op.status, done.op.reason, done.op.started_ms, done.op.ended_ms
+        if replica.finality.is_discarded(run, claim):
+            reason = "the results of its dependencies have changed since"
     elif release is not None:
         status, reason, ended_ms = "released", release[1].reason, release[0].time_ms
     elif is_current and view.state.phase == "claimed":

@@ -66,6 +66,8 @@ function RunHeader({ run, row, getPeerName }) {
       <${Actions} run=${run} />
     </div>
     <ul class="facts">
+      ${run.finality === "provisional" ? html`<li><strong>provisional</strong></li>` : null}
+      ${run.finality === "final" ? html`<li title="This result can no longer change">final</li>` : null}
       ${row?.workflow && row.workflow !== name ? html`<li><a href=${withQuery("/runs", { workflow: row.workflow })}>${row.workflow}</a></li>` : null}
       <li>${run.is_trial ? `trial ${run.event} with uncommitted changes` : run.event}</li>
       ${ref ? html`<li><a href=${withQuery("/runs", { [row.branch ? "branch" : "tag"]: ref })}>${ref}</a></li>` : null}
@@ -74,7 +76,8 @@ function RunHeader({ run, row, getPeerName }) {
       <li>${run.ended_at ? "took " : "for "}<${Duration} from=${run.submitted_at} to=${run.ended_at} /></li>
       ${run.rerun_of ? html`<li>rerun of <a href=${buildJobPath(run.rerun_of)}><code>${shortenRunId(run.rerun_of)}</code></a></li>` : null}
       <li><code title=${run.run}>${shortenRunId(run.run)}</code></li>
-    </ul>`;
+    </ul>
+    ${[run.finality_note, ...run.warnings].filter(Boolean).map((note) => html`<p key=${note} class="quiet-text">${note}</p>`)}`;
 }
 
 /** The actions available in the run's current state. */

@@ -108,7 +108,8 @@ function Trigger({ row }) {
   const ref = row.branch || row.tag;
   return html`${ref ? html`<span class="ref">${ref}</span> ` : null}
     ${row.commit ? html`<code class="quiet-text">${row.commit.slice(0, 7)}</code> ` : null}
-    <span class="quiet-text">${row.is_trial ? "trial run" : row.event} by ${row.submitter}</span>`;
+    <span class="quiet-text">${row.is_trial ? "trial run" : row.event} by ${row.submitter}</span>
+    ${row.is_provisional ? html` <strong title="This result can still change">provisional</strong>` : null}`;
 }
 
 /** Format job progress, such as "2 of 5 jobs done, 1 running". */

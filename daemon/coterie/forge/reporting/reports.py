@@ -22,6 +22,8 @@ CONTEXT_CHARS_MAX: Final = 200
 MARKDOWN_BYTES_MAX: Final = 60_000
 """GitHub allows 65,535."""
 ANNOTATIONS_SHOWN_MAX: Final = 50
+PROVISIONAL_LABEL: Final = "(provisional) "
+"""The prefix of a description whose result can still change. It is removed once the result is final."""
 
 CommitState = Literal["pending", "success", "failure", "error"]
 STATES: Final[Mapping[str, CommitState]] = {
@@ -64,7 +66,9 @@ def build_reports(run: RunView, commit: Commit, names: Mapping[str, str]) -> tup
     if len(jobs) <= JOBS_MAX:
         return tuple(replace(_build_job_report(commit, run, job, names), is_announced=is_announced) for job in jobs)
     finished = sum(1 for job in jobs if job.status in STATES)
-    description = f"{finished} of {len(jobs)} jobs have ended; coterie status {run.run[:RUN_CHARS_SHOWN]}"
+    description = (
+        f"{_format_label(run)}{finished} of {len(jobs)} jobs have ended; coterie status {run.run[:RUN_CHARS_SHOWN]}"
+    )
     state = STATES.get(run.status, "pending") if is_announced else "success"
     return (JobReport(format_context(commit, ""), state, description, run, is_announced=is_announced),)
 
@@ -116,10 +120,18 @@ def _build_job_report(commit: Commit, run: RunView, job: JobView, names: Mapping
     return JobReport(
         format_context(commit, job.id.removesuffix(format_placeholder_id(""))),
         STATES.get(job.status, "pending"),
-        _format_line(description, DESCRIPTION_CHARS_MAX - len(command)) + command,
+        _format_line(
+            (_format_label(run) if job.status in STATES else "") + description, DESCRIPTION_CHARS_MAX - len(command)
+        )
+        + command,
         run,
         job,
     )
+
+
+def _format_label(run: RunView) -> str:
+    """Label the results of a run that has ended without being final, or that lacks a quorum to become final."""
+    return PROVISIONAL_LABEL if run.finality == "provisional" or run.missing_voters else ""
 
 
 def format_context(commit: Commit, job: str) -> str:

@@ -15,6 +15,7 @@ from coterie.forge.api import GitHubApi
 from coterie.forge.reporting.commit_runs import Commit
 from coterie.forge.reporting.reports import (
     MARKDOWN_BYTES_MAX,
+    PROVISIONAL_LABEL,
     JobReport,
     collect_annotations,
     format_summary,
@@ -139,7 +140,7 @@ class CheckRunSender:
         states = {name: item.get("conclusion") or "pending" for name, item in existing.items()}
         for report in select_updates(commit_report.reports, states, commit):
             body, previous = await self._build_check_run(commit_report, report), existing.get(report.context)
-            if previous and all(previous.get(key) == body.get(key) for key in ("status", "conclusion", "external_id")):
+            if previous and _summarize_check_run(previous) == _summarize_check_run(body):
                 continue
             if previous is None or previous.get("status") == "completed":  # GitHub cannot reopen a check run
                 await self._write("POST", f"/repos/{commit.repository}/check-runs", {**body, "head_sha": commit.sha})
@@ -185,6 +186,12 @@ class CheckRunSender:
         while batch := list(islice(remaining, CHECK_ANNOTATIONS_MAX)):
             output = {**body["output"], "annotations": batch}
             await self.api.send("PATCH", check_run_path, {"output": output})
+
+
+def _summarize_check_run(check_run: Mapping[str, Any]) -> tuple[object, ...]:
+    """Return the parts of a check run whose change is worth a request."""
+    title: str = check_run.get("output", {}).get("title") or ""
+    return *map(check_run.get, ("status", "conclusion", "external_id")), title.startswith(PROVISIONAL_LABEL)
 
 
 class _Status(NamedTuple):

@@ -50,6 +50,9 @@ class ChangeSummary:
     command: str
     jobs: tuple[FailedJob, ...] = ()
     jobs_left_out: int = 0
+    is_provisional: bool = False
+    is_revision: bool = False
+    """Whether this result replaces an earlier, provisional result of the same run."""
     commit: str = ""
     author: str = ""
     url: str = ""
@@ -71,7 +74,9 @@ class ChangeSummary:
     @property
     def heading(self) -> str:
         """A one-line description of the change."""
-        return f"{self.title} {_OUTCOMES[self.result]}{f' on {self.branch}' if self.branch else ''}"
+        outcome = "succeeded" if self.is_revision and self.result == "fixed" else _OUTCOMES[self.result]
+        label = " (provisional)" if self.is_provisional else ""
+        return f"{self.title} {outcome}{f' on {self.branch}' if self.branch else ''}{label}"
 
 
 @dataclass(frozen=True, slots=True)
@@ -152,6 +157,8 @@ def _format_change(change: ChangeSummary, *, with_heading: bool) -> Iterator[str
         yield change.url
     if change.waiting_job:
         yield f"job {change.waiting_job} waits for approval by {' or '.join(change.approvers)}: {change.command}"
+    if change.is_revision:
+        yield "this replaces the provisional result of the same run"
     for job in change.jobs:
         step = f", step {job.step}" if job.step else ""
         machine = f", on {job.machine}" if job.machine else ""

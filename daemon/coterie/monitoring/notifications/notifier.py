@@ -139,9 +139,17 @@ class Notifier:
                     await watcher.wait()
                 for id_ in filter(None, watcher.take(len(watcher.pending))):
                     for change in filter(None, (changes.process_run(id_), *changes.find_new_approvals(id_))):
-                        self._pending[change] = trio.current_time()
+                        self._add_pending(change)
                 if self._compute_due_time() <= trio.current_time() and not await self._send_pending():
                     return
+
+    def _add_pending(self, change: ResultChange) -> None:
+        """Queue a change. If it reverts a result that has not been sent yet, neither is sent."""
+        results = (pending for pending in self._pending if pending.run == change.run and pending.result != "approval")
+        if change.is_revision and (reverted := next(results, None)):
+            del self._pending[reverted]
+        else:
+            self._pending[change] = trio.current_time()
 
     def _compute_due_time(self) -> float:
         return self._throttle.compute_due_time(min(self._pending.values())) if self._pending else inf

@@ -81,6 +81,8 @@ class ResultChange:
     run: RunId
     result: Result
     job: str = ""
+    is_revision: bool = field(default=False, compare=False)
+    """Whether this result replaces a different, provisional result of the same run."""
 
     @property
     def key(self) -> str:
@@ -163,10 +165,12 @@ class ResultChangeTracker:
         if not self.scope.matches(subject):
             return None
         last_order, previous_result = self._last.get(subject) or get_notified_result(subject, self.notes, self.runs)
-        if order <= last_order:
+        if order < last_order:
             return None
         self._last[subject] = order, result
-        return ResultChange(subject, id_, result) if result != previous_result else None
+        return (
+            ResultChange(subject, id_, result, is_revision=order == last_order) if result != previous_result else None
+        )
 
 
 def get_notified_result(
@@ -191,7 +195,8 @@ def is_already_notified(change: ResultChange, notes: Mapping[str, NoteValue], ru
     if run is not None and change.result == "approval":
         is_sent = change.key in notes and notes[change.key].text == change.note
         return is_sent or change.job not in _list_waiting_jobs(run, runs)
-    return run is None or _get_order(run) <= get_notified_result(change.subject, notes, runs)[0]
+    order, result = get_notified_result(change.subject, notes, runs)
+    return run is None or _get_order(run) < order or (_get_order(run), change.result) == (order, result)
 
 
 def _list_waiting_jobs(run: Run, runs: RunQueries) -> list[str]:

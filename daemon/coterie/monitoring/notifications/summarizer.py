@@ -102,6 +102,8 @@ class ChangeSummarizer:
                 [await self._summarize_job(run, diagnose_failure(job, steps), is_detailed) for job in failed[:JOBS_MAX]]
             ),
             jobs_left_out=max(0, len(failed) - JOBS_MAX),
+            is_provisional=run.finality == "provisional",
+            is_revision=change.is_revision,
             commit=sanitize_line(commit.head),
             author=sanitize_line(commit.author),
             url=self.details.get_url(run.run) if self.details else "",

@@ -1,0 +1,28 @@
+"""Explains why a run's result is not final."""
+
+from collections.abc import Iterable
+
+from coterie.formats.humanize import format_names
+from coterie_protocols.identity import PeerId
+from coterie_protocols.replica.replica import Replica
+from coterie_protocols.scheduling.run import Run
+
+
+def explain_finality(replica: Replica, run: Run) -> str:
+    """Return what a user should know about the finality of a run, or an empty string if all is well."""
+
+    def list_names(peers: Iterable[PeerId]) -> str:
+        return format_names([replica.members.get_name(peer) for peer in peers])
+
+    state, missing = replica.finality.get_state(run), replica.finality.get_missing_voters(run)
+    if state == "final":
+        return "forced: an admin replaced the voters of this run" if replica.finality.is_forced(run) else ""
+    if state == "unsupported":
+        outdated = replica.members.outdated
+        return (
+            f"results cannot become final until these members are upgraded: {list_names(outdated)}" if outdated else ""
+        )
+    if missing:
+        subject = "the result can still change" if state == "provisional" else "the result will be provisional"
+        return f"{subject}, because the voters have no quorum; unreachable: {list_names(missing)}"
+    return "the result can still change until a quorum of the voters confirms it" if state == "provisional" else ""
