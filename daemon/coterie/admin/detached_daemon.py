@@ -54,9 +54,10 @@ def start_detached(arguments: Sequence[str], log_file: Path) -> int:
 def _wait_until_ready(pid: int, notifications: socket.socket, log_file: Path) -> bool:
     """Return True when the daemon reports that it is ready, or False if it exits first."""
     deadline, process = time.monotonic() + START_TIMEOUT_S, open_pidfd(pid)
+    descriptors = [process, notifications.fileno()]
     try:
         while True:
-            readable, _, _ = select.select([process, notifications], [], [], max(0.0, deadline - time.monotonic()))
+            readable, _, _ = select.select(descriptors, [], [], max(0.0, deadline - time.monotonic()))
             if not readable:
                 raise TryLater(
                     f"the daemon (process {pid}) is not ready after {START_TIMEOUT_S:g} s", f"see {log_file}"
