@@ -196,6 +196,12 @@ class RecoveryDocument(TypedDict):
     schema: Literal["coterie.recovery/1"]
 
 
+class RunLinkDocument(TypedDict):
+    run: str
+    url: str
+    schema: Literal["coterie.run-link/1"]
+
+
 class TaskDocument(TypedDict):
     task: str
     name: str

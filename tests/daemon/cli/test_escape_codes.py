@@ -169,8 +169,8 @@ FILE_COMMANDS = {
     "policy check": "ci.yml",
     "act": "push --list",
 }
-SHARE_COMMANDS = frozenset({"secret share", "variable share", "environment share"})
-"""Commands that print their result with the same function as the corresponding `set` command."""
+SHARE_COMMANDS = frozenset({"secret share", "variable share", "environment share", "workflow link"})
+"""Commands that need a real coterie. They print only through functions that the other commands cover."""
 LOCAL_COMMANDS = frozenset(
     (
         *("backup", "restore", "completion", "config", "doctor", "init", "join", "up", "down", "workflow schema"),

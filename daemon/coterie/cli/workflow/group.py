@@ -42,6 +42,7 @@ COMMANDS = {
             "coterie.cli.workflow.control:keep",
             "Pin RUN so that its files never expire on any machine.",
         ),
+        "link": ("coterie.cli.workflow.link:link", "Print a read-only link to RUN, or revoke it."),
         "artifacts": (
             "coterie.cli.workflow.artifacts:artifacts",
             "List the artifacts uploaded by RUN.",

@@ -52,6 +52,7 @@ from coterie.formats.documents import (
     RepositoryDocument,
     RolesDocument,
     RunDocument,
+    RunLinkDocument,
     RunsDocument,
     RunStepsDocument,
     ServedJobsDocument,
@@ -173,6 +174,14 @@ class Client(ExecutionCalls, TaskCalls):
         """Approve or reject jobs that are waiting for this peer's approval."""
         request = {"job": job, "reject": reject, "comment": comment}
         return self._post(f"/v1/workflows/{quote_segment(prefix)}/approval", request)
+
+    def issue_run_link(self, run: str) -> RunLinkDocument:
+        """Return the read-only link to a run. After a revocation, create a new one."""
+        return self._call("PUT", f"/v1/run-links/{quote_segment(run)}")
+
+    def revoke_run_links(self, run: str | None = None) -> RunLinkDocument:
+        """Revoke the links to a run, or to all runs."""
+        return self._call("DELETE", "/v1/run-links" if run is None else f"/v1/run-links/{quote_segment(run)}")
 
     def environments(self) -> EnvironmentsDocument:
         """Return the environments that have local or shared protection rules."""

@@ -1,0 +1,41 @@
+"""`coterie workflow link`."""
+
+from pathlib import Path
+
+import click
+
+from coterie.cli.options import daemon_options, get_client
+from coterie.cli.render.formatting import shorten_run_id
+from coterie.cli.render.output import print_json, print_message, print_text
+from coterie.cli.workflow.targets import find_target, is_execution
+from coterie_protocols.errors import UserError
+
+
+@click.command("link", epilog="Example:  coterie workflow link last")
+@daemon_options
+@click.argument("run", required=False)
+@click.option("--revoke", is_flag=True, help="Make the links to RUN stop working.")
+@click.option("--revoke-all", is_flag=True, help="Make all links that have been issued stop working.")
+def link(socket: Path | None, as_json: bool, run: str | None, revoke: bool, revoke_all: bool) -> None:
+    """Print a read-only link to RUN, or revoke it.
+
+    Anyone who has the link can read the run's results and logs in a browser. One machine must have the `run_links`
+    setting.
+    """
+    if revoke_all == (run is not None):
+        raise click.UsageError("pass either RUN or --revoke-all")
+    client = get_client(socket)
+    if run is None:
+        document, message = client.revoke_run_links(), "revoked all run links"
+    else:
+        target = find_target(client, run)
+        if is_execution(target):
+            raise UserError("only runs of GitHub Actions workflows have links", "see: coterie dashboard")
+        document = client.revoke_run_links(target["run"]) if revoke else client.issue_run_link(target["run"])
+        message = f"revoked the links to {shorten_run_id(target['run'])}"
+    if as_json:
+        print_json(document)
+    elif document["url"]:
+        print_text(document["url"])
+    else:
+        print_message(message)
