@@ -5,6 +5,7 @@ from dataclasses import dataclass
 from functools import partial
 from shutil import disk_usage
 
+import structlog
 import trio
 
 from coterie.api.job_server import JobApiServer
@@ -31,7 +32,10 @@ from coterie.cluster.triggers.registry import WorkflowRegistry
 from coterie.cluster.triggers.views import TriggerServices
 from coterie.dashboard.dashboard import Dashboard
 from coterie.dashboard.run_link_server import RunLinkServer
-from coterie.forge.app_key import read_app_key
+from coterie.forge.app_key import AppKey, read_app_key
+from coterie.forge.relay.handshake import RELAY_SERVICE
+from coterie.forge.relay.issuer import RelayTokenIssuer
+from coterie.forge.relay.server import RelayServer
 from coterie.forge.reporting.reporter import CommitReportingService, ReportingSettings
 from coterie.forge.runners.runner_queues import RunnerQueues
 from coterie.forge.sync.mirrors import Mirrors
@@ -51,12 +55,16 @@ from coterie.retention.collector import BlobCollector
 from coterie.retention.disk import DiskService
 from coterie.retention.eviction import RetentionLimits
 from coterie.retention.inventory import Inventory
+from coterie.runner.plans import RunPlanCache
 from coterie.settings.reloader import SettingsReloader
 from coterie.settings.settings import Settings
 from coterie.system.wall_clock import unix_ms
+from coterie_protocols.errors import UserError
 from coterie_protocols.identity import SigningKey
 
 BackgroundTask = Callable[[], Awaitable[None]]
+
+log = structlog.get_logger(__name__)
 
 
 @dataclass(frozen=True, slots=True)
@@ -92,20 +100,27 @@ def build_services(
     details = RunDetails(peer.replica.runs, components.blobs, blob_fetcher, links.get_url)
     explainer = ChangeSummarizer(daemon, peer.replica.members.get_name, details)
     commenter = PullRequestCommenter(peer.replica, explainer, settings.pull_request_comments, links.get_base_url)
-    reporting = CommitReportingService(
-        _build_reporting_settings(settings),
-        peer,
-        daemon,
-        singleton_tasks,
-        get_run_url=links.get_url,
-        update_comment=commenter.update,
-    )
     runner_configs = [entry.to_queue_settings() for entry in settings.github.runners]
     queues = RunnerQueues(runner_configs, peer, daemon.submitter, singleton_tasks, settings.name)
     registered = WorkflowRegistry(peer, components.blobs, blob_fetcher, key, daemon.submitter)
     repositories = RepositoryService(
         _build_repository_settings(settings), peer, registered, components.blobs, blob_fetcher, singleton_tasks
     )
+    app = _read_app_key(settings)
+    reporting_settings = ReportingSettings(settings.github.owners if settings.github.report else (), app)
+    reporting = CommitReportingService(
+        reporting_settings,
+        peer,
+        daemon,
+        singleton_tasks,
+        repositories.find_access,
+        get_run_url=links.get_url,
+        update_comment=commenter.update,
+    )
+    relay_dir = settings.data_dir / "relay"
+    relay = RelayServer(peer, RunPlanCache(components.blobs), blob_fetcher, repositories.find_access, relay_dir, app)
+    network.streams.register(RELAY_SERVICE, relay.handle_stream)
+    components.runner.set_token_issuer(RelayTokenIssuer(relay, network.streams))
     repositories.unreported, repositories.runner_queues = reporting.problems, queues.list_views
     notifications = ReloadableNotifications(reloader, partial(_build_notifications, peer, explainer, singleton_tasks))
     coterie_metrics = AlertMetrics(peer.replica, settings.data_dir, unix_ms)
@@ -152,7 +167,7 @@ def build_services(
         *([RunLinkServer(settings.run_links.address, links, daemon, explainer).run] if links.own_url else ()),
         reloader.run,
         partial(components.submitters.resolve_all, peer),
-        *([reporting.run] if settings.github.report else ()),
+        reporting.run,
         *([port.run] if port is not None else ()),
     ]
     return RunningServices(daemon, services, background_tasks)
@@ -231,11 +246,16 @@ def _build_metrics_port(settings: Settings, service: DaemonService) -> MetricsSe
     return port
 
 
-def _build_reporting_settings(settings: Settings) -> ReportingSettings:
-    """Build the commit status settings. Raise UserError if the GitHub App key is unusable."""
+def _read_app_key(settings: Settings) -> AppKey | None:
+    """Load the GitHub App's key. An unusable key raises UserError only if a setting asks for reports or job tokens."""
     github = settings.github
-    app = read_app_key(github.app_id, github.app_key, unix_ms) if github.report and github.app_key else None
-    return ReportingSettings(github.owners, app)
+    try:
+        return read_app_key(github.app_id, github.app_key, unix_ms) if github.app_key else None
+    except UserError as error:
+        if github.report or github.job_tokens:
+            raise
+        log.warning("the GitHub App is not used", reason=error.message, hint=error.hint)
+        return None
 
 
 def _build_service(

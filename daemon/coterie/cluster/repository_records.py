@@ -13,6 +13,8 @@ from coterie_protocols.scheduling.repositories import (
     repository_to_notes,
 )
 
+OPENED_PULL: Final = "refs/opened-pull/"
+"""Followed by a branch name, the pseudo-ref whose creation records that a job opened a pull request for that branch."""
 JOB_PUSHES: Final = "job-pushes"
 """The subject of the topic that lists the pushes made with a job's token."""
 

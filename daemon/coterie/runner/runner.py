@@ -8,6 +8,7 @@ from typing import assert_never
 
 from coterie.ports.blobs import Blobs
 from coterie.ports.job_api import JobApi
+from coterie.ports.relay import TokenIssuer
 from coterie.ports.tasks import ArtifactStore, LogWriter
 from coterie.runner.containers.engine import Engine, NoEngine
 from coterie.runner.jobs.contexts import JobAttempt
@@ -72,6 +73,10 @@ class LocalRunner:
     def set_job_api(self, api: JobApi) -> None:
         """Let the jobs that start from now on submit worker tasks through `api`."""
         self._jobs.api = api
+
+    def set_token_issuer(self, issuer: TokenIssuer) -> None:
+        """Let the jobs that start from now on get their `github.token` from `issuer`."""
+        self._jobs.tokens = issuer
 
     async def find_engine(self) -> Engine | None:
         """Return this machine's container engine, or None if there is none."""

@@ -7,6 +7,7 @@ from dataclasses import dataclass
 from typing import Any, Final
 from urllib.parse import quote
 
+from coterie.cluster.repository_records import OPENED_PULL
 from coterie.forge.relay.api_routes import RouteKind, find_route
 from coterie.forge.relay.git_protocol import RefUpdate
 from coterie.forge.relay.grant import RelayError, build_permission_error
@@ -80,8 +81,19 @@ class ApiRelay:
             case "release" if tag := _get_text(fields, "tag_name"):  # the forge creates a missing tag
                 target = _get_text(fields, "target_commitish") or self.rules.grant.repository.default_branch
                 await self._authorize_ref(f"refs/tags/{tag}", target, is_created_only=True)
+            case "pull":
+                await self._record_pull_request(_get_text(fields, "head").rpartition(":")[2])
             case _:
                 pass
+
+    async def _record_pull_request(self, branch: str) -> None:
+        grant = self.rules.grant
+        if not _REVISION.fullmatch(branch) or ".." in branch:
+            raise RelayError(f"invalid head branch {branch!r}", 422)
+        response = await self.rules.create_api().get(f"/repos/{grant.repository.full_name}/branches/{quote(branch)}")
+        with response.read() as document:
+            head = document["commit"].get("sha") or document["commit"]["id"]
+        await grant.record_push(RefUpdate(OPENED_PULL + branch, "", head))
 
     async def _authorize_ref(self, ref: str, target: str, is_created_only: bool = False) -> None:
         if not _REVISION.fullmatch(ref + target):

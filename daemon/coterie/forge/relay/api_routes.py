@@ -10,7 +10,7 @@ from typing import Final, Literal
 
 from coterie_protocols.workflow.token_permissions import Permissions, has_permission
 
-RouteKind = Literal["plain", "file", "ref", "review", "release", "asset", "status"]
+RouteKind = Literal["plain", "file", "ref", "pull", "review", "release", "asset", "status"]
 """Selects the additional checks of a write. See `api_relay.py`."""
 
 _ISSUES: Final = ("issues", "pull-requests")
@@ -52,7 +52,7 @@ ROUTES: Final = (
     ApiRoute("POST PATCH", r"/releases(?:/\d+)?", ("contents",), "release"),
     ApiRoute("POST", r"/releases/\d+/assets", ("contents",), "asset"),
     ApiRoute("PATCH DELETE", r"/releases/\d+|/releases(?:/\d+)?/assets/\d+", ("contents",)),
-    ApiRoute("POST", "/pulls", ("pull-requests",)),
+    ApiRoute("POST", "/pulls", ("pull-requests",), "pull"),
     ApiRoute("PATCH", r"/pulls/\d+", ("pull-requests",)),
     ApiRoute("POST", r"/pulls/\d+/reviews", ("pull-requests",), "review"),
     ApiRoute("POST DELETE", r"/pulls/\d+/requested_reviewers", ("pull-requests",)),

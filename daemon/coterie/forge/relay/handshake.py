@@ -7,7 +7,7 @@ from pydantic import BaseModel, Field, ValidationError
 
 from coterie_protocols.names import Cid, RunId
 
-SERVICE: Final = "relay"
+RELAY_SERVICE: Final = "relay"
 LINE_BYTES_MAX: Final = 16 * 1024
 
 

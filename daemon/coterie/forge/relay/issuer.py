@@ -11,7 +11,7 @@ import trio
 
 from coterie.forge.relay.connection import build_error_response
 from coterie.forge.relay.grant import RelayError
-from coterie.forge.relay.handshake import SERVICE, RelayReply, RelayRequest, receive_message, send_message
+from coterie.forge.relay.handshake import RELAY_SERVICE, RelayReply, RelayRequest, receive_message, send_message
 from coterie.forge.relay.server import HANDSHAKE_S_MAX, RelayServer
 from coterie.ports.network import MemberStreams, Unreachable
 from coterie.ports.relay import JobToken
@@ -64,7 +64,7 @@ class RelayTokenIssuer:
     async def open_stream(self, member: PeerId) -> AsyncGenerator[trio.abc.HalfCloseableStream]:
         """Open a stream to a member's relay, which may be this member's."""
         if member != self.server.peer.replica.me:
-            async with self.streams.connect(member, SERVICE) as stream:
+            async with self.streams.connect(member, RELAY_SERVICE) as stream:
                 yield stream
             return
         client, server = (trio.SocketStream(end) for end in trio.socket.socketpair())

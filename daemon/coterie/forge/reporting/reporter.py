@@ -169,10 +169,6 @@ class ReportingSettings:
     app: AppKey | None
 
 
-async def _find_no_access(_: str) -> None:
-    await trio.lowlevel.checkpoint()
-
-
 @dataclass(slots=True)
 class CommitReportingService:
     """The daemon component that runs one reporter per configured owner and per added repository.
@@ -184,9 +180,11 @@ class CommitReportingService:
     peer: Peer
     runs: RunViews
     duties: SingletonTasks
-    find_access: Callable[[str], Awaitable[RepositoryAccess | None]] = _find_no_access
+    find_access: Callable[[str], Awaitable[RepositoryAccess | None]]
     get_run_url: Callable[[str], str] = lambda _: ""
     update_comment: CommentUpdater | None = None
+    _added: set[str] = field(default_factory=set[str])
+    _retry_at: dict[str, float] = field(default_factory=dict[str, float])
     _reporters: dict[str, CommitReporter] = field(default_factory=dict[str, CommitReporter])
 
     async def run(self) -> None:
@@ -220,16 +218,32 @@ class CommitReportingService:
 
     async def _list_added(self) -> set[str]:
         """Return the IDs of the added repositories on forges to which this member can report."""
-        ids: set[str] = set()
-        for repository in self.peer.replica.coterie.repositories:
-            access = await self.find_access(repository.id) if repository.mode == "added" else None
-            if access is not None and access.host is not None and (access.token or self.settings.app):
-                ids.add(repository.id)
-        return ids
+        recorded = {
+            repository.id
+            for repository in self.peer.replica.coterie.repositories
+            if repository.mode == "added" and repository.host_type not in ("git", "directory")
+        }
+        self._added &= recorded
+        self._retry_at = {id_: at for id_, at in self._retry_at.items() if at > trio.current_time()}
+        for id_ in recorded - self._added - self._retry_at.keys():  # checking the access may cost a request
+            try:
+                access = await self.find_access(id_)
+            except UserError as error:
+                log.warning("cannot report to repository", repository=id_, reason=error.message, retry_s=RETRY_S)
+                self._retry_at[id_] = trio.current_time() + RETRY_S
+                continue
+            if access is not None and (access.token or self.settings.app):
+                self._added.add(id_)
+            elif access is not None:
+                self._retry_at[id_] = trio.current_time() + STEP_DOWN_S
+        return set(self._added)
 
     async def _get_added_sender(self, accounts: ReportingAccounts, id_: str, commit: Commit) -> ReportSender | None:
-        access = await self.find_access(id_) if commit.added_id == id_ else None
+        if commit.added_id != id_:
+            return None
+        access = await self.find_access(id_)
         if access is None or access.host is None:
+            self._added.discard(id_)  # this ends the reporter, so that another member takes over
             return None
         if access.repository.full_name.lower() != commit.repository.lower():  # any poller can rewrite the record
             raise UserError(f"this machine has not yet seen that the repository is now named {commit.repository}")

@@ -8,6 +8,7 @@ from collections.abc import Mapping, Sequence
 from dataclasses import dataclass, replace
 from typing import Final
 
+from coterie.cluster.repository_records import OPENED_PULL
 from coterie.forge.api import GitHubApi
 from coterie.forge.repositories.activities import (
     UNOPENED,
@@ -24,6 +25,7 @@ from coterie.forge.repositories.job_pushes import JobPushes
 from coterie.forge.repositories.merges import list_changed_paths, merge_pull_request
 from coterie.forge.repositories.progress import Progress
 from coterie.forge.repositories.pushes import BRANCH, Refs, read_commit
+from coterie.source.git.changes import NULL_SHA
 from coterie_protocols.errors import TryLater
 from coterie_protocols.workflow.model import Json
 from coterie_protocols.workflow.trigger_filters import find_skip_marker, get_string_at
@@ -74,6 +76,10 @@ class PullRequestSync:
             branch = BRANCH + str(pull_request["head"]["ref"])
             if self.job_pushes.rewind(branch, old["head"], head, include_handled=True) == old["head"]:
                 activities.pop(0)
+        if not is_fork and activities and activities[0].action == "opened":
+            marker = OPENED_PULL + str(pull_request["head"]["ref"])
+            if self.job_pushes.rewind(marker, NULL_SHA, head) != head:
+                return True
         if not activities or not self.workflows.subscription.allows(BRANCH + str(pull_request["base"]["ref"])):
             return True
         events = await self._build_events(number, pull_request, activities)

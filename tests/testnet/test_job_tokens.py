@@ -1,0 +1,150 @@
+"""Jobs that push back and call the API, with two real daemons."""
+
+import signal
+from contextlib import contextmanager
+from pathlib import Path
+
+import pytest
+
+from coterie.app.init_and_join import init_coterie, join
+from support.git_repository import WorkTree
+from support.gitea import serve_gitea
+from support.real_daemon import DaemonProcess, kill_on_exit, until
+
+DEADLINE_S = 120.0
+FILE = ".github/workflows/ci.yml"
+HEAD = """
+on: {events}
+permissions: {permissions}
+jobs:
+  work:
+    runs-on: ubuntu-latest
+    steps:
+      - uses: actions/checkout@v4
+        with: {{ref: main, submodules: true}}
+      - env: {{TOKEN: "${{{{ github.token }}}}"}}
+        run: |
+          git config user.name bot && git config user.email bot@example.org
+"""
+PUSH = "date +%s%N > data && git add data && git commit -qm scraped && git push"
+
+
+def build_workflow(*lines: str, events: str = "push", permissions: str = "{contents: write}") -> str:
+    return HEAD.format(events=events, permissions=permissions) + "".join(f"          {line}\n" for line in lines)
+
+
+@contextmanager
+def start_pair(directory: Path, first: dict[str, object], second: dict[str, object]):
+    """Yield two connected daemons with the given settings."""
+    init_coterie(directory / "one", "pair")
+    common = {"repository_interval_s": 0.5}
+    one = DaemonProcess(directory / "one", settings=common | first)
+    two = DaemonProcess(directory / "two", settings=common | second)
+    with kill_on_exit(one, two):
+        one.start().wait_until_ready()
+        token = one.client.invite({"roles": ["work", "submit"], "uses": 1, "valid_s": 600.0})["token"]
+        join(directory / "two", token, "two", (), 2)
+        two.start().wait_until_ready()
+        until(one.client.status, lambda status: status["connected"] == 1, DEADLINE_S)
+        yield one, two
+
+
+def add_repository(daemon: DaemonProcess, location: str | Path) -> None:
+    result = daemon.run_command("repository", "add", location)
+    assert result.code == 0, result.stderr
+
+
+def list_runs(daemon: DaemonProcess) -> list[str]:
+    return [run["run"] for run in daemon.client.runs(100)["runs"]]
+
+
+def push_and_succeed(daemon: DaemonProcess, work: WorkTree, files: dict[str, str]) -> str:
+    """Push a commit, assert that its run succeeds, and return the commit."""
+    known, commit = set(list_runs(daemon)), work.commit(files)
+    work.git("push", "--quiet", "origin", "HEAD")
+    [run] = until(lambda: set(list_runs(daemon)) - known, bool, DEADLINE_S)
+    assert daemon.wait_until_finished(run, DEADLINE_S)["status"] == "success", daemon.run_command("logs", run).stdout
+    return commit
+
+
+def test_a_job_pushes_to_a_bare_repository_on_another_member(tmp_path):
+    work = WorkTree.create(tmp_path / "work")
+    work.commit({"README": ""})
+    work.git("clone", "--quiet", "--bare", ".", str(tmp_path / "app.git"))
+    work.git("remote", "add", "origin", str(tmp_path / "app.git"))
+    with start_pair(tmp_path, {"slots": 0}, {}) as (one, _):
+        add_repository(one, tmp_path / "app.git")
+        push_and_succeed(one, work, {FILE: build_workflow(PUSH)})
+        work.git("pull", "--quiet", "origin", "main")
+        assert work.git("log", "-1", "--format=%s") == "scraped"
+        push_and_succeed(one, work, {FILE: build_workflow("true")})
+        assert len(list_runs(one)) == 2, "the job's push started no run"
+
+
+@pytest.fixture(scope="module")
+def gitea():
+    with serve_gitea() as server:
+        yield server
+
+
+@pytest.mark.nightly
+@pytest.mark.needs_tool("gitea")
+def test_a_job_uses_gitea_through_the_member_with_the_credential(tmp_path, gitea, monkeypatch):
+    library = gitea.create_repository("library", tmp_path / "library", private=False)
+    library_commit = library.commit({"code": ""})
+    library.git("push", "--quiet", "origin", "main")
+    work = gitea.create_repository("app", tmp_path / "work")
+    work.git("update-index", "--add", "--cacheinfo", f"160000,{library_commit},library")
+    work.commit({".gitmodules": '[submodule "library"]\npath = library\nurl = ../library.git\n'})
+    work.git("push", "--quiet", "origin", "main", "main:release")
+    gitea.request("POST", "/repos/acme/app/branch_protections", {"rule_name": "release*", "enable_push": True})
+    call = 'curl -sS -o /dev/null -w "%{http_code}" -H "Authorization: token $TOKEN" $GITHUB_API_URL/repos/acme/app'
+    script = (
+        f'test "$GITHUB_SERVER_URL $(git remote get-url origin)" = "{gitea.url} {gitea.url}/acme/app"',
+        f'test "$TOKEN" != {gitea.get_environment()["GITEA_TOKEN"]} && test -e library/code',
+        f"{PUSH} && git commit -q --allow-empty -m more && git push origin HEAD:update",
+        "for branch in release release-2; do git push -f origin HEAD:$branch 2>&1 | grep 'protected branch'; done",
+        "git push -o repo.private=false origin HEAD:public 2>&1 | grep 'push options'",
+        f"""test $({call}/pulls -d '{{"title": "Update", "head": "update", "base": "main"}}') = 201""",
+        f"""test $({call}/releases -d '{{"tag_name": "v1"}}') = 201""",
+        f"""test $({call}/contents/new -d '{{"content": "eAo="}}') = 201""",
+        f"""test $({call}/issues -d '{{"title": "Denied"}}') = 403""",
+        f"""test $({call} -X PATCH -d '{{"private": false}}') = 403""",
+    )
+    permissions = "{contents: write, pull-requests: write}"
+    workflow = build_workflow(*script, events="[push, pull_request, create, release]", permissions=permissions)
+    monkeypatch.setenv("GITEA_TOKEN", gitea.get_environment()["GITEA_TOKEN"])
+    with start_pair(tmp_path, {"slots": 0}, {"isolation": "auto"}) as (one, _):  # only `one` adds the repository
+        add_repository(one, f"{gitea.url}/acme/app")
+        commit = push_and_succeed(one, work, {FILE: workflow})
+        statuses = {"coterie: ci.yml / work": "success"}
+        until(lambda: gitea.get_statuses("acme/app", commit), statuses.__eq__, DEADLINE_S)
+        work.git("pull", "--quiet", "origin", "main")
+        push_and_succeed(one, work, {FILE: build_workflow("true")})
+        events = [run["event"] for run in one.client.runs(100)["runs"]]
+        assert events == ["push", "push"], "the job's changes started no runs"
+
+
+@pytest.mark.nightly
+@pytest.mark.needs_tool("gitea")
+def test_a_scheduled_scraper_commits_ten_times_while_machines_are_killed_in_turn(tmp_path, gitea, monkeypatch):
+    work = gitea.create_repository("scraper", tmp_path / "work")
+    work.commit({FILE: build_workflow(PUSH, events="{schedule: [{cron: '* * * * *'}]}")})
+    work.git("push", "--quiet", "origin", "main")
+    monkeypatch.setenv("GITEA_TOKEN", gitea.get_environment()["GITEA_TOKEN"])
+
+    def list_statuses(daemon: DaemonProcess) -> list[str]:
+        return [run["status"] for run in daemon.client.runs(100)["runs"]]
+
+    with start_pair(tmp_path, {}, {}) as daemons:
+        for daemon in daemons:
+            add_repository(daemon, f"{gitea.url}/acme/scraper")
+        for number in range(10):
+            victim, survivor = daemons[number % 2], daemons[1 - number % 2]
+            victim.stop(signal.SIGKILL)
+            until(lambda s=survivor: list_statuses(s), lambda all_, n=number: all_.count("success") > n, DEADLINE_S)
+            victim.start().wait_until_ready()
+            until(lambda v=victim: list_statuses(v), lambda all_, n=number: all_.count("success") > n, DEADLINE_S)
+        assert set(list_statuses(daemons[0])) == {"success"}
+    work.git("pull", "--quiet", "origin", "main")
+    assert work.git("log", "--format=%s").splitlines().count("scraped") >= 10
