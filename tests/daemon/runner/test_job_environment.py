@@ -137,10 +137,14 @@ def test_a_missing_program_names_its_package(line: str) -> None:
     assert "apt install ninja-build" in hint
 
 
+def test_a_missing_file_is_not_a_missing_program() -> None:
+    assert not list(explain_missing_programs("cat: patch: No such file or directory"))
+
+
 async def test_hints_reach_the_result_of_a_later_step(tmp_path: Path) -> None:
     steps = """
 - run: 'echo "listen EADDRINUSE :::3000"'
-- run: PATH=; shellcheck
+- run: PATH=/nonexistent; shellcheck
 """
     result = await RunnerHarness(tmp_path).run_steps(steps)
     assert "`job_network: own`" in result.reason

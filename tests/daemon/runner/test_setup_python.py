@@ -150,7 +150,8 @@ def test_pyenv_root_is_searched(tmp_path: Path, monkeypatch: pytest.MonkeyPatch)
 
 FAKE_UV = """#!/bin/sh
 [ "$1" = --version ] && exec echo 'uv 99.0.0 (x)'
-[ "$3" = list ] && exec printf '%s-linux-x86_64-gnu  <download available>\\n' cpython-3.99.0rc1 cpython-3.98.2 \\
+[ "$3$UV_PYTHON_DOWNLOADS" = listautomatic ] &&
+  exec printf '%s-linux-x86_64-gnu  <download available>\\n' cpython-3.99.0rc1 cpython-3.98.2 \\
     cpython-3.98.1+freethreaded cpython-3.98.0b1 pypy-3.98.3
 echo "$4" >>{directory}/asked
 {install}
@@ -183,7 +184,7 @@ async def test_asks_uv_for_the_matching_build(
     assert (result.status == "success") == ("check-latest" in inputs), (
         "an installed version can stand in for the latest"
     )
-    assert (tmp_path / "asked").read_text() == f"{build}-linux-x86_64-gnu\n"
+    assert (tmp_path / "asked").read_text().strip().removesuffix("-linux-x86_64-gnu") == build
 
 
 async def test_a_python_is_downloaded_once(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:

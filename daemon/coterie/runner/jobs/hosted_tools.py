@@ -77,7 +77,8 @@ DOWNLOAD_PAGES: Final[Mapping[str, str]] = {
 """Where to get the programs that distributions do not reliably package."""
 
 _NOT_FOUND: Final = re.compile(
-    r""": ['"\u2018]?([\w.+-]{1,40})['"\u2019]?: (?:(?:[Cc]ommand )?not found|No such file or directory)\b"""
+    r": ([\w.+-]{1,40}): (?:[Cc]ommand )?not found\b"
+    r"|(?:make(?:\[\d+\])?|env): ['\u2018]?([\w.+-]{1,40})['\u2019]?: No such file"
 )
 """How shells, `make` and `env` report a missing program."""
 
@@ -86,7 +87,7 @@ def explain_missing_programs(output: str) -> Iterator[str]:
     """Yield installation instructions for each program of GitHub's image that `output` reports as missing."""
     if "not found" not in output and "No such file" not in output:
         return
-    for name in _NOT_FOUND.findall(output):
+    for name in map("".join, _NOT_FOUND.findall(output)):
         if name in PACKAGES:
             yield f"GitHub's runners have {name} preinstalled; on this machine, run `apt install {PACKAGES[name]}`."
         elif name in DOWNLOAD_PAGES:

@@ -80,7 +80,8 @@ class Python(Tool):
     def _run_uv(self, *arguments: str, directory: Path) -> str:
         env = {name: value for name, value in os.environ.items() if name != "UV_NO_MANAGED_PYTHON"}
         env |= {"UV_PYTHON_INSTALL_DIR": str(directory), "UV_PYTHON_INSTALL_BIN": "0", "UV_HTTP_RETRIES": "1"}
-        env |= {"UV_PYTHON_DOWNLOADS": "manual", "UV_PYTHON_PREFERENCE": "only-managed"}
+        env |= {"UV_PYTHON_DOWNLOADS": "automatic", "UV_PYTHON_PREFERENCE": "only-managed"}  # or it lists no downloads
+        env["PATH"] = "/usr/bin:/bin"  # uv queries every interpreter in PATH, which is slow for shims
         return run_checked(self._uv, "--no-progress", "python", *arguments, env=env)
 
     def list_releases(self, request: str) -> Mapping[Version, Release]:
