@@ -105,6 +105,8 @@ class Checkers:
             self.authored.setdefault((event.header.author, event.header.seq), set()).add(event.cid)
         if machine.peer is not None:
             self._results_stand(machine.name, machine.replica, events)
+            if machine.name not in self._log_replaced:
+                require_none(machine.name, self.finality.check_saved(machine.name, machine.replica))
 
     def frame(self, sender: PeerId, receiver: PeerId, data: bytes) -> None:
         """Check a sent frame, to detect peers that send each other sync requests in a loop."""

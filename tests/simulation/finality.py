@@ -29,6 +29,7 @@ class FinalityChecker:
         self.final: dict[RunId, object] = {}
         self._journal = journal
         self._known_final: dict[str, set[RunId]] = {}
+        self._changed: dict[str, set[RunId]] = {}
         self._inputs: dict[Cid, object] = {}
         self._protected: dict[Cid, ProtectedStart] = {}
 
@@ -44,6 +45,12 @@ class FinalityChecker:
             if isinstance(effect, StartTask):
                 yield from self._record_start(replica, run, effect)
             else:
+                self._changed.setdefault(machine, set()).add(run.id)
+
+    def check_saved(self, machine: str, replica: Replica) -> Iterator[str]:
+        """Check the runs that have changed. A result that could not be saved was never shown to anyone."""
+        for id in sorted(self._changed.pop(machine, ())):
+            if (run := replica.runs.get(id)) is not None:
                 yield from self.check_result(machine, replica, run)
 
     def _record_start(self, replica: Replica, run: Run, start: StartTask) -> Iterator[str]:

@@ -8,7 +8,9 @@ import pytest
 from coterie_protocols.clock.decisions import Decision
 from coterie_protocols.clock.ops import RunId, Submit, TaskSpec
 from coterie_protocols.errors import NotAllowed, TryLater
+from coterie_protocols.replica import partial_snapshots, pruning
 from coterie_protocols.replica.replica import Replica
+from coterie_protocols.replica.state_transfer import StateTransfer
 from coterie_protocols.scheduling.proposals import Proposals
 from coterie_protocols.scheduling.run import Run
 from coterie_protocols.sync.messages import HORIZON_PARTS_VERSION
@@ -26,7 +28,11 @@ TASK_S = 10.0
 
 
 def simulate(
-    scenario: Callable[[Swarm], Awaitable[None]], *faults: Fault, members: Sequence[Member] = (), task_s: float = TASK_S
+    scenario: Callable[[Swarm], Awaitable[None]],
+    *faults: Fault,
+    members: Sequence[Member] = (),
+    task_s: float = TASK_S,
+    acquainted: bool = True,
 ) -> None:
     """Run a scenario from START_S on. Each machine offers its name as a label."""
     members = members or [Member(name, labels=frozenset({name})) for name in NAMES]
@@ -35,7 +41,7 @@ def simulate(
         await swarm.until(START_S)
         await scenario(swarm)
 
-    Swarm(SwarmSettings(work=Work(median_s=task_s, sigma=0), acquainted=True), members, faults).run(scene)
+    Swarm(SwarmSettings(work=Work(median_s=task_s, sigma=0), acquainted=acquainted), members, faults).run(scene)
 
 
 def isolate(name: str, from_s: float, to_s: float) -> Partition:
@@ -306,3 +312,31 @@ def test_runs_follow_the_older_rules_while_a_member_is_outdated() -> None:
         assert describe(swarm, "b", after) == ("success", "final")
 
     simulate(scenario, members=[Member("founder"), Member("b"), Member("c", version=HORIZON_PARTS_VERSION)])
+
+
+@pytest.mark.parametrize("is_pruned", [False, True], ids=["partial snapshot", "pruned"])
+def test_a_new_voter_knows_the_last_deployment(is_pruned: bool, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(pruning, "PRUNED_EVENTS_MIN", 5)
+    for name, value in {"EVENTS_MIN": 10**6 if is_pruned else 0, "SIZE_RATIO_MIN": 0, "ENDED_RUNS": 1}.items():
+        monkeypatch.setattr(partial_snapshots, name, value)
+    if not is_pruned:
+        monkeypatch.setattr(StateTransfer, "on_chunk", lambda *_: None)  # the full clock never arrives
+
+    async def scenario(swarm: Swarm) -> None:
+        founder, late = swarm.machines["founder"].peer, swarm.machines["c"]
+        assert founder is not None
+        older = await submit(swarm, "b", on("c", BUILD), DEPLOY)
+        newer = await submit(swarm, "b")
+        for at_s in range(40, 290, 25):
+            await swarm.until(at_s)
+            await submit(swarm, "founder", BUILD)
+        await swarm.until(303)
+        await founder.set_voters((late.peer_id,), force=False)
+        await swarm.until(340)
+        assert (late.replica.runs.get(newer), get_voters(swarm, "c")) == (None, {"c"})
+        assert describe(swarm, "c", older) == ("cancelled", "final")
+        assert newer in get_reason(swarm, "c", older, "deploy")
+
+    retention = {"keep_s": 60.0, "known_s": 30.0} if is_pruned else {}
+    members = [Member(name, labels=frozenset({name}), joins_at_s=300 * (name == "c"), **retention) for name in NAMES]
+    simulate(scenario, members=members, acquainted=False)

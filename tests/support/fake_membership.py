@@ -13,6 +13,7 @@ from coterie.cluster.members.views import (
     ReplacementView,
     RolesView,
 )
+from coterie.cluster.members.voters import VotersView, VoterView
 from coterie_protocols.errors import NotFound
 
 PEER = "12D3KooWDpJ7As7BWAwRMfu1VU2WCqNjvq387JEYKDBj4kx6nXTN"
@@ -27,6 +28,7 @@ class FakeMembership:
         self.can_invite = self.draining = False
         self.members = {"laptop", "desk"}
         self.warning_text = ""
+        self.voters = VotersView((VoterView(PEER, "desk", True),), has_quorum=True, named=False)
         self.held_tasks: list[HeldTaskView] = []
         self.has_left = threading.Event()
 
@@ -48,6 +50,15 @@ class FakeMembership:
         self._require_member(name)
         self.calls.append(("heir", name))
         return HeirView(PEER, name)
+
+    def list_voters(self) -> VotersView:
+        return self.voters
+
+    async def set_voters(self, names: tuple[str, ...], force: bool) -> VotersView:
+        for name in names:
+            self._require_member(name)
+        self.calls.append(("voters", names, force))
+        return self.voters
 
     async def drain(self, name: str, on: bool, keep: bool) -> DrainView:
         self._require_member(name or "laptop")

@@ -29,6 +29,7 @@ RESPONSES = {
     "coterie.api.routes.blobs": "BlobView",
     "coterie.cluster.members.views": "RemovalView ReplacementView RolesView HeirView DrainView RecoveryView",
     "coterie.cluster.runs.links": "RunLinkView",
+    "coterie.cluster.members.voters": "VotersView",
     "coterie.cluster.tasks.views": "TasksView",
     "coterie.cluster.triggers.polling_views": "DiscoveryView",
     "coterie.cluster.triggers.views": "RegistrationsView OutcomesView RepositoriesView",

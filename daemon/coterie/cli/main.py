@@ -69,6 +69,7 @@ COMMANDS = {
             "coterie.cli.cluster.peer:peer",
             "List, drain and remove members, and change their roles.",
         ),
+        "voters": ("coterie.cli.cluster.voters:voters", "Show and choose the members that make results final."),
         "recovery": ("coterie.cli.cluster.peer:recovery", "Create a recovery key, in case all admins are lost."),
         "leave": ("coterie.cli.cluster.membership:leave", "Remove this machine from the coterie."),
         "disk": ("coterie.cli.admin.disk:disk", "Show disk usage and free disk space."),

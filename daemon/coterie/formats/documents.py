@@ -202,6 +202,22 @@ class RunLinkDocument(TypedDict):
     schema: Literal["coterie.run-link/1"]
 
 
+class VoterDocument(TypedDict):
+    peer: str
+    name: str
+    reachable: bool
+
+
+class VotersDocument(TypedDict):
+    voters: list[VoterDocument]
+    has_quorum: bool
+    named: bool
+    forced_by: NotRequired[str | None]
+    pending: NotRequired[list[VoterDocument]]
+    outdated: NotRequired[list[str]]
+    schema: Literal["coterie.voters/1"]
+
+
 class TaskDocument(TypedDict):
     task: str
     name: str

@@ -2,6 +2,7 @@
 
 from collections.abc import Iterable, Mapping
 from dataclasses import dataclass, field, replace
+from functools import cached_property
 from typing import Final
 
 from coterie_protocols.clock.decisions import (
@@ -80,13 +81,17 @@ class RunDecisions:
 NO_DECISIONS: Final = RunDecisions()
 
 
-@dataclass(frozen=True, slots=True)
+@dataclass(frozen=True)
 class RunEvents:
     """The events of a run that decisions can name."""
 
     submission: Header
     tasks: Mapping[str, TaskRecord]
     cancels: Iterable[Cid]
+
+    @cached_property
+    def _tasks_by_key(self) -> Mapping[str, TaskRecord]:
+        return {compute_task_key(task): record for task, record in self.tasks.items()}
 
     def has_all(self, value: RunValue) -> bool:
         """Return whether all events that a value names have arrived."""
@@ -101,10 +106,9 @@ class RunEvents:
         return self._resolve_outcomes(value.outcomes)
 
     def _resolve_outcomes(self, outcomes: Outcomes) -> dict[str, TaskAttemptState] | None:
-        records = {compute_task_key(task): record for task, record in self.tasks.items()}
         states: dict[str, TaskAttemptState] = {}
         for key, outcome in outcomes.items():
-            record = records.get(key) or TaskRecord()
+            record = self._tasks_by_key.get(key) or TaskRecord()
             state = (
                 _resolve_result(record, outcome) if isinstance(outcome, Result) else _resolve_ending(record, outcome)
             )

@@ -287,6 +287,7 @@ class State:
     def _drop_runs(self, run_ids: AbstractSet[RunId]) -> set[RunId]:
         for id in run_ids:
             del self._runs[id]
+        self._uncertified -= run_ids
         competitors = self._triggers.drop_runs(run_ids)
         for index in (self._permissions.automatic_cancels, self.groups, self._loaded, self._first_seen):
             index.drop_runs(run_ids)

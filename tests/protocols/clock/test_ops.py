@@ -5,6 +5,7 @@ from dataclasses import replace
 import pytest
 
 from coterie_protocols.clock import ops
+from coterie_protocols.clock.decisions import Decision, Discard, SetVoters
 from coterie_protocols.clock.op_decoding import parse_op_untrusted
 from coterie_protocols.clock.op_encoding import op_to_value
 from coterie_protocols.clock.op_limits import find_op_error
@@ -39,6 +40,7 @@ from coterie_protocols.clock.ops import (
 from coterie_protocols.encoding import Value, blob_cid_from_digest, decode_value_untrusted, encode
 from coterie_protocols.errors import BadMessage
 from protocols.builders import EventBuilder, cancel, claim, done, expand, key, register, release, run_of, spec, submit
+from protocols.consensus.samples import DECISION_OPS
 from protocols.mangling import generate_corruptions
 
 pen = EventBuilder()
@@ -105,6 +107,7 @@ SAMPLE_OPS: dict[str, Op] = {
     "checkpoint": Checkpoint({key(2).peer_id: 7}, 9, 1_000, bytes(32), (("app", "ci.yml", 3),), frozenset([RUN])),
     "checkpoint in parts": Checkpoint({}, 9, 1_000, bytes(32), parts=(bytes(32), b"\x01" * 32)),
     "horizon part": HorizonPart({key(2).peer_id: 7, key(3).peer_id: 1}),
+    **DECISION_OPS,
     "note": Note("github/acme/app", {"refs/heads/main": "0" * 40, "refs/heads/gone": ""}),
 }
 
@@ -134,7 +137,21 @@ def test_corrupted_fields(op: Op) -> None:
             # The op is within all limits, so this peer could have written it.
             assert parse_encoded(op_to_value(parsed)) == parsed
     assert bad > (
-        10 if isinstance(op, Rules | AdminOp | RecoveryKey | Unregister | Note | Checkpoint | HorizonPart) else 20
+        10
+        if isinstance(
+            op,
+            Rules
+            | AdminOp
+            | RecoveryKey
+            | Unregister
+            | Note
+            | Checkpoint
+            | HorizonPart
+            | Decision
+            | SetVoters
+            | Discard,
+        )
+        else 20
     )
 
 

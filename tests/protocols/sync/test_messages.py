@@ -47,6 +47,7 @@ from coterie_protocols.sync.requests import (
     encode_request,
 )
 from protocols.builders import EventBuilder, key
+from protocols.consensus.samples import VOTE_MESSAGES
 from protocols.mangling import EVENT_LINK, generate_bit_flips, generate_corruptions, generate_truncations
 
 pen = EventBuilder()
@@ -88,6 +89,7 @@ MESSAGES: dict[str, Message] = {
     "request for the whole clock": ClockChunkRequest(7),
     "part of a part": ClockChunk((two.data,), None),
     "end of the whole clock": ClockChunk((), 8),
+    **VOTE_MESSAGES,
     "negative acknowledgement": ProbeAck(key(3).peer_id, key(1).peer_id, 5, None),
 }
 REQUESTS: dict[str, Request] = {

@@ -21,10 +21,12 @@ from coterie.forge.repositories.watch_list import WatchList
 from coterie.forge.sync.added_list import FILE_NAME as ADDED_FILE_NAME
 from coterie.forge.sync.added_list import AddedList
 from coterie.network.identity_file import load_identity
+from coterie.peer.peer import PROMISES_KEY
 from coterie.store.database import Migration, check_schema_version, load_migrations, sync_directory
 from coterie.store.errors import build_corruption_error, translate_store_errors
 from coterie.system.disk import require_known_format, translate_disk_errors
 from coterie_protocols.errors import BadMessage, UserError
+from coterie_protocols.replica.finality.promises import FORGOTTEN_PROMISES
 
 MANIFEST_BYTES_MAX: Final = 64 * 1024
 READ_BYTES: Final = 1024 * 1024
@@ -79,6 +81,7 @@ def restore_backup(archive: Path, data_dir: Path, replace: bool) -> RestoreResul
     with instance_lock(data_dir), _staging_directory(data_dir / _UNPACKED) as unpacked:
         _unpack(archive, unpacked)
         _validate_data(archive, unpacked / DATA)
+        _forget_votes(unpacked / DATA / STORE_FILE)
         if os.geteuid() == 0:  # the daemon may run as another user
             _chown_to_owner(data_dir)
         settings, key = unpacked / SETTINGS, data_dir / IDENTITY_FILE
@@ -176,6 +179,14 @@ def _check_database(path: Path, migrations: tuple[Migration, ...]) -> None:
         check_result: str = database.execute("PRAGMA quick_check(1)").fetchone()[0]
         if check_result != "ok":
             raise build_corruption_error(path, check_result)
+
+
+def _forget_votes(path: Path) -> None:
+    """Tell the daemon that it may have cast votes after the backup was made, so that it does not contradict them."""
+    with translate_store_errors(path), closing(sqlite3.connect(path)) as database, database:
+        database.execute(
+            "INSERT OR REPLACE INTO note (key, value) VALUES (?, ?)", (PROMISES_KEY, FORGOTTEN_PROMISES.hex())
+        )
 
 
 def _swap_in(staging_dir: Path, data_dir: Path) -> None:

@@ -11,7 +11,9 @@ from coterie.api import bodies
 from coterie.api.responses import build_json_response, describe_response, mark_used
 from coterie.cluster.members import views
 from coterie.cluster.members.membership import MembershipService
+from coterie.cluster.members.voters import VotersView
 from coterie.formats.request_fields import ShortString
+from coterie_protocols.clock.decisions import VOTERS_MAX
 from coterie_protocols.clock.ops import Role
 
 
@@ -45,6 +47,13 @@ class DrainBody(bodies.NoBody):
     keep: bool = False
 
 
+class VotersBody(bodies.NoBody):
+    """The names or IDs of the voters, or none for the default. With `force`, the current voters need not consent."""
+
+    voters: Annotated[tuple[ShortString, ...], Field(max_length=VOTERS_MAX)] = ()
+    force: bool = False
+
+
 class LeaveBody(bodies.NoBody):
     """The reason why this machine is leaving the coterie."""
 
@@ -75,6 +84,16 @@ def build_member_router(membership: MembershipService) -> APIRouter:
         """Make an admin this machine's successor, ranked directly after it."""
         return build_json_response(await membership.name_successor(body.member))
 
+    @router.get("/v1/members/voters", **describe_response(VotersView))
+    async def list_voters() -> Response:
+        """List the members that make results final and grant protected jobs."""
+        return build_json_response(membership.list_voters())
+
+    @router.post("/v1/members/voters", **describe_response(VotersView))
+    async def set_voters(body: VotersBody) -> Response:
+        """Choose the voters. Responds once they have taken over, or with `pending` if they cannot yet."""
+        return build_json_response(await membership.set_voters(body.voters, body.force))
+
     @router.post("/v1/members/drain", **describe_response(views.DrainView))
     async def drain(body: DrainBody) -> Response:
         """Drain a machine: it finishes its tasks and claims no new ones. With `keep`, this survives restarts."""
@@ -97,5 +116,5 @@ def build_member_router(membership: MembershipService) -> APIRouter:
         response.background = BackgroundTask(membership.shut_down)
         return response
 
-    mark_used(remove, replace, set_roles, name_heir, drain, held_by, make_recovery_key, leave)
+    mark_used(remove, replace, set_roles, name_heir, list_voters, set_voters, drain, held_by, make_recovery_key, leave)
     return router

@@ -16,7 +16,7 @@ if TYPE_CHECKING:
     from coterie.formats.documents import RemovalDocument, RolesDocument
 
 ROLES = ("admin", "submit", "work", "observe")
-_yes_option = click.option("--yes", "-y", is_flag=True, help="Skip the confirmation prompt.")
+yes_option = click.option("--yes", "-y", is_flag=True, help="Skip the confirmation prompt.")
 _reason_option = click.option("--reason", default="", help="Reason, which is sent with the removal notice.")
 _since_option = click.option(
     "--since", default="", metavar="EVENT", help="Invalidate the member's actions from this event or run onward."
@@ -25,7 +25,7 @@ _since_option = click.option(
 
 def _add_removal_options(command: Command) -> Command:
     """Add the options shared by the commands that remove a member."""
-    return daemon_options(_since_option(_reason_option(_yes_option(text_argument("name")(command)))))
+    return daemon_options(_since_option(_reason_option(yes_option(text_argument("name")(command)))))
 
 
 @click.command("remove", epilog="Example:  coterie peer remove laptop --reason 'stolen on Monday'")
@@ -39,7 +39,7 @@ def remove(socket: Path | None, as_json: bool, since: str, reason: str, yes: boo
     Prints the secrets it had access to. Rotate them, because it may still have copies.
     """
     client = get_client(socket)
-    _confirm(f"Remove {name}? It will need a new invitation to rejoin.", yes)
+    confirm(f"Remove {name}? It will need a new invitation to rejoin.", yes)
     document = client.remove_member(name, since, reason)
     if as_json:
         print_json(document)
@@ -57,7 +57,7 @@ def replace(socket: Path | None, as_json: bool, since: str, reason: str, yes: bo
     The new machine inherits the name, roles and labels that NAME was invited with.
     """
     client = get_client(socket)
-    _confirm(f"Remove {name} and invite a replacement?", yes)
+    confirm(f"Remove {name} and invite a replacement?", yes)
     document = client.replace_member(name, since, reason)
     if as_json:
         print_json(document)
@@ -132,14 +132,14 @@ def heir(socket: Path | None, as_json: bool, name: str) -> None:
 @click.command("leave", epilog="Example:  coterie leave")
 @daemon_options
 @_reason_option
-@_yes_option
+@yes_option
 def leave(socket: Path | None, as_json: bool, reason: str, yes: bool) -> None:
     """Remove this machine from the coterie.
 
     Its finished results are kept. Its key can never be used again; `coterie join TOKEN` generates a new one.
     """
     client = get_client(socket)
-    _confirm("Leave the coterie? This machine will need a new invitation to rejoin.", yes)
+    confirm("Leave the coterie? This machine will need a new invitation to rejoin.", yes)
     document = client.leave(reason)
     if as_json:
         print_json(document)
@@ -148,7 +148,7 @@ def leave(socket: Path | None, as_json: bool, reason: str, yes: bool) -> None:
     print_message("next: coterie down; then, to join another coterie: coterie join TOKEN")
 
 
-def _confirm(question: str, yes: bool) -> None:
+def confirm(question: str, yes: bool) -> None:
     """Prompt for confirmation. Raise UserError if the user declines or stdin is not a terminal."""
     if yes:
         return

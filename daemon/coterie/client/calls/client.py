@@ -61,6 +61,7 @@ from coterie.formats.documents import (
     ValueDocument,
     ValuesDocument,
     VerifyDocument,
+    VotersDocument,
 )
 from coterie.system.locations import list_client_sockets, may_exist
 
@@ -233,6 +234,14 @@ class Client(ExecutionCalls, TaskCalls):
     def set_successor(self, member: str) -> HeirDocument:
         """Make `member` the next-ranking admin after this machine."""
         return self._post("/v1/members/heir", {"member": member})
+
+    def list_voters(self) -> VotersDocument:
+        """Return the members that make results final and grant protected jobs."""
+        return self._call("GET", "/v1/members/voters")
+
+    def set_voters(self, members: Sequence[str], force: bool = False) -> VotersDocument:
+        """Choose the voters, or the default if `members` is empty. With `force`, no quorum is needed."""
+        return self._post("/v1/members/voters", {"voters": list(members), "force": force})
 
     def leave(self, reason: str) -> Document:
         """Leave the coterie (coterie.leaving/1)."""

@@ -1,4 +1,4 @@
-"""Membership commands: removal, role changes, successors, draining and recovery keys."""
+"""Membership commands: removal, role changes, successors, voters, draining and recovery keys."""
 
 import secrets
 from collections.abc import Callable, Collection, Sequence
@@ -21,6 +21,7 @@ from coterie.cluster.members.views import (
     ReplacementView,
     RolesView,
 )
+from coterie.cluster.members.voters import VotersView, build_voters_view, change_voters
 from coterie.cluster.secrets.shared_store import SharedStore
 from coterie.cluster.views import InviteView
 from coterie.peer.peer import DUPLICATE_IDENTITY_HINT, Peer
@@ -122,6 +123,14 @@ class MembershipService:
         member = self._find_member(name)
         await self.peer.set_successor(member)
         return HeirView(member, self._replica.members.get_name(member))
+
+    def list_voters(self) -> VotersView:
+        """Return the voters and whether they have a quorum."""
+        return build_voters_view(self._replica)
+
+    async def set_voters(self, names: Sequence[str], force: bool) -> VotersView:
+        """Name the voters, or choose the default if `names` is empty. May raise UserError."""
+        return await change_voters(self.peer, tuple(dict.fromkeys(map(self._find_member, names))), force=force)
 
     def get_warning(self) -> str:
         """Return the warning that every command shows while another machine uses this key, or an empty string."""

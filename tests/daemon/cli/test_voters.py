@@ -1,0 +1,43 @@
+"""`coterie voters`."""
+
+from collections.abc import Iterator
+from pathlib import Path
+
+import pytest
+
+from coterie.cluster.members.voters import VotersView, VoterView
+from support.cli_runner import Cli, open_cli
+from support.fake_daemon import FakeDaemon, serve_fake_daemon
+from support.fake_membership import PEER, FakeMembership
+
+
+@pytest.fixture
+def membership() -> FakeMembership:
+    return FakeMembership()
+
+
+@pytest.fixture
+def cli(
+    membership: FakeMembership, tmp_path: Path, capsys: pytest.CaptureFixture[str], monkeypatch: pytest.MonkeyPatch
+) -> Iterator[Cli]:
+    with open_cli(serve_fake_daemon(FakeDaemon(), tmp_path, membership=membership), capsys, monkeypatch) as call:
+        yield call
+
+
+def test_list_explains_a_missing_quorum(cli: Cli, membership: FakeMembership) -> None:
+    desk, laptop = VoterView(PEER, "desk", reachable=False), VoterView(PEER, "laptop", reachable=True)
+    membership.voters = VotersView((desk, laptop), False, True, "desk", (laptop,), ("attic",))
+    result = cli("voters", "list")
+    assert [line.split()[::2] for line in result.out.splitlines()[1:]] == [
+        ["desk", "unreachable"],
+        ["laptop", "reachable"],
+    ]
+    for text in ("no quorum", "desk appointed", "change to laptop", "upgraded: attic"):
+        assert text in result.err
+
+
+def test_only_a_forced_change_needs_confirmation(cli: Cli, membership: FakeMembership) -> None:
+    assert cli("voters", "set", "desk", "laptop").code == 0
+    assert "--yes" in cli("voters", "reset", "--force").err
+    assert cli("voters", "reset", "--force", "--yes").code == 0
+    assert membership.calls == [("voters", ("desk", "laptop"), False), ("voters", (), True)]
