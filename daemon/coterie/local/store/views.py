@@ -43,6 +43,7 @@ def describe_run(run: LocalRun) -> LocalRunDocument:
     return {
         **document,
         "status": status,
+        "is_trial": stored.is_trial,
         "workflow": document["workflow"] or Path(stored.request.file).name,
         "event": document["event"] or stored.request.event or "push",
         "submitted_at": _read_start_time(run, f"{stored.attempt}-1.log") or format_rfc3339(int(run.id)),
@@ -70,6 +71,7 @@ def describe_unreadable_run(run: LocalRun) -> LocalRunDocument:
         "ended_at": modified_at,
         "jobs": [],
         "occasion": None,
+        "is_trial": False,
         "folder": str(run.directory),
         "schema": "coterie.run/1",
     }
