@@ -7,7 +7,7 @@ from typing import Final
 
 from coterie_protocols.clock.ops import GROUP_CHARS_MAX, ConcurrencyGroup, TaskSpec
 from coterie_protocols.clock.provenance import read_provenance
-from coterie_protocols.workflow.model import Submission
+from coterie_protocols.workflow.model import TRIAL_KEY, Submission
 from coterie_protocols.workflow.static_contexts import DIRECTORY_KEY, ORIGIN_KEY
 
 FORMER_NAMES_KEY: Final = "former_names"
@@ -38,12 +38,15 @@ def may_follow(listener: Mapping[str, str], upstream: Mapping[str, str], *, is_u
 def scope_group(group: ConcurrencyGroup | None, submission: Submission) -> ConcurrencyGroup | None:
     """Confine a concurrency group to the run's repository. A fork's group is confined to its pull request.
 
+    A trial run never cancels a run of a commit, but still waits for it in a group that only serializes.
+
     While a member runs an older release, which names groups without a scope, only a fork's groups are confined.
     """
     scope, provenance = get_repository_scope(submission.git), read_provenance(submission.git)
     if group is None or not scope or not (submission.options.has_current_rules or (provenance and provenance.is_fork)):
         return group
     scope += f"#{provenance.pull_request}" if provenance and provenance.is_fork else ""
+    scope += "#trial" if TRIAL_KEY in submission.git and group.cancel_in_progress else ""
     suffix = f"@{hashlib.sha256(scope.encode(errors='replace')).hexdigest()[:_SCOPE_CHARS]}"
     return replace(group, name=group.name[: GROUP_CHARS_MAX - len(suffix)] + suffix)
 
