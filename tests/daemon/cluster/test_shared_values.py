@@ -27,6 +27,7 @@ from coterie_protocols.errors import BadMessage, NotAllowed, NotFound, UserError
 from coterie_protocols.identity import PeerId
 from coterie_protocols.scheduling.notes import RESEALED_TOPIC_PREFIX, SHARED_TOPIC_PREFIX
 from coterie_protocols.scheduling.repositories import Repository
+from coterie_protocols.stimuli import TaskResult
 from coterie_protocols.workflow.document import decode_submission_untrusted
 from coterie_protocols.workflow.model import Submission
 from coterie_protocols.workflow.sealed_secrets import open_sealed_untrusted, seal
@@ -246,7 +247,11 @@ async def test_a_submit_from_another_machine_cannot_bypass_an_approval(team: Tea
     async with team.start(WORKER) as worker:
         own_rules = EnvironmentView("prod", "", ("main",), (), ())
         worker.harness.service.environments.set(own_rules)
-        (job,) = worker.harness.service.run(await worker.submit()).jobs
+        worker.harness.peer_harness.runner.finish("deploy (...)", TaskResult("success"))  # the condition of the job
+        run = await worker.submit()
+        with trio.fail_after(60), worker.harness.service.watch_changes() as changes:
+            while (job := worker.harness.service.run(run).jobs[0]).status in ("queued", "running"):
+                await anext(changes)
         assert (job.status, job.approvers) == ("waiting", (key(WORKER).peer_id,))
 
 
