@@ -234,6 +234,7 @@ def test_submit_includes_git_metadata(cli: Cli, fake_daemon: FakeDaemon, workflo
         "ref_type": "branch",
         "repository": "office/tools",
         "origin": "example.org/office/tools",
+        "server_url": "https://example.org",
         "actor": "Ada",
         "title": "first",
     }

@@ -59,3 +59,10 @@ def test_writes_are_limited_per_hour():
 )
 def test_each_path_has_its_bucket(path, bucket):
     assert classify_bucket(path) == bucket
+
+
+def test_writes_to_a_host_without_limits_are_not_throttled() -> None:
+    limits = RateLimiter(is_unlimited_by_default=True)
+    for _ in range(1000):
+        limits.record_request(0.0, writes=True)
+    assert limits.compute_wait_s("core", 0.0, writes=True) == 0

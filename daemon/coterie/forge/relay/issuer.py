@@ -40,7 +40,7 @@ class RelayTokenIssuer:
         if not record or not record.submission or not provenance:
             yield None
             return
-        # The poller that submitted the run has an up-to-date mirror, and sees the record of a job's push at once.
+        # The poller that submitted the run has an up-to-date mirror, and sees the record of a job's push immediately.
         asks_all = provenance.is_added and not supplied  # other members may not be allowed to read the secret
         relays = _RelayFinder(self, [record.submission.header.author, replica.me], asks_all)
         request = RelayRequest(run=run, claim=claim, permissions=dict(permissions()), is_supplied=bool(supplied))

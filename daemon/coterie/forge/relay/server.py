@@ -119,9 +119,9 @@ class RelayServer:
 
     async def _wait_for_task(self, member: PeerId, request: RelayRequest) -> tuple[Run, TaskSpec]:
         with self.peer.changes.watch() as changes, trio.move_on_after(CLAIM_WAIT_S_MAX):
-            while not (found := self._find_task(member, request)):
+            while not (claimed := self._find_task(member, request)):
                 await changes.wait()
-            return found
+            return claimed
         raise RelayError("the job's attempt is not running")
 
     def _find_task(self, member: PeerId, request: RelayRequest) -> tuple[Run, TaskSpec] | None:
