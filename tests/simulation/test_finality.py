@@ -88,7 +88,7 @@ async def settle(swarm: Swarm) -> None:
     check_final_state(swarm)
 
 
-@pytest.mark.parametrize("seed", [0, *mark_nightly(range(1, 200))])
+@pytest.mark.parametrize("seed", [113, *mark_nightly(range(200, 400))])
 def test_random_deployments_keep_all_guarantees(seed: int) -> None:
     assert simulate_deployments(seed).checkers.finality.final
 
@@ -227,6 +227,28 @@ def test_a_restored_voter_counts_again_only_after_all_voters_have_answered() -> 
         assert describe(swarm, "b", after) == ("success", "final")
 
     simulate(scenario, isolate("c", 6, 50), LoseTail("founder", 8, 1, events=1), isolate("c", 74, 1000))
+
+
+def test_a_founder_restored_from_its_first_day_reopens_no_run() -> None:
+    async def scenario(swarm: Swarm) -> None:
+        founder = swarm.machines["founder"]
+        before = await submit(swarm, "b")
+        await swarm.until(40)
+        founder.kill()
+        founder.restore([founder.settings.founding[0].data])
+        swarm.checkers.forget("founder")
+        founder.allow_start()
+        await swarm.until(45)
+        alone = await submit(swarm, "founder", BUILD)
+        await swarm.until(120)
+        after = await submit(swarm, "b")
+        await swarm.until(160)
+        assert {describe(swarm, name, run) for name in NAMES for run in (before, alone, after)} == {
+            ("success", "final")
+        }
+        assert get_voters(swarm, "founder") == set(NAMES)
+
+    simulate(scenario, isolate("founder", 39, 70), acquainted=False)
 
 
 def test_an_admin_names_the_voters() -> None:

@@ -44,7 +44,7 @@ def test_fencing_tokens_increase_across_a_restore_and_a_forced_change(tmp_path: 
         one.start().wait_until_ready()
         tokens.append(wait_for_token(one, submit_protected(one, file)))
 
-        two.run_command("voters", "reset").assert_error(1, "only an admin")
+        two.run_command("voters", "reset").assert_error(4, "only an admin")
         two.kill()
         three.kill()
         wait_for_voters(one, True, False, False)

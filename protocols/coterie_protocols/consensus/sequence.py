@@ -4,10 +4,10 @@ Decisions are recorded as they arrive and evaluated lazily, so their order of ar
 """
 
 from bisect import insort
-from collections.abc import Callable, Iterator
+from collections.abc import Callable, Iterator, Sequence
 from dataclasses import dataclass
 
-from coterie_protocols.clock.decisions import COTERIE_SEQUENCE, Grant, SetVoters, VoterChange
+from coterie_protocols.clock.decisions import COTERIE_SEQUENCE, Decision, Grant, SetVoters, VoterChange
 from coterie_protocols.clock.event import Header
 from coterie_protocols.consensus.certificates import DecisionRecord
 from coterie_protocols.consensus.paxos import is_quorum
@@ -63,8 +63,12 @@ class CoterieSequence:
             self._cached = authority, tuple(self._resolve_epochs(authority))
         return self._cached[1]
 
-    def _resolve_epochs(self, authority: Authority) -> Iterator[Epoch]:
-        # A removed voter still has its key. It must not be able to replace a change that a member recorded.
+    def _resolve_epochs(self, authority: Authority) -> list[Epoch]:
+        """Return the epochs in order of position.
+
+        A sole voter that was restored from a backup can decide a slot a second time. Both branches then stay valid,
+        because results have become final on each, and the one that has come further continues.
+        """
         candidates: list[tuple[Header, Epoch, DecisionRecord | None]] = [
             (header, Epoch(op.forced_position, op.voters, header.author), None)
             for header, op in self._choices
@@ -75,12 +79,11 @@ class CoterieSequence:
             assert isinstance(value, VoterChange)
             candidates.append((change.header, Epoch(change.op.slot.position, value.voters, None, value.nonce), change))
         candidates.sort(key=lambda item: (item[1].position, authority.is_after_removal(item[0]), item[0].cid))
-        current = Epoch(0, (self.founder,))
-        yield current
+        epochs = [Epoch(0, (self.founder,))]
         for _, epoch, record in candidates:
-            if epoch.position > current.position and (record is None or _is_decided_in(current, record)):
-                current = epoch
-                yield current
+            if epoch not in epochs and (record is None or _is_valid(record, epochs, authority)):
+                epochs.append(epoch)
+        return epochs
 
     def get_named_voters(self, authority: Authority) -> tuple[PeerId, ...]:
         """Return the voters that an admin named last. Empty if the default applies."""
@@ -102,11 +105,7 @@ class CoterieSequence:
 
     def is_valid(self, record: DecisionRecord, authority: Authority) -> bool:
         """Return whether a quorum of the right voters signed a decision of any sequence."""
-        sequence, position = record.op.slot
-        for epoch in reversed(self.get_epochs(authority)):
-            if epoch.position < position if sequence == COTERIE_SEQUENCE else epoch.position <= record.op.epoch:
-                return _is_decided_in(epoch, record)
-        return False
+        return _is_valid(record, self.get_epochs(authority), authority)
 
     def get_last_decision(self, authority: Authority) -> DecisionRecord | None:
         return next((record for record in reversed(self._decisions) if self.is_valid(record, authority)), None)
@@ -143,5 +142,17 @@ def _get_order(record: DecisionRecord) -> tuple[int, Cid]:
     return record.op.slot.position, record.header.cid
 
 
-def _is_decided_in(epoch: Epoch, record: DecisionRecord) -> bool:
-    return record.op.epoch == epoch.position and record.is_certified_by(epoch.voters)
+def _is_valid(record: DecisionRecord, epochs: Sequence[Epoch], authority: Authority) -> bool:
+    op = record.op
+    if op.slot.sequence == COTERIE_SEQUENCE:
+        # A removed voter still has its key, but must not be able to continue an epoch that has ended.
+        later = (epoch for epoch in epochs if op.epoch < epoch.position <= op.slot.position)
+        if op.epoch >= op.slot.position or (
+            authority.is_after_removal(record.header) and any(not _begins(op, item) for item in later)
+        ):
+            return False
+    return any(epoch.position == op.epoch and record.is_certified_by(epoch.voters) for epoch in epochs)
+
+
+def _begins(op: Decision, epoch: Epoch) -> bool:
+    return op.slot.position == epoch.position and op.value == VoterChange(epoch.voters, epoch.nonce)

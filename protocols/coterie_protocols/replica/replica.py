@@ -219,7 +219,13 @@ class Replica:
             self.me, self.sync, self.clock, self.state, self.presence, self.scheduler, self._recovery, partial_snapshots
         )
         self._finalizer = Finalizer(
-            key, self.clock, self.scheduler, self._versions, self._event_log, self._event_exchange.request_events
+            key,
+            self.clock,
+            self.scheduler,
+            self._versions,
+            self._event_log,
+            self._recovery,
+            self._event_exchange.request_events,
         )
         self._requests = LocalRequests(
             self.me, self.state, self.scheduler, self.starter, self._event_log, members, self._drain, self._finalizer

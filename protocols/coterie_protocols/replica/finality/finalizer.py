@@ -23,6 +23,7 @@ from coterie_protocols.scheduling.scheduler import Scheduler
 from coterie_protocols.stimuli import Instant, VotersChosen
 from coterie_protocols.sync.message_encoding import encode_message
 from coterie_protocols.sync.messages import FINALITY_VERSION
+from coterie_protocols.sync.sync import StartupRecovery
 from coterie_protocols.sync.votes import LeaseAck, LeaseRequest, Vote, VoteMessage, VoteRequest
 
 
@@ -36,12 +37,14 @@ class Finalizer:
         scheduler: Scheduler,
         versions: MemberVersions,
         event_log: EventLog,
+        recovery: StartupRecovery,
         request_events: Callable[[PeerId, Reaction], object],
     ) -> None:
         self._scheduler = scheduler
         self._state = scheduler.state
         self._versions = versions
         self._event_log = event_log
+        self._recovery = recovery
         self._voter = Voter(key, clock, scheduler.quorum, request_events)
         self.promises = self._voter.promises
         self.selection = VoterSelection(scheduler, versions, self.promises)
@@ -51,16 +54,18 @@ class Finalizer:
         self._voters_view: object = None
 
     def start(self, boot_ms: int) -> None:
-        self._rounds.boot_ms = boot_ms
-        self.selection.nonce = f"{self._scheduler.me}/{boot_ms}"
+        self._rounds.boot_ms = self.selection.boot_ms = boot_ms
+
+    @property
+    def awaits_sync(self) -> bool:
+        """Whether this peer was restored and has not heard from another member since. The voters may have changed."""
+        return self.promises.has_forgotten and not self._recovery.is_synced and len(self._state.members) > 1
 
     @property
     def _is_active(self) -> bool:
         """Whether this peer may vote. Two daemons with one key could contradict each other."""
-        is_supported = self._versions.version >= FINALITY_VERSION
-        return (
-            is_supported and not self._scheduler.candidates.has_duplicate and self._scheduler.me in self._state.members
-        )
+        is_ready = self._versions.version >= FINALITY_VERSION and not self.awaits_sync
+        return is_ready and not self._scheduler.candidates.has_duplicate and self._scheduler.me in self._state.members
 
     def apply_rules(self, op: Submit, wall_ms: int) -> Submit:
         """Return a submission with the newest rules that all members support, and the fields that they require."""

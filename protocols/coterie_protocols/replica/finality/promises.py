@@ -26,6 +26,8 @@ class Promises:
 
     def __init__(self) -> None:
         self.reliable_from = 0
+        self.loss_count = 0
+        """How often this peer has noticed lost votes since it started."""
         self._votes: dict[Slot, Votes] = {}
         self._unsaved: set[Slot] = set()
         self._saved_reliable_from = 0
@@ -44,6 +46,7 @@ class Promises:
     def mark_forgotten(self) -> None:
         """Record that this peer may have lost votes on any slot that is open now."""
         self.reliable_from = MS_MAX
+        self.loss_count += 1
 
     @property
     def has_forgotten(self) -> bool:

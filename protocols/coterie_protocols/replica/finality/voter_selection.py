@@ -27,9 +27,13 @@ class VoterSelection:
     scheduler: Scheduler
     versions: MemberVersions
     promises: Promises
-    nonce: str = ""
-    """A value that this peer has never used before its current start."""
+    boot_ms: int = 0
     replace_at: float = float("inf")
+
+    @property
+    def nonce(self) -> str:
+        """A value that this peer cannot have used before it last lost its votes."""
+        return f"{self.scheduler.me}/{self.boot_ms}/{self.promises.loss_count}"
 
     def select(self, named: tuple[PeerId, ...] | None = None) -> tuple[PeerId, ...]:
         """Return the members that should vote: those that an admin named, or else the most senior ones."""

@@ -3,7 +3,7 @@
 from dataclasses import dataclass
 from typing import Literal
 
-from coterie_protocols.clock.decisions import COTERIE_SEQUENCE
+from coterie_protocols.clock.decisions import COTERIE_SEQUENCE, VOTERS_MAX
 from coterie_protocols.consensus.paxos import is_quorum
 from coterie_protocols.consensus.sequence import Epoch
 from coterie_protocols.identity import PeerId
@@ -51,6 +51,8 @@ class FinalityQueries:
 
     def _find_missing(self, epoch: Epoch) -> tuple[PeerId, ...]:
         quorum = self._scheduler.quorum
+        if self._finalizer.awaits_sync:  # any of the other members may have become a voter since the backup
+            return tuple(peer for peer in quorum.state.authority.ranking if peer != quorum.me)[:VOTERS_MAX]
         missing = tuple(voter for voter in epoch.voters if not quorum.is_reachable(voter))
         is_restored = self._finalizer.promises.is_restored(epoch.position)
         reliable = [
