@@ -1,0 +1,175 @@
+"""Tests for repositories on GitHub, against the fake that validates requests and responses."""
+
+from collections.abc import AsyncGenerator, Generator
+from dataclasses import replace
+from pathlib import Path
+
+import pytest
+
+from coterie.cluster.repository_records import save_repository
+from coterie.forge.sync.poller import DiscoveryRules
+from coterie.runner.caches import get_cache_scopes
+from support.fake_forge.forge import FakeForge
+from support.fake_forge.server import serve_forge
+from support.git_repository import WorkTree
+from support.repository_harness import JOBS, WORKFLOWS_DIR, RepositoryHarness
+
+CI = f"{WORKFLOWS_DIR}/ci.yml"
+TRIGGERS = """
+  pull_request: {types: [opened, synchronize, closed]}
+  pull_request_target:
+  merge_group:
+  release: {types: [published]}
+  schedule: [{cron: '0 5 * * *'}]"""
+WORKFLOW = f"# P2P: p2p-only\non: {TRIGGERS}\n{JOBS}"
+
+
+@pytest.fixture
+def github(tmp_path: Path) -> Generator[FakeForge]:
+    forge = FakeForge()
+    forge.state.git_root = tmp_path / "git"
+    forge.state.push("acme/app", {CI: WORKFLOW, "a": "1\n"}, private=True)
+    with serve_forge(forge):
+        yield forge
+    assert forge.validation_errors == []
+
+
+@pytest.fixture
+async def harness(tmp_path: Path, github: FakeForge) -> AsyncGenerator[RepositoryHarness]:
+    harness = RepositoryHarness(tmp_path, github.get_environment())
+    async with harness.start():
+        yield harness
+
+
+def push(github: FakeForge, ref: str, files: dict[str, str]) -> str:
+    """Push a child of the first commit to a ref of acme/app."""
+    root = github.state.git_root
+    work = WorkTree(root / "work")
+    if not work.directory.exists():
+        WorkTree(root).git("clone", "--quiet", "acme/app.git", "work")
+    work.git("checkout", "--quiet", "--detach", "origin/main")
+    commit = work.commit(files)
+    work.git("push", "--quiet", "--force", "origin", f"HEAD:{ref}")
+    github.state.repos["acme/app"].pushed_at += 1
+    return commit
+
+
+def open_pull_request(github: FakeForge, files: dict[str, str], fork: str = "") -> dict:
+    repo = github.state.repos["acme/app"]
+    number = len(repo.pulls) + 1
+    head = {"ref": "fix", "sha": push(github, f"refs/pull/{number}/head", files), "repo": fork}
+    repo.pulls.append({"number": number, "state": "open", "head": head, "base": {"ref": "main", "sha": repo.commit}})
+    return repo.pulls[-1]
+
+
+async def test_a_pull_request_runs_its_merge_commit_until_it_conflicts(
+    harness: RepositoryHarness, github: FakeForge
+) -> None:
+    view = await harness.service.add(f"{github.url}/acme/app", "", "", None)
+    assert view.unserved_events == ("pull_request_target",)
+    pull = open_pull_request(github, {"b": "1"})
+    base = github.state.push("acme/app", {"a": "2\n"}).commit
+    await harness.poll()
+    (plan,) = harness.list_plans()
+    mirror = WorkTree((await harness.service.find_access(view.id)).git_dir)
+    assert mirror.git("rev-parse", f"{plan.git['sha']}^@").split() == [base, pull["head"]["sha"]]
+    assert (plan.payload["action"], plan.git["ref"], plan.git["head_ref"]) == ("opened", "refs/pull/1/merge", "fix")
+    pull["head"]["sha"] = push(github, "refs/pull/1/head", {"a": "3\n"})
+    await harness.poll()
+    assert harness.service.list_repositories()[0].problems == ("pull request #1 does not run: it has merge conflicts",)
+    pull |= {"state": "closed", "merged_at": "2026-01-01T00:00:00Z", "merge_commit_sha": base}
+    await harness.poll()
+    _, closed = harness.list_plans()
+    assert (closed.payload["action"], closed.payload["pull_request"]["merged"]) == ("closed", True)
+    assert (closed.git["ref"], closed.git["sha"]) == ("refs/heads/main", base)
+
+
+async def test_a_fork_waits_for_approval_and_pull_request_target_is_opt_in(
+    harness: RepositoryHarness, github: FakeForge
+) -> None:
+    github.state.push("bob/app", {"a": "1"})
+    await harness.service.add(f"{github.url}/acme/app", "", "", True)
+    open_pull_request(github, {CI: f"on: pull_request\n{JOBS}"}, fork="bob/app")
+    await harness.poll()
+    await harness.poll()
+    (request,) = harness.replica.runs.all
+    assert f"coterie workflow approve {request.id}" in harness.service.list_repositories()[0].problem
+    await harness.peer.decide(request.id, next(iter(request.specs)), True, "")
+    await harness.poll()
+    assert (len(harness.list_plans()), harness.service.list_repositories()[0].problems) == (1, ())
+    open_pull_request(github, {CI: f"on: issues\n{JOBS}"})
+    await harness.poll()
+    _, target = harness.list_plans()
+    assert (target.event, target.git["sha"]) == ("pull_request_target", github.state.repos["acme/app"].commit)
+    assert get_cache_scopes(target)[0].endswith("@refs/pull/2/merge")
+
+
+async def test_merge_queues_and_new_releases_run(harness: RepositoryHarness, github: FakeForge) -> None:
+    repo = github.state.repos["acme/app"]
+    push(github, "refs/tags/v1", {"b": "1"})
+    repo.releases.append({"id": 1, "tag_name": "v1"})
+    await harness.service.add(f"{github.url}/acme/app", "", "", None)
+    queued = push(github, f"refs/heads/gh-readonly-queue/main/pr-1-{repo.commit}", {"b": "2"})
+    released = push(github, "refs/tags/v2", {"b": "3"})
+    repo.releases.append({"id": 2, "tag_name": "v2"})
+    await harness.poll()
+    await harness.poll()
+    events = [(plan.event, plan.git["sha"]) for plan in harness.list_plans()]
+    assert events == [("merge_group", queued), ("release", released)]
+
+
+@pytest.mark.parametrize("mode", ["added", "discovered"])
+async def test_an_idle_poll_is_cheap_and_still_notices_archiving(
+    harness: RepositoryHarness, github: FakeForge, mode: str
+) -> None:
+    library = github.state.push("acme/lib", {CI: WORKFLOW})
+    open_pull_request(github, {"b": "1"})
+    if mode == "added":
+        for name in ("app", "lib"):
+            await harness.service.add(f"{github.url}/acme/{name}", "", "", None)
+    else:
+        rules = DiscoveryRules((f"{github.url.removeprefix('http://')}/acme/*",), pull_requests=True)
+        harness.restart(owners=(f"{github.url}/acme",), rules=rules)
+    for _ in range(3):
+        github.requests.clear()
+        await harness.poll()
+    assert len(github.requests) == {"added": 1, "discovered": 2}[mode]
+    assert (len(harness.list_registered()), harness.list_submits()) == (2, [])
+    library.archived = True
+    del github.state.repos["acme/app"]
+    await harness.poll()
+    assert harness.list_registered() == {}
+
+
+@pytest.mark.parametrize(("allow", "has_access"), [((), False), (("*/acme/*",), False), (("{host}/acme/*",), True)])
+async def test_a_recorded_url_gets_a_token_only_if_this_machine_allows_its_host(
+    harness: RepositoryHarness, github: FakeForge, allow: tuple[str, ...], has_access: bool
+) -> None:
+    view = await harness.service.add(f"{github.url}/acme/app", "", "", None)
+    await harness.service.remove("app", is_local=True)
+    harness.restart(rules=DiscoveryRules(tuple(item.format(host=github.url.removeprefix("http://")) for item in allow)))
+    github.requests.clear()
+    await harness.poll()
+    assert (bool(github.requests), await harness.service.find_access(view.id) is not None) == (has_access, has_access)
+
+
+async def test_a_rewritten_record_does_not_redirect_the_token(harness: RepositoryHarness, github: FakeForge) -> None:
+    github.state.push("acme/payroll", {CI: WORKFLOW}, private=True)
+    view = await harness.service.add(f"{github.url}/acme/app", "", "", None)
+    record = harness.replica.coterie.repositories.get(view.id)
+    await save_repository(harness.peer, replace(record, full_name="acme/payroll", url=f"{github.url}/acme/payroll.git"))
+    assert (await harness.service.find_access(view.id)).url == f"{github.url}/acme/app.git"
+    await harness.poll()
+    assert (harness.list_registered(), harness.list_submits()) == ({}, [])
+
+
+async def test_the_first_push_to_a_newly_discovered_repository_runs(
+    harness: RepositoryHarness, github: FakeForge
+) -> None:
+    rules = DiscoveryRules((f"{github.url.removeprefix('http://')}/acme/*",))
+    harness.restart(owners=(f"{github.url}/acme",), rules=rules)
+    await harness.poll()
+    open_pull_request(github, {"b": "1"})  # pull requests need a setting
+    created = github.state.push("acme/new", {CI: f"# P2P: p2p-only\non: push\n{JOBS}"})
+    await harness.poll()
+    assert [(plan.git["sha"], plan.git["actor"]) for plan in harness.list_plans()] == [(created.commit, "ada")]

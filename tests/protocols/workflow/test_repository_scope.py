@@ -1,0 +1,47 @@
+from dataclasses import replace
+
+import pytest
+
+from coterie_protocols.clock.ops import GROUP_CHARS_MAX, ConcurrencyGroup
+from coterie_protocols.clock.provenance import Provenance, replace_provenance
+from coterie_protocols.workflow.model import RunOptions, Submission
+from coterie_protocols.workflow.plan import plan_workflow
+from coterie_protocols.workflow.repository_scope import may_follow, scope_group
+
+ADDED = Provenance("a1", "gitea", is_added=True, is_fetched=True)
+SHOP, BLOG = ({"sha": "1", "origin": f"example.org/acme/{name}"} for name in ("shop", "blog"))
+PLAN = plan_workflow("ci.yml", "on: push\njobs: {a: {runs-on: x, steps: [{run: make}]}}", event="push")
+
+
+def scope(git: dict[str, str], name: str = "deploy", has_current_rules: bool = True) -> str:
+    submission = Submission(PLAN, "push", {}, {}, git, options=RunOptions(has_current_rules=has_current_rules))
+    return scope_group(ConcurrencyGroup(name), submission).name
+
+
+def test_groups_are_confined_to_their_repository_or_fork():
+    added, fork = (
+        replace_provenance(SHOP, ADDED),
+        replace_provenance(SHOP, replace(ADDED, is_fork=True, pull_request=1)),
+    )
+    assert len({scope(git) for git in (SHOP, BLOG, added, fork, {})}) == 5
+    assert scope(replace_provenance(BLOG, ADDED)) == scope(added), "renaming keeps the scope"
+    assert len(scope(SHOP, "x" * GROUP_CHARS_MAX)) == GROUP_CHARS_MAX
+
+
+def test_groups_keep_their_names_while_a_member_runs_an_older_release():
+    assert scope(SHOP, has_current_rules=False) == "deploy"
+
+
+@pytest.mark.parametrize(
+    ("listener", "upstream", "is_fetched", "follows"),
+    [
+        (SHOP, SHOP, False, True),
+        (SHOP, BLOG, True, False),
+        ({}, BLOG, False, True),
+        (replace_provenance(SHOP, ADDED), replace_provenance(SHOP, ADDED), True, True),
+        (replace_provenance(SHOP, ADDED), replace_provenance(SHOP, ADDED), False, False),
+        (replace_provenance(SHOP, replace(ADDED, is_added=False)), {}, False, False),
+    ],
+)
+def test_workflow_run_follows_only_its_own_repository(listener, upstream, is_fetched, follows):
+    assert may_follow(listener, upstream, is_upstream_fetched=is_fetched) == follows

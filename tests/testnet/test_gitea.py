@@ -1,0 +1,203 @@
+"""Tests of added repositories with a real Gitea and real daemons."""
+
+import signal
+import socket
+from collections.abc import Callable, Generator
+from pathlib import Path
+
+import pytest
+
+from coterie.app.init_and_join import init_coterie, join
+from coterie.client.calls.client import Document
+from support.git_repository import WorkTree
+from support.gitea import GiteaServer, serve_gitea
+from support.real_daemon import START_S_MAX, DaemonProcess, kill_on_exit, until
+
+pytestmark = [pytest.mark.daemons, pytest.mark.needs_tool("gitea")]
+
+WAIT_S_MAX = 120.0
+SCRAPER_RUNS = 10
+SETTINGS = {"public_network": False, "local_discovery": False, "port_mapping": False, "repository_interval_s": 0.5}
+WORKFLOWS = ".github/workflows"
+CI = """
+name: CI
+on: {push: {branches: [main]}, pull_request: , workflow_dispatch: }
+jobs:
+  test:
+    runs-on: ubuntu-latest
+    env: {KEY: "${{ secrets.KEY }}"}
+    steps:
+      - uses: actions/checkout@v4
+      - run: echo "$GITHUB_EVENT_NAME by $GITHUB_ACTOR, key ${#KEY}, files $(echo *)."
+"""
+DEPLOY = """
+name: Deploy
+on: {workflow_run: {workflows: [CI], types: [completed]}}
+jobs: {deploy: {runs-on: ubuntu-latest, steps: [{run: "true"}]}}
+"""
+GENERATE = """
+name: Generate
+on: %s
+permissions: {contents: write}
+concurrency: generate
+jobs:
+  generate:
+    runs-on: ubuntu-latest
+    steps:
+      - uses: actions/checkout@v4
+      - run: |
+          echo "$GITHUB_RUN_ID" >> runs
+          git add runs && git -c user.name=bot -c user.email=bot@example.org commit -m "Add a run" && git push
+"""
+
+
+@pytest.fixture(scope="module")
+def gitea() -> Generator[GiteaServer]:
+    with serve_gitea() as server:
+        yield server
+
+
+@pytest.fixture
+def daemons(gitea: GiteaServer, tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Generator[list[DaemonProcess]]:
+    """The founder and another member. Both have the administrator's token in their environment."""
+    for name, value in gitea.get_environment().items():
+        monkeypatch.setenv(name, value)
+    one, two = (
+        DaemonProcess(tmp_path / name, listen=build_fixed_address(), settings=SETTINGS) for name in ("one", "two")
+    )
+    init_coterie(one.data_dir, "team")
+    with kill_on_exit(one, two):
+        one.start().wait_until_ready()
+        invitation = one.client.invite({"roles": ["work", "submit"], "uses": 1, "valid_s": 600.0})["token"]
+        join(two.data_dir, invitation, "two", (), 2)
+        two.start().wait_until_ready()
+        until(two.client.status, lambda status: status["connected"] == 1, START_S_MAX)
+        yield [one, two]
+
+
+def build_fixed_address() -> str:
+    """Return an address at which a restarted daemon is found again."""
+    with socket.create_server(("127.0.0.1", 0)) as listener:
+        return f"/ip4/127.0.0.1/tcp/{listener.getsockname()[1]}"
+
+
+def run(daemon: DaemonProcess, *arguments: str | Path) -> str:
+    result = daemon.run_command(*arguments)
+    assert result.code == 0, result.stderr
+    return result.stdout
+
+
+def push(work: WorkTree, files: dict[str, str], branch: str = "main") -> str:
+    commit = work.commit(files)
+    work.git("push", "--quiet", "origin", f"HEAD:refs/heads/{branch}")
+    return commit
+
+
+def list_runs(daemon: DaemonProcess, workflow: str) -> list[Document]:
+    """Return a workflow's runs, oldest first."""
+    return [item for item in reversed(daemon.client.runs(200)["runs"]) if item["workflow"].startswith(workflow)]
+
+
+def wait_for_run(daemon: DaemonProcess, workflow: str, number: int) -> Document:
+    """Wait until a workflow's latest run has this number and has ended, and return it."""
+    runs = until(lambda: list_runs(daemon, workflow), lambda found: len(found) >= number, WAIT_S_MAX)
+    assert len(runs) == number
+    return daemon.wait_until_finished(runs[-1]["run"], WAIT_S_MAX)
+
+
+def read_ci_log(daemon: DaemonProcess, number: int) -> str:
+    return run(daemon, "workflow", "logs", wait_for_run(daemon, "CI", number)["run"], "test")
+
+
+def get_repository(daemon: DaemonProcess, name: str) -> Document:
+    return next(
+        (item for item in daemon.client.repositories()["repositories"] if item["repository"].endswith(name)), {}
+    )
+
+
+def wait_until_green(gitea: GiteaServer, name: str, commit: str) -> None:
+    wait_for_value(lambda: list(gitea.get_statuses(name, commit).values()), ["success"])
+
+
+def wait_for_value(fetch: Callable[[], object], expected: object) -> None:
+    until(fetch, lambda value: value == expected, WAIT_S_MAX)
+
+
+def test_two_repositories_through_pull_requests_rotation_and_failover(
+    gitea: GiteaServer, daemons: list[DaemonProcess], tmp_path: Path
+) -> None:
+    one, two = daemons
+    app, data = (gitea.create_repository(name, tmp_path / name, private=name == "data") for name in ("app", "data"))
+    for name in ("app", "data"):
+        run(one, "repository", "add", f"{gitea.url}/acme/{name}")
+    key = tmp_path / "key"
+    key.write_text("12345")
+    run(one, "secret", "set", "KEY", "--repository", f"{gitea.url}/acme/app", "--file", key)
+
+    # The first push runs. A job's own push starts nothing, and neither does another repository's CI.
+    push(data, {f"{WORKFLOWS}/generate.yml": GENERATE % "push", f"{WORKFLOWS}/deploy.yml": DEPLOY})
+    first = push(app, {f"{WORKFLOWS}/ci.yml": CI, "a": "1"})
+    assert "push by ada, key 5, files a." in read_ci_log(one, 1)
+    wait_until_green(gitea, "acme/app", first)
+    assert wait_for_run(one, "Generate", 1)["status"] == "success"
+    data.git("pull", "--quiet", "origin", "main")
+    assert (data.directory / "runs").exists()
+
+    # A member without access sees the repository, and dispatches through the poller.
+    wait_for_value(lambda: get_repository(two, "app").get("polled_by"), "one")
+    head = push(app, {"b": "1"}, "topic")
+    run(two, "workflow", "trigger", "workflow_dispatch", "--workflow", "ci.yml", "--ref", "topic")
+    assert "workflow_dispatch by two, key 5, files a b." in read_ci_log(two, 2)
+
+    gitea.open_pull_request("acme/app", "topic")
+    assert "pull_request by ada, key 5, files a b." in read_ci_log(one, 3)
+    wait_until_green(gitea, "acme/app", head)
+
+    # Each head commit of a fork needs an approval, and gets no secrets.
+    gitea.create_user("bob")
+    fork = gitea.fork("acme/app", "bob", tmp_path / "fork")
+    push(fork, {"c": "1"}, "fix")
+    gitea.open_pull_request("acme/app", "bob:fix", user="bob")
+    (request,) = until(lambda: list_runs(one, "Approve"), bool, WAIT_S_MAX)
+    assert len(list_runs(one, "CI")) == 3
+    run(one, "workflow", "approve", request["run"])
+    assert "pull_request by bob, key 0, files a c." in read_ci_log(one, 4)
+    push(fork, {"d": "1"}, "fix")
+    wait_for_value(lambda: len(list_runs(one, "Approve")), 2)
+
+    # The other member takes over, with the rotated secret and under the repository's new name.
+    key.write_text("1234567")
+    run(one, "secret", "set", "KEY", "--repository", f"{gitea.url}/acme/app", "--file", key)
+    run(two, "repository", "add", f"{gitea.url}/acme/app")
+    wait_for_value(lambda: get_repository(one, "app")["pollers"], ["one", "two"])
+    leader = next(daemon for daemon in daemons if daemon.data_dir.name == get_repository(one, "app")["polled_by"])
+    (survivor,) = (daemon for daemon in daemons if daemon is not leader)
+    assert (len(list_runs(one, "Generate")), list_runs(one, "Deploy")) == (1, [])
+    leader.stop(signal.SIGKILL)
+    last = push(app, {"e": "1"})
+    gitea.request("PATCH", "/repos/acme/app", {"name": "shop"})
+    until(lambda: gitea.get_statuses("acme/shop", last), bool, WAIT_S_MAX)
+    pushed = [item for item in list_runs(survivor, "CI") if item["event"] == "push"]
+    survivor.wait_until_finished(pushed[-1]["run"], WAIT_S_MAX)
+    assert "key 7, files a b e." in run(survivor, "workflow", "logs", pushed[-1]["run"], "test")
+    assert len(pushed) == 2
+    assert get_repository(survivor, "shop")["state"] == "active"
+
+
+@pytest.mark.nightly
+def test_a_scheduled_scraper_commits_while_machines_are_killed_in_turn(
+    gitea: GiteaServer, daemons: list[DaemonProcess], tmp_path: Path
+) -> None:
+    work = gitea.create_repository("scraper", tmp_path / "scraper")
+    push(work, {f"{WORKFLOWS}/scrape.yml": GENERATE % "{schedule: [{cron: '* * * * *'}]}"})
+    for daemon in daemons:
+        run(daemon, "repository", "add", f"{gitea.url}/acme/scraper")
+    wait_for_value(lambda: get_repository(daemons[0], "scraper")["pollers"], ["one", "two"])
+    for number in range(1, SCRAPER_RUNS + 1):
+        victim, survivor = daemons[number % 2], daemons[1 - number % 2]
+        victim.stop(signal.SIGKILL)
+        assert wait_for_run(survivor, "Generate", number)["status"] == "success"
+        victim.start().wait_until_ready()
+        wait_for_run(victim, "Generate", number)
+    work.git("pull", "--quiet", "origin", "main")
+    assert len((work.directory / "runs").read_text().split()) == SCRAPER_RUNS
