@@ -26,6 +26,8 @@ repository_option = click.option(
     metavar="REPO",
     help="Apply only to this repository: HOST/OWNER/NAME, a clone URL, or a local path.",
 )
+web_option = click.option("--web", is_flag=True, help="Open in the dashboard instead.")
+log_failed_option = click.option("--log-failed", is_flag=True, help="Print the logs of only the failed steps.")
 config_option = click.option("--config", type=click.Path(path_type=Path), metavar="FILE", help="YAML settings file.")
 data_dir_option = click.option(
     "--data-dir",
@@ -45,16 +47,23 @@ def find_workflows_dir() -> Path | None:
 
 
 class WorkflowPath(click.Path):
-    """A workflow path. A bare file name that does not exist is looked up in the repository's .github/workflows."""
+    """A workflow path. A bare name, such as `ci.yml` or `ci`, is also looked up in .github/workflows."""
 
     def __init__(self) -> None:
         super().__init__(path_type=Path)
 
     def convert(self, value: Any, param: click.Parameter | None, ctx: click.Context | None) -> Path:
         path = Path(os.fsdecode(super().convert(value, param, ctx)))
-        if path != Path(path.name) or path.exists() or (directory := find_workflows_dir()) is None:
+        if not path.name or os.fsdecode(value) != path.name or _has_workflows(path):
             return path
-        return directory / path.name if (directory / path.name).is_file() else path
+        directories = (Path(), *filter(None, [find_workflows_dir()]))
+        files = (directory / f"{path}{suffix}" for suffix in ("", ".yml", ".yaml") for directory in directories)
+        return next(filter(os.path.isfile, files), path)
+
+
+def _has_workflows(path: Path) -> bool:
+    """Return whether `path` is a file or a directory with YAML files. `docs` may mean the workflow `docs.yml`."""
+    return any(path.glob("*.y*ml")) if os.path.isdir(path) else os.path.exists(path)
 
 
 class Seconds(click.FloatRange):

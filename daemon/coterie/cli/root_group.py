@@ -1,12 +1,15 @@
 """The top-level command group, which also accepts command aliases."""
 
 from collections.abc import Iterable, Mapping
-from typing import Any
+from typing import Any, Final
 
 import click
 
 from coterie.cli.lazy import LazyGroup
 from coterie_protocols.errors import UserError
+
+EVERYDAY: Final = ("run", "submit", "watch", "list", "logs", "rerun", "dashboard", "status", "repository", "up")
+"""The commands and aliases that the help lists first."""
 
 
 class RootGroup(LazyGroup):
@@ -64,10 +67,18 @@ class RootGroup(LazyGroup):
             f"workflow {name}": line for commands in COMMANDS.values() for name, (_, line) in commands.items()
         }
         words = [word for words in self.shortcuts for word in words.split(", ")]
+        words += [word for word in EVERYDAY if word not in self.entries and word not in words]
         return [*super().list_summaries(), *((word, summaries[ALIASES[word]]) for word in words)]
 
     def format_commands(self, ctx: click.Context, formatter: click.HelpFormatter) -> None:
-        """List the shortcuts after the commands."""
-        super().format_commands(ctx, formatter)
+        """List the everyday commands, then the others by topic, and then the shortcuts."""
+        summaries = dict(self.list_summaries())
+        others = {
+            heading: [name for name in commands if name not in EVERYDAY] for heading, commands in self.sections.items()
+        }
+        width = max(map(len, self.entries))
+        for heading, names in {"Everyday commands": EVERYDAY, **others}.items():
+            with formatter.section(heading):
+                formatter.write_dl([(name.ljust(width), summaries[name]) for name in names])
         with formatter.section("Shortcuts"):
             formatter.write_dl(list(self.shortcuts.items()), col_max=max(map(len, self.shortcuts)))

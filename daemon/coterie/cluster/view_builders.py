@@ -9,6 +9,7 @@ from coterie.cluster.diagnosis.scheduling import explain_queued, find_rejections
 from coterie.cluster.runs.artifacts import find_artifact_conflicts
 from coterie.cluster.runs.attempts import build_attempt_views
 from coterie.cluster.views import AttemptView, ClockView, JobStatus, JobView, MemberView, RunView
+from coterie.formats.short_names import match_jobs
 from coterie.ports.network import KnownPeer
 from coterie.system.wall_clock import format_rfc3339, unix_ms
 from coterie_protocols.clock.ops import JobReport, TaskSpec
@@ -248,11 +249,12 @@ def build_clock_view(replica: Replica) -> ClockView:
 
 
 def find_task_specs(run: Run, job: str) -> list[TaskSpec]:
-    """Return the task with the ID `job`, else the tasks with that job key, else those whose ID starts with it."""
+    """Return the task with the ID `job`, else the tasks with that job key, else those with that short name."""
     if job in run.specs:
         return [run.specs[job]]
     exact = [spec for spec in run.specs.values() if spec.job == job]
-    return exact or [spec for spec in run.specs.values() if spec.id.startswith(job) and spec.role not in _HIDDEN_ROLES]
+    shown = (spec.id for spec in run.specs.values() if spec.role not in _HIDDEN_ROLES)
+    return exact or [run.specs[id_] for id_ in match_jobs(job, shown)]
 
 
 def add_address_book_data(view: MemberView, known_peer: KnownPeer, wall_ms: Callable[[], int] = unix_ms) -> MemberView:

@@ -68,7 +68,7 @@ def test_names_cannot_control_the_terminal_in_the_live_view() -> None:
 def test_unknown_job_suggests_only_similar_names() -> None:
     jobs = [f"test (3.{minor}, {system})" for minor in range(500) for system in ("linux", "macos")]
     run = {"jobs": [{"id": id_} for id_ in (*jobs, "lint")]}
-    hints = {"lnit": "did you mean: lint", "3.499": f"did you mean: {jobs[-2]}, {jobs[-1]}"}
+    hints = {"lnit": "did you mean: lint", ".499": f"did you mean: {jobs[-2]}, {jobs[-1]}"}
     for query, hint in hints.items():
         with pytest.raises(NotFound) as error:
             find_job(run, query)

@@ -8,18 +8,18 @@ from html import escape
 from pathlib import Path
 from tempfile import NamedTemporaryFile
 from typing import TYPE_CHECKING
-from urllib.parse import urlsplit
+from urllib.parse import quote, urlsplit
 
 import click
 
 from coterie.cli.options import daemon_options, get_client
 from coterie.cli.render.output import print_json, print_message, print_text
-from coterie.cli.workflow.targets import HTTP_NOT_FOUND
+from coterie.cli.workflow.targets import HTTP_NOT_FOUND, find_jobs, is_execution
 from coterie_protocols.errors import UserError
 
 if TYPE_CHECKING:
     from coterie.client.calls.client import Client
-    from coterie.formats.documents import DashboardDocument
+    from coterie.formats.documents import DashboardDocument, RunOrExecutionDocument
 
 
 @click.command("dashboard", epilog="Example:  coterie dashboard")
@@ -31,19 +31,36 @@ def dashboard(socket: Path | None, as_json: bool, no_browser: bool) -> None:
     The dashboard is served only to this machine. The printed sign-in URL works in one browser and expires after five
     minutes. After signing in, you can bookmark dashboard URLs and share them with other signed-in users.
     """
-    client = get_client(socket)
-    sign_in = request_sign_in_url(client)
-    if as_json:
-        print_json(sign_in)
+    open_page(get_client(socket), "/", as_json, no_browser)
+
+
+def open_run_page(client: "Client", document: "RunOrExecutionDocument", job: str | None, as_json: bool) -> None:
+    """Open the page of a run, of one of its jobs, or of an execution. Raise UserError for a local run."""
+    if "folder" in document:
+        raise UserError("the dashboard does not show local runs", "omit --web")
+    if is_execution(document):
+        open_page(client, f"/executions/{document['id']}", as_json)
         return
-    print_text(sign_in["url"])
+    jobs = [] if job is None else find_jobs(document, job)
+    suffix = f"/jobs/{quote(jobs[0], safe='')}" if len(jobs) == 1 else ""
+    open_page(client, f"/runs/{document['run']}{suffix}", as_json)
+
+
+def open_page(client: "Client", path: str, as_json: bool, no_browser: bool = False) -> None:
+    """Print a URL that signs in and shows the page at `path`, and open it if there is a display."""
+    sign_in = request_sign_in_url(client)
+    url = sign_in["url"].replace("/#", f"{path}#", 1)
+    if as_json:
+        print_json({**sign_in, "url": url})
+        return
+    print_text(url)
     if tunnel := format_ssh_tunnel(sign_in["address"]):
         print_message(f"run this on your local machine first:  {tunnel}")
     elif not no_browser and has_display():
         import webbrowser
 
         try:
-            with create_redirect_file(sign_in["url"]) as file:
+            with create_redirect_file(url) as file:
                 if not webbrowser.open(file.as_uri()) or not client.wait_for_dashboard_login(sign_in["url"]):
                     print_message("could not open a browser; open the URL manually")
         except OSError as error:

@@ -6,7 +6,14 @@ from typing import Any
 
 import click
 
-from coterie.cli.options import daemon_options, get_client, optional_run_argument
+from coterie.cli.options import (
+    daemon_options,
+    get_client,
+    log_failed_option,
+    optional_run_argument,
+    reject_options,
+    web_option,
+)
 from coterie.cli.render.formatting import PARTIAL_HISTORY, format_count, format_duration, shorten_digest, shorten_run_id
 from coterie.cli.render.output import colorize, print_fields, print_json, print_text, wrap_to_terminal
 from coterie.cli.render.terminal_text import flatten_line
@@ -21,8 +28,10 @@ STATUS_ORDER = ("running", "queued", "success", "failure", "cancelled")
 @daemon_options
 @optional_run_argument
 @click.option("--all", "everything", is_flag=True, help="With RUN, show all steps.")
+@log_failed_option
+@web_option
 @click.pass_context
-def status(context: click.Context, /, socket: Path | None, as_json: bool, run: str | None, everything: bool) -> None:
+def status(context: click.Context, /, socket: Path | None, as_json: bool, run: str | None, **options: bool) -> None:
     """Show the status of the daemon.
 
     With RUN, show that run instead, like `coterie workflow status`.
@@ -30,8 +39,9 @@ def status(context: click.Context, /, socket: Path | None, as_json: bool, run: s
     if run is not None:
         from coterie.cli.workflow.status import status as status_of_run
 
-        context.invoke(status_of_run, socket=socket, as_json=as_json, run=run, everything=everything)
+        context.invoke(status_of_run, socket=socket, as_json=as_json, run=run, **options)
         return
+    reject_options([name for name in ("log_failed", "web") if options[name]], "a RUN")
     client = get_client(socket)
     document = client.status()
     if as_json:

@@ -74,8 +74,22 @@ def sanitize_output(text: str) -> str:
 
 
 def print_message(text: str) -> None:
-    """Print a message to stderr, so that it never mixes with data."""
-    print(strip_control_sequences(text, keep_colors=supports_color(sys.stderr)), file=sys.stderr, flush=True)
+    """Print a message to stderr, so that it never mixes with data. In a terminal, wrap it."""
+    text = strip_control_sequences(text, keep_colors=supports_color(sys.stderr))
+    print(_wrap_message(text, sys.stderr), file=sys.stderr, flush=True)
+
+
+def print_note(text: str) -> None:
+    """Print a remark or a suggested command to stdout. In a terminal, wrap it."""
+    print(_wrap_message(sanitize_output(text), sys.stdout), flush=True)
+
+
+def _wrap_message(text: str, stream: TextIO) -> str:
+    if (width := get_terminal_width(stream)) is None:
+        return text
+    from coterie.cli.render.table_lines import wrap_message  # Not needed for --help.
+
+    return "\n".join(wrap_message(line, width) for line in text.split("\n"))
 
 
 def print_error(error: UserError, as_json: bool) -> None:
@@ -118,7 +132,7 @@ def print_table(headings: Sequence[str], rows: Sequence[Sequence[str]], spare: S
 
     shown = [list(map(_format_cell, row)) for row in rows]
     dim = [colorize(heading.upper(), "dim") for heading in headings]
-    for line in layout_table([dim, *shown], _get_terminal_width(), [headings.index(name) for name in spare]):
+    for line in layout_table([dim, *shown], get_terminal_width(), [headings.index(name) for name in spare]):
         print(line)
 
 
@@ -131,12 +145,12 @@ def wrap_to_terminal(text: str, indent: int) -> str:
 
     from coterie.cli.render.table_lines import wrap_column  # Not needed for --help.
 
-    return wrap_column(text, indent, _get_terminal_width())
+    return wrap_column(text, indent, get_terminal_width())
 
 
-def _get_terminal_width() -> int | None:
-    """Return the terminal width, or None if stdout is not a terminal and must not be wrapped."""
-    if not sys.stdout.isatty():
+def get_terminal_width(stream: TextIO | None = None) -> int | None:
+    """Return the terminal width, or None if `stream` (by default stdout) is not a terminal and must not be wrapped."""
+    if not (stream or sys.stdout).isatty():
         return None
     from shutil import get_terminal_size
 

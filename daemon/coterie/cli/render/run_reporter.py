@@ -15,7 +15,16 @@ from coterie.cli.render.failed_steps import FAILURE_LINES, FailedStep
 from coterie.cli.render.formatting import format_count, format_duration
 from coterie.cli.render.log_text import END_GROUP, GROUP, format_log_line
 from coterie.cli.render.omissions import format_omissions
-from coterie.cli.render.output import STATUS_STYLES, colorize, format_status, print_json, print_table, print_text
+from coterie.cli.render.output import (
+    STATUS_STYLES,
+    colorize,
+    format_status,
+    print_json,
+    print_note,
+    print_table,
+    print_text,
+)
+from coterie.formats.failure_summary import LINES_MAX, explain_exit_code, summarize_failure
 from coterie.local.preparation import PreparedRun
 from coterie.local.request import RunRequest
 from coterie.local.store.run_file import SavedRun
@@ -31,6 +40,7 @@ TAIL_LINES: Final = 50
 WIDTH_MAX: Final = 32
 INDENT: Final = "  "
 LEVELS: Final = {"failure": "error"}
+_NO_CAUSES: Final[Mapping[str, str]] = {}
 
 
 @dataclass(slots=True)
@@ -43,10 +53,12 @@ class _JobDisplayState:
     """True while no step is running. Log groups in that state contain output, such as service logs, not a header."""
     in_group: bool = False
     tail: deque[str] = field(default_factory=lambda: deque[str](maxlen=TAIL_LINES))
+    output: deque[str] = field(default_factory=lambda: deque[str](maxlen=LINES_MAX))
+    """The step's last lines without formatting."""
 
 
 class LineReporter:
-    """A `RunReporter` that prints each event as a line prefixed with its job."""
+    """A `RunReporter` that prints each event as a line prefixed with its job. If `quiet`, only failures."""
 
     def __init__(self, width: int, quiet: bool, verbose: bool) -> None:
         self._width = min(width, WIDTH_MAX)
@@ -57,6 +69,8 @@ class LineReporter:
         """The Markdown summaries written by steps, by job."""
         self.failed: dict[str, FailedStep] = {}
         """The failed step of each job, excluding steps with continue-on-error."""
+        self.causes: dict[str, str] = {}
+        """The line of output that explains each of those failures."""
 
     def on_job_started(self, job: str) -> None:
         """Assign the job a color."""
@@ -70,6 +84,7 @@ class LineReporter:
         state = self._jobs[job]
         state.depth, state.in_header, state.between_steps, state.in_group = depth, True, False, False
         state.tail.clear()
+        state.output.clear()
         if not self._quiet:
             self._print(job, colorize(f"▸ {title}", "bold"))
 
@@ -89,6 +104,7 @@ class LineReporter:
             message = INDENT * (1 + state.in_group) + message
             state.in_group = state.in_group or text.startswith(GROUP)
             state.tail.append(message)
+            state.output.append(text)
             if not self._quiet:
                 self._print(job, message)
 
@@ -102,11 +118,13 @@ class LineReporter:
             if self._verbose:
                 self._print(job, colorize(f"– {end.title}: {end.reason}", "dim"))
             return
-        if self._quiet and end.outcome == "failure":
-            for line in state.tail:
-                self._print(job, line)
         if end.conclusion == "failure":
             self.failed.setdefault(job, FailedStep(end.title, tuple(state.tail)[-FAILURE_LINES:]))
+            self.causes.setdefault(job, summarize_failure(state.output))
+        if self._quiet and end.conclusion == "success":
+            return
+        while self._quiet and state.tail:
+            self._print(job, state.tail.popleft())
         symbol, color = STATUS_STYLES[end.outcome]
         tolerated = " (continue-on-error)" if end.outcome != end.conclusion else ""
         self._print(
@@ -141,17 +159,31 @@ def shorten_job_name(job: str) -> str:
     return job if len(job) <= WIDTH_MAX else f"{job[: WIDTH_MAX // 2]}…{job[-(WIDTH_MAX - WIDTH_MAX // 2 - 1) :]}"
 
 
-def print_summary(jobs: Mapping[str, "SavedJob"], attempt: int, status: str, seconds: float) -> None:
-    """Print each job's result, and why any jobs did not run."""
-    print()
+def print_summary(
+    jobs: Mapping[str, "SavedJob"],
+    attempt: int,
+    status: str,
+    seconds: float,
+    causes: Mapping[str, str] = _NO_CAUSES,
+    only_failures: bool = False,
+) -> None:
+    """Print each job's result, and why any jobs did not run. `causes` explains the failures, by job."""
     rows = [
-        [format_status(job.status), _format_job_name(job), _format_job_time(job, attempt), _format_job_note(job)]
+        [
+            format_status(job.status),
+            _format_job_name(job),
+            _format_job_time(job, attempt),
+            _format_job_note(job, causes.get(job.id, "")),
+        ]
         for job in jobs.values()
+        if not only_failures or job.status in ("failure", "cancelled")
     ]
-    print_table(["result", "job", "time", "reason"], rows)
-    print()
+    if rows:
+        print()
+        print_table(["result", "job", "time", "reason"], rows)
+        print()
     if omissions := format_omissions((job.id, job.status, job.reason) for job in jobs.values()):
-        print(omissions)
+        print_note(omissions)
     ran = sum(1 for job in jobs.values() if job.attempt == attempt and job.log)
     print(f"{format_status(status)} after {format_duration(seconds)}, {format_count(ran, 'job')} ran", flush=True)
 
@@ -169,8 +201,8 @@ def _format_job_time(job: "SavedJob", attempt: int) -> str:
     return format_duration(job.seconds) if job.log else ""
 
 
-def _format_job_note(job: "SavedJob") -> str:
-    note = job.reason.split("\n", 1)[0]
+def _format_job_note(job: "SavedJob", cause: str) -> str:
+    note = explain_exit_code(job.reason.split("\n", 1)[0], cause)
     return f"{note} (continue-on-error)" if job.tolerated else note
 
 
@@ -198,8 +230,8 @@ def show_dry_run(prepared: PreparedRun, run: SavedRun | None, request: RunReques
     print_table(["", "job", "needs", "reason"], rows)
     for obstacle in obstacles:
         print()
-        print_text(f"{colorize('!', 'yellow')} {obstacle.problem}")
-        print_text(f"  {colorize('fix:', 'cyan')} {obstacle.fix}")
+        print_note(f"{colorize('!', 'yellow')} {obstacle.problem}")
+        print_note(f"  {colorize('fix:', 'cyan')} {obstacle.fix}")
 
 
 class ActJsonReporter:

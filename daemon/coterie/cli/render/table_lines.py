@@ -1,5 +1,6 @@
 """Table layout. To fit a terminal, columns are dropped, truncated, wrapped or moved to the next line, in that order."""
 
+import re
 from collections.abc import Collection, Iterator, Sequence
 from typing import Final
 
@@ -12,6 +13,8 @@ WRAP_WIDTH_MIN: Final = 24
 """The minimum width for wrapped text. If less width remains, the text moves to the next line."""
 CONTINUATION_INDENT: Final = 4
 """The indentation of continuation lines."""
+_MESSAGE_WORD: Final = re.compile(r" *(?:(?<=: )(?:coterie|sudo|git|ssh) [^;]+;?|\S*`[^`]*`\S*|\S+)")
+"""A word, a quoted span or a suggested command, with the spaces before it."""
 
 Row = Sequence[str]
 
@@ -97,3 +100,17 @@ def wrap_column(text: str, indent: int, max_width: int | None) -> str:
     if max_width - indent < max(WRAP_WIDTH_MIN, min(longest, max_width - CONTINUATION_INDENT)):
         return ("\n" + " " * CONTINUATION_INDENT).join(["", *wrap_words(text, max_width - CONTINUATION_INDENT)])
     return ("\n" + " " * indent).join(wrap_words(text, max_width - indent))
+
+
+def wrap_message(line: str, max_width: int) -> str:
+    """Wrap a message. A command stays on one line, so that it can be copied."""
+    if visible_width(line) <= max_width:
+        return line
+    indent = " " * (len(line) - len(line.lstrip(" ")) + GAP)
+    lines = [""]
+    for word in _MESSAGE_WORD.findall(line):
+        if lines[-1] and visible_width(lines[-1] + word) > max_width:
+            lines.append(indent + word.lstrip(" "))
+        else:
+            lines[-1] += word
+    return "\n".join(lines)

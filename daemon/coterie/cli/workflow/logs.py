@@ -7,7 +7,14 @@ from typing import NamedTuple, Protocol
 
 import click
 
-from coterie.cli.options import daemon_options, run_argument, text_argument
+from coterie.cli.options import (
+    daemon_options,
+    log_failed_option,
+    reject_options,
+    run_argument,
+    text_argument,
+    web_option,
+)
 from coterie.cli.render.execution_table import STEP_FINISHED
 from coterie.cli.render.log_blocks import LogPrinter, make_log_printer, split_blocks
 from coterie.cli.render.log_text import join_summaries, print_markdown
@@ -21,10 +28,10 @@ from coterie.cli.workflow.follow import (
     ExecutionFollower,
     RunFollower,
 )
-from coterie.cli.workflow.targets import find_job, find_run, is_execution
+from coterie.cli.workflow.targets import find_job, find_jobs, find_run, is_execution
 from coterie.client.calls.client import Client, RequestRejected
 from coterie.client.calls.client_executions import FINISHED_STATUSES
-from coterie.formats.documents import ExecutionDocument, ExecutionStepDocument, RunDocument
+from coterie.formats.documents import ExecutionDocument, ExecutionStepDocument, RunDocument, RunOrExecutionDocument
 from coterie_protocols.errors import TryLater, UserError
 
 FOLLOWED_MAX = 32  # logs that are followed concurrently
@@ -40,17 +47,40 @@ TRANSIENT_EXIT_CODES = (NOT_FOUND, 75)  # not-found and try-later
 @click.option("-f", "--follow", is_flag=True, help="Stream the logs until the jobs finish.")
 @click.option("--attempt", type=click.IntRange(1), help="Show this attempt  [default: the accepted or latest one]")
 @click.option("-t", "--timestamps", is_flag=True, help="Show timestamps.")
+@log_failed_option
+@web_option
 def logs(
-    socket: Path | None, as_json: bool, run: str, job: str | None, follow: bool, attempt: int | None, timestamps: bool
+    socket: Path | None,
+    as_json: bool,
+    run: str,
+    job: str | None,
+    follow: bool,
+    attempt: int | None,
+    timestamps: bool,
+    log_failed: bool,
+    web: bool,
 ) -> None:
     """Print the logs of JOB in RUN, or of all its jobs.
 
-    For an execution, JOB is a step. Without JOB, each line is prefixed with its job's name. GitHub's log markers are
-    shown as headings. With --json, prints one object per line (coterie.log/1) and keeps the markers.
+    JOB can be a short name: `test` selects every job of that matrix, and `3.12` selects `test (3.12)`. For an
+    execution, JOB is a step. If there are several jobs, each line is prefixed with its job's name.
+
+    GitHub's log markers are shown as headings. With --json, prints one object per line (coterie.log/1) and keeps
+    the markers.
     """
     if attempt is not None and job is None:
         raise UserError("--attempt needs a JOB", f"{click.get_current_context().command_path} RUN JOB --attempt N")
+    if log_failed and (follow or attempt):
+        reject_options({"follow" if follow else "attempt"}, "whole logs, not to --log-failed")
     client, document = find_run(socket, run)
+    if web:
+        from coterie.cli.cluster.dashboard import open_run_page
+
+        open_run_page(client, document, job, as_json)
+        return
+    if log_failed:
+        print_failed_logs(client, document, job, as_json, timestamps)
+        return
     if is_execution(document):
         if "folder" in document:  # a local run, which prints to its own terminal
             follow = False
@@ -60,8 +90,33 @@ def logs(
                 )
         print_logs(StepLogSource(client, document), job, attempt, follow, as_json, timestamps)
         return
-    name = None if job is None else find_job(document, job)
-    print_logs(JobLogSource(client, document), name, attempt, follow, as_json, timestamps)
+    names = [] if job is None else [find_job(document, job)] if attempt else find_jobs(document, job)
+    source = JobLogSource(client, document, selected=names)
+    print_logs(source, names[0] if len(names) == 1 else None, attempt, follow, as_json, timestamps)
+
+
+def print_failed_logs(
+    client: Client, document: RunOrExecutionDocument, job: str | None, as_json: bool, timestamps: bool
+) -> None:
+    """Print the logs of the failed steps of a run or an execution, or only those of `job`."""
+    from coterie.cli.workflow.failed_logs import list_failed_jobs, print_failed_steps
+
+    if is_execution(document):
+        steps = (step for step in client.all_steps(document["id"]) if job in (None, step["id"]))
+        parts = _index_steps(step for step in steps if step["state"] == "failed")
+        if not parts:
+            print_message("no step has failed")
+        show = make_log_printer(document["id"], as_json, timestamps, _measure_names(parts))
+        _print_all(StepLogSource(client, document), parts, show)
+        return
+    names = [failed["id"] for failed in list_failed_jobs(document)] if job is None else find_jobs(document, job)
+    show = make_log_printer(document["run"], as_json, timestamps, _measure_names(names))
+    if exit_code := print_failed_steps(client, document, names, show):
+        raise SystemExit(exit_code)
+
+
+def _measure_names(names: Iterable[str]) -> int:
+    return max((visible_width(flatten_line(name)) for name in names), default=0)
 
 
 @click.command("summary", epilog="Example:  coterie workflow summary 3fk2 > summary.md")
@@ -134,11 +189,14 @@ class LogSource(Protocol):
 
 
 class JobLogSource:
-    """The logs of a run's jobs."""
+    """The logs of a run's jobs, or of only the `selected` ones."""
 
     ignored_exit_codes: Collection[int] = ()
 
-    def __init__(self, client: Client, run: RunDocument, follower: RunFollower | None = None) -> None:
+    def __init__(
+        self, client: Client, run: RunDocument, follower: RunFollower | None = None, selected: Collection[str] = ()
+    ) -> None:
+        self._selected = selected
         self.id = run["run"]
         self._client = client
         self._run = run
@@ -146,13 +204,13 @@ class JobLogSource:
 
     def get_parts(self) -> LoggedParts:
         """Return the jobs as of when the run was fetched."""
-        return _index_jobs(self._run)
+        return _index_jobs(self._run, self._selected)
 
     def wait_for_change(self, seen: int, timeout_s: float) -> tuple[int, LoggedParts, bool]:
         """Wait for the jobs to change. Raise the UserError that ended the event stream."""
         self._follower = self._follower or RunFollower(self._client, self.id)
         seen, run = self._follower.wait_for_change(seen, timeout_s)
-        return seen, _index_jobs(run), run["status"] in RUN_FINISHED
+        return seen, _index_jobs(run, self._selected), run["status"] in RUN_FINISHED
 
     def read(self, part: str, attempt: int | None, follow: bool, offset: int = 0) -> Iterable[bytes]:
         """Read a job's log from the peer that has it."""
@@ -186,8 +244,9 @@ class StepLogSource:
         return self._client.step_log(self.id, part, attempt, follow, offset)
 
 
-def _index_jobs(run: RunDocument) -> LoggedParts:
-    return {job["id"]: _make_part(job["attempt"], job["status"], JOB_FINISHED) for job in run["jobs"]}
+def _index_jobs(run: RunDocument, selected: Collection[str]) -> LoggedParts:
+    jobs = (job for job in run["jobs"] if not selected or job["id"] in selected)
+    return {job["id"]: _make_part(job["attempt"], job["status"], JOB_FINISHED) for job in jobs}
 
 
 def _index_steps(steps: Iterable[ExecutionStepDocument]) -> LoggedParts:
@@ -204,8 +263,7 @@ def print_logs(
     """Print the log of one job or step, or all logs with name prefixes."""
     if part is None:
         parts = logs.get_parts()
-        width = max((visible_width(flatten_line(name)) for name in parts), default=0)
-        show = make_log_printer(logs.id, as_json, timestamps, width)
+        show = make_log_printer(logs.id, as_json, timestamps, _measure_names(parts))
         if follow:
             _follow_all(logs, show)
         else:

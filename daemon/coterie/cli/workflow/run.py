@@ -50,7 +50,7 @@ Example:   coterie workflow run .github/workflows/ci.yml
     "-e", "--payload", type=click.Path(path_type=Path), metavar="FILE", help="JSON file with the event payload."
 )
 @click.option("-a", "--actor", help="User who triggered the event  [default: git's user.name]")
-@click.option("-q", "--quiet", is_flag=True, help="Show only the output of failed steps.")
+@click.option("-q", "--quiet", is_flag=True, help="Show only failures and the result.")
 @click.option("-v", "--verbose", is_flag=True, help="Also show step inputs and skipped steps.")
 @json_option
 @click.option(

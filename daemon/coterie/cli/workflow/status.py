@@ -7,7 +7,7 @@ from shlex import quote
 
 import click
 
-from coterie.cli.options import daemon_options, run_argument
+from coterie.cli.options import daemon_options, log_failed_option, run_argument, web_option
 from coterie.cli.render.formatting import (
     format_age,
     format_clock_time,
@@ -26,6 +26,7 @@ from coterie.cli.render.output import (
     colorize,
     format_status,
     print_json,
+    print_note,
     print_table,
     print_text,
     wrap_to_terminal,
@@ -54,7 +55,9 @@ ANNOTATION_STYLES = {"error": ("✗", "red"), "warning": ("!", "yellow"), "notic
     is_flag=True,
     help=f"Show the steps of all jobs, or more than {STEPS_SHOWN} steps of an execution.",
 )
-def status(socket: Path | None, as_json: bool, run: str, everything: bool) -> None:
+@log_failed_option
+@web_option
+def status(socket: Path | None, as_json: bool, run: str, everything: bool, log_failed: bool, web: bool) -> None:
     """Show a run with its jobs, or an execution with its steps.
 
     For a run, also shows the steps of failed jobs and all errors, warnings and notices.
@@ -63,6 +66,16 @@ def status(socket: Path | None, as_json: bool, run: str, everything: bool) -> No
     selects that workflow's newest execution. With --json, the steps are in `steps`, grouped by job for a run.
     """
     client, document = find_run(socket, run)
+    if web:
+        from coterie.cli.cluster.dashboard import open_run_page
+
+        open_run_page(client, document, None, as_json)
+        return
+    if log_failed:
+        from coterie.cli.workflow.logs import print_failed_logs
+
+        print_failed_logs(client, document, None, as_json, False)
+        return
     if is_execution(document):
         _show_execution_status(client, document, everything, as_json)
         return
@@ -118,7 +131,7 @@ def print_run(run: RunDocument, names: Mapping[str, str]) -> None:
     print_table(headings, [_format_row(job, names) for job in run["jobs"]], spare=["attempt", "peer"])
     print_omissions(run)
     for line in format_rejected_jobs(run, names):
-        print_text(line)
+        print_note(line)
     for job in filter(has_superseded_attempts, run["jobs"]):
         print_text(f"\n{colorize(job['id'], 'bold')}")
         for line in format_attempts(job, names):
@@ -145,7 +158,7 @@ def format_attempts(job: JobDocument, names: Mapping[str, str]) -> Iterator[str]
 def print_omissions(run: RunDocument) -> None:
     """Print how many jobs were left out because of their platform, if any."""
     if omissions := format_omissions((job["id"], job["status"], job["reason"]) for job in run["jobs"]):
-        print_text(omissions)
+        print_note(omissions)
 
 
 def format_rejected_jobs(run: RunDocument, names: Mapping[str, str]) -> Iterator[str]:
@@ -240,7 +253,7 @@ def _print_annotation(job: str, annotation: AnnotationDocument) -> None:
     )
     lines = annotation["message"].strip().splitlines()
     if len(lines) == 1:
-        print_text(f"  {colorize(symbol, color)} {heading}  {lines[0]}")
+        print_note(f"  {colorize(symbol, color)} {heading}  {lines[0]}")
         return
     print_text(f"  {colorize(symbol, color)} {heading}")
     for line in lines[:LINES_SHOWN]:
@@ -280,4 +293,4 @@ def print_hints(run: RunDocument, jobs: Sequence[JobStepsDocument]) -> None:
     if hints:
         print()
         for hint in hints:
-            print(colorize(hint, "dim"))
+            print_note(colorize(hint, "dim"))

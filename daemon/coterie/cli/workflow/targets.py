@@ -7,6 +7,7 @@ from coterie.cli.options import get_client
 from coterie.cli.render.formatting import EXECUTION_CHARS, EXECUTION_PREFIX, shorten_run_id
 from coterie.client.calls.client import Client, DaemonNotRunning, RequestRejected
 from coterie.formats.documents import ExecutionDocument, RunDocument, RunOrExecutionDocument
+from coterie.formats.short_names import match_jobs
 from coterie.local.store.directories import find_matching_runs
 from coterie_protocols.errors import NotFound, UserError, format_truncated_list, suggest_names
 
@@ -125,15 +126,20 @@ def find_execution(client: Client, name: str, verb: str) -> ExecutionDocument:
 
 
 def find_job(run: RunDocument, name: str) -> str:
-    """Return the job ID that equals `name` or uniquely starts with it. Raise NotFound otherwise."""
-    ids: list[str] = [job["id"] for job in run["jobs"]]
-    matches = [name] if name in ids else [job_id for job_id in ids if job_id.startswith(name)]
-    if len(matches) == 1:
-        return matches[0]
-    if matches:
+    """Return the ID of the only job that `name` selects. Raise NotFound otherwise."""
+    matches = find_jobs(run, name)
+    if len(matches) > 1:
         raise NotFound(
             f"{name!r} is ambiguous; it matches {format_truncated_list(matches)}", "pass the full job ID in quotes"
         )
+    return matches[0]
+
+
+def find_jobs(run: RunDocument, name: str) -> list[str]:
+    """Return the IDs of the jobs that an ID or a short name selects. Raise NotFound if there are none."""
+    ids: list[str] = [job["id"] for job in run["jobs"]]
+    if matches := match_jobs(name, ids):
+        return matches
     raise NotFound(f"the run has no job {name!r}", suggest_names(name, ids))
 
 

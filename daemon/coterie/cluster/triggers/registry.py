@@ -12,6 +12,7 @@ from coterie.cluster.runs.submission import Submitter, plan_submission
 from coterie.cluster.triggers.launcher import build_request, read_registration, reseal_values
 from coterie.cluster.triggers.listeners import Listener, ListenerCache
 from coterie.cluster.triggers.views import InputsView, InputView, OutcomeView, RegistrationView, ScheduleView
+from coterie.formats.short_names import matches_path
 from coterie.peer.blob_fetcher import BlobFetcher
 from coterie.peer.peer import Peer
 from coterie.ports.blobs import Blobs
@@ -126,8 +127,8 @@ class WorkflowRegistry:
 
     async def unregister(self, name: str) -> None:
         """Unregister a workflow. Raise NotFound if it is not registered."""
-        existing = self._peer.replica.coterie.registrations.get(name)
-        await self._peer.register(Unregister(name, shared=existing is not None and existing.op.shared))
+        existing = self._get_registration(name).op
+        await self._peer.register(Unregister(existing.name, shared=existing.shared))
 
     async def unregister_stale(self, prefix: str, names: Collection[str], *, shared: bool = False) -> None:
         """Unregister the workflows whose names start with `prefix` and are not in `names`.
@@ -174,12 +175,9 @@ class WorkflowRegistry:
         )
 
     def _get_registration(self, name: str) -> Registration:
-        """Return the workflow with this name, or the only one of a repository whose path ends like this."""
+        """Return the workflow with this name, or the only one with this short name."""
         registrations = self._peer.replica.coterie.registrations
-        suffixes = f"/{name}", f":{name}"
-        matches = (
-            [name] if name in registrations else [key for key in registrations if ":" in key and key.endswith(suffixes)]
-        )
+        matches = [name] if name in registrations else [key for key in registrations if matches_path(name, key)]
         if len(matches) > 1:
             raise NotFound(f"{len(matches)} workflows match {name!r}", f"use one of: {format_truncated_list(matches)}")
         if not matches:

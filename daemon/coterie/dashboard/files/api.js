@@ -30,9 +30,9 @@ export class ApiError extends Error {
 
 /** Exchange the URL's sign-in token from `coterie dashboard` for a session, and open the change feed. */
 export async function initSession() {
-  if (location.pathname === "/" && TOKEN_PATTERN.test(location.hash)) {
+  if (TOKEN_PATTERN.test(location.hash)) {
     const token = location.hash.slice(1);
-    history.replaceState(null, "", "/");
+    history.replaceState(null, "", location.pathname + location.search);
     // If the token was already used, fall back to the existing session, if any.
     await requestJson("/session", { token }).then(({ header }) => localStorage.setItem(SESSION_KEY, header), () => {});
   }

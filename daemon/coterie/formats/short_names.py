@@ -1,0 +1,44 @@
+"""The short names by which users refer to workflows and matrix jobs."""
+
+import re
+from collections.abc import Iterable
+from typing import Final
+
+WORKFLOW_SUFFIXES: Final = (".yml", ".yaml")
+_SEPARATORS: Final = re.compile(r"[\s(),/:]+")
+
+
+def match_jobs(name: str, ids: Iterable[str]) -> list[str]:
+    """Return the job IDs that `name` selects by the first rule that matches any.
+
+    The rules are: the whole ID, a job's key, a prefix, and words of the ID in any order and case. By the last rule,
+    `3.12` and `test/3.12` both select `test (ubuntu, 3.12)`.
+    """
+    ids, words = list(ids), _split_words(name)
+    return (
+        [id_ for id_ in ids if id_ == name]
+        or [id_ for id_ in ids if id_.startswith(f"{name} (")]
+        or [id_ for id_ in ids if id_.startswith(name)]
+        or [id_ for id_ in ids if words and words <= _split_words(id_)]
+    )
+
+
+def _split_words(text: str) -> set[str]:
+    return set(_SEPARATORS.split(text.casefold())) - {""}
+
+
+def matches_path(name: str, path: str) -> bool:
+    """Return whether `name` is a workflow's path or its last components, ignoring case and the file's extension.
+
+    Both may start with a repository and a colon: `app:ci` matches `github.com/acme/app:.github/workflows/ci.yml`.
+    """
+    repository, _, file = name.rpartition(":")
+    full_repository, _, full_file = path.rpartition(":")
+    return (not repository or matches_tail(repository, full_repository)) and any(
+        matches_tail(file + suffix, full_file) for suffix in ("", *WORKFLOW_SUFFIXES)
+    )
+
+
+def matches_tail(name: str, path: str) -> bool:
+    """Return whether `name` is `path` or its last components, ignoring case."""
+    return f"/{path}".casefold().endswith(f"/{name}".casefold())
