@@ -12,7 +12,7 @@ INSTALLED := $(VENV)/.installed
 DEVELOPMENT := $(VENV)/.installed-dev
 # Tests in one file run on the same worker so that they share fixtures. There is one more worker than CPUs, because
 # one of them is usually waiting for a daemon.
-PYTEST := $(BIN)/python -m pytest -q -n $$(($$(nproc) + 1)) --dist loadfile --no-loadscope-reorder
+PYTEST := $(BIN)/python -m pytest -q -rfEs -n $$(($$(nproc) + 1)) --dist loadfile --no-loadscope-reorder
 PIP := $(BIN)/python -m pip --disable-pip-version-check -qq
 LOCK := $(BIN)/uv pip compile pyproject.toml --all-extras --universal --python-version 3.11 --generate-hashes \
     --no-annotate --no-emit-index-url --custom-compile-command 'make lock' --quiet

@@ -44,7 +44,7 @@ COMMANDS = {
         "blob": ("coterie.cli.cluster.blob:blob", "Store and fetch files by CID."),
         "repository": (
             "coterie.cli.forge.repository:repository",
-            "Watch git repositories and run their workflows on push.",
+            "Run the workflows of Git repositories automatically.",
         ),
         "github": (
             "coterie.cli.forge.group:github",
