@@ -1,5 +1,6 @@
 """Tests for the commands that manage triggers, against a real control socket."""
 
+import io
 import json
 from collections.abc import Generator
 from pathlib import Path
@@ -125,6 +126,19 @@ def test_trigger_treats_the_last_commit_of_a_directory_as_a_push(
     assert (request.event, request.payload) == ("push", {"ref": "refs/heads/main", "after": after})
 
 
+def test_adds_the_origin_of_the_current_clone_and_removes_it(
+    cli: Cli, triggers: FakeTriggers, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    work = WorkTree.create(tmp_path / "clone")
+    work.git("remote", "add", "origin", "https://git.example.org/acme/hub")
+    monkeypatch.chdir(work.directory)
+    monkeypatch.setattr("sys.stdin", io.StringIO("\ufeffsecret\r\n"))
+    result = cli("repository", "add", "--with-token")
+    assert (result.code, result.out) == (0, "hub\n")
+    assert triggers.added == [("https://git.example.org/acme/hub", "secret", None)]
+    assert [cli("repository", "remove", "hub").code for _ in range(2)] == [0, 5]
+
+
 def test_watches_and_unwatches_a_git_directory(cli: Cli, triggers: FakeTriggers) -> None:
     result = cli("repository", "watch", "/srv/hub.git", "--branch", "main", "--branch", "v*", "--name", "acme/hub")
     assert (result.code, result.out) == (0, "acme/hub\n")
@@ -138,6 +152,8 @@ def test_watches_and_unwatches_a_git_directory(cli: Cli, triggers: FakeTriggers)
     ("trigger_key", "words"),
     [
         (f"push/refs/heads/a/b/{'1' * 40}", "push of 1111111111 to refs/heads/a/b"),
+        (f"push/refs/heads/a/b/{'1' * 40}/57", "push of 1111111111 to refs/heads/a/b"),
+        (f"pull_request/7/opened/{'1' * 40}", "pull request #7 at 1111111111 (opened)"),
         ("workflow_run/abcdefghijklmnop/completed", "workflow_run, because abcdefghijkl was completed"),
         ("push/0f0f", ""),
         (None, ""),

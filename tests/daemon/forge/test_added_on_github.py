@@ -104,6 +104,16 @@ async def test_a_fork_waits_for_approval_and_pull_request_target_is_opt_in(
     assert get_cache_scopes(target)[0].endswith("@refs/pull/2/merge")
 
 
+async def test_a_head_outside_the_branches_needs_approval_even_once_closed(
+    harness: RepositoryHarness, github: FakeForge
+) -> None:
+    await harness.service.add(f"{github.url}/acme/app", "", "", None)
+    pull = open_pull_request(github, {"b": "1"})
+    pull["head"]["ref"], pull["state"] = "refs/pull/1/head", "closed"
+    await harness.poll()
+    assert [plan.plan.file for plan in harness.list_plans()] == ["fork-approval"]
+
+
 async def test_merge_queues_and_new_releases_run(harness: RepositoryHarness, github: FakeForge) -> None:
     repo = github.state.repos["acme/app"]
     push(github, "refs/tags/v1", {"b": "1"})

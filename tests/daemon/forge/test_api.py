@@ -8,7 +8,7 @@ import trio
 import trio.testing
 
 from coterie.forge.api import GitHubApi, http_client
-from coterie.forge.hosts import parse_host
+from coterie.forge.hosts import apply_kind, parse_host
 from coterie.forge.rate_limits import Bucket, RateLimiter
 from coterie.forge.responses import ApiError, RateLimited
 from coterie.forge.tokens import Token
@@ -174,6 +174,16 @@ async def test_the_token_is_never_sent_to_another_server(autojump_clock, github)
         with pytest.raises(ApiError, match="links or redirects to another server"):
             await api.get("/repos/acme/app-1")
         assert api.requests == 2
+
+
+async def test_gitea_is_paged_at_the_address_in_use_whatever_its_links_say(autojump_clock):
+    gitea = FakeForge("gitea")
+    link = {"Link": '<http://root-url.test/api/v1/repos/search?page=2>; rel="next"'}
+    gitea.queued_replies = [Reply(200, link, (b"[1]",)), Reply(200, {}, (b"[2]",))]
+    async with httpx.AsyncClient(transport=gitea.make_transport()) as http:
+        api = GitHubApi(apply_kind(parse_host(gitea.url, {}), "gitea"), Token("token", "GITEA_TOKEN"), http)
+        pages = [page async for page in api.iter_pages("/repos/search")]
+    assert pages[1].url == f"{gitea.url}/api/v1/repos/search?page=2"
 
 
 async def test_graphql_returns_partial_data_with_errors(autojump_clock, github):

@@ -122,6 +122,19 @@ async def test_workflows_are_unregistered_while_their_repository_is_missing(harn
         assert len(harness.states) == len(lists)
 
 
+async def test_a_renamed_repository_keeps_its_cursors_and_run_numbers(harness: PollingHarness) -> None:
+    work = WorkTree.create(harness.tmp_path / "acme" / "app.git")
+    workflow = WORKFLOW.replace("on: push", "on: {push: , schedule: [{cron: '0 5 * * *'}]}")
+    for name, text in (("app", "1"), ("app", "2"), ("shop", "3")):
+        work = WorkTree(work.directory.rename(work.directory.with_name(f"{name}.git")))
+        commit = work.commit({".github/workflows/a.yml": workflow, "a": text})
+        harness.lists["acme"] = [harness.make_summary(name, commit, host_id="7")]
+        await harness.poll()
+    runs = [(plan.git["repository"], plan.git["run_number"]) for plan in harness.list_plans()]
+    assert runs == [("acme/app", "1"), ("acme/shop", "2")]
+    assert list(harness.list_registered()) == ["acme/shop:.github/workflows/a.yml"]
+
+
 async def test_a_failed_note_write_affects_only_that_poll(
     harness: PollingHarness, monkeypatch: pytest.MonkeyPatch
 ) -> None:

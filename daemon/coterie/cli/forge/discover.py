@@ -193,6 +193,10 @@ async def _disable_duplicates(survey: "Survey", confirm: bool) -> None:
         return
     for entry in duplicated:
         print_message(f"{entry.repository}: {entry.workflow.path}")
+    print_message(
+        "warning: the forge will no longer run these for pull requests, and the coterie does so only for an added "
+        "repository or with `pull_requests: true` in the `github` setting"
+    )
     if confirm and not sys.stdin.isatty():
         raise UserError(
             f"disabling {len(duplicated)} workflows on their forge requires confirmation", "pass --yes to confirm"

@@ -1,5 +1,6 @@
 """`coterie workflow registered` and `unregister`, and the formatting of schedules and triggers."""
 
+import re
 from datetime import UTC, datetime
 from pathlib import Path
 from typing import TYPE_CHECKING
@@ -88,8 +89,10 @@ def format_trigger(trigger_key: str | None) -> str:
         return (
             f"schedule {source}, due {format_local_time(datetime.fromtimestamp(int(instance) / 1000, UTC).isoformat())}"
         )
-    if kind == "push" and source:
-        return f"push of {instance[:COMMIT_CHARS]} to {source}"
+    if kind == "push" and (push := re.fullmatch(r"(.+)/([0-9a-f]{40,64})(?:/\d+)?", remainder)):
+        return f"push of {push[2][:COMMIT_CHARS]} to {push[1]}"
+    if kind.startswith("pull_request") and (pull := re.match(r"(\d+)/(\w+)/([0-9a-f]{40})", remainder)):
+        return f"pull request #{pull[1]} at {pull[3][:COMMIT_CHARS]} ({pull[2]})"
     if kind == "workflow_run" and source:
         return f"workflow_run, because {shorten_run_id(source)} was {instance}"
     return ""

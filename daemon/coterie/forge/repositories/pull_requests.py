@@ -185,10 +185,11 @@ def _is_merged(pull_request: Document) -> bool:
 def _is_from_fork(pull_request: Document) -> bool:
     """Return whether the head is outside the repository's own branches.
 
-    That includes a deleted fork, and Gitea's AGit flow, with which anyone who can read pushes to `refs/for/`.
+    That includes a deleted fork, and Gitea's AGit flow, with which anyone who can read pushes to `refs/for/`. Gitea
+    describes a deleted branch in the same way, so a pull request that was closed without merging may count too.
     """
     head, base = pull_request["head"], pull_request["base"]
-    is_agit = pull_request["state"] == "open" and str(head["ref"] or "refs/").startswith("refs/")
+    is_agit = not _is_merged(pull_request) and str(head["ref"] or "refs/").startswith("refs/")
     return is_agit or not head.get("repo") or head["repo"]["id"] != base["repo"]["id"]
 
 

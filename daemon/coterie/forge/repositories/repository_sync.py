@@ -16,6 +16,7 @@ from coterie.forge.repositories.commit_workflows import CommitWorkflows, RunStar
 from coterie.forge.repositories.cursors import SYNCED_KEY, RefChanges, compare_refs
 from coterie.forge.repositories.events import build_delete_event, build_push_events
 from coterie.forge.repositories.forge_queries import find_actor
+from coterie.forge.repositories.generated_workflows import APPROVAL_JOB
 from coterie.forge.repositories.git import GitReadError
 from coterie.forge.repositories.job_pushes import JobPushes
 from coterie.forge.repositories.names import build_name_prefix
@@ -88,7 +89,10 @@ class RepositorySync:
     def has_decision(self, state: SyncState) -> bool:
         """Return whether someone has approved or rejected a pull request that the last sync left waiting."""
         runs = self.starter.peer.replica.runs
-        return any(run is None or not runs.get_pending_approvals(run) for run in map(runs.get, state.approvals))
+        return any(
+            run is None or runs.has_ended(run) or runs.get_approval(run, APPROVAL_JOB) is not None
+            for run in map(runs.get, state.approvals)
+        )
 
     async def sync(
         self,
