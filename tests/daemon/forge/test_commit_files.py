@@ -117,3 +117,11 @@ async def test_the_first_existing_workflows_directory_is_used(tmp_path: Path) ->
     assert await read_workflow_files(repository, commit) == {".github/workflows/a.yml": "a"}
     directories = (".forgejo/workflows", ".gitea/workflows", ".github/workflows")
     assert await read_workflow_files(repository, commit, directories) == {".gitea/workflows/b.yml": "b"}
+
+
+async def test_subdirectories_of_the_workflow_directory_are_ignored(tmp_path: Path) -> None:
+    work = WorkTree.create(tmp_path / "nested")
+    commit = work.commit({f".github/workflows/{name}": "on: push" for name in ("ci.yml", "scripts/a.sh", "b.yml/c")})
+    assert list(await read_workflow_files(await open_repository(work.directory), commit)) == [
+        ".github/workflows/ci.yml"
+    ]

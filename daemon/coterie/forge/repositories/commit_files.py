@@ -12,6 +12,7 @@ from coterie.forge.repositories.git import GitRepository
 from coterie.source.git.git_view import git_view
 from coterie.source.history import append_history, needs_full_history
 from coterie.source.tree import pack_directory
+from coterie_protocols.bounded_cache import BoundedCache
 from coterie_protocols.errors import UserError
 from coterie_protocols.workflow.registration import TEXT_CHARS_MAX
 
@@ -19,6 +20,10 @@ WORKFLOWS_DIR: str = ".github/workflows"
 WORKFLOWS_MAX: int = 500
 UTF8_BYTES_MAX: int = 4
 """The maximum size of one character in UTF-8."""
+CACHED_CHARS_MAX: int = 4 * 1024 * 1024
+
+_blob_texts = BoundedCache[tuple[Path, str], str](max_weight=CACHED_CHARS_MAX)
+"""Recently read workflows. Reading one takes a Git process, and most pushes change none."""
 
 log = structlog.get_logger(__name__)
 
@@ -57,7 +62,9 @@ async def read_workflow_files(
         "",
     )
     workflows = [
-        entry for entry in entries if entry[0].startswith(f"{workflow_dir}/") and entry[0].endswith((".yml", ".yaml"))
+        (path, blob, size_bytes)
+        for path, blob, size_bytes in entries
+        if path.startswith(f"{workflow_dir}/") and path.endswith((".yml", ".yaml")) and size_bytes is not None
     ]
     if len(workflows) > WORKFLOWS_MAX:
         raise UserError(
@@ -66,7 +73,7 @@ async def read_workflow_files(
     text_by_path: dict[str, str] = {}
     for path, blob, size_bytes in workflows:
         is_short = size_bytes <= TEXT_CHARS_MAX * UTF8_BYTES_MAX
-        text = await repository.run_git("cat-file", "blob", blob) if is_short else None
+        text = await _read_blob(repository, blob) if is_short else None
         if text is None or len(text) > TEXT_CHARS_MAX:
             log.warning("workflow too long", workflow=path, commit=commit, bytes=size_bytes, chars_max=TEXT_CHARS_MAX)
         else:
@@ -74,8 +81,16 @@ async def read_workflow_files(
     return text_by_path
 
 
-def _parse_tree_entry(line: str) -> tuple[str, str, int]:
-    """Parse a `git ls-tree -l` line (`mode type id size<tab>path`) into path, ID and size."""
+async def _read_blob(repository: GitRepository, blob: str) -> str:
+    key = repository.git_dir, blob
+    if (text := _blob_texts.get(key)) is None:
+        text = await repository.run_git("cat-file", "blob", blob)
+        _blob_texts.put(key, text, len(text))
+    return text
+
+
+def _parse_tree_entry(line: str) -> tuple[str, str, int | None]:
+    """Parse a `git ls-tree -l` line (`mode type id size<tab>path`) into path, ID and size. Only a file has a size."""
     metadata, _, path = line.partition("\t")
     _, _, id_, size = metadata.split()
-    return path, id_, int(size)
+    return path, id_, int(size) if size.isdecimal() else None

@@ -177,8 +177,10 @@ class AddedPoller:
         try:
             if batch[0][1].host_type in FORGE_TYPES:
                 api = await self.added.get_api(batch[0][1])
-                found = await fetch_statuses(api, {entry.host_id: repository.full_name for repository, entry in batch})
-                statuses = {entry.id: found[entry.host_id] for _, entry in batch}
+                by_host_id = await fetch_statuses(
+                    api, {entry.host_id: repository.full_name for repository, entry in batch}
+                )
+                statuses = {entry.id: by_host_id[entry.host_id] for _, entry in batch}
                 self.added.record_statuses(statuses)
                 versions = {id_: status.version for id_, status in statuses.items() if status}
         except UserError as error:

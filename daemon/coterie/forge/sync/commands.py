@@ -126,9 +126,9 @@ class RepositoryCommands:
         return matches[0]
 
 
-def _merge(found: Repository, recorded: Repository | None, *, keeps_name: bool, target: bool | None) -> Repository:
+def _merge(located: Repository, recorded: Repository | None, *, keeps_name: bool, target: bool | None) -> Repository:
     """Return the record to save. Adding a repository again keeps the options that are not given."""
-    if recorded is not None and keeps_name and found.member:
-        found = replace(found, name=recorded.name, full_name=recorded.full_name)
+    if recorded is not None and keeps_name and located.member:
+        located = replace(located, name=recorded.name, full_name=recorded.full_name)
     is_enabled = bool(recorded and recorded.pull_request_target) if target is None else target
-    return replace(found, pull_request_target="true" if is_enabled else "")
+    return replace(located, pull_request_target="true" if is_enabled else "")
