@@ -41,7 +41,7 @@ PAINT: Final = """
     const painted = () => performance.getEntriesByName("first-contentful-paint")[0]?.startTime;
     const samples = [];
     for (let round = 0; round < 5; round++) {
-        await page.goto(new URL("/", argument).href);
+        await page.goto(new URL("/now", argument).href);
         await page.waitForFunction(() => document.querySelector("main h2"));
         const answered = await page.evaluate(() => performance.now());
         const page_ms = await (await page.waitForFunction(painted)).jsonValue();
@@ -133,7 +133,7 @@ def _measure_update_latency(client: Client, count: int) -> Iterator[Figure]:
     url = client.open_dashboard()["url"]
     submitted: dict[str, int] = {}
     with ThreadPoolExecutor(1) as pool:
-        page = pool.submit(get_browser().visit, url, UPDATE_SCRIPT, (count + 3) * UPDATE_INTERVAL_S * 1e3)
+        page = pool.submit(get_browser().visit, url, UPDATE_SCRIPT, (count + 3) * UPDATE_INTERVAL_S * 1e3, path="/now")
         time.sleep(2 * UPDATE_INTERVAL_S)
         for _ in range(count):
             submitted[submit(client, "true", "a-machine-that-is-not-there")["run"]] = unix_ms()

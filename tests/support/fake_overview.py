@@ -1,6 +1,7 @@
 """A fake overview service that derives its views from the runs of a fake daemon."""
 
 from collections import Counter
+from collections.abc import Sequence
 from itertools import islice
 
 from coterie.cluster.diagnosis.waiting import find_blocked_jobs
@@ -12,10 +13,13 @@ from coterie.cluster.overview.views import (
     FailureView,
     JobRow,
     NowView,
+    RepositorySummariesView,
+    RepositorySummary,
     RunRow,
     RunRowsView,
     WaitingView,
 )
+from coterie.cluster.triggers.views import RepositoryView
 from coterie.cluster.views import JobView, RunView
 
 
@@ -44,6 +48,14 @@ class FakeOverview:
         names = tuple(sorted({run.workflow for run in runs}))
         return RunRowsView(page, page[-1].run if len(rows) > limit else None, names, ("main",), ())
 
+    async def summarize_repositories(self, recorded: Sequence[RepositoryView]) -> RepositorySummariesView:
+        rows = tuple(map(_make_run_row, self.daemon.list_runs(5)))
+        summaries = tuple(
+            RepositorySummary(view.repository, True, view.problems, view.default_branch, None, (), (), 0, rows, "", ())
+            for view in recorded
+        )
+        return RepositorySummariesView(summaries, len(summaries))
+
     async def get_row(self, run: str) -> RunRow:
         return _make_run_row(self.daemon.run(run))
 
@@ -59,7 +71,7 @@ def _matches_filter(row: RunRow, run_filter: RunFilter) -> bool:
     names_match = all(
         name.casefold() in ("", actual.casefold()) for name, actual in (*comparisons, (run_filter.tag, row.tag))
     )
-    return names_match and run_filter.text.casefold() in searchable
+    return names_match and not run_filter.commit and run_filter.text.casefold() in searchable
 
 
 def _make_run_row(run: RunView) -> RunRow:
@@ -80,6 +92,12 @@ def _make_run_row(run: RunView) -> RunRow:
         jobs=Counter(job.status for job in run.jobs),
         failure=failure,
         why=next((job.reason for job in find_blocked_jobs(run.jobs)), None),
+        is_trial=run.is_trial,
+        is_provisional=run.finality == "provisional",
+        run_attempt=run.run_attempt,
+        awaits_approval=any(job.approvers for job in run.jobs)
+        and not any(job.status in ("queued", "running") for job in run.jobs),
+        may_cancel=run.ended_at is None,
     )
 
 

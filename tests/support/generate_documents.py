@@ -30,6 +30,7 @@ RESPONSES = {
     "coterie.cluster.members.views": "RemovalView ReplacementView RolesView HeirView DrainView RecoveryView",
     "coterie.cluster.runs.links": "RunLinkView",
     "coterie.cluster.members.voters": "VotersView",
+    "coterie.cluster.overview.views": "RunRowsView",
     "coterie.cluster.tasks.views": "TasksView",
     "coterie.cluster.triggers.polling_views": "DiscoveryView",
     "coterie.cluster.triggers.views": "RegistrationsView OutcomesView RepositoriesView",

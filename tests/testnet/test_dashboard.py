@@ -44,7 +44,7 @@ coterie: 1
 id: talks
 steps: {talk: {type: shell, run: "echo first words; until [ -e 'GO' ]; do sleep 0.05; done; echo last words"}}
 """
-PAGES = ("/", "/runs", "/machines", "/schedules", "/executions", "/health")
+PAGES = ("/", "/now", "/runs", "/machines", "/schedules", "/executions", "/health")
 
 
 @pytest.fixture(scope="module")
@@ -90,7 +90,7 @@ def test_overview_shows_running_failed_and_waiting_runs_on_a_phone(daemon: Daemo
         }
         return { ...texts, markup: await page.locator("main img, main b b").count() };
     """
-    result = chromium.visit(create_login_url(daemon), script, width=320)
+    result = chromium.visit(create_login_url(daemon), script, path="/now", width=320)
     assert "alpha" in result["running"]
     assert "soak long" in result["running"]
     assert "Sit" in result["running"]
@@ -116,7 +116,7 @@ def test_all_modules_can_be_imported(daemon: DaemonProcess, chromium: Browser) -
 def test_pages_are_accessible_at_all_widths_in_both_themes(daemon: DaemonProcess, chromium: Browser) -> None:
     (execution,) = daemon.client.executions(1)
     paths = [*PAGES, f"/executions/{execution['id']}"]
-    assert find_accessibility_violations(chromium, daemon, paths, "main li, main td") == []
+    assert find_accessibility_violations(chromium, daemon, paths, "main li, main td, main .empty") == []
 
 
 def test_typed_text_survives_live_updates(daemon: DaemonProcess, chromium: Browser) -> None:
@@ -134,7 +134,7 @@ def test_typed_text_survives_live_updates(daemon: DaemonProcess, chromium: Brows
         await comment.waitFor({ state: "detached" });
         return status;
     """
-    assert chromium.visit(create_login_url(daemon), script) == 201
+    assert chromium.visit(create_login_url(daemon), script, path="/now") == 201
     (run,) = [run for run in daemon.client.runs(100)["runs"] if run["workflow"] == "deploy"]
     assert "after the freeze" in run["jobs"][0]["approval"]
 
@@ -167,7 +167,7 @@ def test_input_step_can_be_answered(daemon: DaemonProcess, chromium: Browser) ->
         await page.getByRole("status").getByText("completed").waitFor();
         return isMissing;
     """
-    assert chromium.visit(create_login_url(daemon), script) is True
+    assert chromium.visit(create_login_url(daemon), script, path="/now") is True
 
 
 def test_step_output_streams_while_it_is_open(daemon: DaemonProcess, chromium: Browser, tmp_path: Path) -> None:

@@ -91,13 +91,20 @@ def _describe_approval(view: TaskView, replica: Replica, run: Run) -> str:
     return "" if approval is None else f"{replica.members.get_name(approval[1].header.author)} {approval[1].op.reason}"
 
 
+def _list_gated_environments(view: TaskView, replica: Replica, run: Run) -> tuple[str, ...]:
+    approval = replica.runs.get_approval(run, view.spec.id)
+    gate = approval[0] if approval else get_gate(view.spec)
+    return gate.environments if gate else ()
+
+
 def _describe_pending_approval(view: TaskView, replica: Replica, run: Run) -> tuple[tuple[str, ...], str]:
     """Return the approvers of a task that is waiting only for approval, and a message that names them."""
     gate = get_gate(view.spec) if view.ready else None
     if gate is None:
         return (), ""
     names = " or ".join(replica.members.get_name(peer) for peer in gate.approvers if peer in replica.members)
-    return gate.approvers, f"waiting for approval by {names}: {format_run_command('approve', run)}"
+    environments = ", ".join(gate.environments)
+    return gate.approvers, f"waiting for approval by {names} for {environments}: {format_run_command('approve', run)}"
 
 
 def _build_job_view(view: TaskView, replica: Replica, run: Run, steps: Mapping[Cid, str], now: float) -> JobView:
@@ -138,6 +145,7 @@ def _build_job_view(view: TaskView, replica: Replica, run: Run, steps: Mapping[C
         kept_from=reused_run.id if reused_run is not None else None,
         refused_by=rejections,
         approvers=approvers,
+        environments=_list_gated_environments(view, replica, run),
         approval=_describe_approval(view, replica, run),
         priority_now=replica.capacity.get_current_priority((run.id, view.spec.id), now),
         attempts=attempts,

@@ -74,6 +74,8 @@ class JobView:
     """The effective priority of a queued job, which rises as the job waits."""
     attempts: tuple[AttemptView, ...] = ()
     is_protected: bool = False
+    environments: tuple[str, ...] = ()
+    """The environments for which the job needs or has received an approval."""
 
 
 @dataclass(frozen=True, slots=True)

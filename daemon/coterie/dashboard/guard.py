@@ -46,7 +46,7 @@ _RUN: Final = "/v1/workflows/[^/]+"
 _EXECUTION: Final = "/v1/executions/[^/]+"
 _ALLOWED_GET_PATHS: Final = re.compile(
     "/v1/(?:now|feed|runs|runs/[^/]+|status|members|network|clock|checks|health|tasks|executions|policy/log"
-    "|notifications|registrations|registrations/inputs|repositories|github)"
+    "|notifications|registrations|registrations/inputs|repositories|repository-summaries|github)"
     f"|{_RUN}(?:/steps|/artifacts|/artifacts/[^/]+|/explain|/execution-plan|/(?:logs|lines|search)/.+)?"
     f"|{_EXECUTION}(?:/steps|/steps/[^/]+/result|/explain|/metrics|/timeline|/events|/logs/[^/]+)?"
 )

@@ -218,6 +218,56 @@ class VotersDocument(TypedDict):
     schema: Literal["coterie.voters/1"]
 
 
+class FailureDocument(TypedDict):
+    job: str
+    step: str
+    message: str
+    file: str
+    line: int | None
+    log_line: int | None
+
+
+class RunRowDocument(TypedDict):
+    run: str
+    workflow: str
+    status: Literal["queued", "running", "success", "failure", "cancelled"]
+    event: str
+    branch: str
+    tag: str
+    commit: str
+    title: str
+    submitter: str
+    submitted_at: str
+    ended_at: str | None
+    jobs: dict[str, int]
+    failure: FailureDocument | None
+    why: str | None
+    is_trial: NotRequired[bool]
+    is_provisional: NotRequired[bool]
+    repository: NotRequired[str]
+    file: NotRequired[str]
+    actor: NotRequired[str]
+    head: NotRequired[str]
+    head_branch: NotRequired[str]
+    pull_request: NotRequired[int]
+    run_attempt: NotRequired[int]
+    is_automatic: NotRequired[bool]
+    awaits_approval: NotRequired[bool]
+    may_cancel: NotRequired[bool]
+    schema: Literal["coterie.run-row/1"]
+
+
+class RunRowsDocument(TypedDict):
+    rows: list[RunRowDocument]
+    next: str | None
+    workflows: list[str]
+    branches: list[str]
+    tags: list[str]
+    again_s: NotRequired[float | None]
+    repositories: NotRequired[list[str]]
+    schema: Literal["coterie.run-rows/1"]
+
+
 class TaskDocument(TypedDict):
     task: str
     name: str
@@ -366,6 +416,7 @@ class RepositoryDocument(TypedDict):
     pollers: NotRequired[list[str]]
     problems: NotRequired[list[str]]
     unserved_events: NotRequired[list[str]]
+    pull_requests: NotRequired[list[int]]
     schema: Literal["coterie.repository/1"]
 
 
@@ -411,6 +462,7 @@ class JobDocument(TypedDict):
     priority_now: NotRequired[float | None]
     attempts: NotRequired[list[AttemptDocument]]
     is_protected: NotRequired[bool]
+    environments: NotRequired[list[str]]
 
 
 class RunDocument(TypedDict):

@@ -1,4 +1,4 @@
-"""The short names by which users refer to workflows and matrix jobs."""
+"""The short names by which users refer to workflows, matrix jobs, repositories and statuses."""
 
 import re
 from collections.abc import Iterable
@@ -42,3 +42,8 @@ def matches_path(name: str, path: str) -> bool:
 def matches_tail(name: str, path: str) -> bool:
     """Return whether `name` is `path` or its last components, ignoring case."""
     return f"/{path}".casefold().endswith(f"/{name}".casefold())
+
+
+def matches_status(name: str, status: str) -> bool:
+    """Return whether a run's status matches a filter. `completed` matches any result, and an empty name everything."""
+    return name in ("", status) or (name == "completed" and status in ("success", "failure", "cancelled"))

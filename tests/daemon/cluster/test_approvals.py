@@ -151,7 +151,7 @@ async def test_only_listed_approvers_can_approve(tmp_path: Path) -> None:
         view = await harness.service.submit(PUSH)
         (job,) = view.jobs
         assert (job.status, job.approvers, job.labels) == ("waiting", (key(2).peer_id,), ())
-        assert job.reason == f"waiting for approval by peer 2: coterie approve {view.run[:12]}"
+        assert job.reason == f"waiting for approval by peer 2 for prod: coterie approve {view.run[:12]}"
         with pytest.raises(NotAllowed, match="can approve or reject deploy"):
             await harness.service.approve(view.run, None, False, "")
         with pytest.raises(UserError, match="is not waiting for approval"):

@@ -64,7 +64,7 @@ def test_pages_show_draining_members_and_a_duplicate_identity(chromium: Browser,
     script = """
         await page.waitForFunction(() => !location.hash);
         const texts = [];
-        for (const path of ["/", "/machines", "/health"]) {
+        for (const path of ["/now", "/machines", "/health"]) {
             await page.goto(new URL(path, page.url()).href);
             await page.getByText("another machine is using this machine's key").waitFor();
             texts.push((await page.locator("main").innerText()).replaceAll(/\\s+/g, " "));

@@ -98,7 +98,7 @@ def create_app(daemon: Daemon, services: ApiServices, uploads: Uploads, version:
     if services.discovered_runs is not None:
         app.include_router(build_discovered_router(services.discovered_runs, uploads))
     if services.overview is not None:
-        app.include_router(build_overview_router(services.overview, daemon, services.executions))
+        app.include_router(build_overview_router(services.overview, daemon, services.executions, services.triggers))
     if services.dashboard is not None:
         app.include_router(build_dashboard_router(services.dashboard))
     if services.notifications is not None:

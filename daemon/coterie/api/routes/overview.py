@@ -13,16 +13,19 @@ from coterie.cluster.overview import views
 from coterie.cluster.overview.log_pages import LINES_MAX
 from coterie.cluster.overview.overview import OverviewQueries
 from coterie.cluster.overview.run_index import RunFilter
+from coterie.cluster.triggers.views import TriggerServices
 from coterie.engine.service.service import ExecutionService
 
 ROWS_MAX: Final = 200
 
 FilterText = Annotated[str, Query(max_length=256)]
 Attempt = Annotated[int | None, Query(ge=1)]
-Status = Literal["", "queued", "running", "success", "failure", "cancelled"]
+Status = Literal["", "queued", "running", "completed", "success", "failure", "cancelled"]
 
 
-def build_overview_router(overview: OverviewQueries, daemon: Daemon, executions: ExecutionService | None) -> APIRouter:
+def build_overview_router(
+    overview: OverviewQueries, daemon: Daemon, executions: ExecutionService | None, triggers: TriggerServices | None
+) -> APIRouter:
     router = APIRouter()
     _add_list_routes(router, overview)
     _add_log_routes(router, overview)
@@ -37,7 +40,13 @@ def build_overview_router(overview: OverviewQueries, daemon: Daemon, executions:
         """Stream `changes` events, which list the changed runs and executions and flag other changes in the coterie."""
         return StreamResponse(lambda: open_feed(daemon, executions), EVENT_STREAM, {"cache-control": "no-store"})
 
-    mark_used(changes)
+    @router.get("/v1/repository-summaries", **describe_response(views.RepositorySummariesView))
+    async def repository_summaries() -> Response:
+        """Return each repository's default branch status, open pull requests, recent runs and durations."""
+        recorded = triggers.repositories.list_repositories() if triggers else ()
+        return build_json_response(await overview.summarize_repositories(recorded))
+
+    mark_used(changes, repository_summaries)
     return router
 
 
@@ -54,13 +63,21 @@ def _add_list_routes(router: APIRouter, overview: OverviewQueries) -> None:
         branch: FilterText = "",
         tag: FilterText = "",
         text: FilterText = "",
+        repository: FilterText = "",
+        ref: FilterText = "",
+        event: FilterText = "",
+        actor: FilterText = "",
+        commit: FilterText = "",
+        since_ms: int | None = None,
+        until_ms: int | None = None,
         before: FilterText = "",
         limit: Annotated[int, Query(ge=1, le=ROWS_MAX)] = 50,
     ) -> Response:
         """List run summaries, newest first. To get the next page, pass the response's `next` as `before`."""
-        return build_json_response(
-            await overview.list_rows(RunFilter(status, workflow, branch, tag, text), before, limit)
+        run_filter = RunFilter(
+            status, workflow, branch, tag, text, repository, ref, event, actor, commit, since_ms, until_ms
         )
+        return build_json_response(await overview.list_rows(run_filter, before, limit))
 
     @router.get("/v1/runs/{run}", **describe_response(views.RunRow))
     async def row(run: str) -> Response:

@@ -98,6 +98,12 @@ def approve(socket: Path | None, as_json: bool, run: str | None, job: str | None
         print_json(document)
         return
     print_raw(target["run"])
+    from coterie.cli.workflow.status import describe_source  # Not needed by the other commands.
+
+    waiting = {entry["id"] for entry in document["jobs"] if entry.get("approvers")}
+    decided = (entry for entry in target["jobs"] if entry.get("approvers") and entry["id"] not in waiting)
+    if environments := ", ".join(dict.fromkeys(name for entry in decided for name in entry.get("environments", ()))):
+        print_message(f"environment {environments}: {describe_source(client, document)}")
     print_message(
         f"{'rejected' if reject else 'approved'}; to watch it: coterie workflow watch {shorten_run_id(target['run'])}"
     )

@@ -1,90 +1,129 @@
 """`coterie workflow list`."""
 
+from collections.abc import Mapping, Sequence
 from pathlib import Path
+from typing import Any, Final
+from urllib.parse import urlencode
 
 import click
 
 from coterie.cli.local.local_client import LocalClient
-from coterie.cli.options import daemon_options, get_client
-from coterie.cli.render.execution_table import format_step_progress
-from coterie.cli.render.formatting import (
-    format_age,
-    format_count,
-    format_duration,
-    format_finality,
-    format_run_time,
-    seconds_between,
-    shorten_run_id,
-)
-from coterie.cli.render.output import format_status, print_json, print_message, print_table
-from coterie.cli.workflow.targets import is_execution, list_executions
-from coterie.client.calls.client import DaemonNotRunning
-from coterie.cluster.diagnosis.waiting import is_waiting_for_approval
-from coterie.formats.documents import ExecutionDocument, RunDocument, RunOrExecutionDocument
+from coterie.cli.options import daemon_options, get_client, web_option
+from coterie.cli.render.output import print_json, print_message
+from coterie.cli.render.run_list import ListedRun, describe_execution, describe_row, describe_run, print_runs
+from coterie.cli.workflow.list_filters import filter_options, matches_filters, parse_filters
+from coterie.cli.workflow.targets import HTTP_NOT_FOUND, is_execution, list_executions
+from coterie.client.calls.client import Client, DaemonNotRunning, RequestRejected
+from coterie.formats.documents import RunOrExecutionDocument, RunRowDocument, RunsDocument
+from coterie_protocols.errors import UserError
+
+LIMIT_MAX: Final = 1000
+PAGE_ROWS: Final = 200
+OTHERS_SHARE: Final = 4
+"""Inside a clone, up to one row in this many is reserved for the runs of other repositories."""
 
 
-@click.command("list", epilog="Example:  coterie workflow list --limit 5")
+@click.command("list", epilog="Example:  coterie workflow list --branch main --status failure")
 @daemon_options
 @click.option(
-    "--limit", default=20, show_default=True, type=click.IntRange(1, 1000), help="Maximum number of runs to list."
+    "-L", "--limit", default=20, show_default=True, type=click.IntRange(1, LIMIT_MAX), help="Maximum number of runs."
 )
-def list_(socket: Path | None, as_json: bool, limit: int) -> None:
+@filter_options
+@web_option
+def list_(socket: Path | None, as_json: bool, limit: int, web: bool, **options: str | None) -> None:
     """List runs, newest first.
+
+    Inside a clone, the runs of its repository come first, except with --json.
 
     Includes the coterie's runs, this machine's executions, and the local runs of `coterie run`. Local runs are listed
     even without a daemon. With --json, executions are in `executions`, and local runs and executions in `local`.
     """
-    local = LocalClient().list_newest(limit)
+    filters, client = parse_filters(options), get_client(socket)
+    if web:
+        from coterie.cli.cluster.dashboard import open_page
+
+        open_page(client, f"/runs?{urlencode(filters)}".rstrip("?"), as_json)
+        return
+    searched = LIMIT_MAX if filters else limit
+    all_local = LocalClient().list_newest(searched)
+    local = [document for document in all_local if matches_filters(document, filters)][:limit]
     try:
-        client = get_client(socket)
-        document, executions = client.runs(limit), list_executions(client, limit)
+        executions = [item for item in list_executions(client, searched) if matches_filters(item, filters)][:limit]
     except DaemonNotRunning as error:
-        if not local:
+        if not all_local:
             raise
         print_message(f"{error.message}; showing only local runs")
-        document, executions = {"runs": [], "schema": "coterie.runs/1"}, []
+        if as_json:
+            print_json({"runs": [], "schema": "coterie.runs/1", "executions": [], "local": local})
+        else:
+            _print_list([], list(map(_describe, local)), limit, filters)
+        return
     if as_json:
-        print_json({**document, "executions": executions, "local": local})
+        print_json({**_fetch_runs(client, limit, filters), "executions": executions, "local": local})
         return
-    documents: list[RunOrExecutionDocument] = [*document["runs"], *executions, *local]
-    rows = sorted(map(_format_row, documents), reverse=True)[:limit]
-    if not rows:
+    own, others = _describe_runs(client, limit, filters)
+    _print_list(own, [*others, *map(_describe, (*executions, *local))], limit, filters)
+
+
+def _fetch_runs(client: Client, limit: int, filters: Mapping[str, Any]) -> RunsDocument:
+    if not filters:
+        return client.runs(limit)
+    return {"runs": [client.run(row["run"]) for row in _fetch_rows(client, limit, filters)], "schema": "coterie.runs/1"}
+
+
+def _fetch_rows(client: Client, limit: int, filters: Mapping[str, Any]) -> list[RunRowDocument]:
+    rows: list[RunRowDocument] = []
+    before: str | None = ""
+    while before is not None and len(rows) < limit:
+        page = client.run_rows(min(limit - len(rows), PAGE_ROWS), before=before, **filters)
+        if filters and "repositories" not in page:
+            raise UserError("the running daemon is too old to filter runs", "restart it: coterie restart")
+        rows, before = rows + page["rows"], page["next"]
+    return rows
+
+
+def _describe_runs(client: Client, limit: int, filters: Mapping[str, Any]) -> tuple[list[ListedRun], list[ListedRun]]:
+    """Return the runs of the working directory's repository, and the other runs of the coterie."""
+    try:
+        rows = _fetch_rows(client, limit, filters)
+    except RequestRejected as error:
+        if filters or error.problem.get("status") != HTTP_NOT_FOUND:
+            raise
+        return [], list(map(describe_run, client.runs(limit)["runs"]))  # older daemons have no summaries
+    own = _fetch_own_rows(client, rows, limit, filters)
+    own_ids = {row["run"] for row in own}
+    return list(map(describe_row, own)), [describe_row(row) for row in rows if row["run"] not in own_ids]
+
+
+def _fetch_own_rows(
+    client: Client, rows: Sequence[RunRowDocument], limit: int, filters: Mapping[str, Any]
+) -> list[RunRowDocument]:
+    from coterie.cli.workflow.clone import find_clone
+    from coterie.source.git.repository_names import find_hosted_name, find_repository_names
+
+    if not rows or "head" not in rows[0] or "repository" in filters or (clone := find_clone()) is None:
+        return []
+    names = clone.identify(rows)
+    if not names and len(rows) == limit:  # its runs may be older than the others
+        names = clone.identify(client.run_rows(PAGE_ROWS)["rows"])
+        names = names or {find_hosted_name(find_repository_names(clone.directory))} - {""}
+    return [
+        row
+        for name in names
+        for row in _fetch_rows(client, limit, {**filters, "repository": name})
+        if row["repository"] == name
+    ]
+
+
+def _describe(document: RunOrExecutionDocument) -> ListedRun:
+    return describe_execution(document) if is_execution(document) else describe_run(document)
+
+
+def _print_list(own: Sequence[ListedRun], others: Sequence[ListedRun], limit: int, filters: Mapping[str, Any]) -> None:
+    own, others = (sorted(runs, key=lambda run: run.submitted, reverse=True) for runs in (own, others))
+    if runs := [*own[: limit - min(len(others), limit // OTHERS_SHARE)], *others][:limit]:
+        print_runs(runs)
+    elif filters:
+        print_message("no runs match the filters")
+    else:
         print_message("no runs yet; submit one: coterie workflow submit FILE --watch")
-        return
-    headings = ["run", "kind", "status", "workflow", "event", "done", "submitted", "duration"]
-    print_table(headings, [row for _, row in rows], spare=["done", "event", "duration", "kind"])
-
-
-def _format_row(document: RunOrExecutionDocument) -> tuple[str, list[str]]:
-    """Return the submission time, for sorting, and the row's cells."""
-    if is_execution(document):
-        return document["created_at"], _format_execution(document)
-    return document["submitted_at"], _format_run(document)
-
-
-def _format_run(run: RunDocument) -> list[str]:
-    jobs = run["jobs"]
-    finished = sum(job["ended_at"] is not None or job["status"] == "skipped" for job in jobs)
-    return [
-        shorten_run_id(run["run"]),
-        "local" if "folder" in run else "trial" if run.get("is_trial") else "run",
-        format_status("waiting for approval" if is_waiting_for_approval(run) else run["status"]) + format_finality(run),
-        f"{run['workflow']} (attempt {run['run_attempt']})" if run.get("rerun_of") else run["workflow"],
-        run["event"],
-        format_count(len(jobs), "job") if finished == len(jobs) else f"{finished} of {format_count(len(jobs), 'job')}",
-        format_age(run["submitted_at"]),
-        format_duration(seconds_between(run["submitted_at"], run["ended_at"])),
-    ]
-
-
-def _format_execution(execution: ExecutionDocument) -> list[str]:
-    return [
-        shorten_run_id(execution["id"]),
-        "local" if "folder" in execution else "execution",
-        format_status("waiting for input" if execution["asks"] else execution["status"]),
-        execution["workflow"],
-        "",
-        format_step_progress(execution["counts"]),
-        format_age(execution["created_at"]),
-        format_run_time(execution),
-    ]

@@ -31,10 +31,10 @@ from coterie.cli.render.output import (
     print_text,
     wrap_to_terminal,
 )
-from coterie.cli.render.terminal_text import sanitize_document
+from coterie.cli.render.terminal_text import flatten_line, sanitize_document
 from coterie.cli.workflow.registrations import format_trigger
-from coterie.cli.workflow.targets import find_run, is_execution
-from coterie.client.calls.client import Client
+from coterie.cli.workflow.targets import HTTP_NOT_FOUND, find_run, is_execution
+from coterie.client.calls.client import Client, RequestRejected
 from coterie.cluster.diagnosis.waiting import describe_rejections
 from coterie.formats.documents import AnnotationDocument, ExecutionDocument, JobDocument, JobStepsDocument, RunDocument
 from coterie.formats.humanize import format_names
@@ -84,7 +84,7 @@ def status(socket: Path | None, as_json: bool, run: str, everything: bool, log_f
     if as_json:
         print_json({**document, "steps": jobs})
         return
-    print_run(document, map_peer_names(client.members()))
+    print_run(document, map_peer_names(client.members()), describe_source(client, document))
     print_steps(document, jobs, everything)
     print_hints(document, jobs)
 
@@ -99,7 +99,22 @@ def _show_execution_status(client: Client, document: ExecutionDocument, everythi
         print_execution(document, steps, sum(document["counts"].values()) - len(steps))
 
 
-def print_run(run: RunDocument, names: Mapping[str, str]) -> None:
+def describe_source(client: Client, run: RunDocument) -> str:
+    """Return the repository, branch, commit and actor of a run of the coterie, as far as they are known."""
+    if "folder" in run:
+        return ""
+    try:
+        row = client.run_row(run["run"])
+    except RequestRejected as error:
+        if error.problem.get("status") != HTTP_NOT_FOUND:
+            raise
+        return ""  # older daemons have no summaries
+    commit = f"{row.get('head', row['commit'])[:7]} {row['title']}".strip()
+    parts = row.get("repository"), row["branch"] or row["tag"] or row.get("head_branch"), commit, row.get("actor")
+    return flatten_line(" · ".join(filter(None, parts)))
+
+
+def print_run(run: RunDocument, names: Mapping[str, str], source: str = "") -> None:
     """Print a run, its jobs and their failure reasons. `names` maps peer IDs to names."""
     run, names = sanitize_document(run), sanitize_document(names)
     elapsed = (
@@ -120,6 +135,8 @@ def print_run(run: RunDocument, names: Mapping[str, str]) -> None:
     details = f"{event} {submitter}, {format_age(run['submitted_at'])}{elapsed}"
     details += ", final" if run.get("finality") == "final" else ""
     print_text(f"  {colorize(wrap_to_terminal(details, 2), 'dim')}")
+    if source:
+        print_text(f"  {wrap_to_terminal(source, 2)}")
     if note := run.get("finality_note"):
         print_text(f"  {colorize(wrap_to_terminal(note, 2), 'yellow')}")
     if run.get("is_trial"):

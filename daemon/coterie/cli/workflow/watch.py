@@ -6,14 +6,14 @@ Shows a live view in a terminal, and otherwise prints text or JSON lines.
 import os
 import sys
 from collections import deque
-from collections.abc import Iterable, Iterator
+from collections.abc import Iterable, Iterator, Sequence
 from itertools import islice
 from pathlib import Path
 from typing import TypeVar
 
 import click
 
-from coterie.cli.options import daemon_options, get_client, optional_run_argument
+from coterie.cli.options import Seconds, daemon_options, get_client, optional_run_argument
 from coterie.cli.render.execution_table import (
     WAITING,
     format_answer_command,
@@ -52,8 +52,15 @@ from coterie.cli.workflow.status import (
     print_omissions,
     print_steps,
 )
-from coterie.cli.workflow.targets import find_run, get_creation_time, get_target_id, is_execution, list_executions
-from coterie.client.calls.client import Client, DaemonNotRunning, StreamEnded
+from coterie.cli.workflow.targets import (
+    HTTP_NOT_FOUND,
+    find_run,
+    get_creation_time,
+    get_target_id,
+    is_execution,
+    list_executions,
+)
+from coterie.client.calls.client import Client, DaemonNotRunning, RequestRejected, StreamEnded
 from coterie.client.calls.client_executions import FINISHED_STATUSES
 from coterie.formats.documents import (
     AskDocument,
@@ -78,30 +85,53 @@ ACTIVE_STATUSES = frozenset({"queued", "pending", "running"})
 @daemon_options
 @optional_run_argument
 @click.option("--final", "until_final", is_flag=True, help="Wait until the result is final, and can no longer change.")
+@click.option(
+    "--wait", "wait_s", type=Seconds(0), metavar="SECONDS", help="How long to wait for a run of HEAD  [default: 30]"
+)
 @click.pass_context
-def watch(context: click.Context, /, socket: Path | None, as_json: bool, run: str | None, until_final: bool) -> None:
+def watch(
+    context: click.Context,
+    /,
+    socket: Path | None,
+    as_json: bool,
+    run: str | None,
+    until_final: bool,
+    wait_s: float | None,
+) -> None:
     """Watch RUN until it finishes, and exit with its result.
 
-    Without RUN, watches the active run. Exits with 0 on success and 1 otherwise. Ctrl-C stops watching but does not
-    cancel the run. With --json, prints the run as one object per line whenever it changes.
+    Without RUN, watches the runs that the push of this clone's HEAD started, and waits for them if necessary. If there
+    is no such push, watches the active run.
+
+    Exits with 0 if every run succeeds, and 1 otherwise. Ctrl-C stops watching but does not cancel the run. With --json,
+    prints the run as one object per line whenever it changes.
     """
-    client, target = _choose_active_run(socket, as_json) if run is None else find_run(socket, run)
+    exit_code = 0
+    for client, target in _select_runs(socket, as_json, wait_s) if run is None else [find_run(socket, run)]:
+        exit_code = max(exit_code, _watch_target(client, target, as_json, until_final))
+        if exit_code == EXIT_INTERRUPTED:
+            break
+    context.exit(exit_code)
+
+
+def _watch_target(client: Client, target: RunOrExecutionDocument, as_json: bool, until_final: bool) -> int:
     if is_execution(target):
-        context.exit(watch_execution(client, target["id"], as_json))
+        return watch_execution(client, target["id"], as_json)
     if until_final and target.get("finality") == "unsupported" and "folder" not in target:
         raise UserError(
             "this run cannot become final, because a member ran an older release when it was submitted",
             "upgrade the members that `coterie status` names and rerun it, or omit --final",
         )
-    context.exit(watch_run(client, target["run"], as_json, until_final=until_final))
+    return watch_run(client, target["run"], as_json, until_final=until_final)
 
 
-def _choose_active_run(socket: Path | None, as_json: bool) -> tuple[Client, RunOrExecutionDocument]:
-    """Return the active run, prompting if there are several.
-
-    Raise NotFound if there is none, and UserError if there are several and prompting is impossible.
-    """
+def _select_runs(
+    socket: Path | None, as_json: bool, wait_s: float | None
+) -> Iterator[tuple[Client, RunOrExecutionDocument]]:
+    """Yield the runs of the pushed HEAD, or else the active run. Raise NotFound if there are none."""
     from coterie.cli.local.local_client import LocalClient  # Not needed by `coterie run`.
+    from coterie.cli.workflow.clone import find_clone
+    from coterie.cli.workflow.head_runs import HeadRuns
 
     local = LocalClient()
     running: list[tuple[Client, RunOrExecutionDocument]] = [
@@ -117,8 +147,36 @@ def _choose_active_run(socket: Path | None, as_json: bool) -> tuple[Client, RunO
     except DaemonNotRunning:
         if not running:
             raise
+    else:
+        if (clone := find_clone()) is not None and _can_filter_runs(client):
+            head_runs = HeadRuns(client, clone)
+            if rows := head_runs.find({get_target_id(document) for _, document in running}, wait_s):
+                for row in head_runs.follow(rows):
+                    ref = row["branch"] or row["tag"] or row["head_branch"]
+                    print_message(flatten_line(f"{row['workflow']}: {row['event']} of {row['head'][:7]} on {ref}"))
+                    yield client, client.run(row["run"])
+                return
+    yield _choose_active_run(running, as_json)
+
+
+def _can_filter_runs(client: Client) -> bool:
+    try:
+        return "repositories" in client.run_rows(1)
+    except RequestRejected as error:
+        if error.problem.get("status") != HTTP_NOT_FOUND:
+            raise
+        return False
+
+
+def _choose_active_run(
+    running: Sequence[tuple[Client, RunOrExecutionDocument]], as_json: bool
+) -> tuple[Client, RunOrExecutionDocument]:
+    """Return the active run, prompting if there are several.
+
+    Raise NotFound if there is none, and UserError if there are several and prompting is impossible.
+    """
     if not running:
-        raise NotFound("no runs are in progress", "to see the most recent run: coterie status last")
+        raise NotFound("no runs are in progress", "to see the finished runs: coterie list")
     if len(running) == 1:
         return running[0]
     if as_json or not is_interactive():
@@ -161,7 +219,7 @@ def watch_run(client: Client, run: str, as_json: bool, final_only: bool = False,
     except KeyboardInterrupt:
         return _report_detached("the run", run)
     if code == EXIT_FAILED and not as_json:
-        print_message(f"to see the logs: coterie workflow logs {shorten_run_id(run)}")
+        print_message(f"to see the logs: coterie workflow logs {shorten_run_id(run)} --log-failed")
         print_message(f"to rerun the failed jobs: {format_rerun_command(client.run(run))}")
     return code
 

@@ -53,6 +53,8 @@ from coterie.formats.documents import (
     RolesDocument,
     RunDocument,
     RunLinkDocument,
+    RunRowDocument,
+    RunRowsDocument,
     RunsDocument,
     RunStepsDocument,
     ServedJobsDocument,
@@ -127,6 +129,14 @@ class Client(ExecutionCalls, TaskCalls):
     def runs(self, limit: int) -> RunsDocument:
         """Return up to `limit` runs, newest first."""
         return self._call("GET", f"/v1/workflows?limit={limit}")
+
+    def run_rows(self, limit: int, **filters: object) -> RunRowsDocument:
+        """Return a page of run summaries, newest first. `filters` are the query parameters of the route."""
+        return self._call("GET", add_query("/v1/runs", {"limit": limit, **filters}))
+
+    def run_row(self, prefix: str) -> RunRowDocument:
+        """Return the summary of a run."""
+        return self._call("GET", f"/v1/runs/{quote_segment(prefix)}")
 
     def run(self, prefix: str) -> RunDocument:
         """Return a run by its ID or a unique prefix."""

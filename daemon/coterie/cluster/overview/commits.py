@@ -21,6 +21,10 @@ class CommitInfo(NamedTuple):
     title: str = ""
     head: str = ""
     author: str = ""
+    actor: str = ""
+    """The person who pushed, or who otherwise started the run."""
+    head_branch: str = ""
+    """The source branch of a pull request."""
 
 
 def read_commit(blobs: Blobs, plan: Cid) -> CommitInfo:
@@ -36,7 +40,9 @@ def read_commit(blobs: Blobs, plan: Cid) -> CommitInfo:
     sha = git.get("sha", "")
     return CommitInfo(
         sha,
-        title.strip().partition("\n")[0][:TITLE_CHARS_MAX],
+        (title or git.get("title", "")).strip().partition("\n")[0][:TITLE_CHARS_MAX],
         get_string_at(payload, "pull_request", "head", "sha") or sha,
         author or git.get("actor", ""),
+        git.get("actor", ""),
+        get_string_at(payload, "pull_request", "head", "ref"),
     )

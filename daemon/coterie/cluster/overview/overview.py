@@ -1,6 +1,7 @@
 """Implements the overview queries on the runs in this peer's clock."""
 
-from collections.abc import Container, Iterable, Iterator
+from collections.abc import Container, Iterable, Iterator, Sequence
+from itertools import chain, islice
 from typing import Final, NamedTuple, Protocol
 
 import trio
@@ -12,15 +13,18 @@ from coterie.cluster.overview.explanations import explain_run
 from coterie.cluster.overview.failures import FailureCache
 from coterie.cluster.overview.log_pages import LogPages
 from coterie.cluster.overview.planned_steps import PlannedSteps
+from coterie.cluster.overview.repositories import summarize_repositories
 from coterie.cluster.overview.run_index import IndexEntry, RunFilter, RunIndex
 from coterie.cluster.overview.run_rows import RunRowBuilder
 from coterie.cluster.overview.views import (
     ExplainView,
     JobRow,
     NowView,
+    RepositorySummariesView,
     RunRow,
     RunRowsView,
 )
+from coterie.cluster.triggers.views import RepositoryView
 from coterie.cluster.views import JobView, MemberView, RunView
 from coterie_protocols.identity import PeerId
 
@@ -59,6 +63,10 @@ class OverviewQueries(Protocol):
 
     async def list_rows(self, run_filter: RunFilter, before: str, limit: int) -> RunRowsView:
         """Return matching runs, newest first, optionally only those older than `before`. May raise NotFound."""
+        ...
+
+    async def summarize_repositories(self, recorded: Sequence[RepositoryView]) -> RepositorySummariesView:
+        """Return the state of the `recorded` repositories, and of any others that have runs."""
         ...
 
     async def get_row(self, run: str) -> RunRow:
@@ -142,7 +150,17 @@ class OverviewService:
         matches = await self._find_runs(run_filter, before, limit + 1)
         names = self._index.get_filter_options()
         rows = await self._rows.build_rows(matches[:limit])
-        return RunRowsView(rows, rows[-1].run if len(matches) > limit else None, *names, self._get_retry_delay(rows))
+        next_, again_s = rows[-1].run if len(matches) > limit else None, self._get_retry_delay(rows)
+        return RunRowsView(rows, next_, names.workflows, names.branches, names.tags, again_s, names.repositories)
+
+    async def summarize_repositories(self, recorded: Sequence[RepositoryView]) -> RepositorySummariesView:
+        """Return the state of the `recorded` repositories, and of any others that have runs."""
+        await self._index.refresh()
+        summaries, total = await summarize_repositories(
+            recorded, self._index.iter_newest(), self._replica.runs, self._rows
+        )
+        rows = (row for summary in summaries for row in (*summary.latest, *summary.recent))
+        return RepositorySummariesView(tuple(summaries), total, self._get_retry_delay(rows))
 
     def _get_retry_delay(self, rows: Iterable[RunRow]) -> float | None:
         return self._failures.get_retry_delay(row.run for row in rows)
@@ -150,14 +168,18 @@ class OverviewService:
     async def _find_runs(self, run_filter: RunFilter, before: str, count: int) -> list[IndexEntry]:
         matches: list[IndexEntry] = []
         text = run_filter.text.casefold()
-        for number, entry in enumerate(self._index.iter_newest(before)):
-            if entry.matches(run_filter) and (
-                not text or text in self._build_search_text(entry, number < COMMITS_SEARCHED_MAX)
-            ):
+        candidates = (entry for entry in self._index.iter_newest(before) if entry.matches(run_filter))
+        newest = list(islice(candidates, COMMITS_SEARCHED_MAX))
+        await self._rows.fetch_plans(entry for entry in newest if entry.needs_commit(run_filter))
+        for number, entry in enumerate(chain(newest, candidates)):
+            is_recent, needs_commit = number < COMMITS_SEARCHED_MAX, entry.needs_commit(run_filter)
+            if (
+                not needs_commit or (is_recent and entry.matches_commit(run_filter, self._rows.get_commit(entry)))
+            ) and (not text or text in self._build_search_text(entry, is_recent)):
                 matches.append(entry)
                 if len(matches) == count:
                     break
-            if text and number % PLANS_PER_CHECKPOINT == PLANS_PER_CHECKPOINT - 1:
+            if (text or (needs_commit and is_recent)) and number % PLANS_PER_CHECKPOINT == PLANS_PER_CHECKPOINT - 1:
                 await trio.lowlevel.checkpoint()
         return matches
 
@@ -165,7 +187,7 @@ class OverviewService:
         assert entry.run.origin is not None, "only submitted runs are listed"
         commit = self._rows.get_commit(entry) if with_commit else CommitInfo()
         submitter = self._replica.members.get_name(entry.run.origin.submitter)
-        return f"{entry.search_text}\0{commit.sha}\0{commit.title}\0{submitter}".casefold()
+        return f"{entry.search_text}\0{commit.sha}\0{commit.title}\0{commit.actor}\0{submitter}".casefold()
 
     async def get_row(self, run: str) -> RunRow:
         """Return the summary of a run. May raise NotFound."""
@@ -177,6 +199,7 @@ class OverviewService:
         return explain_run(self._service, self._service.run(run))
 
     def _build_job_row(self, run: RunView, job: JobView) -> JobRow:
+        entry = self._index.get_entry(run.run)
         return JobRow(
             run=run.run,
             workflow=run.workflow,
@@ -189,6 +212,9 @@ class OverviewService:
             step=job.step,
             why=job.reason,
             asks=self._replica.me in job.approvers,
+            repository=entry.repository,
+            commit=self._rows.get_commit(entry).head,
+            environments=job.environments,
         )
 
 

@@ -1,5 +1,6 @@
 """A sorted index of all runs and their filter fields, so that listing stays fast with tens of thousands of runs."""
 
+import re
 from bisect import bisect_left, insort
 from collections.abc import Iterable, Iterator
 from dataclasses import dataclass, field, replace
@@ -9,12 +10,14 @@ import trio
 
 from coterie.cluster.overview.commits import CommitInfo
 from coterie.cluster.overview.views import RunRow
+from coterie.formats.short_names import matches_path, matches_status, matches_tail
 from coterie.system.changes import ChangeNotifier, Watcher
 from coterie_protocols.clock.ops import RunId
 from coterie_protocols.encoding import Cid
 from coterie_protocols.errors import NotFound
 from coterie_protocols.replica.queries.runs import RunQueries
 from coterie_protocols.scheduling.run import Run, RunStatus
+from coterie_protocols.scheduling.run_summary import RunOrigin
 from coterie_protocols.scheduling.workers import is_for_workers
 
 NAMES_MAX: Final = 100
@@ -24,6 +27,7 @@ RUNS_PER_CHECKPOINT: Final = 50
 """The number of runs to index (in a few milliseconds) before yielding to other tasks."""
 BRANCH_PREFIX: Final = "refs/heads/"
 TAG_PREFIX: Final = "refs/tags/"
+_PULL_REQUEST_REF: Final = re.compile(r"refs/pull/([0-9]{1,16})/merge")
 
 SortKey = tuple[int, RunId]
 """Orders runs by submission time, then by ID."""
@@ -40,6 +44,16 @@ class RunFilter(NamedTuple):
     branch: str = ""
     tag: str = ""
     text: str = ""
+    repository: str = ""
+    """A repository's name, or its last components."""
+    ref: str = ""
+    """A tag, a branch, or the source branch of a pull request."""
+    event: str = ""
+    actor: str = ""
+    commit: str = ""
+    """A prefix of the SHA of the commit that ran or that was pushed."""
+    since_ms: int | None = None
+    until_ms: int | None = None
 
 
 class FilterOptions(NamedTuple):
@@ -48,6 +62,7 @@ class FilterOptions(NamedTuple):
     workflows: tuple[str, ...]
     branches: tuple[str, ...]
     tags: tuple[str, ...]
+    repositories: tuple[str, ...]
 
 
 @dataclass(slots=True)
@@ -66,13 +81,56 @@ class IndexEntry:
     row: RunRow | None = None
     """The cached row of a finished run."""
 
-    def matches(self, filter_: RunFilter) -> bool:
-        """Return whether the run matches all filters other than `text`."""
+    fetch_plan_at: float = float("-inf")
+    """The earliest time at which to ask other members for the plan again."""
+
+    @property
+    def origin(self) -> RunOrigin:
+        assert self.run.origin is not None, "only submitted runs are listed"
+        return self.run.origin
+
+    @property
+    def repository(self) -> str:
+        return self.origin.file[0]
+
+    @property
+    def file(self) -> str:
+        return self.origin.file[1]
+
+    @property
+    def pull_request(self) -> int:
+        """The number of the pull request whose merge commit runs, or 0."""
+        match = _PULL_REQUEST_REF.fullmatch(self.origin.ref)
+        return int(match[1]) if match else 0
+
+    def needs_commit(self, filter_: RunFilter) -> bool:
+        """Return whether the filter depends on the run's plan."""
+        return bool(filter_.actor or filter_.commit or (filter_.ref and self.pull_request))
+
+    def matches_commit(self, filter_: RunFilter, commit: CommitInfo) -> bool:
+        """Return whether the run matches the filters that depend on its plan."""
         return (
-            filter_.status in ("", self.status)
+            filter_.actor.casefold() in ("", commit.actor.casefold(), commit.author.casefold())
+            and any(sha.startswith(filter_.commit.lower()) for sha in (commit.sha, commit.head))
+            and filter_.ref in ("", self.branch, self.tag, commit.head_branch)
+        )
+
+    def matches(self, filter_: RunFilter) -> bool:
+        """Return whether the run matches all filters, except for `text` and those that depend on its plan."""
+        origin = self.origin
+        return (
+            matches_status(filter_.status, self.status)
+            and (filter_.ref in ("", self.branch, self.tag) or self.pull_request > 0)
+            and filter_.event.lower() in ("", origin.event)
+            and (not filter_.repository or matches_tail(filter_.repository, self.repository))
+            and (filter_.since_ms is None or origin.submitted_ms >= filter_.since_ms)
+            and (filter_.until_ms is None or origin.submitted_ms < filter_.until_ms)
             and filter_.branch in ("", self.branch)
             and filter_.tag in ("", self.tag)
-            and (not filter_.workflow or filter_.workflow.casefold() == self.workflow.casefold())
+            and (
+                filter_.workflow.casefold() in ("", self.workflow.casefold())
+                or matches_path(filter_.workflow, f"{self.repository}:{self.file}")
+            )
         )
 
 
@@ -120,11 +178,13 @@ class RunIndex:
         return reversed(snapshot)
 
     def get_filter_options(self) -> FilterOptions:
-        """Return the workflows, branches and tags of the newest runs."""
+        """Return the workflows, branches, tags and repositories of the newest runs."""
         if self._filter_options is None:
-            options: tuple[dict[str, None], ...] = ({}, {}, {})
+            options: tuple[dict[str, None], ...] = ({}, {}, {}, {})
             for entry in self.iter_newest():
-                for names, name in zip(options, (entry.workflow, entry.branch, entry.tag), strict=True):
+                for names, name in zip(
+                    options, (entry.workflow, entry.branch, entry.tag, entry.repository), strict=True
+                ):
                     if name and len(names) < NAMES_MAX:
                         names[name] = None
             self._filter_options = FilterOptions(*[tuple(sorted(names, key=str.casefold)) for names in options])
@@ -184,5 +244,5 @@ def _build_entry(run: Run, status: RunStatus) -> IndexEntry:
         origin.workflow,
         ref.removeprefix(BRANCH_PREFIX) if ref.startswith(BRANCH_PREFIX) else "",
         ref.removeprefix(TAG_PREFIX) if ref.startswith(TAG_PREFIX) else "",
-        " ".join((run.id, origin.workflow, origin.event, ref, trigger_key)).casefold(),
+        " ".join((run.id, origin.workflow, origin.event, ref, trigger_key, origin.file[0])).casefold(),
     )

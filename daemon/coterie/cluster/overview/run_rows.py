@@ -2,19 +2,25 @@
 
 from collections import Counter
 from collections.abc import Iterable, Sequence
+from contextlib import suppress
+from typing import Final
 
 import trio
 
 from coterie.cluster.daemon_service import DaemonService
 from coterie.cluster.diagnosis.waiting import find_blocked_jobs
 from coterie.cluster.overview.commits import CommitInfo, read_commit
-from coterie.cluster.overview.failures import FailureCache
+from coterie.cluster.overview.failures import WAIT_S, FailureCache
 from coterie.cluster.overview.run_index import IndexEntry
 from coterie.cluster.overview.views import RunRow
 from coterie.cluster.view_builders import build_run_view
 from coterie.cluster.views import RunView
+from coterie_protocols.errors import UserError
 from coterie_protocols.identity import PeerId
 from coterie_protocols.scheduling.run import Run
+
+CONCURRENT_FETCHES_MAX: Final = 8
+PLAN_RETRY_S: Final = 5.0
 
 
 class RunRowBuilder:
@@ -31,8 +37,28 @@ class RunRowBuilder:
         runs = {
             run.run: run for run in await self.build_views([entry for entry in entries if entry.run.id not in rows])
         }
-        await self._failures.fetch(runs.values())
+        async with trio.open_nursery() as nursery:
+            nursery.start_soon(self._failures.fetch, runs.values())
+            nursery.start_soon(self.fetch_plans, entries)
         return tuple(rows.get(entry.run.id) or self._build_row(entry, runs[entry.run.id]) for entry in entries)
+
+    async def fetch_plans(self, entries: Iterable[IndexEntry]) -> None:
+        """Fetch the plans that this machine lacks, because they name the commits. Wait at most WAIT_S."""
+        now, limiter = trio.current_time(), trio.CapacityLimiter(CONCURRENT_FETCHES_MAX)
+
+        async def fetch(entry: IndexEntry) -> None:
+            assert entry.plan is not None, "get_commit has set it"
+            async with limiter:
+                entry.fetch_plan_at = now + PLAN_RETRY_S
+                with suppress(UserError):  # the row has no commit until a member with the plan is reachable
+                    await self._service.blob_fetcher.require((entry.plan,), (entry.origin.submitter,))
+
+        with trio.move_on_after(WAIT_S):
+            async with trio.open_nursery() as nursery:
+                for entry in entries:
+                    if self.get_commit(entry) is not entry.commit and entry.fetch_plan_at <= now:
+                        nursery.start_soon(fetch, entry)
+                    await trio.lowlevel.checkpoint()
 
     async def build_views(self, entries: Iterable[IndexEntry]) -> list[RunView]:
         """Return the current view of each run, yielding to other tasks between runs."""
@@ -61,11 +87,31 @@ class RunRowBuilder:
             failure=self._failures.get(run),
             why=next((job.reason for job in waiting if job.reason), None),
             is_trial=run.is_trial,
+            repository=entry.repository,
+            file=entry.file,
+            actor=commit.actor,
+            head=commit.head,
+            head_branch=commit.head_branch,
+            pull_request=entry.pull_request,
+            run_attempt=run.run_attempt,
+            is_automatic=run.occasion is not None,
+            awaits_approval=any(job.approvers for job in run.jobs)
+            and not any(job.status in ("queued", "running") for job in run.jobs),
+            may_cancel=run.ended_at is None and self._may_cancel(entry.run),
             is_provisional=run.finality == "provisional",
         )
-        if run.ended_at is not None and not row.is_provisional and self._failures.is_resolved(run):
+        if (
+            run.ended_at is not None
+            and entry.commit is not None
+            and not row.is_provisional
+            and self._failures.is_resolved(run)
+        ):
             entry.row = row
         return row
+
+    def _may_cancel(self, run: Run) -> bool:
+        replica = self._replica
+        return replica.members.may(replica.me, "submit") and replica.local.may_change(replica.runs.get_owners(run))
 
     def get_commit(self, entry: IndexEntry) -> CommitInfo:
         """Return the run's commit, which is empty if the plan is not stored locally."""

@@ -46,6 +46,20 @@ class RunRow:
     why: str | None
     is_trial: bool = False
     is_provisional: bool = False
+    repository: str = ""
+    file: str = ""
+    actor: str = ""
+    """The person who pushed, or who otherwise started the run."""
+    head: str = ""
+    """The commit that was pushed. For a pull request, `commit` is its merge commit."""
+    head_branch: str = ""
+    pull_request: int = 0
+    run_attempt: int = 1
+    is_automatic: bool = False
+    """Whether a push, a schedule or another event started the run."""
+    awaits_approval: bool = False
+    may_cancel: bool = False
+    """Whether the run is in progress, and this machine may cancel it."""
     schema: Literal["coterie.run-row/1"] = "coterie.run-row/1"
 
 
@@ -62,7 +76,56 @@ class RunRowsView:
     branches: tuple[str, ...]
     tags: tuple[str, ...]
     again_s: float | None = None
+    repositories: tuple[str, ...] = ()
     schema: Literal["coterie.run-rows/1"] = "coterie.run-rows/1"
+
+
+@dataclass(frozen=True, slots=True)
+class PullRequestRow:
+    """An open pull request, and the one of its latest runs that most needs attention."""
+
+    number: int
+    run: RunRow | None
+
+
+@dataclass(frozen=True, slots=True)
+class DurationView:
+    """The time from the submission of a run to its end."""
+
+    run: str
+    status: RunStatus
+    seconds: float
+
+
+@dataclass(frozen=True, slots=True)
+class RepositorySummary:
+    """The state of a repository. Unless it `is_recorded`, its runs were submitted by hand.
+
+    `latest` has the newest run of each workflow on the default branch, and `status` combines them. `durations` belong
+    to the latest runs of `trend_workflow`, oldest first. `pull_requests` is truncated.
+    """
+
+    repository: str
+    is_recorded: bool
+    problems: tuple[str, ...]
+    default_branch: str
+    status: RunStatus | None
+    latest: tuple[RunRow, ...]
+    pull_requests: tuple[PullRequestRow, ...]
+    open_pull_requests: int
+    recent: tuple[RunRow, ...]
+    trend_workflow: str
+    durations: tuple[DurationView, ...]
+
+
+@dataclass(frozen=True, slots=True)
+class RepositorySummariesView:
+    """The most recently active of `total` repositories. For `again_s`, see NowView."""
+
+    repositories: tuple[RepositorySummary, ...]
+    total: int
+    again_s: float | None = None
+    schema: Literal["coterie.repository-summaries/1"] = "coterie.repository-summaries/1"
 
 
 @dataclass(frozen=True, slots=True)
@@ -83,6 +146,9 @@ class JobRow:
     step: str | None
     why: str
     asks: bool
+    repository: str = ""
+    commit: str = ""
+    environments: tuple[str, ...] = ()
 
 
 @dataclass(frozen=True, slots=True)

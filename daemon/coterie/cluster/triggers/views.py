@@ -108,6 +108,8 @@ class RepositoryView:
     pollers: tuple[str, ...] = ()
     problems: tuple[str, ...] = ()
     unserved_events: tuple[str, ...] = ()
+    pull_requests: tuple[int, ...] = ()
+    """The numbers of the open pull requests."""
     schema: Literal["coterie.repository/1"] = "coterie.repository/1"
 
 

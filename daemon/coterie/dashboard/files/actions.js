@@ -19,10 +19,11 @@ export async function rerun(run, scope = {}) {
 export const rerunFailed = (run) => rerun(run, { failed: true });
 
 /** Controls to approve or reject a job that is waiting for approval from this machine. */
-export function Approval({ run, job }) {
+export function Approval({ run, job, environments, commit }) {
   const [comment, setComment] = useState("");
   const submitDecision = (reject) => post(`${buildApiPath(run)}/approval`, { job, reject, comment });
   return html`<div class="decision">
+    <p>Approve ${commit ? html`commit <code title=${commit}>${commit.slice(0, 7)}</code> ` : null}for <b>${environments.join(", ")}</b>?</p>
     <input type="text" aria-label="Comment on ${getJobName(job)}" placeholder="Comment" value=${comment}
       onInput=${(event) => setComment(event.target.value)} />
     <${Button} kind="main" onPress=${() => submitDecision(false)}>Approve<//>

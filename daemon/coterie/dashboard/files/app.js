@@ -6,7 +6,8 @@ import { Command, ErrorMessage, html, render, useEffect, useRef, useState } from
 
 // Pages are loaded lazily and receive their pattern's named groups as props. A page without a name sets its own title.
 const PAGES = [
-  { pattern: /^\/$/, name: "Now", load: () => import("./now.js"), prefetchPath: "/v1/now" },
+  { pattern: /^\/$/, name: "Repositories", load: () => import("./repositories.js"), prefetchPath: "/v1/repository-summaries" },
+  { pattern: /^\/now$/, name: "Now", load: () => import("./now.js"), prefetchPath: "/v1/now" },
   { pattern: /^\/runs$/, name: "Runs", load: () => import("./runs.js") },
   { pattern: /^\/runs\/(?<run>[^/]+)(?:\/jobs\/(?<job>.+))?$/, name: "", parentTab: "/runs", load: loadRun },
   { pattern: /^\/machines$/, name: "Machines", load: () => import("./machines.js") },
@@ -16,7 +17,7 @@ const PAGES = [
   { pattern: /^\/health$/, name: "Health", load: () => import("./health.js") },
 ];
 const TABS = [
-  ["/", "Now"], ["/runs", "Runs"], ["/machines", "Machines"],
+  ["/", "Repositories"], ["/now", "Now"], ["/runs", "Runs"], ["/machines", "Machines"],
   ["/schedules", "Schedules"], ["/executions", "Executions"], ["/health", "Health"],
 ];
 
@@ -65,18 +66,21 @@ function App() {
         ? html`<${SignedOut} />`
         : page
           ? html`<${LazyPage} key=${page.pattern} page=${page} params=${{ ...params, query, hash }} />`
-          : html`<h1>Page not found</h1><p>Go to the <a href="/">current activity</a>.</p>`}
+          : html`<h1>Page not found</h1><p>Go to the <a href="/">repositories</a>.</p>`}
     </main>`;
 }
 
 function Header({ path, name, signedIn }) {
   const { data } = useLiveQuery(signedIn ? "/v1/status" : null, (change) => change.coterie);
+  const { data: registered } = useLiveQuery(signedIn ? "/v1/registrations" : null, (change) => change.coterie);
+  const { data: engine } = useLiveQuery(signedIn ? "/v1/executions?limit=1" : null, (change) => change.executions.length > 0);
+  const isEmpty = { "/schedules": !registered?.registrations.length, "/executions": !engine?.executions.length };
   useEffect(() => {
     if (name) document.title = `${name} · ${data?.coterie_name || "Coterie"}`;
   }, [name, data?.coterie_name]);
   return html`<header>
     <nav aria-label="Pages">
-      ${TABS.map(([to, name]) => html`<a key=${to} href=${to} aria-current=${to === path ? "page" : null}>${name}</a>`)}
+      ${TABS.filter(([to]) => to === path || !isEmpty[to]).map(([to, name]) => html`<a key=${to} href=${to} aria-current=${to === path ? "page" : null}>${name}</a>`)}
     </nav>
     <p class="coterie"><b>${data?.coterie_name}</b> <span class="quiet-text">${data ? `viewed from ${data.name}` : ""}</span></p>
   </header>`;

@@ -190,6 +190,12 @@ export const shortenRunId = (run) => run.slice(0, run.startsWith("ex-") ? EXECUT
 /** Shorten a peer ID to its suffix, because all peer IDs share a prefix. */
 export const shortenPeerId = (peer) => `…${peer.slice(-PEER_CHARS)}`;
 
+/** Return whether this machine may start and rerun workflows. */
+export function useMaySubmit() {
+  const { data } = useLiveQuery("/v1/status", (change) => change.coterie);
+  return Boolean(data?.roles.includes("submit"));
+}
+
 /** Return a function that maps a peer ID to a display name. */
 export function usePeerNames() {
   const { data } = useLiveQuery("/v1/members", (change) => change.coterie);

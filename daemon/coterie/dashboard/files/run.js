@@ -3,7 +3,7 @@
 import { withSession, useLiveQuery } from "./api.js";
 import { useLocation, withQuery } from "./router.js";
 import {
-  RelativeTime, Button, Duration, ErrorMessage, Status, formatCount, html, buildJobPath, getRunStatus, shortenRunId, formatSize, useEffect, useMemo, usePeerNames,
+  RelativeTime, Button, Duration, ErrorMessage, Status, formatCount, html, buildJobPath, getRunStatus, shortenRunId, formatSize, useEffect, useMaySubmit, useMemo, usePeerNames,
 } from "./components.js";
 import { Annotations } from "./run/annotations.js";
 import { expandReusableWorkflows } from "./run/reusable.js";
@@ -15,7 +15,7 @@ import { countByStatus } from "./run/layout.js";
 import { useSteps } from "./run/steps.js";
 import { Summaries } from "./run/summaries.js";
 import { Timeline } from "./run/timeline.js";
-import { Waiting, getBlockedJobs } from "./run/waiting.js";
+import { Approvals, Waiting, getBlockedJobs } from "./run/waiting.js";
 import { cancel, rerun, rerunFailed } from "./actions.js";
 
 const NARROW = matchMedia("(width < 48rem)");
@@ -25,7 +25,7 @@ export function RunPage({ run: id, job: jobId }) {
   const path = `/v1/workflows/${encodeURIComponent(id)}`;
   const isRelevant = (change) => change.runs.some((run) => run.startsWith(id));
   const { data, error } = useLiveQuery(path, isRelevant);
-  const { data: row } = useLiveQuery(`/v1/runs/${encodeURIComponent(id)}`, () => false);
+  const { data: row } = useLiveQuery(`/v1/runs/${encodeURIComponent(id)}`, isRelevant);
   const { data: status } = useLiveQuery("/v1/status", (change) => change.coterie);
   const getPeerName = usePeerNames();
   const { steps, isLoaded } = useSteps(path, data, jobId);
@@ -49,7 +49,8 @@ function Overview({ run, row, getPeerName, steps, localPeer }) {
   return html`
     <${RunHeader} run=${run} row=${row} getPeerName=${getPeerName} />
     <${Failures} run=${run} failed=${failed} steps=${steps} />
-    ${run.ended_at ? null : html`<${Waiting} run=${run} jobs=${getBlockedJobs(run)} getPeerName=${getPeerName} localPeer=${localPeer} />`}
+    ${run.ended_at ? null : html`<${Waiting} run=${run} commit=${row?.head} jobs=${getBlockedJobs(run)} getPeerName=${getPeerName} localPeer=${localPeer} />`}
+    <${Approvals} run=${run} commit=${row?.head} />
     <${Annotations} run=${run} jobs=${[...steps].filter(([id]) => !reportedIds.has(id))} />
     <${Jobs} run=${run} steps=${steps} getPeerName=${getPeerName} />
     <${Summaries} run=${run} steps=${steps} />
@@ -63,16 +64,18 @@ function RunHeader({ run, row, getPeerName }) {
     <div class="head">
       <h1>${name}</h1>
       <span role="status"><${Status} status=${getRunStatus({ status: run.status, jobs: Object.fromEntries(countByStatus(run.jobs)) })} /></span>
-      <${Actions} run=${run} />
+      <${Actions} run=${run} mayCancel=${row?.may_cancel} />
     </div>
     <ul class="facts">
+      ${row?.repository ? html`<li><a href=${withQuery("/runs", { repository: row.repository })}>${row.repository}</a></li>` : null}
       ${run.finality === "provisional" ? html`<li><strong>provisional</strong></li>` : null}
       ${run.finality === "final" ? html`<li title="This result can no longer change">final</li>` : null}
       ${row?.workflow && row.workflow !== name ? html`<li><a href=${withQuery("/runs", { workflow: row.workflow })}>${row.workflow}</a></li>` : null}
       <li>${run.is_trial ? `trial ${run.event} with uncommitted changes` : run.event}</li>
       ${ref ? html`<li><a href=${withQuery("/runs", { [row.branch ? "branch" : "tag"]: ref })}>${ref}</a></li>` : null}
-      ${row?.commit ? html`<li><code title=${row.commit}>${row.commit.slice(0, 8)}</code></li>` : null}
-      <li><${RelativeTime} at=${run.submitted_at} /> by ${getPeerName(run.submitter)}</li>
+      ${row?.pull_request ? html`<li>${row.head_branch} #${row.pull_request}</li>` : null}
+      ${row?.commit ? html`<li><code title=${row.commit}>${(row.head || row.commit).slice(0, 8)}</code></li>` : null}
+      <li><${RelativeTime} at=${run.submitted_at} /> by ${row?.actor || getPeerName(run.submitter)}</li>
       <li>${run.ended_at ? "took " : "for "}<${Duration} from=${run.submitted_at} to=${run.ended_at} /></li>
       ${run.rerun_of ? html`<li>rerun of <a href=${buildJobPath(run.rerun_of)}><code>${shortenRunId(run.rerun_of)}</code></a></li>` : null}
       <li><code title=${run.run}>${shortenRunId(run.run)}</code></li>
@@ -80,8 +83,10 @@ function RunHeader({ run, row, getPeerName }) {
     ${[run.finality_note, ...run.warnings].filter(Boolean).map((note) => html`<p key=${note} class="quiet-text">${note}</p>`)}`;
 }
 
-/** The actions available in the run's current state. */
-function Actions({ run }) {
+/** The actions that this machine may take in the run's current state. */
+function Actions({ run, mayCancel }) {
+  const maySubmit = useMaySubmit();
+  if (!(run.ended_at ? maySubmit : mayCancel)) return null;
   if (!run.ended_at) {
     return html`<div class="buttons">
       <${Button} kind="danger" confirmText="Cancel this run? Running jobs will be stopped." onPress=${() => cancel(run.run)}>Cancel<//>

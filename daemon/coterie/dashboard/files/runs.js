@@ -4,14 +4,14 @@ import { useLiveQuery } from "./api.js";
 import { navigate, withQuery } from "./router.js";
 import {
   RelativeTime, Button, Duration, EmptyState, Failure, TableHead, ErrorMessage, Status, formatCount, html,
-  buildJobPath, getRunStatus, useStableRows, useEffect, useRef, useState,
+  buildJobPath, getRunStatus, useMaySubmit, useStableRows, useEffect, useRef, useState,
 } from "./components.js";
 import { cancel, rerunFailed } from "./actions.js";
 
 const STATUSES = ["running", "queued", "failure", "success", "cancelled"];
 const ACTIVE_STATUSES = ["queued", "waiting", "running"];
 const DEBOUNCE_MS = 300;
-const FILTERS = ["status", "workflow", "branch", "tag", "text"];
+const FILTERS = ["repository", "status", "workflow", "branch", "tag", "text", "ref", "event", "actor", "commit", "since_ms", "until_ms"];
 
 export function Page({ query }) {
   const filters = Object.fromEntries(FILTERS.map((name) => [name, query.get(name) ?? ""]));
@@ -19,11 +19,12 @@ export function Page({ query }) {
   const result = useLiveQuery(withQuery("/v1/runs", { ...filters, before }));
   const { path, data } = useLastLoaded(result);
   const filtered = FILTERS.some((name) => filters[name]);
+  const maySubmit = useMaySubmit();
   return html`
-    <div class="head"><h1>Runs</h1><p class="buttons"><a href="/schedules">Run a workflow</a></p></div>
+    <div class="head"><h1>Runs</h1>${maySubmit ? html`<p class="buttons"><a href="/schedules">Run a workflow</a></p>` : null}</div>
     <${Filters} filters=${filters} names=${data ?? {}} />
     <${ErrorMessage} error=${result.error} />
-    ${data?.rows.length ? html`<${Table} key=${path} rows=${data.rows} stale=${!result.data} />` : null}
+    ${data?.rows.length ? html`<${Table} key=${path} rows=${data.rows} stale=${!result.data} maySubmit=${maySubmit} />` : null}
     ${data && !data.rows.length ? html`<${NoRuns} filtered=${filtered} />` : null}
     <nav class="pages" aria-label="Older and newer runs">
       ${before ? html`<a href=${withQuery("/runs", filters)}>Newest</a>` : null}
@@ -42,6 +43,7 @@ function Filters({ filters, names }) {
   const change = (name) => (event) => navigate(withQuery("/runs", { ...filters, [name]: event.target.value }));
   return html`<form class="filters" role="search" onSubmit=${(event) => event.preventDefault()}>
     <${Search} text=${filters.text} onText=${(text) => navigate(withQuery("/runs", { ...filters, text }), { replace: true })} />
+    <${FilterSelect} name="Repository" value=${filters.repository} options=${names.repositories} onChange=${change("repository")} />
     <${FilterSelect} name="Status" value=${filters.status} options=${STATUSES} onChange=${change("status")} />
     <${FilterSelect} name="Workflow" value=${filters.workflow} options=${names.workflows} onChange=${change("workflow")} />
     <${FilterSelect} name="Branch" value=${filters.branch} options=${names.branches} onChange=${change("branch")} />
@@ -80,15 +82,15 @@ function NoRuns({ filtered }) {
   return html`<${EmptyState} command="coterie submit .github/workflows/ci.yml">No runs yet. Submit a workflow:<//>`;
 }
 
-function Table({ rows, stale }) {
+function Table({ rows, stale, maySubmit }) {
   const [visible, onMouseMove] = useStableRows(rows, "run");
   return html`<table class="runs" aria-busy=${stale} onMouseMove=${onMouseMove}>
     <${TableHead} names=${["Status", "Run", "Trigger", "Started", "Duration", null]} />
-    <tbody>${visible.map((row) => html`<${Row} key=${row.run} row=${row} />`)}</tbody>
+    <tbody>${visible.map((row) => html`<${Row} key=${row.run} row=${row} maySubmit=${maySubmit} />`)}</tbody>
   </table>`;
 }
 
-function Row({ row }) {
+function Row({ row, maySubmit }) {
   return html`<tr>
     <td><a class="plain" href=${buildJobPath(row.run)}><${Status} status=${getRunStatus(row)} /></a></td>
     <td class="wide">
@@ -100,15 +102,16 @@ function Row({ row }) {
     <td class="origin"><${Trigger} row=${row} /></td>
     <td class="when"><${RelativeTime} at=${row.submitted_at} /></td>
     <td class="when"><${Duration} from=${row.submitted_at} to=${row.ended_at} /></td>
-    <td class="does"><${Actions} row=${row} /></td>
+    <td class="does"><${Actions} row=${row} maySubmit=${maySubmit} /></td>
   </tr>`;
 }
 
 function Trigger({ row }) {
-  const ref = row.branch || row.tag;
-  return html`${ref ? html`<span class="ref">${ref}</span> ` : null}
-    ${row.commit ? html`<code class="quiet-text">${row.commit.slice(0, 7)}</code> ` : null}
-    <span class="quiet-text">${row.is_trial ? "trial run" : row.event} by ${row.submitter}</span>
+  const ref = row.branch || row.tag || (row.pull_request ? `${row.head_branch} #${row.pull_request}` : "");
+  return html`${row.repository ? html`<div>${row.repository}</div>` : null}
+    ${ref ? html`<span class="ref">${ref}</span> ` : null}
+    ${row.commit ? html`<code class="quiet-text">${(row.head || row.commit).slice(0, 7)}</code> ` : null}
+    <span class="quiet-text">${row.is_trial ? "trial run" : row.event} by ${row.actor || row.submitter}</span>
     ${row.is_provisional ? html` <strong title="This result can still change">provisional</strong>` : null}`;
 }
 
@@ -119,12 +122,12 @@ function formatProgress(jobs) {
   return `${total - unfinished} of ${formatCount(total, "job")} done${jobs.running ? `, ${jobs.running} running` : ""}`;
 }
 
-function Actions({ row }) {
-  if (ACTIVE_STATUSES.includes(row.status)) {
+function Actions({ row, maySubmit }) {
+  if (row.may_cancel) {
     const confirmText = `Cancel this run of ${row.workflow}? Running jobs will be stopped.`;
     return html`<${Button} kind="quiet" confirmText=${confirmText} onPress=${() => cancel(row.run)}>Cancel<//>`;
   }
-  if (row.status === "success") return null;
+  if (!maySubmit || !row.ended_at || row.status === "success") return null;
   const name = row.status === "failure" ? "Rerun failed" : "Rerun";
   return html`<${Button} kind="quiet" onPress=${() => rerunFailed(row.run)}>${name}<//>`;
 }

@@ -2,28 +2,27 @@
 
 import { get, post, useLiveQuery } from "./api.js";
 import { navigate } from "./router.js";
-import { RelativeTime, Button, EmptyState, TableHead, ErrorMessage, Status, html, buildJobPath, useRef, useState } from "./components.js";
+import { RelativeTime, Button, EmptyState, TableHead, ErrorMessage, Status, html, buildJobPath, useMaySubmit, useRef, useState } from "./components.js";
 import { Form } from "./forms.js";
 
 const MANUAL_EVENT = "workflow_dispatch";
 
 export function Page() {
   const { data, error } = useLiveQuery("/v1/registrations", (change) => change.coterie || change.runs.length > 0);
-  const { data: watched } = useLiveQuery("/v1/repositories", (change) => change.coterie);
+  const maySubmit = useMaySubmit();
   if (!data) return html`<${ErrorMessage} error=${error} />`;
   return html`
     <div class="head"><h1>Schedules</h1></div>
     ${data.registrations.length
       ? html`<table class="schedules">
           <${TableHead} names=${["Workflow", "Triggers", "Next run", "Last run", null]} />
-          <tbody>${data.registrations.map((workflow) => html`<${Row} key=${workflow.name} workflow=${workflow} />`)}</tbody>
+          <tbody>${data.registrations.map((workflow) => html`<${Row} key=${workflow.name} workflow=${workflow} maySubmit=${maySubmit} />`)}</tbody>
         </table>`
       : html`<${EmptyState} command="coterie workflow register .github/workflows/nightly.yml">
-          No workflows are registered. Register one with a schedule or event triggers:<//>`}
-    ${watched?.repositories.length ? html`<${Repositories} repositories=${watched.repositories} />` : null}`;
+          No workflows are registered. Register one with a schedule or event triggers:<//>`}`;
 }
 
-function Row({ workflow }) {
+function Row({ workflow, maySubmit }) {
   const next = workflow.schedules.map((schedule) => schedule.next_at).filter(Boolean).sort()[0];
   const events = workflow.events.filter((event) => event !== "schedule" && event !== MANUAL_EVENT);
   return html`<tr>
@@ -39,7 +38,7 @@ function Row({ workflow }) {
       ? html`<a class="plain" href=${buildJobPath(workflow.last_run)}><${Status} status=${workflow.last_status} /></a>
           ${" "}<${RelativeTime} at=${workflow.last_at} />`
       : html`<span class="quiet-text">none yet</span>`}</td>
-    <td class="does"><${RunButton} workflow=${workflow} /></td>
+    <td class="does">${maySubmit ? html`<${RunButton} workflow=${workflow} />` : null}</td>
   </tr>`;
 }
 
@@ -86,16 +85,4 @@ async function startWorkflow(workflow, inputs) {
   const { outcomes } = await post("/v1/triggers", { event, payload, inputs, workflow: workflow.name });
   if (!outcomes[0].run) throw new Error(`not started: ${outcomes[0].reason}`);
   navigate(buildJobPath(outcomes[0].run));
-}
-
-function Repositories({ repositories }) {
-  return html`<section><h2>Repositories</h2><table>
-    <${TableHead} names=${["Repository", "Branches", "Last polled"]} />
-    <tbody>${repositories.map((repository) => html`<tr key=${repository.id}>
-      <td class="wide"><b>${repository.repository}</b> <code class="quiet-text">${repository.directory}</code>
-        ${repository.problems.map((problem) => html`<p class="message" key=${problem}>${problem}</p>`)}</td>
-      <td>${repository.branches.join(", ") || "all branches"}</td>
-      <td>${repository.looked_at ? html`<${RelativeTime} at=${repository.looked_at} />` : repository.polled_by && `by ${repository.polled_by}`}</td>
-    </tr>`)}</tbody>
-  </table></section>`;
 }

@@ -1,15 +1,22 @@
 """The view of a repository in `coterie repository list`, which any member can build from the clock."""
 
+import re
 from collections.abc import Iterator
 
 from coterie.cluster.repository_records import read_notes
 from coterie.cluster.triggers.views import RepositoryView
+from coterie.forge.repositories.cursors import NoteCursors
 from coterie.forge.repositories.repository_sync import UNSERVED_KEY, SyncState
+from coterie.forge.sync.added import CURSORS
 from coterie.forge.sync.added_poller import READY, read_pollers
+from coterie.forge.sync.poller import build_cursors
 from coterie.peer.peer import Peer
 from coterie.system.wall_clock import format_rfc3339
 from coterie_protocols.identity import PeerId
 from coterie_protocols.scheduling.repositories import PROBLEMS, Repository, build_topic
+
+_OPEN_PULL_REQUEST = re.compile(r"pull/([0-9]+)/head")
+"""The cursor that exists while a pull request is open."""
 
 
 def build_repository_view(
@@ -25,6 +32,12 @@ def build_repository_view(
     notes.pop("poll", None)
     problems = (*access_problems, *([poll_problem] if poll_problem and not is_repeated else ()), *notes.values())
     get_name = peer.replica.members.get_name
+    is_discovered = repository.mode == "discovered"
+    cursors = (
+        build_cursors(peer, repository.name)
+        if is_discovered
+        else NoteCursors(peer, build_topic(repository.id, CURSORS))
+    )
     return RepositoryView(
         directory=repository.url if repository.host_type == "directory" else "",
         repository=repository.name,
@@ -43,6 +56,9 @@ def build_repository_view(
         pollers=tuple(sorted(map(get_name, read_pollers(peer, repository)))),
         problems=problems,
         unserved_events=tuple(unserved.split()),
+        pull_requests=tuple(
+            sorted(int(match[1]) for key in cursors.read() if (match := _OPEN_PULL_REQUEST.fullmatch(key)))
+        ),
     )
 
 

@@ -5,6 +5,7 @@ from dataclasses import dataclass
 
 from coterie_protocols.clock.event import Header
 from coterie_protocols.clock.ops import Artifact, Cancel, Release, Rerun, RunId, TaskSpec, TriggerKey
+from coterie_protocols.identity import PeerId
 from coterie_protocols.results import NeedResult
 from coterie_protocols.scheduling import reruns
 from coterie_protocols.scheduling.approval import Gate, get_approval, get_pending_approvals
@@ -60,6 +61,10 @@ class RunQueries:
     def get_next_number(self, repository: str, file: str) -> int:
         """Return the number of a workflow's next run. Pruned runs are included in the count."""
         return compute_next_number(repository, file, self.all, self._state.count_pruned_runs(repository, file))
+
+    def get_owners(self, run: Run) -> tuple[PeerId, ...]:
+        """Return the members that may cancel a run without being admins."""
+        return self._state.get_owners(run)
 
     def get_status(self, run: Run) -> RunStatus:
         """Return the status of the run as a whole."""

@@ -1,7 +1,7 @@
 // The job page: a job's log, with a sidebar that lists the run's other jobs.
 
 import { useLiveQuery } from "../api.js";
-import { Button, Duration, Machine, StatusIcon, Status, html, buildJobPath, useStableRows, useEffect, useMemo, useRef } from "../components.js";
+import { Button, Duration, Machine, StatusIcon, Status, html, buildJobPath, useStableRows, useEffect, useMaySubmit, useMemo, useRef } from "../components.js";
 import { Annotations } from "./annotations.js";
 import { isUnexpanded, buildShortNames } from "./jobnames.js";
 import { sortByUrgency } from "./layout.js";
@@ -14,7 +14,7 @@ const NO_STEPS = [];
 export function JobPage({ run, row, job, getPeerName, steps, localPeer }) {
   const records = steps.get(job.id) ?? NO_STEPS;
   return html`
-    <p class="way"><a href=${buildJobPath(run.run)}>← ${row?.title || run.workflow}</a></p>
+    <p class="way"><a href=${buildJobPath(run.run)}>← ${row?.title || run.workflow}</a> <span class="quiet-text">${row?.repository}</span></p>
     <div class="head">
       <h1>${isUnexpanded(job) ? job.job : job.id}</h1>
       <span role="status"><${Status} status=${job.status} /></span>
@@ -28,7 +28,7 @@ export function JobPage({ run, row, job, getPeerName, steps, localPeer }) {
     <div class="job-page ${run.jobs.length > 1 ? "" : "alone"}">
       ${run.jobs.length > 1 ? html`<${JobSidebar} run=${run} job=${job} />` : null}
       <div class="content">
-        ${job.ended_at || job.status === "running" ? null : html`<${WaitExplanation} run=${run} job=${job} getPeerName=${getPeerName} localPeer=${localPeer} />`}
+        ${job.ended_at || job.status === "running" ? null : html`<${WaitExplanation} run=${run} commit=${row?.head} job=${job} getPeerName=${getPeerName} localPeer=${localPeer} />`}
         <${Annotations} run=${run} jobs=${[[job.id, records]]} />
         <${Log} key=${job.id} run=${run.run} job=${job} steps=${records} />
       </div>
@@ -36,15 +36,16 @@ export function JobPage({ run, row, job, getPeerName, steps, localPeer }) {
 }
 
 /** Why the job has not started, and what blocks it on each machine. */
-function WaitExplanation({ run, job, getPeerName, localPeer }) {
+function WaitExplanation({ run, commit, job, getPeerName, localPeer }) {
   const { data } = useLiveQuery(`/v1/workflows/${run.run}/explain`, (change) => change.coterie || change.runs.includes(run.run));
   const explanation = data?.jobs.find((entry) => entry.job === job.id);
-  return html`<${Waiting} run=${run} jobs=${[job]} explanation=${explanation} getPeerName=${getPeerName} localPeer=${localPeer} />`;
+  return html`<${Waiting} run=${run} commit=${commit} jobs=${[job]} explanation=${explanation} getPeerName=${getPeerName} localPeer=${localPeer} />`;
 }
 
 /** A button that reruns a finished job in a new run. */
 function RerunButton({ run, job }) {
-  if (!run.ended_at || run.placement !== "job") return null;
+  const maySubmit = useMaySubmit();
+  if (!maySubmit || !run.ended_at || run.placement !== "job") return null;
   return html`<div class="buttons"><${Button} onPress=${() => rerun(run.run, { job: job.caller ?? job.id })}>Rerun this job<//></div>`;
 }
 

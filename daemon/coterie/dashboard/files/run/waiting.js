@@ -13,20 +13,32 @@ export const getBlockedJobs = (run) =>
 /**
  * `localPeer` is the machine that serves the dashboard. On a job page, `explanation` is its coterie.explain/1 entry.
  */
-export function Waiting({ run, jobs, explanation = null, getPeerName, localPeer }) {
+export function Waiting({ run, commit, jobs, explanation = null, getPeerName, localPeer }) {
   const names = useMemo(() => buildShortNames(run.jobs), [run.jobs]);
   if (!jobs.length) return null;
   const getGroupKey = (job) => (job.approvers.includes(localPeer) ? job.id : JSON.stringify([job.refused_by, job.reason, job.needs]));
   const reasons = [...Map.groupBy(jobs, getGroupKey)];
   return html`<section aria-labelledby="waiting">
     <h2 id="waiting">${jobs.some((job) => !job.approvers.length) ? "Waiting to start" : "Waiting for approval"}</h2>
-    ${reasons.slice(0, VISIBLE_REASONS_MAX).map(([key, group]) => html`<${Reason} key=${key} run=${run.run} jobs=${group}
+    ${reasons.slice(0, VISIBLE_REASONS_MAX).map(([key, group]) => html`<${Reason} key=${key} run=${run.run} commit=${commit} jobs=${group}
       name=${names.get(group[0].id)} explanation=${explanation} getPeerName=${getPeerName} canApprove=${group[0].approvers.includes(localPeer)} />`)}
     ${reasons.length > VISIBLE_REASONS_MAX ? html`<p class="quiet-text">More jobs are waiting for other reasons; see the job list.</p>` : null}
   </section>`;
 }
 
-function Reason({ run, jobs, name, explanation, getPeerName, canApprove }) {
+/** Who approved the run's jobs. */
+export function Approvals({ run, commit }) {
+  const approved = run.jobs.filter((job) => job.approval);
+  if (!approved.length) return null;
+  const groups = Map.groupBy(approved, (job) => [job.environments, job.approval].join("\n"));
+  return html`<section aria-labelledby="approvals">
+    <h2 id="approvals">Approvals</h2>
+    <ul>${[...groups].map(([key, [job]]) => html`<li key=${key}>
+      <b>${job.environments.join(", ")}</b>${commit ? html` at <code title=${commit}>${commit.slice(0, 7)}</code>` : null}: ${job.approval}</li>`)}</ul>
+  </section>`;
+}
+
+function Reason({ run, commit, jobs, name, explanation, getPeerName, canApprove }) {
   const [job] = jobs;
   const blockers = explanation?.machines ?? job.refused_by;
   const reason = canApprove ? "" : (job.refused_by.length ? "" : explanation?.why) || job.reason; // the list below shows which machines rejected the job
@@ -37,6 +49,6 @@ function Reason({ run, jobs, name, explanation, getPeerName, canApprove }) {
     <ul class="candidates">${blockers.map(({ why, peers, count: total }) => html`<li key=${why}>
       <${StatusIcon} kind=${why ? "failure" : "success"} /><b>${peers.map(getPeerName).join(", ")}</b>
       ${total > peers.length ? `and ${(total - peers.length).toLocaleString("en")} more ` : ""}${why || "can run this job"}</li>`)}</ul>
-    ${canApprove ? html`<${Approval} run=${run} job=${job.id} />` : null}
+    ${canApprove ? html`<${Approval} run=${run} job=${job.id} environments=${job.environments} commit=${commit} />` : null}
   </article>`;
 }

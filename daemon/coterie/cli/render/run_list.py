@@ -1,0 +1,123 @@
+"""The text output of `coterie list`."""
+
+from collections.abc import Iterator, Sequence
+from typing import Final, NamedTuple
+
+from coterie.cli.render.execution_table import format_step_progress
+from coterie.cli.render.formatting import (
+    format_age,
+    format_count,
+    format_duration,
+    format_run_time,
+    seconds_between,
+    shorten_run_id,
+)
+from coterie.cli.render.output import colorize, format_status, get_terminal_width, print_table
+from coterie.cli.render.terminal_text import flatten_line, pad_to_width, truncate_middle, visible_width, wrap_words
+from coterie.formats.documents import ExecutionDocument, RunDocument, RunRowDocument
+
+TABLE_WIDTH_MIN: Final = 140
+"""In a narrower terminal, each run takes two lines."""
+TITLE_WIDTH_MIN: Final = 12
+_UNFINISHED: Final = ("waiting", "queued", "running")
+
+
+class ListedRun(NamedTuple):
+    """A run or an execution. Each field is a column, and `submitted` is an RFC 3339 time."""
+
+    run: str
+    kind: str
+    status: str
+    workflow: str
+    repository: str = ""
+    branch: str = ""
+    title: str = ""
+    actor: str = ""
+    event: str = ""
+    done: str = ""
+    submitted: str = ""
+    duration: str = ""
+    failure: str = ""
+
+
+def describe_row(row: RunRowDocument) -> ListedRun:
+    """Describe a run of the coterie. An older daemon omits the repository and the actor."""
+    total, attempt, failure = sum(row["jobs"].values()), row.get("run_attempt", 1), row["failure"]
+    branch = f"{row['head_branch']} #{row['pull_request']}".strip() if row.get("pull_request") else row["branch"]
+    return ListedRun(
+        shorten_run_id(row["run"]),
+        "trial" if row.get("is_trial") else "run",
+        format_status("waiting for approval" if row.get("awaits_approval") else row["status"])
+        + (" (provisional)" if row.get("is_provisional") else ""),
+        f"{row['workflow']} (attempt {attempt})" if attempt > 1 else row["workflow"],
+        row.get("repository", ""),
+        branch or row["tag"],
+        row["title"],
+        row.get("actor") or row["submitter"],
+        row["event"],
+        _format_progress(total - sum(row["jobs"].get(status, 0) for status in _UNFINISHED), total),
+        row["submitted_at"],
+        format_duration(seconds_between(row["submitted_at"], row["ended_at"])),
+        f"{failure['job']}: {failure['message']}" if failure else "",
+    )
+
+
+def describe_run(run: RunDocument) -> ListedRun:
+    """Describe a local run, or a run of a daemon that is too old to have summaries."""
+    finished = sum(job["status"] not in _UNFINISHED for job in run["jobs"])
+    return ListedRun(
+        shorten_run_id(run["run"]),
+        "local" if "folder" in run else "run",
+        format_status(run["status"]),
+        run["workflow"],
+        event=run["event"],
+        done=_format_progress(finished, len(run["jobs"])),
+        submitted=run["submitted_at"],
+        duration=format_duration(seconds_between(run["submitted_at"], run["ended_at"])),
+    )
+
+
+def describe_execution(execution: ExecutionDocument) -> ListedRun:
+    return ListedRun(
+        shorten_run_id(execution["id"]),
+        "local" if "folder" in execution else "execution",
+        format_status("waiting for input" if execution["asks"] else execution["status"]),
+        execution["workflow"],
+        done=format_step_progress(execution["counts"]),
+        submitted=execution["created_at"],
+        duration=format_run_time(execution),
+    )
+
+
+def _format_progress(finished: int, total: int) -> str:
+    return format_count(total, "job") if finished == total else f"{finished} of {format_count(total, 'job')}"
+
+
+def print_runs(runs: Sequence[ListedRun]) -> None:
+    """Print a table, or in a narrow terminal two lines per run. A failure gets a line of its own there."""
+    runs = [run._replace(submitted=format_age(run.submitted)) for run in runs]
+    width = get_terminal_width()
+    if width is not None and width < TABLE_WIDTH_MIN:
+        print("\n".join(line for run in runs for line in _format_entry(run, width)))
+        return
+    headings = [name for name in ListedRun._fields if any(getattr(run, name) for run in runs)]
+    spare = [name for name in ("done", "kind", "event", "duration") if name in headings]
+    print_table(headings, [[getattr(run, name) for name in headings] for run in runs], spare)
+
+
+def _format_entry(run: ListedRun, width: int) -> Iterator[str]:
+    start = f"{flatten_line(run.run)}  {run.status}  "
+    space = width - visible_width(start) - len(run.submitted) - 2
+    title = flatten_line(run.title or run.workflow)
+    details = [run.workflow if run.title else "", run.repository, run.branch, run.actor, run.duration]
+    if run.kind != "run":
+        details += [run.kind, run.done]
+    if space >= TITLE_WIDTH_MIN:
+        yield f"{start}{pad_to_width(truncate_middle(title, space), space)}  {colorize(run.submitted, 'dim')}"
+    else:
+        yield start.rstrip()
+        details = [title, *details, run.submitted]
+    for line in wrap_words(flatten_line(" · ".join(filter(None, details))), width - 2):
+        yield f"  {colorize(truncate_middle(line, width - 2), 'dim')}"
+    if run.failure:
+        yield f"  {colorize(truncate_middle(flatten_line(run.failure), width - 2), 'red')}"

@@ -1,0 +1,107 @@
+"""Summarizes each repository: its default branch, open pull requests, recent runs and their durations."""
+
+from collections import Counter, defaultdict
+from collections.abc import Iterable, Sequence
+from itertools import islice
+from typing import Final
+
+from coterie.cluster.overview.run_index import IndexEntry
+from coterie.cluster.overview.run_rows import RunRowBuilder
+from coterie.cluster.overview.views import DurationView, PullRequestRow, RepositorySummary, RunRow
+from coterie.cluster.triggers.views import RepositoryView
+from coterie_protocols.replica.queries.runs import RunQueries
+
+REPOSITORIES_MAX: Final = 50
+RUNS_INSPECTED_MAX: Final = 500
+"""The number of each repository's newest runs that its summary is based on."""
+WORKFLOWS_SHOWN: Final = 10
+PULL_REQUESTS_SHOWN: Final = 5
+RECENT_SHOWN: Final = 5
+DURATIONS_SHOWN: Final = 20
+_URGENCY: Final = ("failure", "running", "queued", "cancelled", "success")
+
+
+async def summarize_repositories(
+    recorded: Sequence[RepositoryView], newest: Iterable[IndexEntry], runs: RunQueries, builder: RunRowBuilder
+) -> tuple[list[RepositorySummary], int]:
+    """Return the most recently active repositories, and the number of all repositories.
+
+    A repository that is not recorded appears too, if someone has submitted runs from a clone of it.
+    """
+    names = {alias.lower(): view.repository for view in recorded for alias in (*view.bound_names, view.repository)}
+    views = {view.repository: view for view in recorded}
+    entries = defaultdict[str, list[IndexEntry]](list)
+    for entry in newest:
+        if entry.repository:
+            entries[names.get(entry.repository, entry.repository)].append(entry)
+    order = list(dict.fromkeys((*entries, *views)))
+    selections = [
+        _Selection(name, views.get(name), entries[name][:RUNS_INSPECTED_MAX]) for name in order[:REPOSITORIES_MAX]
+    ]
+    shown = {entry.run.id: entry for selection in selections for entry in selection.list_shown()}
+    rows = {row.run: row for row in await builder.build_rows(list(shown.values()))}
+    return [selection.summarize(rows, runs) for selection in selections], len(order)
+
+
+class _Selection:
+    """The runs that the summary of one repository shows. `entries` are its runs, newest first."""
+
+    def __init__(self, name: str, view: RepositoryView | None, entries: Sequence[IndexEntry]) -> None:
+        self._name, self._view, self._recent = name, view, entries[:RECENT_SHOWN]
+        self._branch = view.default_branch if view else ""
+        results = [entry for entry in entries if not entry.origin.is_trial]
+        on_branch = [entry for entry in results if self._branch and entry.branch == self._branch]
+        # These events run on the default branch, but their results are about other commits.
+        on_branch = [entry for entry in on_branch if entry.origin.event not in ("pull_request_target", "delete")]
+        self._latest = _select_latest(on_branch)
+        self._history = on_branch or results
+        self._numbers = sorted(view.pull_requests if view else (), reverse=True)
+        self._pull_requests = {
+            number: _select_latest(entry for entry in results if entry.pull_request == number)
+            for number in self._numbers[:PULL_REQUESTS_SHOWN]
+        }
+
+    def list_shown(self) -> list[IndexEntry]:
+        return [*self._recent, *self._latest, *(entries[0] for entries in self._pull_requests.values() if entries)]
+
+    def summarize(self, rows: dict[str, RunRow], runs: RunQueries) -> RepositorySummary:
+        workflow, durations = self._measure_durations(runs)
+        return RepositorySummary(
+            repository=self._name,
+            is_recorded=self._view is not None,
+            problems=self._view.problems if self._view else (),
+            default_branch=self._branch,
+            status=self._latest[0].status if self._latest else None,
+            latest=tuple(rows[entry.run.id] for entry in self._latest),
+            pull_requests=tuple(
+                PullRequestRow(number, rows[entries[0].run.id] if entries else None)
+                for number, entries in self._pull_requests.items()
+            ),
+            open_pull_requests=len(self._numbers),
+            recent=tuple(rows[entry.run.id] for entry in self._recent),
+            trend_workflow=workflow,
+            durations=durations,
+        )
+
+    def _measure_durations(self, runs: RunQueries) -> tuple[str, tuple[DurationView, ...]]:
+        """Return the workflow that ran most often, and its durations. Reruns are partial, so they are left out."""
+        finished = [
+            entry for entry in self._history if entry.status in ("success", "failure") and entry.origin.rerun is None
+        ]
+        if not finished:
+            return "", ()
+        [(file, _)] = Counter(entry.file for entry in finished).most_common(1)
+        durations = [
+            DurationView(entry.run.id, entry.status, max(ended_ms - entry.origin.submitted_ms, 0) / 1000)
+            for entry in islice((entry for entry in finished if entry.file == file), DURATIONS_SHOWN)
+            if (ended_ms := runs.get_ended_ms(entry.run)) is not None
+        ]
+        return file.rpartition("/")[2], tuple(reversed(durations))
+
+
+def _select_latest(newest: Iterable[IndexEntry]) -> list[IndexEntry]:
+    """Return the newest run of each workflow, those that need attention first."""
+    latest: dict[str, IndexEntry] = {}
+    for entry in newest:
+        latest.setdefault(entry.file or entry.workflow, entry)
+    return sorted(latest.values(), key=lambda entry: _URGENCY.index(entry.status))[:WORKFLOWS_SHOWN]
