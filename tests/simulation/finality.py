@@ -14,7 +14,7 @@ from simulation.runner import Attempt, Journal
 
 @dataclass(frozen=True, slots=True)
 class ProtectedStart:
-    """What a protected task was told at its start. `holders` has the run or task that occupies each of its groups."""
+    """The start of a protected task. `holders` has the run or task that occupies each of its groups."""
 
     token: int
     order: tuple[int, RunId]
@@ -28,14 +28,14 @@ class FinalityChecker:
     def __init__(self, journal: Journal) -> None:
         self.final: dict[RunId, object] = {}
         self._journal = journal
-        self._known_final: dict[str, set[RunId]] = {}
+        self._final_runs: dict[str, set[RunId]] = {}
         self._changed: dict[str, set[RunId]] = {}
         self._inputs: dict[Cid, object] = {}
         self._protected: dict[Cid, ProtectedStart] = {}
 
     def forget(self, machine: str) -> None:
         """Record that a machine has lost events."""
-        self._known_final.pop(machine, None)
+        self._final_runs.pop(machine, None)
 
     def check_step(self, machine: str, replica: Replica, effects: Sequence[Effect]) -> Iterator[str]:
         for effect in effects:
@@ -70,12 +70,12 @@ class FinalityChecker:
 
     def check_result(self, machine: str, replica: Replica, run: Run) -> Iterator[str]:
         """Compare a run with what any machine has ever reported as its final result."""
-        known_final = self._known_final.setdefault(machine, set())
+        final_runs = self._final_runs.setdefault(machine, set())
         if replica.finality.get_state(run) != "final":
-            if run.id in known_final:
+            if run.id in final_runs:
                 yield f"1: the final run {run.id} was reopened"
             return
-        known_final.add(run.id)
+        final_runs.add(run.id)
         views = {task: replica.runs.get_task(run, task) for task in run.specs}
         tasks = {task: (view.status, view.reason, view.done and view.done.op) for task, view in views.items()}
         result = replica.runs.get_status(run), replica.runs.get_ended_ms(run), replica.runs.get_artifacts(run), tasks
@@ -87,7 +87,7 @@ class FinalityChecker:
                 yield f"1: the inputs of {task} in {run.id} are not the recorded results of its needs"
 
     def check_attempt(self, attempt: Attempt) -> Iterator[str]:
-        """Compare an attempt that has just begun its steps with all earlier ones."""
+        """Compare an attempt that has just started its steps with all earlier ones."""
         start = self._protected.get(attempt.claim)
         if start is None:
             return

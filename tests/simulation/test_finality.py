@@ -288,7 +288,7 @@ def test_an_admin_forces_new_voters_after_the_quorum_is_lost() -> None:
 @pytest.mark.parametrize("is_retroactive", [False, True])
 def test_a_removal_reopens_a_final_run_only_if_it_is_retroactive(is_retroactive: bool) -> None:
     async def scenario(swarm: Swarm) -> None:
-        # The founder does not hear of the run until after it has removed the machine that submitted and executed it.
+        # The founder does not receive the run until after it has removed the machine that submitted and executed it.
         founder, b = swarm.machines["founder"].peer, swarm.machines["b"]
         assert founder is not None
         run = await submit(swarm, "c" if is_retroactive else "b", on("b", BUILD))

@@ -74,7 +74,7 @@ class TaskAttemptState:
     - claimed: `claim` holds `attempt`.
     - ended: `done` is the accepted result.
 
-    `failures` is the number of attempts that failed and were retried. `ending` is set if the task has ended for good
+    `failures` is the number of attempts that failed and were retried. `ending` is set if the task has ended permanently
     without a result.
     """
 

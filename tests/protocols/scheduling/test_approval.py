@@ -1,14 +1,16 @@
 """Tests for jobs that wait for approval: who claims their gates, and with what result."""
 
+from dataclasses import replace
+
 import pytest
 
-from coterie_protocols.clock.ops import Claim, Done, Expand, Release, RunId, TaskSpec
+from coterie_protocols.clock.ops import Claim, ConcurrencyGroup, Done, Expand, Release, RunId, TaskSpec
 from coterie_protocols.effects import Effect, Reply, StartTask
 from coterie_protocols.errors import NotAllowed, TryLater, UserError
 from coterie_protocols.scheduling.approval import Gate, get_approval, get_gate
 from coterie_protocols.scheduling.run import Run
 from coterie_protocols.stimuli import ApprovalDecided, TaskEnded, TaskResult
-from protocols.builders import EventBuilder, claim, done, expand, key, run_of, spec, submit
+from protocols.builders import EventBuilder, claim, done, expand, key, release, run_of, spec, submit
 from protocols.replica_harness import ReplicaHarness, of, scheduling
 
 GATE = Gate(("production",), (key(2).peer_id,))
@@ -137,3 +139,27 @@ def test_only_an_approver_unlocks_an_environment(worker: int, approved: tuple[st
     )
     _, start = ReplicaHarness(pen, 1, settled=False).wait_for(StartTask)
     assert (start.task, start.approved) == ("deploy", approved)
+
+
+def test_a_gate_holds_its_place_in_its_concurrency_group() -> None:
+    pen = make_coterie(2)
+    grouped = replace(gate(), group=ConcurrencyGroup("production"))
+    older, newer = submitted(pen, grouped), submitted(pen, grouped)
+    stage = ReplicaHarness(pen, 2)
+    assert [len(stage.replica.runs.get_pending_approvals(get_run(stage, run))) for run in (older, newer)] == [1, 0]
+    assert isinstance(decide(stage, newer)[0], TryLater)
+    assert decide(stage, older)[0] is None
+
+
+@pytest.mark.parametrize("is_condition_true", [False, True])
+def test_a_gate_cancels_an_older_one_only_once_its_condition_holds(is_condition_true: bool) -> None:
+    pen = make_coterie(2)
+    group = ConcurrencyGroup("production", cancel_in_progress=True)
+    older = submitted(pen, replace(gate(), group=group))
+    newer = submitted(pen, replace(gate(conditional=True), group=group))
+    evaluation = pen.write(1, claim(newer, "deploy (...)"))
+    if is_condition_true:
+        pen.write(1, replace(release(newer, evaluation), task="deploy (...)"))
+    stage = ReplicaHarness(pen, 2)
+    status = stage.replica.runs.get_task(get_run(stage, older), "deploy (...)").status
+    assert status == ("cancelled" if is_condition_true else None)

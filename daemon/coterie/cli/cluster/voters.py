@@ -16,7 +16,9 @@ if TYPE_CHECKING:
     from coterie.formats.documents import VotersDocument
 
 _force_option = click.option(
-    "--force", is_flag=True, help="Do not wait for the current voters. Use this only if their quorum is lost for good."
+    "--force",
+    is_flag=True,
+    help="Do not wait for the current voters. Use this only if their quorum is permanently lost.",
 )
 _FORCE_QUESTION = (
     "Replace the voters without their consent? If they are still running, a protected job may start twice and a final "
@@ -85,7 +87,7 @@ def _print_voters(document: "VotersDocument", as_json: bool) -> None:
         print_message(f"the voters change to {names} once both the current and the new voters have a quorum")
     if not document["has_quorum"]:
         print_message("no quorum: results stay provisional and protected jobs wait")
-        print_message("if the missing voters are gone for good, run: coterie voters set NAME... --force")
+        print_message("if the missing voters will not return, run: coterie voters set NAME... --force")
     if document["outdated"]:
         print_message(
             f"new runs do not become final until these members are upgraded: {', '.join(document['outdated'])}"

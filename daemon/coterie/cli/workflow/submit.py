@@ -87,7 +87,7 @@ def task_options(command: Command) -> Command:
     type=click.Choice(["normal", "careful", "at-most-once"]),
     default="normal",
     show_default=True,
-    help="Execution guarantee. careful makes duplicate runs very rare; at-most-once tasks are never reassigned.",
+    help="Execution guarantee. careful makes duplicate runs very rare; at-most-once jobs never start twice.",
 )
 @value_options
 @click.option("--key", help="Idempotency key: reusing it returns the same execution.")

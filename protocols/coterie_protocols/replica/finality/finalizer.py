@@ -52,6 +52,7 @@ class Finalizer:
         self._proposer = Proposer(scheduler, self._voter, self._rounds, self.selection, event_log)
         self._leases = LeaseRenewal(scheduler, self._voter)
         self._voters_view: object = None
+        self._presence_changed_at: float | None = None
 
     def start(self, boot_ms: int) -> None:
         self._rounds.boot_ms = self.selection.boot_ms = boot_ms
@@ -117,7 +118,7 @@ class Finalizer:
             epochs = self._state.sequence.get_epochs(self._state.authority)
             own = (epoch.position for epoch in epochs if epoch.nonce == self.selection.nonce)
             self.promises.reliable_from = next(own, self.promises.reliable_from)
-        view = self._describe_voters()
+        view, self._presence_changed_at = self._describe_voters(), self._scheduler.presence.changed_at
         if view != self._voters_view:
             self._voters_view = view
             self._proposer.on_voters_changed()
@@ -151,7 +152,7 @@ class Finalizer:
     def deadline(self, now: Instant) -> float:
         if not self._is_active:
             return float("inf")
-        if self._describe_voters() != self._voters_view:
+        if self._scheduler.presence.changed_at != self._presence_changed_at:  # a timeout expired after `prepare`
             return now.monotonic
         return min(
             self._proposer.deadline(now.monotonic), self._leases.deadline(now.monotonic), self.selection.replace_at
