@@ -1,7 +1,7 @@
 """Network test nodes that run real libp2p hosts on loopback."""
 
 import random
-from collections.abc import AsyncGenerator, Callable, Collection
+from collections.abc import AsyncGenerator, Callable, Collection, Sequence
 from contextlib import asynccontextmanager
 from typing import Final
 
@@ -9,7 +9,7 @@ from contracts.network_contract import NetworkNode
 from coterie.network.adapter import Libp2pNetwork, open_network
 from coterie.network.settings import NetworkSettings
 from coterie.ports.blobs import Blocks
-from coterie.ports.network import PeerStore
+from coterie.ports.network import KnownPeer, PeerStore
 from coterie_protocols.encoding import Cid
 from coterie_protocols.identity import PeerId, SigningKey
 from coterie_protocols.stimuli import PeerConnected
@@ -21,6 +21,21 @@ class Libp2pNode(NetworkNode):
     """A node that uses the real libp2p network."""
 
     libp2p: Libp2pNetwork
+
+
+class MemoryPeerStore:
+    """In-memory storage for the address book."""
+
+    def __init__(self) -> None:
+        self.peers: dict[PeerId, KnownPeer] = {}
+
+    def save_peers(self, updated: Sequence[KnownPeer], deleted: Sequence[PeerId] = ()) -> None:
+        self.peers |= {entry.peer: entry for entry in updated}
+        for peer in deleted:
+            del self.peers[peer]
+
+    def load_peers(self) -> tuple[KnownPeer, ...]:
+        return tuple(self.peers.values())
 
 
 def make_node_key(number: int) -> SigningKey:

@@ -12,7 +12,7 @@ from coterie.network.addresses import parse_listen_addresses, require_free
 from coterie.network.settings import NetworkSettings
 from coterie.retention.inventory import LEGACY_RUNS_KEY, PRUNE, RETAIN
 from coterie.runner.jobs.job_runner import filter_environment
-from coterie.settings.settings import SLOTS_MAX, Settings
+from coterie.settings.settings import IPFS_NODES, SLOTS_MAX, Settings
 from coterie.settings.settings_file import read_network_key
 from coterie.store.sqlite import SqliteStore
 from coterie_protocols.effects import Aliases
@@ -26,6 +26,9 @@ from coterie_protocols.scheduling.settings import SchedulerSettings
 PORT_METADATA_KEY: Final = "tcp-port"
 EPHEMERAL_PORT_SUFFIX: Final = "/tcp/0"
 DAY_S: Final = 86_400.0
+
+FALLBACK_IPFS_NODE = "/ip4/104.131.131.82/tcp/4001/p2p/QmaCpDMGvV2BGHeYERUEnRQAwe3N8SzbUtfsmvsqQLuvuJ"
+"""The one node in Kubo's defaults that does not depend on the domain libp2p.io. It is added to the default nodes."""
 
 log = structlog.get_logger(__name__)
 
@@ -92,12 +95,19 @@ def build_network_settings(
         bootstrap=settings.bootstrap,
         mdns="on" if settings.local_discovery else "off",
         public=settings.uses_public_network(),
-        ipfs_nodes=settings.ipfs_nodes,
+        ipfs_nodes=select_ipfs_nodes(settings),
         ip_services=settings.ip_services,
         dns_server=settings.dns_server,
         blob_readers=frozenset(settings.blob_readers),
         history_file=settings.data_dir / "bootstrap.jsonl",
     )
+
+
+def select_ipfs_nodes(settings: Settings) -> tuple[str, ...]:
+    """Return the DHT bootstrap nodes to use. Without the public network, these are only the team's own nodes."""
+    if not settings.uses_public_network():
+        return tuple(node for node in settings.ipfs_nodes if node not in (*IPFS_NODES, FALLBACK_IPFS_NODE))
+    return (*IPFS_NODES, FALLBACK_IPFS_NODE) if settings.ipfs_nodes == IPFS_NODES else settings.ipfs_nodes
 
 
 def save_port(settings: Settings, network: Libp2pNetwork, store: SqliteStore) -> None:

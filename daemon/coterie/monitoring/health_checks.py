@@ -75,6 +75,7 @@ class HealthChecks:
             yield from check_notifications(self.notifying.status())
         if self.report is not None:
             others = status.members - 1
+            yield from check_dht(self.report())
             yield from check_reachability(
                 build_verdict(self.report(), others), all_connected=status.connected == others
             )
@@ -241,6 +242,16 @@ def check_reachability(verdict: Verdict, all_connected: bool) -> Iterator[CheckV
         return
     for trouble in verdict.troubles:
         yield CheckView("network", "warn", trouble.what, trouble.fix)
+
+
+def check_dht(report: NetworkReport) -> Iterator[CheckView]:
+    """Warn if the DHT is enabled, but no IPFS node has responded since the daemon started searching."""
+    if report.dht and not report.dht.peers and report.bootstrap and report.bootstrap.last_age_s is not None:
+        message = "no IPFS node responds, so members on other networks cannot be found through the DHT"
+        fix = (
+            "see `coterie bootstrap history`; list a reachable member in `bootstrap`, or your own node in `ipfs_nodes`"
+        )
+        yield CheckView("ipfs nodes", "warn", message, fix)
 
 
 def check_clock(clock: ClockView) -> CheckView:

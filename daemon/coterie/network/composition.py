@@ -220,14 +220,14 @@ def make_components(node: Node, blocks: Blocks) -> NetworkServices:
     methods: list[BootstrapMethod] = []
     if settings.bootstrap:
         methods.append(CustomPeers(settings.bootstrap))
-    methods.append(KnownPeers(node.address_book, node.members, node.connections.peers))
+    methods.append(KnownPeers(node.address_book, node.members, node.connections.peers, settings.public))
     if settings.mdns != "off":
         mdns = MdnsDiscovery(node, handshake)
         components.append(mdns)
         methods.append(DiscoveryMethod(MDNS, MethodPriority.MDNS, mdns.find_peers))
-    if settings.public and settings.ipfs_nodes:
+    if settings.ipfs_nodes:
         methods.append(IpfsNodes(settings.ipfs_nodes, node.rng))
-    if settings.public:
+    if settings.public or settings.ipfs_nodes:
         dht = DhtDiscovery(node, handshake)
         components.append(dht)
         methods.append(DiscoveryMethod(DHT, MethodPriority.DHT, dht.find_peers))

@@ -27,6 +27,7 @@ class NetworkSettings:
     public: bool = False
     """Whether to use public infrastructure: IPFS nodes, the DHT, public relays and IP lookup services."""
     ipfs_nodes: tuple[str, ...] = ()
+    """The nodes through which to join the DHT. Unless `public` is set, no other DHT node or relay is used."""
     dns_server: str | None = None
     """The DNS server as `host` or `host:port`, or None for the system's."""
 

@@ -1,12 +1,19 @@
 """Tests for the libp2p adapter, with real hosts on loopback."""
 
-from collections.abc import AsyncGenerator, Sequence
+from collections.abc import AsyncGenerator
 from dataclasses import replace
 
 import pytest
 import trio
 
-from contracts.libp2p_node import SETTINGS, connect, make_node_key, open_libp2p_node, wait_until_connected
+from contracts.libp2p_node import (
+    SETTINGS,
+    MemoryPeerStore,
+    connect,
+    make_node_key,
+    open_libp2p_node,
+    wait_until_connected,
+)
 from contracts.network_contract import (
     DEADLINE_S,
     NetworkContract,
@@ -17,9 +24,8 @@ from contracts.network_contract import (
     reject_request,
 )
 from coterie.network.adapter import Libp2pNetwork, open_network
-from coterie.ports.network import KnownPeer, Network, Unreachable
+from coterie.ports.network import Network, Unreachable
 from coterie_protocols.errors import UserError
-from coterie_protocols.identity import PeerId
 from coterie_protocols.stimuli import GossipReceived, PeerConnected, PeerDisconnected, Stimulus
 
 pytestmark = pytest.mark.libp2p
@@ -121,23 +127,8 @@ async def test_removed_member_is_disconnected_and_not_redialed() -> None:
         await poll_until(lambda: bool(reconnector.get_selected()))
 
 
-class PeerStore:
-    """In-memory storage for the address book."""
-
-    def __init__(self) -> None:
-        self.peers: dict[PeerId, KnownPeer] = {}
-
-    def save_peers(self, updated: Sequence[KnownPeer], deleted: Sequence[PeerId] = ()) -> None:
-        self.peers |= {entry.peer: entry for entry in updated}
-        for peer in deleted:
-            del self.peers[peer]
-
-    def load_peers(self) -> tuple[KnownPeer, ...]:
-        return tuple(self.peers.values())
-
-
 async def test_reconnects_to_stored_peers_after_a_restart() -> None:
-    peer_store = PeerStore()
+    peer_store = MemoryPeerStore()
     async with open_libp2p_node(1) as remaining:
         async with open_libp2p_node(2, peer_store=peer_store) as first:
             first.network.keep_connected(remaining.peer, remaining.network.addresses())

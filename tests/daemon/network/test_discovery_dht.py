@@ -14,7 +14,14 @@ from trio.testing import MockClock
 
 from contracts.dht_node import DhtNode
 from contracts.hostile_peer import HostilePeer, open_hostile_peer
-from contracts.libp2p_node import SETTINGS, Libp2pNode, make_node_key, open_libp2p_node, wait_until_connected
+from contracts.libp2p_node import (
+    SETTINGS,
+    Libp2pNode,
+    MemoryPeerStore,
+    make_node_key,
+    open_libp2p_node,
+    wait_until_connected,
+)
 from contracts.network_contract import poll_until
 from coterie.network import composition
 from coterie.network.addresses import Multiaddr, PeerInfo
@@ -292,3 +299,41 @@ async def test_failed_rounds_back_off_from_the_base_delay(
     with discovery.scope:
         await discovery.run()
     assert [later - earlier for earlier, later in pairwise(discovery.start_times)] == pytest.approx(delays_s)
+
+
+async def test_own_node_serves_discovery_without_the_public_network() -> None:
+    async with open_hostile_peer(1, listen=LOOPBACK) as node:
+        DhtNode(node.host, LOCAL_PROTOCOL)
+        settings = replace(make_settings(format_address(node)), public=False)
+        async with open_libp2p_node(2, settings) as local:
+            local.non_members.add(node.peer)
+            await poll_until(lambda: has_provided(local))
+            async with open_libp2p_node(3, settings) as remote:
+                remote.non_members.add(node.peer)
+                await wait_until_connected(remote, local)
+
+
+class ReferringNode(DhtNode):
+    """A DHT node that refers every query to one other node."""
+
+    referral: PeerInfo
+
+    def reply(self, request: KadMessage) -> KadMessage:
+        return KadMessage(request.kind, request.key, (self.referral,))
+
+
+@pytest.mark.parametrize("is_public", [True, False])
+async def test_referrals_are_followed_and_remembered_only_on_the_public_network(is_public: bool) -> None:
+    async with open_hostile_peer(1, listen=LOOPBACK) as seed, open_hostile_peer(4, listen=LOOPBACK) as other:
+        address = str(other.host.get_transport_addrs()[0])
+        ReferringNode(seed.host, LOCAL_PROTOCOL).referral = PeerInfo(other.peer, (address,))
+        other_node, store = DhtNode(other.host, LOCAL_PROTOCOL), MemoryPeerStore()
+        async with open_libp2p_node(2, replace(make_settings(format_address(seed)), public=is_public), store) as local:
+            local.non_members.update((seed.peer, other.peer))
+            await poll_until(lambda: has_provided(local))
+        assert bool(other_node.requests) == is_public
+        if is_public:
+            other_node.requests.clear()
+            async with open_libp2p_node(2, make_settings(UNREACHABLE_NODE), store) as restarted:
+                restarted.non_members.add(other.peer)
+                await poll_until(lambda: bool(other_node.requests))

@@ -54,7 +54,8 @@ class NodeConnector:
             needs.add("named")
         if len(others & connected) < min(self._members_min, len(others)):
             needs.add("members")
-        if node.settings.public and neighbor_count < self._neighbors_min and self._needs_neighbors():
+        available = self._neighbors_min if node.settings.public else len(node.settings.ipfs_nodes)
+        if neighbor_count < min(self._neighbors_min, available) and self._needs_neighbors():
             needs.add("neighbours")
         return frozenset(needs)
 

@@ -17,6 +17,7 @@ import trio
 from coterie.network.addresses import ADDRESS_CHARACTERS_MAX, CIRCUIT, PeerInfo, split_multiaddr
 from coterie.network.connections.address_book import AddressBook
 from coterie.network.connections.reconnect import METHOD as KEEPING
+from coterie.network.host_names import create_resolver
 from coterie_protocols.identity import PeerId
 
 Need = Literal["named", "members", "neighbours"]
@@ -93,7 +94,7 @@ class CustomPeers:
 
 @dataclass(frozen=True, slots=True)
 class IpfsNodes:
-    """The public bootstrap nodes used to join the DHT."""
+    """The bootstrap nodes used to join the DHT."""
 
     addresses: Sequence[str]
     rng: Random
@@ -114,6 +115,8 @@ class KnownPeers:
     address_book: AddressBook
     members: Callable[[], Collection[PeerId]]
     connected: Callable[[], Collection[PeerId]]
+    includes_neighbors: bool = True
+    """False if the public network is disabled, because remembered neighbors are mostly public nodes."""
     name: str = KEEPING
     priority: MethodPriority = MethodPriority.REMEMBERED
     satisfies: frozenset[Need] = frozenset({"members", "neighbours"})
@@ -122,7 +125,9 @@ class KnownPeers:
         """Return the disconnected members and neighbors, those most likely to be online first."""
         members, connected = self.members(), self.connected()
         candidates = [
-            entry.peer for entry in self.address_book.list_peers() if entry.kind == "neighbour" or entry.peer in members
+            entry.peer
+            for entry in self.address_book.list_peers()
+            if entry.peer in members or (entry.kind == "neighbour" and self.includes_neighbors)
         ]
         disconnected = [peer for peer in candidates if peer not in connected]
         return [PeerInfo(peer, self.address_book.get_addresses(peer)) for peer in disconnected[:PEERS_PER_ROUND_MAX]]
@@ -196,27 +201,10 @@ class DnsaddrResolver:
     async def _query(self, name: str) -> Sequence[str]:
         try:
             with trio.fail_after(LOOKUP_TIMEOUT_S):
-                response = await self._create_resolver().resolve(f"_dnsaddr.{name}", "TXT", search=False)
+                response = await create_resolver(self._server).resolve(f"_dnsaddr.{name}", "TXT", search=False)
         except trio.TooSlowError:
             raise DiscoveryError(f"DNS lookup of {name} timed out") from None
         except (dns.exception.DNSException, OSError) as error:
             raise DiscoveryError(f"{name}: {error}") from error
         values = (b"".join(record.strings).decode(errors="replace") for record in response)
         return [text.removeprefix(PREFIX) for text in values if text.startswith(PREFIX + "/")]
-
-    def _create_resolver(self) -> dns.asyncresolver.Resolver:
-        """Create a resolver for each query, because the system's DNS servers change with the network."""
-        resolver = dns.asyncresolver.Resolver(configure=self._server is None)
-        resolver.lifetime = LOOKUP_TIMEOUT_S
-        if self._server is not None:
-            host, port = _split_host_port(self._server)
-            resolver.nameservers, resolver.port = [host], port
-        return resolver
-
-
-def _split_host_port(server: str) -> tuple[str, int]:
-    """Parse `192.0.2.53`, `192.0.2.53:5353`, `[2001:db8::53]` or `[2001:db8::53]:5353`."""
-    host, colon, port = server.rpartition(":")
-    if not colon or server.endswith("]"):
-        return server.strip("[]"), 53
-    return host.strip("[]"), int(port)

@@ -4,31 +4,32 @@ py-libp2p's `connect` has no timeout, tries one address per transport and then b
 """
 
 import os
+import re
 from collections.abc import Awaitable, Callable, Sequence
 from dataclasses import dataclass
-from typing import TYPE_CHECKING, Literal, cast
+from typing import Final, Literal, cast
 
 import structlog
 import trio
 from libp2p.network.swarm import Swarm
 from libp2p.peer.id import ID
 
-from coterie.network.addresses import CIRCUIT, extract_ip
+from coterie.network.addresses import CIRCUIT, Multiaddr, extract_ip
 from coterie.network.connections.table import ConnectionTable
+from coterie.network.host_names import resolve_host
 from coterie.network.report import LiveCounters
 from coterie.network.settings import NetworkSettings
 from coterie.network.transport.admission import Denylist
 from coterie_protocols.identity import PeerId
 
-if TYPE_CHECKING:
-    from coterie.network.addresses import Multiaddr
-
 log = structlog.get_logger(__name__)
+
+_NAMED_TCP_ADDRESS: Final = re.compile(r"/(?P<protocol>dns[46]?)/(?P<name>[^/]+)(?P<rest>/tcp/\d+(/p2p/\w+)?)")
 
 Outcome = Literal["connected", "failed", "timeout", "outrun"]
 """The result of a dial. `outrun` means that another address connected first or the dial was cancelled."""
 
-Connect = Callable[["Multiaddr", ID], Awaitable[object]]
+Connect = Callable[[Multiaddr, ID], Awaitable[object]]
 """Opens one connection to a peer at an address. py-libp2p's exceptions propagate."""
 
 
@@ -63,7 +64,7 @@ class Dialer:
         self.watchers: list[Callable[[DialAttempt], None]] = []
         """Callbacks invoked for every finished attempt."""
 
-    async def dial(self, peer: PeerId, addresses: "Sequence[Multiaddr]", method: str) -> bool:
+    async def dial(self, peer: PeerId, addresses: Sequence[Multiaddr], method: str) -> bool:
         """Dial `peer` and return whether it is connected. The duration is bounded by the timeouts and stagger delays.
 
         If another task is already dialing the peer, wait for its result first.
@@ -83,7 +84,7 @@ class Dialer:
     def is_dialing(self, peer: PeerId) -> bool:
         return peer in self._pending
 
-    async def _race(self, peer: PeerId, addresses: "Sequence[Multiaddr]", method: str) -> None:
+    async def _race(self, peer: PeerId, addresses: Sequence[Multiaddr], method: str) -> None:
         async with trio.open_nursery() as nursery:
             previous_failed = trio.Event()
             previous_failed.set()
@@ -96,7 +97,7 @@ class Dialer:
     async def _dial_staggered(
         self,
         peer: PeerId,
-        address: "Multiaddr",
+        address: Multiaddr,
         method: str,
         previous_failed: trio.Event,
         failed: trio.Event,
@@ -111,7 +112,7 @@ class Dialer:
             else:
                 failed.set()
 
-    async def _attempt(self, peer: PeerId, address: "Multiaddr", method: str) -> bool:
+    async def _attempt(self, peer: PeerId, address: Multiaddr, method: str) -> bool:
         started_at = trio.current_time()
         outcome: Outcome = "outrun"
         reason = ""
@@ -134,16 +135,30 @@ class Dialer:
             )
         return outcome == "connected"
 
-    async def _connect(self, address: "Multiaddr", peer: ID) -> None:
+    async def _connect(self, address: Multiaddr, peer: ID) -> None:
         ip = extract_ip(str(address))
         if self._denylist.has_peer(PeerId(peer.to_base58())) or (ip and self._denylist.has_host(str(ip))):
             raise ConnectionError("blocked by the `deny` setting")
-        if CIRCUIT not in str(address):
+        if match := _NAMED_TCP_ADDRESS.fullmatch(str(address)):
+            await self._connect_by_name(match["protocol"], match["name"], match["rest"], peer)
+        elif CIRCUIT not in str(address):
             await self.dial_direct(address, peer)
         elif self.dial_relayed is not None:
             await self.dial_relayed(address, peer)
         else:
             raise ConnectionError("relaying is not available")
+
+    async def _connect_by_name(self, protocol: str, name: str, rest: str, peer: ID) -> None:
+        """Try the IP addresses of a host in turn, and raise the error of the last one."""
+        ips = await resolve_host(protocol, name, self._settings.dns_server)
+        *earlier, last = (Multiaddr(f"/ip{6 if ':' in ip else 4}/{ip}{rest}") for ip in ips)
+        for address in earlier:
+            try:
+                with trio.fail_after(self._settings.handshake_timeout_s / len(ips)):
+                    return await self._connect(address, peer)
+            except Exception as error:  # noqa: BLE001 - py-libp2p raises many unrelated types
+                log.debug("dial attempt failed", address=str(address), reason=format_root_cause(error))
+        return await self._connect(last, peer)
 
     def _notify_watchers(self, attempt: DialAttempt) -> None:
         if attempt.outcome in ("failed", "timeout"):

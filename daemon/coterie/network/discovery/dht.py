@@ -45,6 +45,9 @@ RETRY_BASE_S, RETRY_CAP_S = 10.0, 600.0
 """The backoff bounds after a round in which no node responded."""
 CHECK_INTERVAL_S: Final = 15.0
 HANDSHAKES_MAX: Final = 8
+REMEMBERED_NODES_MAX: Final = 12
+REMEMBERED_FRESH_MS: Final = 3 * 24 * 3600 * 1000
+"""Nodes that were last seen longer ago do not count toward REMEMBERED_NODES_MAX."""
 PAIR_LOOKUPS_MAX: Final = 8
 """The maximum number of members whose pairwise rendezvous keys an isolated peer looks up.
 
@@ -140,10 +143,21 @@ class DhtDiscovery:
                         KadMessage(KadKind.GET_PROVIDERS, key), nodes, on_response
                     )
                     await self._provide(key, closest, nodes)
+                    self._remember_nodes(closest)
                     reached = reached or bool(closest)
                 await self._publish_for_absent_members(nodes, on_member_response)
                 await self._look_up_pair_keys(nodes, on_response)
         return reached
+
+    def _remember_nodes(self, nodes: Iterable[PeerInfo]) -> None:
+        """Store nodes that responded, so that a restarted daemon can join the DHT without the bootstrap nodes."""
+        book, now_ms = self._node.address_book, self._node.wall_ms()
+        recent = {entry.peer for entry in book.list_peers("neighbour") if now_ms - entry.seen_ms < REMEMBERED_FRESH_MS}
+        for node in nodes:
+            if node.addresses and not self._node.is_member(node.peer) and len(recent) < REMEMBERED_NODES_MAX:
+                book.add_addresses(node.peer, node.addresses, "found", "neighbour")
+                book.record_seen(node.peer, now_ms)
+                recent.add(node.peer)
 
     def _get_rendezvous_keys(self, aliases: Iterable[str]) -> list[bytes]:
         """Return the DHT keys for `aliases` in the current epochs."""

@@ -169,9 +169,10 @@ class DhtLookups:
                 self._table.drop(node.peer)
             else:
                 search.mark_responded(node.peer)
-                search.add_candidates(
-                    candidate for candidate in self.filter_peers(response.closer) if candidate.addresses
-                )
+                if self._node.settings.public:  # a team's own node would refer this peer to public nodes
+                    search.add_candidates(
+                        candidate for candidate in self.filter_peers(response.closer) if candidate.addresses
+                    )
                 self._table.add(node)
                 on_response(response)
             in_flight -= 1

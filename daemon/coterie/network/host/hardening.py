@@ -231,7 +231,7 @@ def _replace_connections(swarm: Swarm, settings: NetworkSettings, policy: HostPo
 
     patched = cast(Any, swarm)
     patched.add_conn, patched._handle_inbound_connection = add_patched, accept
-    _replace_listeners(swarm, policy)
+    _replace_listeners(swarm, settings, policy)
     for transport in swarm.transport_manager.get_transports():
         _limit_dial_time(transport, settings.dial_timeout_s)
 
@@ -251,7 +251,7 @@ def _limit_dial_time(transport: ITransport, timeout_s: float) -> None:
             setattr(transport, name, add_timeout(getattr(transport, name)))
 
 
-def _replace_listeners(swarm: Swarm, policy: HostPolicy) -> None:
+def _replace_listeners(swarm: Swarm, settings: NetworkSettings, policy: HostPolicy) -> None:
     def tcp(handler: ConnectionHandler) -> TcpListener:
         return TcpListener(handler, wrap_plain_tcp, policy.nursery, policy.admission, policy.counters)
 
@@ -261,4 +261,4 @@ def _replace_listeners(swarm: Swarm, policy: HostPolicy) -> None:
     for transport in swarm.transport_manager.get_transports():
         if isinstance(transport, TCP):
             cast(Any, transport).create_listener = tcp
-    swarm.transport_manager.add_transport(WebSocketTransport(websocket))
+    swarm.transport_manager.add_transport(WebSocketTransport(websocket, settings.dns_server))

@@ -10,6 +10,7 @@ from libp2p.rcmgr import Direction
 from libp2p.relay.circuit_v2.pb.circuit_pb2 import HopMessage, Status
 
 from coterie.network.addresses import CIRCUIT, decode_multiaddrs_untrusted, parse_dialable_untrusted, split_multiaddr
+from coterie.network.bootstrap.methods import extract_peer_id
 from coterie.network.connections.links import Link
 from coterie.network.messaging.framing import (
     StreamBroken,
@@ -80,7 +81,10 @@ class RelayReservations:
             and self._reachability.is_external(link)
         ]
         members = [link for link in links if node.is_member(link.peer)]
-        public_nodes = [link for link in links if link.peer in node.neighbors and node.settings.public]
+        own_nodes = {extract_peer_id(address) for address in node.settings.ipfs_nodes}
+        public_nodes = [
+            link for link in links if link.peer in node.neighbors and (node.settings.public or link.peer in own_nodes)
+        ]
         have_member = any(node.is_member(peer) for peer in self._reservations)
         return min(members or (() if have_member else public_nodes), key=lambda link: link.since, default=None)
 

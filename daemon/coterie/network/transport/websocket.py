@@ -29,6 +29,7 @@ from wsproto.events import (
 from wsproto.utilities import ProtocolError, RemoteProtocolError
 
 from coterie.network.addresses import Multiaddr, split_multiaddr
+from coterie.network.host_names import IP_VERSIONS, resolve_host
 from coterie.network.transport.connection import get_peer_address
 from coterie.network.transport.listener import ConnectionHandler
 
@@ -173,13 +174,17 @@ class WebSocketTransport(ITransport):
     Addresses with TLS have the form `/dns4/ci.example.com/tcp/443/wss` or `.../tls/ws`.
     """
 
-    def __init__(self, listener: ListenerFactory) -> None:
+    def __init__(self, listener: ListenerFactory, dns_server: str | None = None) -> None:
         self._listener = listener
+        self._dns_server = dns_server
 
     async def dial(self, maddr: Multiaddr) -> RawConnection:
         """Connect to `maddr`. Raise ConnectionClosedError or OSError on failure."""
-        _, host, _, port, *rest = split_multiaddr(str(maddr))
-        stream = await trio.open_tcp_stream(host, int(port))
+        protocol, host, _, port, *rest = split_multiaddr(str(maddr))
+        target = host
+        if self._dns_server is not None and protocol in IP_VERSIONS:
+            target = (await resolve_host(protocol, host, self._dns_server))[0]
+        stream = await trio.open_tcp_stream(target, int(port))
         try:
             secure = rest[0] in ("wss", "tls")
             socket = WebSocket(await _start_tls(stream, host) if secure else stream, ConnectionType.CLIENT)
