@@ -62,8 +62,7 @@ def plan_call(submission: Submission, job: PlannedJob, arguments: Mapping[str, J
     inputs = resolve_call_inputs(workflow.interface.inputs, arguments, contexts)
     plan = plan_jobs(name, workflow, diagnostics, needs, {**contexts, "inputs": cast(Json, inputs)})
     caller_metadata = {"workflow": submission.plan.name, "workflow_ref": format_workflow_ref(submission)}
-    options = replace(submission.options, matrix={})
-    return replace(submission, plan=plan, inputs=inputs, git={**caller_metadata, **submission.git}, options=options)
+    return replace(submission, plan=plan, inputs=inputs, git={**caller_metadata, **submission.git})
 
 
 def add_called_labels(submission: Submission, job: PlannedJob) -> PlannedJob:

@@ -61,9 +61,9 @@ def select_jobs(submission: Submission, names: Sequence[str]) -> Submission:
 def check_matrix(requested: Mapping[str, tuple[str, ...]], jobs: Sequence[PlannedJob]) -> None:
     """Raise NotInWorkflow if --matrix matches no combination.
 
-    The check is skipped if any matrix is known only at run time.
+    The check is skipped if any matrix is known only at run time, as are those of called workflows.
     """
-    if any(job.deferred for job in jobs):
+    if any(job.deferred or job.call is not None for job in jobs):
         return
     for key, values in requested.items():
         available = {

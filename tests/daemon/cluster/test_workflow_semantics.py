@@ -44,6 +44,13 @@ async def test_called_jobs_have_their_own_labels(tmp_path: Path) -> None:
     ]
 
 
+async def test_matrix_option_selects_combinations_of_a_called_workflow(tmp_path: Path) -> None:
+    request = build(f"call: {{{CALL}}}", f"test: {{strategy: {{matrix: {{n: [1, 2]}}}}, {PASSES}}}")
+    async with open_cluster(tmp_path) as cluster:
+        outcome = await cluster.finish((await cluster.service.submit(replace(request, matrix={"n": ("2",)}))).run)
+    assert outcome.jobs == {"call / test (2)": "success", "call": "success"}
+
+
 async def test_called_workflow_holds_its_group_between_its_jobs(tmp_path: Path) -> None:
     called = f"first: {{{PASSES}}}, second: {{needs: first, {BLOCKS}}}"
     request = build(f"call: {{{CALL}}}", called, "concurrency: production")
