@@ -112,7 +112,14 @@ class FakeTriggers:
         view = self.directories[directory] = replace(APP, directory=directory, repository=name, branches=branches)
         return view
 
-    async def add(self, location: str, name: str, token: str, pull_request_target: bool | None) -> RepositoryView:
+    async def add(
+        self,
+        location: str,
+        name: str,
+        token: str,
+        pull_request_target: bool | None,
+        default_permissions: str | None = None,
+    ) -> RepositoryView:
         self.added.append((location, token, pull_request_target))
         name = name or Path(location).name
         view = self.directories[location] = replace(APP, directory=location, repository=name, branches=(), mode="added")

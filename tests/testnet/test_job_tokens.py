@@ -49,8 +49,8 @@ def start_pair(directory: Path, first: dict[str, object], second: dict[str, obje
         yield one, two
 
 
-def add_repository(daemon: DaemonProcess, location: str | Path) -> None:
-    result = daemon.run_command("repository", "add", location)
+def add_repository(daemon: DaemonProcess, location: str | Path, *options: str) -> None:
+    result = daemon.run_command("repository", "add", location, *options)
     assert result.code == 0, result.stderr
 
 
@@ -79,6 +79,30 @@ def test_a_job_pushes_to_a_bare_repository_on_another_member(tmp_path):
         assert work.git("log", "-1", "--format=%s") == "scraped"
         push_and_succeed(one, work, {FILE: build_workflow("true")})
         assert len(list_runs(one)) == 2, "the job's push started no run"
+
+
+@pytest.mark.nightly
+def test_a_job_without_permissions_pushes_only_if_the_repository_allows_it(tmp_path):
+    work = WorkTree.create(tmp_path / "work")
+    work.commit({"README": ""})
+    work.git("clone", "--quiet", "--bare", ".", str(tmp_path / "app.git"))
+    work.git("remote", "add", "origin", str(tmp_path / "app.git"))
+    rejected = f"({PUSH}) 2>&1 | grep -e --default-permissions"
+    after_skipped_job = "  mac: {runs-on: macos-latest, steps: [{run: x}]}\n  work:\n    needs: mac\n"
+
+    def build_without_permissions(line: str) -> str:
+        return build_workflow(line, permissions="").replace("permissions: \n", "")
+
+    with start_pair(tmp_path, {"slots": 0}, {}) as (one, _):
+        add_repository(one, tmp_path / "app.git")
+        push_and_succeed(one, work, {FILE: build_without_permissions(rejected)})
+        add_repository(one, tmp_path / "app.git", "--default-permissions", "write")
+        add_repository(one, tmp_path / "app.git")  # keeps the option
+        push_and_succeed(one, work, {FILE: build_workflow(rejected, permissions="read-all")})
+        push_and_succeed(one, work, {FILE: build_without_permissions(rejected).replace("  work:\n", after_skipped_job)})
+        push_and_succeed(one, work, {FILE: build_without_permissions(PUSH)})
+        work.git("pull", "--quiet", "origin", "main")
+        assert work.git("log", "-1", "--format=%s") == "scraped"
 
 
 @pytest.fixture(scope="module")

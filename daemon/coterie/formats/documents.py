@@ -417,6 +417,7 @@ class RepositoryDocument(TypedDict):
     problems: NotRequired[list[str]]
     unserved_events: NotRequired[list[str]]
     pull_requests: NotRequired[list[int]]
+    default_permissions: NotRequired[str]
     schema: Literal["coterie.repository/1"]
 
 

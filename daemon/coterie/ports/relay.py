@@ -17,6 +17,9 @@ API_PATH: Final = "/api/v3"
 REPOSITORY_PATH: Final = "/origin"
 """The path at which a relay serves a repository that has no HTTP URL."""
 
+PermissionResolver = Callable[[Mapping[str, str]], Mapping[str, str]]
+"""Returns the permissions of a job, given the default permissions of its repository."""
+
 
 @dataclass(frozen=True, slots=True)
 class JobToken:
@@ -39,7 +42,7 @@ class TokenIssuer(Protocol):
     """The source of job tokens."""
 
     def issue(
-        self, run: RunId, claim: Cid, permissions: Callable[[], Mapping[str, str]], supplied: str = ""
+        self, run: RunId, claim: Cid, permissions: PermissionResolver, supplied: str = ""
     ) -> AbstractAsyncContextManager[JobToken | None]:
         """Yield a token that expires when the context exits, or None if the run's jobs get no token.
 

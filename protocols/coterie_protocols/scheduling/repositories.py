@@ -54,6 +54,8 @@ class Repository:
     """Earlier values of `name`, newest first and separated by spaces."""
     pull_request_target: str = ""
     """`true` if an added repository serves the `pull_request_target` event."""
+    default_permissions: str = ""
+    """`write` if the token of a job without `permissions` can write."""
 
     @property
     def bound_name(self) -> str:

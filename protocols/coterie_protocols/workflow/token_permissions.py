@@ -18,11 +18,17 @@ Permissions = Mapping[str, str]
 DEFAULT_PERMISSIONS: Final[Permissions] = {"contents": "read", "packages": "read"}
 READ_ALL: Final[Permissions] = dict.fromkeys(PERMISSION_SCOPES, "read")
 WRITE_ALL: Final[Permissions] = dict.fromkeys(PERMISSION_SCOPES, "write")
+PERMISSIVE_DEFAULT: Final[Permissions] = {
+    scope: "write" for scope in PERMISSION_SCOPES if scope not in ("id-token", "models")
+}
+"""The default in a repository whose owner chose write access, like GitHub's "Read and write permissions"."""
 _LEVELS: Final = ("read", "write")
 
 
-def resolve_permissions(submission: Submission, job: str, caller: Permissions | None = None) -> Permissions:
-    """Return the permissions of the job with the key `job`.
+def resolve_permissions(
+    submission: Submission, job: str, caller: Permissions | None = None, default: Permissions = DEFAULT_PERMISSIONS
+) -> Permissions:
+    """Return the permissions of the job with the key `job`, or `default` if no workflow sets them.
 
     `caller` holds the permissions of the job that called this workflow. A called workflow can only reduce them.
     """
@@ -30,8 +36,13 @@ def resolve_permissions(submission: Submission, job: str, caller: Permissions | 
     workflow = get_fields(root)
     node = get_fields(get_fields(workflow.get("jobs")).get(job)).get("permissions", workflow.get("permissions"))
     if node is None:
-        return DEFAULT_PERMISSIONS if caller is None else caller
+        return default if caller is None else caller
     return intersect_permissions(_read_permissions(node), WRITE_ALL if caller is None else caller)
+
+
+def get_default_permissions(level: str) -> Permissions:
+    """Return the permissions for a repository's `default_permissions`. An unknown level means "read"."""
+    return PERMISSIVE_DEFAULT if level == "write" else DEFAULT_PERMISSIONS
 
 
 def requests_identity(submission: Submission, job: str) -> bool:

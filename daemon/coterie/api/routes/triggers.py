@@ -72,7 +72,9 @@ def _add_repository_routes(router: APIRouter, service: views.RepositoryOperation
     @router.post("/v1/repositories/add", **describe_response(views.RepositoryView, 201))
     async def add(body: bodies.AddRepositoryBody) -> Response:
         """Add a repository to the coterie, or give this machine access to one that has been added."""
-        view = await service.add(body.location, body.name, body.token, body.pull_request_target)
+        view = await service.add(
+            body.location, body.name, body.token, body.pull_request_target, body.default_permissions
+        )
         return build_json_response(view, 201)
 
     @router.post("/v1/repositories/delete", **describe_response(views.RepositoriesView))

@@ -36,6 +36,11 @@ def repository() -> None:
     default=None,
     help="Also run `pull_request_target` workflows, which get secrets even for a fork's pull request.",
 )
+@click.option(
+    "--default-permissions",
+    type=click.Choice(["read", "write"], case_sensitive=False),
+    help="Access of `github.token` in workflows without `permissions`  [default: read]",
+)
 @click.option("--name", default="", help="Name of a directory's repository  [default: from its origin or its path]")
 def add(
     socket: Path | None,
@@ -43,6 +48,7 @@ def add(
     location: str | None,
     with_token: bool,
     pull_request_target: bool | None,
+    default_permissions: str | None,
     name: str,
 ) -> None:
     """Add a repository to the coterie, and run all of its workflows from now on.
@@ -55,6 +61,7 @@ def add(
         "name": name,
         "token": _read_token() if with_token else "",
         "pull_request_target": pull_request_target,
+        "default_permissions": default_permissions,
     }
     client = get_client(socket)
     document = client.add_repository(request)

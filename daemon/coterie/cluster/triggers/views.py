@@ -110,6 +110,8 @@ class RepositoryView:
     unserved_events: tuple[str, ...] = ()
     pull_requests: tuple[int, ...] = ()
     """The numbers of the open pull requests."""
+    default_permissions: str = "read"
+    """The access of the token of a job without `permissions`: `read` or `write`."""
     schema: Literal["coterie.repository/1"] = "coterie.repository/1"
 
 
@@ -152,7 +154,14 @@ class RepositoryOperations(Protocol):
         """Return all repositories, with this machine's watched directories first."""
         ...
 
-    async def add(self, location: str, name: str, token: str, pull_request_target: bool | None) -> RepositoryView:
+    async def add(
+        self,
+        location: str,
+        name: str,
+        token: str,
+        pull_request_target: bool | None,
+        default_permissions: str | None = None,
+    ) -> RepositoryView:
         """Add the repository at a URL or an absolute path, or give this machine access to it."""
         ...
 

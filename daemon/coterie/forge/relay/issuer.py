@@ -1,7 +1,7 @@
 """Issues the tokens of this machine's jobs, and connects each of their requests to a member that can relay it."""
 
 import secrets
-from collections.abc import AsyncGenerator, Callable
+from collections.abc import AsyncGenerator
 from contextlib import AsyncExitStack, asynccontextmanager, suppress
 from dataclasses import dataclass
 from functools import partial
@@ -14,11 +14,11 @@ from coterie.forge.relay.grant import RelayError
 from coterie.forge.relay.handshake import RELAY_SERVICE, RelayReply, RelayRequest, receive_message, send_message
 from coterie.forge.relay.server import HANDSHAKE_S_MAX, RelayServer
 from coterie.ports.network import MemberStreams, Unreachable
-from coterie.ports.relay import JobToken
+from coterie.ports.relay import JobToken, PermissionResolver
 from coterie.runner.service.http import HttpRequest, Response, serve_connection
 from coterie_protocols.identity import PeerId
 from coterie_protocols.names import Cid, RunId
-from coterie_protocols.workflow.token_permissions import Permissions
+from coterie_protocols.workflow.token_permissions import get_default_permissions
 
 TOKEN_PREFIX: Final = "cjt_"
 
@@ -32,7 +32,7 @@ class RelayTokenIssuer:
 
     @asynccontextmanager
     async def issue(
-        self, run: RunId, claim: Cid, permissions: Callable[[], Permissions], supplied: str = ""
+        self, run: RunId, claim: Cid, permissions: PermissionResolver, supplied: str = ""
     ) -> AsyncGenerator[JobToken | None]:
         replica = self.server.peer.replica
         record = replica.runs.get(run)
@@ -43,7 +43,9 @@ class RelayTokenIssuer:
         # The poller that submitted the run has an up-to-date mirror, and sees the record of a job's push immediately.
         asks_all = provenance.is_added and not supplied  # other members may not be allowed to read the secret
         relays = _RelayFinder(self, [record.submission.header.author, replica.me], asks_all)
-        request = RelayRequest(run=run, claim=claim, permissions=dict(permissions()), is_supplied=bool(supplied))
+        repository = replica.coterie.repositories.get(provenance.repository_id)
+        requested = permissions(get_default_permissions(repository.default_permissions if repository else ""))
+        request = RelayRequest(run=run, claim=claim, permissions=dict(requested), is_supplied=bool(supplied))
         async with AsyncExitStack() as resources:
             try:
                 _, reply = await relays.connect(request, resources)

@@ -38,6 +38,7 @@ from coterie_protocols.scheduling.run import Run
 from coterie_protocols.workflow.token_permissions import (
     READ_ALL,
     Permissions,
+    get_default_permissions,
     intersect_permissions,
     merge_permissions,
     resolve_permissions,
@@ -110,7 +111,8 @@ class RelayServer:
                 return Grant(repository, url, access.git_dir, None, None, {}, request.token, record_push, True)
         if not access.allows_job_token or (request.is_supplied and not access.url.startswith("/")):
             raise RelayError(NO_ACCESS)
-        permissions = intersect_permissions(request.permissions, await self._read_permissions(run, task))
+        default = get_default_permissions(repository.default_permissions)
+        permissions = intersect_permissions(request.permissions, await self._read_permissions(run, task, default))
         if not is_trusted:
             permissions = intersect_permissions(permissions, READ_ALL)
         return Grant(
@@ -140,14 +142,14 @@ class RelayServer:
                 return None if spec.deferred else (run, spec)
         return None
 
-    async def _read_permissions(self, run: Run, task: TaskSpec) -> Permissions:
+    async def _read_permissions(self, run: Run, task: TaskSpec, default: Permissions) -> Permissions:
         """Return the most that the workflow grants to any job of a task."""
         assert run.submission is not None
         op = run.submission.op
         await self.blob_fetcher.require((op.plan,), (run.submission.header.author,))
         submission = self.plans.read(op.plan).submission
         keys = {job.job for job in submission.plan.jobs} if op.placement == "run" else {task.job.partition(" ")[0]}
-        return merge_permissions(resolve_permissions(submission, key) for key in keys)
+        return merge_permissions(resolve_permissions(submission, key, default=default) for key in keys)
 
     async def _record_push(self, repository_id: str, update: RefUpdate) -> None:
         absent = "0" * len(update.old or update.new)

@@ -140,6 +140,7 @@ class AddedRepositories:
             default_branch=current.default_branch or repository.default_branch,
             former_names=repository.former_names,
             pull_request_target=repository.pull_request_target,
+            default_permissions=repository.default_permissions,
         )
 
     async def find_access(self, repository: Repository) -> RepositoryAccess | None:

@@ -26,7 +26,9 @@ class RepositoryCommands:
     watcher: RepositoryWatcher
     _lock: trio.Lock = field(default_factory=trio.Lock)
 
-    async def add(self, text: str, name: str, token: str, pull_request_target: bool | None) -> Repository:
+    async def add(
+        self, text: str, name: str, token: str, pull_request_target: bool | None, default_permissions: str | None
+    ) -> Repository:
         """Record a repository and give this machine access to it. Existing commits trigger nothing.
 
         Raise UserError on failure.
@@ -38,7 +40,13 @@ class RepositoryCommands:
         async with self._lock:
             recorded, stored = replica.coterie.repositories.get(location.entry.id), added.entries.get(location.entry.id)
             entry = replace(location.entry, token=token or (stored.token if stored else ""))
-            repository = _merge(location.repository, recorded, keeps_name=not name, target=pull_request_target)
+            repository = _merge(
+                location.repository,
+                recorded,
+                keeps_name=not name,
+                target=pull_request_target,
+                permissions=default_permissions,
+            )
             if repository.state:
                 raise UserError(f"{repository.name} is archived", "unarchive it first")
             replaced = self._find_replaced(repository)
@@ -126,9 +134,12 @@ class RepositoryCommands:
         return matches[0]
 
 
-def _merge(located: Repository, recorded: Repository | None, *, keeps_name: bool, target: bool | None) -> Repository:
+def _merge(
+    located: Repository, recorded: Repository | None, *, keeps_name: bool, target: bool | None, permissions: str | None
+) -> Repository:
     """Return the record to save. Adding a repository again keeps the options that are not given."""
     if recorded is not None and keeps_name and located.member:
         located = replace(located, name=recorded.name, full_name=recorded.full_name)
     is_enabled = bool(recorded and recorded.pull_request_target) if target is None else target
-    return replace(located, pull_request_target="true" if is_enabled else "")
+    permissions = permissions or (recorded.default_permissions if recorded else "")
+    return replace(located, pull_request_target="true" if is_enabled else "", default_permissions=permissions)

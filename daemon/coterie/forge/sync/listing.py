@@ -56,6 +56,7 @@ def build_repository_view(
         pollers=tuple(sorted(map(get_name, read_pollers(peer, repository)))),
         problems=problems,
         unserved_events=tuple(unserved.split()),
+        default_permissions=repository.default_permissions or "read",
         pull_requests=tuple(
             sorted(int(match[1]) for key in cursors.read() if (match := _OPEN_PULL_REQUEST.fullmatch(key)))
         ),

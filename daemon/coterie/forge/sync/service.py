@@ -221,9 +221,18 @@ class RepositoryService:
 
     # -- commands -------------------------------------------------------------------------------------------------
 
-    async def add(self, location: str, name: str, token: str, pull_request_target: bool | None) -> RepositoryView:
+    async def add(
+        self,
+        location: str,
+        name: str,
+        token: str,
+        pull_request_target: bool | None,
+        default_permissions: str | None = None,
+    ) -> RepositoryView:
         """Add a repository, or give this machine access to one. Raise UserError on failure."""
-        return self._build_view(await self._commands.add(location, name, token, pull_request_target))
+        return self._build_view(
+            await self._commands.add(location, name, token, pull_request_target, default_permissions)
+        )
 
     async def remove(self, name: str, *, is_local: bool) -> None:
         """Remove a repository from the coterie, or only this machine's access. Raise UserError on failure."""

@@ -13,7 +13,7 @@ from typing import TYPE_CHECKING, Final
 import trio
 
 from coterie.ports.job_api import JobApi
-from coterie.ports.relay import TokenIssuer
+from coterie.ports.relay import PermissionResolver, TokenIssuer
 from coterie.ports.tasks import ArtifactStore, LogWriter
 from coterie.runner.actions.action_finder import ActionFinder, may_use_toolkit
 from coterie.runner.actions.action_sources import ActionSources
@@ -110,7 +110,7 @@ class JobRequest:
     report: Callable[[str, int], None]
     on_step: Callable[[StepResult], None] = ignore_step_result
     cancellation: Cancellation = field(default_factory=Cancellation)
-    get_permissions: Callable[[], Mapping[str, str]] = dict[str, str]
+    get_permissions: PermissionResolver = dict[str, str]
     cache_access: CacheAccess = FULL_CACHE_ACCESS
 
 

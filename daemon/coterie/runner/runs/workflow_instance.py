@@ -17,7 +17,7 @@ from coterie_protocols.workflow.job_access import (
 )
 from coterie_protocols.workflow.model import Concurrency, PlannedJob, Submission
 from coterie_protocols.workflow.secret_usage import ScopedValues, resolve_for_environment
-from coterie_protocols.workflow.token_permissions import Permissions, resolve_permissions
+from coterie_protocols.workflow.token_permissions import DEFAULT_PERMISSIONS, Permissions, resolve_permissions
 
 Order = tuple[int, ...]
 """A job's sort key within its run. Jobs start in file order, including the jobs of called workflows."""
@@ -165,9 +165,15 @@ class WorkflowInstance:
         )
         return has_environment or "write" in self.get_permissions(job).values()
 
-    def get_permissions(self, job: PlannedJob) -> Permissions:
-        inherited = None if self.parent is None else self.parent[0].get_permissions(self.parent[1])
-        return resolve_permissions(self.submission, job.job, inherited)
+    def get_permissions(self, job: PlannedJob, default: Permissions = DEFAULT_PERMISSIONS) -> Permissions:
+        """Return the job's permissions. `default` is its repository's.
+
+        A job that could publish an incomplete release gets no write access by default.
+        """
+        if self.is_incomplete(job):
+            default = DEFAULT_PERMISSIONS
+        inherited = None if self.parent is None else self.parent[0].get_permissions(self.parent[1], default)
+        return resolve_permissions(self.submission, job.job, inherited, default)
 
     def get_cache_access(self, job: PlannedJob) -> CacheAccess:
         inherited = FULL_CACHE_ACCESS if self.parent is None else self.parent[0].get_cache_access(self.parent[1])
