@@ -55,7 +55,7 @@ COMMANDS = {
     "This machine and its coterie": {
         "init": ("coterie.cli.cluster.init:init", "Create a coterie with this machine as its admin."),
         "join": ("coterie.cli.cluster.init:join", "Join a coterie with a token from `coterie invite`."),
-        "up": ("coterie.cli.admin.up:up", "Start the daemon; with -d, in the background."),
+        "up": ("coterie.cli.admin.up:up", "Run the daemon, in the foreground unless --detach is given."),
         "restart": ("coterie.cli.admin.up:restart", "Restart the daemon, to apply changed settings."),
         "down": ("coterie.cli.admin.up:down", "Stop the daemon gracefully."),
         "status": ("coterie.cli.cluster.status:status", "Show the status of the daemon."),
@@ -114,7 +114,7 @@ COMMANDS = {
 }
 
 SHORTCUTS = {
-    "run, logs, list, ps, watch, cancel": "The same as `workflow run` and so on; ps means list.",
+    "cancel, approve, ps": "The word `workflow` is optional; ps means list.",
     "start, stop": "Aliases for up and down.",
 }
 
@@ -123,7 +123,8 @@ First steps:
   coterie run ci.yml            run a GitHub Actions workflow locally
   coterie up -d                 create a coterie and start its first daemon
   coterie invite                then `coterie join -d TOKEN` on another machine
-  coterie submit ci.yml         run a workflow on any free machine
+  coterie repository add        in a clone: run its workflows on every push
+  git push && coterie watch     follow the runs of your push
 
 \b
 Exit codes: 0 success, 1 run failed, 2 usage error, 4 not allowed, 5 not found,

@@ -14,6 +14,7 @@ from coterie.cluster.overview import failures, log_pages, run_index
 from coterie.cluster.overview import overview as overview_module
 from coterie.cluster.overview.overview import OverviewService, partition_machines
 from coterie.cluster.overview.run_index import RunFilter
+from coterie.cluster.triggers.views import RepositoryView
 from coterie.store.blobs.file_blobs import FileBlobs
 from coterie_protocols.clock.ops import RunFacts, RunId, Status, Submit, TriggerKey
 from coterie_protocols.encoding import blob_cid_from_digest
@@ -333,3 +334,28 @@ async def test_a_job_of_a_called_workflow_reads_its_part_of_the_shared_log() -> 
     assert (await logs.search(RUN, "build / b", None, "x", 0)).matches == (4,)
     with pytest.raises(NotFound):
         await logs.read_lines(RUN, "other / b", None, 1, 10)
+
+
+async def test_runs_are_filtered_by_repository_file_and_time(history: RunHistory) -> None:
+    facts = RunFacts("github.com/a/shop", "refs/tags/v1", workflow=".github/workflows/release.yml")
+    release = history.run(replace(submit(), facts=facts), "success")
+    queued = history.run(make_branch_submit("main"))
+    overview = history.overview()
+    for filters in ({"repository": "a/Shop"}, {"workflow": "release"}, {"ref": "v1"}, {"status": "completed"}):
+        assert await list_run_ids(overview, **filters) == [release]
+    assert await list_run_ids(overview, repository="hop") == []
+    assert [row.run for row in (await overview.list_rows(RunFilter(since_ms=history.time_ms), "", 9)).rows] == [queued]
+
+
+async def test_a_repository_is_summarized_by_its_default_branch(history: RunHistory) -> None:
+    history.run(make_branch_submit("main"), "success")
+    failed = history.run(make_branch_submit("main"), "failure")
+    history.run(make_branch_submit("feature"), "success")
+    history.run(replace(submit(), facts=RunFacts("github.com/a/b", "refs/heads/main", is_trial=True)), "success")
+    proposed = history.run(replace(submit(), facts=RunFacts("github.com/a/b", "refs/pull/7/merge")))
+    recorded = RepositoryView("", "github.com/A/b", (), "main", 0, None, "", pull_requests=(7, 8))
+    [summary] = (await history.overview().summarize_repositories([recorded])).repositories
+    assert (summary.status, [row.run for row in summary.latest]) == ("failure", [failed])
+    assert [(row.number, row.run and row.run.run) for row in summary.pull_requests] == [(8, None), (7, proposed)]
+    assert [duration.status for duration in summary.durations] == ["success", "failure"]
+    assert len(summary.recent) == 5

@@ -26,20 +26,21 @@ def print_failed_steps(client: Client, run: RunDocument, selected: Collection[st
         print_message("no step has failed" if run["ended_at"] else "no job has failed so far")
         return 0
     records = {record["id"]: record["steps"] for record in client.run_steps(run["run"])["jobs"]}
-    exit_code = 0
+    exit_code, is_local = 0, "folder" in run
     for job in jobs:
         steps = records.get(job["id"], [])
         conclusions = ("failure", job["status"])
         failed = [step for step in steps if step["conclusion"] in conclusions]
         if not failed and job["reason"]:
             print_message(f"{job['id']}: {job['reason']}")
-        if not job["log"]:
+        if not job["log"] and not (is_local and job["started_at"]):
             continue
         try:
             lines = split_lines(client.log(run["run"], job["id"], None, False))
-            if run["placement"] == "run":
+            if run["placement"] == "run" and not is_local:
                 lines = _select_job_lines(lines, f"{job['id']} | ")
-            lines = select_step_lines(lines, steps, failed) if failed else lines
+            if failed:
+                lines = (_select_by_heading if is_local else select_step_lines)(lines, steps, failed)
             while block := list(islice(lines, BLOCK_LINES)):
                 show(job["id"], "\n".join(block))
         except RequestRejected as error:
@@ -72,6 +73,21 @@ def select_step_lines(
             if _covers(step, time) and (step is current or current is None or not _covers(current, time)):
                 yield line
                 break
+
+
+def _select_by_heading(
+    log: Iterable[str], steps: Sequence[StepDocument], selected: Sequence[StepDocument]
+) -> Iterator[str]:
+    """Yield the lines of the `selected` steps of a local run, whose step times are only estimates."""
+    pending, is_selected = [step for step in steps if step["outcome"] != "skipped"], False
+    for line in log:
+        if line.startswith(GROUP, TIMESTAMP_CHARS):
+            names = [step["name"] for step in pending]
+            if (heading := line[TIMESTAMP_CHARS + len(GROUP) :]) in names:
+                current, *pending = pending[names.index(heading) :]
+                is_selected = current in selected
+        if is_selected:
+            yield line
 
 
 def _covers(step: StepDocument, time: str) -> bool:

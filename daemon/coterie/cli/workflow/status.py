@@ -8,6 +8,7 @@ from shlex import quote
 import click
 
 from coterie.cli.options import daemon_options, log_failed_option, run_argument, web_option
+from coterie.cli.render.failed_steps import fetch_failed_steps, print_failures
 from coterie.cli.render.formatting import (
     format_age,
     format_clock_time,
@@ -86,6 +87,8 @@ def status(socket: Path | None, as_json: bool, run: str, everything: bool, log_f
         return
     print_run(document, map_peer_names(client.members()), describe_source(client, document))
     print_steps(document, jobs, everything)
+    if any(job["status"] == "failure" for job in document["jobs"]):
+        print_failures(fetch_failed_steps(client, document, jobs))
     print_hints(document, jobs)
 
 

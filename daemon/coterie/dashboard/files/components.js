@@ -187,6 +187,9 @@ export const getJobName = (id) => id.replace(/ \(\.\.\.\)$/, "");
 /** Shorten a run or execution ID to a prefix that identifies it. */
 export const shortenRunId = (run) => run.slice(0, run.startsWith("ex-") ? EXECUTION_CHARS : RUN_CHARS);
 
+/** Remove the host from a repository's name. */
+export const shortenRepository = (name) => name.replace(/^[^/]+\/(?=.+\/)/, "");
+
 /** Shorten a peer ID to its suffix, because all peer IDs share a prefix. */
 export const shortenPeerId = (peer) => `…${peer.slice(-PEER_CHARS)}`;
 

@@ -3,7 +3,7 @@
 import { useLiveQuery } from "./api.js";
 import { ACTIVE_STATUSES, formatStepProgress } from "./executions.js";
 import {
-  RelativeTime, Button, Duration, EmptyState, Failure, Machine, ErrorMessage, StatusIcon, html, formatCount, isDraining, isOnline, getJobName, buildJobPath, getDuplicateKeyError, useMaySubmit, useStableRows,
+  RelativeTime, Button, Duration, EmptyState, Failure, Machine, ErrorMessage, StatusIcon, html, formatCount, isDraining, isOnline, getJobName, buildJobPath, getDuplicateKeyError, shortenRepository, useMaySubmit, useStableRows,
 } from "./components.js";
 import { Approval, rerunFailed } from "./actions.js";
 
@@ -87,7 +87,7 @@ const NothingRunning = ({ isNew }) =>
     ? html`<${EmptyState} command="coterie submit .github/workflows/ci.yml">Nothing is running. Submit a workflow:<//>`
     : html`<${EmptyState}>Nothing is running.<//>`;
 
-const RunningJob = ({ row }) => html`<${Item} kind="running" to=${buildJobPath(row.run, row.job)} name=${row.job} subtitle=${joinNames(row.workflow, row.repository)}
+const RunningJob = ({ row }) => html`<${Item} kind="running" to=${buildJobPath(row.run, row.job)} name=${row.job} subtitle=${joinNames(row.workflow, shortenRepository(row.repository))}
   time=${html`<${Duration} from=${row.started_at} />`}>
   ${row.step ? html`<p class="quiet-text inset">${row.step}</p>` : null}
 <//>`;
@@ -124,7 +124,7 @@ function Failed({ rows, total, executions }) {
   if (!visible.length && !executions.length) return html`<${EmptyState}>No recent failures.<//>`;
   return html`<ul class="items" onMouseMove=${onMouseMove}>
       ${visible.map((row) => html`<${Item} key=${row.run} kind="failure" to=${buildJobPath(row.run)} name=${row.workflow}
-        subtitle=${joinNames(row.repository, row.branch || row.tag || row.head_branch)} time=${html`<${RelativeTime} at=${row.ended_at} />`}>
+        subtitle=${joinNames(shortenRepository(row.repository), row.branch || row.tag || row.head_branch)} time=${html`<${RelativeTime} at=${row.ended_at} />`}>
         ${row.failure ? html`<${Failure} run=${row.run} failure=${row.failure} />` : null}
         ${row.ended_at && maySubmit ? html`<${Button} kind="quiet" onPress=${() => rerunFailed(row.run)}>Rerun failed<//>` : null}
       <//>`)}
@@ -156,7 +156,7 @@ function InputRequest({ execution }) {
 
 /** A waiting job. `others` is the number of jobs in its run that wait for the same reason. */
 const WaitingJob = ({ row, others }) => html`<${Item} kind=${row.asks ? "asks" : "waiting"} to=${buildJobPath(row.run, others ? null : row.job)}
-  name=${others ? `${row.job} and ${formatCount(others, "other")}` : getJobName(row.job)} subtitle=${joinNames(row.workflow, row.repository)}
+  name=${others ? `${row.job} and ${formatCount(others, "other")}` : getJobName(row.job)} subtitle=${joinNames(row.workflow, shortenRepository(row.repository))}
   time=${html`<${Duration} from=${row.submitted_at} />`}>
   <p class="inset">${row.asks ? "Waiting for approval from this machine." : row.why || "about to start"}</p>
   ${row.asks ? html`<div class="inset"><${Approval} run=${row.run} job=${row.job} environments=${row.environments} commit=${row.commit} /></div>` : null}

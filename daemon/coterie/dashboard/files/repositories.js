@@ -4,6 +4,7 @@ import { useLiveQuery } from "./api.js";
 import { withQuery } from "./router.js";
 import {
   RelativeTime, EmptyState, ErrorMessage, Failure, Status, StatusIcon, html, buildJobPath, formatCount, formatDuration, getDuplicateKeyError, getRunStatus,
+  shortenRepository,
 } from "./components.js";
 
 const BAR_WIDTH = 8;
@@ -15,6 +16,7 @@ export function Page() {
   const { data, error } = useLiveQuery("/v1/repository-summaries");
   const { data: status } = useLiveQuery("/v1/status", (change) => change.coterie || change.runs.length > 0);
   if (!data) return html`<${ErrorMessage} error=${error} />`;
+  const namesakes = Map.groupBy(data.repositories, ({ repository }) => shortenRepository(repository));
   const hiddenCount = data.total - data.repositories.length;
   return html`
     <h1 class="unseen">Repositories</h1>
@@ -22,17 +24,18 @@ export function Page() {
     ${status?.approvals.length
       ? html`<p class="notice"><a href="/now#waiting">Your approval is needed for ${formatCount(status.approvals.length, "run")}</a></p>`
       : null}
-    ${data.repositories.map((summary) => html`<${Repository} key=${summary.repository} summary=${summary} />`)}
+    ${data.repositories.map((summary) => html`<${Repository} key=${summary.repository} summary=${summary}
+      isAmbiguous=${namesakes.get(shortenRepository(summary.repository)).length > 1} />`)}
     ${data.total ? null : html`<${EmptyState} command="coterie repository add">
       No repositories yet. For other work, see the <a href="/now">current activity</a>. To run a repository's workflows on every push, run this in a clone:<//>`}
     ${hiddenCount ? html`<p><a href="/runs">Runs of ${hiddenCount.toLocaleString("en")} more</a></p>` : null}`;
 }
 
-function Repository({ summary }) {
+function Repository({ summary, isAmbiguous }) {
   const { repository, problems, latest, recent, pull_requests: pullRequests, open_pull_requests: openCount } = summary;
   return html`<article class="repository">
     <div class="head">
-      <h2><a href=${withQuery("/runs", { repository })}><b>${repository}</b></a></h2>
+      <h2><a href=${withQuery("/runs", { repository })} title=${repository}><b>${isAmbiguous ? repository : shortenRepository(repository)}</b></a></h2>
       ${summary.status ? html`<span><span class="ref">${summary.default_branch}</span> <${Status} status=${getRunStatus(latest[0])} /></span>` : null}
       ${summary.is_recorded ? null : html`<span class="quiet-text">pushes start no runs</span>`}
       <${Trend} workflow=${summary.trend_workflow} durations=${summary.durations} />
@@ -47,7 +50,7 @@ function Repository({ summary }) {
         <//>`)}</ul>
       </div>` : null}
       ${openCount ? html`<div>
-        <h3>Open pull requests<span class="number">${openCount}</span></h3>
+        <h3>Open pull requests (${openCount})</h3>
         <ul>${pullRequests.map(({ number, run }) => run
           ? html`<${Run} key=${number} row=${run} name="#${number} ${run.title}" detail=${run.actor} />`
           : html`<li class="item quiet-text" key=${number}><${StatusIcon} kind="skipped" /> #${number} has no runs</li>`)}</ul>
@@ -55,7 +58,7 @@ function Repository({ summary }) {
       ${recent.length ? html`<div>
         <h3>Recent runs</h3>
         <ul>${recent.map((row) => html`<${Run} key=${row.run} row=${row} name=${row.title || row.workflow}
-          detail=${[row.title && row.workflow, row.branch || row.tag || row.head_branch, row.actor].filter(Boolean).join(" · ")} />`)}</ul>
+          detail=${[row.title && row.workflow, row.pull_request && "pull request", row.branch || row.tag || row.head_branch, row.actor].filter(Boolean).join(" · ")} />`)}</ul>
       </div>` : null}
     </div>
   </article>`;

@@ -4,7 +4,7 @@ import { useLiveQuery } from "./api.js";
 import { navigate, withQuery } from "./router.js";
 import {
   RelativeTime, Button, Duration, EmptyState, Failure, TableHead, ErrorMessage, Status, formatCount, html,
-  buildJobPath, getRunStatus, useMaySubmit, useStableRows, useEffect, useRef, useState,
+  buildJobPath, getRunStatus, shortenRepository, useMaySubmit, useStableRows, useEffect, useRef, useState,
 } from "./components.js";
 import { cancel, rerunFailed } from "./actions.js";
 
@@ -108,7 +108,7 @@ function Row({ row, maySubmit }) {
 
 function Trigger({ row }) {
   const ref = row.branch || row.tag || (row.pull_request ? `${row.head_branch} #${row.pull_request}` : "");
-  return html`${row.repository ? html`<div>${row.repository}</div>` : null}
+  return html`${row.repository ? html`<div title=${row.repository}>${shortenRepository(row.repository)}</div>` : null}
     ${ref ? html`<span class="ref">${ref}</span> ` : null}
     ${row.commit ? html`<code class="quiet-text">${(row.head || row.commit).slice(0, 7)}</code> ` : null}
     <span class="quiet-text">${row.is_trial ? "trial run" : row.event} by ${row.actor || row.submitter}</span>

@@ -1,0 +1,160 @@
+"""Tests for the commands of the daily loop: `watch` after a push, the output of `list`, and `--log-failed`."""
+
+import os
+import sys
+from collections.abc import Iterator
+from pathlib import Path
+from typing import Any, cast
+
+import pytest
+
+from coterie.cli.render.run_list import ListedRun, print_runs
+from coterie.cli.render.table_lines import wrap_message
+from coterie.cli.render.terminal_text import visible_width
+from coterie.cli.workflow import head_runs
+from coterie.cli.workflow.clone import Clone
+from coterie.cli.workflow.failed_logs import select_step_lines
+from coterie.cli.workflow.head_runs import HeadRuns
+from coterie.cli.workflow.list_filters import parse_filters
+from coterie.client.calls.client import Client
+from coterie_protocols.errors import NotFound, UserError
+from support.cli_runner import run_command
+from support.git_repository import WorkTree
+
+LONG_AGO = "2020-01-01T00:00:00.000Z"
+
+
+@pytest.fixture
+def clone(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Clone:
+    """A clone of example.org/acme/app, on the branch `feature`."""
+    monkeypatch.setattr(head_runs, "POLL_INTERVAL_S", 0)
+    work = WorkTree.create(tmp_path / "app")
+    commit = work.commit({"a": "1"})
+    work.git("checkout", "-qb", "feature")
+    work.git("remote", "add", "origin", "git@example.org:acme/app.git")
+    return Clone(work.directory, commit)
+
+
+class ScriptedClient:
+    """Answers each query for HEAD's runs with the next of `polls`, and then repeats the last one."""
+
+    def __init__(self, *polls: list[dict[str, Any]]) -> None:
+        self._polls: Iterator[list[dict[str, Any]]] = iter(polls)
+        self._last = polls[-1]
+
+    def run_rows(self, limit: int, commit: str = "") -> dict[str, Any]:
+        return {"rows": next(self._polls, self._last) if commit else []}
+
+    def repositories(self) -> dict[str, Any]:
+        return {"repositories": [{"repository": "example.org/acme/app"}]}
+
+
+def make_row(run: str, **changes: object) -> dict[str, Any]:
+    names = {"repository": "example.org/acme/app", "file": "ci.yml", "event": "push", "branch": "feature", "tag": ""}
+    origin = {"head_branch": "", "pull_request": 0, "is_automatic": True, "run_attempt": 1}
+    return {"run": run, "ended_at": None, **names, **origin, **changes}
+
+
+def watch(clone: Clone, *polls: list[dict[str, Any]], active: tuple[str, ...] = (), wait_s: float = 30) -> list[str]:
+    runs = HeadRuns(cast(Client, ScriptedClient(*polls)), clone)
+    return [row["run"] for row in runs.follow(runs.find(active, wait_s))]
+
+
+def test_watch_waits_for_head_although_another_run_is_active(clone: Clone) -> None:
+    assert watch(clone, [], [], [make_row("mine")], active=("other",)) == ["mine"]
+
+
+def test_watch_ignores_an_earlier_run_of_the_commit_on_another_branch(clone: Clone) -> None:
+    earlier = make_row("earlier", branch="main", ended_at=LONG_AGO)
+    assert watch(clone, [earlier], [earlier], [make_row("mine"), earlier]) == ["mine"]
+
+
+def test_watch_follows_every_workflow_of_the_push(clone: Clone) -> None:
+    first, late = make_row("first"), make_row("late", file="lint.yml")
+    assert watch(clone, [first], [late, make_row("nightly", event="schedule"), first]) == ["first", "late"]
+
+
+def test_watch_reports_the_rerun_of_a_finished_run(clone: Clone) -> None:
+    rerun = make_row("rerun", is_automatic=False, run_attempt=2, ended_at=LONG_AGO)
+    assert watch(clone, [rerun, make_row("first", ended_at=LONG_AGO)]) == ["rerun"]
+
+
+def test_watch_leaves_submitted_and_newer_runs_to_the_choice_of_the_active_run(clone: Clone) -> None:
+    assert watch(clone, [make_row("submitted", is_automatic=False)], active=("submitted",)) == []
+    assert watch(clone, [make_row("old", ended_at=LONG_AGO)], active=("other",)) == []
+
+
+def test_watch_gives_up_instead_of_following_an_unrelated_run(clone: Clone) -> None:
+    with pytest.raises(NotFound, match=f"no run has started for commit {clone.commit[:7]}"):
+        watch(clone, [], active=("other",), wait_s=0)
+
+
+def test_a_commit_identifies_a_clone_whose_remote_has_another_name(clone: Clone) -> None:
+    rows = [make_row("a", repository="alias", head=clone.commit), make_row("b", repository="other", head="1" * 40)]
+    assert clone.identify(cast(Any, rows)) == {"alias"}
+
+
+def test_filters_accept_the_values_of_gh() -> None:
+    options = {"status": " In_Progress", "branch": "refs/heads/x", "repository": "git@Example.org:acme/app.git"}
+    assert parse_filters(options) == {"status": "running", "ref": "x", "repository": "example.org/acme/app"}
+    day = parse_filters({"created": "2026-01-15"})
+    assert day["until_ms"] - day["since_ms"] == 86_400_000
+    assert parse_filters({"created": ">2026-01-15"}) == {"since_ms": day["until_ms"]}
+    assert parse_filters({"created": "*..2026-01-15"}) == {"until_ms": day["until_ms"]}
+    with pytest.raises(UserError, match="invalid date"):
+        parse_filters({"created": "yesterday"})
+
+
+def test_the_list_fits_80_columns(capsys: pytest.CaptureFixture[str], monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(sys.stdout, "isatty", lambda: True)
+    monkeypatch.setattr(os, "environ", {"COLUMNS": "80", "NO_COLOR": "1"})
+    run = ListedRun("a" * 12, "run", "✗ failure", "CI", "acme/app", "b" * 90, "界" * 90, "Bert", submitted=LONG_AGO)
+    print_runs([run._replace(failure="test: \x1b[2Jassert " + "x" * 90)])
+    output = capsys.readouterr().out
+    assert max(map(visible_width, output.splitlines())) == 80
+    assert all(text in output for text in ("acme/app", "bbb", "界", "Bert", "test: assert"))
+
+
+def test_a_wrapped_hint_keeps_its_command_on_one_line() -> None:
+    hint = "hint: rerun the jobs that failed: coterie workflow run --resume 12; or see `coterie workflow list`"
+    assert wrap_message(hint, 44).split("\n") == [
+        "hint: rerun the jobs that failed:",
+        "  coterie workflow run --resume 12; or see",
+        "  `coterie workflow list`",
+    ]
+
+
+def test_steps_that_share_a_millisecond_are_told_apart() -> None:
+    steps: Any = [{"name": name, "started_at": LONG_AGO, "ended_at": LONG_AGO} for name in "abc"]
+    log = [f"{LONG_AGO} {text}" for name in "abc" for text in (f"##[group]{name}", "##[group]fold", f"output {name}")]
+    assert list(select_step_lines(log, steps, steps[1:2])) == log[3:6]
+
+
+def test_quiet_run_and_log_failed_show_only_the_failure(
+    tmp_path: Path, capsys: pytest.CaptureFixture[str], monkeypatch: pytest.MonkeyPatch
+) -> None:
+    WorkTree.create(tmp_path / "app").write(
+        {
+            "ci/README": "a directory with the workflow's short name",
+            ".github/workflows/ci.yml": """
+on: push
+jobs:
+  test:
+    runs-on: ubuntu-latest
+    strategy: {matrix: {n: [4, 5]}, fail-fast: false}
+    steps:
+      - run: echo preparing
+      - run: echo got ${{ matrix.n }}; test ${{ matrix.n }} = 4
+""",
+        }
+    )
+    monkeypatch.chdir(tmp_path / "app")
+    monkeypatch.setenv("XDG_STATE_HOME", str(tmp_path / "state"))
+    monkeypatch.setenv("COTERIE_SOCKET", str(tmp_path / "none"))
+    for command in (("run", "ci", "-q"), ("logs", "last", "--log-failed"), ("logs", "last", "5", "--log-failed")):
+        result = run_command(capsys, *command)
+        output = result.out
+        assert "got 5" in output, result.err
+        assert "preparing" not in output
+        assert "test (4)" not in output
+    assert run_command(capsys, "logs", "last", "test").out.count("| preparing") == 2

@@ -1,0 +1,26 @@
+"""Tests for the selection of the line that explains a failure."""
+
+import pytest
+
+from coterie.formats.failure_summary import explain_exit_code, summarize_failure
+
+
+@pytest.mark.parametrize(
+    ("output", "summary"),
+    [
+        ("error: noise\n>  assert a == b\n\x1b[31mE       assert 4 == 5\x1b[0m\n1 failed in 0.1s", "assert 4 == 5"),
+        ("--- FAIL: TestSum (0.00s)\n    sum_test.go:9: got 5\nFAIL", "sum_test.go:9: got 5"),
+        ("assertion `left == right` failed\nerror: test failed", "assertion `left == right` failed"),
+        ("a.c:3:1: error: expected ';'\nmake: *** [all] Error 1", "a.c:3:1: error: expected ';'"),
+        ("checking\nthe total is wrong\n======\n##[error]Process completed with exit code 1.", "the total is wrong"),
+        ("##[error]Process completed with exit code 1.", ""),
+    ],
+)
+def test_selects_the_most_specific_line(output: str, summary: str) -> None:
+    assert summarize_failure(output.split("\n")) == summary
+
+
+def test_replaces_only_an_exit_code() -> None:
+    assert explain_exit_code("step 'a': Process completed with exit code 1.", r"\1") == r"step 'a': \1"
+    assert explain_exit_code("exit code 1", "") == "exit code 1"
+    assert explain_exit_code("the step timed out", "last line") == "the step timed out"
