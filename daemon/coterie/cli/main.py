@@ -122,13 +122,14 @@ EPILOG = """\b
 First steps:
   coterie run ci.yml            run a GitHub Actions workflow locally
   coterie up -d                 create a coterie and start its first daemon
-  coterie invite                then `coterie join -d TOKEN` on another machine
+  coterie invite                then elsewhere: coterie join -d TOKEN
   coterie repository add        in a clone: run its workflows on every push
   git push && coterie watch     follow the runs of your push
 
 \b
-Exit codes: 0 success, 1 run failed, 2 usage error, 4 not allowed, 5 not found,
-65 invalid workflow, 69 no daemon, 75 try later, 130 interrupted.
+Exit codes: 0 success, 1 run failed, 2 usage error, 4 not allowed,
+5 not found, 65 invalid workflow, 69 no daemon, 75 try later,
+130 interrupted.
 """
 
 

@@ -11,7 +11,7 @@ from coterie.cluster.members.membership import MembershipService
 from coterie.cluster.overview.overview import OverviewQueries
 from coterie.cluster.tasks.tasks import TaskService
 from coterie.cluster.triggers.polling_views import ForgeStatusProvider
-from coterie.cluster.triggers.views import RegistrationService, RepositoryWatchService
+from coterie.cluster.triggers.views import RegistrationService, RepositoryOperations
 from coterie.monitoring.notifications.views import NotificationsApi
 from coterie.retention.disk import DiskService
 from support.fake_daemon import FakeDaemon, FakeDisk, FakeEnvironments, FakeNetworkReporter, FakeValueStore
@@ -32,7 +32,7 @@ FAKES = {
     OverviewQueries: FakeOverview(FakeDaemon()),
     TaskService: FakeTasks(),
     RegistrationService: FakeTriggers(),
-    RepositoryWatchService: FakeTriggers(),
+    RepositoryOperations: FakeTriggers(),
     ForgeStatusProvider: FakeTriggers(),
 }
 
