@@ -2,7 +2,12 @@ import pytest
 
 from coterie_protocols.workflow.model import Submission
 from coterie_protocols.workflow.plan import plan_workflow
-from coterie_protocols.workflow.token_permissions import DEFAULT_PERMISSIONS, WRITE_ALL, resolve_permissions
+from coterie_protocols.workflow.token_permissions import (
+    DEFAULT_PERMISSIONS,
+    WRITE_ALL,
+    get_default_permissions,
+    resolve_permissions,
+)
 
 
 @pytest.mark.parametrize(
@@ -20,3 +25,14 @@ def test_a_job_overrides_its_workflow_and_never_exceeds_its_caller(workflow, job
     text = f"on: workflow_dispatch\n{workflow}\njobs:\n  a:\n    {job}\n    runs-on: x\n    steps: [{{run: 'true'}}]\n"
     submission = Submission(plan_workflow("ci.yml", text), "push", {}, {}, {}, {"ci.yml": text})
     assert resolve_permissions(submission, "a", caller) == expected
+
+
+@pytest.mark.parametrize(
+    ("level", "workflow", "expected"),
+    [("write", "", "write"), ("write", "permissions: read-all", "read"), ("", "", "read"), ("admin", "", "read")],
+)
+def test_the_default_of_the_repository_applies_only_without_permissions(level, workflow, expected):
+    text = f"on: workflow_dispatch\n{workflow}\njobs: {{a: {{runs-on: x, steps: [{{run: 'true'}}]}}}}"
+    submission = Submission(plan_workflow("ci.yml", text), "push", {}, {}, {}, {"ci.yml": text})
+    permissions = resolve_permissions(submission, "a", default=get_default_permissions(level))
+    assert (permissions["contents"], permissions.get("id-token") == "write") == (expected, False)
