@@ -15,9 +15,11 @@ from coterie.runner.built_in.version_file import (
     parse_uv_version,
 )
 from coterie.runner.job_helpers import tool_setup
+from coterie.runner.job_helpers.programs import run_checked
 from coterie.runner.job_helpers.tools.go import Go
 from coterie.runner.job_helpers.tools.java import Java
 from coterie.runner.job_helpers.tools.node import Node, has_entered_lts
+from coterie_protocols.errors import UserError
 from support.runner_harness import RunnerHarness, make_single_job_workflow
 
 VERSION_FORMATS: Mapping[str, str] = {
@@ -166,6 +168,33 @@ async def test_uv_finds_local_pythons(tmp_path: Path, monkeypatch: pytest.Monkey
 """
     result = await harness.run(harness.make_task(make_single_job_workflow(steps)), seconds=60)
     assert result.status == "success", harness.log.text
+
+
+@pytest.mark.parametrize("has_setup_python", [False, True])
+async def test_uv_sees_pythons_at_their_real_location(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch, has_setup_python: bool
+) -> None:
+    uv = install(tmp_path, "here", "uv", "0.5.11", "uvx")
+    monkeypatch.setenv("PATH", f"{uv}:/usr/bin:/bin")
+    harness, minor = RunnerHarness(tmp_path / "harness"), "{}.{}".format(*sys.version_info)
+    steps = f"""
+- uses: actions/setup-python@v5
+  if: {str(has_setup_python).lower()}
+  with: {{python-version: "{minor}"}}
+- uses: astral-sh/setup-uv@v6
+  with: {{version: 0.5.x}}
+- run: |
+    python{minor} -c 'import os, sys; assert os.path.dirname(sys.executable) == sys.prefix + "/bin", sys.executable'
+    [ -z "$pythonLocation" ] || [ "$(command -v python{minor})" = "$pythonLocation/bin/python{minor}" ]
+"""
+    result = await harness.run(harness.make_task(make_single_job_workflow(steps)), seconds=60)
+    assert result.status == "success", harness.log.text
+
+
+def test_a_crash_of_node_is_reported_with_its_exception() -> None:
+    output = "Error [ERR_UNKNOWN]: no such module\n    at load (node:internal)\n\nNode.js v20.20.2"
+    with pytest.raises(UserError, match=r"^Error \[ERR_UNKNOWN\]: no such module$"):
+        run_checked("sh", "-c", 'echo "$0" >&2; exit 1', output)
 
 
 async def test_setup_node_configures_prefix_and_registry(tmp_path: Path) -> None:

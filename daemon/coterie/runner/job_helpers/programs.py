@@ -2,6 +2,7 @@
 
 import glob
 import os
+import re
 import shutil
 import subprocess
 import sys
@@ -13,6 +14,8 @@ from coterie_protocols.errors import UserError
 
 QUERY_S_MAX: Final = 20.0
 RUN_S_MAX: Final = 600.0
+_EXCEPTION: Final = re.compile(r"\w*Error(?: \[\w+\])?: ")
+"""Matches an uncaught exception. Node.js prints the stack and its own version after that line."""
 _PROJECT_VARIABLES: Final = ("PIP_USER", "PIP_CONSTRAINT", "PIP_REQUIRE_HASHES", "PIP_NO_DEPS", "LD_LIBRARY_PATH")
 """Settings for the project's own packages, which would break the installation of a tool."""
 
@@ -64,7 +67,9 @@ def run_checked(*command: str, env: Mapping[str, str] | None = None) -> str:
         return process.stdout
     lines = [line.strip() for line in process.stderr.splitlines() if line.strip()]
     npm_errors = [line for line in lines if line.startswith(("npm ERR", "npm error")) and " code " not in line]
-    raise UserError(next(iter(npm_errors or reversed(lines)), f"{name} exited with code {process.returncode}"))
+    exceptions = [line for line in reversed(lines) if _EXCEPTION.match(line)]
+    causes = (*npm_errors, *exceptions, *lines[-1:], f"{name} exited with code {process.returncode}")
+    raise UserError(causes[0])
 
 
 def run_npm(*arguments: str) -> str:

@@ -4,6 +4,7 @@
 one, and calls `install`.
 """
 
+import shlex
 import shutil
 from collections.abc import Collection, Generator, Mapping
 from contextlib import contextmanager
@@ -147,12 +148,18 @@ def _prepare(tool: Tool, version: Version, program: str) -> dict[str, object]:
 
 
 def link_pythons(home: str, cache: str) -> dict[str, str]:
-    """Link the newest installed Python of each minor version into one `directory`, in which uv can find them."""
-    directory = Path(cache, "pythons")
-    directory.mkdir(exist_ok=True)
+    """Put a shim for the newest installed Python of each minor version in one `directory`, in which uv can find them.
+
+    Symlinks would not work: uv would record their directory as the `home` of a virtual environment, and Python would
+    look for its standard library there. Versions that the job has already set up keep their precedence.
+    """
+    directory = Path(cache, "pythons", "shims")
+    directory.mkdir(parents=True, exist_ok=True)
     for version, program in sorted(_create_tool("python", home, cache, {}).find_installed().items(), reverse=True):
-        if not (link := directory / "python{}.{}".format(*version.numbers)).is_symlink():
-            link.symlink_to(program)
+        shim = directory / "python{}.{}".format(*version.numbers)
+        if not shim.exists() and not Path(shutil.which(shim.name) or "").is_relative_to(cache):
+            shim.write_text(f'#!/bin/sh\nexec {shlex.quote(program)} "$@"\n')
+            shim.chmod(0o755)
     return {"directory": str(directory)}
 
 
