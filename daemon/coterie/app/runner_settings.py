@@ -3,11 +3,10 @@
 import os
 import tempfile
 from pathlib import Path
-from typing import Final
+from typing import TYPE_CHECKING, Final
 
 import trio
 
-from coterie.cluster.views import IsolationView
 from coterie.runner.actions.action_sources import ActionSources
 from coterie.runner.containers.engine import NoEngine, find_engine
 from coterie.runner.containers.engines import INSTALL_HINT
@@ -22,9 +21,13 @@ from coterie.sandbox.isolation.supervisors import Supervisors
 from coterie.sandbox.isolation.toolchains import find_toolchains, get_user_homes
 from coterie.sandbox.processes.tracking import make_tracking_prefix
 from coterie.settings.job_defaults import compute_default_job_disk
-from coterie.settings.settings import Settings
 from coterie.system.locations import get_home_dir
 from coterie_protocols.errors import UserError
+
+if TYPE_CHECKING:  # local runs import this module, and these are slow to import
+    from coterie.cluster.views import IsolationView
+    from coterie.settings.job_settings import JobSettings
+    from coterie.settings.settings import Settings
 
 INTERRUPT_SHARE: Final = 0.75
 """The fraction of `grace_s` to wait after SIGINT.
@@ -33,7 +36,7 @@ The remainder is the time to wait after SIGTERM. GitHub's runner waits 7.5 s and
 """
 
 
-def build_runner_settings(settings: Settings) -> RunnerSettings:
+def build_runner_settings(settings: "Settings | JobSettings") -> RunnerSettings:
     interrupt_s = INTERRUPT_SHARE * settings.grace_s
     return RunnerSettings(
         name=settings.name,
@@ -67,7 +70,7 @@ def build_runner_settings(settings: Settings) -> RunnerSettings:
     )
 
 
-def probe_isolation(settings: Settings) -> Isolation:
+def probe_isolation(settings: "Settings") -> Isolation:
     """Probe the configured isolation as this user's daemon would. Raise IsolationFailed if it is unavailable."""
 
     async def find(directory: Path) -> Isolation:
@@ -81,8 +84,10 @@ def probe_isolation(settings: Settings) -> Isolation:
         return trio.run(find, Path(directory))
 
 
-def build_isolation_view(isolation: Isolation, slots: int) -> IsolationView:
+def build_isolation_view(isolation: Isolation, slots: int) -> "IsolationView":
     """Describe the isolation for the control API. No problem is reported for a machine without slots."""
+    from coterie.cluster.views import IsolationView
+
     level = isolation.level if isolation.accepts_jobs else "none"
     meaning = isolation.description if isolation.accepts_jobs else "this machine runs no jobs"
     problem = isolation.problem if slots else ""
@@ -94,7 +99,7 @@ def list_local_toolchains() -> list[str]:
     return [f"{toolchain.name} ({path})" for toolchain, path in find_toolchains(get_user_homes())]
 
 
-def detect_container_engine(settings: Settings) -> str:
+def detect_container_engine(settings: "Settings") -> str:
     """Return the container engine that this user's daemon would use. Raise UserError if there is none."""
     try:
         return str(find_engine(settings.container_engine))
@@ -102,6 +107,6 @@ def detect_container_engine(settings: Settings) -> str:
         raise UserError(f"none: {error}", INSTALL_HINT) from None
 
 
-def list_runner_kinds(settings: Settings) -> tuple[str, ...]:
+def list_runner_kinds(settings: "Settings") -> tuple[str, ...]:
     """Return the forges for which a runner program is installed: github, gitea, forgejo."""
     return detect_forge_kinds(settings.github.runner_dir)

@@ -43,13 +43,13 @@ _VARIABLES: Final = (CONFIG_VARIABLE, *(f"{ENVIRONMENT_PREFIX}{name}" for name i
 def load_standalone_settings() -> RunnerSettings:
     """Return the runner's settings. Raise UserError if they are invalid.
 
-    Settings are loaded only if any are configured, because loading takes longer than many jobs do.
+    Settings are loaded only if any are configured, because the first load takes longer than many jobs do.
     """
     if _has_settings(os.environ):
         from coterie.app.runner_settings import build_runner_settings
-        from coterie.settings.settings import load_settings
+        from coterie.settings.job_settings import load_job_settings
 
-        return build_runner_settings(load_settings())
+        return build_runner_settings(load_job_settings())
     data_dir = get_default_data_dir()
     return RunnerSettings(
         env=filter_environment(os.environ),
@@ -75,9 +75,9 @@ def load_platform_default() -> bool:
     """Return whether the settings make local runs skip Windows and macOS jobs. Raise UserError if they are invalid."""
     if not _has_settings(os.environ):
         return False
-    from coterie.settings.settings import load_settings
+    from coterie.settings.job_settings import load_job_settings
 
-    return bool(load_settings().skip_other_platforms)
+    return bool(load_job_settings().skip_other_platforms)
 
 
 def _has_settings(environ: Mapping[str, str]) -> bool:

@@ -27,6 +27,12 @@ UNNEEDED_MODULES = (
     *("asyncio", "httpx", "jsonschema", "libipld", "libp2p", "nacl", "pydantic", "rich", "sqlite3", "structlog"),
 )
 """A local run needs no clock or membership, and a script-only job needs no actions or containers."""
+SETTINGS_MODULES = {
+    "coterie.app",
+    "coterie.app.runner_settings",
+    "coterie.runner.job_helpers.runner_program",
+    "coterie.settings.job_settings",
+}
 PROGRAM = """
 import atexit, sys
 atexit.register(lambda: print(*sys.modules, file=open("modules", "w")))
@@ -47,7 +53,8 @@ def tree(tmp_path: Path) -> Path:
 
 def run(tree: Path, path: str = os.environ["PATH"]) -> None:
     inherited = {name: value for name, value in os.environ.items() if not name.startswith("COTERIE_")}
-    environment = {**inherited, "PATH": path, "XDG_STATE_HOME": str(tree.parent / "state")}
+    directories = {"XDG_STATE_HOME": str(tree.parent / "state"), "XDG_CONFIG_HOME": str(tree.parent / "config")}
+    environment = {**inherited, **directories, "PATH": path}
     subprocess.run([sys.executable, "-c", PROGRAM], cwd=tree, env=environment, check=True, stdout=subprocess.DEVNULL)
 
 
@@ -56,6 +63,25 @@ def test_script_job_imports_no_unneeded_modules(tree: Path) -> None:
     loaded = set((tree / "modules").read_text().split())
     assert "coterie.runner.steps.script_step" in loaded
     assert loaded.isdisjoint(UNNEEDED_MODULES), loaded.intersection(UNNEEDED_MODULES)
+
+
+def test_unchanged_settings_add_few_imports_and_still_apply(tree: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setenv("FORWARDED", "yes")
+    run(tree)
+    without_settings = set((tree / "modules").read_text().split())
+
+    settings_file = tree.parent / "config" / "coterie" / "coterie.yaml"
+    settings_file.parent.mkdir(parents=True)
+    settings_file.write_text("job_env: [FORWARDED]\n")
+    (tree / ".github" / "workflows" / "ci.yml").write_text(CI.replace("echo hello", "printenv FORWARDED"))
+    run(tree)
+    run(tree)
+    assert set((tree / "modules").read_text().split()) - without_settings <= SETTINGS_MODULES
+
+    settings_file.write_text("job_env: [FORWARDED]\nlease_s: never\n")
+    with pytest.raises(subprocess.CalledProcessError) as caught:
+        run(tree)
+    assert caught.value.returncode == 2
 
 
 def test_git_is_called_few_times(tree: Path) -> None:

@@ -1,0 +1,126 @@
+"""Tests that cached job settings always equal freshly validated ones."""
+
+import os
+from pathlib import Path
+
+import pytest
+
+from coterie.app.runner_settings import build_runner_settings
+from coterie.settings.job_settings import CACHE_FILE, JobSettings, load_job_settings
+from coterie.settings.settings import load_settings
+from coterie_protocols.errors import UserError
+
+ALL_FIELDS = """
+name: builder
+data_dir: ~/data
+socket: /run/ci/control.sock
+slots: 3
+grace_s: 4s
+isolation: host
+isolation_shows: [/opt/tools]
+job_network: own
+job_env: [CCACHE_*]
+job_mirror_credentials: yes
+job_tool_cache: /opt/cache
+job_cpus: 1.5
+job_memory: 1GiB
+job_disk: 2GiB
+job_processes: 100
+job_files: 200
+container_engine: none
+action_overrides: {acme/build@v1: /opt/build}
+action_mirrors: /opt/mirrors
+action_url: https://git.example/
+action_cache: /opt/actions
+skip_actions: [Codecov/*]
+skip_other_platforms: true
+github: {runner_dir: /opt/runner}
+"""
+
+
+@pytest.fixture
+def file(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Path:
+    """Return the settings file of a user who has a data directory."""
+    for name in [name for name in os.environ if name.startswith("COTERIE_")]:
+        monkeypatch.delenv(name)
+    for directory in ("coterie", "one", "two"):
+        (tmp_path / directory).mkdir()
+    monkeypatch.setenv("XDG_STATE_HOME", str(tmp_path))
+    monkeypatch.setenv("COTERIE_CONFIG", str(tmp_path / "coterie.yaml"))
+    monkeypatch.chdir(tmp_path / "one")
+    return tmp_path / "coterie.yaml"
+
+
+def assert_current() -> None:
+    """Check the result of a load, and that of the next load, which may come from the cache."""
+    expected = load_settings()
+    for settings in (load_job_settings(), load_job_settings()):
+        assert settings.github.runner_dir == expected.github.runner_dir
+        for name in set(JobSettings._fields) - {"github"}:
+            assert getattr(settings, name) == getattr(expected, name), name
+
+
+@pytest.mark.parametrize("text", ["", ALL_FIELDS], ids=["defaults", "all fields"])
+def test_cached_settings_equal_validated_settings(file: Path, text: str, monkeypatch: pytest.MonkeyPatch) -> None:
+    file.write_text(text)
+    assert_current()
+    monkeypatch.delattr("coterie.settings.settings.load_settings")
+    monkeypatch.setattr("coterie.app.runner_settings.compute_default_job_disk", lambda _: 1)
+    monkeypatch.chdir(file.parent / "two")
+    assert build_runner_settings(load_job_settings()) == build_runner_settings(load_settings())
+
+
+def test_the_example_sets_every_field() -> None:
+    assert {line.partition(":")[0] for line in ALL_FIELDS.strip().splitlines()} == set(JobSettings._fields)
+
+
+def test_every_source_invalidates_the_cache(file: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    for text in ("job_files: 100", "job_files: 200", "action_cache: ~/actions"):
+        file.write_text(text)
+        assert_current()
+    for name, value in {"COTERIE_SLOTS": "7", "coterie_job_cpus": "2", "HOME": "/a", "STATE_DIRECTORY": "/b"}.items():
+        monkeypatch.setenv(name, value)
+        assert_current()
+
+
+@pytest.mark.parametrize(
+    "text", ["action_cache: cache", "isolation_shows: [.]", "github: {runner_dir: a}", "job_tool_cache: ../link/a"]
+)
+def test_relative_paths_follow_the_directory(file: Path, text: str, monkeypatch: pytest.MonkeyPatch) -> None:
+    file.write_text(text)
+    assert_current()
+    (file.parent / "link").symlink_to("two")
+    monkeypatch.chdir(file.parent / "two")
+    assert_current()
+
+
+@pytest.mark.parametrize("text", ["lease_s: never", "leese_s: 3", "a: [", None])
+def test_invalid_settings_are_reported_every_time(file: Path, text: str | None) -> None:
+    file.write_text("")
+    assert_current()
+    if text is None:
+        file.unlink()
+    else:
+        file.write_text(text)
+    with pytest.raises(UserError) as expected:
+        load_settings()
+    for _ in range(2):
+        with pytest.raises(UserError) as caught:
+            load_job_settings()
+        assert str(caught.value) == str(expected.value)
+
+
+@pytest.mark.parametrize("content", [b"", b"[]", b"{}", b"\xff"])
+def test_damaged_cache_is_replaced(file: Path, content: bytes) -> None:
+    file.write_text(ALL_FIELDS)
+    cache = file.parent / "coterie" / CACHE_FILE
+    cache.write_bytes(content)
+    assert_current()
+    assert cache.read_bytes() != content
+
+
+def test_settings_load_without_a_data_directory(file: Path) -> None:
+    file.write_text(ALL_FIELDS)
+    (file.parent / "coterie").rmdir()
+    assert_current()
+    assert not (file.parent / "coterie").exists()
