@@ -106,12 +106,15 @@ def watch(
     Exits with 0 if every run succeeds, and 1 otherwise. Ctrl-C stops watching but does not cancel the run. With --json,
     prints the run as one object per line whenever it changes.
     """
-    exit_code = 0
+    exit_codes: dict[str, int] = {}
     for client, target in _select_runs(socket, as_json, wait_s) if run is None else [find_run(socket, run)]:
-        exit_code = max(exit_code, _watch_target(client, target, as_json, until_final))
+        exit_code = exit_codes[_format_name(target)] = _watch_target(client, target, as_json, until_final)
         if exit_code == EXIT_INTERRUPTED:
-            break
-    context.exit(exit_code)
+            context.exit(exit_code)
+    failed = [name for name, exit_code in exit_codes.items() if exit_code]
+    if failed and len(exit_codes) > 1:
+        print_message(flatten_line(f"{len(failed)} of {len(exit_codes)} runs did not succeed: {', '.join(failed)}"))
+    context.exit(max(exit_codes.values()))
 
 
 def _watch_target(client: Client, target: RunOrExecutionDocument, as_json: bool, until_final: bool) -> int:
