@@ -184,7 +184,10 @@ async def test_uv_sees_pythons_at_their_real_location(
 - uses: astral-sh/setup-uv@v6
   with: {{version: 0.5.x}}
 - run: |
-    python{minor} -c 'import os, sys; assert os.path.dirname(sys.executable) == sys.prefix + "/bin", sys.executable'
+    shim="$RUNNER_TOOL_CACHE/pythons/shims/python{minor}"
+    [[ ":$PATH:" = *":${{shim%/*}}:"* ]]
+    "$shim" -c 'import os, sys; assert os.path.dirname(sys.executable) == sys.prefix + "/bin", sys.executable'
+    [ "$(command -v python{minor})" != "$shim" ]
     [ -z "$pythonLocation" ] || [ "$(command -v python{minor})" = "$pythonLocation/bin/python{minor}" ]
 """
     result = await harness.run(harness.make_task(make_single_job_workflow(steps)), seconds=60)

@@ -20,6 +20,7 @@ from coterie.runner.built_in.version_file import (
     read_project_file,
     read_version_file,
 )
+from coterie.runner.jobs.hosted_tools import PYTHON_SHIMS_DIR
 
 _DEPENDENCY_FILES: Final = (
     *("**/*requirements*.txt", "**/*requirements*.in", "**/*constraints*.txt", "**/*constraints*.in"),
@@ -47,10 +48,12 @@ async def _set_up_uv(call: ActionCall) -> None:
         "UV_CACHE_DIR": _resolve_path(call, get_input(call, "cache-local-path"), directory),
     }
     call.env |= {name: value for name, value in variables.items() if value}
-    pythons = await run_helper(call, "tool_setup.link_pythons", {}, **get_tool_locations(call))
+    locations = get_tool_locations(call)
+    shims_dir = f"{locations['cache']}/{PYTHON_SHIMS_DIR}"
+    await run_helper(call, "tool_setup.create_python_shims", {}, directory=shims_dir, **locations)
     tool_bin_dir = variables["UV_TOOL_BIN_DIR"] or call.variables.get("UV_TOOL_BIN_DIR")
     bin_dir = f"{uv.directory}/bin"
-    call.path.extend((str(pythons["directory"]), tool_bin_dir or f"{call.variables['HOME']}/.local/bin", bin_dir))
+    call.path.extend((tool_bin_dir or f"{call.variables['HOME']}/.local/bin", bin_dir))
     call.outputs |= {"uv-version": uv.version, "uv-path": f"{bin_dir}/uv", "uvx-path": f"{bin_dir}/uvx"}
     call.outputs |= {"python-version": python, "cache-hit": "false", "python-cache-hit": "false"}
     if get_lenient_boolean_input(call, "enable-cache"):

@@ -147,20 +147,19 @@ def _prepare(tool: Tool, version: Version, program: str) -> dict[str, object]:
     return {"version": tool.describe(version, directory), "directory": str(directory), "warnings": tool.warnings}
 
 
-def link_pythons(home: str, cache: str) -> dict[str, str]:
-    """Put a shim for the newest installed Python of each minor version in one `directory`, in which uv can find them.
+def create_python_shims(home: str, cache: str, directory: str) -> dict[str, str]:
+    """Put a shim for the newest installed Python of each minor version in `directory`, where uv can find them.
 
     Symlinks would not work: uv would record their directory as the `home` of a virtual environment, and Python would
-    look for its standard library there. Versions that the job has already set up keep their precedence.
+    look for its standard library there.
     """
-    directory = Path(cache, "pythons", "shims")
-    directory.mkdir(parents=True, exist_ok=True)
+    Path(directory).mkdir(parents=True, exist_ok=True)
     for version, program in sorted(_create_tool("python", home, cache, {}).find_installed().items(), reverse=True):
-        shim = directory / "python{}.{}".format(*version.numbers)
-        if not shim.exists() and not Path(shutil.which(shim.name) or "").is_relative_to(cache):
+        shim = Path(directory, "python{}.{}".format(*version.numbers))
+        if not shim.exists():
             shim.write_text(f'#!/bin/sh\nexec {shlex.quote(program)} "$@"\n')
             shim.chmod(0o755)
-    return {"directory": str(directory)}
+    return {}
 
 
 def write_file(path: str, text: str, overwrite: bool) -> dict[str, str]:

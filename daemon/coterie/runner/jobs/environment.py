@@ -13,7 +13,7 @@ from pathlib import Path
 from typing import Final
 
 from coterie.runner.job_helpers import as_root
-from coterie.runner.jobs.hosted_tools import ON_DEMAND
+from coterie.runner.jobs.hosted_tools import ON_DEMAND, PYTHON_SHIMS_DIR
 from coterie.runner.jobs.package_mirrors import NPM_FILE, PackageMirrors
 from coterie.sandbox.isolation.isolation import Confinement
 from coterie.sandbox.isolation.toolchains import (
@@ -71,7 +71,7 @@ def prepare_job_environment(
         # Java takes the home directory from the account database instead of HOME.
         "GRADLE_USER_HOME": f"{home}/.gradle",
         **env,
-        "PATH": f"{user_path}:{system_path}:{on_demand}",
+        "PATH": f"{user_path}:{system_path}:{workspace.to_job(workspace.tools)}/{PYTHON_SHIMS_DIR}:{on_demand}",
         "NPM_CONFIG_GLOBALCONFIG": str(_write_npm_settings(workspace, mirrors.files.get(NPM_FILE, ""))),
     }
     if level != "host" or os.geteuid() != 0:

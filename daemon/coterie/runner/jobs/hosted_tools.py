@@ -7,6 +7,8 @@ import re
 from collections.abc import Iterator, Mapping
 from typing import Final
 
+PYTHON_SHIMS_DIR: Final = "pythons/shims"
+"""The directory in the tool cache that setup-uv fills. It comes late in PATH, because uv uses the first Python."""
 ON_DEMAND: Final = ("pipx", "yarn")
 """Programs that are downloaded when a step first runs them."""
 
