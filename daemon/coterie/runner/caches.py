@@ -16,7 +16,7 @@ from coterie_protocols.clock.job_files import Cache
 from coterie_protocols.clock.provenance import read_provenance
 from coterie_protocols.errors import UserError
 from coterie_protocols.names import Cid
-from coterie_protocols.workflow.model import Submission
+from coterie_protocols.workflow.model import TRIAL_KEY, Submission
 from coterie_protocols.workflow.static_contexts import DIRECTORY_KEY, ORIGIN_KEY, merge_git_metadata
 
 KEYS_MAX: Final = 10
@@ -74,13 +74,15 @@ def get_cache_scopes(submission: Submission) -> tuple[str, ...]:
 
     In order, the scopes are the run's ref, the base branch and the default branch. The run saves caches in the first
     scope. The event payload determines the repository, because a fork's branch may have the same name as an upstream
-    branch.
+    branch. A trial run has a scope of its own before these, so that uncommitted changes never reach a commit's run.
     """
     git = merge_git_metadata(submission.event, submission.payload, submission.git)
     if (provenance := read_provenance(git)) is not None and provenance.pull_request:
         git["ref"] = f"refs/pull/{provenance.pull_request}/merge"  # also for events that run on the base branch
     branches = [git.get(name, "") for name in ("base_ref", "default_branch")]
     refs = (git.get("ref", ""), *(f"refs/heads/{branch.removeprefix('refs/heads/')}" for branch in branches if branch))
+    if TRIAL_KEY in submission.git:
+        refs = (f"{refs[0]}:trial", *refs)  # no ref contains a colon
     return tuple(dict.fromkeys(_format_scope(_identify_repository(git), ref) for ref in refs))
 
 

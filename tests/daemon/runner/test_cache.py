@@ -11,7 +11,7 @@ import pytest
 from coterie.runner.caches import SCOPE_CHARS_MAX, compute_cache_version, find_matching_caches, get_cache_scopes
 from coterie_protocols.clock.ops import Cache
 from coterie_protocols.encoding import Cid
-from coterie_protocols.workflow.model import Submission
+from coterie_protocols.workflow.model import TRIAL_KEY, Submission
 from coterie_protocols.workflow.plan import plan_workflow
 from support.runner_harness import RunnerHarness
 
@@ -154,6 +154,12 @@ def test_a_pull_request_reads_the_caches_of_its_base_and_writes_its_own() -> Non
     # A fork's branch may have the same name as an upstream branch, and the source tree may be a clone of the fork.
     for origin in ("github.com/acme/app", "github.com/eve/app"):
         assert scopes("pull_request", of_fork, origin=origin) == (pull, "github.com/acme/app@refs/heads/next", main)
+
+
+def test_a_trial_run_reads_the_caches_of_its_branch_but_never_writes_them() -> None:
+    written, *readable = scopes(ref="refs/heads/topic", **{TRIAL_KEY: "true"})
+    assert tuple(readable) == scopes(ref="refs/heads/topic")
+    assert written not in readable
 
 
 def test_cache_scopes_differ_between_repositories() -> None:

@@ -7,6 +7,7 @@ import pytest
 
 from coterie_protocols.clock.event import Event
 from coterie_protocols.clock.ops import Cancel, MissedRunPolicy, OverlapPolicy, Register, Submit, TriggerKey, Unregister
+from coterie_protocols.clock.submission import RunFacts
 from coterie_protocols.effects import Effect, Reply, StartWorkflow
 from coterie_protocols.scheduling.assignment import hash_task, rank
 from coterie_protocols.scheduling.workflow_starter import ATTEMPTS_MAX, CATCH_UP_MAX, RETRY_S, SYNC_GRACE_PERIOD_S
@@ -258,6 +259,16 @@ def test_workflow_run_triggers_on_each_status_change() -> None:
         (run, "in_progress"),
         (run, "completed"),
     ]
+
+
+@pytest.mark.parametrize("is_trial", [False, True])
+def test_only_the_run_of_a_commit_triggers_workflow_run(is_trial: bool) -> None:
+    stage = make_harness(AFTER)
+    effects = stage.handle(RunSubmitted(1, replace(submit(NOWHERE), facts=RunFacts("a/b", is_trial=is_trial))))
+    run = of(effects, Reply)[0].run
+    taken = stage.pen.write(1, claim(run), time_ms=stage.instant().wall_ms)
+    ended = stage.deliver_events(taken, stage.pen.write(1, done(run, taken), time_ms=stage.instant().wall_ms))
+    assert len(of([*effects, *ended], StartWorkflow)) == (0 if is_trial else 3)
 
 
 def test_invalidated_run_triggers_nothing() -> None:
