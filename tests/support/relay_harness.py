@@ -2,7 +2,7 @@
 
 import os
 import subprocess
-from collections.abc import AsyncGenerator, Mapping
+from collections.abc import AsyncGenerator, Awaitable, Callable, Mapping
 from contextlib import asynccontextmanager
 from dataclasses import dataclass, field
 from pathlib import Path
@@ -36,11 +36,12 @@ git fetch -q --depth 1 origin main && git checkout -q main
 
 @dataclass(slots=True)
 class RelayedJob:
-    """A job with a token. `pushes` lists the changes that the relay has recorded."""
+    """A job with a token. `pushes` and `edits` list the changes that the relay has recorded."""
 
     directory: Path
     env: dict[str, str] = field(default_factory=dict)
     pushes: list[RefUpdate] = field(default_factory=list)
+    edits: dict[str, str] = field(default_factory=dict)
     is_active: bool = True
 
     async def run(self, script: str) -> subprocess.CompletedProcess[str]:
@@ -60,6 +61,9 @@ class RelayedJob:
     async def record_push(self, update: RefUpdate) -> None:
         self.pushes.append(update)
 
+    async def record_edit(self, key: str, text: str) -> None:
+        self.edits[key] = text
+
 
 @asynccontextmanager
 async def open_relayed_job(
@@ -72,6 +76,7 @@ async def open_relayed_job(
     credential: str = "",
     transport: httpx.AsyncBaseTransport | None = None,
     env: Mapping[str, str] | None = None,
+    record_edit: Callable[[str, str], Awaitable[None]] | None = None,
 ) -> AsyncGenerator[RelayedJob]:
     """Yield a job of the repository at `url`, which is a path or a URL."""
     workspace = Workspace(directory / "job")
@@ -80,7 +85,9 @@ async def open_relayed_job(
     repository = Repository("id", full_name, "added", "git", full_name, default_branch="main")
     git_dir = Path(url) if url.startswith("/") else directory / "no-mirror"
     token = Token(credential, "the test") if credential else None
-    grant = Grant(repository, url, git_dir, host, token, permissions, TOKEN, job.record_push)
+    grant = Grant(
+        repository, url, git_dir, host, token, permissions, TOKEN, job.record_push, record_edit or job.record_edit
+    )
     git = {"repository": full_name, **({"server_url": host.web, "api_url": host.api} if host else {})}
     submission = Submission(plan_workflow("ci.yml", WORKFLOW, event="push"), "push", {}, {}, git)
     base_env = {"PATH": os.environ["PATH"], "HOME": str(workspace.home), "TOKEN": TOKEN, **ENVIRON, **(env or {})}

@@ -16,7 +16,10 @@ from coterie_protocols.scheduling.repositories import (
 OPENED_PULL: Final = "refs/opened-pull/"
 """Followed by a branch name, the pseudo-ref whose creation records that a job opened a pull request for that branch."""
 JOB_PUSHES: Final = "job-pushes"
-"""The subject of the topic that lists the pushes made with a job's token."""
+"""The subject of the topic that lists the changes made with a job's token."""
+EDITED_PULL: Final = "pull/"
+"""The prefix of the keys in that topic that record edits of pull requests."""
+EDIT_PENDING: Final = "pending"
 
 
 def read_notes(peer: Peer, topic: str) -> dict[str, str]:
@@ -54,3 +57,12 @@ async def record_job_push(peer: Peer, repository_id: str, ref: str, before: str,
     Call this before the host sees the push. `before` is all zeros for a new ref, and `after` for a deleted one.
     """
     await peer.write_notes(build_topic(repository_id, JOB_PUSHES), {build_job_push_key(ref, after): before})
+
+
+async def record_job_edit(peer: Peer, repository_id: str, key: str, text: str) -> None:
+    """Record a job's edit of a pull request, so that it starts no workflows. Raise UserError on failure.
+
+    `key` is `NUMBER/NONCE`. `text` is EDIT_PENDING before the host sees the edit, and then the fingerprints of its
+    changes, separated by spaces.
+    """
+    await update_notes(peer, build_topic(repository_id, JOB_PUSHES), {EDITED_PULL + key: text})

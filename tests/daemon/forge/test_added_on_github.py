@@ -1,17 +1,22 @@
 """Tests for repositories on GitHub, against the fake that validates requests and responses."""
 
+import json
 from collections.abc import AsyncGenerator, Generator
 from dataclasses import replace
+from functools import partial
 from pathlib import Path
 
+import httpx
 import pytest
 
-from coterie.cluster.repository_records import save_repository
+from coterie.cluster.repository_records import EDIT_PENDING, record_job_edit, save_repository
+from coterie.forge.hosts import parse_host
 from coterie.forge.sync.poller import DiscoveryRules
 from coterie.runner.caches import get_cache_scopes
 from support.fake_forge.forge import FakeForge
 from support.fake_forge.server import serve_forge
 from support.git_repository import WorkTree
+from support.relay_harness import open_relayed_job
 from support.repository_harness import JOBS, WORKFLOWS_DIR, RepositoryHarness
 
 CI = f"{WORKFLOWS_DIR}/ci.yml"
@@ -22,6 +27,8 @@ TRIGGERS = """
   release: {types: [published]}
   schedule: [{cron: '0 5 * * *'}]"""
 WORKFLOW = f"# P2P: p2p-only\non: {TRIGGERS}\n{JOBS}"
+LABEL = {"id": 1, "node_id": "L", "url": "https://forge.test", "description": "", "color": "ffffff", "default": False}
+LABEL |= {"archived_at": None, "archived_by": None}
 
 
 @pytest.fixture
@@ -112,6 +119,81 @@ async def test_a_head_outside_the_branches_needs_approval_even_once_closed(
     pull["head"]["ref"], pull["state"] = "refs/pull/1/head", "closed"
     await harness.poll()
     assert [plan.plan.file for plan in harness.list_plans()] == ["fork-approval"]
+
+
+async def test_a_jobs_edits_of_a_pull_request_start_nothing_but_a_persons_do(
+    harness: RepositoryHarness, github: FakeForge, tmp_path: Path
+) -> None:
+    github.state.push(
+        "acme/app", {CI: f"on: {{pull_request: {{types: [edited, labeled, unlabeled, closed]}}}}\n{JOBS}"}
+    )
+    pull = open_pull_request(github, {"b": "1"})
+    view = await harness.service.add(f"{github.url}/acme/app", "", "", None)
+    record_edit = partial(record_job_edit, harness.peer, view.id)
+    bug, urgent = (LABEL | {"name": name} for name in ("bug", "urgent"))
+
+    async def respond(request: httpx.Request) -> httpx.Response:
+        """Apply an edit, which the fake does not implement, and answer reads with the result."""
+        if request.method != "GET":
+            pull.update(json.loads(request.content))
+        return httpx.Response(200, stream=httpx.ByteStream(json.dumps(pull).encode()))
+
+    async def poll() -> list[str]:
+        github.state.repos["acme/app"].pushed_at += 1
+        known = len(harness.list_plans())
+        await harness.poll()
+        return [plan.payload["action"] for plan in harness.list_plans()[known:]]
+
+    options = {"host": parse_host(github.url, github.get_environment()), "transport": httpx.MockTransport(respond)}
+    async with open_relayed_job(
+        tmp_path, f"{github.url}/acme/app", {"pull-requests": "write"}, record_edit=record_edit, **options
+    ) as job:
+        edit = partial(job.call_api, "PATCH", "/repos/acme/app/issues/1")
+        for fields in ({"title": "By a job"}, {"body": "Notes"}, {"labels": [bug]}):
+            assert (await edit(fields)).is_success
+        pull["labels"] = [bug, urgent]
+        assert await poll() == ["labeled"]
+        assert harness.list_plans()[0].payload["label"]["name"] == "urgent"
+
+        for labels in ([urgent], [bug, urgent]):  # these cancel out, and must not hide a person's change later
+            await edit({"labels": labels})
+        assert await poll() == []
+        pull["labels"] = [urgent]
+        assert await poll() == ["unlabeled"]
+
+        await record_edit("1/slow", EDIT_PENDING)
+        pull["title"] = "By a person"
+        assert await poll() == []
+        await record_edit("1/slow", "")
+        assert await poll() == ["edited"]
+
+        await edit({"state": "closed"})
+        assert await poll() == []
+
+
+async def test_another_default_branch_takes_effect_at_the_next_poll(
+    harness: RepositoryHarness, github: FakeForge
+) -> None:
+    push(github, "refs/heads/next", {CI: WORKFLOW.replace("0 5", "0 7")})
+    await harness.service.add(f"{github.url}/acme/app", "", "", None)
+    for _ in range(3):  # until the repository counts as idle
+        await harness.poll()
+    assert list(harness.list_registered().values()) == [("0 5 * * *",)]
+    github.state.repos["acme/app"].branch = "next"
+    await harness.poll()
+    assert list(harness.list_registered().values()) == [("0 7 * * *",)]
+    assert (harness.service.list_repositories()[0].default_branch, harness.list_submits()) == ("next", [])
+
+
+@pytest.mark.parametrize(("setting", "skips"), [(None, True), (False, False)])
+async def test_other_platforms_are_skipped_unless_the_setting_says_otherwise(
+    harness: RepositoryHarness, github: FakeForge, setting: bool | None, skips: bool
+) -> None:
+    harness.node.submitter.skips_other_platforms = setting
+    await harness.service.add(f"{github.url}/acme/app", "", "", None)
+    open_pull_request(github, {"b": "1"})
+    await harness.poll()
+    assert [plan.options.skips_other_platforms for plan in harness.list_plans()] == [skips]
 
 
 async def test_merge_queues_and_new_releases_run(harness: RepositoryHarness, github: FakeForge) -> None:

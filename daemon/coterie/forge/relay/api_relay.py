@@ -2,22 +2,38 @@
 
 import json
 import re
-from collections.abc import Mapping
+import secrets
+from collections.abc import Awaitable, Callable, Mapping
 from dataclasses import dataclass
+from functools import partial
 from typing import Any, Final
 from urllib.parse import quote
 
-from coterie.cluster.repository_records import OPENED_PULL
+import structlog
+import trio
+
+from coterie.cluster.repository_records import EDIT_PENDING, OPENED_PULL
 from coterie.forge.relay.api_routes import RouteKind, find_route
 from coterie.forge.relay.git_protocol import RefUpdate
 from coterie.forge.relay.grant import RelayError, build_permission_error
 from coterie.forge.relay.push_checks import WORKFLOW_DIRS
 from coterie.forge.relay.ref_rules import BRANCH, WORKFLOWS_DENIED, RefRules
 from coterie.forge.relay.upstream import Upstream
+from coterie.forge.repositories.activities import (
+    compute_fingerprints,
+    describe_pull_request,
+    list_pull_request_activities,
+)
+from coterie.forge.repositories.forge_queries import fetch_pull_request
 from coterie.runner.service.http import HttpRequest, Response, build_json_response
+from coterie_protocols.errors import UserError
 
 BODY_BYTES_MAX: Final = 16 * 1024 * 1024
 _REVISION: Final = re.compile(r"[^\x00-\x20\x7f~^:?*\[\\]+")
+_PULL_REQUEST_EDIT: Final = re.compile(r"/(?:pulls|issues)/(\d{1,18})(?:/(?:labels|assignees|requested_reviewers).*)?")
+RECORD_S_MAX: Final = 30.0
+
+log = structlog.get_logger(__name__)
 
 
 @dataclass(frozen=True, slots=True)
@@ -52,10 +68,33 @@ class ApiRelay:
         )
         if is_adapted and request.method == "GET" and request.query.get("head"):
             return await self._find_pull_requests(request.query)
-        response = await self.upstream.forward(request, url, path, authorization, body)
+        forward = partial(self.upstream.forward, request, url, path, authorization, body)
+        if route.level == "write" and (edit := _PULL_REQUEST_EDIT.fullmatch(path)):
+            return await self._edit_pull_request(int(edit[1]), forward)
+        response = await forward()
         if is_adapted and response.status == 409:
             raise RelayError("A pull request already exists for this branch.", 422)
         return response
+
+    async def _edit_pull_request(self, number: int, forward: Callable[[], Awaitable[Response]]) -> Response:
+        """Forward an edit, and record its changes by comparing the pull request before and after."""
+        grant, key = self.rules.grant, f"{number}/{secrets.token_hex(4)}"
+        fetch = partial(fetch_pull_request, self.rules.create_api(), grant.repository.full_name, number)
+        before = await fetch()
+        if before is None:  # the number is an issue's
+            return await forward()
+        await grant.record_edit(key, EDIT_PENDING)
+        try:
+            return await forward()
+        finally:
+            with trio.CancelScope(deadline=trio.current_time() + RECORD_S_MAX, shield=True):
+                try:
+                    after = await fetch() or before
+                    activities = list_pull_request_activities(describe_pull_request(before), after)
+                    changes = (compute_fingerprints(item, after) for item in activities if item.action != "synchronize")
+                    await grant.record_edit(key, " ".join(sorted(set[str]().union(*changes))))
+                except UserError as error:
+                    log.warning("cannot record a job's edit, so it may start workflows", reason=error.message)
 
     async def _find_pull_requests(self, query: Mapping[str, str]) -> Response:
         """Apply the filters `head` and `base`, which Gitea ignores, to pull requests within the repository."""

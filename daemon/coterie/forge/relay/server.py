@@ -16,7 +16,7 @@ import httpx
 import structlog
 import trio
 
-from coterie.cluster.repository_records import record_job_push
+from coterie.cluster.repository_records import record_job_edit, record_job_push
 from coterie.forge.api import GitHubApi, http_client
 from coterie.forge.app_key import AppKey
 from coterie.forge.relay.connection import RelayConnection
@@ -102,13 +102,15 @@ class RelayServer:
         if not provenance or not access:
             raise RelayError(NO_ACCESS)
         repository, is_trusted = access.repository, provenance.is_fetched and not provenance.is_fork
-        record_push = partial(self._record_push, repository.id)
+        recorders = partial(self._record_push, repository.id), partial(record_job_edit, self.peer, repository.id)
         if request.is_supplied:
             is_directory = access.url.startswith("/")
             url = await GitRepository(access.git_dir).read_origin_url() if is_directory else access.url
             if is_trusted and url.startswith(("http://", "https://")):
                 url = _strip_credentials(url)
-                return Grant(repository, url, access.git_dir, None, None, {}, request.token, record_push, True)
+                return Grant(
+                    repository, url, access.git_dir, None, None, {}, request.token, *recorders, is_supplied=True
+                )
         if not access.allows_job_token or (request.is_supplied and not access.url.startswith("/")):
             raise RelayError(NO_ACCESS)
         default = get_default_permissions(repository.default_permissions)
@@ -116,7 +118,7 @@ class RelayServer:
         if not is_trusted:
             permissions = intersect_permissions(permissions, READ_ALL)
         return Grant(
-            repository, access.url, access.git_dir, access.host, access.token, permissions, request.token, record_push
+            repository, access.url, access.git_dir, access.host, access.token, permissions, request.token, *recorders
         )
 
     async def _wait_for_task(self, member: PeerId, request: RelayRequest) -> tuple[Run, TaskSpec]:

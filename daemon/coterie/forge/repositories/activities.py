@@ -77,6 +77,14 @@ def list_pull_request_activities(old: State, pull_request: Document) -> list[Act
     return [*activities, *_compare_lists(old, pull_request)]
 
 
+def compute_fingerprints(activity: Activity, pull_request: Document) -> set[str]:
+    """Return a hash for each change in an activity. It is the same however the changes are grouped into polls."""
+    changes, state = activity.payload.get("changes"), describe_pull_request(pull_request)
+    if isinstance(changes, dict):
+        return {_hash([name, state.get(name)]) for name in changes}
+    return {_hash([activity.action, activity.detail])}
+
+
 def _compare_lists(old: State, pull_request: Document) -> Iterator[Activity]:
     for name, (key, field, added, removed) in _LISTS.items():
         before, after = set(filter(None, old.get(name, "").split("\n"))), _get_items(pull_request, name)

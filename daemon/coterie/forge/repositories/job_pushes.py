@@ -1,14 +1,23 @@
-"""Recognition of the pushes that jobs made with their own token, which start no workflows."""
+"""Recognition of the pushes and pull request edits that jobs made with their own token, which start no workflows."""
 
 from dataclasses import dataclass, field
 from typing import Final
 
-from coterie.cluster.repository_records import JOB_PUSHES, build_job_push_key, update_notes
+from coterie.cluster.repository_records import (
+    EDIT_PENDING,
+    EDITED_PULL,
+    JOB_PUSHES,
+    build_job_push_key,
+    read_notes,
+    update_notes,
+)
 from coterie.peer.peer import Peer
-from coterie.system.wall_clock import unix_ms
+from coterie_protocols.errors import TryLater
 from coterie_protocols.scheduling.repositories import build_topic
 
 RETENTION_MS: Final = 86_400_000
+EDIT_MS_MAX: Final = 60_000
+"""How long a poller waits for the outcome of an edit. The relay may have crashed."""
 _HANDLED: Final = "handled "
 
 
@@ -23,6 +32,10 @@ class JobPushes:
     peer: Peer
     repository_id: str
     _handled: dict[str, str] = field(default_factory=dict[str, str])
+    _notes_at_start: dict[str, str] = field(init=False)
+
+    def __post_init__(self) -> None:
+        self._notes_at_start = read_notes(self.peer, self._topic)
 
     @property
     def _topic(self) -> str:
@@ -42,8 +55,28 @@ class JobPushes:
                 self._handled[key] = _HANDLED + after
         return after
 
+    def find_edits(self, number: int) -> set[str]:
+        """Return the fingerprints of the changes that jobs made to a pull request.
+
+        Raise TryLater if an edit overlaps with this sync, which then may or may not have seen its changes.
+        """
+        fingerprints: set[str] = set()
+        for key, note in self.peer.replica.coterie.get_notes(self._topic).items():
+            if key.startswith(f"{EDITED_PULL}{number}/"):
+                is_pending = note.text == EDIT_PENDING and self.peer.now().wall_ms - note.time_ms < EDIT_MS_MAX
+                if is_pending or self._notes_at_start.get(key) != note.text:
+                    raise TryLater(f"a job is editing pull request #{number}")
+                fingerprints.update(note.text.split())
+        return fingerprints
+
+    def discard_edits(self, number: int) -> None:
+        """Forget the edits that this sync has seen, so that a person who repeats one does start workflows."""
+        for key, text in self._notes_at_start.items():
+            if key.startswith(f"{EDITED_PULL}{number}/") and text != EDIT_PENDING:
+                self._handled[key] = ""
+
     async def save(self) -> None:
-        """Mark the pushes that `rewind` found, and prune old ones. Raise UserError on failure."""
+        """Mark the pushes that `rewind` found, and prune old and discarded notes. Raise UserError on failure."""
         notes = self.peer.replica.coterie.get_notes(self._topic)
-        expired = {key: "" for key, note in notes.items() if unix_ms() - note.time_ms > RETENTION_MS}
+        expired = {key: "" for key, note in notes.items() if self.peer.now().wall_ms - note.time_ms > RETENTION_MS}
         await update_notes(self.peer, self._topic, self._handled | expired)

@@ -14,6 +14,7 @@ from coterie.forge.repositories.activities import (
     UNOPENED,
     Activity,
     State,
+    compute_fingerprints,
     describe_pull_request,
     list_pull_request_activities,
 )
@@ -62,6 +63,7 @@ class PullRequestSync:
             with self.progress.isolate():
                 if newest is None or pull_request is None or await self._handle(number, old, pull_request):
                     self._save(number, old, describe_pull_request(pull_request) if pull_request else {})
+                    self.job_pushes.discard_edits(number)
         self.progress.cursors[NEWEST_KEY] = str(max((newest or 0, *listed)))
 
     def _save(self, number: int, old: State, new: State) -> None:
@@ -80,6 +82,9 @@ class PullRequestSync:
             marker = OPENED_PULL + str(pull_request["head"]["ref"])
             if self.job_pushes.rewind(marker, NULL_SHA, head) != head:
                 return True
+        if activities and not _is_merged(pull_request):
+            by_jobs = self.job_pushes.find_edits(number)
+            activities = [item for item in activities if not compute_fingerprints(item, pull_request) <= by_jobs]
         if not activities or not self.workflows.subscription.allows(BRANCH + str(pull_request["base"]["ref"])):
             return True
         events = await self._build_events(number, pull_request, activities)

@@ -166,9 +166,10 @@ class RepositorySync:
             with progress.isolate():
                 await self._register(state, workflows, cursors)
         advanced = {key: value for key, value in progress.cursors.items() if cursors.get(key, "") != value}
-        if advanced and subscription.cursors.read() == cursors:  # otherwise another member has saved newer ones
-            synced = {} if progress.errors else {SYNCED_KEY: str(peer.replica.log.lamport)}
-            await subscription.cursors.update(advanced | synced)
+        if subscription.cursors.read() == cursors:  # otherwise another member has saved newer ones
+            if advanced:
+                synced = {} if progress.errors else {SYNCED_KEY: str(peer.replica.log.lamport)}
+                await subscription.cursors.update(advanced | synced)
             if not progress.errors and self._may_publish:
                 await job_pushes.save()
 
