@@ -39,7 +39,7 @@ class WorkflowData:
     edges: list[WorkflowEdge] = field(default_factory=list[WorkflowEdge])
 
 
-@dataclass(frozen=True, eq=False)
+@dataclass(slots=True, frozen=True, eq=False)
 class ExecutionPlan:
     """Steps grouped into batches that can run in parallel. Steps in a cycle, and their dependents, are omitted.
 
