@@ -23,6 +23,12 @@ def extract_step_lines(log: Iterable[str], started_at: str, ended_at: str, prefi
 
 
 def _filter_by_time(log: Iterable[str], started_at: str, ended_at: str, prefix: str) -> Iterator[str]:
+    has_failed = False
     for line in log:
-        if started_at <= line[: TIMESTAMP_CHARS - 1] <= ended_at and line.startswith(prefix, TIMESTAMP_CHARS):
-            yield line[TIMESTAMP_CHARS + len(prefix) :]
+        timestamp = line[: TIMESTAMP_CHARS - 1]
+        if started_at <= timestamp <= ended_at and line.startswith(prefix, TIMESTAMP_CHARS):
+            text = line[TIMESTAMP_CHARS + len(prefix) :]
+            if has_failed and timestamp == ended_at and text.startswith((GROUP, "Skipped ")):
+                return  # the next step began in the same millisecond
+            has_failed = has_failed or text.startswith("##[error]")
+            yield text
