@@ -29,6 +29,7 @@ class SingleStartChecker:
                 claimed_at, online = self._claims[effect.claim]
                 if replica.presence.changed_at >= claimed_at or now >= claimed_at + ACK_WAIT_S_MAX:
                     continue
+                online &= _list_connected(replica)  # a suspect can disconnect without changing `changed_at`
                 starts = self._starts.setdefault((effect.run, effect.task), {})
                 if any(other in online and replica.me in seen for other, seen in starts.items()):
                     return effect

@@ -72,7 +72,7 @@ def make_matrix_jobs(task: str, count: int) -> tuple[TaskSpec, ...]:
 def _random_job(rng: Random, job: str, earlier: list[TaskSpec]) -> list[TaskSpec]:
     jobs = list(dict.fromkeys(task.job for task in earlier))
     needed = set(rng.sample(jobs, min(len(jobs), rng.choice((0, 1, 1, 2)))))
-    needs = tuple(needed) if rng.random() < 0.5 else tuple(task.id for task in earlier if task.job in needed)
+    needs = tuple(sorted(needed)) if rng.random() < 0.5 else tuple(task.id for task in earlier if task.job in needed)
     labels = tuple(rng.sample(LABELS, rng.choice((0, 1, 1, 2))))
     combinations = rng.choice((1, 1, 1, rng.randint(2, MATRIX_JOBS_MAX)))
     deferred = combinations == 1 and rng.random() < 0.3
