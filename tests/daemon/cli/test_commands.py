@@ -266,8 +266,8 @@ def test_status_lists_the_jobs_of_a_run(cli: Cli, fake_daemon: FakeDaemon) -> No
     )
     lines = cli("workflow", "status", "abc").out.splitlines()
     assert lines[0].startswith("✗ failure  ci.yml")
-    assert lines[4].split() == ["build", "✓", "success", "beta", "2", "3.2", "s"]
-    assert lines[5].endswith("exit code 3")
+    assert lines[5].split() == ["build", "✓", "success", "beta", "2", "3.2", "s"]
+    assert lines[6].endswith("exit code 3")
 
 
 def test_watch_exits_with_the_result_of_the_run(cli: Cli, fake_daemon: FakeDaemon) -> None:
