@@ -19,24 +19,19 @@ from coterie_protocols.errors import TryLater, UserError
 POLL_INTERVAL_S: Final = 0.1
 ADMISSION_TIMEOUT_S: Final = 20.0
 RESTART_TIMEOUT_S: Final = 2 * START_TIMEOUT_S
-DEFAULT_COTERIE_NAME: Final = "home"
 
 
 def start_in_background(config: Path | None, overrides: Mapping[str, object], log_file: Path | None = None) -> None:
-    """Start the daemon unless it is running. On a new machine, create a coterie first."""
-    from coterie.app.data_directory import MEMBERSHIP_FILE
-    from coterie.cli.cluster.init import create_coterie
+    """Start the daemon unless it is running."""
     from coterie.settings.settings import load_settings
 
     settings = load_settings(config, overrides)
     client = Client(settings.socket)
-    if _is_running(client):
+    if is_running(client):
         print_message("the daemon is already running")
         if overrides.keys() - {"socket", "data_dir"}:
             raise UserError("the options were not applied", "run `coterie down` first, or use `coterie config set`")
         return
-    if not (settings.data_dir / MEMBERSHIP_FILE).exists():
-        create_coterie(DEFAULT_COTERIE_NAME, settings.data_dir, settings, as_json=False)
     log_file = (log_file or settings.data_dir / LOG_FILE).absolute()
     pid = start_detached(list(_format_options({"config": config, **overrides})), log_file)
     print_message(f"the daemon is running as process {pid}; its log is {log_file}")
@@ -55,7 +50,8 @@ def _format_options(overrides: Mapping[str, object]) -> Iterator[str]:
             yield f"{OPTION_NAMES.get(name, '--' + name.replace('_', '-'))}={value}"
 
 
-def _is_running(client: Client) -> bool:
+def is_running(client: Client) -> bool:
+    """Return whether a daemon responds on the socket of `client`."""
     try:
         client.status()
     except DaemonNotRunning:

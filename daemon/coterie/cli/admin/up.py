@@ -49,6 +49,7 @@ def up(context: click.Context, /, detach: bool, config: Path | None, log_file: P
     if detach:
         from coterie.cli.admin.detach import start_in_background
 
+        _initialize_new_machine(config, overrides)
         start_in_background(config, overrides, log_file)
         return
     environment = dict(os.environ)  # the daemon removes systemd's variables, which a restart needs
@@ -69,6 +70,18 @@ def up(context: click.Context, /, detach: bool, config: Path | None, log_file: P
     if reloader.restart_requested:
         os.execve(sys.executable, [sys.executable, *sys.orig_argv[1:]], environment)
     context.exit(exit_code)
+
+
+def _initialize_new_machine(config: Path | None, overrides: dict[str, object]) -> None:
+    from coterie.app.data_directory import MEMBERSHIP_FILE
+    from coterie.cli.admin.detach import is_running
+    from coterie.cli.cluster.init import DEFAULT_NAME, create_coterie
+    from coterie.client.calls.client import Client
+    from coterie.settings.settings import load_settings
+
+    settings = load_settings(config, overrides)
+    if not (settings.data_dir / MEMBERSHIP_FILE).exists() and not is_running(Client(settings.socket)):
+        create_coterie(DEFAULT_NAME, settings.data_dir, settings, as_json=False)
 
 
 @click.command("restart", epilog="Example:  coterie config set slots 4 && coterie restart")

@@ -17,6 +17,7 @@ if TYPE_CHECKING:
     from coterie.app.init_and_join import MembershipRecord
     from coterie.settings.settings import Settings
 
+DEFAULT_NAME: Final = "home"
 TOKEN_CHARS_MAX = 1024 * 1024
 RECOVERY_KEY_LABEL: Final = "RECOVERY-KEY-KEEP-SECRET:"
 """Distinguishes a recovery key from an invitation. All releases ignore text before a token."""
@@ -30,7 +31,7 @@ LOOPBACK: Final = ("/ip4/127.", "/ip6/::1/")
     epilog="Example:  coterie init --name office",
 )
 @json_option
-@click.option("--name", default="home", show_default=True, help="Name of the coterie.")
+@click.option("--name", default=DEFAULT_NAME, show_default=True, help="Name of the coterie.")
 @click.option(
     "--data-dir",
     type=click.Path(path_type=Path),
