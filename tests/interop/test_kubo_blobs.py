@@ -10,7 +10,7 @@ import libipld
 import pytest
 
 from coterie.app.init_and_join import init_coterie
-from coterie_protocols.formats.protobuf import V0_PREFIX, DagLink, encode_varint, prefix_with_length
+from coterie_protocols.formats.protobuf import RAW_PREFIX, DagLink
 from coterie_protocols.formats.unixfs import LEAF_BYTES, LINKS_MAX, FileTree
 from interop.kubo import Kubo, kubo_node
 from support.real_daemon import DaemonProcess, kill_on_exit, run_coterie
@@ -33,25 +33,19 @@ def kubo(tmp_path: Path) -> Generator[Kubo]:
         yield node
 
 
-def compute_cid_v0(data: bytes) -> str:
-    """Return the CID that `ipfs add` computes by default: the same tree layout, with dag-pb leaves and CIDv0."""
+def compute_cid(data: bytes) -> str:
     tree = FileTree()
     for offset in range(0, len(data), LEAF_BYTES):
         leaf = data[offset : offset + LEAF_BYTES]
-        block = b"\x0a" + prefix_with_length(
-            b"\x08\x02\x12" + prefix_with_length(leaf) + b"\x18" + encode_varint(len(leaf))
-        )
-        tree.add(DagLink(V0_PREFIX + hashlib.sha256(block).digest(), len(leaf), len(block)))
+        tree.add(DagLink(RAW_PREFIX + hashlib.sha256(leaf).digest(), len(leaf), len(leaf)))
     return libipld.encode_cid(tree.finish().cid)
 
 
-def test_file_trees_match_kubo(kubo: Kubo, tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-    """The library does not support `--cid-version=1`; `test_unixfs_importer.py` covers that."""
-    monkeypatch.setattr("coterie_protocols.formats.unixfs.DAG_PB_PREFIX", V0_PREFIX)
+def test_file_trees_match_kubo(kubo: Kubo, tmp_path: Path) -> None:
     for size in (1, LEAF_BYTES + 1, LEAF_BYTES * LINKS_MAX, LEAF_BYTES * LINKS_MAX + 1):
         data = os.urandom(size)
         (tmp_path / "file").write_bytes(data)
-        assert kubo.add(tmp_path / "file", only_hash=True) == compute_cid_v0(data)
+        assert kubo.add(tmp_path / "file", "--only-hash", "--cid-version=1") == compute_cid(data)
 
 
 def start_daemon_with_reader(kubo: Kubo, directory: Path) -> DaemonProcess:
@@ -101,7 +95,7 @@ def test_daemon_downloads_files_from_kubo(kubo: Kubo, tmp_path: Path) -> None:
         assert output.read_bytes() == file.read_bytes()
 
         result = daemon.run_command("blob", "get", directory_cid, "--from", kubo.peer, "-o", output)
-        result.assert_error(2, "directory", f"note is {kubo.add(directory / 'note', only_hash=True)}")
+        result.assert_error(2, "directory", f"note is {kubo.add(directory / 'note', '--only-hash')}")
 
 
 def test_unauthorized_kubo_cannot_download_blobs(kubo: Kubo, tmp_path: Path) -> None:

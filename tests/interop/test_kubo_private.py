@@ -71,7 +71,7 @@ async def test_different_or_missing_key_fails_in_both_directions(kubo: Kubo, tmp
         await get_dial_error(keyless, kubo)
     async with open_libp2p_node(1, replace(SETTINGS, network_key=write_key(tmp_path, OTHER_KEY))) as local:
         address = f"{local.network.addresses()[0]}/p2p/{local.peer}"
-        with pytest.raises(OSError, match="ConnectToPeer"):
+        with pytest.raises(OSError, match="failed to negotiate security protocol"):
             await trio.to_thread.run_sync(kubo.connect, address)
         assert local.get_stimuli(PeerConnected) == []
         await poll_until(lambda: local.libp2p.counters().dropped.get(KEY_MISMATCH, 0) >= 1)
