@@ -6,6 +6,7 @@ import tempfile
 from collections.abc import AsyncGenerator, Generator, Iterable
 from contextlib import asynccontextmanager, contextmanager
 from dataclasses import dataclass
+from functools import cached_property
 from itertools import count
 from pathlib import Path
 from typing import Final
@@ -23,7 +24,7 @@ _REPOSITORY_NAME: Final = re.compile(r"(?!(?:\.\.?|_temp|_actions|_coterie)$)[\w
 """The repository names that GitHub allows, except those of the workspace's neighbors."""
 
 
-@dataclass(frozen=True, slots=True)
+@dataclass(frozen=True)
 class Workspace:
     """The directories of one attempt.
 
@@ -48,7 +49,7 @@ class Workspace:
         name = repository.rpartition("/")[2]
         return Workspace(self.root, name if _REPOSITORY_NAME.fullmatch(name) else "workspace")
 
-    @property
+    @cached_property
     def mounts(self) -> tuple[tuple[str, str], ...]:
         """Pairs of a host directory and its fixed path, with parents first."""
         pairs = (
@@ -69,47 +70,47 @@ class Workspace:
         pairs = ((str(self.root),) * 2, *((fixed, directory) for directory, fixed in reversed(self.mounts)))
         return text.removesuffix(path) + translate_path(path, pairs)
 
-    @property
+    @cached_property
     def job_source(self) -> Path:
         """GITHUB_WORKSPACE as steps see it."""
         return self.to_job(self.source)
 
-    @property
+    @cached_property
     def source(self) -> Path:
         """GITHUB_WORKSPACE."""
         return self.home / "work" / self.name / self.name if self.name else self.root / "workspace"
 
-    @property
+    @cached_property
     def home(self) -> Path:
         """HOME. A separate directory keeps a step's dotfiles temporary and apart from the user's dotfiles."""
         return self.root / "home"
 
-    @property
+    @cached_property
     def temp(self) -> Path:
         """RUNNER_TEMP and TMPDIR."""
         return self.home / "work" / "_temp" if self.name else self.root / "tmp"
 
-    @property
+    @cached_property
     def support(self) -> Path:
         """The directory for the commands and settings that Coterie adds to the job's environment."""
         return self.home / "work" / "_coterie" if self.name else self.root
 
-    @property
+    @cached_property
     def system_temp(self) -> Path:
         """The directory that sandboxed steps see as /tmp."""
         return self.root / "system-tmp"
 
-    @property
+    @cached_property
     def tools(self) -> Path:
         """RUNNER_TOOL_CACHE."""
         return self.root / "tools"
 
-    @property
+    @cached_property
     def actions(self) -> Path:
         """The directory for actions from other repositories."""
         return self.root / "actions"
 
-    @property
+    @cached_property
     def files(self) -> Path:
         """The directory for files that the runner and the steps exchange."""
         return self.root / "workflow"

@@ -47,6 +47,7 @@ EXCLUDED_NAMES: Final = frozenset(
         "work",
         "unfinished",
         "local",  # runs of `coterie workflow run`
+        "local-settings.json",
         "local-work",
         "blobs/incoming",
         "executions/sources",

@@ -1,11 +1,13 @@
 """Human-readable formatting of times, IDs and states."""
 
 from datetime import UTC, datetime
-from typing import Final, TypedDict
+from typing import TYPE_CHECKING, Final, TypedDict
 
-from coterie.formats.documents import FormerMemberDocument, MemberDocument, MembersDocument, RunDocument
 from coterie.formats.humanize import format_count as format_count
 from coterie.formats.humanize import format_duration as format_duration
+
+if TYPE_CHECKING:
+    from coterie.formats.documents import FormerMemberDocument, MemberDocument, MembersDocument, RunDocument
 
 RUN_CHARS = 12
 EXECUTION_CHARS = 16  # `ex-`, nine characters of timestamp, and four random ones
@@ -65,7 +67,7 @@ def format_run_time(document: Timed) -> str:
     return format_duration(seconds_between(started_at, document["ended_at"])) if started_at else ""
 
 
-def format_finality(run: RunDocument) -> str:
+def format_finality(run: "RunDocument") -> str:
     """Return the suffix for the status of a run whose result can still change, or an empty string."""
     return " (provisional)" if run.get("finality") == "provisional" else ""
 
@@ -81,7 +83,7 @@ def format_clock_time(timestamp: str) -> str:
     return datetime.fromisoformat(timestamp).astimezone().strftime("%H:%M:%S")
 
 
-def map_peer_names(members: MembersDocument) -> dict[str, str]:
+def map_peer_names(members: "MembersDocument") -> dict[str, str]:
     """Map the peer IDs of current and former members to names. Duplicate names get an ID suffix."""
     all_members: list[MemberDocument | FormerMemberDocument] = [*members["members"], *members.get("former", ())]
     names = [member["name"] for member in all_members]
