@@ -1,6 +1,6 @@
 """An in-memory fake of the worker task service, for testing the task commands."""
 
-from collections.abc import AsyncGenerator
+from collections.abc import AsyncGenerator, Mapping
 from contextlib import asynccontextmanager
 from dataclasses import replace
 from typing import Any
@@ -39,7 +39,7 @@ class FakeTasks:
         self.requests: list[TaskRequest | NextRequest] = []
         self.outcome = replace(RESIZE, status="success", output=[1, "ä"])
 
-    async def submit(self, request: TaskRequest) -> TaskView:
+    async def submit(self, request: TaskRequest, origin: Mapping[str, str] | None = None) -> TaskView:
         self.requests.append(request)
         tags = tuple(sorted({tag.lower() for tag in request.tags}))
         return self._update(
@@ -56,7 +56,10 @@ class FakeTasks:
             self._update(task, status="cancelled", reason=reason, ended_at=ENDED_AT) if task.status in ACTIVE else task
         )
 
-    def list_recent(self, limit: int) -> tuple[TaskView, ...]:
+    def is_child(self, id: str, parent_run: str) -> bool:
+        return False  # no job submits tasks to this fake
+
+    def list_recent(self, limit: int, parent_run: str = "") -> tuple[TaskView, ...]:
         return tuple(replace(task, input=None, output=None) for task in reversed(self.tasks.values()))[:limit]
 
     @asynccontextmanager

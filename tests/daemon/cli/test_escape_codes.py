@@ -70,6 +70,8 @@ DAEMON_COMMANDS = {
     "environment list": "",
     "environment set": "prod --branch main",
     "environment remove": "prod",
+    "repository add": ".",
+    "repository remove": "/srv/app",
     "repository list": "",
     "repository watch": ".",
     "repository unwatch": "/srv/app",
@@ -169,12 +171,23 @@ FILE_COMMANDS = {
     "policy check": "ci.yml",
     "act": "push --list",
 }
-SHARE_COMMANDS = frozenset({"secret share", "variable share", "environment share", "workflow link"})
+COTERIE_COMMANDS = frozenset(
+    {
+        "secret share",
+        "variable share",
+        "environment share",
+        "workflow link",
+        "voters list",
+        "voters set",
+        "voters reset",
+    }
+)
 """Commands that need a real coterie. They print only through functions that the other commands cover."""
 LOCAL_COMMANDS = frozenset(
     (
         *("backup", "restore", "completion", "config", "doctor", "init", "join", "up", "down", "workflow schema"),
         *(
+            "restart",
             "service install",
             "service status",
             "service uninstall",
@@ -276,7 +289,7 @@ def assert_no_codes(result: CliResult) -> None:
 def test_every_command_is_covered() -> None:
     assert {*DAEMON_COMMANDS, *EXECUTION_COMMANDS, *FILE_COMMANDS, *LOCAL_COMMANDS} == set(
         iter_commands(coterie)
-    ) - SHARE_COMMANDS
+    ) - COTERIE_COMMANDS
 
 
 @pytest.mark.usefixtures("terminal")
