@@ -49,6 +49,25 @@ jobs:
           echo "$GITHUB_RUN_ID" >> runs
           git add runs && git -c user.name=bot -c user.email=bot@example.org commit -m "Add a run" && git push
 """
+PROBE = """
+name: CI
+on: {push: {branches: [main]}, pull_request: }
+permissions: write-all
+jobs:
+  test:
+    runs-on: ubuntu-latest
+    env: {KEY: "${{ secrets.KEY }}", ALL: "${{ secrets.ALL }}", TOKEN: "${{ github.token }}"}
+    steps:
+      - uses: actions/checkout@v4
+      - uses: actions/cache@v4
+        with: {path: cached, key: "key-${{ github.run_id }}", restore-keys: key-}
+      - run: |
+          git push origin "HEAD:refs/heads/run-$GITHUB_RUN_ID" && pushed=yes || pushed=no
+          url="$GITHUB_API_URL/repos/$GITHUB_REPOSITORY/issues"
+          code=$(curl -so /dev/null -w '%{http_code}' -H "Authorization: token $TOKEN" "$url" -d '{"title": "x"}')
+          echo "secrets ${#KEY} ${#ALL}, pushed $pushed, API $code, cache [$(cat cached)]"
+          echo "$GITHUB_EVENT_NAME" > cached
+"""
 
 
 @pytest.fixture(scope="module")
@@ -182,6 +201,30 @@ def test_two_repositories_through_pull_requests_rotation_and_failover(
     assert "key 7, files a b e." in run(survivor, "workflow", "logs", pushed[-1]["run"], "test")
     assert len(pushed) == 2
     assert get_repository(survivor, "shop")["state"] == "active"
+
+
+@pytest.mark.nightly
+def test_a_fork_gets_no_secrets_and_writes_neither_the_repository_nor_its_caches(
+    gitea: GiteaServer, daemons: list[DaemonProcess], tmp_path: Path
+) -> None:
+    one, _ = daemons
+    work = gitea.create_repository("probe", tmp_path / "probe", private=False)
+    run(one, "repository", "add", f"{gitea.url}/acme/probe")
+    (key := tmp_path / "key").write_text("12345")
+    run(one, "secret", "set", "KEY", "--repository", f"{gitea.url}/acme/probe", "--file", key)
+    run(one, "secret", "set", "ALL", "--shared", "--file", key)
+    push(work, {f"{WORKFLOWS}/ci.yml": PROBE})
+    assert "secrets 5 5, pushed yes, API 201, cache []" in read_ci_log(one, 1)
+
+    gitea.create_user("carol")
+    push(gitea.fork("acme/probe", "carol", tmp_path / "fork"), {"c": "1"})  # the branch has the base's name
+    gitea.open_pull_request("acme/probe", "carol:main", user="carol")
+    (request,) = until(lambda: list_runs(one, "Approve"), bool, WAIT_S_MAX)
+    run(one, "workflow", "approve", request["run"])
+    assert "secrets 0 0, pushed no, API 403, cache [push]" in read_ci_log(one, 2)
+
+    push(work, {"a": "1"})
+    assert "secrets 5 5, pushed yes, API 201, cache [push]" in read_ci_log(one, 3)
 
 
 @pytest.mark.nightly

@@ -79,6 +79,8 @@ def get_cache_scopes(submission: Submission) -> tuple[str, ...]:
     git = merge_git_metadata(submission.event, submission.payload, submission.git)
     if (provenance := read_provenance(git)) is not None and provenance.pull_request:
         git["ref"] = f"refs/pull/{provenance.pull_request}/merge"  # also for events that run on the base branch
+        # Its `pull_request_target` and post-merge runs have secrets, so they must not restore a fork's files.
+        git["ref"] += ":fork" if provenance.is_fork else ""
     branches = [git.get(name, "") for name in ("base_ref", "default_branch")]
     refs = (git.get("ref", ""), *(f"refs/heads/{branch.removeprefix('refs/heads/')}" for branch in branches if branch))
     if TRIAL_KEY in submission.git:

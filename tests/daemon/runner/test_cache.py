@@ -4,12 +4,14 @@ import io
 import shutil
 import subprocess
 import tarfile
+from dataclasses import replace
 from pathlib import Path
 
 import pytest
 
 from coterie.runner.caches import SCOPE_CHARS_MAX, compute_cache_version, find_matching_caches, get_cache_scopes
 from coterie_protocols.clock.ops import Cache
+from coterie_protocols.clock.provenance import Provenance, replace_provenance
 from coterie_protocols.encoding import Cid
 from coterie_protocols.workflow.model import TRIAL_KEY, Submission
 from coterie_protocols.workflow.plan import plan_workflow
@@ -154,6 +156,14 @@ def test_a_pull_request_reads_the_caches_of_its_base_and_writes_its_own() -> Non
     # A fork's branch may have the same name as an upstream branch, and the source tree may be a clone of the fork.
     for origin in ("github.com/acme/app", "github.com/eve/app"):
         assert scopes("pull_request", of_fork, origin=origin) == (pull, "github.com/acme/app@refs/heads/next", main)
+
+
+def test_no_run_with_secrets_reads_the_caches_of_a_fork() -> None:
+    target = Provenance("a1", "gitea", is_added=True, is_fetched=True, pull_request=7)
+    written, *readable = scopes("pull_request", **replace_provenance({}, replace(target, is_fork=True)))
+    assert readable == ["a1@refs/heads/main"]
+    for event in ("pull_request_target", "pull_request"):
+        assert written not in scopes(event, **replace_provenance({}, target))
 
 
 def test_a_trial_run_reads_the_caches_of_its_branch_but_never_writes_them() -> None:
