@@ -7,6 +7,7 @@ from pathlib import Path
 import pytest
 
 from coterie.app.init_and_join import init_coterie, join
+from support.container_engine import IMAGE, require_container_engine
 from support.git_repository import WorkTree
 from support.gitea import serve_gitea
 from support.real_daemon import DaemonProcess, kill_on_exit, until
@@ -58,10 +59,10 @@ def list_runs(daemon: DaemonProcess) -> list[str]:
     return [run["run"] for run in daemon.client.runs(100)["runs"]]
 
 
-def push_and_succeed(daemon: DaemonProcess, work: WorkTree, files: dict[str, str]) -> str:
+def push_and_succeed(daemon: DaemonProcess, work: WorkTree, files: dict[str, str], refspec: str = "HEAD") -> str:
     """Push a commit, assert that its run succeeds, and return the commit."""
     known, commit = set(list_runs(daemon)), work.commit(files)
-    work.git("push", "--quiet", "origin", "HEAD")
+    work.git("push", "--quiet", "origin", refspec)
     [run] = until(lambda: set(list_runs(daemon)) - known, bool, DEADLINE_S)
     assert daemon.wait_until_finished(run, DEADLINE_S)["status"] == "success", daemon.run_command("logs", run).stdout
     return commit
@@ -130,13 +131,17 @@ def test_a_job_uses_gitea_through_the_member_with_the_credential(tmp_path, gitea
         "for branch in release release-2; do git push -f origin HEAD:$branch 2>&1 | grep 'protected branch'; done",
         "git push -o repo.private=false origin HEAD:public 2>&1 | grep 'push options'",
         f"""test $({call}/pulls -d '{{"title": "Update", "head": "update", "base": "main"}}') = 201""",
+        f"""test $({call}/pulls/1 -X PATCH -d '{{"title": "Edited"}}') = 201""",
+        f"""test $({call}/labels -d '{{"name": "bot", "color": "#ffffff"}}') = 201""",
+        f"""test $({call}/issues/1/labels -d '{{"labels": ["bot"]}}') = 200""",
         f"""test $({call}/releases -d '{{"tag_name": "v1"}}') = 201""",
         f"""test $({call}/contents/new -d '{{"content": "eAo="}}') = 201""",
         f"""test $({call}/issues -d '{{"title": "Denied"}}') = 403""",
         f"""test $({call} -X PATCH -d '{{"private": false}}') = 403""",
     )
     permissions = "{contents: write, pull-requests: write}"
-    workflow = build_workflow(*script, events="[push, pull_request, create, release]", permissions=permissions)
+    events = "{push: , create: , release: , pull_request: {types: [opened, edited, labeled]}}"
+    workflow = build_workflow(*script, events=events, permissions=permissions)
     monkeypatch.setenv("GITEA_TOKEN", gitea.get_environment()["GITEA_TOKEN"])
     with start_pair(tmp_path, {"slots": 0}, {"isolation": "auto"}) as (one, _):  # only `one` adds the repository
         add_repository(one, f"{gitea.url}/acme/app")
@@ -147,6 +152,49 @@ def test_a_job_uses_gitea_through_the_member_with_the_credential(tmp_path, gitea
         push_and_succeed(one, work, {FILE: build_workflow("true")})
         events = [run["event"] for run in one.client.runs(100)["runs"]]
         assert events == ["push", "push"], "the job's changes started no runs"
+
+
+@pytest.mark.nightly
+@pytest.mark.needs_tool("gitea")
+@pytest.mark.needs_tool("node")
+def test_a_job_container_pushes_and_edits_a_pull_request_without_looping(tmp_path, gitea, monkeypatch):
+    engine = require_container_engine()
+    work = gitea.create_repository("boxed", tmp_path / "work")
+    call = 'curl -fsS -o /dev/null -H "Authorization: token $TOKEN" -H "Content-Type: application/json"'
+    workflow = build_workflow(
+        f"test ! -e /etc/os-release && {PUSH}",
+        f"""{call} $GITHUB_API_URL/repos/acme/boxed/pulls/1 -X PATCH -d '{{"title": "'$GITHUB_RUN_ID'"}}'""",
+        f"""{call} ${{{{ github.api_url }}}}/repos/acme/boxed/issues/1/labels -d '{{"labels": ["bot"]}}'""",
+        events="{pull_request: {types: [opened, edited, labeled]}}",
+        permissions="{contents: write, pull-requests: write}",
+    )
+    workflow += "      - {uses: ./action, env: {TOKEN: '${{ github.token }}'}}\n"
+    script = f"""
+        fetch("{gitea.url}/api/v1/repos/acme/boxed", {{headers: {{authorization: `token ${{process.env.TOKEN}}`}}}})
+            .then((response) => process.exit(response.ok ? 0 : 1));
+    """
+    work.commit({"action/action.yml": "runs: {using: node20, main: main.js}", "action/main.js": script})
+    # The test image has neither git nor curl, so the container borrows the host's.
+    volumes = [f"{path}:{path}:ro" for path in ("/usr", "/lib", "/lib64") if Path(path).exists()]
+    work.commit(
+        {FILE: workflow.replace("    steps:", f"    container: {{image: {IMAGE}, volumes: {volumes}}}\n    steps:")}
+    )
+    work.git("push", "--quiet", "origin", "main")
+    work.commit({"change": ""})
+    work.git("push", "--quiet", "origin", "HEAD:topic")
+    gitea.request("POST", "/repos/acme/boxed/labels", {"name": "bot", "color": "#ffffff"})
+    monkeypatch.setenv("GITEA_TOKEN", gitea.get_environment()["GITEA_TOKEN"])
+    monkeypatch.setenv("COTERIE_CONTAINER_ENGINE", Path(engine.program).name)
+    with start_pair(tmp_path, {"slots": 0}, {"isolation": "host"}) as (one, _):
+        add_repository(one, f"{gitea.url}/acme/boxed")
+        gitea.open_pull_request("acme/boxed", "topic")
+        [run] = until(lambda: list_runs(one), bool, DEADLINE_S)
+        assert one.wait_until_finished(run, DEADLINE_S)["status"] == "success", one.run_command("logs", run).stdout
+        assert [label["name"] for label in gitea.request("GET", "/repos/acme/boxed/pulls/1")["labels"]] == ["bot"]
+        work.git("fetch", "--quiet", "origin")
+        assert work.git("log", "-1", "--format=%s", "origin/main") == "scraped"
+        push_and_succeed(one, work, {FILE: build_workflow("true")}, "HEAD:other")
+        assert len(list_runs(one)) == 2, "the job's edits started no runs"
 
 
 @pytest.mark.nightly

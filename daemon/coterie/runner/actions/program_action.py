@@ -61,7 +61,7 @@ async def run_javascript(step: StepContext, action: JavaScript, directory: Path,
     if not script.is_file():
         raise JobStepFailed(f"File not found: '{script}'")
     node = await find_node(step, action.node, env) if container is None else await container.find_node()
-    preload = ("--require", env[NODE_HOOK_VARIABLE]) if container is None and NODE_HOOK_VARIABLE in env else ()
+    preload = ("--require", env[NODE_HOOK_VARIABLE]) if NODE_HOOK_VARIABLE in env else ()
     workspace = step.job.config.workspace
     command = JobCommand((node, *preload, str(workspace.to_job(script))), env, workspace.job_source)
     await run_process(step, files, command, step.job.write)  # the action reports its own errors

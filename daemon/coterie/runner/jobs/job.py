@@ -101,6 +101,7 @@ class JobRun:
             with state.stoppable(lambda: False):
                 if job_container or services:
                     await containers.start(job_container, services)
+                    await state.connect_container()
                 elif any(use.is_docker for use in uses):
                     await containers.open()  # fail before any step runs if there is no engine
                 return True

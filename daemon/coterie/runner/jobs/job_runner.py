@@ -65,6 +65,7 @@ from coterie_protocols.workflow.secret_validation import TOKEN_NAME
 
 if TYPE_CHECKING:
     from coterie.runner.service import ToolkitService
+    from coterie.runner.service.gateway import Gateway
 
 INHERITED_VARIABLES: Final = (
     *("PATH", "LANG", "LC_ALL", "LC_CTYPE", "TZ", "USER", "LOGNAME", "SHELL"),
@@ -273,8 +274,8 @@ class JobRunner:
             )
             async with (
                 job_processes(self.supervisors, settings.grace, confinement) as processes,
-                self._grant_token(request, processes, log.handle_line, online) as token_config,
-                grant_task_access(self.api, token_config, request.job) as config,
+                self._grant_token(request, processes, log.handle_line, online) as gateway,
+                grant_task_access(self.api, gateway.config if gateway else request.config, request.job) as config,
                 _open_toolkit_service(request, settings, partial(_open_port, processes), isolation.level) as service,
                 job_containers(
                     self.engines,
@@ -296,6 +297,7 @@ class JobRunner:
                     on_step=request.on_step,
                     cancellation=request.cancellation,
                     failure_hints=build_failure_hints(confinement),
+                    gateway=gateway,
                 )
                 outcome = await JobRun(config, request.job, tools, settings.limits).run()
         if self._probe_cache is not None and self._isolation is not None and not self._isolation.rejected:
@@ -308,14 +310,14 @@ class JobRunner:
     @asynccontextmanager
     async def _grant_token(
         self, request: JobRequest, processes: JobProcesses, write: Callable[[str], None], online: bool
-    ) -> AsyncGenerator[JobConfig]:
-        """Yield the job's configuration, with a token and a gateway if its repository provides them.
+    ) -> "AsyncGenerator[Gateway | None]":
+        """Yield the job's gateway, or None if its repository provides no token.
 
         A job without network access gets no gateway.
         """
         config, task = request.config, request.config.task
         async with AsyncExitStack() as stack:
-            token = None
+            token, gateway = None, None
             if self.tokens is not None and online:
                 token = await stack.enter_async_context(
                     self.tokens.issue(task.run, task.claim, request.get_permissions, config.secrets.get(TOKEN_NAME, ""))
@@ -327,11 +329,10 @@ class JobRunner:
                 runs_actions = any(may_use_toolkit(action, self.settings.actions) for action in actions)
                 gateway = await stack.enter_async_context(open_gateway(token, config, request.job, runs_actions))
                 await _open_port(processes, gateway.port)
-                config = gateway.config
                 granted = ", ".join(f"{scope}: {level}" for scope, level in sorted(token.permissions.items()))
                 granted = "those of the secret GITHUB_TOKEN" if token.is_supplied else granted or "none"
                 write(f"##[warning]{token.problem}" if token.problem else f"Token permissions: {granted}")
-            yield config
+            yield gateway
 
 
 async def _open_port(processes: JobProcesses, port: int, job_port: int = 0) -> None:

@@ -39,6 +39,7 @@ from coterie_protocols.workflow.model import PlannedJob
 
 if TYPE_CHECKING:
     from coterie.runner.service import ToolkitService
+    from coterie.runner.service.gateway import Gateway
 
 
 @dataclass(frozen=True, slots=True)
@@ -62,6 +63,7 @@ class JobResources:
     on_step: Callable[[StepResult], None] = ignore_step_result
     cancellation: Cancellation = field(default_factory=Cancellation)
     failure_hints: Mapping[str, str] = field(default_factory=dict[str, str])
+    gateway: "Gateway | None" = None
 
 
 class JobRuntimeState:
@@ -89,6 +91,9 @@ class JobRuntimeState:
         self._path: list[str] = []
         self._defaults = _sanitize_variables(build_default_variables(config))
         self._fixed = _sanitize_variables(build_fixed_variables(config, job.job))
+        self._gateway_variables: dict[str, str] = {}
+        self.api_url = self._fixed["GITHUB_API_URL"]
+        """The value of `github.api_url`. It changes once a job container is connected to the gateway."""
         self._running: dict[trio.CancelScope, Callable[[], bool]] = {}
         self._count = 0
 
@@ -115,6 +120,21 @@ class JobRuntimeState:
             status = self.progress
         return {**build_status_functions(status), "hashFiles": self.hashes.get_hash}
 
+    async def connect_container(self) -> None:
+        """Make the job's token work in the job container, if the job has both."""
+        gateway, container = self.resources.gateway, self.resources.containers.job
+        if gateway is None or container is None:
+            return
+        try:
+            self._gateway_variables = await gateway.connect_container(container)
+        except OSError as error:
+            self.write(
+                f"The container cannot reach the relay for github.token ({error}). "
+                "This needs Podman, rootless Docker or a daemon that runs as root."
+            )
+            return
+        self.api_url = gateway.api_url
+
     async def run(self, command: JobCommand, listener: OutputListener) -> Exit:
         """Run a step's command, in the job container if there is one."""
         container = self.resources.containers.job
@@ -125,7 +145,8 @@ class JobRuntimeState:
         container = self.resources.containers.job
         if container is None:
             return self.build_host_variables(env, github)
-        return self._prepend_path({**container.variables, **self.build_container_variables(env, github)})
+        variables = {**container.variables, **self._gateway_variables, **self.build_container_variables(env, github)}
+        return self._prepend_path({**variables, "GITHUB_API_URL": self.api_url})
 
     def build_host_variables(self, env: Mapping[str, str], github: Mapping[str, str]) -> dict[str, str]:
         """Return the environment of a process on the host."""

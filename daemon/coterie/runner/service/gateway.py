@@ -6,7 +6,7 @@ TLS with a certificate that only this job's git trusts.
 
 import re
 import ssl
-from collections.abc import AsyncGenerator, Mapping, Sequence
+from collections.abc import AsyncGenerator, Callable, Mapping, Sequence
 from contextlib import asynccontextmanager, suppress
 from dataclasses import dataclass, replace
 from datetime import UTC, datetime, timedelta
@@ -15,7 +15,7 @@ from ipaddress import ip_address
 from pathlib import Path
 from socket import MSG_PEEK
 from tempfile import NamedTemporaryFile
-from typing import Final
+from typing import TYPE_CHECKING, Final
 from urllib.parse import urlsplit
 from urllib.request import proxy_bypass_environment  # type: ignore[attr-defined]  # missing from typeshed
 
@@ -28,19 +28,42 @@ from coterie_protocols.workflow.model import PlannedJob
 from coterie_protocols.workflow.secret_validation import TOKEN_NAME
 from coterie_protocols.workflow.static_contexts import get_host_urls
 
+if TYPE_CHECKING:
+    from coterie.runner.containers.job_container import JobContainer
+
 CONNECTIONS_MAX: Final = 24
 HEAD_BYTES_MAX: Final = 8192
 HANDSHAKE_S_MAX: Final = 30.0
 _READS_TOKEN: Final = re.compile(r"github\W+token|GITHUB_TOKEN|toJSON\(\s*(?:github|secrets)\s*\)", re.IGNORECASE)
+_READABLE: Final = 0o644
+"""The mode of files that a container reads, since it may run as any user."""
 _NODE_HOOK: Final = Path(__file__).with_name("gateway_hook.cjs")
 
 
 @dataclass(frozen=True, slots=True)
 class Gateway:
-    """A running gateway. `config` is the job's configuration with the token and the gateway applied."""
+    """A running gateway. `config` is the job's configuration with the token and the gateway applied.
+
+    `api_url` is the API's address for a job container, and `git_config` has the settings that route git.
+    """
 
     port: int
     config: JobConfig
+    api_url: str
+    git_config: Sequence[tuple[str, str]]
+    serve: Callable[[trio.SocketListener], None]
+
+    async def connect_container(self, container: "JobContainer") -> dict[str, str]:
+        """Open the same port in a job container, and return the variables that use it. Raise OSError on failure."""
+        from coterie.runner.containers.loopback import listen_in_container
+
+        self.serve(await listen_in_container(container.id, container.pid, self.port))
+        host_env = self.config.base_env
+        env = {name: host_env[name] for name in (REMOTE_VARIABLE, NODE_HOOK_VARIABLE) if name in host_env}
+        env["GIT_CONFIG_COUNT"] = container.variables.get("GIT_CONFIG_COUNT", "0")
+        for setting in self.git_config:
+            _add_git_config(env, *setting)
+        return env
 
 
 @asynccontextmanager
@@ -59,21 +82,29 @@ async def open_gateway(
         tls = _route_git(env, f"{remote.scheme}://{remote.netloc}", paths, url, config.workspace.files)
     else:
         _add_git_config(env, f"url.{url}{REPOSITORY_PATH}.insteadOf", token.remote)
+    added = range(int(config.base_env.get("GIT_CONFIG_COUNT", "0")), int(env["GIT_CONFIG_COUNT"]))
+    git_config = [(env[f"GIT_CONFIG_KEY_{index}"], env[f"GIT_CONFIG_VALUE_{index}"]) for index in added]
+    api_url = urls["api_url"]
     if not token.has_forge and not token.is_supplied:  # any other address would send the token to an unrelated host
         server = urls["server_url"] if token.remote.startswith(f"{urls['server_url']}/") else url
-        urls = {"server_url": server, "api_url": url + API_PATH, "graphql_url": ""}
+        api_url = url + API_PATH
+        urls = {"server_url": server, "api_url": api_url, "graphql_url": ""}
     elif not token.is_supplied:
         env |= _install_node_hook(urls["api_url"], port, config.workspace.files) if runs_actions else {}
         workflow = config.submission.files.get(config.submission.plan.file, "")
-        if job.container is None and (runs_actions or _READS_TOKEN.search(workflow)):
-            urls["api_url"] = url + API_PATH
+        api_url = url + API_PATH if runs_actions or _READS_TOKEN.search(workflow) else api_url
+        if job.container is None:  # a container gets the address only if `connect_container` succeeds
+            urls["api_url"] = api_url
     config.masker.add(token.value)
     job_config = replace(config, base_env=env, secrets={**config.secrets, TOKEN_NAME: token.value}, host_urls=urls)
     async with listener, trio.open_nursery() as nursery:
-        nursery.start_soon(
-            trio.serve_listeners, partial(_forward, token, tls, trio.Semaphore(CONNECTIONS_MAX)), [listener]
-        )
-        yield Gateway(port, job_config)
+        forward = partial(_forward, token, tls, trio.Semaphore(CONNECTIONS_MAX))
+
+        def serve(opened: trio.SocketListener) -> None:
+            nursery.start_soon(trio.serve_listeners, forward, [opened])
+
+        serve(listener)
+        yield Gateway(port, job_config, api_url, git_config, serve)
         nursery.cancel_scope.cancel()
 
 
@@ -120,6 +151,7 @@ def _route_git(
     trusted = directory / "gateway.pem"
     bundle = Path(env.get("GIT_SSL_CAINFO", ""))
     trusted.write_bytes(certificate + (bundle.read_bytes() if bundle.is_file() else b""))
+    trusted.chmod(_READABLE)
     if "GIT_SSL_CAINFO" in env:  # the variable overrides git's configuration
         env["GIT_SSL_CAINFO"] = str(trusted)
     for path in paths:
@@ -139,6 +171,7 @@ def _install_node_hook(api_url: str, port: int, directory: Path) -> Mapping[str,
     hosts += [f"uploads.{hosts[0].removeprefix('api.')}"] if not api.path else []
     hook = directory / _NODE_HOOK.name
     hook.write_text(f"{_NODE_HOOK.read_text()}\nredirect({hosts!r}, {port});\n")
+    hook.chmod(_READABLE)
     return {NODE_HOOK_VARIABLE: str(hook)}
 
 

@@ -38,7 +38,7 @@ class StepContext:
         self.effects = StepEffects()
         self.output = StepOutput(job.write)
         self.step_env: dict[str, str] = {}
-        self.github = dict(scope.github)
+        self.github: dict[str, Json] = {**scope.github, "api_url": job.api_url}
         if not scope.path:
             self.github["action"] = use.step.id
         else:
