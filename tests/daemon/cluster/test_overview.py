@@ -142,6 +142,13 @@ async def test_the_snapshot_omits_failures_that_were_fixed_since(history: RunHis
     }
 
 
+async def test_a_trial_run_does_not_fix_a_failure_of_its_branch(history: RunHistory) -> None:
+    op = make_branch_submit("main")
+    failed = history.run(op, "failure")
+    history.run(replace(op, facts=replace(op.facts, is_trial=True)), "success")
+    assert [row.run for row in (await history.overview().get_snapshot()).failed] == [failed]
+
+
 def test_an_idle_draining_machine_is_still_listed() -> None:
     alpha, beta = FakeDaemon().list_members()
     local, remote = replace(alpha, draining=True, slots=0), replace(beta, draining=True)
