@@ -13,6 +13,7 @@ from coterie.cluster.repository_records import EDIT_PENDING, record_job_edit, sa
 from coterie.forge.hosts import parse_host
 from coterie.forge.sync.poller import DiscoveryRules
 from coterie.runner.caches import get_cache_scopes
+from coterie_protocols.policy import Policy
 from support.fake_forge.forge import FakeForge
 from support.fake_forge.server import serve_forge
 from support.git_repository import WorkTree
@@ -265,3 +266,19 @@ async def test_the_first_push_to_a_newly_discovered_repository_runs(
     created = github.state.push("acme/new", {CI: f"# P2P: p2p-only\non: push\n{JOBS}"})
     await harness.poll()
     assert [(plan.git["sha"], plan.git["actor"]) for plan in harness.list_plans()] == [(created.commit, "ada")]
+
+
+async def test_settings_that_use_a_former_name_are_listed_as_problems(
+    harness: RepositoryHarness, github: FakeForge, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    view = await harness.service.add(f"{github.url}/acme/app", "", "", None)
+    old, record = view.repository.replace("app", "shop"), harness.replica.coterie.repositories.get(view.id)
+    await save_repository(harness.peer, replace(record, former_names=old))
+    assert harness.service.list_repositories()[0].problems == ()
+    harness.node.submitter._values.secrets.set("KEY", "", "value", f"{github.url}/acme/shop")
+    harness.restart(rules=DiscoveryRules((f"{old}@main",)))
+    monkeypatch.setattr(type(harness.replica.capacity), "get_policy", lambda *_: Policy(repositories=(old,)))
+    values, allow, policy = harness.service.list_repositories()[0].problems
+    assert f"former name {old}" in values
+    assert f"--repository {view.repository}" in values
+    assert ("`policy.allow`" in allow, "`policy.repositories`" in policy) == (True, True)

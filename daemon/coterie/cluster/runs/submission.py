@@ -136,6 +136,11 @@ class Submitter:
         """A number that increases whenever this machine's own secrets, variables or environment rules change."""
         return self._values.revision
 
+    def list_bound_repositories(self) -> set[str]:
+        """Return the repositories for which this machine stores secrets, variables or environment rules."""
+        values = (*self._values.secrets.list(), *self._values.variables.list())
+        return {value.repository for value in values} | {name for name, _, _ in self._values.environments.list()}
+
     def collect_values(self, request: SubmitRequest) -> RunValues:
         """Return the variables and secrets that a run can read. May raise UserError."""
         used = find_secret_usage((request.text, *request.files.values()))

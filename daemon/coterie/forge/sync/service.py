@@ -33,6 +33,7 @@ from coterie.forge.sync.lister import ListRepositories, RepositoryLister
 from coterie.forge.sync.listing import build_repository_view
 from coterie.forge.sync.mirrors import Mirrors
 from coterie.forge.sync.poller import DiscoveryRules, OwnerPoller
+from coterie.forge.sync.renames import list_rename_problems
 from coterie.forge.sync.webhook import SECRET_VARIABLE, WebhookServer
 from coterie.peer.blob_fetcher import BlobFetcher
 from coterie.peer.peer import Peer
@@ -261,6 +262,11 @@ class RepositoryService:
     def _build_view(self, repository: Repository) -> RepositoryView:
         state, problem = self.sync.states.get(repository.id), self.watcher.problems.get(repository.id, "")
         view = build_repository_view(self._peer, repository, self._find_poller(repository), state, problem)
+        if repository.former_names:
+            bound_names = self.sync.starter.registry.submitter.list_bound_repositories()
+            renames = list_rename_problems(self._peer.replica, repository, bound_names, self._settings.rules.allow)
+            problems = (*view.problems, *renames)
+            view = replace(view, problem=problems[0] if problems else "", problems=problems)
         if (entry := self.watcher.entries.get(repository.id)) is None:
             return view
         refs, names = len(entry.refs), entry.bound_names

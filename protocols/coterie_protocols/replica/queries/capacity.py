@@ -5,7 +5,7 @@ from dataclasses import dataclass
 
 from coterie_protocols.clock.ops import RunId, TaskSpec
 from coterie_protocols.identity import PeerId
-from coterie_protocols.policy import TaskFacts
+from coterie_protocols.policy import Policy, TaskFacts
 from coterie_protocols.scheduling.open_tasks import TaskKey
 from coterie_protocols.scheduling.run import Run
 from coterie_protocols.scheduling.scheduler import Scheduler
@@ -46,6 +46,10 @@ class CapacityQueries:
     def get_task_facts(self, run: Run, spec: TaskSpec) -> TaskFacts | None:
         """Return the facts on which policies evaluate a task; None if policies do not apply to it."""
         return self._scheduler.candidates.get_task_facts(run, spec)
+
+    def get_policy(self, peer: PeerId) -> Policy:
+        """Return the policy that a member has announced."""
+        return self._scheduler.candidates.get_policy(peer)
 
     def get_policy_rejection(self, peer: PeerId, facts: TaskFacts | None) -> str:
         """Return why a member's policy rejects a task, or "" if the policy accepts the task."""
