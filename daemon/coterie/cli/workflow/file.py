@@ -85,13 +85,17 @@ def _choose_default_event(content: bytes, has_inputs: bool) -> str:
 
 
 def needs_source(plan: Plan, called: Collection[str] = ()) -> bool:
-    """Return whether any step needs the source tree, for a checkout or a local action.
+    """Return whether any step may need the source tree, for a checkout or a local action.
 
-    `called` holds the texts of reusable workflows. Any `uses:` in them is assumed to need the source tree.
+    `called` holds the texts of local reusable workflows. Any `uses:` in them is assumed to need the source tree. So are
+    workflows and third-party actions from other repositories, whose steps are not known yet.
     """
-    uses = (step.uses or "" for job in plan.jobs for step in job.steps)
-    return any(name.startswith(("actions/checkout@", *LOCAL_PREFIXES)) for name in uses) or any(
-        "uses:" in text for text in called
+    actions = (step.uses.lower() for job in plan.jobs for step in job.steps if step.uses)
+    sourceless = ("actions/", "astral-sh/setup-uv@", "docker://")
+    return (
+        any(action.startswith("actions/checkout@") or not action.startswith(sourceless) for action in actions)
+        or any(job.call is not None and not job.call.uses.startswith(LOCAL_PREFIXES) for job in plan.jobs)
+        or any("uses:" in text for text in called)
     )
 
 
