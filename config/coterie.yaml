@@ -82,6 +82,18 @@ stands_in_for:
   - ubuntu-22.04
 # Maximum number of concurrent tasks (usually one job each) on this machine. 0: run no tasks. null: the number of CPUs.
 slots: null
+# The CPUs that all jobs together may reserve with labels such as cpu-8. null: the number of CPUs.
+machine_cpus: null
+# The memory that all jobs together may reserve with labels such as memory-16gb. null: seven eighths of the memory.
+machine_memory: null
+# When this machine takes no new jobs. Running jobs continue. See docs/machines.md.
+pause:
+  # Pause while the machine runs on battery.
+  on_battery: false
+  # Pause while programs other than jobs use more than this percentage of all CPUs, such as 50.
+  above_cpu_percent: null
+  # Pause outside this range of local times, such as 19:00-07:00.
+  outside_hours: null
 # Restricts which jobs this machine runs (docs/policy.md). An omitted key allows everything, and a key that is set
 # allows only the listed values. `*` matches any text. To test a workflow, run `coterie policy check FILE`.
 #   submitters: [ci-server, 12D3KooW…]      # members, by name or peer ID

@@ -21,6 +21,7 @@ from coterie_protocols.clock.ops import (
 from coterie_protocols.encoding import Cid
 from coterie_protocols.identity import PeerId
 from coterie_protocols.policy import Policy
+from coterie_protocols.resources import MachineStatus
 from coterie_protocols.sync.messages import MemberUsage
 
 
@@ -202,6 +203,13 @@ class PolicyChanged:
 
 
 @dataclass(frozen=True, slots=True)
+class MachineMeasured:
+    """The shell measured this machine's capacity and condition."""
+
+    machine: MachineStatus
+
+
+@dataclass(frozen=True, slots=True)
 class TaskResult:
     """The result of an attempt on this machine.
 
@@ -317,6 +325,7 @@ Stimulus = (
     | DrainRequested
     | TriggerFilteredOut
     | PolicyChanged
+    | MachineMeasured
     | TaskEnded
     | WorkerWaiting
     | WorkerLeft

@@ -62,9 +62,10 @@ def test_user_unit_is_valid(tmp_path: Path) -> None:
 
 
 @analyze
-def test_system_unit_with_containers_drop_in_is_valid(tmp_path: Path) -> None:
+@pytest.mark.parametrize("drop_in", ["containers.conf", "gpus.conf"])
+def test_system_unit_with_drop_in_is_valid(tmp_path: Path, drop_in: str) -> None:
     (tmp_path / "coterie.service.d").mkdir()
-    shutil.copy(UNITS / "containers.conf", tmp_path / "coterie.service.d")
+    shutil.copy(UNITS / drop_in, tmp_path / "coterie.service.d")
     assert _analyze(tmp_path, "verify", str(_install_unit("coterie.service", tmp_path))) == ""
 
 

@@ -17,6 +17,7 @@ from coterie_protocols.clock.ops import Role, RunId, Submit
 from coterie_protocols.encoding import Cid
 from coterie_protocols.identity import PeerId, SigningKey
 from coterie_protocols.replica.settings import ReplicaSettings
+from coterie_protocols.resources import MachineStatus
 from coterie_protocols.scheduling.settings import SchedulerSettings
 from coterie_protocols.sync.messages import VERSION
 from simulation.checkers import Checkers, CheckFailed
@@ -58,6 +59,7 @@ class Member:
     keep_s: float | None = 30 * 86_400.0
     known_s: float = 7 * 86_400.0
     version: int = VERSION
+    machine: MachineStatus | None = None
 
 
 @dataclass(frozen=True, slots=True)
@@ -169,6 +171,7 @@ class Swarm:
         scheduler = SchedulerSettings(
             labels=member.labels,
             slots=member.slots,
+            machine=member.machine,
             lease_s=self.settings.lease_s,
             when_isolated="stop" if self.settings.stop_when_isolated else "continue",
         )

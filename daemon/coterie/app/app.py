@@ -104,6 +104,8 @@ async def _run(settings: Settings, key: SigningKey, membership: MembershipRecord
         niceness=STEP_NICENESS,
         policy=settings.policy.to_policy(),
         on_job=audit_log.record,
+        explicit_labels=frozenset(label.lower() for label in (*settings.labels, *membership.labels)),
+        shares_gpus=False,
     )
     runner = LocalRunner(settings.data_dir / "work", blobs, job_settings, unix_ms, key)
     try:

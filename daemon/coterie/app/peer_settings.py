@@ -6,6 +6,7 @@ from typing import Final
 import structlog
 
 from coterie.app.init_and_join import MembershipRecord
+from coterie.app.machine_monitor import MachineMonitor
 from coterie.engine.service.service import ExecutionsSettings
 from coterie.network.adapter import Libp2pNetwork
 from coterie.network.addresses import parse_listen_addresses, require_free
@@ -61,6 +62,7 @@ def build_replica_settings(settings: Settings, extra_labels: tuple[str, ...], po
             policy=policy,
             member_queued=settings.policy.limits.queued,
             member_running=settings.policy.limits.running,
+            machine=MachineMonitor(settings).measure(),
         ),
         announce_interval_s=settings.announce_interval_s,
         presence_interval_s=settings.presence_interval_s,

@@ -11,6 +11,7 @@ import trio
 from coterie.api.job_server import JobApiServer
 from coterie.api.services import ApiServices
 from coterie.app.components import DaemonComponents
+from coterie.app.machine_monitor import MachineMonitor
 from coterie.app.notifications import ReloadableNotifications
 from coterie.app.runner_settings import build_runner_settings
 from coterie.cluster.audit_log import JobAuditLog
@@ -167,6 +168,7 @@ def build_services(
         *([RunLinkServer(settings.run_links.address, links, daemon, explainer).run] if links.own_url else ()),
         reloader.run,
         partial(components.submitters.resolve_all, peer),
+        partial(MachineMonitor(settings).run, peer.deliver),
         reporting.run,
         *([port.run] if port is not None else ()),
     ]

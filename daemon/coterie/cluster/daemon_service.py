@@ -58,6 +58,7 @@ from coterie_protocols.clock.ops import LABELS_MAX, ROLES, Artifact, Role, RunId
 from coterie_protocols.errors import NotAllowed, NotFound, TryLater, UserError, suggest_names
 from coterie_protocols.identity import PeerId, SigningKey
 from coterie_protocols.replica.replica import Replica
+from coterie_protocols.resources import NO_RESOURCES
 from coterie_protocols.scheduling.run import Run, RunStatus
 from coterie_protocols.scheduling.workers import is_for_workers, is_user_task
 
@@ -161,7 +162,13 @@ class DaemonService:
         replica, connected, now = self._replica, self.network.connected(), trio.current_time()
         peers = sorted(replica.members, key=lambda peer: (peer != replica.me, peer))
         free = replica.capacity.count_free_slots()
-        views = [build_member_view(replica, peer, now, connected, self.name, free.get(peer, 0)) for peer in peers]
+        reserved = replica.capacity.sum_reserved()
+        views = [
+            build_member_view(
+                replica, peer, now, connected, self.name, free.get(peer, 0), reserved.get(peer, NO_RESOURCES)
+            )
+            for peer in peers
+        ]
         return tuple(
             add_address_book_data(view, known_peer) if (known_peer := self.find_peer(PeerId(view.peer))) else view
             for view in views

@@ -8,7 +8,7 @@ from coterie.cluster.diagnosis.finality import explain_finality
 from coterie.cluster.diagnosis.scheduling import explain_queued, find_rejections, format_limits
 from coterie.cluster.runs.artifacts import find_artifact_conflicts
 from coterie.cluster.runs.attempts import build_attempt_views
-from coterie.cluster.views import AttemptView, ClockView, JobStatus, JobView, MemberView, RunView
+from coterie.cluster.views import AttemptView, CapacityView, ClockView, GpuView, JobStatus, JobView, MemberView, RunView
 from coterie.formats.short_names import match_jobs
 from coterie.ports.network import KnownPeer
 from coterie.system.wall_clock import format_rfc3339, unix_ms
@@ -16,6 +16,7 @@ from coterie_protocols.clock.ops import JobReport, TaskSpec
 from coterie_protocols.encoding import Cid
 from coterie_protocols.identity import PeerId
 from coterie_protocols.replica.replica import Replica
+from coterie_protocols.resources import NO_RESOURCES, MachineStatus, Resources
 from coterie_protocols.scheduling.approval import get_gate
 from coterie_protocols.scheduling.reruns import get_run_attempt
 from coterie_protocols.scheduling.run import Run
@@ -218,12 +219,18 @@ def _build_reported_job_view(report: JobReport, task_job: JobView) -> JobView:
 
 
 def build_member_view(
-    replica: Replica, peer: PeerId, now: float, connected: frozenset[PeerId], name: str, free: int
+    replica: Replica,
+    peer: PeerId,
+    now: float,
+    connected: frozenset[PeerId],
+    name: str,
+    free: int,
+    reserved: Resources = NO_RESOURCES,
 ) -> MemberView:
     """Build the view of a member with `free` free slots. `name` is the local peer's configured name."""
     member = replica.members[peer]
     status = replica.members.get_status(peer)
-    is_self = peer == replica.me
+    is_self, machine = peer == replica.me, replica.capacity.get_machine(peer)
     return MemberView(
         peer=peer,
         name=name if is_self else replica.members.get_name(peer),
@@ -237,6 +244,23 @@ def build_member_view(
         addresses=status.addresses,
         ahead_s=None if status.ahead_ms is None else status.ahead_ms / 1000,
         draining=replica.capacity.is_draining(peer),
+        paused=replica.capacity.get_pause_reason(peer),
+        capacity=None if machine is None else _build_capacity_view(machine, reserved),
+    )
+
+
+def _build_capacity_view(machine: MachineStatus, reserved: Resources) -> CapacityView:
+    return CapacityView(
+        cpus=machine.total.millicpus / 1000,
+        cpus_reserved=reserved.millicpus / 1000,
+        job_cpus=machine.per_job.millicpus / 1000,
+        memory=machine.total.memory,
+        memory_reserved=reserved.memory,
+        job_memory=machine.per_job.memory,
+        disk_free=machine.total.disk,
+        gpus=tuple(GpuView(gpu.model, gpu.memory) for gpu in machine.gpus),
+        gpus_reserved=reserved.gpus,
+        load_percent=machine.load_percent,
     )
 
 

@@ -189,13 +189,41 @@ class ArtifactsView:
 
 
 @dataclass(frozen=True, slots=True)
+class GpuView:
+    """A graphics card. `memory` is in bytes, or 0 if it is unknown."""
+
+    model: str
+    memory: int
+
+
+@dataclass(frozen=True, slots=True)
+class CapacityView:
+    """The resources of a machine, and the amounts that its running jobs reserve. Sizes are in bytes.
+
+    `job_cpus` and `job_memory` are the most that one job may request. `load_percent` is the load average per CPU.
+    """
+
+    cpus: float
+    cpus_reserved: float
+    job_cpus: float
+    memory: int
+    memory_reserved: int
+    job_memory: int
+    disk_free: int
+    gpus: tuple[GpuView, ...]
+    gpus_reserved: int
+    load_percent: int
+
+
+@dataclass(frozen=True, slots=True)
 class MemberView:
     """A member of the coterie, as seen by this peer.
 
     `seen_s` is the age of its last heartbeat, and persists across restarts. `reached_at` is the address at which this
     peer last reached it, or null if all connections were inbound. `ahead_s` is how far its wall clock was ahead of this
     peer's when it last announced an event that it wrote; it is reset when this daemon restarts. A `draining` member
-    finishes its running tasks and claims no new ones.
+    finishes its running tasks and claims no new ones. `paused` is the reason why its `pause` setting stops it from
+    claiming jobs, if it does. `capacity` is null if the member has not announced it.
     """
 
     peer: str
@@ -211,6 +239,8 @@ class MemberView:
     reached_at: str | None = None
     ahead_s: float | None = None
     draining: bool = False
+    paused: str = ""
+    capacity: CapacityView | None = None
 
 
 @dataclass(frozen=True, slots=True)

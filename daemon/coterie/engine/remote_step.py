@@ -15,6 +15,7 @@ from typing import Any, Final, cast
 
 import anyio
 
+from coterie.engine.distributed.document import MACHINE_RESOURCES
 from coterie.engine.distributed.job import (
     NULL,
     JobAssignment,
@@ -25,6 +26,7 @@ from coterie.engine.distributed.job import (
     read_assignment,
     serialize_outputs,
 )
+from coterie.engine.distributed.payload import iter_nested_steps
 from coterie.engine.engine import WorkflowEngine
 from coterie.engine.executor.plan_cache import PlannedWorkflow
 from coterie.engine.functions.values import to_plain_json_bytes
@@ -94,9 +96,16 @@ def _prepare_engine(work: JobAssignment) -> tuple[WorkflowEngine, ExecutionRecor
 def _build_settings(work: JobAssignment) -> EngineSettings:
     cpu_count = len(os.sched_getaffinity(0))
     memory = os.sysconf("SC_PAGE_SIZE") * os.sysconf("SC_PHYS_PAGES")
+    resources = {"cpu": float(cpu_count), "memory": float(memory)}
+    for _, step in iter_nested_steps(work.build_spec()):  # the scheduler has reserved enough for the largest step
+        resources |= {
+            name: max(amount, resources.get(name, 0.0))
+            for name, amount in step.resources.items()
+            if name in MACHINE_RESOURCES
+        }
     return EngineSettings(
         max_concurrent_tasks=max(2, cpu_count),
-        resources={"cpu": float(cpu_count), "memory": float(memory)},
+        resources=resources,
         isolate_functions=True,
         env=work.env,
     )

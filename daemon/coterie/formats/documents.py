@@ -540,6 +540,24 @@ class ArtifactsDocument(TypedDict):
     schema: Literal["coterie.artifacts/1"]
 
 
+class GpuDocument(TypedDict):
+    model: str
+    memory: int
+
+
+class CapacityDocument(TypedDict):
+    cpus: float
+    cpus_reserved: float
+    job_cpus: float
+    memory: int
+    memory_reserved: int
+    job_memory: int
+    disk_free: int
+    gpus: list[GpuDocument]
+    gpus_reserved: int
+    load_percent: int
+
+
 class MemberDocument(TypedDict):
     peer: str
     name: str
@@ -554,6 +572,8 @@ class MemberDocument(TypedDict):
     reached_at: NotRequired[str | None]
     ahead_s: NotRequired[float | None]
     draining: NotRequired[bool]
+    paused: NotRequired[str]
+    capacity: NotRequired[CapacityDocument | None]
 
 
 class SharedInvitationDocument(TypedDict):

@@ -22,6 +22,7 @@ from coterie.settings.job_defaults import (
     compute_default_job_disk,
     compute_default_job_memory,
 )
+from coterie.system.gpus import detect_gpus
 from coterie.system.locations import (
     CONFIG_VARIABLE,
     ENVIRONMENT_PREFIX,
@@ -30,8 +31,9 @@ from coterie.system.locations import (
     get_home_dir,
     list_default_config_files,
 )
-from coterie.system.machine import get_architecture, get_default_labels, parse_label_architecture
+from coterie.system.machine import count_cpus, get_architecture, get_default_labels, parse_label_architecture
 from coterie_protocols.names import OFFLINE_LABEL
+from coterie_protocols.resources import Resources, parse_resource_label
 from coterie_protocols.workflow.model import PlannedJob
 from coterie_protocols.workflow.parser import CONTAINERS_LABEL
 from coterie_protocols.workflow.run_options import is_other_platform
@@ -115,6 +117,11 @@ class LocalLabels:
         except NoEngine as error:
             return "", str(error)
 
+    @cached_property
+    def _capacity(self) -> Resources:
+        disk = compute_default_job_disk(get_default_data_dir())
+        return Resources(1000 * count_cpus(), compute_default_job_memory(), disk, len(detect_gpus()))
+
     def find_rejected_outcome(self, job: PlannedJob) -> JobOutcome | None:
         """Return the outcome of a job that cannot run here, or None if it can run.
 
@@ -166,6 +173,8 @@ class LocalLabels:
             return "this machine"
         if label in self.extra:
             return "set with -P" if self.as_act else "--label"
+        if request := parse_resource_label(label):
+            return "this machine" if request.fits_in(self._capacity) else ""
         if not self._hosted_prefix or not label.startswith(self._hosted_prefix):
             return ""
         is_same_architecture = parse_label_architecture(label) in ("", get_architecture())

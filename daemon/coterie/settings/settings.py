@@ -28,6 +28,7 @@ from coterie.settings.http_settings import (
 from coterie.settings.job_defaults import ACTION_URL, JOB_FILES, JOB_PROCESSES, compute_default_job_memory
 from coterie.settings.keep_setting import KeepConfig, KeepSetting
 from coterie.settings.notify_setting import NotifySetting, PingConfig, PingSetting
+from coterie.settings.pause_setting import PauseConfig, PauseSetting
 from coterie.settings.policy_setting import PolicyConfig, PolicySetting
 from coterie.settings.settings_fields import (
     NAME_CHARS_MAX,
@@ -142,6 +143,9 @@ class Settings(BaseSettings):
     labels: Labels = ()
     stands_in_for: Labels = ("ubuntu-latest", "ubuntu-24.04", "ubuntu-22.04")
     slots: Integer = Field(default_factory=_get_default_slots, ge=0, le=SLOTS_MAX)
+    machine_cpus: Cores | None = Field(default=None, ge=0.001, le=4096.0)
+    machine_memory: Size | None = Field(default=None, ge=1024**2, le=1024**5)
+    pause: PauseSetting = PauseConfig()
     policy: PolicySetting = PolicyConfig()
 
     lease_s: Seconds = Field(default=12.0, ge=1.0, le=3600.0)

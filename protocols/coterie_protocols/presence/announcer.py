@@ -8,6 +8,7 @@ from typing import Final
 from coterie_protocols.clock.clock import Clock
 from coterie_protocols.encoding import Cid
 from coterie_protocols.policy import ALLOW_ALL, Policy
+from coterie_protocols.resources import MachineStatus
 from coterie_protocols.sync.message_encoding import encode_message
 from coterie_protocols.sync.messages import (
     ADDRESSES_MAX,
@@ -77,6 +78,7 @@ class Announcer:
         self.get_worker_tags: Callable[[], WorkerTags] = lambda: NO_WORKERS
         self.get_connected_hash: Callable[[], bytes] = bytes
         self.get_interval_factor: Callable[[], float] = lambda: 1.0
+        self.get_machine: Callable[[], MachineStatus | None] = lambda: None
         self._interval_factor = 1.0
         self.addresses: tuple[str, ...] = ()
         self.leaving = False
@@ -162,12 +164,13 @@ class Announcer:
         """Build an announcement with the next sequence number."""
         self._number += 1
         free, busy = self.get_worker_tags()
+        machine = self.get_machine()
         return Announcement(
             boot_ms=self._boot_ms,
             number=self._number,
             name=self._name,
             labels=self._labels,
-            slots=0 if self.draining else self._slots,
+            slots=0 if self.draining or (machine and machine.pause_reason) else self._slots,
             leaving=self.leaving,
             claims=tuple(claims)[:ANNOUNCED_CLAIMS_MAX],
             addresses=self.addresses[:ADDRESSES_MAX],
@@ -182,4 +185,5 @@ class Announcer:
             every_s=math.ceil(self._presence_interval_s * self._interval_factor) if self._interval_factor > 1 else 0,
             version=self._version,
             draining=self.draining,
+            machine=machine,
         )

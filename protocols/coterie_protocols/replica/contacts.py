@@ -142,7 +142,8 @@ class Contacts:
 
 
 def _get_offered_capacity(announcement: Announcement) -> tuple[object, ...]:
-    return announcement.labels, announcement.slots, announcement.leaving, announcement.workers
+    pause_reason = announcement.machine.pause_reason if announcement.machine else ""
+    return announcement.labels, announcement.slots, announcement.leaving, announcement.workers, pause_reason
 
 
 class MemberAddresses:

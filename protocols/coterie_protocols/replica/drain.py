@@ -13,6 +13,7 @@ from coterie_protocols.identity import PeerId
 from coterie_protocols.presence.announcer import Announcer
 from coterie_protocols.presence.presence import Presence
 from coterie_protocols.replica.reaction import Reaction
+from coterie_protocols.resources import MachineStatus
 from coterie_protocols.scheduling.scheduler import Scheduler
 from coterie_protocols.scheduling.state import State
 from coterie_protocols.stimuli import DrainRequested
@@ -61,6 +62,14 @@ class DrainController:
         if message.on:
             reaction.ops += self.scheduler.drop_unstarted("the machine is draining")
         reaction.effects += [Drain(message.on, message.persistent, by), ViewChanged(None)]
+
+    def update_machine(self, machine: MachineStatus, reaction: Reaction) -> None:
+        """Record a measurement. A pause or its end is announced now; other changes wait for the next heartbeat."""
+        candidates = self.scheduler.candidates
+        if machine.pause_reason != candidates.get_pause_reason(self.me):
+            self.announcer.request_announcement()
+            reaction.effects.append(ViewChanged(None))
+        candidates.machine = machine
 
     def set_draining(self, on: bool) -> None:
         """Stop or resume claiming tasks, and announce the change."""

@@ -92,6 +92,7 @@ from coterie_protocols.stimuli import (
     GossipReceived,
     HandshakeCompleted,
     Instant,
+    MachineMeasured,
     NoteWritten,
     PeerConnected,
     PeerDisconnected,
@@ -183,6 +184,7 @@ class Replica:
         )
         self.announcer.get_reached_quotas = self.scheduler.claimer.get_local_reached_limits
         self.announcer.get_worker_tags = self.scheduler.claimer.get_announced_workers
+        self.announcer.get_machine = lambda: self.scheduler.candidates.machine
         self.announcer.get_connected_hash = self._hash_connected_members
         self.announcer.get_interval_factor = lambda: self.presence.compute_interval_factor(self.state.members)
         self.peer_exchange = PeerExchange(key)
@@ -365,6 +367,8 @@ class Replica:
             case PolicyChanged():
                 self.scheduler.candidates.policy = stimulus.policy
                 self.announcer.set_policy(stimulus.policy)
+            case MachineMeasured():
+                self._drain.update_machine(stimulus.machine, reaction)
             case TriggerFilteredOut():
                 self.starter.dismiss(stimulus.trigger_key)
             case WorkerLeft():

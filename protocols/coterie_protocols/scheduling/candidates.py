@@ -8,6 +8,14 @@ from coterie_protocols.identity import PeerId
 from coterie_protocols.names import RELEASE_LABEL
 from coterie_protocols.policy import ALLOW_ALL, Policy, TaskFacts, find_policy_violation
 from coterie_protocols.presence.presence import Presence
+from coterie_protocols.resources import (
+    HEAVY_LOAD_PERCENT,
+    NO_RESOURCES,
+    MachineStatus,
+    Resources,
+    parse_request,
+    parse_resource_label,
+)
 from coterie_protocols.scheduling.approval import get_gate
 from coterie_protocols.scheduling.assignment import compute_claim_order, rank
 from coterie_protocols.scheduling.claim_acks import is_reachable
@@ -23,13 +31,14 @@ from coterie_protocols.sync.messages import DISK, FINALITY_VERSION, RUNNING, Mem
 
 @dataclass(slots=True)
 class Candidates:
-    """The local view of the members' labels, slots, policies and workers."""
+    """The local view of the members' labels, slots, resources, policies and workers."""
 
     me: PeerId
     settings: SchedulerSettings
     state: State
     presence: Presence
     policy: Policy = field(init=False)
+    machine: MachineStatus | None = field(init=False)
     workers: LocalWorkers = field(default_factory=LocalWorkers)
     draining: bool = False
     """Whether the user or an admin has asked this peer to claim no new tasks."""
@@ -38,24 +47,31 @@ class Candidates:
 
     def __post_init__(self) -> None:
         self.policy = self.settings.policy
+        self.machine = self.settings.machine
 
-    def compute_claim_delay(self, open_task: OpenTask, free: Mapping[PeerId, int]) -> float | None:
-        """Return how many seconds to wait for nearer peers before claiming the task.
+    def compute_claim_delay(
+        self, open_task: OpenTask, free: Mapping[PeerId, int], reserved: Mapping[PeerId, Resources]
+    ) -> float | None:
+        """Return how many seconds to wait for better-placed peers before claiming the task.
 
-        Return None if this peer cannot execute the task.
+        `free` has each member's free slots, and `reserved` the resources of its running jobs. Return None if this peer
+        cannot execute the task.
         """
         if not self.can_execute(open_task):
             return None
         stagger = self.settings.careful_stagger_s if open_task.careful else self.settings.stagger_s
-        nearer = [peer for peer in self._get_nearer_peers(open_task) if self._is_eligible(peer, open_task)]
-        open_task.is_nearest = not nearer
-        return stagger * sum(1 for peer in nearer if self._is_free(peer, open_task.tags, free))
+        preferred = [peer for peer in self._list_preferred_peers(open_task) if self._is_eligible(peer, open_task)]
+        open_task.is_nearest = not preferred
+        return stagger * sum(
+            self._is_free(peer, open_task.tags, free) and self._has_resources(peer, open_task, reserved)
+            for peer in preferred
+        )
 
     def find_nearer_rivals(self, run: Run, claim: ClaimRecord) -> set[PeerId]:
         """Return the members that must acknowledge our claim: the nearer ones that could claim the same attempt.
 
-        Busy and draining members are included, because they may become available at any moment. A member whose lease on
-        the previous attempt has expired is not.
+        Busy, paused and draining members are included, because they may become available at any moment. A member whose
+        lease on the previous attempt has expired is not.
         """
         assert run.submission is not None, "only submitted runs have claims"
         authority, spec = self.state.authority, run.specs[claim.op.task]
@@ -74,7 +90,8 @@ class Candidates:
                 return False
             if tags is not None:
                 return self.has_worker(peer, tags)
-            return (announcement.slots > 0 or announcement.draining) and self.offers(peer, labels)
+            runs_jobs = announcement.slots > 0 or announcement.draining or bool(self.get_pause_reason(peer))
+            return runs_jobs and self.offers(peer, labels)
 
         reachable = (peer for peer in authority.members if peer not in lost and is_reachable(self.presence, peer))
         return set(filter(is_rival, reachable))
@@ -85,9 +102,49 @@ class Candidates:
             return False
         return not self.get_policy_rejection(self.me, open_task.facts)
 
-    def _get_nearer_peers(self, open_task: OpenTask) -> tuple[PeerId, ...]:
+    def _list_preferred_peers(self, open_task: OpenTask) -> Iterable[PeerId]:
+        """Return the peers that claim before this one: the nearer ones, unless one machine is much busier."""
         ranking = self._get_ranking(open_task)
-        return ranking[: ranking.index(self.me)]
+        position = ranking.index(self.me)
+        if self.machine is None or open_task.tags is not None:
+            return ranking[:position]
+        return [
+            *(peer for peer in ranking[:position] if not self._is_much_busier(peer, self.me)),
+            *(peer for peer in ranking[position + 1 :] if self._is_much_busier(self.me, peer)),
+        ]
+
+    def _is_much_busier(self, peer: PeerId, other: PeerId) -> bool:
+        machine = self.get_machine(peer)
+        if machine is None or machine.load_percent < HEAVY_LOAD_PERCENT:
+            return False
+        other_machine = self.get_machine(other)
+        return other_machine is not None and machine.is_much_busier_than(other_machine)
+
+    def _has_resources(self, peer: PeerId, open_task: OpenTask, reserved: Mapping[PeerId, Resources]) -> bool:
+        if not open_task.requests_resources:
+            return True
+        return self.get_request(peer, open_task.labels).fits_in(self.get_available(peer, reserved))
+
+    def get_machine(self, peer: PeerId) -> MachineStatus | None:
+        """Return the capacity and condition of a peer, or None if it has not announced them."""
+        if peer == self.me:
+            return self.machine
+        announcement = self.presence.get_status(peer).announcement
+        return announcement.machine if announcement else None
+
+    def get_pause_reason(self, peer: PeerId) -> str:
+        """Return why a peer's `pause` setting stops it from claiming jobs now, or "" if it does not."""
+        machine = self.get_machine(peer)
+        return machine.pause_reason if machine else ""
+
+    def get_request(self, peer: PeerId, labels: Iterable[str]) -> Resources:
+        """Return the resources that a job with these labels reserves on a peer."""
+        return parse_request(labels, self.get_labels(peer))
+
+    def get_available(self, peer: PeerId, reserved: Mapping[PeerId, Resources]) -> Resources:
+        """Return the resources of a peer that its running jobs have not reserved."""
+        machine = self.get_machine(peer)
+        return machine.total - reserved.get(peer, NO_RESOURCES) if machine else NO_RESOURCES
 
     def _is_eligible(self, peer: PeerId, open_task: OpenTask) -> bool:
         if not self.presence.is_alive(peer) or not self._offers(peer, open_task):
@@ -140,13 +197,20 @@ class Candidates:
     def offers(self, peer: PeerId, labels: frozenset[str]) -> bool:
         """Return whether a peer offers all of these lowercase labels.
 
-        Its peer id counts as a label, so that a job can target one machine.
+        Its peer id counts as a label, so that a job can target one machine. It also offers the resource labels that its
+        capacity covers.
         """
         if RELEASE_LABEL in labels and peer != self.me:
             announcement = self.presence.get_status(peer).announcement
             if announcement is not None and announcement.version < FINALITY_VERSION:
                 return False
-        return labels - {peer.lower(), RELEASE_LABEL} <= self.get_labels(peer)
+        unlisted = labels - {peer.lower(), RELEASE_LABEL} - self.get_labels(peer)
+        if not unlisted:
+            return True
+        machine = self.get_machine(peer)
+        if machine is None or not all(map(parse_resource_label, unlisted)):
+            return False
+        return parse_request(unlisted).fits_in(machine.per_job)
 
     def get_policy(self, peer: PeerId) -> Policy:
         """Return the policy that a peer announces. Without an announcement, everything is allowed."""
@@ -192,7 +256,7 @@ class Candidates:
     def get_slots(self, peer: PeerId) -> int:
         """Return the number of concurrent tasks for a peer, from its announcement or else its membership record."""
         if peer == self.me:
-            return 0 if self.paused else self.settings.slots
+            return 0 if self.paused or self.get_pause_reason(peer) else self.settings.slots
         announcement = self.presence.get_status(peer).announcement
         member = self.state.members.get(peer)
         return announcement.slots if announcement else member.slots if member else 0

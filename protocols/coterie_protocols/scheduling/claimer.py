@@ -1,7 +1,7 @@
-"""Claims open tasks for this peer, within its free slots and the per-member limits."""
+"""Claims open tasks for this peer, within its free slots, its resources and the per-member limits."""
 
 from collections import Counter
-from collections.abc import Iterator, Mapping
+from collections.abc import Iterator, Mapping, Sequence
 from dataclasses import dataclass, field, replace
 from typing import Final
 
@@ -11,11 +11,13 @@ from coterie_protocols.errors import TryLater
 from coterie_protocols.identity import PeerId
 from coterie_protocols.presence.announcer import WorkerTags
 from coterie_protocols.priority_queue import compute_aged_priority
+from coterie_protocols.resources import NO_RESOURCES, Resources
 from coterie_protocols.scheduling.approval import check_decision, format_decision
 from coterie_protocols.scheduling.candidates import Candidates
 from coterie_protocols.scheduling.held_claims import HeldClaims
 from coterie_protocols.scheduling.leases import Leases
 from coterie_protocols.scheduling.open_tasks import OpenTask, OpenTasks, TaskKey
+from coterie_protocols.scheduling.resource_budget import ResourceBudget
 from coterie_protocols.scheduling.run import Run
 from coterie_protocols.scheduling.settings import MemberLimits
 from coterie_protocols.scheduling.task import TaskView
@@ -143,18 +145,60 @@ class Claimer:
             return []
         claims: list[Claim] = []
         self.open_tasks.admit(now)
-        delays, running = self._compute_delays(self.open_tasks), self.count_running()
+        budget, running = self._build_budget(), self.count_running()
+        delays = self._compute_delays(self.open_tasks, budget=budget)
         is_isolated = self.candidates.is_isolated()
         while len(claims) < free:
             open_task = self.open_tasks.pop_due(now, delays, running)
             if open_task is None:
                 break
-            if is_isolated and self.candidates.requires_connectivity(open_task.careful):
+            if not budget.admits(open_task) or (
+                is_isolated and self.candidates.requires_connectivity(open_task.careful)
+            ):
                 self.open_tasks.add(open_task)
-            else:
-                claims.append(self._claim(open_task))
-                running[open_task.member] += 1
+                delays[open_task.key] = None
+                continue
+            claims.append(self._claim(open_task))
+            running[open_task.member] += 1
+            if self.open_tasks.with_requests:
+                budget = self._build_budget(claims, running)
+                delays = self._compute_delays(self.open_tasks, budget=budget)
         return claims
+
+    def _build_budget(self, new_claims: Sequence[Claim] = (), running: Counter[PeerId] | None = None) -> ResourceBudget:
+        """Build the budget for the next claim. `new_claims` are not held yet, but are included in `running`."""
+        candidates, me = self.candidates, self.candidates.me
+        if not self.open_tasks.with_requests:
+            return ResourceBudget(NO_RESOURCES, (), candidates.settings.labels)
+        available = candidates.get_available(me, self.sum_reserved())
+        for claim in new_claims:
+            available -= self._get_request(me, (claim.run, claim.task))
+        running, is_isolated = running or self.count_running(), candidates.is_isolated()
+        claimable = (
+            task
+            for task in self.open_tasks.with_requests.values()
+            if not self._is_blocked(task, is_isolated)
+            and self.member_limits.may_run(task.member, running[task.member])
+            and candidates.can_execute(task)
+        )
+        return ResourceBudget(available, claimable, candidates.settings.labels)
+
+    def sum_reserved(self) -> dict[PeerId, Resources]:
+        """Return the resources that each member's active claims reserve."""
+        claims = [
+            *((self.candidates.me, held.key) for held in self.held.values()),
+            *((lease.claim.author, key) for key, lease in self.leases.items() if not lease.expired),
+        ]
+        reserved: dict[PeerId, Resources] = {}
+        for peer, key in claims:
+            reserved[peer] = reserved.get(peer, NO_RESOURCES) + self._get_request(peer, key)
+        return reserved
+
+    def _get_request(self, peer: PeerId, key: TaskKey) -> Resources:
+        run = self.candidates.state.run(key[0])
+        if run is None or key[1] not in run.specs or is_for_workers(run):
+            return NO_RESOURCES
+        return self.candidates.get_request(peer, run.specs[key[1]].labels)
 
     def _claim_for_workers(self, now: float) -> Iterator[Claim]:
         self.workers.chosen.clear()  # earlier claims are in `held` by now, unless they were lost
@@ -221,16 +265,22 @@ class Claimer:
         consumed = run.get_consumed(run.specs[task], self.candidates.state.authority)
         return Claim(id, task, open_task.attempt, open_task.supersedes, consumed)
 
-    def _compute_delays(self, *queues: OpenTasks) -> Mapping[TaskKey, float | None]:
-        """Return the claim delay in seconds for each waiting task, or None for tasks that must not run here."""
+    def _compute_delays(self, *queues: OpenTasks, budget: ResourceBudget | None = None) -> dict[TaskKey, float | None]:
+        """Return the claim delay in seconds for each waiting task, or None for tasks that cannot run here now."""
         free, is_isolated = self.count_free_slots(), self.candidates.is_isolated()
+        reserved = self.sum_reserved() if self.open_tasks.with_requests else {}
         delays: dict[TaskKey, float | None] = {}
         for open_task in (task for queue in queues for task in queue.waiting):
-            is_blocked = open_task.key[0] in self.ineligible or (
-                is_isolated and self.candidates.requires_connectivity(open_task.careful)
-            )
-            delays[open_task.key] = None if is_blocked else self.candidates.compute_claim_delay(open_task, free)
+            if self._is_blocked(open_task, is_isolated) or (budget is not None and not budget.admits(open_task)):
+                delays[open_task.key] = None
+            else:
+                delays[open_task.key] = self.candidates.compute_claim_delay(open_task, free, reserved)
         return delays
+
+    def _is_blocked(self, open_task: OpenTask, is_isolated: bool) -> bool:
+        return open_task.key[0] in self.ineligible or (
+            is_isolated and self.candidates.requires_connectivity(open_task.careful)
+        )
 
     def count_local_free_slots(self) -> int:
         """Return the number of additional jobs that this peer would accept now."""
@@ -283,7 +333,8 @@ class Claimer:
             and len(self.open_tasks)
             and self._may_claim()
         ):
-            due = self.open_tasks.get_next_due(self._compute_delays(self.open_tasks), self.count_running())
+            job_delays = self._compute_delays(self.open_tasks, budget=self._build_budget())
+            due = self.open_tasks.get_next_due(job_delays, self.count_running())
         queues = self.workers.find_queues(self.get_free_workers().values())
         delays, running = (
             (self._compute_delays(*queues), self.count_running(for_workers=True)) if queues else ({}, Counter())

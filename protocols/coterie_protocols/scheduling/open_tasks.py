@@ -11,6 +11,7 @@ from coterie_protocols.identity import PeerId
 from coterie_protocols.membership.authority import Authority
 from coterie_protocols.policy import TaskFacts
 from coterie_protocols.priority_queue import QUEUE_MAX, WorkflowPriorityQueue
+from coterie_protocols.resources import parse_request
 from coterie_protocols.scheduling.assignment import compute_claim_order
 from coterie_protocols.scheduling.settings import MemberLimits
 from coterie_protocols.sync.messages import QUEUED, MemberUsage
@@ -49,6 +50,10 @@ class OpenTask:
 
     The flag steers peers that have a free slot to different tasks.
     """
+    requests_resources: bool = field(init=False)
+
+    def __post_init__(self) -> None:
+        self.requests_resources = self.tags is None and bool(parse_request(self.labels))
 
 
 _Queue = WorkflowPriorityQueue[TaskKey]
@@ -73,6 +78,8 @@ class OpenTasks:
     def __init__(self, limits: MemberLimits) -> None:
         self._limits = limits
         self._open_tasks: dict[TaskKey, OpenTask] = {}
+        self.with_requests: dict[TaskKey, OpenTask] = {}
+        """The tasks whose labels request resources."""
         self._overflow: dict[PeerId, dict[TaskKey, OpenTask]] = {}
         self._admitted: Counter[PeerId] = Counter()
         self._waiting: dict[TaskKey, OpenTask] = {}
@@ -96,6 +103,8 @@ class OpenTasks:
         """Add or replace a task. If its member's queue is full, the task waits in the overflow."""
         self.remove(open_task.key)
         self._open_tasks[open_task.key] = open_task
+        if open_task.requests_resources:
+            self.with_requests[open_task.key] = open_task
         if not open_task.counts_toward_limit or self._limits.may_queue(
             open_task.member, self._admitted[open_task.member]
         ):
@@ -128,6 +137,7 @@ class OpenTasks:
     def remove(self, key: TaskKey) -> None:
         """Remove a task that may no longer be claimed."""
         open_task = self._open_tasks.pop(key, None)
+        self.with_requests.pop(key, None)
         if open_task is None or self._overflow.get(open_task.member, {}).pop(key, None) is not None:
             return
         self._admitted[open_task.member] -= open_task.counts_toward_limit

@@ -7,6 +7,7 @@ from typing import Final, Literal
 from coterie_protocols.backoff import compute_backoff
 from coterie_protocols.identity import PeerId
 from coterie_protocols.policy import ALLOW_ALL, Policy
+from coterie_protocols.resources import MachineStatus
 from coterie_protocols.sync.messages import ANNOUNCED_CLAIMS_MAX, MemberUsage
 
 QUEUED_MAX: Final = 2_000
@@ -63,6 +64,8 @@ class SchedulerSettings:
     member_queued: int = QUEUED_MAX
     member_running: int | None = None
     policy: Policy = ALLOW_ALL
+    machine: MachineStatus | None = None
+    """The machine's capacity and condition at startup. `MachineMeasured` updates them."""
 
     def __post_init__(self) -> None:
         if not 0 <= self.slots <= ANNOUNCED_CLAIMS_MAX:

@@ -21,6 +21,7 @@ from coterie_protocols.errors import BadMessage, UnknownKind
 from coterie_protocols.fields import Fields
 from coterie_protocols.identity import SIGNATURE_BYTES, PeerId, decode_peer_id_untrusted
 from coterie_protocols.policy import ALLOW_ALL, parse_policy_untrusted, policy_to_value
+from coterie_protocols.resources import machine_to_value, parse_machine_untrusted
 from coterie_protocols.sync.messages import (
     ADDRESSES_MAX,
     ANNOUNCED_CLAIMS_MAX,
@@ -143,6 +144,7 @@ def _announcement_to_value(message: Announcement) -> dict[str, Value]:
         **({"version": message.version} if message.version != 1 else {}),
         **({"company": message.connected_hash.hex()} if message.connected_hash else {}),
         **({"every": message.every_s} if message.every_s else {}),
+        **({"machine": machine_to_value(message.machine)} if message.machine else {}),
         **({"draining": True} if message.draining else {}),
         **({"busy": [list(tags) for tags in message.busy_workers]} if message.busy_workers else {}),
     }
@@ -176,6 +178,7 @@ def _parse_announcement(fields: Fields) -> Announcement:
         connected_hash=fields.hex("company", 32) if fields.has("company") else b"",
         every_s=fields.integer("every", 1, ANNOUNCED_INTERVAL_S_MAX) if fields.has("every") else 0,
         draining=fields.has("draining") and fields.flag("draining"),
+        machine=parse_machine_untrusted(fields.raw("machine")) if fields.has("machine") else None,
     )
 
 

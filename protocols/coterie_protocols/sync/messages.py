@@ -18,6 +18,7 @@ from coterie_protocols.encoding import (
 )
 from coterie_protocols.identity import PeerId
 from coterie_protocols.policy import ALLOW_ALL, Policy
+from coterie_protocols.resources import MachineStatus
 from coterie_protocols.sync.votes import VoteMessage
 
 FRAME_BYTES_MAX: Final = 128 * 1024
@@ -100,6 +101,8 @@ class Announcement:
     """The sender's extended announcement interval in a large coterie, or 0 for the default interval."""
     draining: bool = False
     """Whether the sender is finishing its running tasks without accepting new ones."""
+    machine: MachineStatus | None = None
+    """The sender's capacity and condition. Older releases do not report them."""
 
 
 MACHINE_CHARS_MAX: Final = 256

@@ -382,13 +382,21 @@ def test_reports_all_reasons_at_once() -> None:
     assert "step 'b'" in caught.value.message
 
 
+def test_step_resources_become_labels() -> None:
+    spec = flow(value("a", resources={"cpu": 0.5, "memory": 400.0 * 2**20}), value("b", resources={"cpu": 2, "gpu": 1}))
+    jobs = json.loads(plan_distribution(spec, {}, placement="job", source=False).text)["jobs"]
+    assert jobs["a"]["runs-on"] == ["self-hosted", "cpu-0.5", "memory-400mb"]
+    [job] = json.loads(plan_distribution(spec, {}, placement="run", source=False).text)["jobs"].values()
+    assert job["runs-on"] == ["self-hosted", "cpu-2", "memory-400mb", "gpu"]
+
+
 def test_ignored_options_are_reported() -> None:
     many = [value(f"s{number}", priority=1.0) for number in range(7)]
     queued = value("q", queue_timeout_s=1.0, resources={"cpu": 1.0})
     spec = flow(*many, queued, max_parallel=2, fail_fast=True, timeout_s=60.0)
     distribution = plan_distribution(spec, {}, placement="job", source=False)
     reported = " ".join(distribution.notes)
-    for text in ("max_parallel", "fail_fast", "60 s", "(affects s0, s1, s2, s3, s4, …)", "queue_timeout", "resources"):
+    for text in ("max_parallel", "fail_fast", "60 s", "(affects s0, s1, s2, s3, s4, …)", "queue_timeout"):
         assert text in reported
     assert plan_distribution(spec, {}, placement="run", source=False).notes == ()
     assert plan_distribution(flow(value("a")), {}, placement="job", source=False).notes == ()

@@ -11,8 +11,11 @@ from coterie.runner.containers.rules import ContainerRules
 from coterie.runner.containers.services import remove_fixed_ports
 from coterie.runner.containers.spec import ContainerSpec
 from coterie.runner.steps.step_use import JobStepFailed
+from coterie.sandbox.gpu_pool import GpuAccess
 from coterie.sandbox.isolation.isolation import Level, ResourceLimits
 from coterie.sandbox.workspace import Workspace
+from coterie.system.gpus import GpuDevice
+from coterie_protocols.resources import Gpu
 
 ENGINE = Engine("podman", True, "5", False, frozenset({"memory", "cpu", "pids"}))
 LIMITS = ResourceLimits(cpus=2, memory=1 << 30, processes=100)
@@ -40,6 +43,16 @@ def test_container_limits_are_capped_at_job_limits(options: str, memory: str, cp
 def test_image_build_uses_job_memory_and_network_settings() -> None:
     assert make_rules().get_build_options() == ["--memory", "1073741824"]
     assert replace(make_rules(limits=ResourceLimits()), network=False).get_build_options() == ["--network", "none"]
+
+
+@pytest.mark.parametrize("level", ["bwrap", "host"])
+def test_gpus_option_stands_for_the_reserved_gpus(level: Level) -> None:
+    gpus = GpuAccess(("/dev/kfd",), (GpuDevice(Gpu("AMD GPU"), "amd", "1"),))
+    rules = replace(make_rules(level), gpus=gpus)
+    assert rules.parse_options("--gpus all --init --gpus=2") == ["--init"]
+    assert rules.build_enforced_options()[-2:] == ["--device=/dev/kfd", "--env=ROCR_VISIBLE_DEVICES=1"]
+    with pytest.raises(JobStepFailed, match="add the label `gpu`"):
+        make_rules().parse_options("--gpus all")
 
 
 def test_a_job_without_limits_sets_none() -> None:

@@ -1,5 +1,6 @@
 """Installs and uninstalls the service. Every installation step is idempotent."""
 
+import grp
 import os
 import re
 import shutil
@@ -60,13 +61,14 @@ _START_TIME_ERROR_S: Final = 1.0
 class InstallOptions:
     """Installation options.
 
-    `containers` is None to leave container support unchanged. With `later`, no coterie is created or joined.
+    `containers` and `gpus` are None to leave that support unchanged. With `later`, no coterie is created or joined.
     """
 
     token: str | None = None
     name: str = "home"
     later: bool = False
     containers: bool | None = None
+    gpus: bool | None = None
 
 
 def install(paths: ServicePaths, options: InstallOptions, report: ProgressCallback) -> MembershipRecord | None:
@@ -94,6 +96,7 @@ def install(paths: ServicePaths, options: InstallOptions, report: ProgressCallba
         create_home(paths.data_dir)
     _write_settings(paths, report)
     _write_units(paths, command, options.containers, report)
+    _configure_gpus(paths, options.gpus, report)
     if systemd.is_running():
         systemd.call("daemon-reload")
     systemd.call("enable", "--quiet", UNIT_NAME)
@@ -156,6 +159,20 @@ def _write_units(paths: ServicePaths, command: Path, containers: bool | None, re
         report(f"removed {paths.containers}")
 
 
+def _configure_gpus(paths: ServicePaths, gpus: bool | None, report: ProgressCallback) -> None:
+    if gpus and paths.account:  # a user service can already open the user's devices
+        existing_groups = {group.gr_name for group in grp.getgrall()}
+        groups = [
+            name for name in ("render", "video") if name in existing_groups
+        ]  # the owners of /dev/kfd and /dev/dri
+        text = (find_units_dir() / "gpus.conf").read_text(encoding="utf-8")
+        if _write_unit(paths.gpus, text + "".join(f"SupplementaryGroups={name}\n" for name in groups), report):
+            report("allowed the service to open this machine's GPUs")
+    elif gpus is False and paths.gpus.exists():
+        paths.gpus.unlink()
+        report(f"removed {paths.gpus}")
+
+
 def _write_unit(path: Path, text: str, report: ProgressCallback) -> bool:
     """Write a unit file and return whether it changed. A file that this command did not write is renamed to `*.old`."""
     text = f"{_GENERATED_MARKER}\n{text}"
@@ -197,7 +214,11 @@ def _get_last_change_time(paths: ServicePaths, command: Path) -> float:
     """Return the time of the last change. This uses ctime, because package managers preserve mtime."""
     marker = command.parents[1] / program.MARKER_FILE
     source = marker if marker.exists() else Path(str(coterie.__file__))
-    return max(path.stat().st_ctime for path in (source, paths.unit, paths.containers, paths.settings) if path.exists())
+    return max(
+        path.stat().st_ctime
+        for path in (source, paths.unit, paths.containers, paths.gpus, paths.settings)
+        if path.exists()
+    )
 
 
 def uninstall(paths: ServicePaths, purge: bool, report: ProgressCallback) -> None:
@@ -211,6 +232,7 @@ def uninstall(paths: ServicePaths, purge: bool, report: ProgressCallback) -> Non
         systemd.call("disable", "--quiet", *(["--now"] if systemd.is_running() else []), UNIT_NAME)
         paths.unit.unlink()
         paths.containers.unlink(missing_ok=True)
+        paths.gpus.unlink(missing_ok=True)
         with suppress(OSError):  # keep drop-ins that the administrator added
             paths.containers.parent.rmdir()
         if systemd.is_running():

@@ -46,6 +46,11 @@ class ServicePaths:
         """The drop-in file that `--containers` adds."""
         return self.units / f"{UNIT_NAME}.d" / "containers.conf"
 
+    @property
+    def gpus(self) -> Path:
+        """The drop-in file that `--gpus` adds."""
+        return self.units / f"{UNIT_NAME}.d" / "gpus.conf"
+
 
 SYSTEM_SERVICE_PATHS: Final = ServicePaths(SYSTEM_UNITS, SYSTEM_CONFIG, SYSTEM_DATA_DIR, ACCOUNT)
 

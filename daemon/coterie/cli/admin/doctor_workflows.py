@@ -9,6 +9,7 @@ from coterie.cli.admin.doctor_machine import Check
 from coterie.cli.cluster.secrets import filter_by_repository
 from coterie.cli.options import find_workflows_dir
 from coterie.client.calls.client import Client
+from coterie.formats.documents import MemberDocument
 from coterie.formats.humanize import format_names
 from coterie.local.preflight import Capabilities, InspectedJob, find_obstacles, get_search_path
 from coterie.local.standalone_settings import LocalLabels
@@ -16,6 +17,7 @@ from coterie.settings.settings import Settings
 from coterie.source.git.repository_names import find_repository_names
 from coterie.system.input_files import read_workflow_text
 from coterie_protocols.errors import UserError
+from coterie_protocols.resources import Resources, parse_resource_label
 from coterie_protocols.workflow.model import PlannedJob, Submission
 from coterie_protocols.workflow.plan import plan_workflow
 from coterie_protocols.workflow.secret_usage import ALL, find_secret_usage
@@ -67,7 +69,7 @@ def _find_capabilities(settings: Settings, client: Client | None, directory: Pat
         find_missing_labels=(
             LocalLabels((), settings.container_engine).find_missing
             if client is None
-            else partial(_find_unoffered, [{*member["labels"]} for member in client.members()["members"]])
+            else partial(_find_unoffered, client.members()["members"])
         ),
         skips_other_platforms=is_added if settings.skip_other_platforms is None else settings.skip_other_platforms,
         skipped_actions=settings.skip_actions,
@@ -77,9 +79,17 @@ def _find_capabilities(settings: Settings, client: Client | None, directory: Pat
     )
 
 
-def _find_unoffered(offers: Sequence[set[str]], job: PlannedJob) -> list[str]:
+def _find_unoffered(members: Sequence[MemberDocument], job: PlannedJob) -> list[str]:
     """Return the labels that the most suitable member lacks."""
-    return min(([label for label in job.labels if label not in offered] for offered in offers), key=len)
+    return min(([label for label in job.labels if not _offers(member, label)] for member in members), key=len)
+
+
+def _offers(member: MemberDocument, label: str) -> bool:
+    capacity, request = member.get("capacity"), parse_resource_label(label)
+    if label in member["labels"] or not capacity or not request:
+        return label in member["labels"]
+    millicpus = round(1000 * capacity["job_cpus"])
+    return request.fits_in(Resources(millicpus, capacity["job_memory"], capacity["disk_free"], len(capacity["gpus"])))
 
 
 def _is_added(client: Client, directory: Path) -> bool:

@@ -41,7 +41,10 @@ def service() -> None:
     default=None,
     help="Allow jobs to use podman. This relaxes the service's restrictions.",
 )
-def install(as_json: bool, user: bool, token: str | None, name: str, later: bool, containers: bool | None) -> None:
+@click.option("--gpus/--no-gpus", default=None, help="Allow jobs to use this machine's GPUs.")
+def install(
+    as_json: bool, user: bool, token: str | None, name: str, later: bool, containers: bool | None, gpus: bool | None
+) -> None:
     """Install the daemon as a service and start it.
 
     Creates a coterie unless this machine is already a member or --join is set. Run it again after an upgrade: it
@@ -59,7 +62,7 @@ def install(as_json: bool, user: bool, token: str | None, name: str, later: bool
     actions: list[str] = []
     has_settings = paths.settings.exists()
     membership = install_service(
-        paths, InstallOptions(token, name, later, containers), _make_action_reporter(actions, as_json)
+        paths, InstallOptions(token, name, later, containers, gpus), _make_action_reporter(actions, as_json)
     )
     steps = list_next_steps(paths, membership)
     if as_json:

@@ -11,6 +11,7 @@ from click.core import ParameterSource
 from coterie.cli.options import AdvisedCommand, config_option, data_dir_option, json_option
 from coterie.cli.render.output import print_error, print_json, print_message
 from coterie.system.locations import get_default_data_dir, list_default_config_files
+from coterie.system.owner_activity import list_batteries
 from coterie_protocols.errors import UserError
 
 if TYPE_CHECKING:
@@ -104,6 +105,8 @@ def print_membership(
     print_message(f"{verb} {coterie}; roles: {', '.join(membership.roles)}; data directory: {data_dir}")
     if settings is not None:
         print_network_exposure(settings, file=click.get_current_context().params["config"])
+    if settings is not None and not settings.pause.on_battery and list_batteries():
+        print_message("to take no jobs while this machine is on battery: coterie config set pause.on_battery true")
     if recovery_key:
         print_recovery_key_advice()
         print_message(f"\n{RECOVERY_KEY_LABEL}{recovery_key}\n")

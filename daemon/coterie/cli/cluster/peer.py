@@ -13,6 +13,7 @@ from coterie.cli.lazy import CommandGroup
 from coterie.cli.options import daemon_options, get_client
 from coterie.cli.render.formatting import format_age, format_ago, format_count, map_peer_names, shorten_peer_id
 from coterie.cli.render.output import colorize, print_json, print_message, print_table, print_text
+from coterie.formats.capacity import format_capacity
 
 if TYPE_CHECKING:
     from coterie.cli.cluster.top_document import TopMachineDocument
@@ -20,6 +21,7 @@ if TYPE_CHECKING:
 
 MEMBER_STATE_COLORS = {"self": "green", "alive": "green", "suspect": "yellow", "gone": "red", "unknown": "dim"}
 MEMBER_STATE_LABELS = {"alive": "online", "gone": "offline"}
+RESOURCES_HEADING = "resources (reserved/total)"
 USES_MAX = 1_000_000
 VALID_S_MAX = 366 * 86_400
 
@@ -38,17 +40,30 @@ def list_(socket: Path | None, as_json: bool, with_former: bool) -> None:
     if as_json:
         print_json(document)
         return
-    print_table(
-        ["name", "peer", "state", "seen", "slots", "roles", "labels"],
-        [
-            *(_format_row(member) for member in document["members"]),
-            *(_format_former_row(former, document) for former in document.get("former", ()) if with_former),
-        ],
-        spare=["roles"],
-    )
+    _print_members(document, with_former)
     names = map_peer_names(document)
     for shared in document.get("shared_invitations", ()):
         print_text(_format_overused_invitation(shared["uses"], [names[peer] for peer in shared["members"]]))
+
+
+def _print_members(document: "MembersDocument", with_former: bool) -> None:
+    """Print one line per member. On a terminal, which is too narrow for them, the resources get their own table."""
+    members = document["members"]
+    header = ["name", "peer", "state", "seen", "slots", "roles", "labels"]
+    rows = [
+        *(_format_row(member) for member in members),
+        *(_format_former_row(former, document) for former in document.get("former", ()) if with_former),
+    ]
+    resources = [format_capacity(capacity) if (capacity := member.get("capacity")) else "" for member in members]
+    if not sys.stdout.isatty():
+        rows = [[*row, resources[index] if index < len(members) else ""] for index, row in enumerate(rows)]
+        print_table([*header, RESOURCES_HEADING], rows, spare=["roles"])
+        return
+    print_table(header, rows, spare=["roles"])
+    if any(resources):
+        print_text("")
+        named = [[member["name"], text] for member, text in zip(members, resources, strict=True) if text]
+        print_table(["name", RESOURCES_HEADING], named)
 
 
 def _format_overused_invitation(uses: int, names: list[str]) -> str:
@@ -60,6 +75,8 @@ def format_member_state(member: "MemberDocument | TopMachineDocument") -> str:
     """Return a member's state for display."""
     is_draining = member.get("draining", False) and member["state"] in ("self", "alive")
     label = MEMBER_STATE_LABELS.get(member["state"], member["state"])
+    if not is_draining and member["state"] in ("self", "alive") and (pause_reason := member.get("paused")):
+        return f"{label}, paused ({pause_reason})"
     return f"{label}, draining" if is_draining else label
 
 

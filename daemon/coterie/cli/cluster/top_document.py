@@ -7,7 +7,7 @@ from coterie.cli.render.execution_table import format_step_progress
 from coterie.cli.render.formatting import format_age, format_count, format_run_time, map_peer_names, shorten_run_id
 from coterie.cli.workflow.targets import list_executions
 from coterie.client.calls.client import Client
-from coterie.formats.documents import ExecutionDocument, JobDocument, MemberDocument, RunDocument
+from coterie.formats.documents import CapacityDocument, ExecutionDocument, JobDocument, MemberDocument, RunDocument
 
 ACTIVE_STATUSES = frozenset({"queued", "running"})
 RUNS_MAX = 1000
@@ -26,6 +26,8 @@ class TopMachineDocument(TypedDict):
     free: int
     labels: list[str]
     draining: bool
+    paused: str
+    capacity: CapacityDocument | None
     name: str
     running: int
 
@@ -101,6 +103,8 @@ def _describe_machine(member: MemberDocument, names: dict[str, str], running: in
         "free": member["free"],
         "labels": member["labels"],
         "draining": member.get("draining", False),
+        "paused": member.get("paused", ""),
+        "capacity": member.get("capacity"),
         "name": names[member["peer"]],
         "running": running,
     }

@@ -35,6 +35,7 @@ from coterie.cli.render.terminal_text import (
 )
 from coterie.cli.workflow.follow import ChangeCounter
 from coterie.client.calls.client import Client
+from coterie.formats.capacity import format_capacity
 from coterie.formats.documents import RunDocument
 
 REFRESH_INTERVAL_S = 0.5
@@ -183,10 +184,19 @@ def _render_machine_cells(machines: Sequence[TopMachineDocument]) -> dict[str, T
     """Render an equally wide cell for each machine, keyed by peer ID."""
     names = [truncate_middle(flatten_line(machine["name"]), MACHINE_CHARS_MAX) for machine in machines]
     widest = max(map(visible_width, names), default=0)
+    usages = [_format_usage(machine) for machine in machines]
+    usage_width = max(map(len, usages), default=0)
     return {
-        machine["peer"]: _render_machine(machine, pad_to_width(name, widest))
-        for machine, name in zip(machines, names, strict=True)
+        machine["peer"]: _render_machine(machine, pad_to_width(name, widest)).append(
+            usage.ljust(usage_width), "bright_black"
+        )
+        for machine, name, usage in zip(machines, names, usages, strict=True)
     }
+
+
+def _format_usage(machine: TopMachineDocument) -> str:
+    capacity = machine.get("capacity")
+    return f"  {format_capacity(capacity, brief=True)}" if capacity and machine["state"] in ONLINE_STATES else ""
 
 
 def _join_cells(cells: Sequence[Text]) -> Text:
@@ -203,6 +213,7 @@ def _render_machine(machine: TopMachineDocument, name: str) -> Text:
         if state in ONLINE_STATES
         else MEMBER_STATE_LABELS.get(state, state)
     )
+    label = "paused" if machine.get("paused") and state in ONLINE_STATES else label
     label = "draining" if machine.get("draining") and state in ONLINE_STATES else label
     return Text.assemble((f"{symbol} ", color), name, (f"  {label:<8}", color))
 

@@ -11,6 +11,7 @@ from coterie_protocols.clock.ops import TaskSpec
 from coterie_protocols.identity import PeerId
 from coterie_protocols.policy import TaskFacts
 from coterie_protocols.replica.replica import Replica
+from coterie_protocols.resources import NO_RESOURCES, Resources, parse_resource_label
 from coterie_protocols.scheduling.approval import get_gate
 from coterie_protocols.scheduling.run import Run
 from coterie_protocols.scheduling.task import TaskView
@@ -28,12 +29,48 @@ def find_rejections(spec: TaskSpec, replica: Replica, run: Run) -> tuple[Obstacl
     """
     if is_for_workers(run):
         return ()
-    reasons = list[tuple[PeerId, str]]()
+    capacity, reasons = replica.capacity, list[tuple[PeerId, str]]()
     for peer, reason in _check_workers(spec, replica, run):
-        if not reason and (replica.capacity.get_slots(peer) or replica.capacity.is_draining(peer)):
+        if not reason and (capacity.get_slots(peer) or capacity.is_draining(peer) or capacity.get_pause_reason(peer)):
             return ()
         reasons.append((peer, reason or NOT_ACCEPTING_JOBS))
+    closest = _find_closest_machine(spec, replica)
+    if closest is not None and len(reasons) > 1:
+        others = [(peer, reason) for peer, reason in reasons if peer != closest]
+        reasons = [(closest, f"{dict(reasons)[closest]}; it is the closest match"), *others]
     return _group_obstacles(reasons) if any(reason != NOT_ACCEPTING_JOBS for _, reason in reasons) else ()
+
+
+def _find_closest_machine(spec: TaskSpec, replica: Replica) -> PeerId | None:
+    """Return the member that comes closest to fitting a task, if the task fits nowhere only because of its size."""
+    capacity, coverage = replica.capacity, dict[PeerId, float]()
+    plain_labels = [label for label in spec.labels if not parse_resource_label(label)]
+    for peer in replica.members.find_with_role("work"):
+        if (machine := capacity.get_machine(peer)) and capacity.offers(peer, plain_labels):
+            coverage[peer] = capacity.get_request(peer, spec.labels).compute_coverage(machine.per_job)
+    closest = max(coverage, key=coverage.__getitem__, default=None)
+    return closest if closest is not None and 0 < coverage[closest] < 1 else None
+
+
+def _describe_amounts(amounts: Resources, request: Resources) -> str:
+    """Describe the `amounts` of the resources that `request` includes."""
+    descriptions = (
+        (request.millicpus, f"{amounts.millicpus / 1000:g} CPU{'s' * (amounts.millicpus != 1000)}"),
+        (request.memory, f"{format_binary_size(amounts.memory)} of memory"),
+        (request.disk, f"{format_binary_size(amounts.disk)} of disk space"),
+        (request.gpus, f"{amounts.gpus} GPU{'s' * (amounts.gpus != 1)}"),
+    )
+    return ", ".join(text for requested, text in descriptions if requested)
+
+
+def _explain_shortage(replica: Replica, peer: PeerId, spec: TaskSpec, reserved: Mapping[PeerId, Resources]) -> str:
+    """Return which resources a member lacks because of its running jobs, or an empty string if the task fits now."""
+    machine = replica.capacity.get_machine(peer)
+    if machine is None:
+        return ""
+    available = machine.total - reserved.get(peer, NO_RESOURCES)
+    shortage = replica.capacity.get_request(peer, spec.labels) - available
+    return f"has {_describe_amounts(available, shortage)} unreserved" if shortage else ""
 
 
 def find_obstacles(replica: Replica, run: Run, task: str, free: Mapping[PeerId, int]) -> tuple[ObstacleView, ...]:
@@ -41,9 +78,15 @@ def find_obstacles(replica: Replica, run: Run, task: str, free: Mapping[PeerId, 
     spec = run.specs.get(task)
     if spec is None:  # The job belongs to a run that is claimed as a single task.
         return ()
-    reasons = _check_workers(spec, replica, run)
+    reasons, reserved = _check_workers(spec, replica, run), replica.capacity.sum_reserved()
     return _group_obstacles(
-        (peer, reason or _explain_unavailable(replica, peer, free.get(peer, 0))) for peer, reason in reasons
+        (
+            peer,
+            reason
+            or _explain_unavailable(replica, peer, free.get(peer, 0))
+            or _explain_shortage(replica, peer, spec, reserved),
+        )
+        for peer, reason in reasons
     )
 
 
@@ -51,6 +94,8 @@ def _explain_unavailable(replica: Replica, peer: PeerId, free: int) -> str:
     """Return why an eligible machine cannot run a job now, or an empty string if it can."""
     if not replica.members.is_online(peer):
         return "is offline"
+    if pause_reason := replica.capacity.get_pause_reason(peer):
+        return f"is paused: {pause_reason}"
     slots = replica.capacity.get_slots(peer)
     if not slots:
         return "is not accepting jobs"
@@ -83,7 +128,11 @@ def _explain_rejection(peer: PeerId, spec: TaskSpec, facts: TaskFacts | None, re
     missing_labels = [label for label in spec.labels if not capacity.offers(peer, [label])]
     if missing_labels:
         has_status = peer == replica.me or replica.members.get_status(peer).version is not None
-        return f"{'does not offer' if has_status else 'is offline and joined without'} {', '.join(missing_labels)}"
+        reason = f"{'does not offer' if has_status else 'is offline and joined without'} {', '.join(missing_labels)}"
+        machine, request = capacity.get_machine(peer), capacity.get_request(peer, missing_labels)
+        if machine is None or not request:
+            return reason
+        return f"{reason} (a job can have {_describe_amounts(machine.per_job, request)})"
     reason = capacity.get_policy_rejection(peer, facts)
     reached_limits = capacity.get_reached_limits(peer, run.submission.header.author, DISK)
     return f"policy: {reason}" if reason else format_limits(reached_limits)
@@ -118,7 +167,20 @@ def explain_queued(view: TaskView, replica: Replica, run: Run, *, is_rejected: b
     if is_rejected:
         return f"no member may run it: see `coterie workflow explain {run.id}`"
     eligible = [peer for peer, reason in _check_workers(view.spec, replica, run) if not reason]
-    return _explain_unclaimed(eligible, replica, run)
+    return _explain_unclaimed(eligible, replica, run) or _explain_resource_wait(eligible, view.spec, replica)
+
+
+def _explain_resource_wait(eligible: Sequence[PeerId], spec: TaskSpec, replica: Replica) -> str:
+    """Explain which resources a task is waiting for. Return an empty string if a member with a free slot has them."""
+    if not any(map(parse_resource_label, spec.labels)):
+        return ""
+    slots, reserved = replica.capacity.count_free_slots(), replica.capacity.sum_reserved()
+    free = [peer for peer in eligible if slots.get(peer, 0) > 0 and replica.members.is_online(peer)]
+    shortages = {peer: _explain_shortage(replica, peer, spec, reserved) for peer in free}
+    if not shortages or not all(shortages.values()):
+        return ""
+    details = [f"{replica.members.get_name(peer)} {shortages[peer]}" for peer in free[:NAMES_MAX]]
+    return f"waiting for resources: {'; '.join(details)}"
 
 
 def _explain_unclaimed(eligible: Sequence[PeerId], replica: Replica, run: Run) -> str:
@@ -129,6 +191,9 @@ def _explain_unclaimed(eligible: Sequence[PeerId], replica: Replica, run: Run) -
         draining = [name_of(peer) for peer in eligible if capacity.is_draining(peer)]
         if draining:
             return f"{format_names(draining)} could run it, but is draining: run `coterie status` there"
+        paused = [f"{name_of(peer)} ({reason})" for peer in eligible if (reason := capacity.get_pause_reason(peer))]
+        if paused:
+            return f"the members that could run it are paused: {format_names(paused)}"
         return "no eligible member is accepting jobs: run `coterie status` on each"
     online = [peer for peer in accepting if replica.members.is_online(peer)]
     reason = _explain_busy(online, replica, run) if online else "all eligible members are offline"

@@ -43,7 +43,7 @@ function Table({ data, searchText, selected, relayed }) {
   const matches = useMemo(() => sortMembers(members).filter((member) => getSearchableText(member).includes(searchText)), [members, searchText]);
   const visible = matches.filter((member, index) => showAll || index < VISIBLE_ROWS_MAX || member.peer === selected);
   return html`<table>
-      <${TableHead} names=${["Machine", "State", "Slots", "Labels", "Connection"]} />
+      <${TableHead} names=${["Machine", "State", "Slots", "Resources", "Labels", "Connection"]} />
       <tbody>${visible.map((member) => html`<${Row} key=${member.peer} member=${member} seenAt=${timeBefore(member.seen_s)}
         common=${common} relayed=${relayed} isSelected=${member.peer === selected} />`)}</tbody>
     </table>
@@ -71,6 +71,7 @@ function Row({ member, seenAt, common, relayed, isSelected }) {
     <td><${State} member=${member} />
       ${wasSeen ? html`<div class="quiet-text">last seen <${RelativeTime} at=${seenAt} /></div>` : null}</td>
     <td>${renderSlots(member)}</td>
+    <td>${member.capacity ? html`<${Capacity} ...${member.capacity} />` : null}</td>
     <td><${Labels} labels=${member.labels} common=${common} /></td>
     <td>${renderConnection(member, relayed)}</td>
   </tr>`;
@@ -83,8 +84,19 @@ const State = ({ member }) =>
 
 function renderSlots(member) {
   if (isDraining(member)) return html`<span class="quiet-text">not accepting new jobs</span>`;
+  if (isOnline(member) && member.paused) return html`<span class="quiet-text">paused: ${member.paused}</span>`;
   if (isOnline(member) && member.roles.includes("work") && member.slots) return html`<${Slots} ...${member} />`;
   return html`<span class="quiet-text">${member.slots ? formatCount(member.slots, "slot") : "does not run jobs"}</span>`;
+}
+
+const formatGib = (bytes) => Number((bytes / 2 ** 30).toFixed(1));
+
+/** The reserved and total resources of a machine. */
+function Capacity({ cpus, cpus_reserved, memory, memory_reserved, gpus, gpus_reserved, disk_free, load_percent }) {
+  const models = new Set(gpus.map((gpu) => (gpu.memory ? `${gpu.model} ${formatGib(gpu.memory)} GiB` : gpu.model)));
+  return html`<div>${cpus_reserved}/${cpus} CPUs, ${formatGib(memory_reserved)}/${formatGib(memory)} GiB reserved</div>
+    ${gpus.length ? html`<div>${gpus_reserved}/${gpus.length} GPUs (${[...models].join(", ")})</div>` : null}
+    <div class="quiet-text">${formatGib(disk_free)} GiB disk free, load ${load_percent}%</div>`;
 }
 
 /** A machine's labels, with those that not all machines share emphasized. */

@@ -4,7 +4,8 @@ Workflows that use features which require a single engine are rejected.
 """
 
 import json
-from collections.abc import Iterator, Mapping
+import math
+from collections.abc import Iterable, Iterator, Mapping
 from dataclasses import dataclass, replace
 from typing import Any, Final, Literal, assert_never
 
@@ -15,6 +16,7 @@ from coterie.engine.distributed.payload import (
     build_payload,
     find_required_steps,
     iter_nested_steps,
+    iter_with_nested,
 )
 from coterie.engine.model import Json, StepSpec, WorkflowSpec, validate_inputs
 from coterie.engine.planning.plan import make_plan
@@ -25,11 +27,12 @@ from coterie.engine.template_checks import find_reference_problems
 from coterie.engine.templates import find_template_references
 from coterie_protocols.clock.ops import TASKS_MAX
 from coterie_protocols.errors import UserError
+from coterie_protocols.resources import NO_RESOURCES, Resources
 from coterie_protocols.workflow.steps import validate_id
 
 Placement = Literal["job", "run"]
 LISTED_STEPS_MAX: Final = 5
-MACHINE_RESOURCES: Final = frozenset({"cpu", "memory", "disk"})
+MACHINE_RESOURCES: Final = frozenset({"cpu", "memory", "disk", "gpu"})
 """Resources that describe a machine's capacity. All other resources are user-defined."""
 
 EVENT: Final = "workflow_dispatch"
@@ -86,7 +89,7 @@ def plan_distribution(
     caveats = list_caveats(spec, placement)
     full_spec = spec if placement == "run" else add_outputs_step(spec)
     jobs = (
-        {WORKFLOW_JOB_ID: _build_job(spec.name or spec.id, source)}
+        {WORKFLOW_JOB_ID: _build_job(spec.name or spec.id, source, spec.steps)}
         if placement == "run"
         else _build_jobs(full_spec, source)
     )
@@ -117,7 +120,7 @@ def _build_jobs(spec: WorkflowSpec, source: bool) -> dict[str, Any]:
 
 
 def _build_step_job(step: StepSpec, spec: WorkflowSpec, source: bool) -> dict[str, Any]:
-    job = _build_job(step.name or step.id, source)
+    job = _build_job(step.name or step.id, source, [step])
     needs = find_required_steps(step, spec)
     if needs:
         job["needs"] = list(needs)
@@ -130,11 +133,21 @@ def _build_step_job(step: StepSpec, spec: WorkflowSpec, source: bool) -> dict[st
     return job
 
 
-def _build_job(name: str, source: bool) -> dict[str, Any]:
+def list_resource_labels(steps: Iterable[StepSpec]) -> tuple[str, ...]:
+    """Return the labels that request the largest amount of each resource among the steps and their nested steps."""
+    request = NO_RESOURCES
+    for amounts in (inner.resources for step in steps for inner in iter_with_nested(step)):
+        memory, disk, gpus = (math.ceil(amounts.get(name, 0)) for name in ("memory", "disk", "gpu"))
+        request = request.combine(Resources(round(1000 * amounts.get("cpu", 0)), memory, disk, gpus), max)
+    return request.to_labels()
+
+
+def _build_job(name: str, source: bool, steps: Iterable[StepSpec]) -> dict[str, Any]:
+    labels = list_resource_labels(steps)
     checkout = [{"uses": "actions/checkout@v4"}] if source else []
     return {
         "name": _sanitize_name(name),
-        "runs-on": ANY_PEER,
+        "runs-on": [ANY_PEER, *labels] if labels else ANY_PEER,
         "timeout-minutes": JOB_TIMEOUT_MINUTES,
         "outputs": {output: f"${{{{ steps.step.outputs.{output} }}}}" for output in OUTPUT_NAMES},
         "steps": [*checkout, {"id": "step", "name": _sanitize_name(name), "run": COMMAND}],
@@ -319,7 +332,6 @@ def _iter_job_caveats(spec: WorkflowSpec) -> Iterator[str]:
         "queue_timeout is ignored: steps wait for a peer indefinitely": [
             step.id for step in spec.steps if step.queue_timeout_s is not None
         ],
-        "resources are ignored: peers use slots instead": [step.id for step in spec.steps if step.resources],
     }
     for text, step_ids in ignored_settings.items():
         if step_ids:

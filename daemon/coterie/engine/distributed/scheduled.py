@@ -5,7 +5,13 @@ from collections.abc import Mapping, Sequence
 from shlex import quote
 from typing import Any, Final
 
-from coterie.engine.distributed.document import ANY_PEER, EVENT, WORKFLOW_JOB_ID, plan_distribution
+from coterie.engine.distributed.document import (
+    ANY_PEER,
+    EVENT,
+    WORKFLOW_JOB_ID,
+    list_resource_labels,
+    plan_distribution,
+)
 from coterie.engine.distributed.payload import COMMAND
 from coterie.engine.model import Json, WorkflowSpec
 
@@ -49,7 +55,7 @@ def build_scheduled_workflow(
     zone = {"timezone": timezone} if timezone else {}
     document["on"] = {"schedule": [{"cron": cron, **zone} for cron in crons], EVENT: {}}
     job = document["jobs"][WORKFLOW_JOB_ID]
-    job["runs-on"] = [ANY_PEER, *labels]
+    job["runs-on"] = [ANY_PEER, *labels, *list_resource_labels(spec.steps)]
     if env:
         job["steps"][-1]["env"] = dict(env)
     job["steps"][-1]["run"] = _SCRIPT % (_build_interpreter_check(python), _dump_payload(plan.payload))

@@ -17,6 +17,7 @@ from coterie.runner.containers.engines import INSTALL_HINT, EngineProvider, gene
 from coterie.runner.containers.workspace_mover import WorkspaceMover
 from coterie.runner.files.exchange import ExchangeDirectory
 from coterie.runner.steps.step_use import JobStepFailed
+from coterie.sandbox.gpu_pool import NO_GPU_ACCESS, GpuAccess
 from coterie.sandbox.isolation.isolation import Level, ResourceLimits
 from coterie.sandbox.isolation.job_processes import JobProcesses
 from coterie.sandbox.untrusted_files import open_directory, remove_tree
@@ -46,6 +47,7 @@ class ContainerJobConfig:
     limits: ResourceLimits
     network: bool
     has_private_network: bool
+    gpus: GpuAccess = NO_GPU_ACCESS
 
 
 class JobContainers:
@@ -97,7 +99,7 @@ class JobContainers:
             self._directory.mkdir(mode=0o700)
             client = EngineClient(engine, self._directory, self._nursery, self._start)
             rules = ContainerRules(
-                engine, generate_owner_id(), setup.workspace, setup.level, setup.limits, setup.network
+                engine, generate_owner_id(), setup.workspace, setup.level, setup.limits, setup.network, setup.gpus
             )
             self._factory = ContainerFactory(client, rules, setup.write)
         return self._factory

@@ -8,10 +8,13 @@ import re
 import shlex
 from collections.abc import Iterator, Sequence
 from dataclasses import dataclass
+from itertools import islice
 from typing import Final
 
 from coterie.runner.containers.engine import Engine
+from coterie.runner.containers.gpu_options import build_gpu_options
 from coterie.runner.steps.step_use import JobStepFailed
+from coterie.sandbox.gpu_pool import NO_GPU_ACCESS, GpuAccess
 from coterie.sandbox.isolation.isolation import Level, ResourceLimits
 from coterie.sandbox.workspace import Workspace
 
@@ -25,6 +28,7 @@ _ALLOWED_VALUE_OPTIONS: Final = frozenset(
         *("--health-start-period", "--health-timeout", "--hostname", "-h", "--label", "-l", "--mac-address"),
         *("--memory", "-m", "--name", "--network-alias", "--pids-limit", "--platform", "--publish", "-p", "--pull"),
         *("--shm-size", "--stop-signal", "--stop-timeout", "--tmpfs", "--ulimit", "--user", "-u", "--workdir", "-w"),
+        "--gpus",
     )
 )
 _SOCKET: Final = "/var/run/docker.sock"
@@ -40,6 +44,7 @@ class ContainerRules:
     level: Level
     limits: ResourceLimits
     network: bool
+    gpus: GpuAccess = NO_GPU_ACCESS
 
     def parse_options(self, text: str) -> list[str]:
         """Split a container's `options` into arguments.
@@ -50,6 +55,16 @@ class ContainerRules:
             arguments = shlex.split(text)
         except ValueError as error:
             raise JobStepFailed(f"cannot parse the container options {text!r}: {error}") from None
+        others = _remove_gpus_option(arguments)
+        if others == arguments or (self.level == "host" and not self.gpus.reserved):
+            return self._isolate_options(arguments)
+        if not self.gpus.nodes:
+            raise JobStepFailed("container option '--gpus' requires a GPU: add the label `gpu` to the job's `runs-on`")
+        # Reserved GPUs are among the enforced options.
+        shared = [] if self.gpus.reserved else build_gpu_options(self.gpus, is_podman=self.engine.is_podman)
+        return [*self._isolate_options(others), *shared]
+
+    def _isolate_options(self, arguments: list[str]) -> list[str]:
         if self.level != "host":
             for name, value in _iter_options(arguments):
                 # `--env NAME` without a value would copy the variable from the daemon's environment.
@@ -90,7 +105,7 @@ class ContainerRules:
         return [*limits, *([] if self.network else ["--network", "none"])]
 
     def build_enforced_options(self, workflow_options: Sequence[str] = ()) -> list[str]:
-        """Return the options for every container: the job's limits and, without isolation, the Docker socket.
+        """Return the options for every container: the job's limits and GPUs and, without isolation, the Docker socket.
 
         These go last and override the workflow's options, but lower limits in `workflow_options` are honored.
         """
@@ -106,6 +121,8 @@ class ContainerRules:
         if limits.processes and "pids" in supported:
             limit = min(limits.processes, int(_parse_number(requested.get("--pids-limit", ""))) or limits.processes)
             arguments += ["--pids-limit", str(limit)]
+        if self.gpus.reserved:
+            arguments += build_gpu_options(self.gpus, is_podman=self.engine.is_podman)
         if self.level == "host" and not self.engine.is_podman and os.path.exists(_SOCKET):
             arguments += ["--volume", f"{_SOCKET}:{_SOCKET}"]
         return arguments
@@ -130,6 +147,17 @@ def format_port_option(text: str) -> str:
     if text.count(":") > 1 or "[" in text:
         return text
     return f"127.0.0.1:{text}" if ":" in text else f"127.0.0.1::{text}"
+
+
+def _remove_gpus_option(arguments: Sequence[str]) -> list[str]:
+    """Return the arguments without `--gpus` and its value."""
+    remaining: list[str] = []
+    pending = iter(arguments)
+    for argument in pending:
+        option = [argument, *islice(pending, 1 if argument in _ALLOWED_VALUE_OPTIONS else 0)]
+        if argument.partition("=")[0] != "--gpus":
+            remaining += option
+    return remaining
 
 
 def _iter_options(arguments: Sequence[str]) -> Iterator[tuple[str, str]]:

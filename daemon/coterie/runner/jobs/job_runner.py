@@ -39,6 +39,7 @@ from coterie.runner.output.masks import MaskedLog
 from coterie.runner.output.step_records import StepResult, ignore_step_result
 from coterie.runner.steps.conditions import build_needs_functions, decide_step
 from coterie.runner.steps.step_use import JobStepFailed
+from coterie.sandbox.gpu_pool import GpuAccess, GpuPool
 from coterie.sandbox.isolation.control_groups import ControlGroups, find_control_groups
 from coterie.sandbox.isolation.failure_hints import build_failure_hints
 from coterie.sandbox.isolation.isolation import (
@@ -58,6 +59,7 @@ from coterie.sandbox.workspace import Workspace, WorkspaceCleaner, Workspaces, l
 from coterie.system.disk import translate_disk_errors
 from coterie_protocols.names import OFFLINE_LABEL, Status
 from coterie_protocols.policy import ALLOW_ALL, Policy
+from coterie_protocols.resources import parse_request
 from coterie_protocols.workflow.expressions import ExpressionError
 from coterie_protocols.workflow.job_access import FULL_CACHE_ACCESS, CacheAccess
 from coterie_protocols.workflow.model import PlannedJob, Submission
@@ -97,6 +99,10 @@ class RunnerSettings:
     policy: Policy = ALLOW_ALL
     on_job: "Callable[[JobRequest], None]" = lambda _: None
     """Called for each job before its first step."""
+    explicit_labels: frozenset[str] = frozenset()
+    """The lowercase labels that the machine's owner set. They reserve no resources."""
+    shares_gpus: bool = True
+    """Whether jobs without a `gpu` label may open the GPUs too."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -148,6 +154,7 @@ class JobRunner:
         self._isolation: Isolation | None = None
         self._probe_cache = probe_cache
         self._overlay = RootlessOverlay()
+        self._gpus = GpuPool()
         self.api: JobApi | None = None
         """The API through which jobs submit worker tasks. Only a daemon has one."""
         self.tokens: TokenIssuer | None = None
@@ -215,13 +222,17 @@ class JobRunner:
             (workspace.files / NEEDS_FILE).write_text(
                 json.dumps(build_needs_context(config.task.needs)), encoding="utf-8"
             )
-            outcome = await self._run_steps(request)
+            labels, settings = request.job.labels, self.settings
+            gpu_count = parse_request(labels, settings.explicit_labels).gpus
+            shared = settings.shares_gpus or parse_request(labels).gpus > 0
+            async with self._gpus.acquire(gpu_count, shared=shared) as gpus:
+                outcome = await self._run_steps(request, gpus)
         finally:
             if not (self.settings.keep_failed and outcome.status == "failure"):
                 await self._removal.remove(workspace)
         return outcome
 
-    async def _run_steps(self, request: JobRequest) -> JobOutcome:
+    async def _run_steps(self, request: JobRequest, gpus: GpuAccess) -> JobOutcome:
         self.settings.on_job(request)
         settings, log = self.settings, MaskedLog(request.log, request.config.masker)
         log.handle_line(f"Job {request.job.id} on {settings.name} ({platform.system()} {platform.machine()})")
@@ -246,7 +257,10 @@ class JobRunner:
         )
         for credential in settings.mirrors.credentials:
             request.config.masker.add(credential)
+        if gpus.reserved:
+            log.handle_line(f"GPUs: {', '.join(f'{gpu.description.model} ({gpu.id})' for gpu in gpus.reserved)}")
         if request.job.container is None:
+            env = {**env, **gpus.build_environment(hides_other_nodes=isolation.level != "host")}
             link_tool_caches(request.config.workspace, settings.isolation.tool_caches)
         link_repository_name(request.config.workspace, repository)
         request = replace(request, config=replace(request.config, base_env=env))
@@ -257,7 +271,9 @@ class JobRunner:
             ExchangeDirectory(request.config.workspace.files) as exchange,
             self._groups.create_for_job(request.config.workspace.root.name, settings.job_limits) as group,
         ):
-            confinement = replace(confinement, groups=group.procs_files, events=group.oom_event_files)
+            confinement = replace(
+                confinement, groups=group.procs_files, events=group.oom_event_files, devices=gpus.nodes
+            )
             # The container engine's clients are subject to the job's disk quota, but are otherwise trusted.
             engine_confinement = Confinement(
                 job_dir=confinement.job_dir, limits=ResourceLimits(disk=settings.job_limits.disk)
@@ -271,6 +287,7 @@ class JobRunner:
                 limits=settings.job_limits,
                 network=confinement.network,
                 has_private_network=confinement.network and confinement.slirp_program is not None,
+                gpus=gpus,
             )
             async with (
                 job_processes(self.supervisors, settings.grace, confinement) as processes,

@@ -87,7 +87,8 @@ class Confinement:
     `slirp_program` is the path of slirp4netns, an empty string if it is required but not installed, or None if it is
     not needed. `overlay_dirs` lists the directories that get a private writable overlay. `skeleton_dir` is the
     directory that holds user-owned copies of the system directories. `subordinate` holds the subordinate IDs for the
-    job's other users. `aliases` pairs directories with additional paths at which they are mounted.
+    job's other users. `aliases` pairs directories with additional paths at which they are mounted. `devices`
+    has the device nodes that the job may open in addition to the standard ones.
     """
 
     level: Level = "host"
@@ -103,6 +104,7 @@ class Confinement:
     slirp_program: str | None = None
     groups: tuple[str, ...] = ()
     events: tuple[str, ...] = ()
+    devices: tuple[str, ...] = ()
     limits: ResourceLimits = ResourceLimits()
 
     def to_arguments(self) -> tuple[object, ...]:

@@ -188,6 +188,7 @@ def confine(
     slirp_program: str | None,
     cgroup_files: list[str],
     oom_event_files: list[str],
+    devices: tuple[str, ...],
     limits: tuple[float, int, int, int, int],
 ) -> tuple[LimitEnforcer, PrivateNetwork | None]:
     """Apply the resource limits and enter the sandbox for `level`: "bwrap", "landlock" or "host" (no sandbox).
@@ -195,7 +196,7 @@ def confine(
     All of the job's files are under `job_dir`, including the directory that becomes its /tmp. `overlay_dirs`,
     `skeleton_dir` and `aliases` apply only to "bwrap". `cgroup_files` are the `cgroup.procs` files to join. For
     `oom_event_files` and `limits`, see `LimitEnforcer`. `slirp_program` connects the job's private network, or is None
-    to use the host's network. Raise OSError on failure.
+    to use the host's network. `devices` are additional device nodes that the job may open. Raise OSError on failure.
     """
     for cgroup_file in cgroup_files:
         with open(cgroup_file, "w") as file:
@@ -217,11 +218,12 @@ def confine(
                 skeleton_dir,
                 subordinate,
                 aliases,
+                devices,
             )
             scope_abstract_sockets()
         case "landlock":
             isolate_shared_memory(memory)
-            apply_landlock([job_dir], shown, hidden)
+            apply_landlock([job_dir, *devices], shown, hidden)
         case "host":
             pass
         case _:

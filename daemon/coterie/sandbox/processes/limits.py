@@ -115,7 +115,12 @@ class LimitEnforcer:
 
     def _record_memory_exceeded(self) -> str:
         self._is_memory_full = True
-        return f"The job exceeded its memory limit of {format_binary_size(self._memory)} (job_memory)."
+        doubled_mib = 2 * self._memory // 2**20
+        label = f"memory-{doubled_mib}mb" if doubled_mib < 1024 else f"memory-{-(-doubled_mib // 1024)}gb"
+        return (
+            f"The job exceeded its memory limit of {format_binary_size(self._memory)} (job_memory). "
+            f"To run it on a machine with more memory, add a label such as {label} to `runs-on`."
+        )
 
     def _measure_memory(self, processes: list[int]) -> int:
         """Return the job's memory use.

@@ -77,6 +77,7 @@ def enter_sandbox(
     skeleton_dir: str = "",
     subordinate: SubordinateIds = (),
     aliases: tuple[tuple[str, str], ...] = (),
+    extra_devices: tuple[str, ...] = (),
 ) -> None:
     """Enter the sandbox and continue as PID 1 of its namespace. Raise OSError if the kernel denies it.
 
@@ -87,6 +88,7 @@ def enter_sandbox(
     `memory` is the job's memory limit. Without a `private_network`, the job shares the host's network. `overlay_dirs`
     are writable, but only the job sees its changes. For `skeleton_dir`, see `create_overlay`. `subordinate` IDs let an
     unprivileged user's job have other users. `aliases` pairs directories with additional paths to mount them on.
+    `extra_devices` are device nodes that appear in /dev in addition to the standard ones.
     """
     is_root = os.geteuid() == 0
     flags = (
@@ -106,8 +108,17 @@ def enter_sandbox(
     if private_network:
         private_network.connect()
     features = {"has_gateway": private_network is not None, "has_users": bool(subordinate)}
+    devices = [*(f"/dev/{name}" for name in DEVICES), *extra_devices]
     _build_mounts(
-        job_dir, tmp, shown, hidden, aliases, (overlay_dirs, skeleton_dir), build_shm_options(memory), **features
+        job_dir,
+        tmp,
+        shown,
+        hidden,
+        devices,
+        aliases,
+        (overlay_dirs, skeleton_dir),
+        build_shm_options(memory),
+        **features,
     )
     _fork_init(is_root, subordinate)
 
@@ -117,6 +128,7 @@ def _build_mounts(
     tmp: str,
     shown: list[str],
     hidden: list[str],
+    devices: list[str],
     aliases: tuple[tuple[str, str], ...],
     overlay_config: tuple[tuple[str, ...], str],
     shared_memory: str,
@@ -130,7 +142,6 @@ def _build_mounts(
     }
     system_overlays = [path for path in overlay_dirs if path not in shown]
     submounts = clone_submounts(system_overlays) if system_overlays else {}
-    devices = [f"/dev/{name}" for name in DEVICES if os.path.exists(f"/dev/{name}")]
     mount_points = {path: os.path.isdir(path) for path in sorted({job_dir, *shown, *devices}) if os.path.exists(path)}
     trees = {path: overlays[path] if path in overlays else clone_tree(path) for path in mount_points}
     private = [(path, clone_tree(tmp)) for path in PRIVATE_DIRS if os.path.isdir(path)]

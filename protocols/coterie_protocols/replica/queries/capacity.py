@@ -6,6 +6,7 @@ from dataclasses import dataclass
 from coterie_protocols.clock.ops import RunId, TaskSpec
 from coterie_protocols.identity import PeerId
 from coterie_protocols.policy import Policy, TaskFacts
+from coterie_protocols.resources import MachineStatus, Resources
 from coterie_protocols.scheduling.open_tasks import TaskKey
 from coterie_protocols.scheduling.run import Run
 from coterie_protocols.scheduling.scheduler import Scheduler
@@ -26,6 +27,22 @@ class CapacityQueries:
     def offers(self, peer: PeerId, labels: Iterable[str]) -> bool:
         """Return whether a member offers all the labels, ignoring case. Its peer ID counts as a label."""
         return self._scheduler.candidates.offers(peer, frozenset(label.lower() for label in labels))
+
+    def get_machine(self, peer: PeerId) -> MachineStatus | None:
+        """Return the capacity and condition of a member, or None if it has not announced them."""
+        return self._scheduler.candidates.get_machine(peer)
+
+    def get_pause_reason(self, peer: PeerId) -> str:
+        """Return why a member's `pause` setting stops it from claiming jobs now, or "" if it does not."""
+        return self._scheduler.candidates.get_pause_reason(peer)
+
+    def get_request(self, peer: PeerId, labels: Iterable[str]) -> Resources:
+        """Return the resources that a job with these labels reserves on a member."""
+        return self._scheduler.candidates.get_request(peer, labels)
+
+    def sum_reserved(self) -> dict[PeerId, Resources]:
+        """Return the resources that the running jobs of each member reserve."""
+        return self._scheduler.claimer.sum_reserved()
 
     def get_slots(self, peer: PeerId) -> int:
         """Return the number of tasks that a member runs concurrently."""
@@ -66,8 +83,8 @@ class CapacityQueries:
     def get_demand(self, peers: Collection[PeerId]) -> list[TaskKey]:
         """Return the tasks that these members run, and the open tasks whose labels one of them offers."""
         scheduler = self._scheduler
-        offered = [self.get_labels(peer) for peer in peers]
-        waiting = [task.key for task in scheduler.open_tasks if any(task.labels <= labels for labels in offered)]
+        offers = scheduler.candidates.offers
+        waiting = [task.key for task in scheduler.open_tasks if any(offers(peer, task.labels) for peer in peers)]
         remote = [key for key, lease in scheduler.leases.items() if lease.claim.author in peers and not lease.expired]
         local = [held.key for held in scheduler.held.values()] if scheduler.me in peers else []
         return [*waiting, *remote, *local]
