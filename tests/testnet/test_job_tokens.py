@@ -121,7 +121,7 @@ def test_a_job_uses_gitea_through_the_member_with_the_credential(tmp_path, gitea
     work = gitea.create_repository("app", tmp_path / "work")
     work.git("update-index", "--add", "--cacheinfo", f"160000,{library_commit},library")
     work.commit({".gitmodules": '[submodule "library"]\npath = library\nurl = ../library.git\n'})
-    work.git("push", "--quiet", "origin", "main", "main:release")
+    work.git("push", "--quiet", "origin", "main", "main:release", "main:refs/tags/v0")
     gitea.request("POST", "/repos/acme/app/branch_protections", {"rule_name": "release*", "enable_push": True})
     call = 'curl -sS -o /dev/null -w "%{http_code}" -H "Authorization: token $TOKEN" $GITHUB_API_URL/repos/acme/app'
     script = (
@@ -135,6 +135,9 @@ def test_a_job_uses_gitea_through_the_member_with_the_credential(tmp_path, gitea
         f"""test $({call}/labels -d '{{"name": "bot", "color": "#ffffff"}}') = 201""",
         f"""test $({call}/issues/1/labels -d '{{"labels": ["bot"]}}') = 200""",
         f"""test $({call}/releases -d '{{"tag_name": "v1"}}') = 201""",
+        f"""test $({call}/releases -d '{{"tag_name": "v0"}}') = 201""",
+        f"""test $({call}/releases -d '{{"tag_name": "v2", "draft": true}}') = 201""",
+        f"""test $({call}/releases/3 -X PATCH -d '{{"draft": false}}') = 200""",
         f"""test $({call}/contents/new -d '{{"content": "eAo="}}') = 201""",
         f"""test $({call}/issues -d '{{"title": "Denied"}}') = 403""",
         f"""test $({call} -X PATCH -d '{{"private": false}}') = 403""",

@@ -15,10 +15,13 @@ from coterie_protocols.scheduling.repositories import (
 
 OPENED_PULL: Final = "refs/opened-pull/"
 """Followed by a branch name, the pseudo-ref whose creation records that a job opened a pull request for that branch."""
+PUBLISHED_RELEASE: Final = "refs/published-release/"
+"""Followed by a tag name, the pseudo-ref whose move to PUBLISHED records that a job published the tag's release."""
+PUBLISHED: Final = "published"
 JOB_PUSHES: Final = "job-pushes"
 """The subject of the topic that lists the changes made with a job's token."""
-EDITED_PULL: Final = "pull/"
-"""The prefix of the keys in that topic that record edits of pull requests."""
+EDIT_PREFIX: Final = "edit/"
+"""The prefix of the keys in that topic that record edits through the API."""
 EDIT_PENDING: Final = "pending"
 
 
@@ -60,9 +63,9 @@ async def record_job_push(peer: Peer, repository_id: str, ref: str, before: str,
 
 
 async def record_job_edit(peer: Peer, repository_id: str, key: str, text: str) -> None:
-    """Record a job's edit of a pull request, so that it starts no workflows. Raise UserError on failure.
+    """Record a job's edit through the API, so that it starts no workflows. Raise UserError on failure.
 
-    `key` is `NUMBER/NONCE`. `text` is EDIT_PENDING before the host sees the edit, and then the fingerprints of its
-    changes, separated by spaces.
+    `key` is `NUMBER/NONCE` for a pull request, and `build_job_push_key(ref, NONCE)` for a branch. `text` is
+    EDIT_PENDING before the host sees the edit, and then the fingerprints of a pull request's changes, if any.
     """
-    await update_notes(peer, build_topic(repository_id, JOB_PUSHES), {EDITED_PULL + key: text})
+    await update_notes(peer, build_topic(repository_id, JOB_PUSHES), {EDIT_PREFIX + key: text})

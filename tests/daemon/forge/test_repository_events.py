@@ -5,7 +5,7 @@ from pathlib import Path
 
 import pytest
 
-from coterie.cluster.repository_records import record_job_push
+from coterie.cluster.repository_records import EDIT_PENDING, build_job_push_key, record_job_edit, record_job_push
 from coterie.cluster.requests import SubmitRequest, TriggerRequest
 from coterie_protocols.clock.provenance import read_provenance
 from coterie_protocols.errors import UserError
@@ -49,6 +49,20 @@ async def test_the_first_push_a_rollback_and_a_recreated_tag_all_run(harness: Re
     pushes = [("main", good), ("main", bad), ("main", good), ("v1", good), ("v1", good)]
     assert list_events(harness) == [("push", *push) for push in pushes]
     assert [plan.payload["forced"] for plan in harness.list_plans()] == [False, False, True, False, False]
+
+
+async def test_a_poll_waits_until_a_jobs_commit_through_the_api_is_recorded(harness: RepositoryHarness) -> None:
+    work = await add(harness, f"on: push\n{JOBS}")
+    (view,), ref, before = harness.service.list_repositories(), "refs/heads/main", work.git("rev-parse", "HEAD")
+    await record_job_edit(harness.peer, view.id, build_job_push_key(ref, "nonce"), EDIT_PENDING)
+    by_job = work.commit({"a": "1"})
+    await harness.poll()
+    await record_job_push(harness.peer, view.id, ref, before, by_job)
+    await record_job_edit(harness.peer, view.id, build_job_push_key(ref, "nonce"), "")
+    await harness.poll()
+    by_person = work.commit({"a": "2"})
+    await harness.poll()
+    assert list_events(harness) == [("push", "main", by_person)]
 
 
 async def test_creating_and_deleting_a_branch_are_events(harness: RepositoryHarness) -> None:

@@ -12,7 +12,13 @@ from urllib.parse import quote
 import structlog
 import trio
 
-from coterie.cluster.repository_records import EDIT_PENDING, OPENED_PULL
+from coterie.cluster.repository_records import (
+    EDIT_PENDING,
+    OPENED_PULL,
+    PUBLISHED,
+    PUBLISHED_RELEASE,
+    build_job_push_key,
+)
 from coterie.forge.relay.api_routes import RouteKind, find_route
 from coterie.forge.relay.git_protocol import RefUpdate
 from coterie.forge.relay.grant import RelayError, build_permission_error
@@ -117,13 +123,25 @@ class ApiRelay:
             case "ref":
                 ref = _get_text(fields, "ref") if method == "POST" else path.removeprefix("/git/")
                 await self._authorize_ref(ref, "" if method == "DELETE" else _get_text(fields, "sha") or "-")
-            case "release" if tag := _get_text(fields, "tag_name"):  # the forge creates a missing tag
-                target = _get_text(fields, "target_commitish") or self.rules.grant.repository.default_branch
-                await self._authorize_ref(f"refs/tags/{tag}", target, is_created_only=True)
+            case "release":
+                if tag := _get_text(fields, "tag_name"):  # the forge creates a missing tag
+                    target = _get_text(fields, "target_commitish") or self.rules.grant.repository.default_branch
+                    await self._authorize_ref(f"refs/tags/{tag}", target, is_created_only=True)
+                await self._record_release(path, tag, fields.get("draft"))
             case "pull":
                 await self._record_pull_request(_get_text(fields, "head").rpartition(":")[2])
             case _:
                 pass
+
+    async def _record_release(self, path: str, tag: str, is_draft: object) -> None:
+        """Record a request that publishes a release, either a new one or a draft."""
+        grant, is_published = self.rules.grant, path == "/releases" and not is_draft
+        if path != "/releases" and is_draft is False:
+            response = await self.rules.create_api().get(f"/repos/{grant.repository.full_name}{path}")
+            with response.read() as release:
+                is_published, tag = release["draft"], tag or release["tag_name"]
+        if is_published:
+            await grant.record_push(RefUpdate(PUBLISHED_RELEASE + tag, "", PUBLISHED))
 
     async def _record_pull_request(self, branch: str) -> None:
         grant = self.rules.grant
@@ -146,7 +164,7 @@ class ApiRelay:
             await self.rules.authorize([RefUpdate(ref, old, new)], copy)
 
     async def _write_file(self, request: HttpRequest, path: str, fields: object) -> Response:
-        """Commit one file. The commit's ID is not known in advance, so it is recorded right afterwards."""
+        """Commit one file. The commit's ID is not known in advance, so pollers wait until it is recorded."""
         grant = self.rules.grant
         if not isinstance(fields, dict) or fields.keys() & {"from_path", "new_branch", "force_push"}:
             raise RelayError("the job's token can only create, update or delete a file on an existing branch")
@@ -156,12 +174,18 @@ class ApiRelay:
         branch = _get_text(fields, "branch").removeprefix(BRANCH) or grant.repository.default_branch
         await self.rules.require_unprotected(BRANCH + branch)
         url = f"/repos/{grant.repository.full_name}{quote(path)}"
-        response = await self.rules.create_api().send(request.method, url, {**fields, "branch": branch})
-        with response.read() as document:
-            commit = document["commit"]
-            parent = commit["parents"][0]["sha"] if commit["parents"] else ""
-            await grant.record_push(RefUpdate(BRANCH + branch, parent, commit["sha"]))
-            return build_json_response(document, response.status)
+        key = build_job_push_key(BRANCH + branch, secrets.token_hex(4))
+        await grant.record_edit(key, EDIT_PENDING)
+        try:
+            response = await self.rules.create_api().send(request.method, url, {**fields, "branch": branch})
+            with response.read() as document:
+                commit = document["commit"]
+                parent = commit["parents"][0]["sha"] if commit["parents"] else ""
+                await grant.record_push(RefUpdate(BRANCH + branch, parent, commit["sha"]))
+                return build_json_response(document, response.status)
+        finally:
+            with trio.CancelScope(deadline=trio.current_time() + RECORD_S_MAX, shield=True):
+                await grant.record_edit(key, "")
 
 
 async def _read_fields(request: HttpRequest) -> dict[str, Any] | list[str]:

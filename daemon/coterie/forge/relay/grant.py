@@ -41,7 +41,7 @@ class Grant:
     record_push: Callable[[RefUpdate], Awaitable[None]]
     """Records a change before it is made, so that it starts no workflows."""
     record_edit: Callable[[str, str], Awaitable[None]]
-    """Records an edit of a pull request for the same purpose. See `record_job_edit`."""
+    """Records an edit whose outcome is not known in advance. See `record_job_edit`."""
     is_supplied: bool = False
     """Whether the job's token is a secret that the server itself accepts. The relay then only records pushes."""
 

@@ -5,7 +5,7 @@ from typing import Final
 
 from coterie.cluster.repository_records import (
     EDIT_PENDING,
-    EDITED_PULL,
+    EDIT_PREFIX,
     JOB_PUSHES,
     build_job_push_key,
     read_notes,
@@ -44,9 +44,12 @@ class JobPushes:
     def rewind(self, ref: str, before: str, after: str, *, include_handled: bool = False) -> str:
         """Return where `ref` was before the job pushes that ended its move from `before` to `after`.
 
-        The result is `before` if only jobs moved the ref, and `after` if the last push was not a job's.
+        The result is `before` if only jobs moved the ref, and `after` if the last push was not a job's. Raise
+        TryLater while a job is making a commit on the ref whose ID is not recorded yet.
         """
-        notes = dict(self.peer.replica.coterie.get_notes(self._topic))
+        notes, prefix = dict(self.peer.replica.coterie.get_notes(self._topic)), build_job_push_key(ref, "")
+        if any(key.startswith(EDIT_PREFIX + prefix) and self._is_pending(key) for key in notes):
+            raise TryLater(f"a job is committing to {ref}")
         while after != before and (note := notes.pop(key := build_job_push_key(ref, after), None)):
             if note.text.startswith(_HANDLED) and not include_handled:
                 break
@@ -62,17 +65,20 @@ class JobPushes:
         """
         fingerprints: set[str] = set()
         for key, note in self.peer.replica.coterie.get_notes(self._topic).items():
-            if key.startswith(f"{EDITED_PULL}{number}/"):
-                is_pending = note.text == EDIT_PENDING and self.peer.now().wall_ms - note.time_ms < EDIT_MS_MAX
-                if is_pending or self._notes_at_start.get(key) != note.text:
+            if key.startswith(f"{EDIT_PREFIX}{number}/"):
+                if self._is_pending(key) or self._notes_at_start.get(key) != note.text:
                     raise TryLater(f"a job is editing pull request #{number}")
                 fingerprints.update(note.text.split())
         return fingerprints
 
+    def _is_pending(self, key: str) -> bool:
+        note = self.peer.replica.coterie.get_notes(self._topic)[key]
+        return note.text == EDIT_PENDING and self.peer.now().wall_ms - note.time_ms < EDIT_MS_MAX
+
     def discard_edits(self, number: int) -> None:
         """Forget the edits that this sync has seen, so that a person who repeats one does start workflows."""
         for key, text in self._notes_at_start.items():
-            if key.startswith(f"{EDITED_PULL}{number}/") and text != EDIT_PENDING:
+            if key.startswith(f"{EDIT_PREFIX}{number}/") and text != EDIT_PENDING:
                 self._handled[key] = ""
 
     async def save(self) -> None:

@@ -6,6 +6,7 @@ The cursor NEWEST_KEY is the highest ID seen so far. Each of the newest releases
 from collections.abc import Mapping
 from typing import Final
 
+from coterie.cluster.repository_records import PUBLISHED, PUBLISHED_RELEASE
 from coterie.forge.api import GitHubApi
 from coterie.forge.repositories.activities import describe_release, list_release_activities
 from coterie.forge.repositories.commit_workflows import CommitWorkflows
@@ -43,10 +44,8 @@ async def sync_releases(
             release = release or {"id": id_, "tag_name": old.split(" ", 2)[2]}
             if new and TAG + release["tag_name"] not in refs:  # publishing created the tag after the fetch
                 refs = await read_refs(await workflows.subscription.fetch(()))
-            ref = TAG + release["tag_name"]
-            is_by_job = (
-                not old and job_pushes.rewind(ref, NULL_SHA, refs.get(ref, ""), include_handled=True) == NULL_SHA
-            )
+            marker = PUBLISHED_RELEASE + release["tag_name"]
+            is_by_job = "published" in actions and job_pushes.rewind(marker, NULL_SHA, PUBLISHED) != PUBLISHED
             for action in () if is_by_job else actions:
                 await _start(workflows, action, release, new, refs)
         progress.cursors[f"{_PREFIX}{id_}"] = new
