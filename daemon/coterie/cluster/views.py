@@ -137,7 +137,8 @@ class RunsView:
 class StepView:
     """A finished step. `conclusion` is its outcome after `continue-on-error` has been applied.
 
-    `summary` is Markdown. It is null if the step has a summary that was not requested.
+    `summary` is Markdown. It is null if the step has a summary that was not requested. `cpu_s` is the CPU time of its
+    processes, and `peak_memory` is in bytes. Both are null if they were not measured.
     """
 
     __module__ = "coterie.views"  # Determines the schema's name in /v1/openapi.json, and must never change.
@@ -151,6 +152,8 @@ class StepView:
     reason: str
     annotations: tuple[Annotation, ...]
     summary: str | None
+    cpu_s: float | None = None
+    peak_memory: int | None = None
 
 
 @dataclass(frozen=True, slots=True)

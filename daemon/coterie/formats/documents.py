@@ -515,6 +515,8 @@ class StepDocument(TypedDict):
     reason: str
     annotations: list[AnnotationDocument]
     summary: str | None
+    cpu_s: NotRequired[float | None]
+    peak_memory: NotRequired[int | None]
 
 
 class JobStepsDocument(TypedDict):

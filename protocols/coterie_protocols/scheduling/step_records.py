@@ -8,6 +8,7 @@ from typing import Final, Literal, cast
 from coterie_protocols.errors import BadMessage
 from coterie_protocols.fields import Fields
 from coterie_protocols.names import MS_MAX, OUTPUTS_MAX, STATUSES, TASKS_MAX, Status
+from coterie_protocols.resources import AMOUNT_MAX
 
 Level = Literal["error", "warning", "notice"]
 LEVELS: Final[tuple[Level, ...]] = ("error", "warning", "notice")
@@ -39,7 +40,10 @@ class Annotation:
 
 @dataclass(frozen=True, slots=True)
 class StepRecord:
-    """One step of a job. Times are Unix milliseconds; `conclusion` is the outcome after `continue-on-error`."""
+    """One step of a job. Times are Unix milliseconds; `conclusion` is the outcome after `continue-on-error`.
+
+    `cpu_ms` is the CPU time of its processes, and `peak_memory` is in bytes. Both are 0 if they were not measured.
+    """
 
     number: int
     name: str
@@ -50,6 +54,8 @@ class StepRecord:
     reason: str = ""
     annotations: tuple[Annotation, ...] = ()
     summary: str = ""
+    cpu_ms: int = 0
+    peak_memory: int = 0
 
 
 @dataclass(frozen=True, slots=True)
@@ -91,6 +97,7 @@ def _encode_step(step: StepRecord) -> dict[str, object]:
             else {}
         ),
         **({"summary": step.summary} if step.summary else {}),
+        **({"cpu_ms": step.cpu_ms, "peak_memory": step.peak_memory} if step.peak_memory else {}),
     }
 
 
@@ -132,6 +139,8 @@ def _decode_step(value: object) -> StepRecord:
         reason=fields.optional_text("reason", MESSAGE_CHARS_MAX) or "",
         annotations=fields.items("annotations", ANNOTATIONS_MAX, _decode_annotation),
         summary=fields.optional_text("summary", SUMMARY_CHARS_MAX) or "",
+        cpu_ms=fields.integer("cpu_ms", 0, AMOUNT_MAX) if fields.has("cpu_ms") else 0,
+        peak_memory=fields.integer("peak_memory", 0, AMOUNT_MAX) if fields.has("peak_memory") else 0,
     )
 
 

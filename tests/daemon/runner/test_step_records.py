@@ -35,6 +35,16 @@ def test_composite_action_aggregates_its_inner_steps() -> None:
     assert steps["b"] == (StepRecord(1, "Run y", "failure", "success", 9750, 10_000, "why"),)
 
 
+def test_usage_of_nested_steps_is_aggregated() -> None:
+    records = StepRecords(lambda: 0)
+    for path, cpu_ms, peak_memory in ((("use", "a"), 100, 9000), (("use", "b"), 50, 4000), (("use",), 0, 0)):
+        records.record(
+            "job", StepResult(path, "main", "x", "success", "success", cpu_ms=cpu_ms, peak_memory=peak_memory)
+        )
+    [step] = decode_records(records)["job"]
+    assert (step.cpu_ms, step.peak_memory) == (150, 9000)
+
+
 def test_summaries_are_bounded() -> None:
     records = StepRecords(lambda: 0)
     for _ in range(40):

@@ -20,6 +20,7 @@ from coterie.sandbox.processes.shared_memory import (
     get_shm_identity,
     read_segment_sizes,
 )
+from coterie_protocols.scheduling.step_records import decode_steps_untrusted
 from support.runner_harness import SHORT_GRACE, RunnerHarness, is_alive, make_single_job_workflow, wait_for_number
 
 MIB = 1024**2
@@ -50,6 +51,17 @@ async def run_until_failure(harness: RunnerHarness, script: str) -> str:
 async def test_process_limit_stops_a_fork_bomb(tmp_path: Path, level: str) -> None:
     reason = await run_until_failure(make_harness(tmp_path, level), "for i in $(seq 100); do sleep 60 & done; wait")
     assert "its limit of 40 concurrent processes (job_processes)" in reason
+
+
+@host_and_bwrap
+async def test_each_step_records_its_usage(tmp_path: Path, level: str) -> None:
+    harness = make_harness(tmp_path, level)
+    steps = f"- run: {PYTHON} -c 'x = b\"x\" * {100 * MIB}'\n- run: 'true'\n"
+    result = await harness.run(harness.make_task(make_single_job_workflow(steps)), seconds=30)
+    assert result.steps is not None
+    large, small = decode_steps_untrusted(harness.blobs.read_bytes(result.steps))[0].steps
+    assert small.peak_memory < 100 * MIB <= large.peak_memory
+    assert large.cpu_ms > 0
 
 
 @host_and_bwrap

@@ -236,8 +236,16 @@ def print_steps(run: RunDocument, jobs: Sequence[JobStepsDocument], everything: 
     _print_annotations(jobs)
 
 
+def _format_usage(job: JobStepsDocument) -> str:
+    """Format a job's peak memory and CPU time as a suffix for its name. Return "" if they were not measured."""
+    peak_memory = max((step.get("peak_memory") or 0 for step in job["steps"]), default=0)
+    cpu_s = sum(step.get("cpu_s") or 0.0 for step in job["steps"])
+    usage = f"peak memory {peak_memory / 2**20:,.0f} MiB, CPU time {format_duration(cpu_s)}"
+    return f"  {colorize(usage, 'dim')}" if peak_memory else ""
+
+
 def _print_job(job: JobStepsDocument) -> None:
-    print_text(f"\n{colorize(job['id'], 'bold')}")
+    print_text(f"\n{colorize(job['id'], 'bold')}{_format_usage(job)}")
     rows: list[list[str]] = []
     for step in job["steps"]:
         symbol, color = STATUS_STYLES[step["conclusion"]]

@@ -67,6 +67,8 @@ def _build_step_view(step: StepRecord) -> StepView:
         reason=step.reason,
         annotations=step.annotations,
         summary=step.summary,
+        cpu_s=step.cpu_ms / 1000 if step.peak_memory else None,
+        peak_memory=step.peak_memory or None,
     )
 
 

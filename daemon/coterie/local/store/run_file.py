@@ -87,7 +87,7 @@ class SavedRun:
     def record_job_result(self, job: SavedJob) -> None:
         """Record a job's result."""
         self.add_result(job)
-        self._append({"job": asdict(job), **self._describe_definition(job.id)})
+        self._append({"job": _encode_job(job), **self._describe_definition(job.id)})
 
     def add_result(self, job: SavedJob) -> None:
         """Record a job's result in memory only."""
@@ -124,7 +124,7 @@ class SavedRun:
             "file": self.request.file,
             "folder": str(self.directory),
             "is_trial": self.is_trial,
-            "jobs": [asdict(job) for job in self.jobs.values()],
+            "jobs": [_encode_job(job) for job in self.jobs.values()],
         }
 
     def _describe_definition(self, job: str) -> dict[str, Any]:
@@ -171,6 +171,14 @@ def _parse_line(line: bytes) -> dict[str, Any]:
     except ValueError:
         entry = json.loads(line[max(0, line.rfind(b'{"schema": "coterie.local-run/')) :])
     return entry
+
+
+def _encode_job(job: SavedJob) -> dict[str, Any]:
+    """Return a job's record without its resource usage, because earlier releases reject unknown keys in a step."""
+    record = asdict(job)
+    for step in record["steps"]:
+        del step["cpu_ms"], step["peak_memory"]
+    return record
 
 
 def _parse_job(values: Mapping[str, Any]) -> SavedJob:

@@ -141,7 +141,7 @@ class StepResult:
 
     `path` holds the IDs of the enclosing composite steps, followed by the step's ID. `reason` explains why the step was
     skipped or failed, and `summary` is its Markdown summary. A `pre` or `post` stage has the ID of the step that uses
-    the action.
+    the action. `cpu_ms` and `peak_memory` (bytes) exclude nested steps.
     """
 
     path: tuple[str, ...]
@@ -153,6 +153,8 @@ class StepResult:
     reason: str = ""
     annotations: tuple[Annotation, ...] = ()
     summary: str = ""
+    cpu_ms: int = 0
+    peak_memory: int = 0
 
 
 def ignore_step_result(_: StepResult) -> None:
@@ -166,6 +168,8 @@ class _PendingRecord:
     annotations: Annotations = field(default_factory=Annotations)
     summary: list[str] = field(default_factory=list[str])
     remaining_chars: int = SUMMARY_CHARS_MAX
+    cpu_ms: int = 0
+    peak_memory: int = 0
 
 
 class StepRecords:
@@ -189,6 +193,8 @@ class StepRecords:
         self._remaining_chars -= len(summary)
         pending.remaining_chars -= len(summary)
         pending.summary.append(summary)
+        pending.cpu_ms += result.cpu_ms
+        pending.peak_memory = max(pending.peak_memory, result.peak_memory)
         if len(result.path) == 1:
             del self._pending[job]
             self._add(job, result, pending)
@@ -210,6 +216,8 @@ class StepRecords:
                 reason=result.reason[:MESSAGE_CHARS_MAX],
                 annotations=tuple(pending.annotations.items),
                 summary="".join(pending.summary),
+                cpu_ms=pending.cpu_ms,
+                peak_memory=pending.peak_memory,
             )
         )
 

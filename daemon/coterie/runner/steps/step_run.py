@@ -75,6 +75,7 @@ def _suggest_skipping(step: StepContext) -> None:
 
 def _build_result(step: StepContext, state: _StageState, conclusion: Status, seconds: float) -> StepResult:
     mask, output = step.job.masker.mask, step.output
+    cpu_ms, peak_memory = step.job.resources.processes.take_usage()
     return StepResult(
         path=(*step.scope.path, step.use.step.id),
         stage=step.stage,
@@ -85,6 +86,8 @@ def _build_result(step: StepContext, state: _StageState, conclusion: Status, sec
         reason=mask(state.reason),
         annotations=tuple(mask_annotation(annotation, mask) for annotation in output.annotations.items),
         summary=mask(output.summary),
+        cpu_ms=cpu_ms,
+        peak_memory=peak_memory,
     )
 
 

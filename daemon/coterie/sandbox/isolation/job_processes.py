@@ -129,6 +129,10 @@ class JobProcesses:
         """
         await self._client.open_port(port, job_port or port)
 
+    def take_usage(self) -> tuple[int, int]:
+        """Return the CPU time in milliseconds and the peak memory in bytes since the previous call."""
+        return self._client.take_usage()
+
     async def kill_all(self) -> None:
         """Kill all of the job's processes and add their number to `orphans_killed`."""
         self.orphans_killed += await self._client.kill_leftovers()

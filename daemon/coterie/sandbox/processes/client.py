@@ -120,6 +120,7 @@ class SupervisorClient:
         self._pending_limit_kills = 0
         self._had_leftovers = False
         self._has_failed = False
+        self._cpu_ms = self._peak_memory = 0
         self.is_connected = True
         self.sandbox_error: str | None = None
         """The reason why the supervisor could not enter its sandbox. It exits in that case."""
@@ -185,6 +186,12 @@ class SupervisorClient:
                 self._wakeups[id_] = create_event()
             await self._wakeups[id_].wait()
 
+    def take_usage(self) -> tuple[int, int]:
+        """Return the CPU time in milliseconds and the peak memory in bytes that were reported since the last call."""
+        usage = self._cpu_ms, self._peak_memory
+        self._cpu_ms = self._peak_memory = 0
+        return usage
+
     def notify(self, id_: int) -> None:
         """Wake the tasks that are waiting on a command so that they recheck their conditions."""
         if (wakeup := self._wakeups.pop(id_, None)) is not None:
@@ -237,6 +244,8 @@ class SupervisorClient:
                 for running in self._commands.values():
                     if not running.has_ended:
                         running.exceeded_limit = limit
+            case ("used", _, int(cpu_ms), int(peak_memory)):
+                self._cpu_ms, self._peak_memory = self._cpu_ms + cpu_ms, max(self._peak_memory, peak_memory)
             case ("killed", id_, _) if id_ == ALL and self._pending_limit_kills:
                 self._pending_limit_kills -= 1
             case ("failed", id_, str(reason)) if id_ == UNKNOWN:

@@ -53,6 +53,7 @@ class LimitEnforcer:
         self._disk_used = 0
         self._file_system_used = 0
         self._is_memory_full = False
+        self._peak_memory = 0
 
     def apply(self, has_user_namespace: bool) -> None:
         """Set the per-process limits and, in a user namespace, the job-wide process limit.
@@ -74,6 +75,7 @@ class LimitEnforcer:
         """Return a message about the limit that the job has exceeded, or an empty string."""
         processes = list_descendants()
         self._shared_memory.poll(processes)
+        self._sample_memory(processes)
         if self._processes and len(processes) >= self._processes:
             return self._describe_process_limit()
         if self._memory and not self._oom_event_files and self._measure_memory(processes) > self._memory:
@@ -82,6 +84,17 @@ class LimitEnforcer:
             self._disk_allowed = self._disk_used  # allow cleanup steps to run
             return f"The job exceeded its disk limit of {format_binary_size(self._disk)} (job_disk)."
         return ""
+
+    def _sample_memory(self, processes: list[int]) -> None:
+        """Update the peak. The slower exact measurement is needed only if the estimate exceeds the peak."""
+        if sum(measure_process_memory(pid, exact=False) for pid in processes) > self._peak_memory:
+            used = sum(measure_process_memory(pid, exact=True) for pid in processes)
+            self._peak_memory = max(self._peak_memory, used)
+
+    def take_peak_memory(self) -> int:
+        """Return the highest sampled memory use of all processes together since the previous call."""
+        peak, self._peak_memory = self._peak_memory, 0
+        return peak
 
     def explain_exit(self, status: int) -> str:
         """Return a message if a command failed because of a kernel-enforced limit, or an empty string."""

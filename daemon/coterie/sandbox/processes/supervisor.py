@@ -20,6 +20,8 @@ Replies:
 - ("failed", id, text), ("killed", id, count) and ("opened", id).
 - ("exited", id, status, has_leftovers): `status` is from waitpid(2). If `has_leftovers` is true, the command left
   processes running, and the engine must request a kill.
+- ("used", ALL, cpu_ms, peak_memory): the resources that a job's processes used since the previous report. It precedes
+  "exited".
 - ("limited", ALL, text): the job exceeded a limit. All commands then exit, followed by ("killed", ALL, count).
 
 This module may only import the standard library: it runs with -I -S, and each import adds a millisecond to startup.
@@ -102,6 +104,8 @@ class Supervisor:
         self._orphans: dict[int, int] = {}  # PID of an adopted child -> ID of the command that started it
         self._killing: dict[int, tuple[float, set[int]]] = {}
         self._children = open_children_file()
+        self._cpu_s = 0.0
+        self._largest_process_bytes = 0
 
     def serve(self) -> None:
         """Handle requests and reap children until the engine disconnects, then kill all remaining processes."""
@@ -213,8 +217,10 @@ class Supervisor:
         """Reap dead children and report the commands that have exited."""
         exited: list[tuple[int, int, int]] = []
         try:
-            while (dead := os.waitpid(-1, os.WNOHANG))[0] != 0:
-                pid, status = dead
+            while (dead := os.wait4(-1, os.WNOHANG))[0] != 0:
+                pid, status, usage = dead
+                self._cpu_s += usage.ru_utime + usage.ru_stime
+                self._largest_process_bytes = max(self._largest_process_bytes, usage.ru_maxrss * 1024)
                 self._orphans.pop(pid, None)
                 if pid in self._leaders:
                     exited.append((self._leaders.pop(pid), pid, status))
@@ -223,6 +229,7 @@ class Supervisor:
         if not exited:
             return
         self._find_orphans()
+        self._report_usage()
         for id_, pid, status in exited:
             if self._limits is not None and status != 0:
                 self._enforce(self._limits.explain_exit(status))
@@ -230,6 +237,12 @@ class Supervisor:
             self._reply(("exited", id_, status, has_leftovers))
             if not has_leftovers:
                 self._untrack(id_)
+
+    def _report_usage(self) -> None:
+        if self._limits is not None:
+            peak_memory = max(self._largest_process_bytes, self._limits.take_peak_memory())
+            self._reply(("used", ALL, round(self._cpu_s * 1000), peak_memory))
+        self._cpu_s, self._largest_process_bytes = 0.0, 0
 
     def _untrack(self, id_: int) -> None:
         """Stop tracking a command. If it was the last command, kill the orphans whose origin is unknown."""

@@ -1,7 +1,7 @@
 // The job page: a job's log, with a sidebar that lists the run's other jobs.
 
 import { useLiveQuery } from "../api.js";
-import { Button, Duration, Machine, StatusIcon, Status, html, buildJobPath, useStableRows, useEffect, useMaySubmit, useMemo, useRef } from "../components.js";
+import { Button, Duration, Machine, StatusIcon, Status, html, buildJobPath, formatDuration, useStableRows, useEffect, useMaySubmit, useMemo, useRef } from "../components.js";
 import { Annotations } from "./annotations.js";
 import { isUnexpanded, buildShortNames } from "./jobnames.js";
 import { sortByUrgency } from "./layout.js";
@@ -23,6 +23,7 @@ export function JobPage({ run, row, job, getPeerName, steps, localPeer }) {
             <${Duration} from=${job.started_at} to=${job.ended_at} /> on <${Machine} peer=${job.peer} name=${getPeerName(job.peer)} />
           </span>`
         : null}
+      <${Usage} records=${records} />
       <${RerunButton} run=${run} job=${job} />
     </div>
     <div class="job-page ${run.jobs.length > 1 ? "" : "alone"}">
@@ -33,6 +34,14 @@ export function JobPage({ run, row, job, getPeerName, steps, localPeer }) {
         <${Log} key=${job.id} run=${run.run} job=${job} steps=${records} />
       </div>
     </div>`;
+}
+
+/** The job's peak memory and CPU time, if they were measured. */
+function Usage({ records }) {
+  const peakBytes = records.reduce((peak, step) => Math.max(peak, step.peak_memory ?? 0), 0);
+  if (!peakBytes) return null;
+  const cpuSeconds = records.reduce((total, step) => total + (step.cpu_s ?? 0), 0);
+  return html`<span class="quiet-text">peak memory ${Math.round(peakBytes / 2 ** 20).toLocaleString("en")} MiB, CPU time ${formatDuration(cpuSeconds)}</span>`;
 }
 
 /** Why the job has not started, and what blocks it on each machine. */
