@@ -5,7 +5,7 @@ from dataclasses import replace
 from typing import Final
 
 from coterie.cluster.diagnosis.finality import explain_finality
-from coterie.cluster.diagnosis.scheduling import explain_queued, find_rejections, format_limits
+from coterie.cluster.diagnosis.scheduling import explain_placement, explain_queued, find_rejections, format_limits
 from coterie.cluster.runs.artifacts import find_artifact_conflicts
 from coterie.cluster.runs.attempts import build_attempt_views
 from coterie.cluster.views import AttemptView, CapacityView, ClockView, GpuView, JobStatus, JobView, MemberView, RunView
@@ -151,6 +151,7 @@ def _build_job_view(view: TaskView, replica: Replica, run: Run, steps: Mapping[C
         priority_now=replica.capacity.get_current_priority((run.id, view.spec.id), now),
         attempts=attempts,
         is_protected=replica.finality.is_protected(run, view.spec.id),
+        placement_note=explain_placement(view.spec, claim, replica, run) if running and claim else "",
     )
 
 

@@ -76,6 +76,8 @@ class JobView:
     is_protected: bool = False
     environments: tuple[str, ...] = ()
     """The environments for which the job needs or has received an approval."""
+    placement_note: str = ""
+    """Why a running job is on its machine."""
 
 
 @dataclass(frozen=True, slots=True)

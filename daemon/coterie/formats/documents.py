@@ -464,6 +464,7 @@ class JobDocument(TypedDict):
     attempts: NotRequired[list[AttemptDocument]]
     is_protected: NotRequired[bool]
     environments: NotRequired[list[str]]
+    placement_note: NotRequired[str]
 
 
 class RunDocument(TypedDict):

@@ -57,6 +57,17 @@ class RunScenario:
         return next(job for job in self.build_view().jobs if job.id == id)
 
 
+def test_running_job_explains_its_placement() -> None:
+    notes = []
+    for author in (1, 2):
+        scenario = RunScenario(submit(spec("t")))
+        scenario.claim(author=author)
+        notes.append(scenario.build_job_view().placement_note)
+    nearest, other = sorted(note.partition(" ranks ")[2] for note in notes)
+    assert nearest == "1 of 2 by Hamming distance"
+    assert other.startswith("2 of 2 by Hamming distance; ")
+
+
 def test_an_unclaimed_run_is_queued() -> None:
     view = RunScenario(submit(priority=2.0)).build_view()
     assert (view.status, view.workflow, view.event, view.priority, view.placement) == (

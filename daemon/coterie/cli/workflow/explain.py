@@ -100,7 +100,8 @@ def _format_reason(job: JobDocument, jobs: Sequence[JobDocument], members: Membe
         case "running":
             since = f" since {format_clock_time(job['started_at'])}" if job["started_at"] else ""
             step_note = f", at step {job['step']!r}" if job["step"] else ""
-            return f"running{location}{since}{step_note}{attempt_note}"
+            placement_note = f"\n{note}" if (note := job.get("placement_note")) else ""
+            return f"running{location}{since}{step_note}{attempt_note}{placement_note}"
         case "skipped":
             return explain_skipped(job, jobs)
         case _:
