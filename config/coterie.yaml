@@ -1,4 +1,4 @@
-# All daemon settings, with their default values. Copy the settings that you want to change to
+# All daemon settings, with their default values. Change one with `coterie config set NAME VALUE`, or edit
 #   ~/.config/coterie/coterie.yaml   for a daemon that runs as your user, or
 #   /etc/coterie/coterie.yaml        for the system service,
 # or pass another file with --config. Environment variables override the file (for example COTERIE_LEASE_S=3; separate
@@ -50,7 +50,8 @@ local_discovery: true
 # report this machine's public IP address. They learn this machine's address, but nothing about the coterie.
 # null: enabled, unless the daemon listens only on loopback addresses.
 public_network: null
-# Bootstrap nodes of the public IPFS network.
+# The IPFS nodes through which to join the DHT. With `public_network: false`, only the nodes that are not in this
+# default list are used.
 ipfs_nodes:
   - /dnsaddr/bootstrap.libp2p.io/p2p/QmNnooDu7bfjPFoTZYxMNLWUQJyrVwtbZg5gBMjTezGAJN
   - /dnsaddr/bootstrap.libp2p.io/p2p/QmQCU2EcMqAqQPR2i9bChDtGNJchTbq5TbXJJ16u19uLTa
@@ -296,7 +297,7 @@ engine_keep_days: 30.0
 # deleted. Execution logs have a separate limit of the same size. Above that limit, the oldest logs are emptied.
 engine_keep_bytes: 4294967296
 # Endpoint for exporting traces with OTLP over HTTP, such as http://127.0.0.1:4318. Requires
-# `pip install 'coterie[otel]'`. An empty value disables the export.
+# the OpenTelemetry SDK, which `make install` includes. An empty value disables the export.
 otel_endpoint: ""
 
 # TCP endpoint for Prometheus, which cannot scrape Unix sockets (docs/service.md). Disabled unless `address` is set.
@@ -324,7 +325,7 @@ run_links: {}
 pull_request_comments: auto
 
 # Targets to notify when a previously successful workflow fails, and when it succeeds again (docs/notifications.md).
-# Webhooks are built in. Chat, phone and email targets require `pip install 'coterie[notify]'`. The URLs are treated as
+# Webhooks are built in. Chat, phone and email targets require the Python package Apprise. The URLs are treated as
 # secrets, and are shown only in abbreviated form.
 #   - https://alerts.example.com/hook       # receives a JSON document
 #   - env:SLACK_URL                         # read the URL from this environment variable of the daemon
