@@ -7,10 +7,12 @@ from collections.abc import Set as AbstractSet
 from dataclasses import dataclass
 from fractions import Fraction
 from functools import lru_cache
-from typing import Final
+from typing import TYPE_CHECKING, Final
 
-from coterie_protocols.encoding import Value
 from coterie_protocols.fields import Fields
+
+if TYPE_CHECKING:  # local runs do not need the encoder
+    from coterie_protocols.encoding import Value
 
 MIB: Final = 1024**2
 GIB: Final = 1024**3
@@ -134,7 +136,7 @@ class MachineStatus:
         return self.load_percent >= max(HEAVY_LOAD_PERCENT, 2 * other.load_percent)
 
 
-def machine_to_value(machine: MachineStatus) -> Value:
+def machine_to_value(machine: MachineStatus) -> "Value":
     return {
         "total": _resources_to_value(machine.total),
         "job": _resources_to_value(machine.per_job),
@@ -144,7 +146,7 @@ def machine_to_value(machine: MachineStatus) -> Value:
     }
 
 
-def _resources_to_value(amounts: Resources) -> Value:
+def _resources_to_value(amounts: Resources) -> "Value":
     return {"cpu": amounts.millicpus, "memory": amounts.memory, "disk": amounts.disk, "gpu": amounts.gpus}
 
 

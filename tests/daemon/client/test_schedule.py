@@ -35,7 +35,7 @@ def test_normalizes_whitespace_in_a_cron_expression(typed: str) -> None:
         ({"timezone": "CEST"}, "timezone='CEST' is not a valid time zone", "an IANA time zone name"),
         ({"cron": "0 25 * * *"}, "cron='0 25 * * *': invalid hour '25'", NIGHTLY),
         ({"cron": "0 3 * * MOON"}, "invalid day of week 'MOON'", NIGHTLY),
-        ({"cron": "@daily"}, "invalid cron='@daily'", "five fields"),
+        ({"cron": "@reboot"}, "invalid cron='@reboot'", "five fields"),
         ({"cron": []}, "cron= is required", f"cron='{NIGHTLY}'"),
         ({"cron": None}, "cron cannot be None", NIGHTLY),
         ({"cron": [NIGHTLY, 5]}, "cron cannot be 5", NIGHTLY),

@@ -109,7 +109,7 @@ def test_bad_graphs_name_the_steps() -> None:
         StepGraph("ab", ("", ""), ["all", "maybe"])
     with pytest.raises(InvalidStepGraph, match="2 steps, but 1 lists of needs"):
         StepGraph("ab", ("",))
-    with pytest.raises(InvalidStepGraph, match="2 steps, but 1 groups"):
+    with pytest.raises(InvalidStepGraph, match="2 steps, but 1 group assignments"):
         StepGraph("ab", ("", ""), group_of=(-1,))
 
 
