@@ -7,6 +7,7 @@ from contextlib import asynccontextmanager
 import httpx
 import pytest
 
+from coterie.cluster.repository_records import PUBLISHED_RELEASE
 from coterie.forge.hosts import parse_host
 from coterie_protocols.workflow.token_permissions import WRITE_ALL
 from support.relay_harness import TOKEN, open_relayed_job
@@ -16,18 +17,19 @@ CREDENTIAL = "credential-of-the-daemon"
 
 
 @asynccontextmanager
-async def open_job(tmp_path, permissions, **options):
+async def open_job(tmp_path, permissions, url=f"{HOST.web}/acme/app", document=(), **options):
     """Yield a job and the requests that the forge receives. Its only protected branch is `main`."""
     received = []
 
     def respond(request):
         received.append(request)
         body = {"protected": request.url.path.endswith("/main"), "commit": {"sha": "b", "parents": [{"sha": "a"}]}}
+        body.update(document)
         headers = {"link": f'<{HOST.api}/repositories/1/issues?page=2>; rel="next"', "set-cookie": "session=1"}
         return httpx.Response(200, headers=headers, stream=httpx.ByteStream(json.dumps(body).encode()))
 
     options |= {"host": HOST, "credential": CREDENTIAL, "transport": httpx.MockTransport(respond)}
-    async with open_relayed_job(tmp_path, f"{HOST.web}/acme/app", permissions, **options) as job:
+    async with open_relayed_job(tmp_path, url, permissions, **options) as job:
         yield job, received
 
 
@@ -54,6 +56,7 @@ async def test_no_permission_reaches_settings_workflows_or_other_repositories(tm
         ("PUT", "/repos/acme/app/pulls/1/merge", {}),
         ("POST", "/repos/acme/app/pulls/1/reviews", {"event": "APPROVE"}),
         ("POST", "/repos/acme/app/statuses/abc", {"context": "coterie: ci.yml / test", "state": "success"}),
+        ("POST", "/repos/acme/app/check-runs", {"context": "other", "name": "coterie: ci.yml / test"}),
         ("PUT", "/repos/acme/app/contents/.github/workflows/ci.yml", {"branch": "other"}),
         ("PUT", "/repos/acme/app/contents/a/%2e%2e/.github/workflows/ci.yml", {"branch": "other"}),
         ("PUT", "/repos/acme/app/contents/README.md", {}),
@@ -65,6 +68,30 @@ async def test_no_permission_reaches_settings_workflows_or_other_repositories(tm
         for call in denied:
             assert (await job.call_api(*call)).status_code in (400, 403), call
     assert [request.url.path for request in received] == ["/api/v3/repos/acme/app/branches/main"]
+
+
+async def test_a_rest_path_does_not_reach_the_graphql_endpoint(tmp_path):
+    async with open_job(tmp_path, WRITE_ALL) as (job, received):
+        job.env["GITHUB_API_URL"] = str(httpx.URL(job.env["GITHUB_API_URL"]).copy_with(path="/api/graphql"))
+        response = await job.call_api("POST", "/repos/acme/app/issues", {"query": "mutation {}"})
+    assert (response.status_code, received) == (400, [])
+
+
+async def test_editing_a_draft_release_cannot_tag_changed_workflows(tmp_path):
+    remote, draft = tmp_path / "remote", {"draft": True, "tag_name": "v1", "target_commitish": "main"}
+    async with open_job(tmp_path, WRITE_ALL, str(remote / ".git"), draft) as (job, received):
+        result = await job.run(f"""
+            git init -q -b main {remote} && cd {remote} && git commit -q --allow-empty -m base
+            git checkout -q --detach && mkdir -p .github/workflows && touch .github/workflows/ci.yml
+            git add . && git commit -q -m fork && git rev-parse HEAD
+        """)
+        edit = {"draft": False, "target_commitish": result.stdout.strip()}
+        denied = await job.call_api("PATCH", "/repos/acme/app/releases/1", edit)
+        published = await job.call_api("PATCH", "/repos/acme/app/releases/1", {"draft": False})
+    assert (denied.status_code, published.status_code) == (403, 200)
+    assert "workflow files" in denied.json()["message"]
+    assert [request.method for request in received].count("PATCH") == 1
+    assert [push.ref for push in job.pushes] == ["refs/tags/v1", f"{PUBLISHED_RELEASE}v1"]
 
 
 async def test_other_requests_get_neither_the_credential_nor_the_token(tmp_path):

@@ -118,29 +118,32 @@ class ApiRelay:
         match kind:
             case "review" if _get_text(fields, "event").upper().startswith("APPROVE"):
                 raise RelayError("the job's token cannot approve pull requests")
-            case "status" if (_get_text(fields, "context") or _get_text(fields, "name")).lower().startswith("coterie:"):
+            case "status" if any(_get_text(fields, key).lower().startswith("coterie:") for key in ("context", "name")):
                 raise RelayError("names that start with `coterie:` are reserved for the results of jobs")
             case "ref":
                 ref = _get_text(fields, "ref") if method == "POST" else path.removeprefix("/git/")
                 await self._authorize_ref(ref, "" if method == "DELETE" else _get_text(fields, "sha") or "-")
-            case "release":
-                if tag := _get_text(fields, "tag_name"):  # the forge creates a missing tag
-                    target = _get_text(fields, "target_commitish") or self.rules.grant.repository.default_branch
-                    await self._authorize_ref(f"refs/tags/{tag}", target, is_created_only=True)
-                await self._record_release(path, tag, fields.get("draft"))
+            case "release" if fields.keys() & {"tag_name", "target_commitish", "draft"}:
+                await self._authorize_release(path, fields)
             case "pull":
                 await self._record_pull_request(_get_text(fields, "head").rpartition(":")[2])
             case _:
                 pass
 
-    async def _record_release(self, path: str, tag: str, is_draft: object) -> None:
-        """Record a request that publishes a release, either a new one or a draft."""
-        grant, is_published = self.rules.grant, path == "/releases" and not is_draft
-        if path != "/releases" and is_draft is False:
-            response = await self.rules.create_api().get(f"/repos/{grant.repository.full_name}{path}")
-            with response.read() as release:
-                is_published, tag = release["draft"], tag or release["tag_name"]
-        if is_published:
+    async def _authorize_release(self, path: str, fields: dict[str, Any]) -> None:
+        """Check the tag that the forge creates if it is missing, and record a request that publishes the release.
+
+        An edit keeps the stored value of each field that it omits.
+        """
+        grant, stored = self.rules.grant, dict[str, Any]()
+        if path != "/releases":
+            stored |= (await self.rules.create_api().get(f"/repos/{grant.repository.full_name}{path}")).json_object()
+        tag, target = (_get_text(fields, key) or _get_text(stored, key) for key in ("tag_name", "target_commitish"))
+        if tag:
+            target = target or grant.repository.default_branch
+            await self._authorize_ref(f"refs/tags/{tag}", target, is_created_only=True)
+        is_draft = fields.get("draft")
+        if (stored.get("draft") and is_draft is False) if stored else not is_draft:
             await grant.record_push(RefUpdate(PUBLISHED_RELEASE + tag, "", PUBLISHED))
 
     async def _record_pull_request(self, branch: str) -> None:

@@ -107,6 +107,8 @@ class RelayConnection:
         api, requested = urlsplit(host.api), request.headers.get("host", "").removesuffix(":443")
         uploads = f"{host.web}/api/uploads" if api.path else host.api.replace("://api.", "://uploads.")
         if match := _API_PATH.fullmatch(request.path.removeprefix(urlsplit(host.web).path)):
+            if match[1] == "graphql" and match[2].strip("/"):  # it would be checked as a REST route
+                raise RelayError("invalid path", 400)
             return {"uploads": uploads, "graphql": host.graphql or host.api}.get(match[1], host.api), match[2]
         if request.path.startswith(f"{API_PATH}/"):
             return host.api, request.path.removeprefix(API_PATH)
