@@ -7,7 +7,7 @@ from pathlib import Path
 import pytest
 from trio.testing import MockClock
 
-from coterie.cluster.runs.links import ALL_RUNS, RunLinks
+from coterie.cluster.runs.links import ALL_RUNS, URLS_TOPIC, RunLinks
 from coterie.dashboard.run_link_server import RunLinkServer
 from coterie.monitoring.notifications.summarizer import ChangeSummarizer, RunDetails
 from coterie.runner.service.http import HttpRequest
@@ -65,6 +65,16 @@ async def test_a_run_link_grants_read_access_to_only_its_run(tmp_path: Path, aut
         from_non_member = RunLinks(peer.peer, key(9), URL).get_url(run)
         for invalid in (url.replace(run, other), url.replace(run, run[:12]), url[:-4], from_non_member, "/v1/status"):
             assert await fetch(harness, invalid) == rejection
+
+
+async def test_a_published_url_is_used_only_if_it_is_a_web_address(tmp_path: Path, autojump_clock: MockClock) -> None:
+    _, harness = make_two_member_harness(tmp_path)
+    peer = harness.peer_harness
+    async with peer.start():
+        other = next(member for member in peer.replica.members if member != peer.replica.me)
+        for published, expected in ((URL, URL), (f"{URL}> @team <", ""), ("javascript:alert(1)", "")):
+            await peer.peer.write_notes(URLS_TOPIC, {other: published})
+            assert RunLinks(peer.peer, peer.key).get_base_url() == expected
 
 
 async def test_a_revoked_run_link_never_works_again(tmp_path: Path, autojump_clock: MockClock) -> None:

@@ -6,6 +6,7 @@ either note revokes the links on all machines.
 """
 
 import json
+import re
 import secrets
 from base64 import b32decode, b32encode
 from dataclasses import dataclass
@@ -22,6 +23,8 @@ URLS_TOPIC: Final = "run link urls"
 GENERATIONS_TOPIC: Final = "run link generations"
 ALL_RUNS: Final = "*"
 REVOKED: Final = "revoked"
+_PUBLISHED_URL: Final = re.compile(r"https?://[^\s<>\x00-\x1f\x7f]+", re.IGNORECASE)
+"""Any submitter can write the note, and its text ends up in Markdown, statuses and terminals."""
 _ISSUER_CHARS: Final = 6
 _SIGNATURE_CONTEXT: Final = "coterie run link"
 
@@ -49,8 +52,8 @@ class RunLinks:
         """Return this machine's URL, else one that another member has published, else an empty string."""
         replica = self.peer.replica
         notes = replica.coterie.get_notes(URLS_TOPIC)
-        others = sorted(peer for peer in replica.members if peer in notes and peer != replica.me)
-        return self.own_url or (notes[others[0]].text if others else "")
+        published = (notes[peer].text for peer in sorted(replica.members) if peer in notes and peer != replica.me)
+        return self.own_url or next(filter(_PUBLISHED_URL.fullmatch, published), "")
 
     def get_url(self, run: str) -> str:
         """Return the link to a run, or an empty string if no URL is configured or the link was revoked."""
