@@ -18,7 +18,7 @@ from coterie.monitoring.notifications.notifier import (
     NotificationThrottle,
     Notifier,
 )
-from coterie.monitoring.notifications.result_changes import NotificationFilter
+from coterie.monitoring.notifications.result_changes import NotificationFilter, WorkflowSubject
 from coterie.monitoring.notifications.summarizer import ChangeSummarizer
 from coterie_protocols.clock.ops import Note, RunFacts
 from coterie_protocols.errors import TryLater, UserError
@@ -238,3 +238,18 @@ async def test_each_job_that_needs_approval_is_announced_once(tmp_path, autojump
             await trio.sleep(3 * INTERVAL_S_MIN)
     assert target.titles == ["Ship needs approval"]
     assert f"job deploy waits for approval by here: coterie approve {run[:12]}" in target.messages[0][1].message
+
+
+async def test_a_sent_failure_that_becomes_cancelled_is_announced_again(tmp_path, autojump_clock):
+    history = EventBuilder()
+    run = run_of(history.write(1, submit(workflow="ci.yml")))
+    first = history.write(1, claim(run))
+    second = history.write(1, claim(run, "t", 2, first))
+    history.write(1, done(run, second, "failure", attempt=2), time_ms=FAILED_MS)
+    history.write(1, Note(TOPIC, {WorkflowSubject("", "ci.yml", "", "push").key: f"failed {run}"}))
+    history.write(1, done(run, first, "cancelled"), time_ms=FAILED_MS)
+    target = FakeTarget()
+    async with run_notifier(ServiceHarness(tmp_path, history), target):
+        await trio.sleep(600)
+    assert target.titles == ["ci.yml was cancelled"]
+    assert "this replaces the provisional result" in target.messages[0][1].message

@@ -176,3 +176,23 @@ def test_a_result_that_changes_is_reported_again():
     [revised] = ResultChangeTracker(replica.runs, notes, 0).find_missed()
     assert (revised.result, revised.is_revision) == ("fixed", True)
     assert not is_already_notified(revised, notes, replica.runs)
+
+
+def test_a_reported_result_that_becomes_cancelled_is_reported_once():
+    history = History()
+    run, author = history.begin("only"), history.author
+    first = author.write(1, claim(run))
+    author.write(1, done(run, author.write(1, claim(run, "t", 2, first)), "failure", attempt=2))
+    [failed] = ResultChangeTracker(PeerHarness(author).replica.runs, {}, 0).find_missed()
+    author.write(1, Note(TOPIC, {failed.key: failed.note}))
+    author.write(1, done(run, first, "cancelled"))
+    replica = PeerHarness(author).replica
+    notes = replica.coterie.get_notes(TOPIC)
+    [revised] = ResultChangeTracker(replica.runs, notes, 0).find_missed()
+    assert (revised.result, revised.is_revision) == ("cancelled", True)
+    assert not is_already_notified(revised, notes, replica.runs)
+    assert is_already_notified(revised, {}, replica.runs)  # the failure was never sent
+    author.write(1, Note(TOPIC, {revised.key: revised.note}))
+    assert history.find_changes() == []
+    history.add_run("next", "failure", 2_000)
+    assert history.find_changes() == [("next", "failed")]

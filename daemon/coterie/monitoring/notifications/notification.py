@@ -14,7 +14,7 @@ JOBS_MAX: Final = 3
 HOURLY_MESSAGES_MAX: Final = 20
 """The maximum number of messages per target and hour. Further changes are delayed and merged."""
 COMMIT_CHARS_SHOWN: Final = 12
-_OUTCOMES: Final = {"failed": "failed", "fixed": "is fixed", "approval": "needs approval"}
+_OUTCOMES: Final = {"failed": "failed", "fixed": "is fixed", "cancelled": "was cancelled", "approval": "needs approval"}
 
 
 @dataclass(frozen=True, slots=True)
@@ -33,7 +33,7 @@ class FailedJob:
 
 @dataclass(frozen=True, slots=True)
 class ChangeSummary:
-    """A workflow that failed, was fixed or waits for approval.
+    """A workflow that failed, was fixed or waits for approval, or whose reported run was cancelled after all.
 
     `title` is the run's title, and `workflow` is the file's path. `url` is the link to the run, if there is one. One of
     the `approvers` must approve `waiting_job`.
@@ -100,7 +100,7 @@ class Notification:
 
     @property
     def is_bad_news(self) -> bool:
-        """Whether any workflow failed or needs approval."""
+        """Whether any workflow failed, was cancelled or needs approval."""
         return any(change.result != "fixed" for change in self.changes)
 
     def as_json(self) -> bytes:
@@ -135,10 +135,12 @@ def build_test_notification(id_: str, coterie: str, machine: str) -> Notificatio
 def _format_counts(changes: Sequence[ChangeSummary], left_out: int) -> str:
     failed = sum(change.result == "failed" for change in changes)
     waiting = sum(change.result == "approval" for change in changes)
-    fixed = len(changes) - failed - waiting
+    cancelled = sum(change.result == "cancelled" for change in changes)
+    fixed = len(changes) - failed - waiting - cancelled
     parts = (
         f"{failed} workflow{'s' * (failed != 1)} failed" if failed else "",
         f"{fixed} {'is' if fixed == 1 else 'are'} fixed" if fixed else "",
+        f"{cancelled} {'was' if cancelled == 1 else 'were'} cancelled" if cancelled else "",
         f"{waiting} {'job needs' if waiting == 1 else 'jobs need'} approval" if waiting else "",
         f"{left_out} more changed" if left_out else "",
     )

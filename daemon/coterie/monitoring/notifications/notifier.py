@@ -144,12 +144,13 @@ class Notifier:
                     return
 
     def _add_pending(self, change: ResultChange) -> None:
-        """Queue a change. If it reverts a result that has not been sent yet, neither is sent."""
+        """Queue a change. A revision replaces the unsent result of its run. If it reverts that, neither is sent."""
         results = (pending for pending in self._pending if pending.run == change.run and pending.result != "approval")
-        if change.is_revision and (reverted := next(results, None)):
-            del self._pending[reverted]
-        else:
-            self._pending[change] = trio.current_time()
+        if change.is_revision and (replaced := next(results, None)):
+            del self._pending[replaced]
+            if {replaced.result, change.result} == {"failed", "fixed"}:
+                return
+        self._pending[change] = trio.current_time()
 
     def _compute_due_time(self) -> float:
         return self._throttle.compute_due_time(min(self._pending.values())) if self._pending else inf

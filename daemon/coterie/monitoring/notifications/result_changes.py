@@ -1,5 +1,5 @@
 """Detection of result changes: a workflow fails after succeeding, or succeeds after failing. A job that starts
-to wait for approval is also a change.
+to wait for approval is also a change, and so is the cancellation of a run whose result has already been reported.
 
 The last notified run of each workflow is stored as a note in the clock, so a member that takes over neither repeats nor
 misses a change.
@@ -26,8 +26,8 @@ KEY_CHARS: Final = 32
 APPROVAL_KEYS_MAX: Final = 4096
 """The number of note keys among which approvals are spread, because the clock keeps the newest note of every key."""
 
-Result = Literal["failed", "fixed", "approval"]
-RESULTS: Final[Mapping[str, Result]] = {"failure": "failed", "success": "fixed"}
+Result = Literal["failed", "fixed", "cancelled", "approval"]
+RESULTS: Final[Mapping[str, Result]] = {"failure": "failed", "success": "fixed", "cancelled": "cancelled"}
 RunOrder = tuple[int, str]
 """A sort key that orders runs by submission."""
 _BEFORE_ALL: Final[RunOrder] = (-1, "")
@@ -131,6 +131,7 @@ class ResultChangeTracker:
     _last: dict[WorkflowSubject, tuple[RunOrder, Result]] = field(
         default_factory=dict[WorkflowSubject, tuple[RunOrder, Result]]
     )
+    _last_changed: dict[WorkflowSubject, RunOrder] = field(default_factory=dict[WorkflowSubject, RunOrder])
     _approvals: BoundedCache[ResultChange, None] = field(default_factory=lambda: BoundedCache(APPROVAL_KEYS_MAX))
 
     def find_missed(self) -> list[ResultChange]:
@@ -156,21 +157,24 @@ class ResultChangeTracker:
     def process_run(self, id_: RunId) -> ResultChange | None:
         """Process a run that has new events. Return the change of result that it causes, if any."""
         run = self.runs.get(id_)
-        if run is None or run.origin is None or run.invalidation or run.origin.is_trial or is_for_workers(run):
+        if run is None or run.origin is None or run.origin.is_trial or is_for_workers(run):
             return None
-        result = RESULTS.get(get_reported_status(run, self.runs))
+        result = RESULTS.get("cancelled" if run.invalidation else get_reported_status(run, self.runs))
         if result is None or (self.runs.get_ended_ms(run) or 0) < self.since_ms:
             return None
         subject, order = build_subject(run.origin), _get_order(run)
         if not self.scope.matches(subject):
             return None
-        last_order, previous_result = self._last.get(subject) or get_notified_result(subject, self.notes, self.runs)
-        if order < last_order:
+        notified = get_notified_result(subject, self.notes, self.runs)
+        last_order, previous_result = self._last.get(subject) or notified
+        was_reported = order in (self._last_changed.get(subject), notified[0])
+        if order < last_order or (result == "cancelled" and not was_reported):
             return None
         self._last[subject] = order, result
-        return (
-            ResultChange(subject, id_, result, is_revision=order == last_order) if result != previous_result else None
-        )
+        if result == previous_result:
+            return None
+        self._last_changed[subject] = order
+        return ResultChange(subject, id_, result, is_revision=order == last_order or result == "cancelled")
 
 
 def get_notified_result(
@@ -182,20 +186,23 @@ def get_notified_result(
         return _BEFORE_ALL, "fixed"
     result, _, id_ = note.text.partition(" ")
     run = runs.get(RunId(id_))
-    notified_result: Result = "failed" if result == "failed" else "fixed"
+    notified_result: Result = next((known for known in RESULTS.values() if known == result), "fixed")
     return _BEFORE_ALL if run is None else _get_order(run), notified_result
 
 
 def is_already_notified(change: ResultChange, notes: Mapping[str, NoteValue], runs: RunQueries) -> bool:
     """Return whether the notes show that a member has already sent a notification for this run or a newer one.
 
-    An approval that is no longer pending needs no notification either.
+    No notification is needed either for an approval that is no longer pending, or for the cancellation of a run whose
+    result was never sent.
     """
     run = runs.get(change.run)
     if run is not None and change.result == "approval":
         is_sent = change.key in notes and notes[change.key].text == change.note
         return is_sent or change.job not in _list_waiting_jobs(run, runs)
     order, result = get_notified_result(change.subject, notes, runs)
+    if run is not None and change.result == "cancelled" and _get_order(run) != order:
+        return True
     return run is None or _get_order(run) < order or (_get_order(run), change.result) == (order, result)
 
 
