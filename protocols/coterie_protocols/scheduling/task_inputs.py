@@ -76,11 +76,9 @@ def find_stale_results(run: Run, tasks: Collection[str], authority: Authority) -
 
 
 def _shares_needs(run: Run, task: str, source: str) -> bool:
-    """Return whether `source` is the task, or a deferred task with the same needs that the task replaces."""
-    placeholder = run.replaced_tasks.get(task)
-    return source == task or (
-        placeholder is not None and placeholder.id == source and placeholder.needs == run.specs[task].needs
-    )
+    """Return whether `source` is the task, or a deferred task with the same needs that it replaces at any depth."""
+    placeholders = filter(None, map(run.replaced_tasks.get, iterate_with_placeholders(run, task)))
+    return source == task or any(item.id == source and item.needs == run.specs[task].needs for item in placeholders)
 
 
 def iterate_with_placeholders(run: Run, task: str) -> Iterator[str]:
