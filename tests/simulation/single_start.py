@@ -1,4 +1,4 @@
-"""The invariant that two members that see each other as online never start the same attempt."""
+"""The invariant that two directly connected members never start the same attempt."""
 
 from collections.abc import Sequence
 
@@ -12,7 +12,11 @@ from coterie_protocols.sync.messages import FINALITY_VERSION
 
 
 class SingleStartChecker:
-    """Checks first attempts. A later attempt may follow an expired lease, which voids the guarantee."""
+    """Checks first attempts. A later attempt may follow an expired lease, which voids the guarantee.
+
+    A start is also exempt if its machine's view of who is online changed after the claim, or if it waited for
+    `ACK_WAIT_S_MAX`.
+    """
 
     def __init__(self) -> None:
         self._claims: dict[Cid, tuple[float, frozenset[PeerId]]] = {}
