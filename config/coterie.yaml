@@ -222,7 +222,7 @@ repository_interval_s: 5.0
 
 # Integration with GitHub, Gitea and Forgejo (docs/github.md). One machine polls the repositories for the whole coterie.
 # A tagged workflow runs only if `allow` in `policy` lists its repository. The access token comes from GH_TOKEN or
-# `gh auth token`, and is never stored.
+# `gh auth token`. It is stored only by `coterie repository add --with-token`.
 #   owners: [acme, https://git.example.org/team]   # users and organizations to poll; if empty, nothing is polled
 #   interval_s: 60                                 # seconds between polls
 #   webhook: 0.0.0.0:8099                          # address for webhook deliveries, which only shorten the wait for the

@@ -1,1 +1,1 @@
-"""Stores this machine's secrets, variables and environment protection rules in private files."""
+"""Stores secrets, variables and environment rules: local ones in private files, and shared ones in the clock."""
