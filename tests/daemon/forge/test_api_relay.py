@@ -126,3 +126,11 @@ async def test_an_action_that_ignores_the_api_url_is_redirected(tmp_path):
     async with open_job(tmp_path, WRITE_ALL) as (job, received):
         result = await job.run(f"node --require \"$COTERIE_NODE_HOOK\" -e '{script}'")
     assert [request.headers["authorization"] for request in received] == [f"Bearer {CREDENTIAL}"] * 2, result.stdout
+
+
+async def test_the_repository_is_returned_without_its_clone_token(tmp_path):
+    document = {"default_branch": "main", "temp_clone_token": "abc", "parent": {"temp_clone_token": "def"}}
+    async with open_job(tmp_path, {}, document=document) as (job, _):
+        response = await job.call_api("GET", "/repos/acme/app")
+    assert response.json()["default_branch"] == "main"
+    assert "temp_clone_token" not in response.text

@@ -56,6 +56,8 @@ class ApiRelay:
             raise RelayError(f"the job's token cannot call {request.method} {path or '/'}; pass a token of your own")
         if not route.is_allowed(grant.permissions):
             raise build_permission_error(route.scopes[0], route.level)
+        if not path.strip("/") and request.method == "GET":
+            return await self._get_repository()
         body = None
         if route.level == "write" and route.kind != "asset":
             fields = await _read_fields(request)
@@ -81,6 +83,17 @@ class ApiRelay:
         if is_adapted and response.status == 409:
             raise RelayError("A pull request already exists for this branch.", 422)
         return response
+
+    async def _get_repository(self) -> Response:
+        """Return the repository without GitHub's `temp_clone_token`, which `permissions` would not limit."""
+
+        def remove_token(value: object) -> object:
+            if not isinstance(value, dict):
+                return value
+            return {key: remove_token(item) for key, item in value.items() if key != "temp_clone_token"}
+
+        response = await self.rules.create_api().get(f"/repos/{self.rules.grant.repository.full_name}")
+        return build_json_response(remove_token(response.json_object()))
 
     async def _edit_pull_request(self, number: int, forward: Callable[[], Awaitable[Response]]) -> Response:
         """Forward an edit, and record its changes by comparing the pull request before and after."""

@@ -4,12 +4,12 @@ import base64
 from collections.abc import AsyncGenerator, Mapping, Sequence
 from contextlib import asynccontextmanager
 from dataclasses import dataclass
-from fnmatch import fnmatchcase
 from pathlib import Path
 from typing import Final
 from urllib.parse import quote
 
 import httpx
+from wcmatch import fnmatch
 
 from coterie.forge.api import GitHubApi
 from coterie.forge.relay.git_protocol import RefUpdate
@@ -20,6 +20,9 @@ from coterie.forge.responses import ApiError
 BRANCH: Final = "refs/heads/"
 WORKFLOWS_DENIED: Final = "the job's token cannot change workflow files"
 _WRITABLE: Final = (BRANCH, "refs/tags/", "refs/notes/")
+
+_RULE_FLAGS = fnmatch.BRACE | fnmatch.DOTMATCH
+"""Gitea's protection rules are glob patterns that can contain {a,b}."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -93,7 +96,7 @@ class RefRules:
                 with (await api.get(f"{prefix}/rules/branches/{quote(branch)}")).read() as rules:
                     return any(rule["type"] == "creation" for rule in rules)
             with (await api.get(f"{prefix}/branch_protections")).read() as rules:
-                return any(fnmatchcase(branch, rule["rule_name"]) for rule in rules)
+                return any(fnmatch.fnmatch(branch, rule["rule_name"], flags=_RULE_FLAGS) for rule in rules)
         except ApiError as error:
             if error.status not in (403, 404):
                 raise
