@@ -1,7 +1,7 @@
 """`TopologicalExecutor`: orders steps into batches, and runs the steps of a batch concurrently."""
 
 from collections.abc import Iterable, Mapping
-from dataclasses import replace
+from dataclasses import fields, replace
 from time import perf_counter
 from typing import Any, Final, cast
 
@@ -31,7 +31,7 @@ class AwaitablePlan(ExecutionPlan, Completed):
 
     @property
     def value(self) -> ExecutionPlan:
-        return ExecutionPlan(**vars(self))
+        return ExecutionPlan(**{field.name: getattr(self, field.name) for field in fields(self)})
 
 
 class TopologicalExecutor:
