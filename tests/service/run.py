@@ -18,8 +18,8 @@ from contextlib import contextmanager
 from io import BytesIO
 from pathlib import Path
 
-from image import CACHE, ROOT, built_image
-from machine import Failed, Machine, machine, remove_groups
+from image import CACHE, ROOT, ensure_image
+from machine import Failed, Machine, boot_machine, remove_cgroups
 
 RELEASE = "8d7a38b"
 RELEASE_RECIPE = (
@@ -201,21 +201,21 @@ def hold_exclusive_lock() -> Generator[None]:
         except BlockingIOError:
             sys.exit("another `make service-test` is already running")
         for leftover in (*CACHE.glob("run-*"), *CACHE.glob("image-new-*")):
-            remove_groups(leftover.name)
+            remove_cgroups(leftover.name)
             shutil.rmtree(leftover)
         yield
 
 
 def main() -> None:
     """Run the named scenarios, or all of them, each on a fresh machine."""
-    image = built_image()
+    image = ensure_image()
     scenarios = {"first_day": check_fresh_install, "upgrade": upgrade}
     failed = 0
     for name in sys.argv[1:] or scenarios:
         print(f"== {name}", flush=True)
         with tempfile.TemporaryDirectory(prefix="run-", dir=CACHE) as scratch:
             try:
-                with machine(image, Path(scratch)) as instance:
+                with boot_machine(image, Path(scratch)) as instance:
                     scenarios[name](instance)
             except Failed as error:
                 failed += 1

@@ -278,7 +278,7 @@ trio.run(main)
     assert killed.stdout is not None
     output = b""
     with trio.fail_after(TIMEOUT_S):
-        while b"\nbegun\n" not in output:
+        while b"\nstarted\n" not in output:
             chunk = await killed.stdout.receive_some()
             assert chunk, output.decode()
             output += chunk

@@ -15,7 +15,7 @@ ROOT = Path(__file__).resolve().parents[3]
 sys.path.insert(0, str(ROOT / "tests" / "service"))
 
 from image import CACHE, QUIET  # noqa: E402
-from machine import Failed, Machine, machine  # noqa: E402
+from machine import Failed, Machine, boot_machine  # noqa: E402
 
 PACKAGES = "systemd,systemd-sysv,dbus,libpam-systemd,sudo,procps,iproute2"
 DATA = "/var/lib/coterie"
@@ -102,7 +102,7 @@ def main() -> None:
     image = built_image()
     with tempfile.TemporaryDirectory(prefix="run-", dir=CACHE) as directory:
         try:
-            with machine(image, Path(directory)) as host:
+            with boot_machine(image, Path(directory)) as host:
                 bring(host)
                 life_of_a_package(host)
                 host.run("dpkg --purge coterie", "root")
