@@ -19,7 +19,7 @@ from io import BytesIO
 from pathlib import Path
 
 from image import CACHE, ROOT, ensure_image
-from machine import Failed, Machine, boot_machine, remove_cgroups
+from machine import CheckFailed, Machine, boot_machine, remove_cgroups
 
 RELEASE = "8d7a38b"
 RELEASE_RECIPE = (
@@ -130,13 +130,13 @@ def wait_for(one: Machine, run: str, status: str) -> dict[str, object]:
             one.run(f"coterie workflow status {run}; coterie workflow logs {run}; true")
             break
         time.sleep(1.0)
-    raise Failed(f"run {run} did not reach status {status}")
+    raise CheckFailed(f"run {run} did not reach status {status}")
 
 
 def expect(text: str, pattern: str) -> None:
-    """Raise Failed if the text does not match the pattern."""
+    """Raise CheckFailed if the text does not match the pattern."""
     if not re.search(pattern, text):
-        raise Failed(f"{pattern!r} is missing")
+        raise CheckFailed(f"{pattern!r} is missing")
 
 
 def check_jobs(one: Machine) -> None:
@@ -155,6 +155,8 @@ def check_fresh_install(one: Machine) -> None:
         one.run(command)
     expect(one.run("coterie status", "bob", 69), "sudo usermod -aG coterie bob")
     one.run("sudo coterie service install")
+    one.run("sudo coterie config set slots 3 && sudo coterie restart && systemctl is-active coterie")
+    expect(one.run("coterie status"), "3 of 3 slots free")
     check_jobs(one)
     run = submit(one, LONG_JOB)
     wait_for(one, run, "running")
@@ -217,7 +219,7 @@ def main() -> None:
             try:
                 with boot_machine(image, Path(scratch)) as instance:
                     scenarios[name](instance)
-            except Failed as error:
+            except CheckFailed as error:
                 failed += 1
                 print(f"FAILED: {error}", flush=True)
     print(f"{len(sys.argv[1:] or scenarios) - failed} passed, {failed} failed")

@@ -15,7 +15,7 @@ ROOT = Path(__file__).resolve().parents[3]
 sys.path.insert(0, str(ROOT / "tests" / "service"))
 
 from image import CACHE, QUIET  # noqa: E402
-from machine import Failed, Machine, boot_machine  # noqa: E402
+from machine import CheckFailed, Machine, boot_machine  # noqa: E402
 
 PACKAGES = "systemd,systemd-sysv,dbus,libpam-systemd,sudo,procps,iproute2"
 DATA = "/var/lib/coterie"
@@ -49,14 +49,14 @@ def peer(one: Machine) -> str:
     """Return the ID of the peer that responds on the control socket."""
     match = re.search(r"12D3KooW\w+", one.run("coterie status", "root"))
     if match is None:
-        raise Failed("`coterie status` printed no peer ID")
+        raise CheckFailed("`coterie status` printed no peer ID")
     return match[0]
 
 
 def same(what: str, one: object, other: object) -> None:
-    """Raise Failed if the two values differ."""
+    """Raise CheckFailed if the two values differ."""
     if one != other:
-        raise Failed(f"{what}: changed from {one} to {other}")
+        raise CheckFailed(f"{what}: changed from {one} to {other}")
 
 
 def life_of_a_package(one: Machine) -> None:
@@ -71,7 +71,7 @@ def life_of_a_package(one: Machine) -> None:
     one.run("dpkg -i /srv/coterie.deb", "root")
     same("the peer after an upgrade", peer_id, peer(one))
     if one.run("systemctl show --property=MainPID coterie", "root") == pid:
-        raise Failed("the old version still runs")
+        raise CheckFailed("the old version still runs")
 
     one.run("coterie backup /srv/backup.tar.gz", "root")
     one.run("dpkg --remove coterie", "root")
@@ -107,7 +107,7 @@ def main() -> None:
                 life_of_a_package(host)
                 host.run("dpkg --purge coterie", "root")
                 service_from_a_home(host)
-        except Failed as error:
+        except CheckFailed as error:
             sys.exit(f"FAILED: {error}")
     print("Package and archive work as services.")
 
