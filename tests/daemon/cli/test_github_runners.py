@@ -50,8 +50,7 @@ def test_runs_jobs_until_interrupted(tmp_path: Path, scale_set: FakeScaleSet) ->
     assert (result.code, result.stderr) == (0, "")
     lines = [json.loads(line) for line in result.stdout.splitlines()]
     assert {line["schema"] for line in lines} == {"coterie.github-runners/1"}
-    # The queue's demand lags behind runners that have exited, so each of the two slots may get one surplus runner.
-    assert [line["event"] for line in lines if "runner" in line].count("started") in range(3, 6)
+    assert [line["event"] for line in lines if "runner" in line].count("started") == 3
     assert scale_set.session is None  # the next listener does not have to wait
     assert not scale_set.runners
     assert [len(job.runners) for job in scale_set.jobs.values()] == [1, 1, 1]

@@ -6,6 +6,7 @@ import pytest
 
 from coterie.forge.runners.fleet import (
     BACKOFF_S_MAX,
+    COMPLETION_WAIT_S,
     CONNECT_TIMEOUT_S,
     ORPHAN_S,
     SURPLUS_S,
@@ -97,6 +98,8 @@ def test_an_exit_code_of_zero_without_a_job_is_a_failure_too() -> None:
     fleet = make_fleet(1)
     fleet.record_start("a")
     fleet.reconcile(CAPACITY, {"a": "success"}, 0.0)
+    assert (fleet.failures, fleet.get_deadline(0.0)) == (0, COMPLETION_WAIT_S)
+    fleet.reconcile(CAPACITY, {"a": "success"}, COMPLETION_WAIT_S)
     assert fleet.failures == 1
     fleet.apply_update(QueueUpdate(1, completed=("b",)))
     assert fleet.failures == 0
@@ -117,6 +120,25 @@ def test_no_spare_runner_starts_while_a_completion_message_is_in_flight() -> Non
     assert fleet.reconcile(CAPACITY, {"a": "success"}, 0.0) == ScalingDecision()
     fleet.apply_update(QueueUpdate(1, completed=("a",)))  # Another job has arrived in the meantime.
     assert fleet.reconcile(CAPACITY, {"a": "success"}, 1.0) == ScalingDecision(start=1)
+
+
+def test_no_spare_runner_starts_if_a_runner_exits_before_any_message_about_its_job() -> None:
+    fleet = make_fleet(1)
+    fleet.record_start("a")
+    for update in (QueueUpdate(1), QueueUpdate(1, started=("a",)), QueueUpdate(0, completed=("a",))):
+        fleet.apply_update(update)
+        assert fleet.reconcile(CAPACITY, {"a": "success"}, 0.0) == ScalingDecision()
+        assert fleet.failures == 0
+
+
+def test_a_lost_completion_message_delays_the_next_runner_only_briefly() -> None:
+    fleet = make_fleet(1)
+    fleet.record_start("a")
+    fleet.apply_update(QueueUpdate(1, started=("a",)))
+    fleet.reconcile(CAPACITY, {"a": "success"}, 0.0)
+    assert fleet.reconcile(CAPACITY, {"a": "success"}, COMPLETION_WAIT_S) == ScalingDecision()
+    fleet.apply_update(QueueUpdate(1))
+    assert fleet.reconcile(CAPACITY, {"a": "success"}, COMPLETION_WAIT_S) == ScalingDecision(start=1)
 
 
 def test_a_runner_that_was_stopped_has_not_failed() -> None:

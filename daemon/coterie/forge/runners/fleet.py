@@ -19,6 +19,8 @@ STARTS_MAX: Final = 32
 """The maximum number of runners started per reconciliation. The rest are started by later reconciliations."""
 SURPLUS_S: Final = 30.0
 """How long an idle runner is retained in case another job arrives."""
+COMPLETION_WAIT_S: Final = 5.0
+"""How long to wait for the queue to report the job of a runner that has exited. The report may have been lost."""
 BACKOFF_S_MAX: Final = 300.0
 """The maximum backoff after consecutive runner failures."""
 ORPHAN_S: Final = 120.0
@@ -73,6 +75,8 @@ class Fleet:
     """The runners that this machine started and has not yet seen finish."""
     _busy: set[str] = field(default_factory=set[str])
     _done: set[str] = field(default_factory=set[str])
+    _unreported_since: dict[str, float] = field(default_factory=dict[str, float])
+    """The exit times of the runners whose jobs the queue has not yet reported as completed, and may still count."""
     _surplus_since: float | None = None
     _backoff_until: float = float("-inf")
     _missing_since: dict[str, float] = field(default_factory=dict[str, float])
@@ -108,9 +112,9 @@ class Fleet:
 
     def reconcile(self, capacity: RunnerCapacity, runners: Mapping[str, Phase], now: float) -> ScalingDecision:
         """Compare the demand with the existing runners, given by name. `now` is in monotonic seconds."""
-        self._count_failures(runners, now)
+        self._record_exits(runners, now)
         live = [name for name, phase in runners.items() if phase in ACTIVE_PHASES and name not in self._done]
-        missing = min(self.demand, self.compute_capacity(capacity)) - len(live)
+        missing = min(self.demand - len(self._unreported_since), self.compute_capacity(capacity)) - len(live)
         if missing > 0 and now >= self._backoff_until:
             return ScalingDecision(start=min(missing, STARTS_MAX))
         idle = [name for name in live if name not in self._busy]
@@ -127,10 +131,10 @@ class Fleet:
 
     def get_deadline(self, now: float) -> float:
         """Return the next time at which a timer may change the scaling decision, or infinity if no timer is pending."""
-        times = [self._backoff_until] if self._backoff_until > now else []
-        if self._surplus_since is not None and self._surplus_since + SURPLUS_S > now:
+        times = [self._backoff_until, *(since + COMPLETION_WAIT_S for since in self._unreported_since.values())]
+        if self._surplus_since is not None:
             times.append(self._surplus_since + SURPLUS_S)
-        return min(times, default=float("inf"))
+        return min((time for time in times if time > now), default=float("inf"))
 
     def find_lost(
         self, registered: Iterable[RegisteredRunner], runners: Mapping[str, Phase], name_prefix: str, now: float
@@ -150,9 +154,15 @@ class Fleet:
             return ORPHAN_S
         return CONNECT_TIMEOUT_S if phase == "running" and not runner.online else float("inf")
 
-    def _count_failures(self, runners: Mapping[str, Phase], now: float) -> None:
+    def _record_exits(self, runners: Mapping[str, Phase], now: float) -> None:
         """Update the failure count and the demand from runners that have finished."""
+        exit_times, self._unreported_since = self._unreported_since, {}
         for name in [name for name in self._started if runners.get(name, "waiting") not in ACTIVE_PHASES]:
+            exited_at = exit_times.get(name, now)
+            expects_report = self.reports_assignments and runners[name] == "success" and name not in self._done
+            if expects_report and now < exited_at + COMPLETION_WAIT_S:
+                self._unreported_since[name] = exited_at
+                continue
             self._started.remove(name)
             had_job = name in self._busy or name in self._done or not self.reports_assignments
             if runners[name] == "success" and had_job:
