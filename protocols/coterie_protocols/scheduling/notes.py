@@ -1,8 +1,8 @@
 """Notes: replicated key-value entries, grouped by topic.
 
 The holder of a singleton task records its progress in notes, such as the last seen commit of a branch, so that the next
-holder can resume. The newest note by any member with the `submit` role wins, and an empty string deletes the key. Every
-member may publish its own name and version, whatever its roles. Only authorized pollers may write about repositories.
+holder can resume. The newest authorized note wins, and an empty string deletes the key. `_is_authorized` has the rule
+for each topic.
 """
 
 from collections.abc import Mapping
@@ -13,6 +13,7 @@ from coterie_protocols.clock.ops import Note, Op
 from coterie_protocols.encoding import Cid
 from coterie_protocols.identity import PeerId
 from coterie_protocols.membership.authority import Authority
+from coterie_protocols.scheduling.repositories import DISPATCH_TOPIC
 from coterie_protocols.scheduling.repositories import TOPIC_PREFIX as REPOSITORY_TOPIC_PREFIX
 
 NAMES_TOPIC: Final = "names"
@@ -23,6 +24,16 @@ SHARED_TOPIC_PREFIX: Final = "shared/"
 """The topics of shared secrets, variables and environment rules, which only admins may write."""
 RESEALED_TOPIC_PREFIX: Final = "resealed/"
 """The topics of re-encrypted copies of shared secrets, which the members that can decrypt them may write."""
+NOTIFIED_TOPIC_PREFIX: Final = "notify "
+"""The topics that record which results were sent to a notification target."""
+PINGS_TOPIC: Final = "pings"
+"""The topic under which each member lists the monitoring URLs that it can ping, keyed by `FINGERPRINT/PEER`."""
+LINK_URLS_TOPIC: Final = "run link urls"
+"""The topic under which a member that serves run links publishes its URL, keyed by its own peer id."""
+LINK_GENERATIONS_TOPIC: Final = "run link generations"
+"""The topic whose notes are part of what a run link signs, keyed by a run's id or ALL_RUNS."""
+ALL_RUNS: Final = "*"
+LINK_REVOKED: Final = "revoked"
 
 
 def is_name_note(op: Op) -> bool:
@@ -57,7 +68,7 @@ class NoteIndex:
         order = header.lamport, header.cid, index
         topic = self._notes.setdefault(op.topic, {})
         for key, text in op.entries.items():
-            is_authorized = _is_authorized(header, op.topic, key, authority)
+            is_authorized = _is_authorized(header, op.topic, key, text, authority)
             by_author = topic.setdefault(key, {})
             if header.author not in by_author or (is_authorized and by_author[header.author][0] < order):
                 by_author[header.author] = order, NoteValue(text, header.time_ms), header
@@ -74,18 +85,27 @@ class NoteIndex:
 
     def get(self, topic: str, key: str, authority: Authority) -> NoteValue | None:
         """Return the effective note for a key, or None if the key has no value."""
-        by_author = self._notes.get(topic, {}).get(key, {})
-        authorized = [entry for entry in by_author.values() if _is_authorized(entry[2], topic, key, authority)]
+        entries = self._notes.get(topic, {}).get(key, {}).values()
+        authorized = [entry for entry in entries if _is_authorized(entry[2], topic, key, entry[1].text, authority)]
         value = max(authorized, key=lambda entry: entry[0])[1] if authorized else None
         return value if value and value.text else None
 
 
-def _is_authorized(header: Header, topic: str, key: str, authority: Authority) -> bool:
-    """Return whether the author was allowed to write this note."""
+def _is_authorized(header: Header, topic: str, key: str, text: str, authority: Authority) -> bool:
+    """Return whether the author was allowed to write this note. See SPEC.md section 7.7."""
     if topic in (NAMES_TOPIC, VERSIONS_TOPIC):
         return key == header.author and not authority.is_after_removal(header)
+    if not authority.had_role(header, "submit"):
+        return False
     if topic.startswith(SHARED_TOPIC_PREFIX):
-        return authority.had_role(header, "admin") and authority.had_role(header, "submit")
-    if topic.startswith((REPOSITORY_TOPIC_PREFIX, RESEALED_TOPIC_PREFIX)):
+        return authority.had_role(header, "admin")
+    if topic.startswith((REPOSITORY_TOPIC_PREFIX, RESEALED_TOPIC_PREFIX, NOTIFIED_TOPIC_PREFIX)):
         return is_authorized_poller(header, authority)
-    return authority.had_role(header, "submit")
+    if topic == LINK_GENERATIONS_TOPIC:  # any other value could make a revoked link valid again
+        return (text == LINK_REVOKED and key != ALL_RUNS) or authority.had_role(header, "admin")
+    is_own_key = key.rpartition("/")[2] == header.author
+    if topic == LINK_URLS_TOPIC:
+        return is_own_key and is_authorized_poller(header, authority)
+    if topic == DISPATCH_TOPIC:
+        return is_own_key or is_authorized_poller(header, authority)
+    return is_own_key or topic != PINGS_TOPIC

@@ -7,13 +7,15 @@ from pathlib import Path
 import pytest
 from trio.testing import MockClock
 
-from coterie.cluster.runs.links import ALL_RUNS, URLS_TOPIC, RunLinks
+from coterie.cluster.runs.links import RunLinks
 from coterie.dashboard.run_link_server import RunLinkServer
 from coterie.monitoring.notifications.summarizer import ChangeSummarizer, RunDetails
 from coterie.runner.service.http import HttpRequest
-from coterie_protocols.errors import UserError
+from coterie_protocols.clock.ops import Note
+from coterie_protocols.errors import NotAllowed, UserError
+from coterie_protocols.scheduling.notes import ALL_RUNS, LINK_URLS_TOPIC
 from coterie_protocols.stimuli import TaskResult
-from protocols.builders import key
+from protocols.builders import EventBuilder, key
 from support.service_harness import REQUEST, WORKFLOW_TEXT, ServiceHarness, make_two_member_harness
 
 URL = "https://ci.example.org/coterie"
@@ -67,14 +69,34 @@ async def test_a_run_link_grants_read_access_to_only_its_run(tmp_path: Path, aut
             assert await fetch(harness, invalid) == rejection
 
 
-async def test_a_published_url_is_used_only_if_it_is_a_web_address(tmp_path: Path, autojump_clock: MockClock) -> None:
-    _, harness = make_two_member_harness(tmp_path)
-    peer = harness.peer_harness
+@pytest.mark.parametrize(("text", "expected"), [(URL, URL), (f"{URL}> @team <", ""), ("javascript:alert(1)", "")])
+async def test_a_published_url_is_used_only_if_it_is_a_web_address(tmp_path: Path, text: str, expected: str) -> None:
+    history = EventBuilder()
+    history.join(2)
+    history.write(2, Note(LINK_URLS_TOPIC, {key(2).peer_id: text}))
+    peer = ServiceHarness(tmp_path, history, 1).peer_harness
+    assert RunLinks(peer.peer, peer.key).get_base_url() == expected
+
+
+async def test_a_member_cannot_displace_an_admins_url_or_reissue_a_revoked_link(
+    tmp_path: Path, autojump_clock: MockClock
+) -> None:
+    history = EventBuilder()
+    for number in (2, 3, 4, 5):
+        history.join(number)
+    history.write(1, Note(LINK_URLS_TOPIC, {key(1).peer_id: URL}))
+    for number in (3, 4, 5):
+        history.write(number, Note(LINK_URLS_TOPIC, {key(n).peer_id: "https://other.example" for n in (1, number)}))
+    peer = ServiceHarness(tmp_path, history, 2).peer_harness
     async with peer.start():
-        other = next(member for member in peer.replica.members if member != peer.replica.me)
-        for published, expected in ((URL, URL), (f"{URL}> @team <", ""), ("javascript:alert(1)", "")):
-            await peer.peer.write_notes(URLS_TOPIC, {other: published})
-            assert RunLinks(peer.peer, peer.key).get_base_url() == expected
+        links = RunLinks(peer.peer, peer.key)
+        assert links.get_url("run").startswith(URL)
+        await links.revoke("run")
+        with pytest.raises(NotAllowed, match="only an admin"):
+            await links.issue("run")
+        with pytest.raises(NotAllowed, match="only an admin"):
+            await links.revoke(ALL_RUNS)
+        assert links.get_url("run") == ""
 
 
 async def test_a_revoked_run_link_never_works_again(tmp_path: Path, autojump_clock: MockClock) -> None:

@@ -9,13 +9,14 @@ import trio
 from coterie.monitoring.notifications import delivery
 from coterie.monitoring.notifications.summarizer import ChangeSummarizer
 from coterie.monitoring.notifications.targets import parse_target
-from coterie.monitoring.pings.election import TOPIC, PingElection
+from coterie.monitoring.pings.election import PingElection
 from coterie.monitoring.pings.pinger import QUEUED_PINGS_MAX, Pinger
 from coterie.monitoring.pings.requests import Ping, build_ping_request
 from coterie.monitoring.pings.schedules import EVENT_AGE_MS_MAX, ScheduledRunTracker
 from coterie.monitoring.pings.service import MINUTE_S, PingService
 from coterie.system.wall_clock import unix_ms
-from coterie_protocols.clock.ops import Rerun, TriggerKey
+from coterie_protocols.clock.ops import Note, Rerun, TriggerKey
+from coterie_protocols.scheduling.notes import PINGS_TOPIC
 from coterie_protocols.stimuli import TaskResult
 from protocols.builders import EventBuilder, cancel, claim, done, key, run_of, submit
 from support.fake_web_server import Reply, serve_fake_web
@@ -90,19 +91,19 @@ def test_a_long_queued_run_still_reports_its_start():
 async def test_one_member_is_elected_per_address():
     history, one, two = EventBuilder(), key(1).peer_id, key(2).peer_id
     history.join(2)
+    history.write(2, Note(PINGS_TOPIC, {f"a/{two}": "1", f"c/{two}": "1"}))
     harness = PeerHarness(history)
     async with harness.start():
         election = PingElection(harness.peer)
-        assert election.is_elected("a"), "no other member has published the address"
+        assert election.is_elected("b"), "no other member has published the address"
         await election.publish({"a", "b"})
-        await harness.peer.write_notes(TOPIC, {f"a/{two}": "1", f"c/{two}": "1"})
         assert election.is_elected("a", two), "the other member is offline"
         harness.replica.presence.is_alive = lambda peer: peer == two
         assert [election.is_elected("a"), election.is_elected("b")] == [one < two, True]
         assert [election.is_elected("a", ran_by) for ran_by in (one, two)] == [True, False]
         assert [election.is_elected("c"), election.is_elected("c", one)] == [False, False]
         await election.publish({"b"})
-        assert set(harness.replica.state.get_notes(TOPIC)) == {f"b/{one}", f"a/{two}", f"c/{two}"}
+        assert set(harness.replica.state.get_notes(PINGS_TOPIC)) == {f"b/{one}", f"a/{two}", f"c/{two}"}
 
 
 async def test_pings_are_sent_in_order_and_a_failing_service_does_not_block(monkeypatch):

@@ -1,7 +1,8 @@
-"""Tests for notes, the replicated key-value entries: the newest wins if its author may submit."""
+"""Tests for notes, the replicated key-value entries: the newest wins if its author is authorized."""
 
 from random import Random
 
+import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
@@ -11,14 +12,14 @@ from coterie_protocols.errors import NotAllowed
 from coterie_protocols.scheduling.notes import NoteValue
 from coterie_protocols.scheduling.state import State
 from coterie_protocols.stimuli import NoteWritten
-from protocols.builders import EventBuilder
+from protocols.builders import EventBuilder, key
 from protocols.histories import Observer
 from protocols.replica_harness import ReplicaHarness, of
 from protocols.scheduling.test_state import observe
 
 
 def texts(state: State, topic: str = "t") -> dict[str, str]:
-    return {key: noted.text for key, noted in state.get_notes(topic).items()}
+    return {name: note.text for name, note in state.get_notes(topic).items()}
 
 
 def test_newest_note_wins_and_an_empty_note_deletes() -> None:
@@ -57,3 +58,44 @@ def test_notes_converge_in_any_order(seed: int) -> None:
     shuffled.receive_all(pen.events, Random(seed))
     assert shuffled.state.get_notes("t") == observe(pen).state.get_notes("t")
     assert len(texts(shuffled.state)) == 4
+
+
+ADMIN, POLLER, SUBMITTER, WORKER = 1, 2, 3, 4
+
+
+@pytest.mark.parametrize(
+    ("topic", "note_key", "text", "authors"),
+    [
+        ("shared/index", "id", "x", {ADMIN}),
+        ("resealed/index", "id", "x", {ADMIN, POLLER}),
+        ("repositories/index", "id", "x", {ADMIN, POLLER}),
+        ("notify target", "since", "x", {ADMIN, POLLER}),
+        ("run link urls", key(POLLER).peer_id, "x", {POLLER}),
+        ("run link urls", key(SUBMITTER).peer_id, "x", set()),
+        ("run link generations", "run", "revoked", {ADMIN, POLLER, SUBMITTER}),
+        ("run link generations", "run", "x", {ADMIN}),
+        ("run link generations", "*", "revoked", {ADMIN}),
+        ("pings", f"url/{key(SUBMITTER).peer_id}", "1", {SUBMITTER}),
+        ("dispatch", f"id/nonce/{key(SUBMITTER).peer_id}", "x", {ADMIN, POLLER, SUBMITTER}),
+        ("dispatch", f"id/nonce/{key(WORKER).peer_id}", "x", {ADMIN, POLLER}),
+        ("names", key(WORKER).peer_id, "x", {WORKER}),
+    ],
+)
+def test_each_topic_requires_its_own_authority(topic: str, note_key: str, text: str, authors: set[int]) -> None:
+    for author in (ADMIN, POLLER, SUBMITTER, WORKER):
+        history = EventBuilder()
+        for number, roles in ((POLLER, ("submit", "work")), (SUBMITTER, ("submit",)), (WORKER, ("work",))):
+            history.join(number, *roles)
+        history.write(author, Note(topic, {note_key: text}))
+        assert (note_key in texts(observe(history).state, topic)) == (author in authors), author
+
+
+@pytest.mark.parametrize("author", [POLLER, SUBMITTER])
+def test_only_an_admin_can_undo_the_revocation_of_a_run_link(author: int) -> None:
+    history, topic = EventBuilder(), "run link generations"
+    history.join(POLLER)
+    history.join(SUBMITTER)
+    history.write(ADMIN, Note(topic, {"*": "second"}))
+    history.write(POLLER, Note(topic, {"run": "revoked"}))
+    history.write(author, Note(topic, {"run": "", "*": ""}))
+    assert texts(observe(history).state, topic) == {"run": "revoked", "*": "second"}

@@ -5,7 +5,8 @@ from starlette.responses import Response
 
 from coterie.api.responses import build_json_response, describe_response, mark_used
 from coterie.cluster.interface import Daemon
-from coterie.cluster.runs.links import ALL_RUNS, RunLinks, RunLinkView
+from coterie.cluster.runs.links import RunLinks, RunLinkView
+from coterie_protocols.scheduling.notes import ALL_RUNS
 
 
 def build_run_link_router(daemon: Daemon, links: RunLinks) -> APIRouter:

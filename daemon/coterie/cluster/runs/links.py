@@ -2,7 +2,8 @@
 
 A link carries a member's signature of the run's ID, so any member can issue one, any member can verify it, and nothing
 has to be stored. The signature also covers two notes in the clock, one for the run and one for all runs. Changing
-either note revokes the links on all machines.
+either note revokes the links on all machines. Any submitter may mark a run's links as revoked, but only an admin may
+write another value.
 """
 
 import json
@@ -15,16 +16,12 @@ from typing import Final, Literal
 import structlog
 
 from coterie.peer.peer import Peer
-from coterie_protocols.errors import BadMessage, UserError
+from coterie_protocols.errors import BadMessage, NotAllowed, UserError
 from coterie_protocols.identity import SigningKey, verify_untrusted
+from coterie_protocols.scheduling.notes import ALL_RUNS, LINK_GENERATIONS_TOPIC, LINK_REVOKED, LINK_URLS_TOPIC
 
-URLS_TOPIC: Final = "run link urls"
-"""The topic under which a member that serves links publishes its URL, keyed by its own peer ID."""
-GENERATIONS_TOPIC: Final = "run link generations"
-ALL_RUNS: Final = "*"
-REVOKED: Final = "revoked"
 _PUBLISHED_URL: Final = re.compile(r"https?://[^\s<>\x00-\x1f\x7f]+", re.IGNORECASE)
-"""Any submitter can write the note, and its text ends up in Markdown, statuses and terminals."""
+"""Other members write the note, and its text ends up in Markdown, statuses and terminals."""
 _ISSUER_CHARS: Final = 6
 _SIGNATURE_CONTEXT: Final = "coterie run link"
 
@@ -49,10 +46,11 @@ class RunLinks:
     own_url: str = ""
 
     def get_base_url(self) -> str:
-        """Return this machine's URL, else one that another member has published, else an empty string."""
+        """Return this machine's URL, else another member's, preferably an admin's, else an empty string."""
         replica = self.peer.replica
-        notes = replica.coterie.get_notes(URLS_TOPIC)
-        published = (notes[peer].text for peer in sorted(replica.members) if peer in notes and peer != replica.me)
+        notes = replica.coterie.get_notes(LINK_URLS_TOPIC)
+        members = sorted(replica.members, key=lambda peer: (not replica.members.may(peer, "admin"), peer))
+        published = (notes[peer].text for peer in members if peer in notes and peer != replica.me)
         return self.own_url or next(filter(_PUBLISHED_URL.fullmatch, published), "")
 
     def get_url(self, run: str) -> str:
@@ -78,10 +76,12 @@ class RunLinks:
     def _build_message(self, run: str) -> bytes | None:
         """Return the signed message of a run's links, or None if they are revoked."""
         coterie = self.peer.replica.coterie
-        notes = coterie.get_notes(GENERATIONS_TOPIC)
+        notes = coterie.get_notes(LINK_GENERATIONS_TOPIC)
         generations = [notes[key].text if key in notes else "" for key in (ALL_RUNS, run)]
         return (
-            None if REVOKED in generations else json.dumps([_SIGNATURE_CONTEXT, coterie.id, run, *generations]).encode()
+            None
+            if LINK_REVOKED in generations
+            else json.dumps([_SIGNATURE_CONTEXT, coterie.id, run, *generations]).encode()
         )
 
     async def issue(self, run: str) -> RunLinkView:
@@ -92,21 +92,31 @@ class RunLinks:
                 "set `url` in the `run_links` setting of a machine, and restart its daemon",
             )
         if self._build_message(run) is None:
-            await self.peer.write_notes(GENERATIONS_TOPIC, {run: secrets.token_hex(8)})
+            await self._start_generation(run, "issue a new link after a revocation")
         return RunLinkView(run, self.get_url(run))
 
     async def revoke(self, run: str) -> RunLinkView:
         """Revoke the links to a run, or for ALL_RUNS all links that have been issued. May raise UserError."""
-        await self.peer.write_notes(GENERATIONS_TOPIC, {run: secrets.token_hex(8) if run == ALL_RUNS else REVOKED})
+        if run == ALL_RUNS:
+            await self._start_generation(run, "revoke all run links")
+        else:
+            await self.peer.write_notes(LINK_GENERATIONS_TOPIC, {run: LINK_REVOKED})
         return RunLinkView(run, "")
+
+    async def _start_generation(self, key: str, purpose: str) -> None:
+        if not self.peer.replica.local.may("admin"):
+            raise NotAllowed(f"only an admin can {purpose}", "run the command on an admin's machine")
+        await self.peer.write_notes(LINK_GENERATIONS_TOPIC, {key: secrets.token_hex(8)})
 
     async def publish_url(self) -> None:
         """Record this machine's URL, or that it no longer has one, so that other members issue working links."""
         me = self.peer.replica.me
-        published = self.peer.replica.coterie.get_notes(URLS_TOPIC).get(me)
+        published = self.peer.replica.coterie.get_notes(LINK_URLS_TOPIC).get(me)
         if (published.text if published else "") == self.own_url:
             return
         try:
-            await self.peer.write_notes(URLS_TOPIC, {me: self.own_url})
+            if not self.peer.replica.coterie.repositories.is_poller(me):
+                raise NotAllowed("it needs the `submit` role, and also `work` or `admin`")
+            await self.peer.write_notes(LINK_URLS_TOPIC, {me: self.own_url})
         except UserError as error:
             log.warning("cannot publish the URL for run links to the other members", reason=error.message)

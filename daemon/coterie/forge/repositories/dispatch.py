@@ -1,7 +1,7 @@
 """`workflow_dispatch` on any branch or tag of a repository, requested on any member.
 
 A member without access to the repository asks the poller through a note, which names a blob with the request. The
-poller replaces the note with its answer.
+poller replaces the note with its answer. The note's key ends with the member's ID, so no other submitter can write it.
 """
 
 import secrets
@@ -60,10 +60,11 @@ class Dispatcher:
         peer = self.sync.starter.peer
         if (subscription := await self.subscribe(repository_id)) is not None:
             return await self._start(subscription, request, nonce, peer.replica.me)
-        key, blob = f"{repository_id}/{nonce}", self.sync.starter.blobs.put(request.model_dump_json().encode())
+        key = f"{repository_id}/{nonce}/{peer.replica.me}"
+        blob = self.sync.starter.blobs.put(request.model_dump_json().encode())
         answer = ""
         with peer.changes.watch() as changes:
-            await peer.write_notes(DISPATCH_TOPIC, {key: f"{_REQUEST}{peer.replica.me} {blob}"})
+            await peer.write_notes(DISPATCH_TOPIC, {key: f"{_REQUEST}{blob}"})
             with trio.move_on_after(ANSWER_S_MAX):
                 while not answer or answer.startswith(_REQUEST):
                     await changes.wait()
@@ -99,8 +100,8 @@ class Dispatcher:
         except UserError as error:
             log.warning("cannot answer a dispatch request", request=key, reason=error.message)
 
-    async def _serve(self, key: str, text: str) -> RunId:
-        (repository_id, _, nonce), (member, _, cid) = key.partition("/"), text.partition(" ")
+    async def _serve(self, key: str, cid: str) -> RunId:
+        (repository_id, _, nonce), member = key.partition("/"), key.rpartition("/")[2]
         blob, blobs = blob_cid_from_text_untrusted(cid), self.sync.starter.blobs
         await self.blob_fetcher.require((blob,), (PeerId(member),), member=PeerId(member))
         subscription = await self.subscribe(repository_id)

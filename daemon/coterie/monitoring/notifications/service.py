@@ -23,6 +23,7 @@ from coterie.monitoring.notifications.views import (
 from coterie.peer.peer import Peer
 from coterie.system.wall_clock import format_rfc3339, unix_ms
 from coterie_protocols.errors import UserError
+from coterie_protocols.scheduling.notes import NOTIFIED_TOPIC_PREFIX
 
 MISSING_ROLES_MESSAGE = "this machine cannot send notifications: it needs the submit and work roles"
 
@@ -54,7 +55,7 @@ class NotificationService:
         self._notifiers = {topic: self._create_notifier(topic, target) for topic, target in usable.items()}
 
     def _build_topic(self, target: NotificationTarget) -> str:
-        return f"notify {target.compute_fingerprint(self._peer.replica.coterie.id)}"
+        return NOTIFIED_TOPIC_PREFIX + target.compute_fingerprint(self._peer.replica.coterie.id)
 
     def _create_notifier(self, topic: str, target: NotificationTarget) -> Notifier:
         replica = self._peer.replica

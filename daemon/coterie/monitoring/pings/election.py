@@ -10,8 +10,8 @@ import trio
 from coterie.peer.peer import Peer
 from coterie_protocols.errors import NotAllowed, UserError
 from coterie_protocols.identity import PeerId
+from coterie_protocols.scheduling.notes import PINGS_TOPIC
 
-TOPIC: Final = "pings"
 RETRY_DELAY_S: Final = 10.0
 
 log = structlog.get_logger(__name__)
@@ -28,12 +28,12 @@ class PingElection:
         me = self.peer.replica.me
         desired_keys = {f"{fingerprint}/{me}" for fingerprint in fingerprints}
         while True:
-            current_keys = {key for key in self.peer.replica.coterie.get_notes(TOPIC) if key.endswith(f"/{me}")}
+            current_keys = {key for key in self.peer.replica.coterie.get_notes(PINGS_TOPIC) if key.endswith(f"/{me}")}
             updates = dict.fromkeys(current_keys - desired_keys, "") | dict.fromkeys(desired_keys - current_keys, "1")
             if not updates:
                 return
             try:
-                await self.peer.write_notes(TOPIC, updates)
+                await self.peer.write_notes(PINGS_TOPIC, updates)
             except NotAllowed as error:
                 log.warning("cannot coordinate pings with other members", reason=error.message)
                 return
@@ -48,7 +48,7 @@ class PingElection:
         peer ID wins.
         """
         replica = self.peer.replica
-        keys = (key.partition("/") for key in replica.coterie.get_notes(TOPIC))
+        keys = (key.partition("/") for key in replica.coterie.get_notes(PINGS_TOPIC))
         candidates = [PeerId(peer) for key_fingerprint, _, peer in keys if key_fingerprint == fingerprint]
         online = [peer for peer in candidates if replica.members.is_online(peer)]
         return (ran_by if ran_by in online else min(online, default=replica.me)) == replica.me
