@@ -45,7 +45,7 @@ def measure_source_archives(folder: Path, versions: int) -> tuple[float, float]:
     for commit in reversed(listed.stdout.split()):
         subprocess.run([*git, "checkout", "--quiet", commit], check=True)
         tar.unlink(missing_ok=True)
-        pack_for_run(clone, tar, "", for_others=True)
+        pack_for_run(clone, tar, [], for_others=True)
         plain = tar.stat().st_size
         compress_blob(blobs, blobs.put_file(tar))
         usage.append(sum_blob_sizes(blobs))

@@ -8,6 +8,8 @@ from coterie_protocols.encoding import Cid
 from coterie_protocols.stimuli import TaskResult
 from support.runner_harness import RunnerHarness, make_single_job_workflow
 
+_DEEP_CHECKOUT = "- uses: actions/checkout@v5\n  with: {fetch-depth: 0}"
+
 
 def run_git(directory: Path, *arguments: str) -> str:
     command = ["git", "-c", "user.name=me", "-c", "user.email=me@example.org", "-C", str(directory), *arguments]
@@ -39,14 +41,13 @@ class CheckoutHarness:
         """Pack and store the source tree for a run of the workflow."""
         tar = self.runner_harness.directory / "source.tar"
         tar.unlink(missing_ok=True)
-        self.excluded = pack_for_run(self.root, tar, workflow, self.for_other_peers)
+        self.excluded = pack_for_run(self.root, tar, [workflow], self.for_other_peers)
         return self.runner_harness.blobs.put_file(tar)
 
     async def run(self, steps: str, full_history: bool = False) -> TaskResult:
-        source = self.pack_source_tree(steps + "\nfetch-depth: 0" * full_history)
-        return await self.runner_harness.run(
-            self.runner_harness.make_task(make_single_job_workflow(steps), source=source), 60
-        )
+        workflow = make_single_job_workflow(steps)
+        source = self.pack_source_tree(make_single_job_workflow(_DEEP_CHECKOUT) if full_history else workflow)
+        return await self.runner_harness.run(self.runner_harness.make_task(workflow, source=source), 60)
 
     async def assert_succeeds(self, steps: str, full_history: bool = False) -> None:
         assert (await self.run(steps, full_history)).status == "success", self.runner_harness.log.text

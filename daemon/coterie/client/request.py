@@ -232,7 +232,9 @@ def upload_tree(
     client.health()  # fail before archiving a large tree if the daemon is not running
     with tempfile.TemporaryDirectory(prefix="coterie-") as directory:
         tar = Path(directory) / "source.tar"
-        excluded = pack_for_run(root, tar, workflow, True, value_files) if workflow else pack_source(root, tar).skipped
+        excluded = (
+            pack_for_run(root, tar, [workflow], True, value_files) if workflow else pack_source(root, tar).skipped
+        )
         for name in excluded:
             on_warning(f"excluded from the source tree: {name}")
         return client.upload(tar)

@@ -153,15 +153,16 @@ def build_run_work(
 
 def _pack_source(prepared: PreparedRun, run: SavedRun, on_warning: Callable[[str], None]) -> Path | None:
     """Archive the working tree and its history, or return None if no step can need it."""
-    workflows = prepared.workflow.submission.files.values()
-    if not run.request.checked_out and not any("uses:" in text for text in workflows):
+    submission = prepared.workflow.submission
+    uses_actions = any(job.call or any(step.uses for step in job.steps) for job in submission.plan.jobs)
+    if not run.request.checked_out and not uses_actions:
         return None
     from coterie.source.tree import pack_for_run
 
     tar, tree = run.directory / "source.tar", Path(run.request.tree)
     tar.unlink(missing_ok=True)  # left by an earlier attempt
     value_files = [Path(name) for name in run.request.value_files]
-    for name in pack_for_run(tree, tar, "\n".join(workflows), for_others=False, value_files=value_files):
+    for name in pack_for_run(tree, tar, submission.files.values(), for_others=False, value_files=value_files):
         on_warning(f"excluded from the source tree: {name}")
     return tar
 

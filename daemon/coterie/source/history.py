@@ -32,26 +32,22 @@ REMOTE: Final = "remote"
 
 - `files` is the work tree, including uncommitted changes.
 - `modules/N/` has the same refs for the Nth submodule, plus its `commit`, `refs/heads/` and `refs/tags/`.
-- `remote` is the newest commit that the remote has. It is only set if steps fetch.
+- `remote` is the newest commit that the remote has. A fetch can only deepen a history that reaches it.
 """
 LFS_PATHSPEC: Final = ":(attr:filter=lfs)"
 """The pathspec for files that Git LFS stores as pointers."""
 HISTORY_BYTES_MAX: Final = 4 * 1024**3
 GIT_S_MAX: Final = 300.0
-WORKFLOWS_MAX: Final = 500
+UNPUSHED_COMMITS_MAX: Final = 100
+"""With more unpushed commits than this, only the latest commit is included by default."""
+SMALL_REPOSITORY_BYTES: Final = 32 * 1024**2
+"""The size up to which a repository without a remote is always included completely."""
 _EMPTY_ENV: Final[Mapping[str, str]] = {}
 _SSH_URL: Final = re.compile(
     r"(?:ssh://)?git@([\w-]+(?:\.[\w-]+)+)(?::22(?=/))?[:/](?!\d+/)([^/:]+(?:/[^/:]+?)+?)(?:\.git)?/?"
 )
 """The SSH URL of a repository on GitHub or a similar forge, which serves the same path over HTTPS."""
 _NO_REPLACE_OBJECTS: Final = "--no-replace-objects"
-_FULL_HISTORY_OPTIONS: Final = re.compile(
-    r"""(?:^[^\S\n]*(?:-\s+)?["']?|[{,]\s*)"""
-    r"""(?:fetch-depth["']?\s*:\s*(?!\s|["']?1\b)|fetch-tags["']?\s*:\s*(?!\s|["']?false)|ref["']?\s*:)""",
-    re.MULTILINE | re.IGNORECASE,
-)
-_FETCH_COMMANDS: Final = re.compile(r"\bgit\s+(?:-\S+\s+)*(?:fetch|pull)\b|/(?:paths-filter|changed-files)@")
-"""A command or action that fetches more history than the checkout provided."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -80,23 +76,12 @@ class AppendedHistory:
     skipped: tuple[str, ...] = ()
 
 
-def needs_full_history(workflows: Iterable[str]) -> bool:
-    """Return whether the source of any workflow asks its checkout for more than the latest commit."""
-    return any(_FULL_HISTORY_OPTIONS.search(text) for text in workflows)
-
-
-def has_fetch_steps(workflows: Iterable[str]) -> bool:
-    """Return whether the source of any workflow has steps that fetch from the remote."""
-    return any(_FETCH_COMMANDS.search(text) for text in workflows)
-
-
-def collect_workflow_sources(root: Path, workflow: str) -> Iterator[str]:
-    """Yield a workflow's source and, if it may use local workflows or actions, all YAML files under `.github`."""
-    yield workflow
-    if "./" in workflow:
-        for pattern in (".github/**/*.yml", ".github/**/*.yaml"):
-            for file in sorted(root.glob(pattern))[:WORKFLOWS_MAX]:
-                yield file.read_text(errors="replace")
+def is_small_and_unpublished(repository: Path) -> bool:
+    """Return whether a repository has no remote from which steps could fetch, and is cheap to include completely."""
+    if _get_origin_url(repository):
+        return False
+    counts = dict(line.split(": ", 1) for line in _query_git(repository, "count-objects", "--verbose").splitlines())
+    return (int(counts.get("size", 0)) + int(counts.get("size-pack", 0))) * 1024 <= SMALL_REPOSITORY_BYTES
 
 
 def append_history(
@@ -107,13 +92,11 @@ def append_history(
     ref: str | None = None,
     origin: str = "",
     add_extra: Callable[[Path, WorkTree, Mapping[str, str]], None] = lambda *_: None,
-    steps_fetch: bool = False,
     value_files: Collection[str] = (),
 ) -> AppendedHistory | None:
     """Append the history of `commit` to its tree's tar file. With `full_history`, include all branches and tags.
 
-    Steps that fetch need the full history, because the remote may lack unpushed commits or may not exist. For a work
-    tree, uncommitted changes are included, except for those to `value_files`.
+    For a work tree, unpushed commits and uncommitted changes are included, except for changes to `value_files`.
 
     `ref` is the commit's branch or tag, or empty for none, and defaults to the one that is checked out. `origin` is the
     remote's URL and defaults to the repository's. `add_extra` can add more entries to the tar file; it receives the
@@ -145,23 +128,27 @@ def append_history(
         recorder = WorkTreeRecorder(Path(staging_dir), value_files)
         if _query_git(repository, "rev-parse", "--is-inside-work-tree") == "true":
             tree = recorder.record(repository, commit_id)
+            refs[f"{COTERIE_REFS}{REMOTE}"], ancestors = _find_unpushed(repository, commit_id)
         else:
-            tree = recorder.record_commit(repository, commit_id)
+            tree, ancestors = recorder.record_commit(repository, commit_id), []
         refs |= dict(_list_tree_refs(tree, COTERIE_REFS, full_history))
-        if steps_fetch:
-            refs[f"{COTERIE_REFS}{REMOTE}"] = _find_newest_pushed(repository, commit_id)
-        shallow = _pack_objects(tree, refs.values(), full_history, recorder.environment, pack)
+        shallow = _pack_objects(tree, refs.values(), ancestors, full_history, recorder.environment, pack)
         _append(tar, HistoryFacts(commit_id, ref, origin or _get_origin_url(repository), refs, shallow), pack)
         add_extra(tar, tree, recorder.environment)
     return AppendedHistory(True, tuple(recorder.skipped))
 
 
-def _find_newest_pushed(repository: Path, commit: str) -> str:
-    """Return `commit` or its newest ancestor that the remote has. Return `commit` if there is no remote."""
-    if not _query_git(repository, "for-each-ref", "--count=1", "refs/remotes/origin/"):
-        return commit
-    output = _run_git(repository, "rev-list", "--boundary", commit, "--not", "--remotes=origin").split()
-    return next((line[1:] for line in reversed(output) if line.startswith("-")), commit)
+def _find_unpushed(repository: Path, commit: str) -> tuple[str, list[str]]:
+    """Return the newest ancestor of `commit` that the remote has, and the commits down to the remote's history.
+
+    Return `commit` and no other commits if the remote has it, or has none of its recent ancestors.
+    """
+    walk = ("--boundary", f"--max-count={UNPUSHED_COMMITS_MAX + 1}", commit, "--not", "--remotes=origin")
+    lines = _run_git(repository, "rev-list", *walk).split()
+    pushed = [line[1:] for line in lines if line.startswith("-")]
+    if not pushed or len(lines) - len(pushed) > UNPUSHED_COMMITS_MAX:
+        return commit, []
+    return pushed[-1], [line.removeprefix("-") for line in lines]
 
 
 def _list_tree_refs(tree: WorkTree, prefix: str, full_history: bool) -> Iterator[tuple[str, str]]:
@@ -176,10 +163,15 @@ def _list_tree_refs(tree: WorkTree, prefix: str, full_history: bool) -> Iterator
 
 
 def _pack_objects(
-    tree: WorkTree, tips: Iterable[str], full_history: bool, environment: Mapping[str, str], pack: IO[bytes]
+    tree: WorkTree,
+    tips: Iterable[str],
+    ancestors: Collection[str],
+    full_history: bool,
+    environment: Mapping[str, str],
+    pack: IO[bytes],
 ) -> tuple[str, ...]:
-    """Pack the tips and their files, and with `full_history` their ancestors. Return the shallow boundary."""
-    revisions = sorted({tree.commit, *tips})
+    """Pack the tips and `ancestors`, or with `full_history` all ancestors. Return the shallow boundary."""
+    revisions = sorted({tree.commit, *tips, *ancestors})
     if full_history:
         shallow = sorted(
             {commit for module in _walk_modules(tree) for commit in _read_shallow_commits(module.directory)}
@@ -193,9 +185,10 @@ def _pack_objects(
     objects = _run_git(tree.directory, "rev-list", "--objects", "--no-walk", "--stdin", stdin=lines, env=environment)
     # Add the tips explicitly, because annotated tags are not among a commit's objects.
     _run_git(tree.directory, "pack-objects", "--stdout", "--quiet", stdin=objects + lines, out=pack, env=environment)
-    commits = "".join(f"{module.commit}\n" for module in _walk_modules(tree))
+    commits = "".join(f"{commit}\n" for commit in (*ancestors, *(module.commit for module in _walk_modules(tree))))
     parents = _run_git(tree.directory, "rev-list", "--parents", "--no-walk", "--stdin", stdin=commits, env=environment)
-    return tuple(sorted(line.split()[0] for line in parents.splitlines() if " " in line))
+    rows = map(str.split, parents.splitlines())
+    return tuple(sorted(commit for commit, *its_parents in rows if not set(its_parents) <= set(ancestors)))
 
 
 def _walk_modules(tree: WorkTree) -> Iterator[WorkTree]:

@@ -10,14 +10,9 @@ from typing import Final, Literal
 
 from coterie.source.extraction import stays_inside
 from coterie.source.git.git_command import query_git, run_git_if_repository
-from coterie.source.history import (
-    LFS_PATHSPEC,
-    append_history,
-    collect_workflow_sources,
-    has_fetch_steps,
-    needs_full_history,
-)
+from coterie.source.history import LFS_PATHSPEC, append_history, is_small_and_unpublished
 from coterie.source.plain_files import add_plain_files
+from coterie.source.requirements import find_requirements
 from coterie.source.value_files import EXCLUSION_REASON, find_value_files
 from coterie.source.work_tree import BYTES_MAX, FILES_MAX, SUBMODULE_DEPTH_MAX, build_file_count_error, build_size_error
 from coterie_protocols.errors import UserError
@@ -38,26 +33,23 @@ class PackResult:
 
 
 def pack_for_run(
-    root: Path, out: Path, workflows: str, for_others: bool, value_files: Collection[Path] = ()
+    root: Path, out: Path, workflows: Collection[str], for_others: bool, value_files: Collection[Path] = ()
 ) -> tuple[str, ...]:
     """Write the tree at `root` and its git history to the new tar file `out`, and return the skipped paths.
 
-    `workflows` is the source of the run's workflows. Content that git has is normally stored only in the git pack. If
+    `workflows` has the texts of the run's workflows. Content that git has is normally stored only in the git pack. If
     `for_others` is true, or if actions are referenced as `$/path`, that content is also stored as plain files, the only
     form that older releases read. `value_files` and the default files of secrets and variables are included only as
     they were committed. Raise UserError on failure.
     """
-    sources = [*collect_workflow_sources(root, workflows)]
-    steps_fetch = has_fetch_steps(sources)
-    full_history = steps_fetch or needs_full_history(sources)
+    required = find_requirements(root, workflows)
+    full_history = required.full_history or is_small_and_unpublished(root)
     excluded = find_value_files(root, value_files)
-    if for_others or _uses_self_references(root, workflows):
-        history = append_history(
-            out, root, full_history, add_extra=add_plain_files, steps_fetch=steps_fetch, value_files=excluded
-        )
+    if for_others or required.plain_files:
+        history = append_history(out, root, full_history, add_extra=add_plain_files, value_files=excluded)
     else:
-        history = append_history(out, root, full_history, steps_fetch=steps_fetch, value_files=excluded)
-        if history and history.has_files and "lfs" in workflows:
+        history = append_history(out, root, full_history, value_files=excluded)
+        if history and history.has_files and required.lfs_files:
             lfs_files = run_git_if_repository(root, "ls-files", "-z", LFS_PATHSPEC) or ""
             _pack(
                 root,
@@ -80,12 +72,6 @@ def _read_index_modes(root: Path) -> dict[str, int]:
         entry.partition("\t") for entry in (run_git_if_repository(root, "ls-files", "--stage", "-z") or "").split("\0")
     )
     return {name: 0o755 if metadata.startswith("100755") else 0o644 for metadata, _, name in entries}
-
-
-def _uses_self_references(root: Path, workflows: str) -> bool:
-    """Return whether a workflow, or a local action that it may use, references an action as `$/path`."""
-    search = ("grep", "--untracked", "--files-with-matches", "--fixed-strings", "$/", "--", "*.yml", "*.yaml")
-    return "$/" in workflows or ("./" in workflows and query_git(root, *search) != "")
 
 
 def pack_source(

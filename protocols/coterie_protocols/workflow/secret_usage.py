@@ -26,7 +26,7 @@ RUNNER_DEBUG_NAMES: Final = frozenset({"ACTIONS_STEP_DEBUG", "ACTIONS_RUNNER_DEB
 """The names that the runner itself reads to enable debug logging. Workflows do not have to reference them."""
 
 
-@dataclass(frozen=True, slots=True)
+@dataclass(slots=True)
 class SecretUsage:
     """The secrets and variables that workflows reference, in upper case, and their environments, in lower case.
 
@@ -36,6 +36,7 @@ class SecretUsage:
     secrets: set[str] = field(default_factory=set[str])
     variables: set[str] = field(default_factory=set[str])
     environments: set[str] = field(default_factory=lambda: {""})
+    reads_whole_github: bool = False
 
     def select_secrets(self, values: ScopedValues) -> ScopedValues:
         """Return the secrets that the run can read."""
@@ -69,6 +70,12 @@ def find_secret_usage(sources: Iterable[str]) -> SecretUsage:
         root, _ = read_yaml_untrusted(text)
         _scan(root, usage)
     return usage
+
+
+def may_read_token(text: str) -> bool:
+    """Return whether an expression in a workflow can read the job's token, by name or through a whole context."""
+    usage = find_secret_usage([text])
+    return usage.reads_whole_github or not usage.secrets.isdisjoint((TOKEN_NAME, ALL))
 
 
 def find_job_secrets(name: str, files: Mapping[str, str], jobs: Container[str]) -> set[str]:
@@ -169,14 +176,16 @@ def _scan_template(template: str, usage: SecretUsage) -> None:
         return  # an invalid expression is never evaluated
     for tree in trees:
         nodes = list(walk(tree))
-        if any(_get_property_name(node, "github") == "TOKEN" for node in nodes):
-            usage.secrets.add(TOKEN_NAME)
-        for context, names in (("secrets", usage.secrets), ("vars", usage.variables)):
+        github = set[str]()
+        for context, names in (("secrets", usage.secrets), ("vars", usage.variables), ("github", github)):
             reference_count = sum(isinstance(node, Context) and node.name.lower() == context for node in nodes)
             literal_names = [name for node in nodes if (name := _get_property_name(node, context)) is not None]
             names.update(literal_names)
             if len(literal_names) < reference_count:
                 names.add(ALL)
+        usage.reads_whole_github |= ALL in github
+        if "TOKEN" in github:
+            usage.secrets.add(TOKEN_NAME)
 
 
 def _get_property_name(node: object, context: str) -> str | None:

@@ -9,10 +9,10 @@ import pytest
 
 from coterie.runner.jobs.job_runner import RunnerSettings, filter_environment
 from coterie.sandbox.isolation.isolation import IsolationSettings
-from coterie.source.history import append_history, needs_full_history
+from coterie.source.history import append_history
 from coterie.source.tree import pack_source
 from support.checkout_harness import CheckoutHarness, run_git
-from support.runner_harness import SHORT_GRACE, RunnerHarness
+from support.runner_harness import SHORT_GRACE, RunnerHarness, make_single_job_workflow
 
 
 @pytest.fixture
@@ -112,8 +112,7 @@ async def test_ref_depth_and_sparse_checkout_options(harness: CheckoutHarness, o
     other = run_git(harness.root, "rev-parse", "other")
     with_ = (options if options[0] == "{" else f"{{{options}}}").replace("$OTHER", other)
     steps = f"- uses: actions/checkout@v5\n  with: {with_}\n- run: |\n    {check}\n  env: {{OTHER: {other}}}"
-    assert needs_full_history([steps]) == ("sparse" not in options)
-    await harness.assert_succeeds(steps, full_history=True)
+    await harness.assert_succeeds(steps)
 
 
 async def test_checks_out_repeatedly_and_into_a_subdirectory(harness: CheckoutHarness) -> None:
@@ -274,20 +273,26 @@ async def test_repository_without_a_remote_allows_fetch_and_rejects_push(harness
     )
 
 
-@pytest.mark.parametrize(
-    ("text", "expected"),
-    [
-        ("fetch-depth: 1", False),
-        ('  "fetch-depth": "1"', False),
-        ("with: {fetch-depth: 1, fetch-tags: false}", False),
-        ("fetch-depth: 0", True),
-        ("fetch-depth: 10", True),
-        ("with: {fetch-tags: true}", True),
-        ("- ref: main", True),
-    ],
-)
-def test_detects_when_full_history_is_needed(text: str, expected: bool) -> None:
-    assert needs_full_history([text]) == expected
+@pytest.mark.parametrize("has_remote", [True, False])
+async def test_a_script_in_the_repository_can_fetch(harness: CheckoutHarness, has_remote: bool) -> None:
+    (harness.root / "deepen").write_text("git fetch --unshallow --tags")
+    run_git(harness.root, "add", ".")
+    run_git(harness.root, "commit", "-qm", "unpushed")
+    if not has_remote:
+        run_git(harness.root, "remote", "remove", "origin")
+    await harness.assert_succeeds("- uses: actions/checkout@v5\n- run: sh deepen && git describe | grep ^v2-2-g")
+
+
+async def test_history_that_was_not_submitted_is_fetched(harness: CheckoutHarness) -> None:
+    """Another repository's action or workflow can request history, and neither is known when the tree is packed."""
+    run_git(harness.root, "commit", "-q", "--allow-empty", "-m", "unpushed")
+    source, runner = harness.pack_source_tree(""), harness.runner_harness
+    steps = "- uses: actions/checkout@v5\n  with: {fetch-depth: 0}\n- run: git fsck && git describe | grep ^v2-2-g"
+    result = await runner.run(runner.make_task(make_single_job_workflow(steps), source=source), 60)
+    assert result.status == "success", runner.log.text
+    harness.remote.rename(harness.remote.with_name("unreachable"))
+    await runner.run(runner.make_task(make_single_job_workflow(steps), source=source), 60)
+    assert "The submitted history is shallow, and the rest cannot be fetched" in runner.log.text
 
 
 async def test_a_ref_comes_from_the_remote_unless_the_submitted_tree_is_ahead(harness: CheckoutHarness) -> None:

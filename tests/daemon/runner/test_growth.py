@@ -10,7 +10,6 @@ import pytest
 from coterie.runner.output.matcher_file import BadMatcher, estimate_expanded_chars, read_matchers
 from coterie.runner.output.step_records import StepRecords, StepResult
 from coterie.runner.steps.environment_files import parse_key_values, parse_paths, prepend_paths
-from coterie.source.history import needs_full_history
 from coterie_protocols.scheduling.step_records import Annotation
 from support.growth import WorkloadFactory, has_linear_cpu_time, has_linear_line_count
 
@@ -69,11 +68,6 @@ def test_steps_are_recorded_in_linear_time() -> None:
         return lambda: [records.record("job", result) for result in results]
 
     assert has_linear_cpu_time(work, 2_000)
-
-
-@pytest.mark.parametrize("unit", ["\n", "- ", "-\n", "{ ", "fetch-depth "])
-def test_workflows_are_searched_in_linear_time(unit: str) -> None:
-    assert has_linear_cpu_time(lambda count: lambda: needs_full_history([unit * count]), 1_000)
 
 
 def test_expressions_are_measured_in_linear_time() -> None:

@@ -244,7 +244,7 @@ async def test_checks_out_archives_of_earlier_releases(tmp_path: Path) -> None:
     """Those archives contain all files next to the git history, and no Coterie refs."""
     harness = CheckoutHarness(tmp_path)
     (harness.root / "new").write_text("")
-    pack_for_run(harness.root, tmp_path / "now.tar", "", for_others=True)
+    pack_for_run(harness.root, tmp_path / "now.tar", [], for_others=True)
     history_dir = tmp_path / "apart"
     unpack_history(tmp_path / "now.tar", history_dir)
     facts = read_facts((history_dir / "facts").read_bytes())
@@ -285,7 +285,7 @@ async def test_checks_out_archives_of_earlier_releases(tmp_path: Path) -> None:
 def test_origin_url_is_normalized_as_on_github(tmp_path: Path, origin: str, expected: str) -> None:
     run_git(tmp_path, "init", "-q")
     run_git(tmp_path, "remote", "add", "origin", origin)
-    pack_for_run(tmp_path, tmp_path / "source.tar", "", for_others=False)
+    pack_for_run(tmp_path, tmp_path / "source.tar", [], for_others=False)
     unpack_history(tmp_path / "source.tar", tmp_path / "history")
     assert read_facts((tmp_path / "history" / "facts").read_bytes()).origin == expected
 

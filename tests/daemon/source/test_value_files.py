@@ -29,7 +29,7 @@ def create_tree(root: Path, *, in_git: bool = True) -> Path:
 
 def pack(root: Path) -> dict[str, bytes]:
     out = root.parent / "source.tar"
-    pack_for_run(root, out, "on: push", for_others=True, value_files=[root / "prod [1].env"])
+    pack_for_run(root, out, [], for_others=True, value_files=[root / "prod [1].env"])
     with tarfile.open(out) as tar:
         return {entry.name: file.read() for entry in tar if entry.isreg() and (file := tar.extractfile(entry))}
 

@@ -238,7 +238,7 @@ def _unpack_artifacts(run: SavedRun, directory: Path | None) -> None:
 
 
 def _warn_unset_secrets(submission: Submission, values: SecretsAndVariables) -> None:
-    if any("secrets" in text for text in submission.files.values()):  # avoids parsing most workflows again
+    if any("secrets" in text.lower() for text in submission.files.values()):  # avoids parsing most workflows again
         from coterie_protocols.workflow.secret_usage import ALL, find_job_secrets
 
         referenced = find_job_secrets(submission.plan.file, submission.files, {job.job for job in submission.plan.jobs})

@@ -12,6 +12,7 @@ from typing import Final
 from coterie.cli.render.output import colorize, print_message
 from coterie.source.git.git_command import parse_repository_slug, query_git
 from coterie.source.git.repository_names import build_host_facts, build_repository_facts, list_repository_names
+from coterie.source.requirements import uses_actions
 from coterie.system.input_files import read_workflow_bytes, read_workflow_in_tree
 from coterie_protocols.workflow.calls import LOCAL_PREFIXES, CalledWorkflowCollector
 from coterie_protocols.workflow.diagnostics import format_problem
@@ -87,7 +88,7 @@ def _choose_default_event(content: bytes, has_inputs: bool) -> str:
 def needs_source(plan: Plan, called: Collection[str] = ()) -> bool:
     """Return whether any step may need the source tree, for a checkout or a local action.
 
-    `called` holds the texts of local reusable workflows. Any `uses:` in them is assumed to need the source tree. So are
+    `called` holds the texts of local reusable workflows. Any action in them is assumed to need the source tree. So are
     workflows and third-party actions from other repositories, whose steps are not known yet.
     """
     actions = (step.uses.lower() for job in plan.jobs for step in job.steps if step.uses)
@@ -95,7 +96,7 @@ def needs_source(plan: Plan, called: Collection[str] = ()) -> bool:
     return (
         any(action.startswith("actions/checkout@") or not action.startswith(sourceless) for action in actions)
         or any(job.call is not None and not job.call.uses.startswith(LOCAL_PREFIXES) for job in plan.jobs)
-        or any("uses:" in text for text in called)
+        or uses_actions(called)
     )
 
 
@@ -104,7 +105,7 @@ def read_called_workflows(root: Path, text: str) -> dict[str, str]:
 
     Missing files are omitted; the daemon reports them with their position.
     """
-    called = CalledWorkflowCollector(text if any(prefix in text for prefix in LOCAL_PREFIXES) else "")
+    called = CalledWorkflowCollector(text)
     for name in called.iter_pending():
         called_text = read_workflow_in_tree(root, name) if name.startswith("./") else None
         if called_text is not None:

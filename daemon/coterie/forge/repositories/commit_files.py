@@ -10,7 +10,8 @@ import trio
 
 from coterie.forge.repositories.git import GitRepository
 from coterie.source.git.git_view import git_view
-from coterie.source.history import append_history, needs_full_history
+from coterie.source.history import append_history
+from coterie.source.requirements import find_requirements
 from coterie.source.tree import pack_directory
 from coterie_protocols.bounded_cache import BoundedCache
 from coterie_protocols.errors import UserError
@@ -42,8 +43,9 @@ async def pack_commit(
         await repository.run_git(f"--work-tree={tree}", "read-tree", commit, environ=index)
         await repository.run_git(f"--work-tree={tree}", "checkout-index", "--all", "--quiet", environ=index)
         workflow_texts = (await read_workflow_files(repository, commit, workflow_dirs)).values()
+        required = await trio.to_thread.run_sync(find_requirements, tree, workflow_texts)
         with git_view(repository.git_dir, await repository.read_origin_url()) as view:
-            await trio.to_thread.run_sync(append_history, out, view, needs_full_history(workflow_texts), commit, ref)
+            await trio.to_thread.run_sync(append_history, out, view, required.full_history, commit, ref)
         await trio.to_thread.run_sync(partial(pack_directory, tree, out, mode="a"))
 
 

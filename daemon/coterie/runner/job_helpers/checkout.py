@@ -126,10 +126,6 @@ def _prepare_directory(dest: Path, clean: bool) -> None:
 
 
 def _check_out_submitted(archive: Path, dest: Path, pack: Path, facts: HistoryFacts, options: _CheckoutOptions) -> str:
-    if options.depth != 1 and facts.commit in facts.shallow:
-        log_line(
-            "##[warning]Only the latest commit was submitted, because the workflow file does not set `fetch-depth`"
-        )
     _prepare_directory(dest, options.clean)
     git = _init(dest, facts.commit, facts.origin, options)
     import_pack(git, pack, facts.shallow)
@@ -147,7 +143,10 @@ def _check_out_submitted(archive: Path, dest: Path, pack: Path, facts: HistoryFa
         git, commit, select_fetched_refs(facts.refs, ref, commit, options.depth, options.tags), facts.shallow, depth
     )
     if (REMOTE in refs or options.fetched) and not facts.origin:
-        create_origin(git, facts.refs)
+        create_origin(git, commit, facts.refs, facts.shallow)
+    newest_pushed = refs.get(REMOTE, facts.commit)
+    if options.own and (options.depth != 1 or options.tags) and newest_pushed in facts.shallow:
+        _fetch_missing_history(git, newest_pushed if facts.origin else "", options)
     if commit != facts.commit:
         _switch(git, ref, commit, options)
         return _finish(git, options)
@@ -167,6 +166,18 @@ def _check_out_submitted(archive: Path, dest: Path, pack: Path, facts: HistoryFa
     if options.sparse:
         _make_sparse(git, options)
     return _finish(git, options)
+
+
+def _fetch_missing_history(git: Git, commit: str, options: _CheckoutOptions) -> None:
+    """Fetch the history that was not submitted. `commit` is the newest one on the remote, if there is a remote."""
+    reason = "the repository has no remote"
+    if commit:
+        try:
+            _fetch(git, "", commit, options)
+            return
+        except UserError as error:
+            reason = " ".join(str(error).split())
+    log_line(f"##[warning]The submitted history is shallow, and the rest cannot be fetched: {reason}")
 
 
 def _find_newer_target(git: Git, facts: HistoryFacts, options: _CheckoutOptions) -> tuple[str, str] | None:
@@ -240,6 +251,7 @@ def _fetch(git: Git, ref: str, commit: str, options: _CheckoutOptions) -> None:
     elif not ref:
         specs.append(commit)
     limit_options = [f"--depth={options.depth}"] if options.depth else []
+    limit_options += ["--unshallow"] if not options.depth and (git.directory / ".git" / "shallow").exists() else []
     limit_options += [f"--filter={options.filter}"] if options.filter else []
     git.run(
         "fetch", "--quiet", "--no-tags", "--no-recurse-submodules", "--update-shallow", *limit_options, "origin", *specs

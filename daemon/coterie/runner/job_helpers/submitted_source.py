@@ -17,6 +17,9 @@ from coterie_protocols.errors import UserError
 SHA256_CHARS: Final = 64
 _PACK: Final = "pack-submitted"
 _ORIGIN: Final = ".git/origin.git"
+_ORIGIN_CONFIG: Final = "[core]\nrepositoryFormatVersion = {}\nbare = true\n[uploadpack]\nallowAnySHA1InWant = true\n"
+"""The configuration of a local `origin`. Like GitHub, it serves any commit."""
+_PUBLIC_REFS: Final = ("refs/heads/", "refs/tags/")
 _REJECT_PUSH_HOOK: Final = """#!/bin/sh
 echo "cannot push: the submitted repository has no remote" >&2
 echo "jobs can push to a repository after 'coterie repository add', or with the setting github.job_tokens" >&2
@@ -67,26 +70,31 @@ def to_tracking_ref(ref: str) -> str:
 
 def compute_depth_to_remote(git: Git, commit: str, internal_refs: Mapping[str, str]) -> int:
     """Return the depth at which the history reaches a commit that the remote has, so that a fetch can deepen it."""
-    if REMOTE not in internal_refs:
+    if internal_refs.get(REMOTE, commit) == commit:
         return 0
     return int(git.run("rev-list", "--count", commit, f"^{internal_refs[REMOTE]}")) + 1
 
 
-def create_origin(git: Git, refs: Mapping[str, str]) -> None:
+def create_origin(git: Git, commit: str, refs: Mapping[str, str], shallow: Iterable[str]) -> None:
     """Give a repository without a remote a local `origin` with the submitted refs, so that steps can fetch."""
-    origin = Git(git.directory / _ORIGIN)
-    origin.directory.mkdir()
-    kind = git.run("rev-parse", "--show-object-format").strip()
-    origin.run("init", "--quiet", "--bare", *(["--object-format=sha256"] if kind == "sha256" else []))
-    (origin.directory / "objects" / "info" / "alternates").write_text("../../objects\n")
-    lines = (f"create {name} {id_}\n" for name, id_ in refs.items() if name.startswith(("refs/heads/", "refs/tags/")))
-    origin.run("update-ref", "--stdin", stdin="".join(lines))
-    origin.run("config", "uploadpack.allowAnySHA1InWant", "true")  # GitHub serves any reachable commit
-    hook = origin.directory / "hooks" / "pre-receive"
-    hook.parent.mkdir(exist_ok=True)
-    hook.write_text(_REJECT_PUSH_HOOK)
-    hook.chmod(0o755)
-    git.run("config", "--global", "--add", "safe.directory", str(origin.directory))
+    origin = git.directory / _ORIGIN
+    is_sha256 = len(commit) == SHA256_CHARS
+    files = {  # writing these directly saves several processes in every checkout
+        "HEAD": "ref: refs/heads/main\n",
+        "config": _ORIGIN_CONFIG.format(int(is_sha256))
+        + ("[extensions]\nobjectFormat = sha256\n" if is_sha256 else ""),
+        "objects/info/alternates": "../../objects\n",
+        "packed-refs": "".join(f"{id_} {name}\n" for name, id_ in refs.items() if name.startswith(_PUBLIC_REFS)),
+        "shallow": "".join(f"{id_}\n" for id_ in shallow),
+        "hooks/pre-receive": _REJECT_PUSH_HOOK,
+    }
+    (origin / "refs").mkdir(parents=True)
+    for name, text in files.items():
+        if text:
+            (origin / name).parent.mkdir(parents=True, exist_ok=True)
+            (origin / name).write_text(text, errors="surrogateescape")
+    (origin / "hooks/pre-receive").chmod(0o755)
+    git.run("config", "--global", "--add", "safe.directory", str(origin))
     git.run("remote", "add", "origin", _ORIGIN)
 
 

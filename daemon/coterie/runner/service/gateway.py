@@ -25,6 +25,7 @@ from coterie.ports.relay import API_PATH, REPOSITORY_PATH, JobToken
 from coterie.runner.jobs.contexts import NODE_HOOK_VARIABLE, REMOTE_VARIABLE, JobConfig
 from coterie.runner.service.service import LOOPBACK, TOKEN_S
 from coterie_protocols.workflow.model import PlannedJob
+from coterie_protocols.workflow.secret_usage import may_read_token
 from coterie_protocols.workflow.secret_validation import TOKEN_NAME
 from coterie_protocols.workflow.static_contexts import get_host_urls
 
@@ -34,7 +35,6 @@ if TYPE_CHECKING:
 CONNECTIONS_MAX: Final = 24
 HEAD_BYTES_MAX: Final = 8192
 HANDSHAKE_S_MAX: Final = 30.0
-_READS_TOKEN: Final = re.compile(r"github\W+token|GITHUB_TOKEN|toJSON\(\s*(?:github|secrets)\s*\)", re.IGNORECASE)
 _READABLE: Final = 0o644
 """The mode of files that a container reads, since it may run as any user."""
 _NODE_HOOK: Final = Path(__file__).with_name("gateway_hook.cjs")
@@ -92,7 +92,7 @@ async def open_gateway(
     elif not token.is_supplied:
         env |= _install_node_hook(urls["api_url"], port, config.workspace.files) if runs_actions else {}
         workflow = config.submission.files.get(config.submission.plan.file, "")
-        api_url = url + API_PATH if runs_actions or _READS_TOKEN.search(workflow) else api_url
+        api_url = url + API_PATH if runs_actions or may_read_token(workflow) else api_url
         if job.container is None:  # a container gets the address only if `connect_container` succeeds
             urls["api_url"] = api_url
     config.masker.add(token.value)
