@@ -9,9 +9,10 @@ from tempfile import TemporaryDirectory
 import pytest
 
 from coterie.sandbox.isolation import rootless_overlay
-from coterie.sandbox.isolation.rootless_overlay import find_dirs_without_mounts, update_skeleton
+from coterie.sandbox.isolation.rootless_overlay import update_skeleton
+from coterie.sandbox.processes import namespaces
 from coterie.sandbox.processes.namespaces import enter_sandbox
-from coterie.sandbox.processes.system_calls import LIBC
+from coterie.sandbox.processes.system_calls import CLONE_NEWNS, LIBC, MS_PRIVATE, MS_REC, mount, unshare
 
 NOBODY = 65534
 PR_SET_DUMPABLE = 4
@@ -43,13 +44,21 @@ def machine(monkeypatch: pytest.MonkeyPatch) -> Iterator[Path]:
         yield top
 
 
-def run_as_nobody(machine: Path, script: str) -> str:
-    """Run a script as `nobody` in a sandbox with overlays on that user's skeleton, and return its output."""
+def run_as_nobody(machine: Path, script: str, mount_point: Path | None = None) -> str:
+    """Run a script as `nobody` in a sandbox with overlays on that user's skeleton, and return its output.
+
+    With a `mount_point`, a file system is mounted there first, and the overlays are treated as system directories.
+    """
     read_end, write_end = os.pipe()
     pid = os.fork()
     if pid == 0:  # pragma: no cover - another process
         try:
             os.dup2(write_end, 1)
+            if mount_point is not None:
+                unshare(CLONE_NEWNS)
+                mount("", "/", MS_REC | MS_PRIVATE)
+                mount("tmpfs", str(mount_point), 0)
+                pytest.MonkeyPatch().setattr(namespaces, "PRIVATE_DIRS", ())  # they would hide `machine`
             os.setgroups([])
             os.setresgid(NOBODY, NOBODY, NOBODY)
             os.setresuid(NOBODY, NOBODY, NOBODY)
@@ -60,7 +69,7 @@ def run_as_nobody(machine: Path, script: str) -> str:
             enter_sandbox(
                 job_dir,
                 f"{job_dir}/tmp",
-                [*system_dirs],
+                [] if mount_point else [*system_dirs],
                 [],
                 network=True,
                 overlay_dirs=system_dirs,
@@ -129,19 +138,25 @@ def test_skeleton_is_updated_when_packages_change(tmp_path: Path, monkeypatch: p
         assert Path(f"{skeleton}{system_dir}/{name}").is_dir() == expected
 
 
-def test_mount_points_are_replaced_by_their_sibling_directories(
-    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
-) -> None:
-    for name in ("lib/docker/overlay", "lib/dpkg", "cache"):
+def test_skeleton_ignores_directories_that_disappear(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    (installed := tmp_path / "status").touch()
+    monkeypatch.setattr(rootless_overlay, "_DPKG_STATUS", installed)
+    for name in ("gone", "kept"):
         (tmp_path / "var" / name).mkdir(parents=True)
-    (tmp_path / "usr").mkdir()
-    system_dirs = (f"{tmp_path}/usr", f"{tmp_path}/var/lib/docker/overlay")  # /usr may be a separate mount too.
-    (mounts := tmp_path / "mountinfo").write_text(
-        "".join(f"1 2 8:1 / {system_dir} rw - ext4 x rw\n" for system_dir in system_dirs)
-    )
-    monkeypatch.setattr(rootless_overlay, "_MOUNTINFO", mounts)
-    directories = find_dirs_without_mounts((f"{tmp_path}/usr", f"{tmp_path}/var"))
-    assert {Path(path).relative_to(tmp_path).as_posix() for path in directories} == {
-        *("usr", "var/cache", "var/lib/dpkg"),
-        "var/lib/docker/overlay",  # A mount point can get an overlay, but its parents cannot.
-    }
+
+    def remove_before_listing(directory: str) -> tuple[str, ...]:
+        if directory.endswith("gone"):
+            os.rmdir(directory)
+        return ()
+
+    monkeypatch.setattr(rootless_overlay, "_get_copied_suffixes", remove_before_listing)
+    update_skeleton(tmp_path / "data" / "machine", (f"{tmp_path}/var",))
+    assert Path(f"{tmp_path}/data/machine{tmp_path}/var/kept").is_dir()
+
+
+@as_root
+def test_a_mount_that_appears_just_before_the_job_starts_gets_its_own_overlay(machine: Path) -> None:
+    """A running container engine mounts its storage in /var/lib. The kernel then rejects an overlay on /var."""
+    (storage := machine / "usr/lib/engine storage").mkdir(parents=True)
+    script = f"cd {machine}/usr; echo new > bin/new && cat bin/new && stat -f -c %T bin lib/*"
+    assert run_as_nobody(machine, script, mount_point=storage) == "new\noverlayfs\noverlayfs\n"

@@ -8,7 +8,7 @@ directories without extra privileges. The skeleton is created before the first j
 
 import os
 import shutil
-from collections.abc import Callable, Iterable, Iterator
+from collections.abc import Callable
 from contextlib import suppress
 from dataclasses import replace
 from pathlib import Path
@@ -36,7 +36,6 @@ _SHALLOW_DIR: Final = "/opt"
 
 New programs create their own subdirectories in it, and the existing subdirectories are large.
 """
-_MOUNTINFO: Final = Path("/proc/self/mountinfo")
 _STAMP: Final = "made-for"
 _FORMAT_VERSION: Final = "2"
 """The skeleton's format version. A skeleton with a different version is updated."""
@@ -62,7 +61,7 @@ class RootlessOverlay:
         if os.geteuid() == 0 or isolation.level != "bwrap" or not _DPKG_STATUS.exists():
             return isolation
         base = isolation.confinement
-        overlay_dirs = tuple(sorted({*base.overlay_dirs, *find_dirs_without_mounts()}))
+        overlay_dirs = tuple(sorted({*base.overlay_dirs, *_SYSTEM_DIRS}))
         overlaid = replace(
             isolation, confinement=replace(base, overlay_dirs=overlay_dirs, skeleton_dir=str(self._directory))
         )
@@ -108,26 +107,6 @@ async def _report_progress(write: Callable[[str], None]) -> None:
 
 def _add_subordinate_ids(isolation: Isolation, subordinate: SubordinateIds) -> Isolation:
     return replace(isolation, confinement=replace(isolation.confinement, subordinate=subordinate))
-
-
-def find_dirs_without_mounts(directories: tuple[str, ...] = _SYSTEM_DIRS) -> Iterator[str]:
-    """Yield the system directories, replacing any that contains a mount point with its mount-free subdirectories.
-
-    An unprivileged overlay cannot cover mount points. Docker has some in /var/lib, and WSL has some in /usr/lib.
-    """
-    lines = _MOUNTINFO.read_text(errors="surrogateescape").splitlines()
-    mount_points = tuple(line.split(" ")[4] for line in lines)
-    yield from _exclude_mounts(directories, mount_points)
-
-
-def _exclude_mounts(directories: Iterable[str], mount_points: tuple[str, ...]) -> Iterator[str]:
-    for directory in directories:
-        if not any(mount_point.startswith(f"{directory}/") for mount_point in mount_points):
-            yield directory
-        elif os.access(directory, os.R_OK):
-            yield from _exclude_mounts(
-                (entry.path for entry in os.scandir(directory) if entry.is_dir(follow_symlinks=False)), mount_points
-            )
 
 
 def _compute_stamp() -> str:
@@ -177,13 +156,19 @@ def _copy_skeleton(directory: str, skeleton_dir: Path) -> None:
         return
     suffixes = _get_copied_suffixes(directory)
     for entry in os.scandir(directory):
-        if entry.is_dir(follow_symlinks=False):
-            _copy_skeleton(entry.path, skeleton_dir)
-        elif suffixes and entry.name.endswith(suffixes) and entry.is_file(follow_symlinks=False):
-            Path(copy := f"{skeleton_dir}{entry.path}").touch()
-            with suppress(PermissionError):  # the file then appears empty to jobs
-                shutil.copyfile(entry.path, copy)
-                os.chmod(copy, entry.stat().st_mode & 0o777 | 0o600)
+        with suppress(FileNotFoundError):  # other programs keep removing files, especially in /var
+            if entry.is_dir(follow_symlinks=False):
+                _copy_skeleton(entry.path, skeleton_dir)
+            elif suffixes and entry.name.endswith(suffixes) and entry.is_file(follow_symlinks=False):
+                _copy_file(entry.path, f"{skeleton_dir}{entry.path}")
+
+
+def _copy_file(path: str, copy: str) -> None:
+    mode = os.stat(path).st_mode
+    Path(copy).touch()
+    with suppress(PermissionError):  # the file then appears empty to jobs
+        shutil.copyfile(path, copy)
+        os.chmod(copy, mode & 0o777 | 0o600)
 
 
 def _get_copied_suffixes(directory: str) -> tuple[str, ...]:

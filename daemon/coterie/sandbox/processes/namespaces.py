@@ -14,7 +14,13 @@ import fcntl
 import os
 import struct
 
-from coterie.sandbox.processes.overlayfs import attach_overlay, clone_submounts, create_overlay, enter_private_root
+from coterie.sandbox.processes.overlayfs import (
+    attach_overlay,
+    clone_submounts,
+    create_overlay,
+    enter_private_root,
+    exclude_submounts,
+)
 from coterie.sandbox.processes.permissions import DEVICES, ROOT_CAPABILITIES
 from coterie.sandbox.processes.private_network import PrivateNetwork, build_resolv_conf
 from coterie.sandbox.processes.system_calls import (
@@ -136,11 +142,17 @@ def _build_mounts(
     has_users: bool,
 ) -> None:
     overlay_dirs, skeleton_dir = overlay_config
-    overlays = {
-        path: create_overlay(path, f"{job_dir}/layers/{number}", skeleton_dir)
-        for number, path in enumerate(overlay_dirs)
-    }
-    system_overlays = [path for path in overlay_dirs if path not in shown]
+    system_dirs = [path for path in overlay_dirs if path not in shown]
+    if system_dirs and os.geteuid() != 0:
+        system_dirs = exclude_submounts(system_dirs)
+    overlays: dict[str, int] = {}
+    for number, path in enumerate((*system_dirs, *(path for path in overlay_dirs if path in shown))):
+        try:
+            overlays[path] = create_overlay(path, f"{job_dir}/layers/{number}", skeleton_dir)
+        except FileNotFoundError:
+            if os.path.exists(path):  # otherwise the host has removed the directory since it was listed
+                raise
+    system_overlays = [path for path in system_dirs if path in overlays]
     submounts = clone_submounts(system_overlays) if system_overlays else {}
     mount_points = {path: os.path.isdir(path) for path in sorted({job_dir, *shown, *devices}) if os.path.exists(path)}
     trees = {path: overlays[path] if path in overlays else clone_tree(path) for path in mount_points}

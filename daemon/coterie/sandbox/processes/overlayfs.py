@@ -79,15 +79,38 @@ def enter_private_root(root_dir: str) -> None:
     os.close(root)
 
 
+def exclude_submounts(paths: list[str]) -> list[str]:
+    """Return `paths`, replacing each that contains a mount point with its subdirectories that contain none.
+
+    An unprivileged overlay cannot cover mount points. Container engines add and remove some in /var/lib at any time, so
+    call this only inside the job's private mount namespace, where no new mounts can appear.
+    """
+    mount_points = _list_mount_points()
+    pending, directories = list(paths), set[str]()
+    while pending:
+        directory = pending.pop()
+        if not any(_is_below(mount_point, [directory]) for mount_point in mount_points):
+            directories.add(directory)
+        elif os.access(directory, os.R_OK | os.X_OK):
+            pending += [entry.path for entry in os.scandir(directory) if entry.is_dir(follow_symlinks=False)]
+    return sorted(directories)
+
+
 def clone_submounts(paths: list[str]) -> dict[str, int]:
     """Clone the mounts under `paths` recursively, and return their descriptors by mount point."""
     submounts: dict[str, int] = {}
-    with open(_MOUNTINFO, errors="surrogateescape") as file:
-        mount_points = sorted({line.split(" ")[4].replace("\\040", " ") for line in file})
-    for mount_point in mount_points:
+    for mount_point in _list_mount_points():
         if _is_below(mount_point, paths) and not _is_below(mount_point, list(submounts)):
-            submounts[mount_point] = clone_tree(mount_point)
+            try:
+                submounts[mount_point] = clone_tree(mount_point)
+            except FileNotFoundError:
+                continue  # the host has removed the mount point, which also detaches the mount here
     return submounts
+
+
+def _list_mount_points() -> list[str]:
+    with open(_MOUNTINFO, errors="surrogateescape") as file:
+        return sorted({line.split(" ")[4].replace("\\040", " ") for line in file})
 
 
 def _is_below(path: str, directories: list[str]) -> bool:
