@@ -6,7 +6,7 @@ smaller page size.
 
 from collections.abc import AsyncGenerator, Mapping, Sequence
 from dataclasses import replace
-from typing import Any, Final
+from typing import Any, Final, Protocol
 
 from coterie.forge.api import RAW, GitHubApi
 from coterie.forge.models import ListedRepository, RepositoryFile, ScanMode, parse_entries
@@ -25,7 +25,8 @@ _LIMITS_EXCEEDED: Final = "RESOURCE_LIMITS_EXCEEDED"
 _FILES: Final = "entries { name type oid object { ... on Blob { byteSize isBinary isTruncated text } } }"
 _TREE: Final = f'object(expression: "HEAD:{WORKFLOWS_DIR}") {{ ... on Tree {{ oid %s }} }}'
 _LIST: Final = f"""
-query($owner: String!, $first: Int!, $after: String, $files: Boolean!) {{
+query($owner: String!, $first: Int!, $after: String, $files: Boolean!, %(declarations)s) {{
+  %(fields)s
   repositoryOwner(login: $owner) {{
     repositories(
       first: $first, after: $after, ownerAffiliations: [OWNER], isArchived: false,
@@ -42,13 +43,31 @@ query($owner: String!, $first: Int!, $after: String, $files: Boolean!) {{
 }}"""
 
 
+class ExtraQuery(Protocol):
+    """Top-level fields that are added to the first request of a listing, which saves them a request of their own."""
+
+    @property
+    def variables(self) -> Mapping[str, str]: ...
+
+    @property
+    def declarations(self) -> str: ...
+
+    @property
+    def fields(self) -> str: ...
+
+    def read(self, response: GraphQLResponse) -> None:
+        """Take the result from a response. May raise ApiError."""
+        ...
+
+
 class GraphQLSource:
-    """A `RepositorySource` for one owner on GitHub."""
+    """A `RepositorySource` for one owner on GitHub. The next listing takes `extra`, and drops it if it times out."""
 
     def __init__(self, api: GitHubApi, owner: str) -> None:
         self._api = api
         self._owner = owner
         self.unreadable = 0
+        self.extra: ExtraQuery | None = None
 
     async def iter_pages(self, mode: ScanMode) -> AsyncGenerator[Sequence[ListedRepository]]:
         sizes, self.unreadable = list(PAGE_SIZES), 0
@@ -56,7 +75,10 @@ class GraphQLSource:
         while True:
             size = POLL_SIZE if mode == "newest" and after is None else sizes[0]
             variables = {"owner": self._owner, "first": size, "after": after, "files": mode == "first"}
-            response = await self._query(_LIST, variables, is_last_try=len(sizes) == 1)
+            extra, self.extra = self.extra, None
+            parts = {"declarations": extra.declarations if extra else "", "fields": extra.fields if extra else ""}
+            variables |= extra.variables if extra else {}
+            response = await self._query(_LIST % parts, variables, is_last_try=len(sizes) == 1)
             if response is None:
                 sizes.pop(0)
                 continue
@@ -66,6 +88,8 @@ class GraphQLSource:
                 after = page_info["endCursor"] if page_info["hasNextPage"] else None
             except (KeyError, TypeError):
                 raise response.response.build_format_error() from None
+            if extra is not None:
+                extra.read(response)
             repositories, malformed = parse_entries(nodes, _parse_repository)
             self.unreadable += malformed
             yield repositories

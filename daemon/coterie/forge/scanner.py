@@ -12,7 +12,7 @@ from typing import Final
 import trio
 
 from coterie.forge.api import GitHubApi
-from coterie.forge.graphql_source import GraphQLSource
+from coterie.forge.graphql_source import ExtraQuery, GraphQLSource
 from coterie.forge.models import (
     ListedRepository,
     RepositoryFile,
@@ -82,11 +82,13 @@ class RepositoryScanner:
     def uses_graphql(self) -> bool:
         return self._source is not self._rest
 
-    async def scan(self, *, full: bool = False) -> list[ScanResult]:
+    async def scan(self, *, full: bool = False, extra: ExtraQuery | None = None) -> list[ScanResult]:
         """Scan for changes. Return the repositories that are new, have changed or were unreadable before.
 
-        Raise ApiError if the listing fails. Partial results remain in `results`.
+        Raise ApiError if the listing fails. Partial results remain in `results`. Only GraphQL serves `extra`.
         """
+        if isinstance(self._source, GraphQLSource):
+            self._source.extra = extra
         self._full_scan_at = -inf if full else self._full_scan_at
         try:
             return await self._scan()

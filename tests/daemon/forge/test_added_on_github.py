@@ -22,7 +22,7 @@ from support.repository_harness import JOBS, WORKFLOWS_DIR, RepositoryHarness
 
 CI = f"{WORKFLOWS_DIR}/ci.yml"
 TRIGGERS = """
-  pull_request: {types: [opened, synchronize, closed]}
+  pull_request: {types: [opened, synchronize, closed, enqueued]}
   pull_request_target:
   merge_group:
   release: {types: [published]}
@@ -74,7 +74,7 @@ async def test_a_pull_request_runs_its_merge_commit_until_it_conflicts(
     harness: RepositoryHarness, github: FakeForge
 ) -> None:
     view = await harness.service.add(f"{github.url}/acme/app", "", "", None)
-    assert view.unserved_events == ("pull_request_target",)
+    assert view.unserved_events == ("pull_request:enqueued", "pull_request_target")
     pull = open_pull_request(github, {"b": "1"})
     base = github.state.push("acme/app", {"a": "2\n"}).commit
     await harness.poll()
@@ -211,22 +211,21 @@ async def test_merge_queues_and_new_releases_run(harness: RepositoryHarness, git
     assert events == [("merge_group", queued), ("release", released)]
 
 
-@pytest.mark.parametrize("mode", ["added", "discovered"])
+@pytest.mark.parametrize("mode", ["added", "discovered", "both"])
 async def test_an_idle_poll_is_cheap_and_still_notices_archiving(
     harness: RepositoryHarness, github: FakeForge, mode: str
 ) -> None:
     library = github.state.push("acme/lib", {CI: WORKFLOW})
     open_pull_request(github, {"b": "1"})
-    if mode == "added":
-        for name in ("app", "lib"):
-            await harness.service.add(f"{github.url}/acme/{name}", "", "", None)
-    else:
+    for name in {"added": ("app", "lib"), "discovered": (), "both": ("app",)}[mode]:
+        await harness.service.add(f"{github.url}/acme/{name}", "", "", None)
+    if mode != "added":
         rules = DiscoveryRules((f"{github.url.removeprefix('http://')}/acme/*",), pull_requests=True)
         harness.restart(owners=(f"{github.url}/acme",), rules=rules)
     for _ in range(3):
         github.requests.clear()
         await harness.poll()
-    assert len(github.requests) == {"added": 1, "discovered": 2}[mode]
+    assert len(github.requests) == (2 if mode == "both" else 1)
     assert (len(harness.list_registered()), harness.list_submits()) == (2, [])
     library.archived = True
     del github.state.repos["acme/app"]

@@ -230,7 +230,7 @@ async def test_the_listed_version_changes_after_a_push() -> None:
         }
         forge.state.push("acme/app", {"a": "1"})
         after = {entry.repository.name: entry for entry in await lister.list(api, Owner(host, "acme"), lambda _: True)}
-        assert api.requests == 4  # Two requests per poll.
+        assert api.requests == 3  # Only the first poll needs a second request.
     assert after["app"].version != before["app"].version
     assert after["plain"] == before["plain"]
 

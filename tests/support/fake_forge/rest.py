@@ -308,10 +308,11 @@ def list_releases(call: RouteCall, repo: Repo) -> Reply:
 
 
 def list_activity(call: RouteCall, repo: Repo) -> Reply:
-    """List the last push to the default branch."""
-    fill = call.forge.description.fill_required
-    push = {"ref": f"refs/heads/{repo.branch}", "after": repo.commit, "actor": fill("simple-user", {"login": "ada"})}
-    return call.paginate([fill("activity", push)] if call.query.get("ref") == push["ref"] else [])
+    """List the last push to a branch."""
+    fill, ref = call.forge.description.fill_required, call.query["ref"]
+    commit = call.forge.state.resolve_branch(repo, ref)
+    push = {"ref": ref, "after": commit, "actor": fill("simple-user", {"login": "ada"})}
+    return call.paginate([fill("activity", push)] if commit else [])
 
 
 REPO = "/repos/{owner}/{repo}"
@@ -341,7 +342,6 @@ ROUTES: dict[str, Route] = {
     f"GET {REPO}/pulls/{{pull_number}}": with_repo(get_pull),
     f"GET {REPO}/releases": with_repo(list_releases),
     f"GET {REPO}/activity": with_repo(list_activity),
-    f"GET {REPO}/commits/{{ref}}": with_repo(lambda call, repo: make_error_reply(404, "Not Found")),
     f"GET {REPO}/installation": with_repo(get_installation),
     "POST /app/installations/{installation_id}/access_tokens": create_installation_token,
 }

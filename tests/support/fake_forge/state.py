@@ -104,6 +104,13 @@ class ForgeState:
         repos = [repo for repo in self.repos.values() if repo.owner.lower() == owner.lower()]
         return sorted(repos, key=lambda repo: repo.pushed_at, reverse=True)
 
+    def resolve_branch(self, repo: Repo, ref: str) -> str:
+        """Return the commit of a branch, given its full name, or an empty string."""
+        if self.git_root is None or not ref.startswith("refs/heads/"):
+            return ""
+        command = ["git", "-C", self.git_root / f"{repo.full_name}.git", "for-each-ref", "--format=%(objectname)", ref]
+        return subprocess.run(command, capture_output=True, text=True, check=True).stdout.strip()
+
     def _commit(self, repo: Repo) -> str:
         assert self.git_root is not None
         git_dir = self.git_root / f"{repo.full_name}.git"

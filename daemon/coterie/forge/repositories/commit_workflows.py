@@ -153,14 +153,14 @@ class CommitWorkflows:
     async def inspect(self, commit: str) -> tuple[dict[str, str], set[str]]:
         """Return the first error of each invalid workflow in a commit, and the triggers that are not served."""
         errors: dict[str, str] = {}
-        events: set[str] = set()
+        unserved: set[str] = set()
         for path, text in (await self.read_files(commit)).items():
             triggers = _parse(path, text) if self.is_enabled(text) else ()
             if isinstance(triggers, UserError):
                 errors[path] = triggers.message.partition("\n")[0]
             else:
-                events |= {trigger.event for trigger in triggers}
-        return errors, events - self.subscription.served_events
+                unserved.update(*map(self.subscription.list_unserved, triggers))
+        return errors, unserved
 
     async def register(self, commit: str) -> tuple[set[str], dict[str, str]]:
         """Register the workflows in the default branch's head `commit`, and unregister those that it no longer has.

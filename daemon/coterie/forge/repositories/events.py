@@ -38,9 +38,9 @@ class RepositoryEvent:
 
 
 async def build_push_events(
-    git: GitRepository, push: Push, actor: str, *, is_new: bool, default_branch: str
+    git: GitRepository, push: Push, *, is_new: bool, default_branch: str
 ) -> list[RepositoryEvent]:
-    """Return the events of a push. `is_new` means that the push created the ref. Raise GitReadError on failure."""
+    """Return the events of a push, without an actor. `is_new` means that it created the ref. May raise GitReadError."""
     payloads: dict[str, Mapping[str, Json]] = {}
     if is_new:
         payloads["create"] = {**_describe_ref(push.ref), "master_branch": default_branch}
@@ -56,14 +56,14 @@ async def build_push_events(
         payloads["merge_group"] = {"action": "checks_requested", "merge_group": group}
     subject = f"{shorten_name(push.ref)}/{push.after}"
     return [
-        RepositoryEvent(name, subject, push.ref, push.after, actor, payload, push.changed if name == "push" else None)
+        RepositoryEvent(name, subject, push.ref, push.after, "", payload, push.changed if name == "push" else None)
         for name, payload in payloads.items()
     ]
 
 
-def build_delete_event(ref: str, before: str, default_ref: str, head: str, actor: str) -> RepositoryEvent:
-    """Return the event for a deleted ref, which runs `head`, the head of the default branch."""
-    return RepositoryEvent("delete", f"{shorten_name(ref)}/{before}", default_ref, head, actor, _describe_ref(ref))
+def build_delete_event(ref: str, before: str, default_ref: str, head: str) -> RepositoryEvent:
+    """Return the event for a deleted ref, without an actor. It runs `head`, the head of the default branch."""
+    return RepositoryEvent("delete", f"{shorten_name(ref)}/{before}", default_ref, head, "", _describe_ref(ref))
 
 
 def _describe_ref(ref: str) -> dict[str, Json]:

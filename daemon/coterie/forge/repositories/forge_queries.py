@@ -2,18 +2,16 @@
 
 from collections.abc import Mapping, Sequence
 from contextlib import aclosing
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 from typing import Any, Final
 
-import structlog
-
 from coterie.forge.api import PAGE_ITEMS, GitHubApi
-from coterie.forge.responses import ApiError, build_api_error
+from coterie.forge.responses import ApiError, GraphQLResponse, build_api_error
 from coterie.forge.rest_source import NOT_FOUND
 
 OPEN_PULL_REQUESTS_MAX: Final = 1000
 RECENT_ITEMS: Final = 20
-"""The number of closed pull requests, releases and activities that one poll reads."""
+"""The number of closed pull requests and releases that one poll reads."""
 BATCH_SIZE: Final = 100
 _ACTIVITY: Final = """
 databaseId nameWithOwner isArchived isPrivate pushedAt
@@ -23,8 +21,6 @@ releases(first: 3, orderBy: {field: CREATED_AT, direction: DESC}) { totalCount n
 """
 
 Document = Mapping[str, Any]
-
-log = structlog.get_logger(__name__)
 
 
 @dataclass(frozen=True, slots=True)
@@ -72,28 +68,53 @@ async def fetch_statuses(api: GitHubApi, names_by_id: Mapping[str, str]) -> dict
     """Return the status of each repository by the forge's ID, as `fetch_status` does. Raise ApiError on failure."""
     if not supports_batches(api):
         return {host_id: await fetch_status(api, name, host_id) for host_id, name in names_by_id.items()}
-    items, statuses = list(names_by_id.items()), dict[str, RepositoryStatus | None]()
-    for start in range(0, len(items), BATCH_SIZE):
-        statuses |= await _query_statuses(api, items[start : start + BATCH_SIZE])
+    statuses = dict[str, RepositoryStatus | None]()
+    for query in build_status_queries(api, names_by_id):
+        query.read(await api.graphql(f"query({query.declarations}) {{ {query.fields} }}", query.variables))
+        statuses |= query.statuses
     return statuses
 
 
-async def _query_statuses(api: GitHubApi, items: Sequence[tuple[str, str]]) -> dict[str, RepositoryStatus | None]:
-    variables: dict[str, str] = {}
-    for index, (_, full_name) in enumerate(items):
-        variables[f"o{index}"], _, variables[f"n{index}"] = full_name.partition("/")
-    fields = (f"r{index}: repository(owner: $o{index}, name: $n{index}) {{{_ACTIVITY}}}" for index in range(len(items)))
-    declarations = ", ".join(f"${name}: String!" for name in variables)
-    result = await api.graphql(f"query({declarations}) {{ {' '.join(fields)} }}", variables)
-    missing = {tuple(error.get("path") or ()) for error in result.errors if error.get("type") == "NOT_FOUND"}
-    statuses: dict[str, RepositoryStatus | None] = {}
-    with result.response.read():
-        for index, (host_id, _) in enumerate(items):
-            node = result.data[f"r{index}"]
-            if node is None and (f"r{index}",) not in missing:  # a server error must not look like a deletion
-                raise build_api_error("GraphQL", result.response, api.token.source if api.token else "")
-            statuses[host_id] = _parse_node(node) if node and str(node["databaseId"]) == host_id else None
-    return statuses
+@dataclass(slots=True)
+class StatusQuery:
+    """The GraphQL fields that ask for the statuses of repositories. `items` are their IDs and full names."""
+
+    api: GitHubApi
+    items: Sequence[tuple[str, str]]
+    statuses: dict[str, RepositoryStatus | None] = field(default_factory=dict[str, RepositoryStatus | None])
+
+    @property
+    def variables(self) -> dict[str, str]:
+        variables: dict[str, str] = {}
+        for index, (_, full_name) in enumerate(self.items):
+            variables[f"o{index}"], _, variables[f"n{index}"] = full_name.partition("/")
+        return variables
+
+    @property
+    def declarations(self) -> str:
+        return ", ".join(f"${name}: String!" for name in self.variables)
+
+    @property
+    def fields(self) -> str:
+        indexes = range(len(self.items))
+        return " ".join(f"r{index}: repository(owner: $o{index}, name: $n{index}) {{{_ACTIVITY}}}" for index in indexes)
+
+    def read(self, response: GraphQLResponse) -> None:
+        """Fill in `statuses`. Raise ApiError if the response is incomplete."""
+        missing = {tuple(error.get("path") or ()) for error in response.errors if error.get("type") == "NOT_FOUND"}
+        with response.response.read():
+            for index, (host_id, _) in enumerate(self.items):
+                node = response.data[f"r{index}"]
+                if node is None and (f"r{index}",) not in missing:  # a server error must not look like a deletion
+                    token = self.api.token
+                    raise build_api_error("GraphQL", response.response, token.source if token else "")
+                self.statuses[host_id] = _parse_node(node) if node and str(node["databaseId"]) == host_id else None
+
+
+def build_status_queries(api: GitHubApi, names_by_id: Mapping[str, str]) -> list[StatusQuery]:
+    """Return one query per BATCH_SIZE repositories."""
+    items = list(names_by_id.items())
+    return [StatusQuery(api, items[start : start + BATCH_SIZE]) for start in range(0, len(items), BATCH_SIZE)]
 
 
 def _parse_node(node: Document) -> RepositoryStatus:
@@ -125,34 +146,6 @@ async def fetch_pull_request(api: GitHubApi, full_name: str, number: int) -> Doc
 async def list_releases(api: GitHubApi, full_name: str) -> list[Document]:
     """Return the newest releases. Raise ApiError on failure."""
     return await _list(api, f"/repos/{full_name}/releases", _limit_page(api))
-
-
-async def find_actor(api: GitHubApi, full_name: str, ref: str, commit: str) -> str:
-    """Return the login of whoever moved a ref to `commit` or, if `commit` is empty, deleted it.
-
-    Forges record activity with a delay, so fall back to the login of the commit's author, and then to an empty string.
-    """
-    is_github, base = api.host.kind == "github", f"/repos/{full_name}"
-    try:
-        if is_github:
-            activities = await _list(api, f"{base}/activity", {"ref": ref, **_limit_page(api)})
-            users = [item.get("actor") for item in activities if str(item.get("after")).strip("0") == commit.strip("0")]
-        else:
-            activities = await _list(api, f"{base}/activities/feeds", _limit_page(api))
-            users = [item.get("act_user") for item in activities if _is_gitea_push(item, ref, commit)]
-        if not users and commit:
-            path = f"{base}/commits/{commit}" if is_github else f"{base}/git/commits/{commit}"
-            users = [(await api.get(path)).json_object().get("author")]
-    except ApiError as error:
-        log.info("cannot determine who pushed", repository=full_name, ref=ref, reason=error.message)
-        return ""
-    return next((str(user.get("login") or "") for user in users if isinstance(user, dict)), "")
-
-
-def _is_gitea_push(activity: Document, ref: str, commit: str) -> bool:
-    if activity.get("ref_name") not in (ref, ref.split("/", 2)[-1]):
-        return False
-    return commit in str(activity.get("content")) if commit else str(activity.get("op_type")).startswith("delete_")
 
 
 def _limit_page(api: GitHubApi) -> dict[str, int]:

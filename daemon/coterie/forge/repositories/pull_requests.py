@@ -25,6 +25,7 @@ from coterie.forge.repositories.fork_approvals import find_request, request_appr
 from coterie.forge.repositories.job_pushes import JobPushes
 from coterie.forge.repositories.merges import list_changed_paths, merge_pull_request
 from coterie.forge.repositories.progress import Progress
+from coterie.forge.repositories.pushers import PusherFinder
 from coterie.forge.repositories.pushes import BRANCH, Refs, read_commit
 from coterie.source.git.changes import NULL_SHA
 from coterie_protocols.errors import TryLater
@@ -42,6 +43,7 @@ class PullRequestSync:
 
     workflows: CommitWorkflows
     api: GitHubApi
+    pushers: PusherFinder
     refs: Refs
     job_pushes: JobPushes
     progress: Progress
@@ -74,10 +76,10 @@ class PullRequestSync:
         """Start the runs for a pull request's activities. Return False if they have to wait for a person."""
         activities = list_pull_request_activities(old, pull_request)
         is_fork, head = _is_from_fork(pull_request), _get_commit(pull_request["head"]["sha"])
-        if not is_fork and activities and activities[0].action == "synchronize":
-            branch = BRANCH + str(pull_request["head"]["ref"])
-            if self.job_pushes.rewind(branch, old["head"], head, include_handled=True) == old["head"]:
-                activities.pop(0)
+        branch = BRANCH + str(pull_request["head"]["ref"])
+        is_pushed = not is_fork and activities and activities[0].action == "synchronize"
+        if is_pushed and self.job_pushes.rewind(branch, old["head"], head, include_handled=True) == old["head"]:
+            activities.pop(0)
         if not is_fork and activities and activities[0].action == "opened":
             marker = OPENED_PULL + str(pull_request["head"]["ref"])
             if self.job_pushes.rewind(marker, NULL_SHA, head) != head:
@@ -104,7 +106,10 @@ class PullRequestSync:
         elif is_fork and pull_request["state"] != "open":
             await self._withdraw_request(number, head)
         for event in events:
-            await self.workflows.handle(event)
+            actor = event.actor
+            if not is_fork and event.payload["action"] == "synchronize" and branch in self.refs:
+                actor = await self.pushers.find(branch, old["head"], head)
+            await self.workflows.handle(replace(event, actor=actor))
         return True
 
     async def _withdraw_request(self, number: int, head: str) -> None:

@@ -15,13 +15,13 @@ from coterie.cluster.repository_records import delete_repository, read_notes, sa
 from coterie.forge.repositories.commit_workflows import CommitWorkflows, RunStarter
 from coterie.forge.repositories.cursors import SYNCED_KEY, RefChanges, compare_refs
 from coterie.forge.repositories.events import build_delete_event, build_push_events
-from coterie.forge.repositories.forge_queries import find_actor
 from coterie.forge.repositories.generated_workflows import APPROVAL_JOB
 from coterie.forge.repositories.git import GitReadError
 from coterie.forge.repositories.job_pushes import JobPushes
 from coterie.forge.repositories.names import build_name_prefix
 from coterie.forge.repositories.progress import Progress
 from coterie.forge.repositories.pull_requests import PullRequestSync
+from coterie.forge.repositories.pushers import PusherFinder, Pushers
 from coterie.forge.repositories.pushes import Refs, iter_changed_refs, read_commit, read_push, read_refs
 from coterie.forge.repositories.releases import sync_releases
 from coterie.forge.repositories.subscription import Subscription
@@ -36,7 +36,7 @@ CONCURRENT_SYNCS_MAX: Final = 4
 FETCH_ATTEMPTS_MAX: Final = 3
 UNSERVED_KEY: Final = "unserved"
 """The key, among a repository's problems, of the triggers in its workflows that are not served."""
-NO_ACTORS: Final[Mapping[str, str]] = {}
+NO_PUSHERS: Final[Pushers] = {}
 
 log = structlog.get_logger(__name__)
 
@@ -100,18 +100,18 @@ class RepositorySync:
         *,
         version: str = "",
         is_leader: bool = True,
-        actors: Mapping[str, str] = NO_ACTORS,
+        pushers: Pushers = NO_PUSHERS,
     ) -> SyncState:
         """Sync a repository, after any sync already in progress. An error becomes the state's `problem`.
 
-        Unless `is_leader` is true, only start runs, and leave the record and the registrations unchanged. `actors` has
-        the logins that a webhook reported, by ref.
+        Unless `is_leader` is true, only start runs, and leave the record and the registrations unchanged. `pushers` are
+        those that a webhook reported.
         """
         state = self.states.setdefault(subscription.repository.id, SyncState(subscription))
         async with state.lock, self.limit:
             progress, state.subscription = Progress(), self.track_renames(subscription)
             with progress.isolate():
-                await self._sync(state, progress, is_leader, actors)
+                await self._sync(state, progress, is_leader, pushers)
             problem = format_with_hint(progress.errors[0]) if progress.errors else ""
             if problem and problem != state.problem:
                 log.warning("cannot sync repository", repository=subscription.repository.name, reason=problem)
@@ -135,7 +135,7 @@ class RepositorySync:
             names.pop()
         return replace(subscription, repository=replace(repository, former_names=" ".join(names)))
 
-    async def _sync(self, state: SyncState, progress: Progress, is_leader: bool, actors: Mapping[str, str]) -> None:
+    async def _sync(self, state: SyncState, progress: Progress, is_leader: bool, pushers: Pushers) -> None:
         subscription, peer = state.subscription, self.starter.peer
         repository, previous_refs = subscription.repository, None if state.problem or not state.at_ms else state.refs
         if repository.mode == "added" and peer.replica.coterie.repositories.get(repository.id) is None:
@@ -149,19 +149,20 @@ class RepositorySync:
             state.fetch_error = error
             raise
         job_pushes = JobPushes(peer, repository.id)
+        finder = PusherFinder(subscription.api, repository.full_name, dict(pushers)) if subscription.api else None
         if state.refs != previous_refs or repository.mode == "discovered":
             changes = compare_refs(cursors, state.refs, subscription.allow, repository.name, repository.default_branch)
             progress.cursors |= changes.cursors
             for ref in filter(subscription.allows, iter_changed_refs(changes.before, changes.after)):
                 del progress.cursors[ref]
                 with progress.isolate():
-                    await _handle_ref(workflows, ref, changes, job_pushes, actors.get(ref, ""))
+                    await _handle_ref(workflows, ref, changes, job_pushes, finder)
                     progress.cursors[ref] = changes.cursors[ref]
-        if subscription.api is not None and subscription.pull_requests:
+        if finder is not None and subscription.pull_requests:
             with progress.isolate():
-                await PullRequestSync(workflows, subscription.api, state.refs, job_pushes, progress).run(cursors)
+                await PullRequestSync(workflows, finder.api, finder, state.refs, job_pushes, progress).run(cursors)
             with progress.isolate():
-                await sync_releases(workflows, subscription.api, cursors, state.refs, job_pushes, progress)
+                await sync_releases(workflows, finder.api, cursors, state.refs, job_pushes, progress)
         if is_leader:
             with progress.isolate():
                 await self._register(state, workflows, cursors)
@@ -266,7 +267,7 @@ class RepositorySync:
 
 
 async def _handle_ref(
-    workflows: CommitWorkflows, ref: str, changes: RefChanges, job_pushes: JobPushes, actor: str
+    workflows: CommitWorkflows, ref: str, changes: RefChanges, job_pushes: JobPushes, finder: PusherFinder | None
 ) -> None:
     """Start the runs for a ref that was created, moved or deleted. Raise UserError on failure."""
     subscription, git = workflows.subscription, workflows.git
@@ -276,14 +277,16 @@ async def _handle_ref(
     if after == before or (is_deleted and (before == NULL_SHA or not head)):
         return
     if is_deleted:
-        events = [build_delete_event(ref, before, subscription.default_ref, head, actor)]
+        events = [build_delete_event(ref, before, subscription.default_ref, head)]
     else:
         push = await read_push(git, ref, changes.before, {ref: after})
         default_branch = subscription.repository.default_branch
-        events = await build_push_events(git, push, actor, is_new=before == NULL_SHA, default_branch=default_branch)
-    events = [event for event in events if await workflows.select(event)]
-    if events and not actor and subscription.api is not None:
-        actor = await find_actor(subscription.api, subscription.repository.full_name, ref, "" if is_deleted else after)
+        events = await build_push_events(git, push, is_new=before == NULL_SHA, default_branch=default_branch)
     for event in events:
-        actor = actor or get_string_at(await read_commit(git, event.commit), "author", "name")
+        if not await workflows.select(event):
+            continue
+        if finder is None:  # only a forge knows who pushed
+            actor = get_string_at(await read_commit(git, event.commit), "author", "name")
+        else:
+            actor = await finder.find(ref, before, NULL_SHA if is_deleted else after)
         await workflows.handle(replace(event, actor=actor))

@@ -13,12 +13,15 @@ from coterie.forge.rest_source import WORKFLOW_DIRS
 from coterie_protocols.policy import allows_discovered_workflows
 from coterie_protocols.scheduling.repositories import Repository
 from coterie_protocols.workflow.filter_pattern import find_including_pattern
+from coterie_protocols.workflow.model import Trigger
 
 GIT_EVENTS: Final = frozenset(
     {"push", "create", "delete", "schedule", "workflow_call", "workflow_dispatch", "workflow_run"}
 )
 """The events that are served for every repository."""
 FORGE_EVENTS: Final = frozenset({"pull_request", "merge_group", "release"})
+UNSERVED_TYPES: Final = frozenset({"enqueued", "dequeued"})
+"""The activity types of pull requests that polling cannot derive from the forge's list of pull requests."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -49,6 +52,12 @@ class Subscription:
         if self.api is None or not self.pull_requests:
             return GIT_EVENTS
         return GIT_EVENTS | FORGE_EVENTS | ({"pull_request_target"} if self.pull_request_target else set[str]())
+
+    def list_unserved(self, trigger: Trigger) -> set[str]:
+        """Return a trigger's event if it is not served, and otherwise each unserved activity type as EVENT:TYPE."""
+        if trigger.event not in self.served_events:
+            return {trigger.event}
+        return {f"{trigger.event}:{name}" for name in UNSERVED_TYPES.intersection(trigger.types or ())}
 
     @property
     def default_ref(self) -> str:

@@ -6,7 +6,7 @@ polls all of an owner's repositories and can ask about them in one request.
 """
 
 import hashlib
-from collections.abc import Mapping, Sequence
+from collections.abc import Sequence
 from dataclasses import dataclass, field, replace
 from math import inf
 from typing import Final
@@ -17,7 +17,8 @@ import trio
 from coterie.cluster.repository_records import read_notes, update_notes
 from coterie.forge.hosts import is_public_host, parse_host
 from coterie.forge.repositories.forge_queries import fetch_statuses
-from coterie.forge.repositories.repository_sync import RepositorySync, format_with_hint
+from coterie.forge.repositories.pushers import Pushers
+from coterie.forge.repositories.repository_sync import NO_PUSHERS, RepositorySync, format_with_hint
 from coterie.forge.responses import RateLimited, is_access_error
 from coterie.forge.sync.added import FORGE_TYPES, AddedRepositories, RepositoryGone
 from coterie.forge.sync.added_list import AddedEntry
@@ -199,7 +200,7 @@ class AddedPoller:
         repository: Repository,
         entry: AddedEntry,
         version: str = "",
-        actors: Mapping[str, str] | None = None,
+        pushers: Pushers = NO_PUSHERS,
         is_leader: bool | None = None,
     ) -> None:
         """Sync a repository unless it is unchanged at `version`, and publish whether this machine can reach it."""
@@ -209,7 +210,7 @@ class AddedPoller:
             if subscription.repository.state:
                 await self._deactivate(subscription.repository)
             elif not self.sync.is_current(subscription, version):
-                state = await self.sync.sync(subscription, version=version, is_leader=is_leader, actors=actors or {})
+                state = await self.sync.sync(subscription, version=version, is_leader=is_leader, pushers=pushers)
                 if state.fetch_error is not None:
                     raise state.fetch_error
             await self.publish(repository, READY)

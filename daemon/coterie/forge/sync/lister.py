@@ -1,12 +1,12 @@
 """Lists an owner's repositories, and reports which of them have tagged workflows."""
 
-from collections.abc import Awaitable, Callable, Sequence
+from collections.abc import Awaitable, Callable, Iterable, Sequence
 from dataclasses import dataclass, field, replace
 
 from coterie.forge.api import GitHubApi
 from coterie.forge.hosts import Owner
 from coterie.forge.models import ScanResult
-from coterie.forge.repositories.forge_queries import fetch_statuses
+from coterie.forge.repositories.forge_queries import build_status_queries, fetch_statuses
 from coterie.forge.scanner import RepositoryScanner, TagCache
 from coterie.forge.sync.mirrors import RemoteRepository
 
@@ -51,18 +51,19 @@ class RepositoryLister:
     ) -> Sequence[RepositorySummary]:
         """Return all unarchived repositories that are visible to the token. Raise ApiError on failure.
 
-        An incremental scan misses renamed, archived and deleted repositories. With GraphQL, a second request checks
-        those that are allowed and tagged. Otherwise every scan is a full one.
+        An incremental scan misses renamed, archived and deleted repositories. With GraphQL, the same request checks
+        those that were allowed and tagged at the last scan. Otherwise every scan is a full one.
         """
         scanner = self._scanners.get(str(owner))
         if scanner is None or scanner.api is not api:
             scanner = self._scanners[str(owner)] = RepositoryScanner(api, owner.name, self.tag_cache)
-        await scanner.scan(full=not scanner.uses_graphql)
+        query = next(iter(build_status_queries(api, _map_names(_list_active(scanner, is_allowed)))), None)
+        await scanner.scan(full=not scanner.uses_graphql, extra=query)
         summaries = [_summarize(api, result) for result in scanner.results.values()]
         if not scanner.uses_graphql:
             return summaries
-        active = [summary.repository for summary in summaries if summary.has_tags and is_allowed(summary.repository)]
-        statuses = await fetch_statuses(api, {remote.host_id: remote.full_name for remote in active})
+        active, statuses = _list_active(scanner, is_allowed), dict(query.statuses if query else {})
+        statuses |= await fetch_statuses(api, _map_names(item for item in active if item.host_id not in statuses))
         for remote in active:
             status = statuses[remote.host_id]
             current = status and (status.full_name, status.default_branch, status.is_archived)
@@ -76,6 +77,15 @@ class RepositoryLister:
             else summary
             for summary in summaries
         ]
+
+
+def _list_active(scanner: RepositoryScanner, is_allowed: Callable[[RemoteRepository], bool]) -> list[RemoteRepository]:
+    summaries = (_summarize(scanner.api, result) for result in scanner.results.values())
+    return [summary.repository for summary in summaries if summary.has_tags and is_allowed(summary.repository)]
+
+
+def _map_names(remotes: Iterable[RemoteRepository]) -> dict[str, str]:
+    return {remote.host_id: remote.full_name for remote in remotes}
 
 
 def _summarize(api: GitHubApi, result: ScanResult) -> RepositorySummary:

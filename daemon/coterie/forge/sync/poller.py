@@ -16,6 +16,7 @@ from coterie.forge.clients import ForgeClients
 from coterie.forge.hosts import Owner
 from coterie.forge.repositories.cursors import NoteCursors, mark_applied
 from coterie.forge.repositories.names import build_name_prefix
+from coterie.forge.repositories.pushers import Pushers
 from coterie.forge.repositories.pushes import BRANCH
 from coterie.forge.repositories.repository_sync import RepositorySync, format_with_hint
 from coterie.forge.repositories.subscription import Subscription
@@ -171,7 +172,7 @@ class OwnerPoller:
             pull_request_target=self.rules.pull_request_target,
         )
 
-    async def handle_delivery(self, described: Mapping[str, Any], actors: Mapping[str, str]) -> None:
+    async def handle_delivery(self, described: Mapping[str, Any], pushers: Pushers) -> None:
         """Sync the repository that a webhook delivery describes, if it belongs to this owner.
 
         The sync runs even if another member is the poller. If it fails, the next poll picks up the change.
@@ -190,7 +191,7 @@ class OwnerPoller:
             log.info("cannot handle webhook delivery", repository=remote.hosted_name, reason=error.message)
             return
         if subscription is not None:
-            await self.sync.sync(subscription, is_leader=self.is_leader and is_known, actors=actors)
+            await self.sync.sync(subscription, is_leader=self.is_leader and is_known, pushers=pushers)
 
     async def _poll_repositories(self) -> None:
         api = self.api = await self.clients.get(self.owner.host)

@@ -20,6 +20,7 @@ from coterie.forge.repositories.access import RepositoryAccess
 from coterie.forge.repositories.commit_workflows import RunStarter
 from coterie.forge.repositories.dispatch import Dispatcher
 from coterie.forge.repositories.names import build_name_prefix
+from coterie.forge.repositories.pushers import read_webhook_pushers
 from coterie.forge.repositories.repository_sync import RepositorySync
 from coterie.forge.repositories.subscription import Subscription
 from coterie.forge.repositories.watch_list import WatchList
@@ -42,7 +43,6 @@ from coterie.system.wall_clock import unix_ms
 from coterie_protocols.errors import UserError
 from coterie_protocols.identity import PeerId
 from coterie_protocols.scheduling.repositories import Repository
-from coterie_protocols.workflow.trigger_filters import get_string_at
 
 NO_SECRET_MESSAGE: Final = f"set {SECRET_VARIABLE} in the daemon's environment to the webhook's secret"
 DISCOVERY_INTERVAL_S: Final = 60.0
@@ -195,18 +195,16 @@ class RepositoryService:
 
     async def handle_delivery(self, payload: Mapping[str, Any]) -> None:
         """Sync the repository that a webhook delivery names."""
-        described = payload["repository"]
-        push = f"{get_string_at(payload, 'ref')} {get_string_at(payload, 'after')}"
-        actors = {push: get_string_at(payload, "sender", "login")}
+        described, pushers = payload["repository"], read_webhook_pushers(payload)
         for repository in self._peer.replica.coterie.repositories:
             is_named = (repository.host_id, repository.full_name) == (
                 str(described.get("id")),
                 described.get("full_name"),
             )
             if is_named and (entry := self.added.find_entry(repository)) is not None:
-                await self.added_poller.sync_one(repository, entry, actors=actors)
+                await self.added_poller.sync_one(repository, entry, pushers=pushers)
         for poller in self.owner_pollers:
-            await poller.handle_delivery(described, actors)
+            await poller.handle_delivery(described, pushers)
 
     async def _listen(self) -> None:
         if self._webhook is None:

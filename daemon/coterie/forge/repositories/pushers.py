@@ -1,0 +1,105 @@
+"""Determines who moved a ref. Git does not record that, and a commit's author is whatever its committer wrote."""
+
+import re
+from collections.abc import Mapping
+from contextlib import aclosing
+from dataclasses import dataclass, field
+from typing import Final, NamedTuple
+
+import structlog
+import trio
+
+from coterie.forge.api import GitHubApi
+from coterie.forge.repositories.forge_queries import Document
+from coterie.forge.repositories.pushes import TAG
+from coterie.forge.responses import ApiError, ForgeUnreachable, RateLimited
+from coterie.source.git.changes import NULL_SHA
+from coterie_protocols.workflow.trigger_filters import get_string_at
+
+UNKNOWN_USER: Final = "ghost"
+"""The login that GitHub, Gitea and Forgejo reserve for a user whom they cannot name."""
+WAIT_S_MAX: Final = 10.0
+"""How long one sync waits for the forge to record its pushes. Gitea does so from a queue, within about two seconds."""
+RETRY_S: Final = 0.25
+PAGES_MAX: Final = 4
+_HEAD_COMMIT: Final = re.compile(r'"HeadCommit":\{"Sha1":"([0-9a-f]+)"')
+
+log = structlog.get_logger(__name__)
+
+
+class RefUpdate(NamedTuple):
+    """A ref and the commit that it was moved to, which is NULL_SHA if the ref was deleted."""
+
+    ref: str
+    after: str
+
+
+Pushers = Mapping[RefUpdate, str]
+"""The login of whoever made each update."""
+
+
+def read_webhook_pushers(payload: Document) -> Pushers:
+    """Return the pusher that a webhook delivery names, if any."""
+    # For an annotated tag, `after` is the tag object.
+    after = get_string_at(payload, "head_commit", "id") or get_string_at(payload, "after")
+    login = get_string_at(payload, "sender", "login")
+    return {RefUpdate(get_string_at(payload, "ref"), after): login} if after and login else {}
+
+
+@dataclass(slots=True)
+class PusherFinder:
+    """Finds pushers in a forge's activity log, during one sync. `known` are those that need no request."""
+
+    api: GitHubApi
+    full_name: str
+    known: dict[RefUpdate, str]
+    _deadline: float = field(default_factory=lambda: trio.current_time() + WAIT_S_MAX)
+
+    async def find(self, ref: str, before: str, after: str) -> str:
+        """Return the login of whoever moved a ref, or UNKNOWN_USER. Raise ApiError on a temporary failure."""
+        update = RefUpdate(ref, after)
+        if update not in self.known:
+            try:
+                self.known[update] = await self._wait_for_entry(update, before) or UNKNOWN_USER
+            except (RateLimited, ForgeUnreachable):
+                raise
+            except ApiError as error:
+                log.info("cannot determine who pushed", repository=self.full_name, ref=ref, reason=error.message)
+                self.known[update] = UNKNOWN_USER
+        return self.known[update]
+
+    async def _wait_for_entry(self, update: RefUpdate, before: str) -> str:
+        is_expected = self.api.host.kind != "github" or not update.ref.startswith(TAG)  # GitHub logs only branches
+        while not (login := await self._search(update, before)):
+            if not is_expected or trio.current_time() >= self._deadline:
+                break
+            await trio.sleep(RETRY_S)
+        return login
+
+    async def _search(self, update: RefUpdate, before: str) -> str:
+        """Search back to the ref's previous update. An older entry for the same commit is someone else's push."""
+        is_github, base, pages_left = self.api.host.kind == "github", f"/repos/{self.full_name}", PAGES_MAX
+        path, params = (f"{base}/activity", {"ref": update.ref}) if is_github else (f"{base}/activities/feeds", {})
+        async with aclosing(self.api.iter_pages(path, params)) as pages:
+            async for page in pages:
+                with page.read() as document:
+                    entries = [dict(entry) for entry in document or ()]
+                for entry in entries:
+                    after = get_string_at(entry, "after") if is_github else _read_gitea_update(entry, update.ref)
+                    if after == update.after:
+                        return get_string_at(entry, "actor" if is_github else "act_user", "login") or UNKNOWN_USER
+                    if after == before:
+                        return ""
+                if not (pages_left := pages_left - 1):
+                    break
+        return ""
+
+
+def _read_gitea_update(entry: Document, ref: str) -> str:
+    """Return the commit to which an entry of Gitea's feed moved `ref`, or an empty string."""
+    if entry.get("ref_name") not in (ref, ref.split("/", 2)[-1]):
+        return ""
+    if entry.get("op_type") in ("delete_branch", "delete_tag", "mirror_sync_delete"):
+        return NULL_SHA
+    match = _HEAD_COMMIT.search(get_string_at(entry, "content"))
+    return match[1] if match else ""

@@ -1,0 +1,66 @@
+"""Tests for finding who moved a ref. The entries have the form that Gitea 1.25 sends."""
+
+import json
+from collections.abc import AsyncGenerator
+
+import httpx
+import pytest
+import trio
+from trio.testing import MockClock
+
+from coterie.forge.api import GitHubApi
+from coterie.forge.hosts import apply_kind, parse_host
+from coterie.forge.repositories.pushers import UNKNOWN_USER, WAIT_S_MAX, PusherFinder, read_webhook_pushers
+from coterie.source.git.changes import NULL_SHA
+
+MAIN, GOOD, BAD = "refs/heads/main", "a" * 40, "b" * 40
+Feed = list[dict[str, object]]
+
+
+def make_entry(login: str, after: str, ref: str = MAIN) -> dict[str, object]:
+    content = json.dumps({"Commits": [{"Sha1": GOOD}], "HeadCommit": {"Sha1": after}}, separators=(",", ":"))
+    operation = "delete_branch" if after == NULL_SHA else "commit_repo"
+    return {"op_type": operation, "ref_name": ref, "act_user": {"login": login}, "content": content}
+
+
+@pytest.fixture
+def feed() -> Feed:
+    """The repository's activities, newest first."""
+    return [make_entry("carol", GOOD, "refs/heads/other"), make_entry("bob", BAD), make_entry("ada", GOOD)]
+
+
+@pytest.fixture
+async def finder(feed: Feed) -> AsyncGenerator[PusherFinder]:
+    async with httpx.AsyncClient(transport=httpx.MockTransport(lambda _: httpx.Response(200, json=feed))) as http:
+        host = apply_kind(parse_host("https://forge.test", {}), "gitea")
+        yield PusherFinder(GitHubApi(host, None, http), "acme/app", {})
+
+
+@pytest.mark.parametrize("after", [GOOD, NULL_SHA])
+async def test_a_late_entry_is_awaited_and_an_earlier_push_of_the_commit_does_not_count(
+    autojump_clock: MockClock, finder: PusherFinder, feed: Feed, after: str
+) -> None:
+    async def record_push() -> None:
+        await trio.sleep(2)
+        feed.insert(0, make_entry("dave", after))
+
+    async with trio.open_nursery() as nursery:
+        nursery.start_soon(record_push)
+        assert await finder.find(MAIN, BAD, after) == "dave"
+
+
+async def test_all_unrecorded_pushes_of_a_sync_share_one_deadline(
+    autojump_clock: MockClock, finder: PusherFinder
+) -> None:
+    start = trio.current_time()
+    for name in "abc":
+        assert await finder.find(f"refs/heads/{name}", NULL_SHA, GOOD) == UNKNOWN_USER
+    assert await finder.find(MAIN, GOOD, BAD) == "bob"
+    assert trio.current_time() - start < 2 * WAIT_S_MAX
+
+
+async def test_a_webhook_names_the_pusher_of_its_own_commit_only(finder: PusherFinder) -> None:
+    delivery = {"ref": MAIN, "after": "c" * 40, "head_commit": {"id": GOOD}, "sender": {"login": "erin"}}
+    finder.known |= read_webhook_pushers(delivery)
+    assert (await finder.find(MAIN, BAD, GOOD), finder.api.requests) == ("erin", 0)
+    assert await finder.find(MAIN, GOOD, BAD) == "bob"
