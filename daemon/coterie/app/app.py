@@ -19,10 +19,16 @@ from coterie.app.data_directory import instance_lock
 from coterie.app.event_loop import BlockedLoopWatchdog, BootClock, stop_on_signal
 from coterie.app.init_and_join import IDENTITY_FILE, STORE_FILE, MembershipRecord, read_membership, require_membership
 from coterie.app.log import configure_log
-from coterie.app.peer_settings import apply_join_defaults, build_network_settings, save_port
+from coterie.app.peer_settings import (
+    MachineProfile,
+    apply_join_defaults,
+    build_daemon_runner_settings,
+    build_network_settings,
+    save_port,
+)
 from coterie.app.pending_join import await_admission, serve_removed
 from coterie.app.removal_marker import read_removal_notice, write_removal_notice
-from coterie.app.runner_settings import build_isolation_view, build_runner_settings
+from coterie.app.runner_settings import build_isolation_view
 from coterie.app.service_notify import SystemdNotifier
 from coterie.app.services import build_services
 from coterie.cluster.audit_log import JobAuditLog
@@ -31,7 +37,6 @@ from coterie.network.identity_file import load_or_create_identity
 from coterie.peer.fetch_server import create_fetch_handler, create_log_finder
 from coterie.runner.job_helpers.runner_program import detect_runner_labels
 from coterie.runner.runner import LocalRunner
-from coterie.sandbox.processes.client import STEP_NICENESS
 from coterie.settings.reloader import SettingsReloader
 from coterie.settings.settings import Settings
 from coterie.store.blobs.blob_store import BlobStore
@@ -99,14 +104,7 @@ async def _run(settings: Settings, key: SigningKey, membership: MembershipRecord
     store = SqliteStore(settings.data_dir / STORE_FILE)
     blobs = BlobStore(settings.data_dir / "blobs", settings.blob_bytes_max)
     audit_log = JobAuditLog.in_directory(settings.data_dir, unix_ms)
-    job_settings = replace(
-        build_runner_settings(settings),
-        niceness=STEP_NICENESS,
-        policy=settings.policy.to_policy(),
-        on_job=audit_log.record,
-        explicit_labels=frozenset(label.lower() for label in (*settings.labels, *membership.labels)),
-        shares_gpus=False,
-    )
+    job_settings = build_daemon_runner_settings(settings, membership, audit_log)
     runner = LocalRunner(settings.data_dir / "work", blobs, job_settings, unix_ms, key)
     try:
         if killed := await runner.clean():
@@ -117,11 +115,10 @@ async def _run(settings: Settings, key: SigningKey, membership: MembershipRecord
             isolation_status = build_isolation_view(isolation, settings.slots)
             if isolation_status.problem:
                 log.warning(isolation_status.problem, remedy=isolation_status.remedy)
-            if not isolation.accepts_jobs:
-                settings = settings.model_copy(update={"slots": 0})
             runner_labels = detect_runner_labels(settings.github.runner_dir)
             labels = (*isolation.labels, *((CONTAINERS_LABEL,) if engine else ()), *runner_labels)
-            components = build_components(settings, key, membership, store, blobs, runner, labels, isolation_status)
+            machine = MachineProfile(membership, isolation, labels)
+            components = build_components(settings, key, machine, store, blobs, runner)
             await _open_resources(
                 settings, key, membership, components, DaemonControl(notify, stop_requested, reloader)
             )

@@ -9,14 +9,17 @@ from typing import Final
 
 import structlog
 
-from coterie.app.init_and_join import MembershipRecord
-from coterie.app.peer_settings import build_engine_settings, build_replica_settings, resolve_retention_days
+from coterie.app.peer_settings import (
+    MachineProfile,
+    build_engine_settings,
+    build_replica_settings,
+    resolve_retention_days,
+)
 from coterie.app.pending_join import store_invitation_contacts
 from coterie.app.snapshot_file import SnapshotFile
 from coterie.cluster.secrets.job_values import JobValueResolver
 from coterie.cluster.secrets.shared_store import SharedStore
 from coterie.cluster.triggers.launcher import WorkflowLauncher
-from coterie.cluster.views import IsolationView
 from coterie.engine.service.prometheus import EngineMetrics
 from coterie.engine.service.service import ExecutionService
 from coterie.engine.service.tracing import ExecutionTracer, open_tracing
@@ -52,7 +55,8 @@ class DaemonComponents:
     checks: SubprocessVerifier
     executions: ExecutionService
     tracing: ExecutionTracer | None
-    isolation: IsolationView
+    machine: MachineProfile
+    launcher: WorkflowLauncher
     submitters: SubmitterResolver
     quotas: DiskQuotas
     snapshot: SnapshotFile
@@ -63,21 +67,20 @@ class DaemonComponents:
 def build_components(
     settings: Settings,
     key: SigningKey,
-    membership: MembershipRecord,
+    machine: MachineProfile,
     store: SqliteStore,
     blobs: BlobStore,
     runner: LocalRunner,
-    detected_labels: tuple[str, ...],
-    isolation: IsolationView,
 ) -> DaemonComponents:
-    """Build the components and load the stored state. `detected_labels` come from the software on this machine."""
+    """Build the components and load the stored state."""
+    membership = machine.membership
     missing_events = [event for event in membership.events if store.header(event.cid) is None]
     store.append(missing_events)
     store_invitation_contacts(membership, store)
     submitters = SubmitterResolver(settings.policy.to_policy(), store, settings.name)
     days = resolve_retention_days(settings, store, len(membership.events))
     replica_config = replace(
-        build_replica_settings(settings, (*membership.labels, *detected_labels), submitters.policy),
+        build_replica_settings(settings, machine, submitters.policy),
         keeps_pruned_runs=days is None,
     )
     rng = random.Random(secrets.randbits(64))
@@ -107,7 +110,7 @@ def build_components(
         replica.log.get_author_bytes,
     )
     return DaemonComponents(
-        store, blobs, logs, peer, checks, executions, tracing, isolation, submitters, quotas, snapshot, runner
+        store, blobs, logs, peer, checks, executions, tracing, machine, launcher, submitters, quotas, snapshot, runner
     )
 
 

@@ -22,49 +22,46 @@ MEASUREMENT_INTERVAL_S: Final = 10.0
 log = structlog.get_logger(__name__)
 
 
+def measure_machine(settings: Settings, job_disk: int, owner_cpu_percent: float = 0.0) -> MachineStatus:
+    """Measure the machine once, and evaluate the `pause` setting."""
+    gpus = detect_gpus()
+    total = Resources(
+        millicpus=round(1000 * (settings.machine_cpus or count_cpus())),
+        memory=settings.machine_memory or compute_default_job_memory(),
+        disk=min(shutil.disk_usage(settings.data_dir).free, AMOUNT_MAX),
+        gpus=len(gpus),
+    )
+    job_millicpus = round(1000 * settings.job_cpus) or total.millicpus
+    return MachineStatus(
+        total=total,
+        per_job=total.combine(Resources(job_millicpus, settings.job_memory, job_disk, total.gpus), min),
+        gpus=tuple(gpu.description for gpu in gpus),
+        load_percent=round(100 * os.getloadavg()[0] / (os.cpu_count() or 1)),
+        pause_reason=settings.pause.find_reason(
+            datetime.now().astimezone().time(),
+            on_battery=settings.pause.on_battery and is_on_battery(),
+            owner_cpu_percent=owner_cpu_percent,
+        ),
+    )
+
+
 class MachineMonitor:
-    """Measures the machine periodically, and evaluates the `pause` setting."""
+    """Measures the machine periodically, and passes each measurement to `deliver`."""
 
-    def __init__(self, settings: Settings) -> None:
-        self._settings = settings
-        self._job_disk = settings.job_disk or compute_default_job_disk(settings.data_dir)
-        self._cpu_times = read_cpu_times() if settings.pause.above_cpu_percent else None
+    def __init__(self, deliver: Callable[[MachineMeasured], Awaitable[None]]) -> None:
+        self._deliver = deliver
+        self._owner_cpu_percent = 0.0
 
-    def measure(self, owner_cpu_percent: float = 0.0) -> MachineStatus:
-        settings, gpus = self._settings, detect_gpus()
-        total = Resources(
-            millicpus=round(1000 * (settings.machine_cpus or count_cpus())),
-            memory=settings.machine_memory or compute_default_job_memory(),
-            disk=min(shutil.disk_usage(settings.data_dir).free, AMOUNT_MAX),
-            gpus=len(gpus),
-        )
-        job_millicpus = round(1000 * settings.job_cpus) or total.millicpus
-        return MachineStatus(
-            total=total,
-            per_job=total.combine(Resources(job_millicpus, settings.job_memory, self._job_disk, total.gpus), min),
-            gpus=tuple(gpu.description for gpu in gpus),
-            load_percent=round(100 * os.getloadavg()[0] / (os.cpu_count() or 1)),
-            pause_reason=settings.pause.find_reason(
-                datetime.now().astimezone().time(),
-                on_battery=settings.pause.on_battery and is_on_battery(),
-                owner_cpu_percent=owner_cpu_percent,
-            ),
-        )
-
-    def _measure_owner_cpu(self) -> float:
-        earlier = self._cpu_times
-        if earlier is None:
-            return 0.0
-        self._cpu_times = read_cpu_times()
-        return self._cpu_times.compute_owner_percent(earlier)
-
-    async def run(self, deliver: Callable[[MachineMeasured], Awaitable[None]]) -> None:
-        """Deliver measurements until cancelled."""
+    async def run(self, settings: Settings) -> None:
+        """Deliver measurements until cancelled, the first one immediately."""
+        job_disk = settings.job_disk or compute_default_job_disk(settings.data_dir)
         while True:
-            await trio.sleep(MEASUREMENT_INTERVAL_S)
+            cpu_times = read_cpu_times() if settings.pause.above_cpu_percent else None
             try:
-                machine = await trio.to_thread.run_sync(lambda: self.measure(self._measure_owner_cpu()))
+                machine = await trio.to_thread.run_sync(measure_machine, settings, job_disk, self._owner_cpu_percent)
             except OSError as error:
                 log.warning("cannot measure this machine; announcing the previous values", reason=str(error))
             else:
-                await deliver(MachineMeasured(machine))
+                await self._deliver(MachineMeasured(machine))
+            await trio.sleep(MEASUREMENT_INTERVAL_S)
+            self._owner_cpu_percent = read_cpu_times().compute_owner_percent(cpu_times) if cpu_times else 0.0

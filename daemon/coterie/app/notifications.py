@@ -19,21 +19,16 @@ class ReloadableNotifications:
     ) -> None:
         self._build = build
         self._notifications, self._pings = build(reloader.current)
-        self._scope = trio.CancelScope()
         reloader.subscribe(("notify", "pings"), self._replace_services)
+        self.run = reloader.rerun_on_change(("notify", "pings"), self._run_services)
 
     def _replace_services(self, settings: Settings) -> None:
         self._notifications, self._pings = self._build(settings)
-        self._scope.cancel()
 
-    async def run(self) -> None:
-        """Run the current services until cancelled."""
-        while True:
-            with trio.CancelScope() as self._scope:
-                async with trio.open_nursery() as nursery:
-                    nursery.start_soon(self._notifications.run)
-                    nursery.start_soon(self._pings.run)
-                    await trio.sleep_forever()
+    async def _run_services(self, _: Settings) -> None:
+        async with trio.open_nursery() as nursery:
+            nursery.start_soon(self._notifications.run)
+            nursery.start_soon(self._pings.run)
 
     def status(self) -> NotificationsView:
         return self._notifications.status()

@@ -1,18 +1,25 @@
 """Derives the settings of the daemon's components from the user's settings. See also `runner_settings.py`."""
 
 import os
+from dataclasses import dataclass, replace
 from typing import Final
 
 import structlog
 
 from coterie.app.init_and_join import MembershipRecord
-from coterie.app.machine_monitor import MachineMonitor
+from coterie.app.machine_monitor import measure_machine
+from coterie.app.runner_settings import build_runner_settings
+from coterie.cluster.audit_log import JobAuditLog
 from coterie.engine.service.service import ExecutionsSettings
 from coterie.network.adapter import Libp2pNetwork
 from coterie.network.addresses import parse_listen_addresses, require_free
 from coterie.network.settings import NetworkSettings
+from coterie.retention.eviction import RetentionLimits
 from coterie.retention.inventory import LEGACY_RUNS_KEY, PRUNE, RETAIN
-from coterie.runner.jobs.job_runner import filter_environment
+from coterie.runner.jobs.job_runner import RunnerSettings, filter_environment
+from coterie.sandbox.isolation.isolation import Isolation
+from coterie.sandbox.processes.client import STEP_NICENESS
+from coterie.settings.job_defaults import compute_default_job_disk
 from coterie.settings.settings import IPFS_NODES, SLOTS_MAX, Settings
 from coterie.settings.settings_file import read_network_key
 from coterie.store.sqlite import SqliteStore
@@ -45,16 +52,48 @@ def apply_join_defaults(settings: Settings, membership: MembershipRecord) -> Set
     return settings.model_copy(update=update)
 
 
-def build_replica_settings(settings: Settings, extra_labels: tuple[str, ...], policy: Policy) -> ReplicaSettings:
+@dataclass(frozen=True, slots=True)
+class MachineProfile:
+    """The facts that determine, with the settings, which jobs this machine can run.
+
+    `detected_labels` come from the software on this machine.
+    """
+
+    membership: MembershipRecord
+    isolation: Isolation
+    detected_labels: tuple[str, ...]
+
+    def list_labels(self, settings: Settings) -> frozenset[str]:
+        """Return all labels in lowercase. Raise UserError if they do not fit in an announcement."""
+        labels = (*settings.list_offered_labels(), *self.membership.labels, *self.detected_labels)
+        if len("".join(labels).encode()) > LABELS_BYTES_MAX:
+            raise UserError(f"the labels exceed {LABELS_BYTES_MAX} bytes in total", "use fewer or shorter labels")
+        return frozenset(label.lower() for label in labels)
+
+    def count_slots(self, settings: Settings) -> int:
+        return apply_join_defaults(settings, self.membership).slots if self.isolation.accepts_jobs else 0
+
+
+def build_daemon_runner_settings(
+    settings: Settings, membership: MembershipRecord, audit_log: JobAuditLog
+) -> RunnerSettings:
+    return replace(
+        build_runner_settings(settings),
+        niceness=STEP_NICENESS,
+        policy=settings.policy.to_policy(),
+        on_job=audit_log.record,
+        explicit_labels=frozenset(label.lower() for label in (*settings.labels, *membership.labels)),
+        shares_gpus=False,
+    )
+
+
+def build_replica_settings(settings: Settings, machine: MachineProfile, policy: Policy) -> ReplicaSettings:
     """Build the replica's settings. Raise UserError if the labels do not fit in an announcement."""
-    labels = (*settings.list_offered_labels(), *extra_labels)
-    if len("".join(labels).encode()) > LABELS_BYTES_MAX:
-        raise UserError(f"the labels exceed {LABELS_BYTES_MAX} bytes in total", "use fewer or shorter labels")
     return ReplicaSettings(
         name=settings.name,
         scheduler=SchedulerSettings(
-            labels=frozenset(label.lower() for label in labels),
-            slots=settings.slots,
+            labels=machine.list_labels(settings),
+            slots=machine.count_slots(settings),
             lease_s=settings.lease_s,
             stagger_s=settings.stagger_s,
             settle_s=settings.settle_s,
@@ -62,7 +101,7 @@ def build_replica_settings(settings: Settings, extra_labels: tuple[str, ...], po
             policy=policy,
             member_queued=settings.policy.limits.queued,
             member_running=settings.policy.limits.running,
-            machine=MachineMonitor(settings).measure(),
+            machine=measure_machine(settings, settings.job_disk or compute_default_job_disk(settings.data_dir)),
         ),
         announce_interval_s=settings.announce_interval_s,
         presence_interval_s=settings.presence_interval_s,
@@ -136,6 +175,10 @@ def build_engine_settings(settings: Settings) -> ExecutionsSettings:
         log_bytes_max=settings.log_bytes_max,
         env=filter_environment(os.environ),
     )
+
+
+def build_retention_limits(settings: Settings, capacity_bytes: int) -> RetentionLimits:
+    return RetentionLimits(settings.keep.days, settings.keep.bytes_max(capacity_bytes))
 
 
 def resolve_retention_days(settings: Settings, store: SqliteStore, initial_event_count: int) -> float | None:

@@ -1,6 +1,6 @@
 """The components that need the network: the services behind the control API, and the singleton tasks."""
 
-from collections.abc import Awaitable, Callable, Sequence
+from collections.abc import Callable, Sequence
 from dataclasses import dataclass
 from functools import partial
 from shutil import disk_usage
@@ -11,9 +11,10 @@ import trio
 from coterie.api.job_server import JobApiServer
 from coterie.api.services import ApiServices
 from coterie.app.components import DaemonComponents
-from coterie.app.machine_monitor import MachineMonitor
+from coterie.app.live_settings import subscribe_jobs, subscribe_retention
 from coterie.app.notifications import ReloadableNotifications
-from coterie.app.runner_settings import build_runner_settings
+from coterie.app.peer_settings import build_retention_limits
+from coterie.app.runner_settings import build_isolation_view, build_runner_settings
 from coterie.cluster.audit_log import JobAuditLog
 from coterie.cluster.daemon_service import DaemonService
 from coterie.cluster.members.membership import MembershipService
@@ -54,16 +55,13 @@ from coterie.peer.metrics import ReachabilityMetrics
 from coterie.peer.peer import Peer
 from coterie.retention.collector import BlobCollector
 from coterie.retention.disk import DiskService
-from coterie.retention.eviction import RetentionLimits
 from coterie.retention.inventory import Inventory
 from coterie.runner.plans import RunPlanCache
-from coterie.settings.reloader import SettingsReloader
+from coterie.settings.reloader import BackgroundTask, SettingsReloader
 from coterie.settings.settings import Settings
 from coterie.system.wall_clock import unix_ms
 from coterie_protocols.errors import UserError
 from coterie_protocols.identity import SigningKey
-
-BackgroundTask = Callable[[], Awaitable[None]]
 
 log = structlog.get_logger(__name__)
 
@@ -92,6 +90,7 @@ def build_services(
     )
     inventory = _build_inventory(settings, components)
     collector = _build_collector(settings, components, inventory)
+    subscribe_retention(reloader, components, collector)
     dashboard = Dashboard(settings.dashboard.address, settings.dashboard.enabled, settings.dashboard.hosts)
     daemon = _build_service(
         settings, key, components, network, blob_fetcher, stopping, lambda: inventory.legacy_bytes, dashboard
@@ -101,6 +100,9 @@ def build_services(
     details = RunDetails(peer.replica.runs, components.blobs, blob_fetcher, links.get_url)
     explainer = ChangeSummarizer(daemon, peer.replica.members.get_name, details)
     commenter = PullRequestCommenter(peer.replica, explainer, settings.pull_request_comments, links.get_base_url)
+    reloader.subscribe(
+        ("pull_request_comments",), lambda changed: setattr(commenter, "mode", changed.pull_request_comments)
+    )
     runner_configs = [entry.to_queue_settings() for entry in settings.github.runners]
     queues = RunnerQueues(runner_configs, peer, daemon.submitter, singleton_tasks, settings.name)
     registered = WorkflowRegistry(peer, components.blobs, blob_fetcher, key, daemon.submitter)
@@ -132,13 +134,14 @@ def build_services(
     tasks = TaskService(peer, components.blobs, blob_fetcher)
     job_api = JobApiServer(tasks, lambda: components.submitters.policy)
     components.runner.set_job_api(job_api)
+    audit_log = JobAuditLog.in_directory(settings.data_dir, unix_ms)
     services = ApiServices(
         executions=components.executions,
         triggers=TriggerServices(registered, repositories, repositories),
         discovery=network,
         blobs=_build_shared_blobs(reloader, components, network),
         network_reporter=network,
-        audit_log=JobAuditLog.in_directory(settings.data_dir, unix_ms),
+        audit_log=audit_log,
         tasks=tasks,
         discovered_runs=DiscoveredRuns(settings.policy.allow, peer, components.blobs, daemon.submitter),
         disk=DiskService(settings.data_dir, inventory, collector),
@@ -167,8 +170,7 @@ def build_services(
         links.publish_url,
         *([RunLinkServer(settings.run_links.address, links, daemon, explainer).run] if links.own_url else ()),
         reloader.run,
-        partial(components.submitters.resolve_all, peer),
-        partial(MachineMonitor(settings).run, peer.deliver),
+        *subscribe_jobs(reloader, components, daemon, audit_log),
         reporting.run,
         *([port.run] if port is not None else ()),
     ]
@@ -217,7 +219,7 @@ def _build_inventory(settings: Settings, components: DaemonComponents) -> Invent
         store=components.store,
         blobs=components.blobs,
         sources=components.executions.list_sources,
-        limits=lambda capacity: RetentionLimits(settings.keep.days, settings.keep.bytes_max(capacity)),
+        limits=partial(build_retention_limits, settings),
         free_bytes=lambda: disk_usage(settings.data_dir).free,
         clock_bytes=lambda: components.peer.replica.log.size_bytes,
         is_configured="keep" in settings.model_fields_set,
@@ -296,7 +298,7 @@ def _build_service(
         started_at=trio.current_time(),
         get_network_counters=network.counters,
         find_peer=network.find_peer,
-        isolation=components.isolation,
+        isolation=build_isolation_view(components.machine.isolation, settings.slots),
         get_legacy_bytes=legacy_bytes,
         uploads=components.uploads,
         get_dashboard_address=lambda: dashboard.address,

@@ -54,11 +54,15 @@ class DiskQuotas:
         self._db = _open_database(file)
         rows = self._db.execute("SELECT member, sum(size) FROM kept GROUP BY member")
         self._stored = Counter({PeerId(member): int(size) for member, size in rows})
-        free = shutil.disk_usage(file.parent).free
-        self.bytes_max = (free + self._stored.total()) // 2 if bytes_max is None else bytes_max
+        self._default_bytes_max = (shutil.disk_usage(file.parent).free + self._stored.total()) // 2
         self._reserved: Counter[PeerId] = Counter()
         self._token: trio.lowlevel.TrioToken | None = None
         self._changed = trio.Event()
+        self.set_limit(bytes_max)
+
+    def set_limit(self, bytes_max: int | None) -> None:
+        self.bytes_max = self._default_bytes_max if bytes_max is None else bytes_max
+        self._notify()
 
     def get_usage(self, member: PeerId) -> int:
         """Return the bytes that count against a member's quota."""

@@ -28,10 +28,14 @@ class SubmitterResolver:
     """A resolver for `policy` as written in the settings. `own_name` is this machine's name."""
 
     def __init__(self, policy: Policy, store: Store, own_name: str) -> None:
-        self._policy = policy
         self._store = store
         self._own_name = own_name
-        stored = cast("dict[str, PeerId]", json.loads(store.get_metadata(SUBMITTERS_KEY) or "{}"))
+        self.set_policy(policy)
+
+    def set_policy(self, policy: Policy) -> None:
+        """Replace the policy. Names that it still lists stay pinned."""
+        self._policy = policy
+        stored = cast("dict[str, PeerId]", json.loads(self._store.get_metadata(SUBMITTERS_KEY) or "{}"))
         self._resolved = {name: peer for name, peer in stored.items() if name in (policy.submitters or ())}
         self._warned_counts: dict[str, int] = {}
 

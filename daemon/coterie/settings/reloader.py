@@ -1,6 +1,6 @@
 """Applies changes in the settings file to a running daemon, and reports the changes that need a restart."""
 
-from collections.abc import Callable, Collection, Mapping
+from collections.abc import Awaitable, Callable, Collection, Mapping
 from dataclasses import dataclass
 from pathlib import Path
 from typing import Final, Literal
@@ -13,6 +13,8 @@ from coterie.settings.suspicious_values import find_suspicious_values
 from coterie_protocols.errors import UserError
 
 POLL_INTERVAL_S: Final = 2.0
+
+BackgroundTask = Callable[[], Awaitable[None]]
 
 log = structlog.get_logger(__name__)
 
@@ -39,15 +41,40 @@ class SettingsReloader:
     def __init__(self, config: Path | None, overrides: Mapping[str, object]) -> None:
         self._config, self._overrides = config, overrides
         self._file_state = self._read_file_state()
-        self.initial = self.current = load_settings(config, overrides)
-        """`current` follows the file. Components may read from it only the settings passed to `subscribe`."""
+        self.initial = self._configured = load_settings(config, overrides)
+        self.current = self.initial
+        """The settings in effect: those passed to `subscribe` follow the file, and the others are from `initial`."""
         self.restart_requested = False
         self._error = ""
         self._subscribers: list[tuple[Collection[str], Callable[[Settings], None] | None]] = []
+        self._checks: list[Callable[[Settings], object]] = []
+        self._fixed_parts: dict[str, Callable[[Settings], object]] = {}
 
     def subscribe(self, names: Collection[str], apply: Callable[[Settings], None] | None = None) -> None:
         """Declare that these settings need no restart, and call `apply` whenever one of them changes."""
         self._subscribers.append((names, apply))
+
+    def rerun_on_change(self, names: Collection[str], work: Callable[[Settings], Awaitable[None]]) -> BackgroundTask:
+        """Return a task that runs `work`, and cancels it and runs it again whenever one of these settings changes."""
+        scope = trio.CancelScope()
+
+        async def run_work() -> None:
+            nonlocal scope
+            while True:
+                with trio.CancelScope() as scope:
+                    await work(self.current)
+                    await trio.sleep_forever()
+
+        self.subscribe(names, lambda _: scope.cancel())
+        return run_work
+
+    def require_restart(self, name: str, get_value: Callable[[Settings], object]) -> None:
+        """Declare that a part of a subscribed setting needs a restart if the result of `get_value` changes."""
+        self._fixed_parts[name] = get_value
+
+    def add_check(self, check: Callable[[Settings], object]) -> None:
+        """Treat the file as invalid if `check` raises UserError for its settings."""
+        self._checks.append(check)
 
     async def run(self) -> None:
         """Poll the settings file until cancelled."""
@@ -64,21 +91,24 @@ class SettingsReloader:
         self._file_state = file_state
         try:
             settings = load_settings(self._config, self._overrides)
+            for check in self._checks:
+                check(settings)
         except UserError as error:
             self._error = error.message
             log.warning("ignoring the invalid settings file", reason=error.message)
             return
-        changed = _find_changes(self.current, settings)
-        self.current, self._error = settings, ""
+        changed = _find_changes(self._configured, settings)
+        self._configured, self._error = settings, ""
+        self.current = settings.model_copy(update={name: getattr(self.initial, name) for name in self._find_pending()})
         for names, apply in self._subscribers:
             if apply is not None and not changed.isdisjoint(names):
-                apply(settings)
+                apply(self.current)
         if changed:
             log.info("settings changed", names=sorted(changed), restart_needed=self._list_restart_needed())
 
     def get_status(self) -> SettingsStatusView:
         self.refresh()
-        warnings = tuple(find_suspicious_values(self.current))
+        warnings = tuple(find_suspicious_values(self._configured))
         return SettingsStatusView(str(self._file_state[0]), self._list_restart_needed(), self._error, warnings)
 
     def get_warning(self) -> str:
@@ -99,10 +129,15 @@ class SettingsReloader:
         self.restart_requested = True
 
     def _list_restart_needed(self) -> tuple[str, ...]:
-        if self.current is self.initial:
+        if self._configured is self.initial:
             return ()
+        parts = (name for name, get in self._fixed_parts.items() if get(self.initial) != get(self._configured))
+        return tuple(sorted({*self._find_pending(), *parts}))
+
+    def _find_pending(self) -> set[str]:
+        """Return the changed settings that have no subscriber."""
         reloadable = {name for names, _ in self._subscribers for name in names}
-        return tuple(sorted(_find_changes(self.initial, self.current) - reloadable))
+        return _find_changes(self.initial, self._configured) - reloadable
 
     def _read_file_state(self) -> tuple[Path, tuple[int, ...]]:
         path = find_settings_path(self._config)

@@ -1,6 +1,8 @@
 """Tests for applying changes in the settings file to a running daemon."""
 
 import pytest
+import trio
+import trio.testing
 
 from coterie.settings.reloader import SettingsReloader
 from coterie_protocols.errors import UserError
@@ -21,6 +23,45 @@ def test_applies_reloadable_settings_and_names_the_others(path):
     assert reloader.get_warning() == "to apply the changed settings (slots), run: coterie restart"
     path.write_text("slots: 1\nlog_level: debug\n")
     assert (reloader.get_warning(), levels) == ("", ["debug"])
+
+
+def test_current_settings_omit_the_changes_that_need_a_restart(path):
+    reloader = SettingsReloader(path, {})
+    reloader.subscribe(("policy",))
+    reloader.require_restart("policy.allow", lambda settings: settings.policy.allow)
+    path.write_text("slots: 2\npolicy: {pinned: true}\n")
+    assert reloader.get_status().restart_needed == ("slots",)
+    assert (reloader.current.slots, reloader.current.policy.pinned) == (1, True)
+    path.write_text("slots: 1\npolicy: {allow: [acme/app]}\n")
+    assert reloader.get_status().restart_needed == ("policy.allow",)
+
+
+def test_failed_check_keeps_all_settings(path):
+    def check(settings):
+        if settings.slots > 1:
+            raise UserError("too many slots")
+
+    reloader = SettingsReloader(path, {})
+    reloader.subscribe(("slots", "log_level"), pytest.fail)
+    reloader.add_check(check)
+    path.write_text("slots: 2\nlog_level: debug\n")
+    assert (reloader.get_status().error, reloader.current.log_level) == ("too many slots", "info")
+
+
+async def test_work_runs_again_with_changed_settings(path):
+    reloader, slots = SettingsReloader(path, {}), []
+
+    async def work(settings):
+        slots.append(settings.slots)
+
+    async with trio.open_nursery() as nursery:
+        nursery.start_soon(reloader.rerun_on_change(("slots",), work))
+        for text in ("slots: 1\nlease_s: 9\n", "slots: 3\n", "slots: 3\nlease_s: 20\n"):
+            path.write_text(text)
+            reloader.refresh()
+            await trio.testing.wait_all_tasks_blocked()
+        nursery.cancel_scope.cancel()
+    assert slots == [1, 3]
 
 
 def test_invalid_file_keeps_the_settings_and_prevents_a_restart(path):

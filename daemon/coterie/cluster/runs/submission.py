@@ -88,7 +88,7 @@ class Submitter:
         self._blobs = blobs
         self._values = values
         self._shared = SharedStore(replica, key)
-        self._sources = sources
+        self.sources = sources
         self._work_dir = work_dir
 
     async def build_op(
@@ -127,7 +127,7 @@ class Submitter:
         self._work_dir.mkdir(parents=True, exist_ok=True)
         with tempfile.TemporaryDirectory(dir=self._work_dir) as staging_dir:
             files = await load_called_workflows(
-                request.text, request.files.get, self._sources, Path(staging_dir), log.info
+                request.text, request.files.get, self.sources, Path(staging_dir), log.info
             )
         return replace(request, files=files)
 

@@ -37,7 +37,7 @@ class WorkflowLauncher:
     """Prepares runs of registered workflows from locally stored blobs. `key` is the local peer's signing key."""
 
     def __init__(self, blobs: Blobs, key: SigningKey, skips_other_platforms: bool | None = None) -> None:
-        self._skips_other_platforms = skips_other_platforms
+        self.skips_other_platforms = skips_other_platforms
         self._blobs = blobs
         self._key = key
         self._listeners = ListenerCache(blobs)
@@ -68,7 +68,7 @@ class WorkflowLauncher:
             run_values,
             replica,
             start.trigger_key,
-            self._skips_other_platforms,
+            self.skips_other_platforms,
         )
 
     def _build_payload(self, start: StartWorkflow, listener: Listener, replica: Replica) -> Mapping[str, Json] | None:

@@ -28,7 +28,7 @@ class FileLogs:
 
     def __init__(self, directory: Path, log_bytes_max: int, wall_ms: Callable[[], int]) -> None:
         self._directory = directory
-        self._log_bytes_max = log_bytes_max
+        self.log_bytes_max = log_bytes_max
         self._wall_ms = wall_ms
         self._open: dict[Path, LogFile] = {}
         self._opened = trio.Event()
@@ -38,7 +38,7 @@ class FileLogs:
         """Create a log and close it on exit. Raise DiskFailed on write errors, at the latest on exit."""
         path = self._get_path(run, task, attempt)
         with translate_disk_errors(path):
-            log = self._open[path] = open_log(path, self._log_bytes_max, self._wall_ms)
+            log = self._open[path] = open_log(path, self.log_bytes_max, self._wall_ms)
         self._opened.set()
         self._opened = trio.Event()
         try:

@@ -1,0 +1,73 @@
+"""Applies changed settings to the scheduler, the runner and retention. Running jobs keep their original settings."""
+
+from functools import partial
+from typing import Final
+
+from coterie.app.components import DaemonComponents
+from coterie.app.machine_monitor import MachineMonitor
+from coterie.app.peer_settings import apply_join_defaults, build_daemon_runner_settings, build_retention_limits
+from coterie.app.runner_settings import build_isolation_view
+from coterie.cluster.audit_log import JobAuditLog
+from coterie.cluster.daemon_service import DaemonService
+from coterie.retention.collector import BlobCollector
+from coterie.settings.reloader import BackgroundTask, SettingsReloader
+from coterie.settings.settings import Settings
+
+CAPACITY_SETTINGS: Final = ("machine_cpus", "machine_memory", "pause", "job_cpus", "job_memory", "job_disk")
+JOB_SETTINGS: Final = (
+    *("job_mirror_credentials", "job_processes", "job_files", "log_bytes_max"),
+    *("action_overrides", "action_mirrors", "action_url", "action_cache", "skip_actions", "skip_other_platforms"),
+)
+
+
+def subscribe_jobs(
+    reloader: SettingsReloader, components: DaemonComponents, daemon: DaemonService, audit_log: JobAuditLog
+) -> list[BackgroundTask]:
+    """Reload the settings that determine which jobs run here, and how. Return the tasks that inform the replica."""
+    reloader.add_check(components.machine.list_labels)
+    reloader.subscribe(
+        (*CAPACITY_SETTINGS, *JOB_SETTINGS),
+        partial(_apply_job_settings, components, daemon, audit_log),
+    )
+    reloader.require_restart("policy.allow", lambda settings: settings.policy.allow)  # it determines what is polled
+    return [
+        partial(components.submitters.resolve_all, components.peer),
+        reloader.rerun_on_change(CAPACITY_SETTINGS, MachineMonitor(components.peer.deliver).run),
+    ]
+
+
+def _apply_job_settings(
+    components: DaemonComponents, daemon: DaemonService, audit_log: JobAuditLog, settings: Settings
+) -> None:
+    machine = components.machine
+    settings = apply_join_defaults(settings, machine.membership)
+    job_settings = build_daemon_runner_settings(settings, machine.membership, audit_log)
+    components.runner.configure(job_settings)
+    components.logs.log_bytes_max = settings.log_bytes_max
+    components.submitters.set_policy(settings.policy.to_policy())
+    components.quotas.set_limit(settings.policy.limits.disk)
+    components.launcher.skips_other_platforms = settings.skip_other_platforms
+    daemon.submitter.skips_other_platforms = settings.skip_other_platforms
+    daemon.submitter.sources = job_settings.actions
+    daemon.isolation = build_isolation_view(machine.isolation, settings.slots)
+
+
+def subscribe_retention(reloader: SettingsReloader, components: DaemonComponents, collector: BlobCollector) -> None:
+    """Reload the retention limits.
+
+    The replica's state depends on whether it retains all runs, so a change from or to that needs a restart.
+    """
+    history = components.peer.history
+
+    def apply_keep(settings: Settings) -> None:
+        history.days = settings.keep.days
+        collector.inventory.limits = partial(build_retention_limits, settings)
+        collector.inventory.is_configured = "keep" in settings.model_fields_set
+
+    def apply_cache_limit(settings: Settings) -> None:
+        collector.cache_bytes_max = settings.cache_bytes_max
+
+    reloader.subscribe(("cache_bytes_max",), apply_cache_limit)
+    if history.days is not None:
+        reloader.subscribe(("keep",), apply_keep)
+        reloader.require_restart("keep.days", lambda settings: settings.keep.days is None)
