@@ -140,7 +140,8 @@ class StepView:
     """A finished step. `conclusion` is its outcome after `continue-on-error` has been applied.
 
     `summary` is Markdown. It is null if the step has a summary that was not requested. `cpu_s` is the CPU time of its
-    processes, and `peak_memory` is in bytes. Both are null if they were not measured.
+    processes, and `peak_memory` is in bytes. Both are null if they were not measured. `cause` is the line of output
+    that best explains a failure.
     """
 
     __module__ = "coterie.views"  # Determines the schema's name in /v1/openapi.json, and must never change.
@@ -156,6 +157,7 @@ class StepView:
     summary: str | None
     cpu_s: float | None = None
     peak_memory: int | None = None
+    cause: str = ""
 
 
 @dataclass(frozen=True, slots=True)

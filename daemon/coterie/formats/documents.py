@@ -518,6 +518,7 @@ class StepDocument(TypedDict):
     summary: str | None
     cpu_s: NotRequired[float | None]
     peak_memory: NotRequired[int | None]
+    cause: NotRequired[str]
 
 
 class JobStepsDocument(TypedDict):

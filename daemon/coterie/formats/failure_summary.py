@@ -1,40 +1,57 @@
 """Selects the line of a failed step's output that best explains the failure."""
 
 import re
+from collections import deque
 from collections.abc import Iterable
 from typing import Final
 
 LINES_MAX: Final = 2_000
 """How many of a step's last lines are searched."""
+TAIL_CHARS_MAX: Final = 128 * 1024
 LINE_CHARS_MAX: Final = 300
 _EXIT_CODE: Final = re.compile(r"(?:Process completed with )?exit code \d+\.?\Z")
 _COLOR: Final = re.compile(r"\x1b\[[0-9;]*[A-Za-z]")
-_PATTERNS: Final = tuple(
-    re.compile(pattern)
-    for pattern in (
-        r"^E {3,}(\S.*)",  # pytest
-        r"^(?:FAILED|ERROR) (\S+ - .+)",  # pytest's summary
-        r"^((?:[\w.]+\.)?Assertion\w*(?:Error|Exception)\b.*)",  # Python, Node.js, JUnit
-        r"^(\S+_test\.go:\d+: .+)",
-        r"(?i)^(.*\bassert(?:ion)?\b.*\bfailed\b.*)",  # Rust, C
-        r"^((?:[\w.]+\.)?[A-Z]\w*(?:Error|Exception): .+)",
-        r"^(● .+|not ok .+|--- FAIL: .+)",  # Jest, TAP, Go
-        r"(?i)^(.*\b(?:error|fatal|panic)(?:\[\w+\]| TS\d+)?: .+)",  # compilers and most other programs
-        r"^(FAIL(?:ED)?\b.+)",
-    )
+_PATTERNS: Final = (
+    r"^E {3,}(\S.*)",  # pytest
+    r"^(?:FAILED|ERROR) (\S+ - .+)",  # pytest's summary
+    r"^((?:[\w.]+\.)?Assertion\w*(?:Error|Exception)\b.*)",  # Python, Node.js, JUnit
+    r"^(\S+_test\.go:\d+: .+)",
+    r"(?i)^(.*\bassert(?:ion)?\b.*\bfailed\b.*)",  # Rust, C
+    r"^((?:[\w.]+\.)?[A-Z]\w*(?:Error|Exception): .+)",
+    r"^(● .+|not ok .+|--- FAIL: .+)",  # Jest, TAP, Go
+    r"(?i)^(.*\b(?:error|fatal|panic)(?:\[\w+\]| TS\d+)?: .+)",  # compilers and most other programs
+    r"^(FAIL(?:ED)?\b.+)",
 )
 """The lines that explain a failure, most specific first. The group is the explanation."""
 _NOISE: Final = re.compile(r"##\[|make(?:\[\d+\])?: (?:\*\*\*|Leaving)|\W*$")
+
+
+class OutputTail:
+    """The end of a step's output. It drops only whole lines, because a partial secret could not be masked."""
+
+    def __init__(self) -> None:
+        self._texts = deque[str]()
+        self._chars = 0
+
+    def add(self, text: str) -> None:
+        """Append one or more lines."""
+        self._texts.append(text)
+        self._chars += len(text) + 1
+        while self._chars - len(self._texts[0]) > TAIL_CHARS_MAX:
+            self._chars -= len(self._texts.popleft()) + 1
+
+    def list_lines(self) -> list[str]:
+        return "\n".join(self._texts).split("\n")[-LINES_MAX:]
 
 
 def summarize_failure(output: Iterable[str]) -> str:
     """Return the first failed assertion, else the first error, else the last line, else an empty string."""
     stripped = (_COLOR.sub("", line[: 2 * LINE_CHARS_MAX]).strip()[:LINE_CHARS_MAX] for line in output)
     lines = [line for line in stripped if not _NOISE.match(line)]
-    matches = (match for pattern in _PATTERNS for line in lines if (match := pattern.match(line)))
+    matches = (match for pattern in _PATTERNS for line in lines if (match := re.match(pattern, line)))
     return next((match[1] for match in matches), lines[-1] if lines else "")
 
 
-def explain_exit_code(reason: str, summary: str) -> str:
-    """Replace the exit code at the end of a failure reason with `summary`, unless that is empty."""
-    return _EXIT_CODE.sub(lambda match: summary or match[0], reason)
+def explain_exit_code(reason: str, cause: str) -> str:
+    """Replace the exit code at the end of a failure reason with `cause`, unless that is empty."""
+    return _EXIT_CODE.sub(lambda match: cause or match[0], reason)

@@ -43,6 +43,7 @@ class StepRecord:
     """One step of a job. Times are Unix milliseconds; `conclusion` is the outcome after `continue-on-error`.
 
     `cpu_ms` is the CPU time of its processes, and `peak_memory` is in bytes. Both are 0 if they were not measured.
+    `cause` is the line of output that best explains a failure.
     """
 
     number: int
@@ -56,6 +57,7 @@ class StepRecord:
     summary: str = ""
     cpu_ms: int = 0
     peak_memory: int = 0
+    cause: str = ""
 
 
 @dataclass(frozen=True, slots=True)
@@ -91,6 +93,7 @@ def _encode_step(step: StepRecord) -> dict[str, object]:
         "started": step.started_ms,
         "ended": step.ended_ms,
         **({"reason": step.reason} if step.reason else {}),
+        **({"cause": step.cause} if step.cause else {}),
         **(
             {"annotations": [_encode_annotation(annotation) for annotation in step.annotations]}
             if step.annotations
@@ -141,6 +144,7 @@ def _decode_step(value: object) -> StepRecord:
         summary=fields.optional_text("summary", SUMMARY_CHARS_MAX) or "",
         cpu_ms=fields.integer("cpu_ms", 0, AMOUNT_MAX) if fields.has("cpu_ms") else 0,
         peak_memory=fields.integer("peak_memory", 0, AMOUNT_MAX) if fields.has("peak_memory") else 0,
+        cause=fields.optional_text("cause", MESSAGE_CHARS_MAX) or "",
     )
 
 

@@ -2,7 +2,7 @@
 
 import pytest
 
-from coterie.formats.failure_summary import explain_exit_code, summarize_failure
+from coterie.formats.failure_summary import TAIL_CHARS_MAX, OutputTail, explain_exit_code, summarize_failure
 
 
 @pytest.mark.parametrize(
@@ -24,3 +24,12 @@ def test_replaces_only_an_exit_code() -> None:
     assert explain_exit_code("step 'a': Process completed with exit code 1.", r"\1") == r"step 'a': \1"
     assert explain_exit_code("exit code 1", "") == "exit code 1"
     assert explain_exit_code("the step timed out", "last line") == "the step timed out"
+
+
+def test_tail_drops_only_whole_writes() -> None:
+    tail, long_line = OutputTail(), "x" * 2 * TAIL_CHARS_MAX
+    for text in ("first", long_line, "a\nb"):
+        tail.add(text)
+    assert tail.list_lines() == [long_line, "a", "b"]
+    tail.add(long_line)
+    assert tail.list_lines() == [long_line]

@@ -8,6 +8,7 @@ from typing import TYPE_CHECKING, Final
 from coterie.cli.render.log_blocks import split_lines
 from coterie.cli.render.log_text import format_log_line
 from coterie.cli.render.output import colorize, print_text
+from coterie.formats.failure_summary import explain_exit_code
 from coterie_protocols.errors import UserError
 
 if TYPE_CHECKING:
@@ -26,6 +27,15 @@ class FailedStep:
 
     title: str
     lines: tuple[str, ...]
+
+
+def explain_failures(run: "RunDocument", jobs: "Sequence[JobStepsDocument]") -> "RunDocument":
+    """Return the run with the output that explains each failure instead of the exit code, for display."""
+    causes = {job["id"]: next(filter(None, (step.get("cause") for step in job["steps"])), "") for job in jobs}
+    return {
+        **run,
+        "jobs": [{**job, "reason": explain_exit_code(job["reason"], causes.get(job["id"], ""))} for job in run["jobs"]],
+    }
 
 
 def print_failures(failed: Mapping[str, FailedStep]) -> None:

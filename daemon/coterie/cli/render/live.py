@@ -19,6 +19,7 @@ from coterie.cli.render.execution_table import (
     get_display_status,
     get_first_line,
 )
+from coterie.cli.render.failed_steps import explain_failures
 from coterie.cli.render.formatting import format_duration, format_run_time, map_peer_names, seconds_between
 from coterie.cli.render.log_text import END_GROUP, GROUP, strip_timestamp
 from coterie.cli.render.output import STATUS_STYLES
@@ -69,7 +70,9 @@ def watch_run_live(client: Client, follower: RunFollower) -> RunDocument:
             names = map_peer_names(client.members())
         tails.follow(job["id"] for job in run["jobs"] if job["status"] == "running")
         rows = None if finished else max(console.height - 2, 4)
-        return seen, render_run(run, names, tails.last, rows), run if finished else None
+        has_failed = finished and run["status"] == "failure"
+        shown = explain_failures(run, client.run_steps(run["run"])["jobs"]) if has_failed else run
+        return seen, render_run(shown, names, tails.last, rows), run if finished else None
 
     return draw(console, next_frame)
 

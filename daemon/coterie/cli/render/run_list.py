@@ -1,7 +1,7 @@
 """The text output of `coterie list`."""
 
 from collections.abc import Iterator, Sequence
-from typing import Final, NamedTuple
+from typing import TYPE_CHECKING, Final, NamedTuple, cast
 
 from coterie.cli.render.execution_table import format_step_progress
 from coterie.cli.render.formatting import (
@@ -14,7 +14,10 @@ from coterie.cli.render.formatting import (
 )
 from coterie.cli.render.output import colorize, format_status, get_terminal_width, print_table
 from coterie.cli.render.terminal_text import flatten_line, pad_to_width, truncate_middle, visible_width, wrap_words
-from coterie.formats.documents import ExecutionDocument, RunDocument, RunRowDocument
+from coterie.formats.documents import ExecutionDocument, RunDocument, RunOrExecutionDocument, RunRowDocument
+
+if TYPE_CHECKING:
+    from coterie.local.store.views import LocalRunDocument, LocalSource
 
 TABLE_WIDTH_MIN: Final = 140
 """In a narrower terminal, each run takes two lines."""
@@ -62,10 +65,15 @@ def describe_row(row: RunRowDocument) -> ListedRun:
     )
 
 
+def get_local_source(document: RunOrExecutionDocument) -> "LocalSource | None":
+    """Return the work tree and commit of a local run, or None for other runs and for executions."""
+    return cast("LocalRunDocument", document)["source"] if "folder" in document and "run" in document else None
+
+
 def describe_run(run: RunDocument) -> ListedRun:
     """Describe a local run, or a run of a daemon that is too old to have summaries."""
     finished = sum(job["status"] not in _UNFINISHED for job in run["jobs"])
-    return ListedRun(
+    listed = ListedRun(
         shorten_run_id(run["run"]),
         "local" if "folder" in run else "run",
         format_status(run["status"]),
@@ -74,6 +82,15 @@ def describe_run(run: RunDocument) -> ListedRun:
         done=_format_progress(finished, len(run["jobs"])),
         submitted=run["submitted_at"],
         duration=format_duration(seconds_between(run["submitted_at"], run["ended_at"])),
+    )
+    if (source := get_local_source(run)) is None:
+        return listed
+    return listed._replace(
+        repository=source["repository"],
+        branch=source["branch"],
+        title=source["title"],
+        actor=source["actor"],
+        failure=cast("LocalRunDocument", run)["failure"],
     )
 
 

@@ -10,9 +10,10 @@ from typing import Any, Final
 import click
 
 from coterie.cli.options import Command, reject_empty
+from coterie.cli.render.run_list import get_local_source
 from coterie.cli.workflow.targets import get_creation_time, is_execution
 from coterie.formats.documents import RunOrExecutionDocument
-from coterie.formats.short_names import matches_path, matches_status
+from coterie.formats.short_names import matches_path, matches_status, matches_tail
 from coterie_protocols.errors import UserError
 
 STATUSES: Final = ("queued", "running", "completed", "success", "failure", "cancelled")
@@ -23,7 +24,7 @@ _SYNONYMS: Final = {
     "canceled": "cancelled",
 }
 _EXECUTION_STATUSES: Final = {"completed": "success", "paused": "running", **_SYNONYMS}
-_LOCAL_FILTERS: Final = frozenset({"status", "workflow", "event", "since_ms", "until_ms"})
+_SOURCE_FILTERS: Final = frozenset({"repository", "ref", "commit", "actor"})
 _CREATED: Final = re.compile(r"(>=|<=|>|<)?\s*(.*)", re.DOTALL)
 _DATE_CHARS: Final = len("2026-01-31")
 
@@ -108,7 +109,7 @@ def _parse_period(text: str) -> tuple[int, int]:
 
 
 def matches_filters(document: RunOrExecutionDocument, filters: Mapping[str, Any]) -> bool:
-    """Return whether a local run or an execution matches. Neither has a repository, a commit or an actor."""
+    """Return whether a local run or an execution matches."""
     status, event = (
         (_EXECUTION_STATUSES.get(document["status"], document["status"]), "")
         if is_execution(document)
@@ -116,9 +117,20 @@ def matches_filters(document: RunOrExecutionDocument, filters: Mapping[str, Any]
     )
     created_ms = datetime.fromisoformat(get_creation_time(document)).timestamp() * 1000
     return (
-        filters.keys() <= _LOCAL_FILTERS
+        _matches_source(document, filters)
         and matches_status(filters.get("status", ""), status)
         and filters.get("event", event).lower() == event
         and ("workflow" not in filters or matches_path(filters["workflow"], document["workflow"]))
         and filters.get("since_ms", created_ms) <= created_ms < filters.get("until_ms", created_ms + 1)
+    )
+
+
+def _matches_source(document: RunOrExecutionDocument, filters: Mapping[str, Any]) -> bool:
+    if (source := get_local_source(document)) is None:
+        return _SOURCE_FILTERS.isdisjoint(filters)
+    return (
+        matches_tail(filters.get("repository", source["repository"]), source["repository"])
+        and filters.get("ref", source["branch"]) == source["branch"]
+        and source["commit"].startswith(filters.get("commit", ""))
+        and filters.get("actor", source["actor"]).casefold() == source["actor"].casefold()
     )

@@ -10,7 +10,14 @@ import click
 from coterie.cli.local.local_client import LocalClient
 from coterie.cli.options import daemon_options, get_client, web_option
 from coterie.cli.render.output import print_json, print_message
-from coterie.cli.render.run_list import ListedRun, describe_execution, describe_row, describe_run, print_runs
+from coterie.cli.render.run_list import (
+    ListedRun,
+    describe_execution,
+    describe_row,
+    describe_run,
+    get_local_source,
+    print_runs,
+)
 from coterie.cli.workflow.list_filters import filter_options, matches_filters, parse_filters
 from coterie.cli.workflow.targets import HTTP_NOT_FOUND, is_execution, list_executions
 from coterie.client.calls.client import Client, DaemonNotRunning, RequestRejected
@@ -47,6 +54,8 @@ def list_(socket: Path | None, as_json: bool, limit: int, web: bool, **options: 
     searched = LIMIT_MAX if filters else limit
     all_local = LocalClient().list_newest(searched)
     local = [document for document in all_local if matches_filters(document, filters)][:limit]
+    own_local = [_describe(document) for document in local if _is_from_working_directory(document)]
+    other_local = [_describe(document) for document in local if not _is_from_working_directory(document)]
     try:
         executions = [item for item in list_executions(client, searched) if matches_filters(item, filters)][:limit]
     except DaemonNotRunning as error:
@@ -56,13 +65,13 @@ def list_(socket: Path | None, as_json: bool, limit: int, web: bool, **options: 
         if as_json:
             print_json({"runs": [], "schema": "coterie.runs/1", "executions": [], "local": local})
         else:
-            _print_list([], list(map(_describe, local)), limit, filters)
+            _print_list(own_local, other_local, limit, filters)
         return
     if as_json:
         print_json({**_fetch_runs(client, limit, filters), "executions": executions, "local": local})
         return
     own, others = _describe_runs(client, limit, filters)
-    _print_list(own, [*others, *map(_describe, (*executions, *local))], limit, filters)
+    _print_list([*own, *own_local], [*others, *map(_describe, executions), *other_local], limit, filters)
 
 
 def _fetch_runs(client: Client, limit: int, filters: Mapping[str, Any]) -> RunsDocument:
@@ -113,6 +122,11 @@ def _fetch_own_rows(
         for row in _fetch_rows(client, limit, {**filters, "repository": name})
         if row["repository"] == name
     ]
+
+
+def _is_from_working_directory(document: RunOrExecutionDocument) -> bool:
+    source = get_local_source(document)
+    return source is not None and Path.cwd().is_relative_to(source["directory"])
 
 
 def _describe(document: RunOrExecutionDocument) -> ListedRun:

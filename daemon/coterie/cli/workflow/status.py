@@ -8,7 +8,7 @@ from shlex import quote
 import click
 
 from coterie.cli.options import daemon_options, log_failed_option, run_argument, web_option
-from coterie.cli.render.failed_steps import fetch_failed_steps, print_failures
+from coterie.cli.render.failed_steps import explain_failures, fetch_failed_steps, print_failures
 from coterie.cli.render.formatting import (
     format_age,
     format_clock_time,
@@ -32,6 +32,7 @@ from coterie.cli.render.output import (
     print_text,
     wrap_to_terminal,
 )
+from coterie.cli.render.run_list import get_local_source
 from coterie.cli.render.terminal_text import flatten_line, sanitize_document
 from coterie.cli.workflow.registrations import format_trigger
 from coterie.cli.workflow.targets import HTTP_NOT_FOUND, find_run, is_execution
@@ -85,7 +86,7 @@ def status(socket: Path | None, as_json: bool, run: str, everything: bool, log_f
     if as_json:
         print_json({**document, "steps": jobs})
         return
-    print_run(document, map_peer_names(client.members()), describe_source(client, document))
+    print_run(explain_failures(document, jobs), map_peer_names(client.members()), describe_source(client, document))
     print_steps(document, jobs, everything)
     if any(job["status"] == "failure" for job in document["jobs"]):
         print_failures(fetch_failed_steps(client, document, jobs))
@@ -103,9 +104,10 @@ def _show_execution_status(client: Client, document: ExecutionDocument, everythi
 
 
 def describe_source(client: Client, run: RunDocument) -> str:
-    """Return the repository, branch, commit and actor of a run of the coterie, as far as they are known."""
-    if "folder" in run:
-        return ""
+    """Return the repository, branch, commit and actor of a run, as far as they are known."""
+    if source := get_local_source(run):
+        commit = f"{source['commit'][:7]} {source['title']}".strip()
+        return flatten_line(" · ".join(filter(None, (source["repository"], source["branch"], commit, source["actor"]))))
     try:
         row = client.run_row(run["run"])
     except RequestRejected as error:

@@ -69,6 +69,7 @@ def _build_step_view(step: StepRecord) -> StepView:
         summary=step.summary,
         cpu_s=step.cpu_ms / 1000 if step.peak_memory else None,
         peak_memory=step.peak_memory or None,
+        cause=step.cause,
     )
 
 

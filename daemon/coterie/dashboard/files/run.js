@@ -115,7 +115,7 @@ function Jobs({ run, steps, getPeerName }) {
     </div>
     ${view === "graph" ? html`<${Graph} run=${run.run} jobs=${run.jobs} />` : null}
     ${view === "timeline" ? html`<${Timeline} run=${run} steps=${steps} />` : null}
-    ${view === "list" ? html`<${JobTable} run=${run} getPeerName=${getPeerName} />` : null}
+    ${view === "list" ? html`<${JobTable} run=${run} steps=${steps} getPeerName=${getPeerName} />` : null}
   </section>`;
 }
 

@@ -5,11 +5,13 @@
 """
 
 import json
-from collections.abc import Mapping
+from collections.abc import Mapping, Sequence
 from dataclasses import asdict, dataclass, field, replace
+from itertools import chain, repeat
 from pathlib import Path
 from typing import Any, Final
 
+from coterie.formats.failure_summary import explain_exit_code
 from coterie.local.request import RunRequest, request_from_json, request_to_json
 from coterie.local.store.directories import LOGS, RUN_FILE
 from coterie.runner.output.step_records import StepResult
@@ -54,6 +56,10 @@ class SavedJob:
     log: str | None = None
     steps: list[StepResult] = field(default_factory=list[StepResult])
 
+    def explain(self) -> str:
+        """Return the first line of the reason, with the output that explains a failure instead of the exit code."""
+        return explain_exit_code(self.reason.partition("\n")[0], next(filter(None, (s.cause for s in self.steps)), ""))
+
 
 @dataclass(slots=True)
 class SavedRun:
@@ -87,7 +93,8 @@ class SavedRun:
     def record_job_result(self, job: SavedJob) -> None:
         """Record a job's result."""
         self.add_result(job)
-        self._append({"job": _encode_job(job), **self._describe_definition(job.id)})
+        causes = [step.cause for step in job.steps]
+        self._append({"job": _encode_job(job), "causes": causes, **self._describe_definition(job.id)})
 
     def add_result(self, job: SavedJob) -> None:
         """Record a job's result in memory only."""
@@ -154,7 +161,7 @@ def load_run(directory: Path) -> SavedRun:
             elif run is not None and "began" in entry:
                 run.running[entry["began"]["id"]] = StartedJob(**entry["began"])
             elif run is not None and "job" in entry:
-                run.add_result(_parse_job(entry["job"]))
+                run.add_result(_parse_job(entry["job"], entry.get("causes", ())))
             elif run is not None and "status" in entry:
                 run.status = entry["status"]
     except (OSError, ValueError, KeyError, TypeError) as error:
@@ -174,17 +181,18 @@ def _parse_line(line: bytes) -> dict[str, Any]:
 
 
 def _encode_job(job: SavedJob) -> dict[str, Any]:
-    """Return a job's record without its resource usage, because earlier releases reject unknown keys in a step."""
+    """Return a job's record without the keys of a step that earlier releases would reject."""
     record = asdict(job)
     for step in record["steps"]:
-        del step["cpu_ms"], step["peak_memory"]
+        del step["cpu_ms"], step["peak_memory"], step["cause"]
     return record
 
 
-def _parse_job(values: Mapping[str, Any]) -> SavedJob:
-    return replace(SavedJob(**values), steps=[_parse_step(step) for step in values["steps"]])
+def _parse_job(values: Mapping[str, Any], causes: Sequence[str]) -> SavedJob:
+    steps = zip(values["steps"], chain(causes, repeat("")), strict=False)
+    return replace(SavedJob(**values), steps=[_parse_step(step, cause) for step, cause in steps])
 
 
-def _parse_step(values: Mapping[str, Any]) -> StepResult:
+def _parse_step(values: Mapping[str, Any], cause: str) -> StepResult:
     annotations = tuple(Annotation(**annotation) for annotation in values.get("annotations", ()))
-    return replace(StepResult(**values), path=tuple(values["path"]), annotations=annotations)
+    return replace(StepResult(**values), path=tuple(values["path"]), annotations=annotations, cause=cause)

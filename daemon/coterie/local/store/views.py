@@ -9,7 +9,7 @@ from collections.abc import Iterator
 from dataclasses import asdict
 from datetime import UTC, datetime, timedelta
 from pathlib import Path
-from typing import TYPE_CHECKING, Final, cast
+from typing import TYPE_CHECKING, Final, TypedDict, cast
 
 from coterie.formats.log_lines import TIMESTAMP_CHARS
 from coterie.local.store.directories import LOGS, RUN_FILE, LocalRun
@@ -20,13 +20,26 @@ if TYPE_CHECKING:
     from coterie.formats.documents import AnnotationDocument, JobDocument, RunDocument, RunStepsDocument, StepDocument
     from coterie_protocols.scheduling.run import RunStatus
 
+    class LocalSource(TypedDict):
+        """The work tree of a local run, and its commit. Each value is empty if it is unknown."""
+
+        directory: str
+        repository: str
+        branch: str
+        commit: str
+        title: str
+        actor: str
+
     class LocalRunDocument(RunDocument):
-        """A run that is stored in `folder` on this machine."""
+        """A run that is stored in `folder` on this machine. `failure` explains its first failed job."""
 
         folder: str
+        source: LocalSource
+        failure: str
 
 
 _EPOCH: Final = datetime.fromtimestamp(0, UTC)
+_SOURCE_KEYS: Final = ("directory", "repository", "branch", "commit", "title", "actor")
 _UNREADABLE: Final = cast("RunStatus", "unreadable")
 """The status of a corrupt run. It appears only in the list of local runs; the daemon never reports it."""
 
@@ -40,10 +53,13 @@ def describe_run(run: LocalRun) -> LocalRunDocument:
     modified_at = document["submitted_at"]
     status = cast("RunStatus | None", stored.status) or ("running" if run.is_running() else "cancelled")
     jobs: dict[str, SavedJob | StartedJob] = {**stored.jobs, **stored.running}  # a new attempt replaces the earlier one
+    failed = (job for job in jobs.values() if isinstance(job, SavedJob) and job.status == "failure")
     return {
         **document,
         "status": status,
         "is_trial": stored.is_trial,
+        "source": {**document["source"], "directory": stored.request.tree},
+        "failure": next((f"{job.id}: {job.explain()}" for job in failed if not job.tolerated), ""),
         "workflow": document["workflow"] or Path(stored.request.file).name,
         "event": document["event"] or stored.request.event or "push",
         "submitted_at": _read_start_time(run, f"{stored.attempt}-1.log") or format_rfc3339(int(run.id)),
@@ -73,6 +89,8 @@ def describe_unreadable_run(run: LocalRun) -> LocalRunDocument:
         "occasion": None,
         "is_trial": False,
         "folder": str(run.directory),
+        "source": cast("LocalSource", {key: run.summary.get(key, "") for key in _SOURCE_KEYS}),
+        "failure": "",
         "schema": "coterie.run/1",
     }
 
@@ -120,6 +138,7 @@ def _describe_steps(run: LocalRun, job: SavedJob, summaries: bool) -> Iterator[S
     started_at = _read_start_time(run, job.log) or ""
     for number, step in enumerate((step for step in job.steps if len(step.path) == 1), 1):
         ended_at = _add_seconds(started_at, step.seconds) if started_at else ""
+        cause = next((nested.cause for nested in job.steps if nested.cause and nested.path[0] == step.path[0]), "")
         yield {
             "number": number,
             "name": step.title,
@@ -128,6 +147,7 @@ def _describe_steps(run: LocalRun, job: SavedJob, summaries: bool) -> Iterator[S
             "started_at": started_at,
             "ended_at": ended_at,
             "reason": step.reason,
+            "cause": cause if step.conclusion == "failure" else "",
             "annotations": [cast("AnnotationDocument", asdict(annotation)) for annotation in step.annotations],
             "summary": step.summary if summaries or not step.summary else None,
         }

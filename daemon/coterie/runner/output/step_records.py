@@ -9,6 +9,7 @@ from dataclasses import dataclass, field, replace
 from pathlib import Path
 from typing import Final, Literal
 
+from coterie.formats.failure_summary import OutputTail
 from coterie_protocols.names import Status
 from coterie_protocols.scheduling.step_records import (
     LEVELS,
@@ -99,9 +100,15 @@ class StepOutput:
     """The output of one step. `write` logs a line with secrets masked. `summary` is the step's Markdown summary."""
 
     def __init__(self, write: Callable[[str], None]) -> None:
-        self.write = write
+        self._write = write
         self.annotations = Annotations()
         self.summary = ""
+        self.tail = OutputTail()
+
+    def write(self, text: str) -> None:
+        """Log one or more lines."""
+        self.tail.add(text)
+        self._write(text)
 
     def annotate(self, annotation: Annotation, line: str | None = None) -> None:
         """Store and log an annotation, unless its message is empty. `line` is the original output line, if any."""
@@ -141,7 +148,8 @@ class StepResult:
 
     `path` holds the IDs of the enclosing composite steps, followed by the step's ID. `reason` explains why the step was
     skipped or failed, and `summary` is its Markdown summary. A `pre` or `post` stage has the ID of the step that uses
-    the action. `cpu_ms` and `peak_memory` (bytes) exclude nested steps.
+    the action. `cpu_ms` and `peak_memory` (bytes) exclude nested steps. `cause` is the line of output that best
+    explains a failure.
     """
 
     path: tuple[str, ...]
@@ -155,6 +163,7 @@ class StepResult:
     summary: str = ""
     cpu_ms: int = 0
     peak_memory: int = 0
+    cause: str = ""
 
 
 def ignore_step_result(_: StepResult) -> None:
@@ -170,6 +179,7 @@ class _PendingRecord:
     remaining_chars: int = SUMMARY_CHARS_MAX
     cpu_ms: int = 0
     peak_memory: int = 0
+    cause: str = ""
 
 
 class StepRecords:
@@ -193,6 +203,7 @@ class StepRecords:
         self._remaining_chars -= len(summary)
         pending.remaining_chars -= len(summary)
         pending.summary.append(summary)
+        pending.cause = pending.cause or result.cause
         pending.cpu_ms += result.cpu_ms
         pending.peak_memory = max(pending.peak_memory, result.peak_memory)
         if len(result.path) == 1:
@@ -218,6 +229,7 @@ class StepRecords:
                 summary="".join(pending.summary),
                 cpu_ms=pending.cpu_ms,
                 peak_memory=pending.peak_memory,
+                cause=pending.cause if result.conclusion == "failure" else "",
             )
         )
 

@@ -6,8 +6,8 @@ import { sortByUrgency } from "./layout.js";
 
 const VISIBLE_ROWS_MAX = 100;
 
-/** `getPeerName` maps a peer ID to a display name. */
-export function JobTable({ run, getPeerName }) {
+/** `steps` holds the step records by job ID. `getPeerName` maps a peer ID to a display name. */
+export function JobTable({ run, steps, getPeerName }) {
   const [showAll, setShowAll] = useState(false);
   const sorted = useMemo(() => sortByUrgency(run.jobs), [run.jobs]);
   const [jobs, onMouseMove] = useStableRows(sorted, "id");
@@ -15,13 +15,13 @@ export function JobTable({ run, getPeerName }) {
   const visible = showAll ? jobs : jobs.slice(0, VISIBLE_ROWS_MAX);
   return html`<table onMouseMove=${onMouseMove}>
       <${TableHead} names=${["Status", "Job", "Machine", "Duration"]} />
-      <tbody>${visible.map((job) => html`<${Row} key=${job.id} run=${run.run} job=${job} label=${labels.get(job.id)} getPeerName=${getPeerName} />`)}</tbody>
+      <tbody>${visible.map((job) => html`<${Row} key=${job.id} run=${run.run} job=${job} steps=${steps.get(job.id)} label=${labels.get(job.id)} getPeerName=${getPeerName} />`)}</tbody>
     </table>
     <${ShowMore} remaining=${jobs.length - visible.length} onPress=${() => setShowAll(true)} />`;
 }
 
-function Row({ run, job, label, getPeerName }) {
-  const note = getJobNote(job);
+function Row({ run, job, steps, label, getPeerName }) {
+  const note = getJobNote(job, steps);
   return html`<tr>
     <td><${Status} status=${job.status} /></td>
     <td class="wide"><a href=${buildJobPath(run, job.id)} title=${job.id}>${label}</a>${note ? html`<p class="quiet-text">${note}</p>` : null}</td>
@@ -30,8 +30,10 @@ function Row({ run, job, label, getPeerName }) {
   </tr>`;
 }
 
-function getJobNote(job) {
+function getJobNote(job, steps) {
   if (job.kept_from) return "reused from the original run";
   if (job.status === "running") return job.step;
+  const failed = job.status === "failure" && steps?.find((step) => step.cause);
+  if (failed && /exit code \d+\.?$/.test(job.reason)) return `${failed.name}: ${failed.cause}`;
   return job.status === "success" ? job.approval : job.reason || job.approval;
 }
