@@ -133,7 +133,7 @@ def _build_job_view(view: TaskView, replica: Replica, run: Run, steps: Mapping[C
         started_at=started,
         ended_at=format_rfc3339(done.op.ended_ms) if done else None,
         needs=_list_shown_needs(view.spec, run),
-        labels=() if get_gate(view.spec) or is_for_workers(run) else view.spec.labels,
+        labels=() if get_gate(view.spec) or is_for_workers(run) else view.spec.requested_labels,
         step=steps.get(claim.cid) if running and claim else None,
         reason=concurrency_reason
         or _describe_end_reason(view)

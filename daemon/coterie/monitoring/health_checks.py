@@ -93,10 +93,19 @@ class HealthChecks:
             )
 
     def _check_environments(self) -> Iterator[CheckView]:
-        """Suggest protecting the environments that have local rules or secrets."""
+        """Suggest protecting the environments that have rules or secrets, unless they are protected by default."""
         rules, secrets = self.daemon.environments.list(), self.daemon.get_value_store("secrets").list()
-        names = {item.environment for item in secrets if item.environment} - {item.name for item in rules}
-        if names := names | {item.name for item in rules if item.protected is None}:
+        if (sharing := self.sharing) is not None:
+            rules, secrets = (*rules, *sharing.list_environments()), (*secrets, *sharing.list_values("secret"))
+        used = {(item.repository, item.environment) for item in secrets if item.environment}
+        marked = {(item.repository, item.name) for item in rules if item.protected is not None}
+        names = {
+            name
+            for repository, name in used | {(item.repository, item.name) for item in rules}
+            if marked.isdisjoint({(repository, name), ("", name)})
+            and not (sharing is not None and sharing.is_shared_by_default(repository))  # an added repository
+        }
+        if names:
             message = f"not marked as protected, so a deployment can run twice: {format_names(sorted(names))}"
             fix = "run `coterie environment set NAME` with its rules, and --protected or --no-protected"
             yield CheckView("environments", "warn", message, fix)

@@ -64,6 +64,9 @@ class BlobArtifactStore:
         others = tuple(added for added in self.added_artifacts if added.name != artifact.name)
         if len(others) == ARTIFACTS_MAX:
             raise UserError(f"a job can upload at most {ARTIFACTS_MAX} artifacts", "combine files into fewer artifacts")
+        known = {item.name: item for item in (*self._artifacts(self._run), *self.added_artifacts)}.get(artifact.name)
+        if not artifact.size_bytes or (known is not None and not known.size_bytes):
+            artifact = replace(artifact, is_exclusive=False)  # a deletion makes the name available again
         self.added_artifacts = (*others, artifact)
 
     def delete_artifact(self, name: str) -> None:

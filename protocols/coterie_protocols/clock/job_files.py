@@ -10,6 +10,7 @@ class Artifact:
     """An artifact of a job, stored as one blob in zip format. Artifact names are unique within a run.
 
     A later artifact replaces an earlier one with the same name. A size of 0, which no zip file has, marks a deletion.
+    An upload `is_exclusive` if its job must fail when another job has uploaded the name first.
     `created_ms` and `digest` (the SHA-256 of the download) are not part of the op, and are 0 and empty if unknown.
     """
 
@@ -18,6 +19,7 @@ class Artifact:
     size_bytes: int
     created_ms: int = field(default=0, compare=False)
     digest: str = field(default="", compare=False)
+    is_exclusive: bool = field(default=False, compare=False)
 
 
 @dataclass(frozen=True, slots=True)

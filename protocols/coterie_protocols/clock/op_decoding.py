@@ -278,7 +278,10 @@ def _parse_job_report(value: object) -> JobReport:
 def _parse_artifact(value: object) -> Artifact:
     fields = Fields(value, "artifact")
     return Artifact(
-        fields.text("name"), blob_cid_from_text_untrusted(fields.raw("blob")), fields.integer("size", 0, MS_MAX)
+        name=fields.text("name"),
+        blob=blob_cid_from_text_untrusted(fields.raw("blob")),
+        size_bytes=fields.integer("size", 0, MS_MAX),
+        is_exclusive=fields.has("exclusive") and fields.raw("exclusive") is True,
     )
 
 

@@ -219,6 +219,9 @@ def _task_to_value(task: TaskSpec) -> dict[str, Value]:
         "always": task.always,
         "role": task.role,
         "protected": task.protected,
+        "omitted": task.omitted,
+        "environment": task.environment,
+        "unprotected": list(task.unprotected),
         "group": _group_to_value(task.group) if task.group else None,
     }
 
@@ -283,7 +286,13 @@ def _done_to_value(op: Done) -> dict[str, Value]:
         {"id": job.id, "status": job.status, "started": job.started_ms, "ended": job.ended_ms} for job in op.jobs
     ]
     artifacts: list[Value] = [
-        {"name": artifact.name, "blob": artifact.blob, "size": artifact.size_bytes} for artifact in op.artifacts
+        {
+            "name": artifact.name,
+            "blob": artifact.blob,
+            "size": artifact.size_bytes,
+            **({"exclusive": True} if artifact.is_exclusive else {}),
+        }
+        for artifact in op.artifacts
     ]
     caches: list[Value] = [
         {"key": cache.key, "version": cache.version, "scope": cache.scope, "blob": cache.blob, "size": cache.size_bytes}

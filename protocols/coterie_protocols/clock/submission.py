@@ -5,7 +5,7 @@ from dataclasses import dataclass, field
 from typing import Final, Literal
 
 from coterie_protocols.clock.provenance import Provenance
-from coterie_protocols.names import Cid, Placement, RunId
+from coterie_protocols.names import RELEASE_LABEL, Cid, Placement, RunId
 
 ExecutionGuarantee = Literal["normal", "careful", "at-most-once"]
 EXECUTION_GUARANTEES: Final[frozenset[str]] = frozenset({"normal", "careful", "at-most-once"})
@@ -46,7 +46,8 @@ class TaskSpec:
     must evaluate. With `fail_fast`, the failure of another task of the same job cancels this one. A `max_parallel` of 0
     means no limit. A `deferred` task runs no steps: its holder evaluates the job's matrix, and the tasks in the
     resulting `Expand` op replace it. A `protected` task starts at most once, and only with the consent of a quorum.
-    Matrix combinations inherit `protected` from their deferred task.
+    Matrix combinations inherit `protected` from their deferred task. The jobs of a protected call are exempt if their
+    `environment` is among the call's `unprotected` ones. So is an `omitted` task, which the run's options leave out.
 
     An `always` task is not cancelled with its workflow, because its `if` may still hold. `callers` is derived and not
     transmitted: it has the `close` tasks of the calls that enclose the task, outermost first.
@@ -66,6 +67,14 @@ class TaskSpec:
     always: bool = False
     role: TaskRole = ""
     callers: tuple[str, ...] = ()
+    omitted: bool = False
+    environment: str = ""
+    unprotected: tuple[str, ...] = ()
+
+    @property
+    def requested_labels(self) -> tuple[str, ...]:
+        """The labels that the workflow asks for."""
+        return tuple(label for label in self.labels if label != RELEASE_LABEL)
 
     @property
     def is_expandable(self) -> bool:

@@ -112,7 +112,19 @@ def _parse_task(fields: Fields, defaults: TaskSpec) -> TaskSpec:
         protected=fields.raw("protected") is True if fields.has("protected") else defaults.protected,
         always=fields.raw("always") is True if fields.has("always") else defaults.always,
         role=_parse_role(fields.raw("role")) if fields.has("role") else defaults.role,
+        omitted=fields.raw("omitted") is True if fields.has("omitted") else defaults.omitted,
+        environment=_parse_name(fields.raw("environment")) if fields.has("environment") else defaults.environment,
+        unprotected=_parse_names(fields.raw("unprotected")) if fields.has("unprotected") else defaults.unprotected,
     )
+
+
+def _parse_name(value: object) -> str:
+    """Treat anything but a string as empty, because older releases accept any value."""
+    return value if isinstance(value, str) else ""
+
+
+def _parse_names(value: object) -> tuple[str, ...]:
+    return tuple(filter(None, map(_parse_name, cast("list[object]", value)))) if isinstance(value, list) else ()
 
 
 def _parse_role(value: object) -> TaskRole:

@@ -1,6 +1,7 @@
 """Records or rejects the requests of the local user and runner. Requests are queued while the peer is recovering."""
 
 from collections.abc import Callable, Iterator, Mapping
+from dataclasses import replace
 from typing import Final, assert_never
 
 from coterie_protocols.clock.event import Event
@@ -17,6 +18,7 @@ from coterie_protocols.replica.reaction import Reaction
 from coterie_protocols.scheduling.approval import format_decision
 from coterie_protocols.scheduling.permissions import may_change
 from coterie_protocols.scheduling.reruns import get_reused_results
+from coterie_protocols.scheduling.reserved_tasks import reserve_tasks
 from coterie_protocols.scheduling.run_records import compute_run_id
 from coterie_protocols.scheduling.scheduler import Scheduler
 from coterie_protocols.scheduling.state import State
@@ -94,7 +96,7 @@ class LocalRequests:
     def handle_request(self, request: LocalRequest, reaction: Reaction) -> None:
         """Record a request and respond to it. The response is sent after the event has been saved."""
         if isinstance(request, TaskEnded):
-            reaction.ops += self._scheduler.on_task_ended(request)
+            reaction.ops += self._scheduler.on_task_ended(self._reserve_combinations(request))
             return
         if isinstance(request, ApprovalDecided):
             self._record_approval(request, reaction)
@@ -141,6 +143,13 @@ class LocalRequests:
                 "this peer does not have the work role", "ask an admin for an invitation with the work role"
             )
         reaction.effects.append(Reply(request.request, None, error))
+
+    def _reserve_combinations(self, ended: TaskEnded) -> TaskEnded:
+        run, result = self._state.run(ended.run), ended.result
+        if run is None or run.submission is None or result is None or not result.combinations:
+            return ended
+        combinations = reserve_tasks(run.submission.op, result.combinations)
+        return replace(ended, result=replace(result, combinations=combinations))
 
     def _record_approval(self, request: ApprovalDecided, reaction: Reaction) -> None:
         """Claim a task that is waiting for approval, either to run its job or to record the rejection."""

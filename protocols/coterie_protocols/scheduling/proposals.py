@@ -101,7 +101,7 @@ class Proposals:
             return None
         if scheduler.claimer.results.get((run.id, task)) is not None or not run.has_settled_needs(task, authority):
             return None
-        ancestors = run.get_ancestor_tasks(task)
+        ancestors = self._find_determining_tasks(run, task)
         if discards := find_stale_results(run, [*ancestors, task], authority):
             return discards
         assert run.submission is not None, "only submitted runs have tasks"
@@ -121,6 +121,17 @@ class Proposals:
         outcomes = self._collect_outcomes(run, [*ancestors, task])
         lease_ms = min(LEASE_MS_MAX, max(1, round(1000 * scheduler.settings.lease_s)))
         return _shrink_to_fit(Grant(run.id, task, claim.cid, outcomes, groups, submit.order, lease_ms))
+
+    def _find_determining_tasks(self, run: Run, task: str) -> list[str]:
+        """Return the tasks on which a task's inputs depend: its ancestors, and those that won an artifact from them."""
+        authority, tasks = self.scheduler.state.authority, run.get_ancestor_tasks(task)
+        seen = set(tasks)
+        for item in tasks:  # the list grows during the loop
+            for owner in run.get_task_state(item, authority).lost_to:
+                added = [other for other in (owner, *run.get_ancestor_tasks(owner)) if other not in seen]
+                seen.update(added)
+                tasks += added
+        return tasks
 
     def _supersedes(self, grant: Grant, run: Run) -> bool:
         assert run.submission is not None, "only submitted runs have tasks"

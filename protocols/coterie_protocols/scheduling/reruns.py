@@ -12,6 +12,7 @@ from coterie_protocols.clock.ops import Done, Rerun, TaskSpec
 from coterie_protocols.membership.authority import Authority
 from coterie_protocols.results import expand_with_dependents
 from coterie_protocols.scheduling.approval import get_gate
+from coterie_protocols.scheduling.reserved_tasks import reserve_tasks
 from coterie_protocols.scheduling.run import Run
 from coterie_protocols.scheduling.state import State
 from coterie_protocols.stimuli import TaskResult
@@ -40,9 +41,10 @@ def get_reused_results(run: Run, state: State) -> Mapping[str, TaskResult]:
     A task that was skipped because of its needs is omitted, because it will be skipped again. An approved job that is
     executed again needs a new approval.
     """
-    rerun = run.submission.op.rerun if run.submission is not None else None
-    previous = state.run(rerun.run) if rerun is not None else None
-    if rerun is None or previous is None or previous.submission is None:
+    if run.submission is None or (rerun := run.submission.op.rerun) is None:
+        return {}
+    previous = state.run(rerun.run)
+    if previous is None or previous.submission is None:
         return {}
     rerun_tasks = select_tasks_to_rerun(previous, rerun, state.authority)
     reused: dict[str, TaskResult] = {}
@@ -52,7 +54,7 @@ def get_reused_results(run: Run, state: State) -> Mapping[str, TaskResult]:
             continue  # not replaced; handled in the next loop
         needs_approval = get_gate(placeholder) is not None and not rerun_tasks.isdisjoint(replacements)
         if not needs_approval and rerun_tasks.isdisjoint(previous.get_needs(replacements[0])):
-            combinations = previous.get_combinations(task, state.authority)
+            combinations = reserve_tasks(run.submission.op, previous.get_combinations(task, state.authority))
             reused[task] = replace(
                 _to_task_result(done.op), combinations=build_rerun_specs(combinations, previous, rerun, state.authority)
             )

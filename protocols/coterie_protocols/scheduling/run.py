@@ -1,10 +1,11 @@
 """Derives the status and results of a run and its tasks from the run's records."""
 
+import math
 from collections.abc import Callable, Iterable, Mapping
 from dataclasses import dataclass, field, replace
 from functools import lru_cache
 
-from coterie_protocols.clock.decisions import get_event_prefix
+from coterie_protocols.clock.decisions import compute_task_key, get_event_prefix
 from coterie_protocols.clock.event import Header
 from coterie_protocols.clock.ops import Artifact, Cancel, RunId, Status, TaskSpec
 from coterie_protocols.consensus.sequence import CoterieSequence
@@ -12,6 +13,7 @@ from coterie_protocols.encoding import Cid
 from coterie_protocols.identity import PeerId
 from coterie_protocols.membership.authority import Authority
 from coterie_protocols.results import NO_MACHINE, NeedResult, is_all_omitted, merge_matrix_results
+from coterie_protocols.scheduling.artifact_conflicts import find_owners, reject_conflicts
 from coterie_protocols.scheduling.long_outputs import locate_long_outputs
 from coterie_protocols.scheduling.permissions import RunPermissions
 from coterie_protocols.scheduling.run_records import RunRecords
@@ -41,6 +43,7 @@ class DerivedTasks:
     """The tasks whose views do not reflect their latest records."""
     changes: set[str | None] = field(default_factory=set[str | None])
     """The tasks whose views have changed since the last `pop_changes`. None means all tasks."""
+    artifact_owners: dict[str, str] | None = None
 
 
 class Run(RunRecords):
@@ -94,6 +97,8 @@ class Run(RunRecords):
 
     def _invalidate_task(self, task: str) -> None:
         super()._invalidate_task(task)
+        if task in self._uploads.rivals:
+            self.clear_derived()
         # Some cancels apply only while no task has started, and a call affects tasks that do not depend on it.
         if self.cancels or self._graph.has_calls:
             self._derived = DerivedTasks()
@@ -104,6 +109,21 @@ class Run(RunRecords):
         super().clear_derived()
         if self.is_loaded:
             self._derived = DerivedTasks()
+
+    def _resolve(self, task: str, authority: Authority) -> TaskAttemptState:
+        task_state = super()._resolve(task, authority)
+        if self.sequence is None or task not in self._uploads.rivals:
+            return task_state
+        if self._derived.artifact_owners is None:
+            self._derived.artifact_owners = self._find_artifact_owners(authority)
+        return reject_conflicts(task_state, self._derived.artifact_owners)
+
+    def _find_artifact_owners(self, authority: Authority) -> dict[str, str]:
+        """Give each contested name to the first result. A result that a protected task has consumed comes first."""
+        fixed_at, resolve = self.get_decisions(authority).fixed_at, super()._resolve
+        dones = [done for task in self._uploads.rivals & self.specs.keys() if (done := resolve(task, authority).done)]
+        dones.sort(key=lambda done: (done.header.lamport, done.header.cid, done.op.task))
+        return find_owners(sorted(dones, key=lambda done: fixed_at.get(compute_task_key(done.op.task), math.inf)))
 
     def pop_changes(self, authority: Authority) -> set[str | None]:
         """Return the tasks whose views have changed since the last call. None means the whole run."""
@@ -415,7 +435,7 @@ class Run(RunRecords):
 
     def get_artifacts(self, authority: Authority) -> tuple[Artifact, ...]:
         """Return the newest artifact of each name from the accepted results, including those of failed jobs."""
-        task_states = [self.get_task_state(task, authority) for task in self._artifact_tasks if task in self.specs]
+        task_states = [self.get_task_state(task, authority) for task in self._uploads.tasks if task in self.specs]
         dones = [task_state.done for task_state in task_states if task_state.done is not None]
         dones.sort(key=lambda done: (done.header.lamport, done.header.cid))
         latest = {artifact.name: (artifact, done.op.ended_ms) for done in dones for artifact in done.op.artifacts}

@@ -42,11 +42,11 @@ def find_sequence(id: RunId, op: Submit) -> str | None:
 
 
 def select_protected_tasks(op: Submit, tasks: Iterable[TaskSpec]) -> dict[str, TaskSpec]:
-    """Return the tasks of a run that start only with a grant. Deferred tasks run no steps, so they need none."""
+    """Return the tasks of a run that start only with a grant. Deferred and omitted tasks run no steps."""
     is_once = op.guarantee == "at-most-once"
     if not is_once and not any(task.protected for task in op.tasks):
         return {}
-    return {task.id: task for task in tasks if (is_once or task.protected) and not task.deferred}
+    return {task.id: task for task in tasks if (is_once or task.protected) and not (task.deferred or task.omitted)}
 
 
 @dataclass(frozen=True, slots=True)
@@ -64,6 +64,8 @@ class RunDecisions:
 
     last: DecisionRecord | None = None
     fixed: dict[str, TaskAttemptState] = field(default_factory=dict[str, TaskAttemptState])
+    fixed_at: dict[str, int] = field(default_factory=dict[str, int])
+    """The position of the grant or abort that fixed each of these states."""
     grants: dict[str, list[GrantRecord]] = field(default_factory=dict[str, list[GrantRecord]])
     has_grants: bool = False
     seal: Seal | None = None
@@ -182,6 +184,7 @@ def _apply_task_decision(
     for key, state in states.items():
         if state.done is None or not authority.is_retracted(state.done.header):
             decisions.fixed.setdefault(key, state)
+            decisions.fixed_at.setdefault(key, position)
     if isinstance(value, Grant):
         claim = events.tasks[value.task].claims[value.claim]
         decisions.grants.setdefault(value.task, []).append(GrantRecord(position, value, claim))

@@ -24,6 +24,7 @@ from coterie_protocols.consensus.sequence import CoterieSequence
 from coterie_protocols.encoding import Cid, Value, encode, encode_base32
 from coterie_protocols.identity import PeerId
 from coterie_protocols.membership.authority import Authority
+from coterie_protocols.scheduling.artifact_conflicts import ArtifactUploads
 from coterie_protocols.scheduling.assignment import combine_hashes, compute_head, hash_task
 from coterie_protocols.scheduling.droppable_records import DroppableRecords
 from coterie_protocols.scheduling.run_decisions import (
@@ -126,7 +127,7 @@ class RunRecords(DroppableRecords):
         """For each task of an expansion, the deferred task that it replaces."""
         self._combinations: dict[str, tuple[TaskSpec, ...]] = {}
         self._expansion_errors: dict[str, str] = {}
-        self._artifact_tasks: set[str] = set()  # tasks whose results list artifacts
+        self._uploads = ArtifactUploads()
         self._head = b""
         self._task_states: dict[str, TaskAttemptState] = {}
         self._first_claim: tuple[tuple[int, Cid] | None] | tuple[()] = ()  # empty until computed
@@ -248,8 +249,7 @@ class RunRecords(DroppableRecords):
 
     def add_result(self, header: Header, op: Done) -> None:
         self._get_record(op.task).dones[header.cid] = DoneRecord(header, op)
-        if op.artifacts:
-            self._artifact_tasks.add(op.task)
+        self._uploads.add(op)
         self._invalidate_task(op.task)
 
     def add_expansion(self, header: Header, op: Expand) -> None:
@@ -349,7 +349,7 @@ class RunRecords(DroppableRecords):
         return combine_hashes(self._head, hash_task(canonical), attempt)
 
     def get_task_state(self, task: str, authority: Authority) -> TaskAttemptState:
-        """Return the state of a task based only on its own records."""
+        """Return the state of a task, ignoring its needs and any cancellation."""
         task_state = self._task_states.get(task)
         if task_state is None:
             task_state = self._resolve(task, authority)

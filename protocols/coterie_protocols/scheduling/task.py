@@ -75,7 +75,7 @@ class TaskAttemptState:
     - ended: `done` is the accepted result.
 
     `failures` is the number of attempts that failed and were retried. `ending` is set if the task has ended permanently
-    without a result.
+    without a result. `lost_to` has the tasks that own artifact names which this task has uploaded too.
     """
 
     phase: Phase
@@ -85,6 +85,7 @@ class TaskAttemptState:
     failures: int = 0
     lost: bool = False
     ending: Ending | None = None
+    lost_to: tuple[str, ...] = ()
 
     @property
     def first_claim(self) -> tuple[int, Cid] | None:

@@ -18,7 +18,7 @@ def collect_task_facts(run: Submit, owners: tuple[PeerId, ...], task: TaskSpec) 
     return TaskFacts(
         owners=(*map(PeerId, run.inputs.get(ON_BEHALF_OF_INPUT, "").split()), *owners),
         event=run.event,
-        labels=frozenset(label.lower() for label in task.labels),
+        labels=frozenset(label.lower() for label in task.requested_labels),
         repository=run_facts.repository,
         ref=run_facts.ref,
         actions=None if run_facts.actions is None else run_facts.actions.get(job, ()),

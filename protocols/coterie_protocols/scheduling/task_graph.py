@@ -121,8 +121,11 @@ def _adopt(child: TaskSpec, placeholder: TaskSpec, call: TaskSpec | None) -> Tas
         return _inherit_from_job(child, placeholder)
     child = replace(child, needs=tuple(dict.fromkeys((*placeholder.needs, *child.needs))))
     if call is None:
-        return replace(child, callers=placeholder.callers, protected=placeholder.protected)
-    return replace(child, callers=(*placeholder.callers, call.id), protected=child.protected and call.protected)
+        return replace(
+            child, callers=placeholder.callers, protected=placeholder.protected, unprotected=placeholder.unprotected
+        )
+    protected = child.protected and call.protected and child.environment not in call.unprotected
+    return replace(child, callers=(*placeholder.callers, call.id), protected=protected, unprotected=call.unprotected)
 
 
 def _inherit_from_job(combination: TaskSpec, deferred_task: TaskSpec) -> TaskSpec:

@@ -12,6 +12,7 @@ from typing import Final
 
 from coterie_protocols.clock.ops import RunId, Submit, TaskSpec
 from coterie_protocols.identity import PeerId
+from coterie_protocols.names import RELEASE_LABEL
 from coterie_protocols.presence.announcer import WorkerTags
 from coterie_protocols.scheduling.open_tasks import OpenTask, OpenTasks, TaskKey
 from coterie_protocols.scheduling.run import Run
@@ -43,7 +44,7 @@ def get_worker_tags(run: Submit) -> Tags | None:
 def _extract_tags(event: str, labels: Iterable[str]) -> Tags | None:
     if event != TASK_EVENT or WORKER_LABEL not in labels:
         return None
-    return frozenset(label.lower() for label in labels) - {WORKER_LABEL}
+    return frozenset(label.lower() for label in labels) - {WORKER_LABEL, RELEASE_LABEL}
 
 
 def is_singleton_task(run: Submit) -> bool:

@@ -11,7 +11,7 @@ from coterie_protocols.clock.ops import Submit, TaskSpec
 from coterie_protocols.clock.provenance import read_provenance
 from coterie_protocols.errors import BadMessage, InvalidWorkflow, UserError
 from coterie_protocols.fields import Fields
-from coterie_protocols.names import PeerId
+from coterie_protocols.names import PeerId, Placement
 from coterie_protocols.scheduling.approval import APPROVERS_MAX, GATE_ENVIRONMENTS_MAX, Gate
 from coterie_protocols.workflow.deferred_jobs import evaluate_call_arguments, plan_call
 from coterie_protocols.workflow.expressions.parser import parse_expression
@@ -20,6 +20,7 @@ from coterie_protocols.workflow.expressions.template import OPEN, split_template
 from coterie_protocols.workflow.filter_pattern import PATTERN_CHARS_MAX, find_including_pattern, validate_pattern
 from coterie_protocols.workflow.model import Call, PlannedJob, Step, Submission
 from coterie_protocols.workflow.parser import parse_workflow_untrusted
+from coterie_protocols.workflow.run_options import will_run
 from coterie_protocols.workflow.secret_usage import ALL, ScopedValues, find_secret_usage
 from coterie_protocols.workflow.static_contexts import build_static_contexts, build_strategy_context
 
@@ -252,27 +253,39 @@ def mark_protected_tasks(op: Submit, submission: Submission, rules: Rules) -> Su
     marks[ALL] = by_default or any(marks.values())
     if not marks[ALL]:
         return op
-    jobs = [
-        job
-        for job in submission.plan.jobs
-        if any(marks.get(name, by_default) for name in _find_environments(submission, job))
-    ]
-    if jobs and op.placement == "run":
-        return replace(op, tasks=tuple(replace(task, protected=True) for task in op.tasks))
-    return replace(op, tasks=_mark_tasks(op.tasks, jobs))
+    used = _map_environments(submission, op.tasks, op.placement)
+
+    def mark(task: TaskSpec) -> TaskSpec:
+        unprotected = sorted(name for name in used[task.id] if not marks.get(name, by_default))
+        if len(unprotected) == len(used[task.id]):
+            return task
+        return replace(task, protected=True, unprotected=tuple(unprotected) if task.role else ())
+
+    return replace(op, tasks=tuple(map(mark, op.tasks)))
 
 
-def mark_called_tasks(tasks: Iterable[TaskSpec], called: Submission) -> tuple[TaskSpec, ...]:
+def mark_called_tasks(tasks: Sequence[TaskSpec], called: Submission) -> tuple[TaskSpec, ...]:
     """Mark the tasks of a called workflow that may use an environment. The marks count only in a protected call."""
-    return _mark_tasks(tasks, [job for job in called.plan.jobs if _find_environments(called, job)])
-
-
-def _mark_tasks(tasks: Iterable[TaskSpec], jobs: Sequence[PlannedJob]) -> tuple[TaskSpec, ...]:
-    ids, keys = {job.id for job in jobs}, {job.job for job in jobs}
+    used = _map_environments(called, tasks, "job")
     return tuple(
-        replace(task, protected=True) if task.id in ids or (task.deferred and task.job in keys) else task
+        replace(task, protected=True, environment=min(names) if len(names) == 1 else "")
+        if (names := used[task.id])
+        else task
         for task in tasks
     )
+
+
+def _map_environments(submission: Submission, tasks: Sequence[TaskSpec], placement: Placement) -> dict[str, set[str]]:
+    """Return the environments that each task, or the tasks that will replace it, may use."""
+    by_id: dict[str, set[str]] = {}
+    by_key: dict[str, set[str]] = {}
+    for job in submission.plan.jobs:
+        if job.deferred or will_run(job, submission.options):
+            by_id[job.id] = _find_environments(submission, job)
+            by_key.setdefault(job.job, set()).update(by_id[job.id])
+    if placement == "run":
+        return {task.id: set[str]().union(*by_id.values()) for task in tasks}
+    return {task.id: by_id.get(task.id, by_key.get(task.job, set()) if task.deferred else set()) for task in tasks}
 
 
 def _find_environments(submission: Submission, job: PlannedJob) -> set[str]:

@@ -38,6 +38,11 @@ def matches_matrix(job: PlannedJob, options: RunOptions) -> bool:
     return all(values[key.lower()] in allowed for key, allowed in options.matrix.items() if key.lower() in values)
 
 
+def will_run(job: PlannedJob, options: RunOptions) -> bool:
+    """Return whether the options leave the job in the run. Its `if` may still skip it."""
+    return matches_matrix(job, options) and not lacks_platform(job, options)
+
+
 def add_environment(job: PlannedJob, options: RunOptions) -> PlannedJob:
     """Return the job with the run's environment variables, whose values are not evaluated."""
     escaped = {name: value.replace("${{", "${{ '${{' }}") for name, value in options.env.items()}

@@ -36,7 +36,7 @@ from coterie_protocols.workflow.model import (
     Submission,
 )
 from coterie_protocols.workflow.parser import parse_workflow_untrusted
-from coterie_protocols.workflow.run_options import lacks_platform, matches_matrix
+from coterie_protocols.workflow.run_options import matches_matrix, will_run
 from coterie_protocols.workflow.static_contexts import ORIGIN_KEY
 from coterie_protocols.workflow.tags import group_tags_by_job
 
@@ -72,7 +72,7 @@ def build_task_specs(
                     f"{plan.file}: {next(iter(gates))} requires approval, which is not supported with --placement run",
                     "submit it with --placement job",
                 )
-            jobs = tuple(job for job in plan.jobs if _will_run(job, options))
+            jobs = tuple(job for job in plan.jobs if will_run(job, options))
             task = _build_whole_run_task(replace(plan, jobs=jobs))
             needs_current_release = not options.has_current_rules and _find_affected_jobs(plan, options)
             return (_require_current_release(task) if needs_current_release else task,)
@@ -98,7 +98,7 @@ def build_job_tasks(
             tasks.append(replace(_build_condition_placeholder(first), always=_is_always(first, options)))
             continue
         for job in combinations:
-            if job.id in gates and _will_run(job, options):
+            if job.id in gates and will_run(job, options):
                 gate = _build_approval_placeholder(job, gates[job.id], options)
                 # The condition is evaluated before approval is requested, and so is whether the job is withheld.
                 conditional = gate.conditional or options.skips_other_platforms
@@ -132,11 +132,7 @@ def _build_tasks(job: PlannedJob, options: RunOptions) -> tuple[TaskSpec, ...]:
     if _is_split(job, options):
         return split_call(task)
     # Any machine can evaluate the `if` of a job that will not run, and record why it was skipped.
-    return (task if _will_run(job, options) else replace(task, labels=(), group=None, protected=False),)
-
-
-def _will_run(job: PlannedJob, options: RunOptions) -> bool:
-    return matches_matrix(job, options) and not lacks_platform(job, options)
+    return (task if will_run(job, options) else replace(task, labels=(), group=None, omitted=True),)
 
 
 def _is_split(job: PlannedJob, options: RunOptions) -> bool:
@@ -172,7 +168,7 @@ def _find_affected_jobs(plan: Plan, options: RunOptions) -> set[str]:
 def _depends_on_options(job: PlannedJob, options: RunOptions) -> bool:
     if job.deferred or job.call is not None:
         return bool(options.env or options.matrix or options.skips_other_platforms)
-    return bool(options.env) or not _will_run(job, options)
+    return bool(options.env) or not will_run(job, options)
 
 
 def _require_current_release(task: TaskSpec) -> TaskSpec:
@@ -182,12 +178,13 @@ def _require_current_release(task: TaskSpec) -> TaskSpec:
 def _build_approval_placeholder(job: PlannedJob, gate: "Gate", options: RunOptions) -> TaskSpec:
     """Return the placeholder task that represents a job or matrix job until it is approved.
 
-    It holds the job's place in its concurrency group, unless a member runs an older release. Such a member would let it
-    cancel other jobs before the job's `if` has been evaluated.
+    It holds the job's place in its concurrency group, unless the job may still be skipped and a member runs an older
+    release. Such a member would let it cancel other jobs before the job's `if` has been evaluated.
     """
     task = build_task_spec(job)
     id = job.id if job.deferred else format_placeholder_id(job.id)
-    group = task.group if options.has_current_rules else None
+    may_be_skipped = task.conditional or options.skips_other_platforms
+    group = task.group if options.has_current_rules or not may_be_skipped else None
     return replace(task, id=id, labels=gate.to_labels(), max_parallel=0, deferred=True, group=group)
 
 

@@ -82,7 +82,7 @@ async def test_store_verify_reports_a_damaged_blob(harness: ServiceHarness, auto
         assert (await harness.service.verify()).problems == ()
 
 
-async def test_concurrent_uploads_with_one_name_are_both_kept(tmp_path: Path, autojump_clock: MockClock) -> None:
+async def test_concurrent_overwrites_are_both_kept(tmp_path: Path, autojump_clock: MockClock) -> None:
     harness = ServiceHarness(tmp_path, slots=2)
     runner = harness.peer_harness.runner
     async with harness.peer_harness.start():

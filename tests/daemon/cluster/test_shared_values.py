@@ -17,6 +17,7 @@ from coterie.cluster.secrets.shared_service import SharedValueService
 from coterie.cluster.secrets.shared_store import SharedStore
 from coterie.cluster.triggers.registry import WorkflowRegistry
 from coterie.cluster.views import EnvironmentView
+from coterie.monitoring.health_checks import HealthChecks
 from coterie.runner.plans import decrypt_run_values
 from coterie_protocols.clock.event import decode_event_untrusted
 from coterie_protocols.clock.ops import Note, RunId
@@ -269,3 +270,15 @@ async def test_local_values_stay_local_until_they_are_shared_with_their_rules(
         await admin.shared.share_value("secret", "", "prod", "key")
         assert (local.secrets.list(), local.environments.list()) == ((), ())
         assert admin.decrypt_all()["KEY"] == "protected"
+
+
+async def test_doctor_suggests_protecting_shared_environments(tmp_path: Path, autojump_clock: MockClock) -> None:
+    async with Team(tmp_path).start(ADMIN) as admin:
+        await save_repository(admin.harness.service.peer, APP)
+        await admin.shared.set_environment(EnvironmentView("unmarked", "", ("main",), (), ()))
+        await admin.shared.set_environment(EnvironmentView("marked", "", ("main",), (), (), protected=False))
+        await admin.shared.set_environment(EnvironmentView("default", APP.name, ("main",), (), ()))
+        await admin.shared.set_value("secret", "", "secret-only", "KEY", "value")
+        checks = HealthChecks(admin.harness.service, sharing=admin.shared).run_checks().checks
+    [check] = [check for check in checks if check.name == "environments"]
+    assert check.value.endswith("twice: secret-only and unmarked")

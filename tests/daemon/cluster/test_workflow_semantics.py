@@ -8,6 +8,7 @@ import pytest
 from coterie.cluster.requests import RerunRequest, SubmitRequest
 from coterie.cluster.views import JobView, RunView
 from coterie_protocols.errors import UserError
+from coterie_protocols.names import RELEASE_LABEL
 from coterie_protocols.results import NO_MACHINE, WITHHELD
 from coterie_protocols.sync.messages import HORIZON_PARTS_VERSION, VERSION
 from coterie_protocols.workflow.environments import EnvironmentRules
@@ -214,7 +215,7 @@ async def test_only_the_called_job_with_a_protected_environment_is_protected(tmp
     matrix = "strategy: {matrix: {n: ['${{ needs.first.result }}']}}"
     request = build(
         f"first: {{{PASSES}}}, call: {{needs: first, {matrix}, {CALL}}}",
-        f"build: {{{PASSES}}}, deploy: {{needs: build, environment: prod, {PASSES}}}",
+        f"build: {{environment: staging, {PASSES}}}, deploy: {{needs: build, environment: prod, {PASSES}}}",
         "concurrency: production",
     )
     async with open_cluster(tmp_path) as cluster:
@@ -223,6 +224,42 @@ async def test_only_the_called_job_with_a_protected_environment_is_protected(tmp
         assert (await cluster.finish(run)).status == "success"
         [state] = cluster.peer_harness.replica.runs.find(run)
         assert list(state.protected_tasks) == ["call (success) / deploy"] * protected
+        assert all(RELEASE_LABEL in spec.labels for spec in state.specs.values()), "older members must not claim these"
+
+
+@pytest.mark.parametrize("system", ["windows-latest", "'${{ needs.first.outputs.os || ''windows-latest'' }}'"])
+async def test_job_that_is_skipped_for_its_platform_is_not_protected(tmp_path: Path, system: str) -> None:
+    matrix = f"strategy: {{matrix: {{os: [ubuntu-latest, {system}]}}}}, runs-on: '${{{{ matrix.os }}}}'"
+    steps = "steps: [{run: 'true'}]"
+    request = build(f"first: {{{PASSES}}}, deploy: {{needs: first, environment: prod, {matrix}, {steps}}}")
+    async with open_cluster(tmp_path) as cluster:
+        cluster.service.values.environments.set("prod", "", EnvironmentRules(protected=True))
+        run = (await cluster.service.submit(replace(request, skip_other_platforms=True))).run
+        assert (await cluster.finish(run)).jobs["deploy (windows-latest)"] == "skipped"
+        [state] = cluster.peer_harness.replica.runs.find(run)
+        assert list(state.protected_tasks) == ["deploy (ubuntu-latest)"]
+
+
+@pytest.mark.parametrize(
+    ("inputs", "options", "statuses"),
+    [
+        ("", "", ["failure", "success"]),
+        (", overwrite: true", "", ["success", "success"]),
+        ("", ", continue-on-error: true", ["success", "success"]),
+    ],
+)
+async def test_concurrent_uploads_of_one_name(tmp_path: Path, inputs: str, options: str, statuses: list[str]) -> None:
+    upload = f"{{uses: actions/upload-artifact@v4, with: {{name: out, path: out{inputs}}}{options}}}"
+    steps = f"steps: [{{run: touch out}}, {upload}, {{run: 'until [ -e {tmp_path}/go ]; do sleep 0.02; done'}}]"
+    request = build(f"work: {{strategy: {{fail-fast: false, matrix: {{n: [1, 2]}}}}, {LINUX}, {steps}}}")
+    async with open_cluster(tmp_path) as cluster:
+        run = (await cluster.service.submit(request)).run
+        await cluster.wait_until(run, lambda view: all("until" in (job.step or "") for job in view.jobs))
+        (tmp_path / "go").touch()
+        view = await cluster.wait_until(run, lambda view: view.finality == "final")
+    assert sorted(job.status for job in view.jobs) == statuses
+    assert all(job.attempts[0].status == job.status for job in view.jobs)
+    assert all(("artifact name conflict" in job.reason) == (job.status == "failure") for job in view.jobs)
 
 
 async def test_fail_fast_does_not_open_the_calls_that_max_parallel_held_back(tmp_path: Path) -> None:

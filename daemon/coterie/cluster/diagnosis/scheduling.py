@@ -182,7 +182,9 @@ def explain_queued(view: TaskView, replica: Replica, run: Run, *, is_rejected: b
     if not workers:
         return "no member has the `work` role: invite a machine with that role"
     if not any(replica.capacity.offers(peer, view.spec.labels) for peer in workers):
-        return f"no member offers the labels {', '.join(view.spec.labels)}"
+        if any(replica.capacity.offers(peer, view.spec.requested_labels) for peer in workers):
+            return "the members that offer its labels run an older release: upgrade one of them"
+        return f"no member offers the labels {', '.join(view.spec.requested_labels)}"
     if is_rejected:
         return f"no member may run it: see `coterie workflow explain {run.id}`"
     eligible = [peer for peer, reason in _check_workers(view.spec, replica, run) if not reason]

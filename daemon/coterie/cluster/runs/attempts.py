@@ -23,6 +23,9 @@ def build_attempt_views(run: Run, view: TaskView, replica: Replica) -> tuple[Att
 def _build_attempt_view(run: Run, view: TaskView, claim: ClaimRecord, replica: Replica) -> AttemptView:
     done, release = replica.runs.get_claim_outcome(run, claim)
     is_current = view.state.claim is not None and view.state.claim.cid == claim.cid
+    is_accepted = done is not None and view.done is not None and view.done.header.cid == done.header.cid
+    if is_accepted:
+        done = view.done  # an artifact conflict can turn the reported success into a failure
     started_ms, ended_ms = claim.header.time_ms, None
     status: AttemptStatus
     if done is not None:
@@ -35,7 +38,6 @@ def _build_attempt_view(run: Run, view: TaskView, claim: ClaimRecord, replica: R
         status, reason = "running", ""
     else:
         status, reason = "lost", "its machine reported no result"
-    is_accepted = done is not None and view.done is not None and view.done.header.cid == done.header.cid
     return AttemptView(
         attempt=claim.op.attempt,
         peer=claim.author,

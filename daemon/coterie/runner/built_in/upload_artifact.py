@@ -36,7 +36,8 @@ async def store_artifact(store: ArtifactStore, name: str, file: Path, overwrite:
         raise ActionFailed(f"{NAME_CONFLICT_MESSAGE}: {name!r}")
     blob = await trio.to_thread.run_sync(store.put_file, file)
     size = os.stat(file).st_size
-    artifact = Artifact(name, blob, size, unix_ms(), await trio.to_thread.run_sync(compute_artifact_digest, file))
+    digest = await trio.to_thread.run_sync(compute_artifact_digest, file)
+    artifact = Artifact(name, blob, size, unix_ms(), digest, is_exclusive=not overwrite)
     store.add_artifact(artifact)
     return artifact
 

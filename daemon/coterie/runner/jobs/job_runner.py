@@ -208,10 +208,7 @@ class JobRunner:
         with self._workspaces.allocate() as workspace:
             if isolation.level == "bwrap" and request.job.container is None:  # a container has its own fixed paths
                 workspace = workspace.with_fixed_paths(request.config.submission.git.get("repository", ""))
-            store = GuardedArtifactStore(request.store, request.config.masker, request.cache_access)
-            return await self._run_in_workspace(
-                replace(request, config=replace(request.config, workspace=workspace), store=store)
-            )
+            return await self._run_in_workspace(replace(request, config=replace(request.config, workspace=workspace)))
 
     async def _run_in_workspace(self, request: JobRequest) -> JobOutcome:
         config, workspace = request.config, request.config.workspace
@@ -263,7 +260,8 @@ class JobRunner:
             env = {**env, **gpus.build_environment(hides_other_nodes=isolation.level != "host")}
             link_tool_caches(request.config.workspace, settings.isolation.tool_caches)
         link_repository_name(request.config.workspace, repository)
-        request = replace(request, config=replace(request.config, base_env=env))
+        store = GuardedArtifactStore(request.store, request.config.masker, request.cache_access)
+        request = replace(request, config=replace(request.config, base_env=env), store=store)
         online = settings.policy.network == "any" and OFFLINE_LABEL not in map(str.lower, request.job.labels)
         confinement = isolation.build_job_confinement(request.config.workspace, settings.job_limits, network=online)
         log.handle_line(f"Network: {confinement.network_description}")
@@ -306,7 +304,7 @@ class JobRunner:
                     containers=containers,
                     exchange=exchange,
                     actions=actions,
-                    store=request.store,
+                    store=store,
                     service=service,
                     source=request.source,
                     log=log,

@@ -2,7 +2,7 @@
 
 from collections.abc import Callable, Generator, Iterable, Mapping
 from contextlib import contextmanager
-from dataclasses import dataclass, field
+from dataclasses import dataclass, field, replace
 from pathlib import Path
 from typing import TYPE_CHECKING
 
@@ -54,7 +54,7 @@ class JobResources:
     processes: JobProcesses
     exchange: ExchangeDirectory
     actions: ActionFinder
-    store: ArtifactStore
+    store: "GuardedArtifactStore"
     containers: JobContainers
     service: "ToolkitService | None"
     source: Path | None
@@ -211,6 +211,16 @@ class GuardedArtifactStore:
         self._store = store
         self._cache_access = cache_access
         self._masker = masker
+        self._tolerant_steps = 0
+
+    @contextmanager
+    def tolerate_conflicts(self) -> Generator[None]:
+        """Keep the uploads within the block from failing the job later, if another job turns out to own their names."""
+        self._tolerant_steps += 1
+        try:
+            yield
+        finally:
+            self._tolerant_steps -= 1
 
     def list_artifacts(self) -> tuple[Artifact, ...]:
         return self._store.list_artifacts()
@@ -224,7 +234,7 @@ class GuardedArtifactStore:
     def add_artifact(self, artifact: Artifact) -> None:
         """Store an artifact. Raise UserError if its name contains a secret."""
         self._reject_secret("the artifact name", artifact.name)
-        self._store.add_artifact(artifact)
+        self._store.add_artifact(replace(artifact, is_exclusive=False) if self._tolerant_steps else artifact)
 
     def delete_artifact(self, name: str) -> None:
         self._store.delete_artifact(name)

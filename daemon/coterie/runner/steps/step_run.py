@@ -5,6 +5,7 @@ Source: actions/runner, src/Runner.Worker/StepsRunner.cs and Handlers/CompositeA
 
 import math
 from collections.abc import Mapping
+from contextlib import nullcontext
 from dataclasses import dataclass
 from functools import partial
 from typing import Final
@@ -112,7 +113,8 @@ async def _decide_and_run(step: StepContext, state: _StageState) -> None:
     step.job.resources.report(step.job.masker.mask(step.title), len(step.scope.path))
     state.has_started = True
     minutes = await _evaluate_step_timeout(step)
-    with trio.move_on_after(minutes * 60 if minutes else math.inf) as limit:
+    tolerance = step.job.resources.store.tolerate_conflicts() if definition.continue_on_error else nullcontext()
+    with tolerance, trio.move_on_after(minutes * 60 if minutes else math.inf) as limit:
         await _execute(step)
         state.outcome = "success"
     if limit.cancelled_caught:

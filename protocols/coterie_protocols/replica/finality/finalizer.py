@@ -18,6 +18,7 @@ from coterie_protocols.replica.finality.voter import Voter
 from coterie_protocols.replica.finality.voter_selection import VoterSelection
 from coterie_protocols.replica.reaction import Reaction
 from coterie_protocols.replica.versions import MemberVersions
+from coterie_protocols.scheduling.reserved_tasks import reserve_tasks
 from coterie_protocols.scheduling.run_decisions import find_sequence
 from coterie_protocols.scheduling.scheduler import Scheduler
 from coterie_protocols.stimuli import Instant, VotersChosen
@@ -75,7 +76,8 @@ class Finalizer:
             return op
         is_ordered = find_sequence(RunId("new"), op) == COTERIE_SEQUENCE
         order = min(MS_MAX, max(wall_ms, self._state.greatest_order + 1)) if is_ordered else 0
-        return replace(op, epoch=self._state.sequence.get_epochs(self._state.authority)[-1].position, order=order)
+        epoch = self._state.sequence.get_epochs(self._state.authority)[-1].position
+        return replace(op, epoch=epoch, order=order, tasks=reserve_tasks(op, op.tasks))
 
     def choose_voters(self, request: VotersChosen, reaction: Reaction) -> None:
         """Record an admin's choice of voters, and respond to the request."""
