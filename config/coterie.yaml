@@ -263,7 +263,8 @@ cache_bytes_max: 10737418240
 log_bytes_max: 1073741824
 
 # Sources of actions from other repositories. The first source that has an action is used. The built-in actions
-# (checkout, upload-artifact, download-artifact and cache) need no source, but a local directory can override them.
+# (checkout, upload-artifact, download-artifact, cache, setup-python, setup-node, setup-go, setup-java and setup-uv)
+# need no source, but a local directory can override them.
 
 # Local directories that replace specific versions of actions, such as {me/tool@v1: /home/me/tool}.
 action_overrides: {}
