@@ -44,6 +44,7 @@ from coterie_protocols.errors import UserError
 from coterie_protocols.workflow.diagnostics import format_problem
 from coterie_protocols.workflow.model import TRIAL_KEY, Submission
 from coterie_protocols.workflow.secret_validation import TOKEN_NAME
+from coterie_protocols.workflow.static_contexts import ORIGIN_KEY
 
 EXIT_FAILED = 1
 EXIT_INTERRUPTED = 130
@@ -201,9 +202,7 @@ def run_request(
     reporter = reporter or _make_reporter(prepared, as_json, options)
     try:
         with lock_run(run.directory, run.id), prune_in_background():
-            submission = prepared.workflow.submission
-            summary = {"workflow": submission.plan.name, "event": submission.event}
-            write_run_metadata(run.directory, run.id, ended=False, summary=summary)
+            write_run_metadata(run.directory, run.id, ended=False, summary=_summarize(prepared.workflow.submission))
             run.record_attempt()
             if run.attempt == 1 and RUN_NUMBER_KEY in request.git:
                 save_run_number(request.file, int(request.git[RUN_NUMBER_KEY]))
@@ -227,6 +226,20 @@ def run_request(
         if status != "success":
             print_message(f"to rerun the unsuccessful jobs: coterie workflow run --resume {run.id}")
     return 0 if status == "success" else EXIT_INTERRUPTED if interrupted else EXIT_FAILED
+
+
+def _summarize(submission: Submission) -> dict[str, str]:
+    """Return the facts that `coterie list` shows."""
+    git = submission.git
+    return {
+        "workflow": submission.plan.name,
+        "event": submission.event,
+        "repository": git.get(ORIGIN_KEY) or git.get("repository", ""),
+        "branch": git.get("ref_name", ""),
+        "commit": git.get("sha", ""),
+        "title": git.get("title", ""),
+        "actor": git.get("actor", ""),
+    }
 
 
 def _unpack_artifacts(run: SavedRun, directory: Path | None) -> None:
