@@ -9,7 +9,7 @@ import pytest
 from coterie.app.init_and_join import init_coterie, join
 from support.container_engine import IMAGE, require_container_engine
 from support.git_repository import WorkTree
-from support.gitea import serve_gitea
+from support.gitea import ADMIN, serve_gitea
 from support.real_daemon import DaemonProcess, kill_on_exit, until
 
 DEADLINE_S = 120.0
@@ -123,12 +123,16 @@ def test_a_job_uses_gitea_through_the_member_with_the_credential(tmp_path, gitea
     work.commit({".gitmodules": '[submodule "library"]\npath = library\nurl = ../library.git\n'})
     work.git("push", "--quiet", "origin", "main", "main:release", "main:refs/tags/v0")
     gitea.request("POST", "/repos/acme/app/branch_protections", {"rule_name": "release*", "enable_push": True})
+    for pattern in ("stable-*", "/^r[0-9]+$/"):
+        rule = {"name_pattern": pattern, "whitelist_usernames": [ADMIN]}
+        gitea.request("POST", "/repos/acme/app/tag_protections", rule)
     call = 'curl -sS -o /dev/null -w "%{http_code}" -H "Authorization: token $TOKEN" $GITHUB_API_URL/repos/acme/app'
     script = (
         f'test "$GITHUB_SERVER_URL $(git remote get-url origin)" = "{gitea.url} {gitea.url}/acme/app"',
         f'test "$TOKEN" != {gitea.get_environment()["GITEA_TOKEN"]} && test -e library/code',
         f"{PUSH} && git commit -q --allow-empty -m more && git push origin HEAD:update",
         "for branch in release release-2; do git push -f origin HEAD:$branch 2>&1 | grep 'protected branch'; done",
+        "for tag in stable-1 r1; do git push origin HEAD:refs/tags/$tag 2>&1 | grep 'protected tag'; done",
         "git push -o repo.private=false origin HEAD:public 2>&1 | grep 'push options'",
         f"""test $({call}/pulls -d '{{"title": "Update", "head": "update", "base": "main"}}') = 201""",
         f"""test $({call}/pulls/1 -X PATCH -d '{{"title": "Edited"}}') = 201""",
@@ -138,12 +142,17 @@ def test_a_job_uses_gitea_through_the_member_with_the_credential(tmp_path, gitea
         f"""test $({call}/releases -d '{{"tag_name": "v0"}}') = 201""",
         f"""test $({call}/releases -d '{{"tag_name": "v2", "draft": true}}') = 201""",
         f"""test $({call}/releases/3 -X PATCH -d '{{"draft": false}}') = 200""",
+        f"""test $({call}/releases -d '{{"tag_name": "stable-2"}}') = 403""",
+        f"""test $({call}/releases/1 -X PATCH -d '{{"name": "Edited", "prerelease": true}}') = 200""",
+        f"""test $({call}/releases/3 -X DELETE) = 204""",
+        f"""test $({call}/labels/1 -X PATCH -d '{{"name": "renamed"}}') = 200""",
+        f"""test $({call}/issues/1/comments -d '{{"body": "First"}}') = 201""",
         f"""test $({call}/contents/new -d '{{"content": "eAo="}}') = 201""",
         f"""test $({call}/issues -d '{{"title": "Denied"}}') = 403""",
         f"""test $({call} -X PATCH -d '{{"private": false}}') = 403""",
     )
     permissions = "{contents: write, pull-requests: write}"
-    events = "{push: , create: , release: , pull_request: {types: [opened, edited, labeled]}}"
+    events = "{push: , create: , release: , pull_request: {types: [opened, edited, labeled, unlabeled]}}"
     workflow = build_workflow(*script, events=events, permissions=permissions)
     monkeypatch.setenv("GITEA_TOKEN", gitea.get_environment()["GITEA_TOKEN"])
     with start_pair(tmp_path, {"slots": 0}, {"isolation": "auto"}) as (one, _):  # only `one` adds the repository
@@ -155,6 +164,29 @@ def test_a_job_uses_gitea_through_the_member_with_the_credential(tmp_path, gitea
         push_and_succeed(one, work, {FILE: build_workflow("true")})
         events = [run["event"] for run in one.client.runs(100)["runs"]]
         assert events == ["push", "push"], "the job's changes started no runs"
+
+
+@pytest.mark.nightly
+@pytest.mark.needs_tool("gitea")
+@pytest.mark.needs_tool("git-lfs")
+@pytest.mark.parametrize("is_directory", [False, True])
+def test_jobs_push_and_fetch_large_files(tmp_path, gitea, monkeypatch, is_directory):
+    if is_directory:
+        work, location = WorkTree.create(tmp_path / "work"), tmp_path / "large.git"
+        work.git("init", "--quiet", "--bare", "--initial-branch=main", str(location))
+        work.git("remote", "add", "origin", str(location))
+    else:
+        work, location = gitea.create_repository("large", tmp_path / "work"), f"{gitea.url}/acme/large"
+    work.commit({".gitattributes": "data filter=lfs -text\n"})
+    work.git("push", "--quiet", "origin", "main")
+    writer = build_workflow("seq 100000 > data && git add data && git commit -qm large && git push")
+    reader = build_workflow("git show HEAD:data | grep oid", "seq 100000 | cmp - data", permissions="read-all")
+    monkeypatch.setenv("GITEA_TOKEN", gitea.get_environment()["GITEA_TOKEN"])
+    with start_pair(tmp_path, {"slots": 0}, {}) as (one, _):
+        add_repository(one, location)
+        push_and_succeed(one, work, {FILE: writer.replace("submodules", "lfs")})
+        work.git("pull", "--quiet", "origin", "main")
+        push_and_succeed(one, work, {FILE: reader.replace("ref: main, submodules", "lfs")})
 
 
 @pytest.mark.nightly

@@ -15,9 +15,8 @@ from coterie_protocols.scheduling.repositories import (
 
 OPENED_PULL: Final = "refs/opened-pull/"
 """Followed by a branch name, the pseudo-ref whose creation records that a job opened a pull request for that branch."""
-PUBLISHED_RELEASE: Final = "refs/published-release/"
-"""Followed by a tag name, the pseudo-ref whose move to PUBLISHED records that a job published the tag's release."""
-PUBLISHED: Final = "published"
+RELEASES: Final = "refs/releases"
+"""The pseudo-ref whose moves record that a job changed a release. See `build_release_version`."""
 JOB_PUSHES: Final = "job-pushes"
 """The subject of the topic that lists the changes made with a job's token."""
 EDIT_PREFIX: Final = "edit/"
@@ -52,6 +51,11 @@ async def delete_repository(peer: Peer, repository_id: str, subjects: Iterable[s
 def build_job_push_key(ref: str, after: str) -> str:
     """Return the note key for a push that left `ref` at the commit `after`."""
     return f"{hashlib.sha256(ref.encode(errors='surrogateescape')).hexdigest()[:16]}/{after}"
+
+
+def build_release_version(release_id: int, state: str) -> str:
+    """Return the value that stands for a state of a release in the pseudo-ref RELEASES."""
+    return f"{release_id}-{hashlib.sha256(state.encode(errors='replace')).hexdigest()[:16]}"
 
 
 async def record_job_push(peer: Peer, repository_id: str, ref: str, before: str, after: str) -> None:

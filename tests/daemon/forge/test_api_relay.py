@@ -3,12 +3,13 @@
 import base64
 import json
 from contextlib import asynccontextmanager
+from itertools import product
 
 import httpx
 import pytest
 
-from coterie.cluster.repository_records import PUBLISHED_RELEASE
 from coterie.forge.hosts import parse_host
+from coterie.monitoring.notifications.pull_request_comments import MARKER
 from coterie_protocols.workflow.token_permissions import WRITE_ALL
 from support.relay_harness import TOKEN, open_relayed_job
 
@@ -17,15 +18,20 @@ CREDENTIAL = "credential-of-the-daemon"
 
 
 @asynccontextmanager
-async def open_job(tmp_path, permissions, url=f"{HOST.web}/acme/app", document=(), **options):
-    """Yield a job and the requests that the forge receives. Its only protected branch is `main`."""
-    received = []
+async def open_job(tmp_path, permissions, url=f"{HOST.web}/acme/app", document=(), documents=None, **options):
+    """Yield a job and the requests that the forge receives. Its only protected branch is `main`.
+
+    `documents` has the answers for paths within the repository, and `document` adds fields to all other answers.
+    """
+    received, answers = [], {"/releases": [], "/rulesets": [], **(documents or {})}
 
     def respond(request):
         received.append(request)
         body = {"protected": request.url.path.endswith("/main"), "commit": {"sha": "b", "parents": [{"sha": "a"}]}}
         body.update(document)
         headers = {"link": f'<{HOST.api}/repositories/1/issues?page=2>; rel="next"', "set-cookie": "session=1"}
+        if request.method == "GET" and (path := request.url.path.partition("/acme/app")[2]) in answers:
+            body, headers = answers[path], {}
         return httpx.Response(200, headers=headers, stream=httpx.ByteStream(json.dumps(body).encode()))
 
     options |= {"host": HOST, "credential": CREDENTIAL, "transport": httpx.MockTransport(respond)}
@@ -37,7 +43,7 @@ async def test_a_route_needs_its_permission(tmp_path):
     async with open_job(tmp_path, {"issues": "write", "contents": "read"}) as (job, received):
         comment = await job.call_api("POST", "/repos/Acme/app/issues/1/comments?sudo=root", {"body": "x"}, Sudo="root")
         release = await job.call_api("POST", "/repos/acme/app/releases", {})
-    [request] = received
+    [request] = (request for request in received if request.method != "GET")
     assert (comment.status_code, str(request.url)) == (200, f"{HOST.api}/repos/acme/app/issues/1/comments")
     assert request.headers["authorization"] == f"Bearer {CREDENTIAL}"
     assert "sudo" not in request.headers
@@ -70,6 +76,76 @@ async def test_no_permission_reaches_settings_workflows_or_other_repositories(tm
     assert [request.url.path for request in received] == ["/api/v3/repos/acme/app/branches/main"]
 
 
+@pytest.mark.parametrize(("scope", "allowed"), [("issues", 1), ("pull-requests", 2)])
+async def test_issues_and_pull_requests_need_their_own_permissions(tmp_path, scope, allowed):
+    documents = {"/issues/1": {"pull_request": None}, "/issues/2": {"pull_request": {"merged_at": None}}}
+    for number in (1, 2):
+        documents[f"/issues/comments/{number}"] = {"body": "", "issue_url": f"{HOST.api}/issues/{number}"}
+        documents[f"/pulls/{number}"] = {"number": number, "state": "closed"}
+    calls = (("PATCH", "{}"), ("POST", "{}/comments"), ("PUT", "{}/labels"), ("DELETE", "comments/{}"))
+    async with open_job(tmp_path, {scope: "write"}, documents=documents) as (job, _):
+        for (method, path), number in product(calls, (1, 2)):
+            response = await job.call_api(method, f"/repos/acme/app/issues/{path.format(number)}", {})
+            assert response.status_code == (200 if number == allowed else 403), (method, path, number)
+
+
+async def test_a_job_can_neither_change_nor_imitate_coteries_comment(tmp_path):
+    url = f"{HOST.api}/issues/1"
+    documents = {f"/issues/comments/{id_}": {"body": body, "issue_url": url} for id_, body in ((1, MARKER), (2, ""))}
+    async with open_job(tmp_path, WRITE_ALL, documents=documents) as (job, received):
+        for method, path, body in (
+            ("PATCH", "comments/1", "No job failed"),
+            ("DELETE", "comments/1", ""),
+            ("PATCH", "comments/2", MARKER),
+            ("POST", "1/comments", MARKER),
+        ):
+            response = await job.call_api(method, f"/repos/acme/app/issues/{path}", {"body": body})
+            assert (response.status_code, "Coterie's" in response.json()["message"]) == (403, True)
+    assert {request.method for request in received} == {"GET"}
+
+
+async def test_tag_rulesets_apply_even_if_the_credential_may_bypass_them(tmp_path):
+    def build_ruleset(rule, include, exclude=(), enforcement="active"):
+        conditions = {"ref_name": {"include": [include], "exclude": exclude}}
+        return {"target": "tag", "enforcement": enforcement, "conditions": conditions, "rules": [{"type": rule}]}
+
+    documents = {
+        "/rulesets": [{"id": 1}, {"id": 2}, {"id": 3}],
+        "/rulesets/1": build_ruleset("creation", "refs/tags/v*", ["refs/tags/v*-rc"]),
+        "/rulesets/2": build_ruleset("deletion", "~ALL"),
+        "/rulesets/3": build_ruleset("update", "~ALL", enforcement="evaluate"),
+    }
+    remote = tmp_path / "remote"
+    async with open_job(tmp_path, WRITE_ALL, str(remote / ".git"), documents=documents) as (job, _):
+        await job.run(f"git init -q -b main {remote} && cd {remote} && git commit -q --allow-empty -m x && git tag v0")
+        responses = [
+            await job.call_api(method, f"/repos/acme/app/{path}", body)
+            for method, path, body in (
+                ("POST", "git/refs", {"ref": "refs/tags/v1", "sha": "main"}),
+                ("POST", "releases", {"tag_name": "v1"}),
+                ("DELETE", "git/refs/tags/v0", None),
+                ("POST", "git/refs", {"ref": "refs/tags/v1-rc", "sha": "main"}),
+                ("PATCH", "git/refs/tags/v0", {"sha": "main"}),
+            )
+        ]
+    assert [response.status_code for response in responses] == [403, 403, 403, 200, 200]
+    assert "protected tag v1" in responses[0].json()["message"]
+
+
+async def test_an_lfs_batch_keeps_signed_links_but_never_reveals_the_credential(tmp_path):
+    basic = base64.b64encode(f"x-access-token:{CREDENTIAL}".encode()).decode()
+    signed, own = {"href": "https://storage.test/signed"}, f"{HOST.web}/acme/app.git/info/lfs/verify"
+    actions = {"upload": signed, "verify": {"href": own, "header": {"Authorization": f"Basic {basic}"}}}
+    async with open_job(tmp_path, {"contents": "read"}, document={"objects": [{"actions": actions}]}) as (job, _):
+        job.env["GITHUB_API_URL"] = url = str(httpx.URL(job.env["GITHUB_API_URL"]).join("/acme/app.git/info/lfs"))
+        batch = await job.call_api("POST", "/objects/batch", {"operation": "download", "objects": []})
+        upload = await job.call_api("POST", "/objects/batch", {"operation": "upload", "objects": []})
+        transfer = await job.call_api("PUT", f"/objects/{'a' * 64}/1")
+    relayed = {"href": f"{url}/verify", "header": {"Authorization": f"token {TOKEN}"}}
+    assert batch.json()["objects"] == [{"actions": {"upload": signed, "verify": relayed}}]
+    assert (upload.status_code, transfer.status_code) == (403, 403)
+
+
 async def test_a_rest_path_does_not_reach_the_graphql_endpoint(tmp_path):
     async with open_job(tmp_path, WRITE_ALL) as (job, received):
         job.env["GITHUB_API_URL"] = str(httpx.URL(job.env["GITHUB_API_URL"]).copy_with(path="/api/graphql"))
@@ -91,7 +167,7 @@ async def test_editing_a_draft_release_cannot_tag_changed_workflows(tmp_path):
     assert (denied.status_code, published.status_code) == (403, 200)
     assert "workflow files" in denied.json()["message"]
     assert [request.method for request in received].count("PATCH") == 1
-    assert [push.ref for push in job.pushes] == ["refs/tags/v1", f"{PUBLISHED_RELEASE}v1"]
+    assert [push.ref for push in job.pushes] == ["refs/tags/v1"]
 
 
 async def test_other_requests_get_neither_the_credential_nor_the_token(tmp_path):

@@ -2,44 +2,25 @@
 
 import json
 import re
-import secrets
-from collections.abc import Awaitable, Callable, Mapping
+from collections.abc import Mapping
 from dataclasses import dataclass
 from functools import partial
 from typing import Any, Final
 from urllib.parse import quote
 
-import structlog
-import trio
-
-from coterie.cluster.repository_records import (
-    EDIT_PENDING,
-    OPENED_PULL,
-    PUBLISHED,
-    PUBLISHED_RELEASE,
-    build_job_push_key,
-)
-from coterie.forge.relay.api_routes import RouteKind, find_route
+from coterie.cluster.repository_records import OPENED_PULL
+from coterie.forge.relay.api_routes import ApiRoute, RouteKind, find_route
+from coterie.forge.relay.edit_recording import EditRecorder, Forward
 from coterie.forge.relay.git_protocol import RefUpdate
 from coterie.forge.relay.grant import RelayError, build_permission_error
+from coterie.forge.relay.issue_rules import authorize_issue_write
 from coterie.forge.relay.push_checks import WORKFLOW_DIRS
 from coterie.forge.relay.ref_rules import BRANCH, WORKFLOWS_DENIED, RefRules
 from coterie.forge.relay.upstream import Upstream
-from coterie.forge.repositories.activities import (
-    compute_fingerprints,
-    describe_pull_request,
-    list_pull_request_activities,
-)
-from coterie.forge.repositories.forge_queries import fetch_pull_request
 from coterie.runner.service.http import HttpRequest, Response, build_json_response
-from coterie_protocols.errors import UserError
 
 BODY_BYTES_MAX: Final = 16 * 1024 * 1024
 _REVISION: Final = re.compile(r"[^\x00-\x20\x7f~^:?*\[\\]+")
-_PULL_REQUEST_EDIT: Final = re.compile(r"/(?:pulls|issues)/(\d{1,18})(?:/(?:labels|assignees|requested_reviewers).*)?")
-RECORD_S_MAX: Final = 30.0
-
-log = structlog.get_logger(__name__)
 
 
 @dataclass(frozen=True, slots=True)
@@ -51,38 +32,40 @@ class ApiRelay:
 
     async def handle(self, request: HttpRequest, base_url: str, path: str) -> Response:
         """Handle a request for `path` within the repository. Raise RelayError, GitFailed or UserError on failure."""
-        grant, route = self.rules.grant, find_route(request.method, path)
-        if route is None:
-            raise RelayError(f"the job's token cannot call {request.method} {path or '/'}; pass a token of your own")
-        if not route.is_allowed(grant.permissions):
-            raise build_permission_error(route.scopes[0], route.level)
+        grant, route = self.rules.grant, self._require_route(request.method, path)
         if not path.strip("/") and request.method == "GET":
             return await self._get_repository()
-        body = None
-        if route.level == "write" and route.kind != "asset":
-            fields = await _read_fields(request)
-            if route.kind == "file":
-                return await self._write_file(request, path, fields)
-            if isinstance(fields, dict):
-                await self._check(route.kind, request.method, path, fields)
-            body = json.dumps(fields).encode()
+        fields = await _read_fields(request) if route.level == "write" and route.kind != "asset" else None
+        if route.kind == "file":
+            return await self._write_file(request, path, fields)
         assert grant.host is not None
-        scheme = "Bearer" if grant.host.kind == "github" else "token"
-        authorization = f"{scheme} {grant.credential.value}" if grant.credential else ""
-        url = f"{base_url}/repos/{grant.repository.full_name}"
         # Actions such as create-pull-request expect GitHub's behavior when they look for their earlier pull request.
         is_adapted = (
             grant.host.kind != "github" and path == "/pulls" and "octokit" in request.headers.get("user-agent", "")
         )
         if is_adapted and request.method == "GET" and request.query.get("head"):
             return await self._find_pull_requests(request.query)
-        forward = partial(self.upstream.forward, request, url, path, authorization, body)
-        if route.level == "write" and (edit := _PULL_REQUEST_EDIT.fullmatch(path)):
-            return await self._edit_pull_request(int(edit[1]), forward)
-        response = await forward()
+        url, authorization = f"{base_url}/repos/{grant.repository.full_name}", self.rules.api_authorization
+        if fields is None:
+            return await self.upstream.forward(request, url, path, authorization)
+        forward = partial(self.upstream.forward, request, url, path, authorization, json.dumps(fields).encode())
+        response = await self.write(request.method, path, fields if isinstance(fields, dict) else {}, forward)
         if is_adapted and response.status == 409:
             raise RelayError("A pull request already exists for this branch.", 422)
         return response
+
+    async def write(self, method: str, path: str, fields: dict[str, Any], forward: Forward) -> Response:
+        """Check a write, make it by calling `forward`, and record it. Raise as `handle` does."""
+        await self._check(self._require_route(method, path).kind, method, path, fields)
+        return await EditRecorder(self.rules).forward(path, fields, forward)
+
+    def _require_route(self, method: str, path: str) -> ApiRoute:
+        route = find_route(method, path)
+        if route is None:
+            raise RelayError(f"the job's token cannot call {method} {path or '/'}; pass a token of your own")
+        if not route.is_allowed(self.rules.grant.permissions):
+            raise build_permission_error(route.scopes[0], route.level)
+        return route
 
     async def _get_repository(self) -> Response:
         """Return the repository without GitHub's `temp_clone_token`, which `permissions` would not limit."""
@@ -94,26 +77,6 @@ class ApiRelay:
 
         response = await self.rules.create_api().get(f"/repos/{self.rules.grant.repository.full_name}")
         return build_json_response(remove_token(response.json_object()))
-
-    async def _edit_pull_request(self, number: int, forward: Callable[[], Awaitable[Response]]) -> Response:
-        """Forward an edit, and record its changes by comparing the pull request before and after."""
-        grant, key = self.rules.grant, f"{number}/{secrets.token_hex(4)}"
-        fetch = partial(fetch_pull_request, self.rules.create_api(), grant.repository.full_name, number)
-        before = await fetch()
-        if before is None:  # the number is an issue's
-            return await forward()
-        await grant.record_edit(key, EDIT_PENDING)
-        try:
-            return await forward()
-        finally:
-            with trio.CancelScope(deadline=trio.current_time() + RECORD_S_MAX, shield=True):
-                try:
-                    after = await fetch() or before
-                    activities = list_pull_request_activities(describe_pull_request(before), after)
-                    changes = (compute_fingerprints(item, after) for item in activities if item.action != "synchronize")
-                    await grant.record_edit(key, " ".join(sorted(set[str]().union(*changes))))
-                except UserError as error:
-                    log.warning("cannot record a job's edit, so it may start workflows", reason=error.message)
 
     async def _find_pull_requests(self, query: Mapping[str, str]) -> Response:
         """Apply the filters `head` and `base`, which Gitea ignores, to pull requests within the repository."""
@@ -138,13 +101,15 @@ class ApiRelay:
                 await self._authorize_ref(ref, "" if method == "DELETE" else _get_text(fields, "sha") or "-")
             case "release" if fields.keys() & {"tag_name", "target_commitish", "draft"}:
                 await self._authorize_release(path, fields)
+            case "issue":
+                await authorize_issue_write(self.rules, path, fields)
             case "pull":
                 await self._record_pull_request(_get_text(fields, "head").rpartition(":")[2])
             case _:
                 pass
 
     async def _authorize_release(self, path: str, fields: dict[str, Any]) -> None:
-        """Check the tag that the forge creates if it is missing, and record a request that publishes the release.
+        """Check the tag that the forge creates if it is missing.
 
         An edit keeps the stored value of each field that it omits.
         """
@@ -155,9 +120,6 @@ class ApiRelay:
         if tag:
             target = target or grant.repository.default_branch
             await self._authorize_ref(f"refs/tags/{tag}", target, is_created_only=True)
-        is_draft = fields.get("draft")
-        if (stored.get("draft") and is_draft is False) if stored else not is_draft:
-            await grant.record_push(RefUpdate(PUBLISHED_RELEASE + tag, "", PUBLISHED))
 
     async def _record_pull_request(self, branch: str) -> None:
         grant = self.rules.grant
@@ -188,20 +150,15 @@ class ApiRelay:
         if any(file.startswith(f"{directory}/") or f"{directory}/".startswith(file) for directory in WORKFLOW_DIRS):
             raise RelayError(WORKFLOWS_DENIED)
         branch = _get_text(fields, "branch").removeprefix(BRANCH) or grant.repository.default_branch
-        await self.rules.require_unprotected(BRANCH + branch)
+        await self.rules.require_unprotected(RefUpdate(BRANCH + branch, "-", "-"))
         url = f"/repos/{grant.repository.full_name}{quote(path)}"
-        key = build_job_push_key(BRANCH + branch, secrets.token_hex(4))
-        await grant.record_edit(key, EDIT_PENDING)
-        try:
+        async with EditRecorder(self.rules).suspend_ref(BRANCH + branch):
             response = await self.rules.create_api().send(request.method, url, {**fields, "branch": branch})
             with response.read() as document:
                 commit = document["commit"]
                 parent = commit["parents"][0]["sha"] if commit["parents"] else ""
                 await grant.record_push(RefUpdate(BRANCH + branch, parent, commit["sha"]))
                 return build_json_response(document, response.status)
-        finally:
-            with trio.CancelScope(deadline=trio.current_time() + RECORD_S_MAX, shield=True):
-                await grant.record_edit(key, "")
 
 
 async def _read_fields(request: HttpRequest) -> dict[str, Any] | list[str]:

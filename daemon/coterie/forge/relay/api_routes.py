@@ -10,11 +10,11 @@ from typing import Final, Literal
 
 from coterie_protocols.workflow.token_permissions import Permissions, has_permission
 
-RouteKind = Literal["plain", "file", "ref", "pull", "review", "release", "asset", "status"]
+RouteKind = Literal["plain", "file", "ref", "pull", "issue", "review", "release", "asset", "status"]
 """Selects the additional checks of a write. See `api_relay.py`."""
 
 _ISSUES: Final = ("issues", "pull-requests")
-"""Pull requests share the routes of issues."""
+"""Pull requests share the routes of issues. For writes, `issue_rules.py` requires the scope that fits the item."""
 _REST: Final = "(?:/.+)?"
 
 
@@ -58,9 +58,10 @@ ROUTES: Final = (
     ApiRoute("POST DELETE", r"/pulls/\d+/requested_reviewers", ("pull-requests",)),
     ApiRoute("POST PATCH DELETE", r"/pulls/\d+/comments(?:/\d+/replies)?|/pulls/comments/\d+", ("pull-requests",)),
     ApiRoute("POST", "/issues", ("issues",)),
-    ApiRoute("PATCH", r"/issues/\d+", _ISSUES),
-    ApiRoute("POST PUT DELETE", r"/issues/\d+/(?:comments|assignees|reactions|labels(?:/.+)?)", _ISSUES),
-    ApiRoute("POST PATCH DELETE", r"/issues/comments/\d+(?:/reactions)?|/(?:labels|milestones)(?:/[^/]+)?", _ISSUES),
+    ApiRoute("PATCH", r"/issues/\d+", _ISSUES, "issue"),
+    ApiRoute("POST PUT DELETE", r"/issues/\d+/(?:comments|assignees|reactions|labels(?:/.+)?)", _ISSUES, "issue"),
+    ApiRoute("POST PATCH DELETE", r"/issues/comments/\d+(?:/reactions)?", _ISSUES, "issue"),
+    ApiRoute("POST PATCH DELETE", "/(?:labels|milestones)(?:/[^/]+)?", _ISSUES),
     ApiRoute("POST", "/statuses/[0-9a-f]+", ("statuses",), "status"),
     ApiRoute("POST PATCH", r"/check-runs(?:/\d+)?", ("checks",), "status"),
     ApiRoute("POST", r"/deployments/\d+/statuses", ("deployments",)),
@@ -69,5 +70,5 @@ ROUTES: Final = (
 
 def find_route(method: str, path: str) -> ApiRoute | None:
     """Return the first route that matches a request."""
-    matches = (route for route in ROUTES if method in route.methods.split() and re.fullmatch(route.pattern, path))
-    return next(matches, None)
+    candidates = (route for route in ROUTES if method in route.methods.split())
+    return next((route for route in candidates if re.fullmatch(route.pattern, path, re.ASCII)), None)

@@ -16,6 +16,7 @@ import trio
 from coterie.forge.relay.api_relay import ApiRelay
 from coterie.forge.relay.git_relay import GitRelay
 from coterie.forge.relay.grant import RelayError
+from coterie.forge.relay.lfs_relay import LFS_PATH, LfsRelay
 from coterie.forge.relay.ref_rules import RefRules
 from coterie.forge.relay.upstream import Upstream
 from coterie.forge.responses import ApiError
@@ -79,6 +80,8 @@ class RelayConnection:
                 response = await upstream.forward(request, base_url, path, authorization)
             return _localize_links(request, response)
         if git_path:
+            if has_token and git_path.startswith(LFS_PATH):
+                return await LfsRelay(self.rules, upstream).handle(request, git_path.removeprefix(LFS_PATH))
             if has_token:
                 return await GitRelay(self.rules, upstream).handle(request, git_path)
             if not grant.url.startswith("http"):

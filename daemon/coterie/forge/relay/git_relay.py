@@ -4,7 +4,6 @@ Requests for a forge are forwarded with the relay's credential. A directory is s
 is served from a temporary copy, which git synchronizes with the daemon's own credentials.
 """
 
-import json
 import os
 import subprocess
 import zlib
@@ -32,7 +31,6 @@ REQUEST_BYTES_MAX: Final = 2 * 1024**3
 """GitHub's limit for one push."""
 FETCH, PUSH = "git-upload-pack", "git-receive-pack"
 STOP_S_MAX: Final = 5.0
-_LFS_BATCH: Final = "/info/lfs/objects/batch"
 _SERVER_CONFIG: Final = (
     *("uploadpack.allowAnySHA1InWant=true", "uploadpack.allowFilter=true"),
     *("receive.advertisePushOptions=false", "receive.autogc=false"),
@@ -53,7 +51,7 @@ class GitRelay:
         service = request.query.get("service") if is_discovery else request.method == "POST" and path[1:]
         grant.require("contents", "write" if service == PUSH else "read")
         if service not in (FETCH, PUSH):
-            return await self._relay_lfs_batch(request, path)
+            raise RelayError("the job's token supports only fetching and pushing; pass a token of your own")
         if service == PUSH and not is_discovery:
             return await self._push(request)
         if grant.host is not None:
@@ -78,21 +76,11 @@ class GitRelay:
                 await grant.record_push(update)
         return await self.upstream.forward(request, url, path, authorization, *_rewind(body))
 
-    async def _relay_lfs_batch(self, request: HttpRequest, path: str) -> Response:
-        # GitHub answers a batch request with signed links. Gitea's answer would contain the relay's credential.
-        host = self.rules.grant.host
-        if host is None or host.kind != "github" or (request.method, path) != ("POST", _LFS_BATCH):
-            raise RelayError("the job's token supports only fetching and pushing; pass a token of your own")
-        batch = await request.read_json()
-        self.rules.grant.require("contents", "read" if batch.get("operation") == "download" else "write")
-        headers = {"content-type": "application/vnd.git-lfs+json"}
-        return await self._forward(request, path, json.dumps(batch).encode(), headers)
-
     async def _forward(
         self,
         request: HttpRequest,
         path: str,
-        body: AsyncIterator[bytes] | bytes | None = None,
+        body: AsyncIterator[bytes] | None = None,
         headers: dict[str, str] | None = None,
     ) -> Response:
         url = f"{self.rules.grant.url.removesuffix('.git')}.git"

@@ -6,23 +6,19 @@ from contextlib import asynccontextmanager
 from dataclasses import dataclass
 from pathlib import Path
 from typing import Final
-from urllib.parse import quote
 
 import httpx
-from wcmatch import fnmatch
 
 from coterie.forge.api import GitHubApi
 from coterie.forge.relay.git_protocol import RefUpdate
 from coterie.forge.relay.grant import Grant, RelayError
+from coterie.forge.relay.protection import is_branch_protected, is_tag_protected
 from coterie.forge.relay.push_checks import Quarantine, open_quarantine
-from coterie.forge.responses import ApiError
 
 BRANCH: Final = "refs/heads/"
+TAG: Final = "refs/tags/"
 WORKFLOWS_DENIED: Final = "the job's token cannot change workflow files"
-_WRITABLE: Final = (BRANCH, "refs/tags/", "refs/notes/")
-
-_RULE_FLAGS = fnmatch.BRACE | fnmatch.DOTMATCH
-"""Gitea's protection rules are glob patterns that can contain {a,b}."""
+_WRITABLE: Final = (BRANCH, TAG, "refs/notes/")
 
 
 @dataclass(frozen=True, slots=True)
@@ -41,6 +37,12 @@ class RefRules:
             return ""
         pair = f"x-access-token:{credential.value}" if host.kind == "github" else f"{credential.value}:x-oauth-basic"
         return f"Basic {base64.b64encode(pair.encode()).decode()}"
+
+    @property
+    def api_authorization(self) -> str:
+        """The Authorization header for API requests to the forge."""
+        host, credential = self.grant.host, self.grant.credential
+        return f"{'Bearer' if host.kind == 'github' else 'token'} {credential.value}" if host and credential else ""
 
     @asynccontextmanager
     async def open_copy(self) -> AsyncGenerator[Quarantine]:
@@ -68,7 +70,7 @@ class RefRules:
         default_ref = BRANCH + self.grant.repository.default_branch
         peeled = [await copy.peel(update) for update in updates]
         for update in peeled:
-            await self.require_unprotected(update.ref)
+            await self.require_unprotected(update)
             if update.ref == default_ref and not update.new:
                 raise RelayError("the job's token cannot delete the default branch")
             if update.new and await copy.changes_workflows(update, update.ref == default_ref):
@@ -76,31 +78,17 @@ class RefRules:
         for update in peeled:
             await self.grant.record_push(update)
 
-    async def require_unprotected(self, ref: str) -> None:
-        """Deny a protected branch, even if the relay's credential would be allowed to push to it."""
-        if not ref.startswith(_WRITABLE):
+    async def require_unprotected(self, update: RefUpdate) -> None:
+        """Deny a change to a protected branch or tag, even if the relay's credential would be allowed to make it."""
+        if not update.ref.startswith(_WRITABLE):
             raise RelayError("the job's token can change only branches, tags and notes")
-        if self.grant.host is not None and ref.startswith(BRANCH) and await self._is_protected(ref[len(BRANCH) :]):
-            raise RelayError(f"the job's token cannot change the protected branch {ref[len(BRANCH) :]}")
-
-    async def _is_protected(self, branch: str) -> bool:
-        api, prefix = self.create_api(), f"/repos/{self.grant.repository.full_name}"
-        try:
-            with (await api.get(f"{prefix}/branches/{quote(branch)}")).read() as document:
-                return bool(document["protected"])
-        except ApiError as error:
-            if error.status != 404:
-                raise
-        try:  # a rule may match the name of a branch that does not exist yet
-            if api.host.kind == "github":
-                with (await api.get(f"{prefix}/rules/branches/{quote(branch)}")).read() as rules:
-                    return any(rule["type"] == "creation" for rule in rules)
-            with (await api.get(f"{prefix}/branch_protections")).read() as rules:
-                return any(fnmatch.fnmatch(branch, rule["rule_name"], flags=_RULE_FLAGS) for rule in rules)
-        except ApiError as error:
-            if error.status not in (403, 404):
-                raise
-        return False  # the credential is not an administrator's, so the forge enforces its rules
+        if self.grant.host is None:
+            return
+        api, repository, name = self.create_api(), self.grant.repository.full_name, update.ref.split("/", 2)[2]
+        if update.ref.startswith(BRANCH) and await is_branch_protected(api, repository, name):
+            raise RelayError(f"the job's token cannot change the protected branch {name}")
+        if update.ref.startswith(TAG) and await is_tag_protected(api, repository, update):
+            raise RelayError(f"the job's token cannot change the protected tag {name}")
 
     def create_api(self) -> GitHubApi:
         assert self.grant.host is not None

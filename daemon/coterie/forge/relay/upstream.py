@@ -1,9 +1,10 @@
 """Forwarding of a job's HTTP requests to the repository's server."""
 
+import json
 from collections.abc import AsyncIterator, Mapping
-from contextlib import AsyncExitStack
+from contextlib import AsyncExitStack, suppress
 from dataclasses import dataclass
-from typing import Final
+from typing import Any, Final
 from urllib.parse import parse_qsl, quote, urlencode
 
 import httpx
@@ -14,6 +15,7 @@ from coterie.runner.service.http import HttpRequest, Response
 READ_S_MAX: Final = 600.0
 """A server can be silent for a long time while it prepares a large pack."""
 CONNECT_S_MAX: Final = 30.0
+JSON_BYTES_MAX: Final = 16 * 1024 * 1024
 _REQUEST_HEADERS: Final = (
     *("accept", "accept-encoding", "content-encoding", "content-length", "content-type", "git-protocol"),
     *("if-modified-since", "if-none-match", "range", "user-agent", "x-github-api-version"),
@@ -75,6 +77,20 @@ class Upstream:
         self.resources.push_async_callback(response.aclose)
         received = {name: response.headers[name] for name in _RESPONSE_HEADERS if name in response.headers}
         return Response(response.status_code, received, _RawBody(response))
+
+
+async def read_json(response: Response) -> dict[str, Any]:
+    """Parse the JSON object in a forwarded response. Raise RelayError if it has none."""
+    assert isinstance(response.body, _RawBody)
+    data = bytearray()
+    async for chunk in response.body:
+        data += chunk
+        if len(data) > JSON_BYTES_MAX:
+            raise RelayError(f"the forge's answer exceeds {JSON_BYTES_MAX} bytes", 502)
+    with suppress(ValueError, RecursionError):
+        if isinstance(document := json.loads(data), dict):
+            return document
+    raise RelayError(f"the forge answered with status {response.status} and no JSON", max(response.status, 400))
 
 
 class _RawBody(AsyncIterator[bytes]):

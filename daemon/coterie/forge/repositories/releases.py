@@ -6,7 +6,7 @@ The cursor NEWEST_KEY is the highest ID seen so far. Each of the newest releases
 from collections.abc import Mapping
 from typing import Final
 
-from coterie.cluster.repository_records import PUBLISHED, PUBLISHED_RELEASE
+from coterie.cluster.repository_records import RELEASES, build_release_version
 from coterie.forge.api import GitHubApi
 from coterie.forge.repositories.activities import describe_release, list_release_activities
 from coterie.forge.repositories.commit_workflows import CommitWorkflows
@@ -15,7 +15,6 @@ from coterie.forge.repositories.forge_queries import RECENT_ITEMS, Document, lis
 from coterie.forge.repositories.job_pushes import JobPushes
 from coterie.forge.repositories.progress import Progress
 from coterie.forge.repositories.pushes import TAG, Refs, read_refs
-from coterie.source.git.changes import NULL_SHA
 from coterie_protocols.workflow.model import Json
 from coterie_protocols.workflow.trigger_filters import get_string_at
 
@@ -44,8 +43,8 @@ async def sync_releases(
             release = release or {"id": id_, "tag_name": old.split(" ", 2)[2]}
             if new and TAG + release["tag_name"] not in refs:  # publishing created the tag after the fetch
                 refs = await read_refs(await workflows.subscription.fetch(()))
-            marker = PUBLISHED_RELEASE + release["tag_name"]
-            is_by_job = "published" in actions and job_pushes.rewind(marker, NULL_SHA, PUBLISHED) != PUBLISHED
+            before, after = (build_release_version(id_, state) for state in (old, new))
+            is_by_job = job_pushes.rewind(RELEASES, before, after) == before
             for action in () if is_by_job else actions:
                 await _start(workflows, action, release, new, refs)
         progress.cursors[f"{_PREFIX}{id_}"] = new

@@ -1,0 +1,123 @@
+"""Records the changes that a job makes through the API, so that they start no workflows.
+
+The outcome of an edit is not known in advance. Pollers therefore wait while an edit is pending, and the relay compares
+the state before and after it.
+"""
+
+import re
+import secrets
+from collections.abc import AsyncGenerator, Awaitable, Callable, Mapping, Sequence
+from contextlib import asynccontextmanager
+from dataclasses import dataclass
+from typing import Any, Final
+
+import structlog
+import trio
+
+from coterie.cluster.repository_records import EDIT_PENDING, RELEASES, build_job_push_key, build_release_version
+from coterie.forge.relay.git_protocol import RefUpdate
+from coterie.forge.relay.ref_rules import RefRules
+from coterie.forge.repositories.activities import (
+    compute_fingerprints,
+    describe_pull_request,
+    describe_release,
+    list_pull_request_activities,
+)
+from coterie.forge.repositories.forge_queries import Document, fetch_pull_request, list_pull_requests, list_releases
+from coterie.runner.service.http import Response
+from coterie_protocols.errors import UserError
+
+RECORD_S_MAX: Final = 30.0
+_PULL_REQUEST: Final = re.compile(r"/(?:pulls|issues)/(\d{1,18})(?:/(?:labels|assignees|requested_reviewers).*)?")
+_LABEL_OR_MILESTONE: Final = re.compile(r"/(labels|milestones)/([^/]+)")
+_RELEASE: Final = re.compile(r"/releases(?:/(\d{1,18}))?")
+
+Forward = Callable[[], Awaitable[Response]]
+
+log = structlog.get_logger(__name__)
+
+
+@dataclass(frozen=True, slots=True)
+class EditRecorder:
+    """The recorder of one job's edits. Its methods may raise UserError before the edit is made."""
+
+    rules: RefRules
+
+    async def forward(self, path: str, fields: Mapping[str, Any], forward: Forward) -> Response:
+        """Make a write to `path` within the repository by calling `forward`, and record its effects."""
+        api, name = self.rules.create_api(), self.rules.grant.repository.full_name
+        if match := _RELEASE.fullmatch(path):
+            return await self._edit_release(int(match[1] or 0), fields.get("tag_name"), forward)
+        affected: list[Document | None] = []
+        if match := _PULL_REQUEST.fullmatch(path):
+            affected.append(await fetch_pull_request(api, name, int(match[1])))  # None if the number is an issue's
+        elif match := _LABEL_OR_MILESTONE.fullmatch(path):
+            affected += (pull for pull in await list_pull_requests(api, name) if _has_item(pull, *match.groups()))
+        return await self._edit_pull_requests([pull for pull in affected if pull], forward)
+
+    @asynccontextmanager
+    async def suspend_ref(self, ref: str) -> AsyncGenerator[None]:
+        """Make pollers wait with `ref` until the context exits."""
+        key = build_job_push_key(ref, secrets.token_hex(4))
+        await self.rules.grant.record_edit(key, EDIT_PENDING)
+        try:
+            yield
+        finally:
+            await _finish(lambda: self.rules.grant.record_edit(key, ""))
+
+    async def _edit_pull_requests(self, pulls: Sequence[Document], forward: Forward) -> Response:
+        grant, api, nonce = self.rules.grant, self.rules.create_api(), secrets.token_hex(4)
+        by_key = {f"{int(pull['number'])}/{nonce}": pull for pull in pulls}
+
+        async def record() -> None:
+            for key, before in by_key.items():
+                after = await fetch_pull_request(api, grant.repository.full_name, int(before["number"])) or before
+                activities = list_pull_request_activities(describe_pull_request(before), after)
+                changes = (compute_fingerprints(item, after) for item in activities if item.action != "synchronize")
+                await grant.record_edit(key, " ".join(sorted(set[str]().union(*changes))))
+
+        for key in by_key:
+            await grant.record_edit(key, EDIT_PENDING)
+        try:
+            return await forward()
+        finally:
+            await _finish(record)
+
+    async def _edit_release(self, release_id: int, tag: object, forward: Forward) -> Response:
+        """Create, edit or delete the release that has the ID or, if it is new, the tag."""
+        grant, api = self.rules.grant, self.rules.create_api()
+
+        async def read_states() -> dict[int, str]:
+            releases = await list_releases(api, grant.repository.full_name)
+            selected = (item for item in releases if item["id"] == release_id or item["tag_name"] == tag)
+            return {int(item["id"]): describe_release(item) for item in selected}
+
+        async def record() -> None:
+            after = await read_states()
+            for id_ in before.keys() | after.keys():
+                old, new = (build_release_version(id_, states.get(id_, "")) for states in (before, after))
+                if old != new:
+                    await grant.record_push(RefUpdate(RELEASES, old, new))
+
+        before = await read_states()
+        async with self.suspend_ref(RELEASES):
+            try:
+                return await forward()
+            finally:
+                await _finish(record)
+
+
+def _has_item(pull: Document, collection: str, reference: str) -> bool:
+    """Return whether an open pull request has a label or milestone. Routes refer to one by name, ID or number."""
+    items = (pull.get("labels") or []) if collection == "labels" else [pull.get("milestone") or {}]
+    references = {str(item.get(key)).lower() for item in items for key in ("id", "number", "name", "title")}
+    return pull["state"] == "open" and reference.lower() in references
+
+
+async def _finish(record: Callable[[], Awaitable[None]]) -> None:
+    """Record the outcome of an edit, even if the job has disconnected."""
+    with trio.CancelScope(deadline=trio.current_time() + RECORD_S_MAX, shield=True):
+        try:
+            await record()
+        except UserError as error:
+            log.warning("cannot record a job's edit, so it may start workflows", reason=error.message)

@@ -1,0 +1,77 @@
+"""Asks the forge whether a branch or tag is protected.
+
+The relay's credential may be exempt from these rules, so the forge cannot be relied on to enforce them for a job.
+"""
+
+from collections.abc import Mapping, Sequence
+from typing import Any, Final
+from urllib.parse import quote
+
+import regex
+from wcmatch import fnmatch, glob
+
+from coterie.forge.api import GitHubApi
+from coterie.forge.relay.git_protocol import RefUpdate
+from coterie.forge.responses import ApiError
+
+MATCH_S_MAX: Final = 1.0
+_GITEA_FLAGS: Final = fnmatch.BRACE | fnmatch.DOTMATCH
+"""Gitea's protection rules are glob patterns that can contain {a,b}."""
+
+
+async def is_branch_protected(api: GitHubApi, full_name: str, branch: str) -> bool:
+    """Return whether a branch is protected, or would be once it exists. Raise ApiError on failure."""
+    try:
+        with (await api.get(f"/repos/{full_name}/branches/{quote(branch)}")).read() as document:
+            return bool(document["protected"])
+    except ApiError as error:
+        if error.status != 404:
+            raise
+    if api.host.kind == "github":
+        return "creation" in await _list_values(api, f"/repos/{full_name}/rules/branches/{quote(branch)}", "type")
+    patterns = await _list_values(api, f"/repos/{full_name}/branch_protections", "rule_name")
+    return any(fnmatch.fnmatch(branch, pattern, flags=_GITEA_FLAGS) for pattern in patterns)
+
+
+async def is_tag_protected(api: GitHubApi, full_name: str, update: RefUpdate) -> bool:
+    """Return whether a rule restricts this creation, move or deletion of a tag. Raise ApiError on failure."""
+    if api.host.kind != "github":
+        patterns = await _list_values(api, f"/repos/{full_name}/tag_protections", "name_pattern")
+        return any(_matches_gitea_pattern(update.ref.removeprefix("refs/tags/"), pattern) for pattern in patterns)
+    restrictions = ("creation",) if not update.old else ("update", "non_fast_forward") if update.new else ("deletion",)
+    for id_ in await _list_values(api, f"/repos/{full_name}/rulesets", "id", {"targets": "tag"}):
+        with (await api.get(f"/repos/{full_name}/rulesets/{quote(id_)}")).read() as ruleset:
+            if _covers_tag(ruleset, update.ref) and any(rule["type"] in restrictions for rule in ruleset["rules"]):
+                return True
+    return False
+
+
+async def _list_values(api: GitHubApi, path: str, key: str, params: Mapping[str, str] | None = None) -> list[str]:
+    """Return one field of each rule. The list is empty if the forge lacks the feature or hides the rules."""
+    try:
+        return list(await api.list_all(path, lambda rule: str(rule[key]), params=params))
+    except ApiError as error:
+        if error.status not in (403, 404):
+            raise
+        return []
+
+
+def _matches_gitea_pattern(tag: str, pattern: str) -> bool:
+    """Match a glob pattern or a /regular expression/. An expression that cannot be evaluated protects every tag."""
+    if len(pattern) < 2 or not pattern.startswith("/") or not pattern.endswith("/"):
+        return fnmatch.fnmatch(tag, pattern, flags=_GITEA_FLAGS)
+    try:
+        return regex.search(pattern[1:-1], tag, timeout=MATCH_S_MAX) is not None
+    except (regex.error, TimeoutError):
+        return True
+
+
+def _covers_tag(ruleset: Mapping[str, Any], ref: str) -> bool:
+    def matches(patterns: Sequence[str]) -> bool:
+        flags = glob.GLOBSTAR | glob.DOTGLOB
+        return any(pattern == "~ALL" or glob.globmatch(ref, pattern, flags=flags) for pattern in patterns)
+
+    if (ruleset.get("target"), ruleset["enforcement"]) != ("tag", "active"):
+        return False
+    names = (ruleset.get("conditions") or {}).get("ref_name") or {}
+    return matches(names.get("include", ())) and not matches(names.get("exclude", ()))
