@@ -15,8 +15,10 @@ from namespaces.lab import Lab, Machine, require_lab
 from namespaces.mapping_router import INTERNET, mapping_router, require_miniupnpd
 from support.real_daemon import DaemonProcess, kill_on_exit, until
 
+needs_miniupnpc = pytest.mark.skipif(sys.version_info >= (3, 14), reason="miniupnpc has no wheel for Python 3.14")
+
 MAP = """
-import sys, trio
+import structlog, sys, trio
 from random import Random
 from coterie.network.connections.network_changes import find_default_gateway
 from coterie.network.reachability.port_mapping.forwarding import create_mappers
@@ -24,6 +26,7 @@ from coterie.network.settings import NetworkSettings
 from coterie_protocols.encoding import Cid
 
 async def main():
+    structlog.configure(logger_factory=structlog.PrintLoggerFactory(sys.stderr))
     mappers = create_mappers(find_default_gateway(), NetworkSettings(coterie=Cid("")), Random(sys.argv[1]), b"secret")
     mapper = next(mapper for mapper in mappers if mapper.protocol == sys.argv[1])
     forwarded = await mapper.add_mapping(7000, 7002, 60)
@@ -102,7 +105,7 @@ def start_program(machine: Machine, program: str, *arguments: str) -> "tuple[sub
     return process, process.stdout.readline().strip()
 
 
-@pytest.mark.parametrize("protocol", ["PCP", "NAT-PMP", "UPnP"])
+@pytest.mark.parametrize("protocol", ["PCP", "NAT-PMP", pytest.param("UPnP", marks=needs_miniupnpc)])
 def test_each_protocol_opens_a_port(topology: Topology, protocol: str, tmp_path: Path) -> None:
     with mapping_router(topology.router, tmp_path) as router:
         server, _ = start_program(topology.laptop, LISTEN)

@@ -4,6 +4,7 @@ import os
 import re
 import subprocess
 import sys
+import sysconfig
 from pathlib import Path
 
 import pytest
@@ -19,8 +20,9 @@ NEVER_IMPORTED = ("grpc", "mypy_protobuf")
 @pytest.fixture(scope="module")
 def requirements() -> list[str]:
     """The requirements that are installed into the package, with their hashes."""
+    version = sysconfig.get_python_version()
     result = subprocess.run(
-        [sys.executable, RECIPE / "requirements.py", "3.11"], capture_output=True, text=True, check=True
+        [sys.executable, RECIPE / "requirements.py", version], capture_output=True, text=True, check=True
     )
     return result.stdout.replace("\\\n", " ").splitlines()
 

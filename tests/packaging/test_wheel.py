@@ -98,7 +98,8 @@ def test_every_import_is_a_declared_dependency_and_every_dependency_is_imported(
         - TYPING_ONLY
     )
     owners = metadata.packages_distributions()
-    packages = {canonicalize_name(owners[name][0]) for name in third_party}
+    # A dependency that this Python version does not install has the same name as its module.
+    packages = {canonicalize_name(owners.get(name, [name])[0]) for name in third_party}
     needed = {canonicalize_name(PROVIDED_BY.get(name, name)) for name in packages}
     project = PROJECT["project"]
     extras = {

@@ -11,7 +11,7 @@ import subprocess
 import tempfile
 import time
 from collections.abc import Generator, Iterator
-from contextlib import contextmanager
+from contextlib import closing, contextmanager
 from pathlib import Path
 
 import psutil
@@ -231,7 +231,7 @@ def test_corrupt_store_is_reported_at_startup(home: Path) -> None:
             daemon.client.submit(_make_request(QUICK))
         daemon.stop()
         original = (home / STORE_FILE).read_bytes()
-        with sqlite3.connect(home / STORE_FILE) as database:
+        with closing(sqlite3.connect(home / STORE_FILE)) as database, database:
             (data,) = database.execute("SELECT data FROM event WHERE position = 2").fetchone()
             changed = data[:-1] + bytes([data[-1] ^ 1])  # corrupts the signature or the end of the compressed stream
             database.execute("UPDATE event SET data = ? WHERE position = 2", (changed,))

@@ -10,7 +10,8 @@ from enum import StrEnum
 from functools import cache
 from typing import Any, Final
 
-from coterie.engine import commands, definition
+from coterie.engine import commands
+from coterie.engine import definition as definitions
 from coterie.engine import engine as engines
 from coterie.engine.executor.state import EngineCore, ExecutionState
 from coterie.engine.journal.port import ExecutionChange, JournalNote, StepRow
@@ -119,13 +120,13 @@ class Workflow:
         """Map task IDs to engine step IDs. Tasks whose ID is not a valid step ID get a numbered one."""
         return {id: id if ID.fullmatch(id) else f"_{index}" for index, id in enumerate(self.tasks)}
 
-    def definition(self, id: str = _DEFAULT_ID) -> definition.Workflow:
+    def definition(self, id: str = _DEFAULT_ID) -> definitions.Workflow:
         """Convert this workflow to the engine's workflow definition."""
         ids = self.step_ids()
-        built = definition.Workflow(id, self.name)
+        built = definitions.Workflow(id, self.name)
         for name, task in self.tasks.items():
             built.add_task(
-                definition.Task(
+                definitions.Task(
                     ids[name],
                     name=task.name or name,
                     function=task.function if task.type == "process" and not task.config else None,

@@ -2,6 +2,7 @@
 
 import sqlite3
 from collections.abc import Iterator, Sequence
+from contextlib import closing
 from pathlib import Path
 from random import Random
 
@@ -171,7 +172,7 @@ def test_snapshot_of_another_store_is_ignored(tmp_path: Path, stopped: History) 
 
 
 def test_corrupt_event_is_detected_despite_a_snapshot(tmp_path: Path, stopped: History) -> None:
-    with sqlite3.connect(tmp_path / "coterie.db") as connection:
+    with closing(sqlite3.connect(tmp_path / "coterie.db")) as connection, connection:
         connection.execute("UPDATE event SET data = x'00' WHERE position = 3")
     connection.close()
     with pytest.raises(StoreFailed, match="position 3"):

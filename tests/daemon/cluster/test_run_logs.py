@@ -2,7 +2,7 @@
 
 import sqlite3
 from collections.abc import AsyncGenerator, AsyncIterator
-from contextlib import asynccontextmanager
+from contextlib import asynccontextmanager, closing
 from dataclasses import replace
 from pathlib import Path
 from typing import cast
@@ -204,7 +204,7 @@ async def test_every_damaged_event_is_found(tmp_path: Path) -> None:
         for offset in (3, len(intact[position]) // 2, len(intact[position]) - 1):
             damaged = bytearray(intact[position])
             damaged[offset] ^= 1
-            with sqlite3.connect(path) as database:
+            with closing(sqlite3.connect(path)) as database, database:
                 database.execute("UPDATE event SET data = ? WHERE position = ?", (bytes(damaged), position))
             database.close()
             store = SqliteStore(path)
@@ -212,7 +212,7 @@ async def test_every_damaged_event_is_found(tmp_path: Path) -> None:
             harness.service.store = store
             assert (await harness.service.verify()).problems, (position, offset)
             store.close()
-        with sqlite3.connect(path) as database:
+        with closing(sqlite3.connect(path)) as database, database:
             database.execute("UPDATE event SET data = ? WHERE position = ?", (intact[position], position))
         database.close()
     store = SqliteStore(path)

@@ -1,11 +1,15 @@
 """Tests for the UPnP mapper with faulty or restrictive gateways."""
 
 import random
+import sys
 from dataclasses import dataclass, field
 from ipaddress import IPv4Address
 from typing import Any, cast
 
 import pytest
+
+if sys.version_info >= (3, 14):
+    pytest.skip("miniupnpc has no wheel for Python 3.14", allow_module_level=True)
 
 from coterie.network.reachability.port_mapping.gateways import PortMapping, PortMappingError
 from coterie.network.reachability.port_mapping.upnp import OTHER_PORTS_TRIED, UpnpMapper

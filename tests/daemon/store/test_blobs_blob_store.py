@@ -202,7 +202,7 @@ def test_recovers_from_a_crash_during_compression(tmp_path: Path) -> None:
     cid = put(blobs, LOG)
     blobs.compress(find_blob(blobs, cid))
     blobs.close()
-    with sqlite3.connect(tmp_path / "blobs" / "packed.db") as database:
+    with closing(sqlite3.connect(tmp_path / "blobs" / "packed.db")) as database, database:
         database.execute("UPDATE packed SET size = NULL")
     database.close()
     (tmp_path / "blobs" / cid[-2:] / cid).write_bytes(LOG)  # the plain file is deleted last
@@ -237,7 +237,7 @@ def test_corrupt_chunk_raises_os_error(tmp_path: Path) -> None:
     cid = put(blobs, LOG)
     blobs.compress(find_blob(blobs, cid))
     blobs.close()
-    with sqlite3.connect(tmp_path / "blobs" / "packed.db") as database:
+    with closing(sqlite3.connect(tmp_path / "blobs" / "packed.db")) as database, database:
         database.execute("UPDATE content SET data = x'00'")
     database.close()
     reopened = open_store(tmp_path)
