@@ -89,6 +89,14 @@ def find_policy_violation(policy: Policy, facts: TaskFacts) -> str:
     return next(filter(None, (check(policy, facts) for check in checks)), "")
 
 
+def may_run_repository(policy: Policy, names: Iterable[str]) -> bool:
+    """Return whether a policy allows any job of a repository that has these names, or of any repository if none."""
+    if () in (policy.submitters, policy.repositories, policy.refs, policy.events):
+        return False
+    denials = [_is_denied(policy.repositories, name) for name in names]
+    return not denials or not all(denials)
+
+
 def allows_discovered_workflows(allowed: Iterable[str], repository: str, ref: str, default_branch: str) -> bool:
     """Return whether the workflows on `ref` of a discovered repository may run automatically on this machine.
 

@@ -99,9 +99,9 @@ def build_components(
     logs = FileLogs(settings.data_dir / "logs", settings.log_bytes_max, unix_ms)
     launcher = WorkflowLauncher(blobs, key, settings.skip_other_platforms)
     peer_settings = PeerSettings(inbox_max=settings.inbox_max, keep_days=days)
-    runner.resolve_shared_values = JobValueResolver(SharedStore(replica, key), replica).resolve
     checks = SubprocessVerifier()
     peer = Peer(replica, store, runner, blobs, logs, launcher, unix_ms, peer_settings, checks, unfinished)
+    runner.resolve_shared_values = JobValueResolver(SharedStore(replica, key), peer).resolve_when_readable
     executions, tracing = _build_executions(settings, blobs, peer)
     quotas = DiskQuotas(
         settings.data_dir / "room.db",

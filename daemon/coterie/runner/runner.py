@@ -1,6 +1,6 @@
 """Runs the daemon's tasks on this machine (ports.tasks.Runner)."""
 
-from collections.abc import Callable
+from collections.abc import Awaitable, Callable
 from contextlib import AbstractAsyncContextManager
 from dataclasses import replace
 from pathlib import Path
@@ -39,7 +39,7 @@ from coterie_protocols.workflow.model import Expr, Submission
 from coterie_protocols.workflow.repository_scope import scope_tasks
 from coterie_protocols.workflow.secret_usage import ScopedValues
 
-SharedValueResolver = Callable[[StartTask, Submission, ScopedValues], tuple[Submission, ScopedValues]]
+SharedValueResolver = Callable[[StartTask, Submission, ScopedValues], Awaitable[tuple[Submission, ScopedValues]]]
 
 
 class LocalRunner:
@@ -59,7 +59,7 @@ class LocalRunner:
         self._jobs = JobRunner(work_dir, settings)
         self._wall_ms = wall_ms
         self._key = key
-        self.resolve_shared_values: SharedValueResolver = lambda _, submission, secrets: (submission, secrets)
+        self.resolve_shared_values: SharedValueResolver | None = None
         """Applies the shared secrets and environment rules. The daemon sets it once its replica exists."""
         self._running: dict[Cid, WorkflowRun] = {}
 
@@ -112,7 +112,7 @@ class LocalRunner:
         started_ms = self._wall_ms()
         try:
             plan = self._plans.read(task.plan)
-            workflow = self._load_workflow(task, plan)
+            workflow = await self._load_workflow(task, plan)
         except BadMessage as error:
             result = TaskResult("failure", reason=f"cannot read the plan: {error}")
         else:
@@ -127,7 +127,7 @@ class LocalRunner:
             result = replace(result, steps=self._store_records(observer.records, log))
         return replace(result, started_ms=started_ms, ended_ms=self._wall_ms())
 
-    def _load_workflow(self, task: StartTask, plan: CachedPlan) -> WorkflowInstance:
+    async def _load_workflow(self, task: StartTask, plan: CachedPlan) -> WorkflowInstance:
         """Check the policy and return the workflow with the task's secrets and variables.
 
         A gate task, which represents a job that is waiting for approval, skips the policy check and gets no secrets.
@@ -136,7 +136,9 @@ class LocalRunner:
             return WorkflowInstance(plan.submission, RunValues(variables=plan.submission.variables))
         self._enforce_policy(task, plan)
         values = decrypt_run_values(plan.submission, task.submitter, self._key)
-        submission, secrets = self.resolve_shared_values(task, plan.submission, values.secrets)
+        if self.resolve_shared_values is None:
+            return WorkflowInstance(plan.submission, values)
+        submission, secrets = await self.resolve_shared_values(task, plan.submission, values.secrets)
         return WorkflowInstance(submission, replace(values, secrets=secrets))
 
     def _enforce_policy(self, task: StartTask, plan: CachedPlan) -> None:

@@ -3,6 +3,7 @@
 from collections.abc import AsyncGenerator
 from contextlib import asynccontextmanager
 from dataclasses import dataclass, replace
+from itertools import count
 from pathlib import Path
 
 import pytest
@@ -26,12 +27,20 @@ from coterie_protocols.effects import StartTask
 from coterie_protocols.encoding import Cid
 from coterie_protocols.errors import BadMessage, NotAllowed, NotFound, UserError
 from coterie_protocols.identity import PeerId
+from coterie_protocols.policy import ALLOW_ALL, Policy
 from coterie_protocols.scheduling.notes import RESEALED_TOPIC_PREFIX, SHARED_TOPIC_PREFIX
 from coterie_protocols.scheduling.repositories import Repository
-from coterie_protocols.stimuli import TaskResult
+from coterie_protocols.stimuli import GossipReceived, TaskResult
+from coterie_protocols.sync.message_encoding import encode_message
+from coterie_protocols.sync.messages import FINALITY_VERSION, HORIZON_PARTS_VERSION, Announcement
 from coterie_protocols.workflow.document import decode_submission_untrusted
 from coterie_protocols.workflow.model import Submission
-from coterie_protocols.workflow.sealed_secrets import open_sealed_untrusted, seal
+from coterie_protocols.workflow.sealed_secrets import (
+    NotARecipient,
+    open_sealed_untrusted,
+    parse_recipients_untrusted,
+    seal,
+)
 from coterie_protocols.workflow.secret_usage import resolve_for_environment
 from coterie_protocols.workflow.secret_validation import VALUE_BYTES_MAX
 from protocols.builders import EventBuilder, key
@@ -49,6 +58,8 @@ jobs:
     environment: prod
     steps: [{run: 'echo "${{ secrets.KEY }} ${{ secrets.TOKEN }} ${{ vars.REGION }}"'}]
 """
+ONLY_DOCS = Policy(repositories=("git.example.org/acme/docs",))
+_NUMBERS = count(1)
 PUSH = SubmitRequest("ci.yml", DEPLOY, "push", git={"ref": "refs/heads/main"}, repositories=(APP.name,))
 
 
@@ -59,6 +70,17 @@ class Member:
     harness: ServiceHarness
     store: SharedStore
     shared: SharedValueService
+
+    def receive_announcement(self, number: int, policy: Policy, version: int = FINALITY_VERSION) -> None:
+        peer = self.harness.peer_harness
+        announcement = Announcement(
+            1, next(_NUMBERS), f"peer {number}", (), 1, False, (), (), (), bytes(32), (), policy=policy, version=version
+        )
+        peer.replica.handle(GossipReceived(key(number).peer_id, encode_message(announcement)), peer.peer.now())
+
+    def list_recipients(self, name: str) -> set[int]:
+        (record,) = (record for record in self.store.records.read_all().values() if record.name == name)
+        return {number for number in range(1, 5) if key(number).peer_id in self.store.get_recipients(record)}
 
     def decrypt_all(self) -> dict[str, str | None]:
         return {record.name: self.store.decrypt(record) for record in self.store.records.read_all().values()}
@@ -82,7 +104,7 @@ class Member:
             RunId(run_id), "deploy", "deploy", 1, Cid(""), "job", "", "push", author, Cid(""), None, {}, {}
         )
         sealed = decrypt_run_values(plan, author, peer.key).secrets
-        plan, secrets = JobValueResolver(self.store, peer.replica).resolve(task, plan, sealed)
+        plan, secrets = JobValueResolver(self.store, peer.peer).resolve(task, plan, sealed)
         return plan.environments.get("prod", ""), resolve_for_environment(secrets, "prod")
 
 
@@ -94,16 +116,22 @@ class Team:
         self.history = EventBuilder()
         self.history.join(WORKER, "submit", "work")
         self.history.join(SUBMITTER, "submit")
+        self.version = HORIZON_PARTS_VERSION
+        self.policies = dict.fromkeys((ADMIN, WORKER, SUBMITTER), ALLOW_ALL)
 
     @asynccontextmanager
     async def start(self, number: int) -> AsyncGenerator[Member]:
+        """Run a member that has just received the announcements of those in `policies`."""
         (directory := self._directory / str(number)).mkdir(exist_ok=True)
-        harness = ServiceHarness(directory, self.history, number)
+        harness = ServiceHarness(directory, self.history, number, version=self.version)
         peer, recorder = harness.peer_harness, harness.peer_harness.store
         store = SharedStore(peer.replica, peer.key)
         async with peer.start() as nursery:
             nursery.start_soon(store.reseal_forever, peer.peer)
-            yield Member(harness, store, SharedValueService(peer.peer, store, harness.service.values, lambda: 1))
+            member = Member(harness, store, SharedValueService(peer.peer, store, harness.service.values, lambda: 1))
+            for other in self.policies.keys() - {number}:
+                member.receive_announcement(other, self.policies[other])
+            yield member
         self._adopt(recorder)
 
     def _adopt(self, store: RecordingStore) -> None:
@@ -146,6 +174,7 @@ async def test_only_an_admin_can_change_shared_values(team: Team, autojump_clock
 
 async def test_secrets_are_reencrypted_when_membership_changes(team: Team, autojump_clock: MockClock) -> None:
     team.history.join(NEWCOMER, "work")
+    team.policies[NEWCOMER] = ALLOW_ALL
     async with team.start(NEWCOMER) as newcomer:
         assert newcomer.decrypt_all() == {"TOKEN": None}
     async with team.start(WORKER):  # no admin is online
@@ -159,11 +188,48 @@ async def test_secrets_are_reencrypted_when_membership_changes(team: Team, autoj
         assert admin.store.get_recipients(record) == {key(ADMIN).peer_id, key(WORKER).peer_id}
 
 
+async def test_secrets_follow_the_policies_of_the_members(team: Team, autojump_clock: MockClock) -> None:
+    team.history.join(NEWCOMER, "work")
+    async with team.start(ADMIN) as admin:
+        await admin.shared.set_value("secret", "", "", "KEY", "everywhere")
+        assert admin.list_recipients("KEY") == {ADMIN, WORKER}, "the newcomer's policy is unknown"
+        for policy, of_repository, of_all in (
+            (ONLY_DOCS, {ADMIN}, {ADMIN, NEWCOMER}),
+            (Policy(repositories=("git.example.org/acme/*",)), {ADMIN, NEWCOMER}, {ADMIN, NEWCOMER}),
+            (Policy(submitters=()), {ADMIN}, {ADMIN}),
+        ):
+            for _ in range(5):
+                admin.receive_announcement(NEWCOMER, policy)
+                await trio.sleep(2)
+            assert admin.list_recipients("TOKEN") == {WORKER, *of_repository}
+            assert admin.list_recipients("KEY") == {WORKER, *of_all}
+    team.policies.clear()
+    async with team.start(ADMIN) as admin:  # after a restart, with everybody else offline
+        await admin.shared.set_value("secret", APP.name, "", "TOKEN", "second")
+        await trio.sleep(10)
+        assert admin.list_recipients("TOKEN") == {ADMIN, WORKER}
+
+
+async def test_a_run_does_not_carry_a_secret_to_other_members(team: Team, autojump_clock: MockClock) -> None:
+    team.history.join(NEWCOMER, "work")
+    team.policies[NEWCOMER], team.version = ONLY_DOCS, FINALITY_VERSION
+    async with team.start(ADMIN) as admin:
+        plan = admin.read_plan(run := await admin.submit())
+        assert (plan.secrets, admin.start_job(run)) == ("", ("", {"TOKEN": "first"}))
+        admin.receive_announcement(WORKER, ALLOW_ALL, FINALITY_VERSION - 1)
+        sealed = admin.read_plan(await admin.submit()).secrets
+        assert parse_recipients_untrusted(sealed) == {key(ADMIN).peer_id, key(WORKER).peer_id}
+        assert open_sealed_untrusted(sealed, key(ADMIN).peer_id, key(WORKER)) == {"": {"TOKEN": "first"}}
+    async with team.start(NEWCOMER) as newcomer:
+        with pytest.raises(NotARecipient, match="TOKEN is not encrypted for this machine"):
+            newcomer.start_job(run, plan)
+
+
 async def test_a_reencrypted_copy_cannot_change_a_secret(team: Team, autojump_clock: MockClock) -> None:
     async with team.start(WORKER) as worker:
         (record,) = worker.store.records.read_all().values()
         altered = seal(
-            {"": {"salt": "", "value": "other"}}, PeerId(record.digest), worker.store.list_readers(), bytes(88)
+            {"": {"salt": "", "value": "other"}}, PeerId(record.digest), worker.store.list_readers(record), bytes(88)
         )
         peer = worker.harness.service.peer
         await RecordNotes(peer.replica, RESEALED_TOPIC_PREFIX).write(replace(record, content=altered), peer.write_notes)

@@ -6,16 +6,22 @@ secrets. The secrets may also have been rotated while the job waited, or before 
 
 from collections.abc import Collection
 from dataclasses import dataclass, replace
+from typing import Final
+
+import trio
 
 from coterie.cluster.secrets.shared_store import SharedStore
+from coterie.peer.peer import Peer
 from coterie_protocols.effects import StartTask
 from coterie_protocols.identity import PeerId
-from coterie_protocols.replica.replica import Replica
 from coterie_protocols.workflow.environments import evaluate_access
 from coterie_protocols.workflow.model import Submission
 from coterie_protocols.workflow.sealed_secrets import NotARecipient
 from coterie_protocols.workflow.secret_usage import ScopedValues, find_secret_usage
 from coterie_protocols.workflow.shared_values import SharedRecord, select_records
+
+RESEAL_WAIT_S_MAX: Final = 30.0
+"""A member that has just joined, come online or changed its policy can claim a job before it can read its secrets."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -23,22 +29,34 @@ class JobValueResolver:
     """Resolves the shared values for the tasks that run on this machine."""
 
     shared: SharedStore
-    replica: Replica
+    peer: Peer
+
+    async def resolve_when_readable(
+        self, task: StartTask, submission: Submission, sealed: ScopedValues
+    ) -> tuple[Submission, ScopedValues]:
+        """Like `resolve`, but give the other members time to re-encrypt the secrets for this machine."""
+        with self.peer.changes.watch() as changes, trio.move_on_after(RESEAL_WAIT_S_MAX):
+            while True:
+                try:
+                    return self.resolve(task, submission, sealed)
+                except NotARecipient:
+                    await changes.wait()
+        return self.resolve(task, submission, sealed)
 
     def resolve(self, task: StartTask, submission: Submission, sealed: ScopedValues) -> tuple[Submission, ScopedValues]:
         """Return the submission with the restrictions of the shared rules, and the task's current secrets.
 
         `sealed` are the secrets that the submitter sent. Raise NotARecipient if another machine must run the task.
         """
-        records, run = self.shared.records.read_all().values(), self.replica.runs.get(task.run)
+        records, run = self.shared.records.read_all().values(), self.peer.replica.runs.get(task.run)
         if run is None or not (records or submission.shared_secrets):
             return submission, sealed
-        provenance = self.replica.coterie.repositories.get_provenance(run)
+        provenance = self.peer.replica.coterie.repositories.get_provenance(run)
         selection = select_records(records, find_secret_usage(submission.files.values()), provenance)
         access = evaluate_access(
             selection.rules, submission.event, submission.payload, submission.git, selection.denied
         )
-        approval = self.replica.runs.get_approval(run, task.task)
+        approval = self.peer.replica.runs.get_approval(run, task.task)
         approver = approval[1].header.author if approval else None
         unapproved = {
             name: self._format_unapproved(name, approvers)
@@ -64,14 +82,17 @@ class JobValueResolver:
         return replace(submission, environments={**submission.environments, **access.denied}), secrets
 
     def _decrypt(self, record: SharedRecord, sealed: ScopedValues) -> str:
-        """Return a secret's current value, or the submitter's copy if this machine has only just joined."""
+        """Return a secret's current value, or the submitter's copy if this machine cannot decrypt it."""
         value = self.shared.decrypt(record)
         if value is None:
             value = sealed.get(record.environment, {}).get(record.name)
         if value is None:
-            raise NotARecipient(f"the shared secret {record.name} is not yet encrypted for this machine")
+            raise NotARecipient(
+                f"the shared secret {record.name} is not encrypted for this machine; a member with the `submit` role "
+                "that can decrypt it must be online to re-encrypt it"
+            )
         return value
 
     def _format_unapproved(self, environment: str, approvers: Collection[PeerId]) -> str:
-        names = " or ".join(map(self.replica.members.get_name, approvers))
+        names = " or ".join(map(self.peer.replica.members.get_name, approvers))
         return f"the environment {environment} requires approval from {names}, which this job does not have"

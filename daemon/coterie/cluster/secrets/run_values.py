@@ -53,7 +53,8 @@ def resolve_run_values(
 ) -> RunValues:
     """Return only the values that the run can read, with the secrets sealed for the members that run jobs.
 
-    A shared secret that this machine cannot decrypt is left to the machine that runs the job. May raise UserError.
+    Shared secrets are left to the machine that runs the job. Members of older releases cannot resolve them, so while
+    there are any, the run carries copies and is sealed only for the readers of those secrets. May raise UserError.
     """
     provenance = read_provenance(request.git)
     selection = select_records(shared.records.read_all().values(), used, provenance)
@@ -62,16 +63,18 @@ def resolve_run_values(
     shared_variables = {record: record.content for record in _filter_outranked(selection.variables, own, own.variables)}
     variables = apply_overrides(_overlay(own.variables, shared_variables), request.variables)
     shared_secrets = {
-        record: shared.decrypt(record)
+        record: shared.decrypt(record) if replica.members.outdated else None
         for record in _filter_outranked(selection.secrets, own, own.secrets)
         if access.allows_secrets(record.environment)
     }
     values = apply_overrides(access.filter_secrets(_overlay(own.secrets, shared_secrets)), request.secrets)
     if provenance is not None and provenance.is_fetched:
         _log_unset_secrets(request, used, access, {record.name for record in shared_secrets}.union(*values.values()))
+    readers = (shared.list_readers(record) for record, value in shared_secrets.items() if value is not None)
+    recipients = sorted(set(replica.members.find_with_role("work")).intersection(*readers))
     return RunValues(
         used.select_variables(access.filter_variables(variables)),
-        seal_for_members(used.select_secrets(values), replica.me, replica.members.find_with_role("work")),
+        seal_for_members(used.select_secrets(values), replica.me, recipients),
         rules,
         selection.denied,
         {

@@ -71,7 +71,8 @@ class SharedValueService:
             raise BadValue(f"the value of {record.name} is not valid UTF-8", "encode it as base64")
         if kind == "secret":
             self._require_shared_rules(record)
-            sealed, digest = seal_secret(value, self.store.list_readers(), secrets.token_bytes(SECRET_RANDOM_BYTES))
+            readers = self.store.list_readers(record, is_new_value=True)
+            sealed, digest = seal_secret(value, readers, secrets.token_bytes(SECRET_RANDOM_BYTES))
             record = replace(record, content=sealed, digest=digest)
         else:
             record = replace(record, content=value)

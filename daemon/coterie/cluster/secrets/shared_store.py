@@ -1,11 +1,11 @@
-"""Reads the shared secrets, variables and environment rules, and re-encrypts the secrets when membership changes.
+"""Reads the shared secrets, variables and environment rules, and re-encrypts the secrets when their readers change.
 
 Only admins write records. Any member that can decrypt a secret may write a re-encrypted copy, so a new member receives
 the secrets while no admin is online. A copy never replaces the record, and so cannot undo a concurrent rotation.
 """
 
 import secrets
-from collections.abc import Callable, Iterator
+from collections.abc import Callable, Iterator, Mapping
 from contextlib import suppress
 from dataclasses import replace
 from typing import Final, TypeVar
@@ -17,14 +17,17 @@ from coterie.cluster.secrets.record_notes import RecordNotes
 from coterie.peer.peer import Peer
 from coterie_protocols.errors import BadMessage, UserError
 from coterie_protocols.identity import PeerId, SigningKey
+from coterie_protocols.policy import Policy, may_run_repository
 from coterie_protocols.replica.replica import Replica
 from coterie_protocols.scheduling.notes import RESEALED_TOPIC_PREFIX, SHARED_TOPIC_PREFIX
 from coterie_protocols.workflow.sealed_secrets import RANDOM_BYTES, NotARecipient, parse_recipients_untrusted
 from coterie_protocols.workflow.shared_values import SharedRecord, open_secret_untrusted, reseal_secret
 
 STAGGER_S: Final = 1.0
-"""Before it re-encrypts, a member waits this long for each online reader that precedes it, which avoids duplicates."""
+"""Before it re-encrypts, a member waits this long for each online poller that precedes it, which avoids duplicates."""
 CHECK_INTERVAL_S_MIN: Final = 0.5
+CHECK_INTERVAL_S_MAX: Final = 5.0
+"""A change of policy does not always notify watchers."""
 RETRY_S: Final = 30.0
 
 T = TypeVar("T")
@@ -40,9 +43,35 @@ class SharedStore:
         self.records = RecordNotes(replica, SHARED_TOPIC_PREFIX)
         self._copies = RecordNotes(replica, RESEALED_TOPIC_PREFIX)
 
-    def list_readers(self) -> list[PeerId]:
-        """Return the members for which secrets are encrypted: those that run jobs, and admins."""
-        return sorted(self._replica.members.find_with_role("work", "admin"))
+    def list_readers(self, record: SharedRecord, *, is_new_value: bool = False) -> list[PeerId]:
+        """Return the members for which a secret should be encrypted: admins, and those that may run its jobs.
+
+        A member whose policy is unknown keeps the access that it has. For re-encryption, this applies to every offline
+        member: members remember different policies for it, and would otherwise undo each other's copies forever.
+        """
+        members, policies = self._replica.members, self._get_policies(online_only=not is_new_value)
+        stored, names = self.records.read_all().get(record.id), self._list_repository_names(record)
+        recipients = self.get_recipients(stored) if stored else frozenset[str]()
+        workers = (
+            peer
+            for peer in members.find_with_role("work")
+            if (may_run_repository(policies[peer], names) if peer in policies else peer in recipients)
+        )
+        return sorted({*workers, *members.find_with_role("admin")})
+
+    def _get_policies(self, *, online_only: bool) -> Mapping[PeerId, Policy]:
+        """Return the policies of this machine and of the members that have announced theirs."""
+        replica, members = self._replica, self._replica.members
+        known = (peer for peer in members if peer == replica.me or members.get_status(peer).version is not None)
+        return {peer: replica.capacity.get_policy(peer) for peer in known if not online_only or members.is_online(peer)}
+
+    def _list_repository_names(self, record: SharedRecord) -> tuple[str, ...]:
+        """Return the names under which policies see the runs of a secret's repository."""
+        repository = self._replica.coterie.repositories.get(record.repository_id)
+        if repository is None:
+            return (record.repository_name,) if record.repository_id else ()
+        is_directory = repository.host_type == "directory"
+        return repository.name.lower(), *((repository.full_name.lower(),) if is_directory else ())
 
     def decrypt(self, record: SharedRecord) -> str | None:
         """Return the value of a secret, or None if it is not encrypted for this machine."""
@@ -84,7 +113,7 @@ class SharedStore:
         with peer.changes.watch() as changes:
             while True:
                 changes.pending.clear()
-                state = self.list_readers(), self.records.read_all(), self._copies.read_all()
+                state = self._get_reader_facts(), self.records.read_all(), self._copies.read_all()
                 if state != checked and self._replica.coterie.repositories.is_poller(self._replica.me):
                     try:
                         await self._reseal_outdated(peer)
@@ -94,23 +123,30 @@ class SharedStore:
                         continue
                     checked = state
                 await trio.sleep(CHECK_INTERVAL_S_MIN)
-                await changes.wait()
+                with trio.move_on_after(CHECK_INTERVAL_S_MAX):
+                    await changes.wait()
+
+    def _get_reader_facts(self) -> object:
+        """Return a value that changes whenever the readers of a secret may have changed."""
+        members = self._replica.members
+        roles = members.find_with_role("admin"), members.find_with_role("work")
+        return roles, self._get_policies(online_only=True), list(self._replica.coterie.repositories)
 
     async def _reseal_outdated(self, peer: Peer) -> None:
         if not any(map(self._is_outdated, self.records.read_all().values())):
             return
-        me, members = self._replica.me, self._replica.members
-        await trio.sleep(STAGGER_S * sum(reader < me and members.is_online(reader) for reader in self.list_readers()))
+        me, is_poller = self._replica.me, self._replica.coterie.repositories.is_poller
+        await trio.sleep(STAGGER_S * sum(peer < me and is_poller(peer) for peer in self._replica.members.online))
         for record in self.records.read_all().values():
             if self._is_outdated(record) and (sealed := self._reseal(record)):
                 await self._copies.write(replace(record, content=sealed), peer.write_notes)
-                log.info("re-encrypted a shared secret for the current members", name=record.name)
+                log.info("re-encrypted a shared secret for its current readers", name=record.name)
 
     def _is_outdated(self, record: SharedRecord) -> bool:
-        return record.kind == "secret" and self.get_recipients(record) != set(self.list_readers())
+        return record.kind == "secret" and self.get_recipients(record) != set(self.list_readers(record))
 
     def _reseal(self, record: SharedRecord) -> str | None:
-        readers, random = self.list_readers(), secrets.token_bytes(RANDOM_BYTES)
+        readers, random = self.list_readers(record), secrets.token_bytes(RANDOM_BYTES)
         return self._apply_to_readable(
             record, lambda sealed: reseal_secret(sealed, record.digest, self._key, readers, random)
         )
