@@ -86,10 +86,7 @@ class Checkers:
             self._log_replaced.add(machine.name)
             self.forget(machine.name)
         self._not_spinning(machine.name, stimulus, now.monotonic)
-        if stimulus is None:
-            self._single_start.forget(replica.me)
-        duplicate = self._single_start.find_duplicate(replica, effects, now.monotonic)
-        require(duplicate is None, machine.name, "started an attempt that a connected member has also started")
+        require_none(machine.name, self._single_start.check_step(replica, stimulus, effects, now.monotonic))
         if machine.name not in self._log_replaced:  # the new log is not readable yet
             require_none(machine.name, self.finality.check_step(machine.name, replica, effects))
         events = [effect.event for effect in effects if isinstance(effect, Save)]

@@ -1,57 +1,103 @@
-"""The invariant that two directly connected members never start the same attempt."""
+"""Guarantee 4: every job starts exactly once while no lease expires and no member is declared offline.
 
-from collections.abc import Sequence
+The premise is evaluated for each job, so an expired lease or an offline member elsewhere excuses nothing. That every
+job starts at least once is checked at the end of a simulation.
+"""
 
-from coterie_protocols.clock.ops import Claim
-from coterie_protocols.effects import Effect, Save, StartTask
+from collections import defaultdict
+from collections.abc import Iterator, Sequence
+from dataclasses import dataclass, field
+
+from coterie_protocols.clock.ops import Claim, RunId
+from coterie_protocols.effects import Effect, Save, StartTask, StopTask
 from coterie_protocols.encoding import Cid
 from coterie_protocols.identity import PeerId
 from coterie_protocols.replica.replica import Replica
-from coterie_protocols.scheduling.claim_acks import ACK_WAIT_S_MAX
-from coterie_protocols.sync.messages import FINALITY_VERSION
+from coterie_protocols.scheduling.open_tasks import TaskKey
+from coterie_protocols.stimuli import ShutdownStarted, Stimulus, TaskEnded
+
+
+@dataclass(slots=True)
+class JobHistory:
+    """What all machines have done about one job."""
+
+    claimants: set[PeerId] = field(default_factory=set[PeerId])
+    starts: dict[Cid, StartTask] = field(default_factory=dict[Cid, StartTask])
+    """The starts that rule out another one: all except those that failed or that the runner declined."""
+    stopped: set[Cid] = field(default_factory=set[Cid])
+    has_expired_lease: bool = False
+    was_repeated: bool = False
 
 
 class SingleStartChecker:
-    """Checks first attempts. A later attempt may follow an expired lease, which voids the guarantee.
-
-    A start is also exempt if its machine's view of who is online changed after the claim, or if it waited for
-    `ACK_WAIT_S_MAX`.
-    """
+    """Yields a description of each violation."""
 
     def __init__(self) -> None:
-        self._claims: dict[Cid, tuple[float, frozenset[PeerId]]] = {}
-        """For each claim, its time and the members to which its author was connected."""
-        self._starts: dict[tuple[str, str], dict[PeerId, frozenset[PeerId]]] = {}
+        self._jobs: defaultdict[TaskKey, JobHistory] = defaultdict(JobHistory)
+        self._first_claimed_at: dict[RunId, float] = {}
+        self._offline_at: dict[tuple[PeerId, PeerId], float] = {}
+        """When one member last considered another offline. A daemon that stops is offline in its own view."""
+        self._offline: dict[PeerId, list[PeerId]] = {}
+        self._lease_ends: dict[PeerId, dict[TaskKey, float]] = {}
 
-    def find_duplicate(self, replica: Replica, effects: Sequence[Effect], now: float) -> StartTask | None:
-        """Record one step of a replica, and return the start that violates the invariant, if any."""
+    def check_step(
+        self, replica: Replica, stimulus: Stimulus | None, effects: Sequence[Effect], now: float
+    ) -> Iterator[str]:
+        """Record one step of a replica. `stimulus` is None at its start."""
+        self._record_presence(replica, stimulus, now)
+        self._record_leases(replica, now)
+        if isinstance(stimulus, TaskEnded):
+            job = self._jobs[stimulus.run, stimulus.task]
+            if stimulus.claim not in job.stopped and (stimulus.result is None or stimulus.result.status == "failure"):
+                job.starts.pop(stimulus.claim, None)
         for effect in effects:
             if isinstance(effect, Save) and effect.event.header.author == replica.me:
-                if any(isinstance(op, Claim) for op in effect.event.ops):
-                    self._claims.setdefault(effect.event.cid, (now, _list_connected(replica)))
-            elif isinstance(effect, StartTask) and effect.attempt == 1 and effect.worker is None and not effect.gate:
-                claimed_at, online = self._claims[effect.claim]
-                if replica.presence.changed_at >= claimed_at or now >= claimed_at + ACK_WAIT_S_MAX:
-                    continue
-                online &= _list_connected(replica)  # a suspect can disconnect without changing `changed_at`
-                starts = self._starts.setdefault((effect.run, effect.task), {})
-                if any(other in online and replica.me in seen for other, seen in starts.items()):
-                    return effect
-                starts[replica.me] = online
-        return None
+                for op in (op for op in effect.event.ops if isinstance(op, Claim)):
+                    self._jobs[op.run, op.task].claimants.add(replica.me)
+                    self._first_claimed_at.setdefault(op.run, now)
+            elif isinstance(effect, StopTask):
+                job = self._jobs[effect.run, effect.task]
+                job.stopped.add(effect.claim)
+                job.has_expired_lease |= effect.reason.startswith("the lease expired")
+            elif isinstance(effect, StartTask) and effect.worker is None and not effect.gate:
+                yield from self._check_start(replica, effect)
 
-    def forget(self, peer: PeerId) -> None:
-        """Discard the starts of a machine that has restarted, and may have lost its claims."""
-        for starts in self._starts.values():
-            starts.pop(peer, None)
+    def _record_presence(self, replica: Replica, stimulus: Stimulus | None, now: float) -> None:
+        me = replica.me
+        if isinstance(stimulus, ShutdownStarted) or (stimulus is None and me in self._offline):
+            self._offline_at[me, me] = now
+        offline = list(filter(replica.presence.is_offline, replica.state.members))
+        for peer in (*self._offline.get(me, ()), *offline):
+            self._offline_at[me, peer] = now
+        self._offline[me] = offline
 
+    def _record_leases(self, replica: Replica, now: float) -> None:
+        for key, ends_at in self._lease_ends.get(replica.me, {}).items():
+            if ends_at <= now:
+                self._jobs[key].has_expired_lease = True
+        self._lease_ends[replica.me] = {key: lease.expires_at for key, lease in replica.scheduler.leases.items()}
 
-def _list_connected(replica: Replica) -> frozenset[PeerId]:
-    presence = replica.presence
-    return frozenset(
-        peer
-        for peer in presence.list_connected(replica.state.members)
-        if presence.is_alive(peer)
-        and (announcement := presence.get_status(peer).announcement)
-        and announcement.version >= FINALITY_VERSION
-    )
+    def _check_start(self, replica: Replica, start: StartTask) -> Iterator[str]:
+        job = self._jobs[start.run, start.task]
+        if job.starts:
+            job.was_repeated = True
+            if self._holds_premise(job, start.run) and not self._has_repeated_ancestor(replica, start):
+                attempts = [earlier.attempt for earlier in (*job.starts.values(), start)]
+                yield f"4: {start.task} of {start.run} started more than once (attempts {attempts})"
+        job.starts[start.claim] = start
+
+    def _holds_premise(self, job: JobHistory, run: RunId) -> bool:
+        """Return whether the job's leases have lasted, and its claimants have been online since its run began."""
+        return not job.has_expired_lease and all(
+            self._offline_at.get((observer, peer), float("-inf")) < self._first_claimed_at[run]
+            and peer not in self._offline[observer]
+            for observer in job.claimants
+            for peer in job.claimants
+        )
+
+    def _has_repeated_ancestor(self, replica: Replica, start: StartTask) -> bool:
+        """Return whether the premise has failed for a dependency, whose other result the job must then use."""
+        run = replica.runs.get(start.run)
+        return run is not None and any(
+            self._jobs[start.run, task].was_repeated for task in run.get_ancestor_tasks(start.task)
+        )

@@ -1,33 +1,59 @@
-"""Tests that a slow link starts no job twice, and that the invariant detects it if claims are not acknowledged."""
+"""Tests that no job starts twice, and that the invariant fails without each of the rules that prevent it."""
+
+from collections.abc import Sequence
 
 import pytest
 
+from coterie_protocols.presence.router import Router
+from coterie_protocols.replica.offer_acks import OfferAcks
 from coterie_protocols.scheduling.candidates import Candidates
+from coterie_protocols.scheduling.claim_acks import AwaitedAcks
 from simulation.checkers import CheckFailed
-from simulation.faults import Slow
+from simulation.faults import Fault, Partition, Slow
 from simulation.swarm import Member, Swarm, SwarmSettings
 from simulation.workloads import independent_submit
 
-JOBS = 4
+JOBS = 12
+SUBMITTED_AT_S = 40.0
+SLOW_LINK = [Slow("b", 1.5, 39, 60)]
+NO_DIRECT_LINK = [*SLOW_LINK, Partition(frozenset({"b"}), frozenset({"c"}), 10, 1000)]
 
 
-def count_starts() -> int:
+def count_starts(faults: Sequence[Fault], joins_at_s: float = 0.0) -> int:
     async def scenario(swarm: Swarm) -> None:
-        await swarm.until(40)
+        await swarm.until(SUBMITTED_AT_S)
         swarm.submit("founder", independent_submit(swarm.blob("founder"), JOBS))
+        await swarm.until(SUBMITTED_AT_S + 1)
         await swarm.wait_for_quiescence()
 
-    members = [Member(name, slots=JOBS) for name in ("founder", "b", "c")]
-    swarm = Swarm(SwarmSettings(seed=1, acquainted=True), members, [Slow("b", 1.5, 39, 60)])
+    members = [Member("founder", slots=0), Member("b", slots=JOBS), Member("c", slots=JOBS, joins_at_s=joins_at_s)]
+    swarm = Swarm(SwarmSettings(seed=1), members, faults)
     swarm.run(scenario)
     return len(swarm.journal.attempts)
 
 
-def test_every_job_starts_once_over_a_slow_link() -> None:
-    assert count_starts() == JOBS
-
-
-def test_invariant_fails_without_acknowledgements(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_slow_link_needs_claim_acknowledgements(monkeypatch: pytest.MonkeyPatch) -> None:
+    assert count_starts(SLOW_LINK) == JOBS
     monkeypatch.setattr(Candidates, "find_nearer_rivals", lambda *_: set())
-    with pytest.raises(CheckFailed, match="a connected member has also started"):
-        count_starts()
+    with pytest.raises(CheckFailed, match="started more than once"):
+        count_starts(SLOW_LINK)
+
+
+def test_members_without_a_direct_link_need_acknowledgements_by_gossip(monkeypatch: pytest.MonkeyPatch) -> None:
+    assert count_starts(NO_DIRECT_LINK) == JOBS
+    poll = AwaitedAcks.poll
+
+    def poll_connected_members(acks: AwaitedAcks, router: Router, now: float) -> object:
+        acks.peers = set(filter(router.presence.is_connected, acks.peers))
+        return poll(acks, router, now)
+
+    monkeypatch.setattr(AwaitedAcks, "poll", poll_connected_members)
+    with pytest.raises(CheckFailed, match="started more than once"):
+        count_starts(NO_DIRECT_LINK)
+
+
+def test_new_member_needs_offer_acknowledgements(monkeypatch: pytest.MonkeyPatch) -> None:
+    assert count_starts(SLOW_LINK, joins_at_s=SUBMITTED_AT_S + 0.5) == JOBS
+    monkeypatch.setattr(OfferAcks, "update", lambda *_: [])
+    with pytest.raises(CheckFailed, match="started more than once"):
+        count_starts(SLOW_LINK, joins_at_s=SUBMITTED_AT_S + 0.5)

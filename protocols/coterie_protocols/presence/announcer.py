@@ -8,6 +8,7 @@ from typing import Final
 from coterie_protocols.clock.clock import Clock
 from coterie_protocols.encoding import Cid
 from coterie_protocols.policy import ALLOW_ALL, Policy
+from coterie_protocols.presence.router import Router
 from coterie_protocols.resources import MachineStatus
 from coterie_protocols.sync.message_encoding import encode_message
 from coterie_protocols.sync.messages import (
@@ -52,6 +53,7 @@ class Announcer:
         interval_s: float,
         presence_interval_s: float,
         rng: RandomSource,
+        router: Router,
         policy: Policy = ALLOW_ALL,
         version: int = VERSION,
     ) -> None:
@@ -65,6 +67,7 @@ class Announcer:
         self._interval_s = interval_s
         self._presence_interval_s = presence_interval_s
         self._rng = rng
+        self._router = router
         self._jitter = 1.0
         self._boot_ms = 0
         self._number = 0
@@ -110,6 +113,10 @@ class Announcer:
         if sum(map(len, (*self._inline_events, *events))) <= INLINE_BYTES_MAX:
             self._inline_events += events
 
+    def get_next_position(self) -> tuple[int, int]:
+        """Return the boot time and the number of the next announcement."""
+        return self._boot_ms, self._number + 1
+
     def request_announcement(self) -> None:
         """Request an announcement as soon as the rate limit allows."""
         self._is_requested = True
@@ -129,7 +136,7 @@ class Announcer:
         While this peer holds claims, it announces more often, because each announcement renews the claims that it
         lists.
         """
-        if self._is_requested or self.get_worker_tags() != self._announced_workers:
+        if self._is_requested or self._router.has_envelopes() or self.get_worker_tags() != self._announced_workers:
             return self._announced_at + self._interval_s
         batch_count = math.ceil(claims / ANNOUNCED_CLAIMS_MAX)
         interval_s = self._presence_interval_s * self._interval_factor * self._jitter
@@ -147,10 +154,11 @@ class Announcer:
         events, self._inline_events = tuple(self._inline_events), []
         announcement = self.compose(clock, self._rotate_claims(claims), events)
         self._announced_workers = announcement.workers, announcement.busy_workers
-        if len(encode_message(announcement)) <= GOSSIP_BYTES_MAX:
-            return announcement
-        # Long labels left no space for the events. Receivers see from the heads that events are missing.
-        return replace(announcement, events=())
+        if (size := len(encode_message(announcement))) > GOSSIP_BYTES_MAX:
+            # Long labels left no space for the events. Receivers see from the heads that events are missing.
+            announcement = replace(announcement, events=())
+            size = len(encode_message(announcement))
+        return replace(announcement, envelopes=self._router.take_envelopes(GOSSIP_BYTES_MAX - size))
 
     def _rotate_claims(self, claims: Sequence[Cid]) -> Sequence[Cid]:
         """Return the claims to list in the next announcement: all of them, or the next batch in rotation."""

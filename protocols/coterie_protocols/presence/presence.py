@@ -206,6 +206,12 @@ class Presence:
         self.changed_at = now  # other peers may now have a different view
         return True
 
+    def declare_offline(self, peer: PeerId, now: float) -> None:
+        """Consider a peer offline until its next heartbeat."""
+        self.get_status(peer).offline = True
+        self.suspicions.clear(peer)
+        self._update_liveness(peer, now)
+
     def remove(self, peer: PeerId) -> None:
         """Remove the status of a non-member whose last connection was closed."""
         self._statuses.pop(peer, None)
@@ -219,12 +225,17 @@ class Presence:
             return False
         return status.last_seen_at is not None
 
+    def is_offline(self, peer: PeerId) -> bool:
+        """Return whether the peer has left or was declared offline. A peer without a heartbeat yet is not offline."""
+        status = self._statuses.get(peer)
+        return status is not None and (status.offline or _is_leaving(status))
+
     def get_liveness(self, peer: PeerId) -> Liveness:
         """Return the liveness of a peer, for display."""
         status = self._statuses.get(peer)
         if status is None or status.last_seen_at is None:
             return "unknown"
-        if status.offline or _is_leaving(status):
+        if self.is_offline(peer):
             return "gone"
         return "suspect" if peer in self.suspicions else "alive"
 
@@ -240,9 +251,7 @@ class Presence:
     def refresh(self, peers: Iterable[PeerId], now: float) -> list[PeerId]:
         """Process expired timeouts, and return the newly suspected peers among `peers`."""
         for peer in self.suspicions.find_expired(now):
-            self.get_status(peer).offline = True
-            self.suspicions.clear(peer)
-            self._update_liveness(peer, now)
+            self.declare_offline(peer, now)
         if now < self._next_timeout_at:
             return []  # scanning all members for every message would be too slow
         suspects = [
@@ -278,7 +287,7 @@ class Presence:
 
     def _update_liveness(self, peer: PeerId, now: float) -> None:
         alive = self.is_alive(peer)
-        if self._last_liveness.get(peer) != alive:
+        if self._last_liveness.get(peer, False) != alive:
             self._last_liveness[peer] = alive
             self.changed_at = now
 

@@ -142,10 +142,13 @@ class EventExchange:
         """Request events if `peer` announced heads that we do not have."""
         if all(self._clock.has_event(head) for head in heads):
             return
+        if not self.request_events_of(peer, reaction):
+            self._unknown_heads = heads  # the open request may deliver them; otherwise retry when it completes
+
+    def request_events_of(self, peer: PeerId, reaction: Reaction) -> bool:
+        """Request the events that a member has, through another member if it is not connected."""
         is_connected = self._presence.is_connected(peer)
-        requested = self.request_events(peer, reaction) if is_connected else self.request_from_any_member(reaction)
-        if not requested:  # the open request may deliver these heads; otherwise retry when it completes
-            self._unknown_heads = heads
+        return self.request_events(peer, reaction) if is_connected else self.request_from_any_member(reaction)
 
     def respond(self, peer: PeerId, request: SyncRequest, reaction: Reaction) -> None:
         """Send a peer the events that it lacks. In the same response, request the events that we lack."""

@@ -59,6 +59,7 @@ from coterie_protocols.replica.local_requests import LocalRequests
 from coterie_protocols.replica.log_replacement import LogReplacement
 from coterie_protocols.replica.member_requests import MemberRequests
 from coterie_protocols.replica.name_publisher import NamePublisher
+from coterie_protocols.replica.offer_acks import OfferAcks
 from coterie_protocols.replica.partial_snapshots import PartialSnapshotBuilder
 from coterie_protocols.replica.persistence import DerivedState, Persistence
 from coterie_protocols.replica.prober import Prober
@@ -130,9 +131,12 @@ from coterie_protocols.sync.messages import (
     GroupKey,
     JoinRejected,
     Message,
+    OfferAck,
+    OfferQuery,
     PeerRecords,
     Probe,
     ProbeAck,
+    RoutedMessage,
     SyncDone,
     SyncRequest,
     hash_connected_members,
@@ -179,6 +183,7 @@ class Replica:
             settings.announce_interval_s,
             settings.presence_interval_s,
             rng,
+            self.scheduler.router,
             settings.scheduler.policy,
             settings.version,
         )
@@ -204,6 +209,7 @@ class Replica:
             self.me, self.state, self.presence, self.scheduler, self.announcer, self.scheduler.get_name
         )
         self._versions = MemberVersions(self.me, settings.version, self.state, self.presence)
+        self._offer_acks = OfferAcks(self.clock, self.scheduler.candidates, self.announcer, self.scheduler.router)
         self._removal_notices = RemovalNotices(
             self.me, self.state, self.presence, self._credentials, self.scheduler.get_name
         )
@@ -429,6 +435,9 @@ class Replica:
                 self._event_log.ingest_encoded(message.events, reaction)
                 self._pruner.on_announcement(peer, message, reaction.now.wall_ms)
                 self._contacts.on_announcement(peer, message, reaction)
+                for envelope in message.envelopes:
+                    if envelope.recipient == self.me:
+                        self._on_routed_message(peer, envelope.message, reaction, by_gossip=True)
             case SyncRequest():
                 self._event_exchange.respond(peer, message, reaction)
                 self.group_keys.send_key(peer, reaction)
@@ -445,11 +454,8 @@ class Replica:
                 reaction.effects += self._prober.on_probe(peer, message)
             case ProbeAck():
                 reaction.effects += self._prober.on_acknowledgement(peer, message, reaction.now)
-            case ClaimQuery():
-                if self.scheduler.acknowledger.add_query(peer, message.claim, reaction.now.monotonic):
-                    self._event_exchange.request_missing_heads((message.claim,), peer, reaction)
-            case ClaimAck():
-                self.scheduler.held.record_ack(message.claim, peer)
+            case ClaimQuery() | ClaimAck() | OfferQuery() | OfferAck():
+                self._on_routed_message(peer, message, reaction, by_gossip=False)
             case VoteRequest() | Vote() | LeaseRequest() | LeaseAck():
                 if not self._recovery.is_in_progress(reaction.now.monotonic):
                     self._finalizer.on_message(peer, message, reaction)
@@ -469,6 +475,20 @@ class Replica:
                 self._event_exchange.send_clock_chunk(peer, message, reaction)
             case _:
                 assert_never(message)
+
+    def _on_routed_message(self, peer: PeerId, message: RoutedMessage, reaction: Reaction, *, by_gossip: bool) -> None:
+        match message:
+            case ClaimQuery():
+                now = reaction.now.monotonic
+                if self.scheduler.acknowledger.add_query(peer, message.claim, now, by_gossip=by_gossip):
+                    self._event_exchange.request_missing_heads((message.claim,), peer, reaction)
+            case ClaimAck():
+                self.scheduler.held.record_ack(message.claim, peer)
+            case OfferQuery():
+                reaction.effects += self._offer_acks.answer(peer, message, by_gossip=by_gossip)
+            case OfferAck():
+                if self._offer_acks.record_ack(peer, message):
+                    self._event_exchange.request_events_of(peer, reaction)
 
     def _describe(self) -> str:
         """Return a human-readable description of this machine."""
@@ -505,6 +525,7 @@ class Replica:
         if not self._recovery.is_in_progress(now):
             self._join_checker.write_witnesses(reaction)
         self._contacts.greet_new_members(reaction)
+        reaction.effects += self._offer_acks.update(now)
         if not self.sync.is_receiving_response:
             self._decisions.release(reaction)
         self._decisions.copy_blobs(reaction)
@@ -558,6 +579,7 @@ class Replica:
             self._contacts.get_announcement_deadline(),
             self.sync.get_deadline(),
             self._state_transfer.deadline(),
+            self._offer_acks.deadline(),
             self._head_merger.deadline(),
             self._revoked_joins.deadline(),
             self._name_publisher.deadline(),

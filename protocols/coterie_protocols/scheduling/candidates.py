@@ -18,7 +18,6 @@ from coterie_protocols.resources import (
 )
 from coterie_protocols.scheduling.approval import get_gate
 from coterie_protocols.scheduling.assignment import compute_claim_order, rank
-from coterie_protocols.scheduling.claim_acks import is_reachable
 from coterie_protocols.scheduling.open_tasks import OpenTask
 from coterie_protocols.scheduling.run import Run
 from coterie_protocols.scheduling.settings import SchedulerSettings
@@ -44,6 +43,8 @@ class Candidates:
     """Whether the user or an admin has asked this peer to claim no new tasks."""
     has_duplicate: bool = False
     """Whether another daemon is running with this peer's key."""
+    is_offer_known: bool = True
+    """Whether the online members know which jobs this peer accepts (see `replica/offer_acks.py`)."""
 
     def __post_init__(self) -> None:
         self.policy = self.settings.policy
@@ -70,31 +71,33 @@ class Candidates:
     def find_nearer_rivals(self, run: Run, claim: ClaimRecord) -> set[PeerId]:
         """Return the members that must acknowledge our claim: the nearer ones that could claim the same attempt.
 
-        Busy, paused and draining members are included, because they may become available at any moment. A member whose
-        lease on the previous attempt has expired is not.
+        Busy, paused and draining members are included, because they may become available at any moment, and so are
+        members that lack only disk space. A member whose lease on the previous attempt has expired is not.
         """
         assert run.submission is not None, "only submitted runs have claims"
         authority, spec = self.state.authority, run.specs[claim.op.task]
         if get_gate(spec) is not None:  # a gate runs no steps
             return set()
         combined, tags = run.compute_ranking_hash(spec.id, claim.op.attempt), get_worker_tags(run.submission.op)
-        labels, facts = frozenset(label.lower() for label in spec.labels), self.get_task_facts(run, spec)
+        labels = frozenset(label.lower() for label in spec.labels if not parse_resource_label(label).disk)
+        facts = self.get_task_facts(run, spec)
         superseded = (previous for previous in run.get_claims(spec.id) if previous.cid == claim.op.supersedes)
         lost = {previous.author for previous in superseded if not any(run.get_claim_outcome(previous, authority))}
 
         def is_rival(peer: PeerId) -> bool:
-            announcement = self.presence.get_status(peer).announcement
-            if announcement is None or announcement.version < FINALITY_VERSION or not authority.has_role(peer, "work"):
+            if not authority.has_role(peer, "work") or compute_claim_order(combined, peer) >= claim.order:
                 return False
-            if compute_claim_order(combined, peer) >= claim.order or self.get_policy_rejection(peer, facts):
+            announcement = self.presence.get_status(peer).announcement
+            if announcement is None or announcement.version < FINALITY_VERSION:
+                return False
+            if self.get_policy_rejection(peer, facts):
                 return False
             if tags is not None:
                 return self.has_worker(peer, tags)
             runs_jobs = announcement.slots > 0 or announcement.draining or bool(self.get_pause_reason(peer))
             return runs_jobs and self.offers(peer, labels)
 
-        reachable = (peer for peer in authority.members if peer not in lost and is_reachable(self.presence, peer))
-        return set(filter(is_rival, reachable))
+        return {peer for peer in authority.members.keys() - lost if self.presence.is_alive(peer) and is_rival(peer)}
 
     def can_execute(self, open_task: OpenTask) -> bool:
         """Return whether this peer's role, labels and policy allow it to execute the task."""

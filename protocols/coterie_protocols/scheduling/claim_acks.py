@@ -10,14 +10,12 @@ from typing import Final
 from coterie_protocols.effects import Send
 from coterie_protocols.encoding import Cid
 from coterie_protocols.identity import PeerId
-from coterie_protocols.presence.presence import Presence
+from coterie_protocols.presence.router import DIRECT_ONLY_S, QUERY_INTERVAL_S, Router
 from coterie_protocols.scheduling.leases import Leases
-from coterie_protocols.sync.message_encoding import encode_message
 from coterie_protocols.sync.messages import ANNOUNCED_CLAIMS_MAX, ClaimAck, ClaimQuery
 
-QUERY_INTERVAL_S: Final = 0.5
 ACK_WAIT_S_MAX: Final = 60.0
-"""How long to wait for a member that sends heartbeats but no acknowledgement, for example in a one-way partition."""
+"""A member that sends heartbeats but no acknowledgement for this long is declared offline."""
 
 
 @dataclass(slots=True)
@@ -26,21 +24,31 @@ class AwaitedAcks:
 
     claim: Cid
     peers: set[PeerId]
-    give_up_at: float
+    claimed_at: float
     query_at: float = float("-inf")
 
-    def poll(self, presence: Presence, now: float) -> list[Send]:
-        """Stop waiting for unreachable members, and return the queries that are due."""
-        self.peers = {peer for peer in self.peers if is_reachable(presence, peer) and now < self.give_up_at}
+    def poll(self, router: Router, now: float) -> list[Send]:
+        """Stop waiting for offline members, and return the queries that are due."""
+        presence = router.presence
+        if now >= self.claimed_at + ACK_WAIT_S_MAX:
+            for peer in self.peers:
+                presence.declare_offline(peer, now)
+        self.peers = set(filter(presence.is_alive, self.peers))
         if now < self.query_at:
             return []
         self.query_at = now + QUERY_INTERVAL_S
-        return [Send(peer, encode_message(ClaimQuery(self.claim))) for peer in sorted(self.peers)]
+        is_overdue = now >= self.claimed_at + DIRECT_ONLY_S
+        return [
+            send
+            for peer in sorted(self.peers)
+            for send in router.send(peer, ClaimQuery(self.claim), gossip=is_overdue or not presence.is_connected(peer))
+        ]
 
 
-def is_reachable(presence: Presence, peer: PeerId) -> bool:
-    """Return whether a member is directly connected, or was until recently and has not been declared offline."""
-    return presence.is_alive(peer) and (presence.is_connected(peer) or peer in presence.suspicions)
+@dataclass(frozen=True, slots=True)
+class _UnansweredQuery:
+    expires_at: float
+    by_gossip: bool
 
 
 @dataclass(slots=True)
@@ -48,25 +56,27 @@ class ClaimAcknowledger:
     """Answers the queries of other claimants. A query usually arrives before its claim, which travels by gossip."""
 
     leases: Leases
-    _queries: dict[PeerId, dict[Cid, float]] = field(default_factory=dict[PeerId, dict[Cid, float]])
-    """For each claimant, the time at which each of its unanswered queries expires."""
+    router: Router
+    _queries: dict[PeerId, dict[Cid, _UnansweredQuery]] = field(
+        default_factory=dict[PeerId, dict[Cid, _UnansweredQuery]]
+    )
 
-    def add_query(self, peer: PeerId, claim: Cid, now: float) -> bool:
+    def add_query(self, peer: PeerId, claim: Cid, now: float, *, by_gossip: bool) -> bool:
         """Record a query. Return whether it repeats one that is still unanswered."""
         queries = self._queries.setdefault(peer, {})
         is_repeated = claim in queries
         if is_repeated or len(queries) < ANNOUNCED_CLAIMS_MAX:
-            queries[claim] = now + 2 * QUERY_INTERVAL_S
+            queries[claim] = _UnansweredQuery(now + 2 * QUERY_INTERVAL_S, by_gossip)
         return is_repeated
 
     def answer(self, now: float) -> list[Send]:
         """Acknowledge the queried claims that hold their attempts, and drop expired queries."""
         acks: list[Send] = []
         for peer, queries in list(self._queries.items()):
-            for claim, expires_at in list(queries.items()):
+            for claim, query in list(queries.items()):
                 if is_holder := self.leases.has_claim(claim):
-                    acks.append(Send(peer, encode_message(ClaimAck(claim))))
-                if is_holder or expires_at <= now:
+                    acks += self.router.send(peer, ClaimAck(claim), gossip=query.by_gossip)
+                if is_holder or query.expires_at <= now:
                     del queries[claim]
             if not queries:
                 del self._queries[peer]

@@ -141,7 +141,7 @@ class Claimer:
 
     def _claim_jobs(self, now: float) -> list[Claim]:
         free = self.count_local_free_slots()
-        if free <= 0 or not len(self.open_tasks) or not self._may_claim():
+        if free <= 0 or not len(self.open_tasks) or not self._may_claim_jobs():
             return []
         claims: list[Claim] = []
         self.open_tasks.admit(now)
@@ -257,6 +257,9 @@ class Claimer:
     def _may_claim(self) -> bool:
         return not self.stopping and self.candidates.state.authority.has_role(self.candidates.me, "work")
 
+    def _may_claim_jobs(self) -> bool:
+        return self.candidates.is_offer_known and self._may_claim()
+
     def _claim(self, open_task: OpenTask) -> Claim:
         id, task = open_task.key
         self.local_attempts.setdefault(open_task.key, set()).add(open_task.attempt)
@@ -331,7 +334,7 @@ class Claimer:
         if (
             self.held.count_jobs() < self.candidates.get_slots(self.candidates.me)
             and len(self.open_tasks)
-            and self._may_claim()
+            and self._may_claim_jobs()
         ):
             job_delays = self._compute_delays(self.open_tasks, budget=self._build_budget())
             due = self.open_tasks.get_next_due(job_delays, self.count_running())

@@ -7,9 +7,10 @@ from coterie_protocols.clock.ops import REASON_CHARS_MAX, Op, Release
 from coterie_protocols.effects import Effect, StartTask, StopCause, StopTask
 from coterie_protocols.encoding import Cid
 from coterie_protocols.identity import PeerId
+from coterie_protocols.presence.router import Router
 from coterie_protocols.scheduling.approval import get_approval, get_gate
 from coterie_protocols.scheduling.candidates import Candidates
-from coterie_protocols.scheduling.claim_acks import ACK_WAIT_S_MAX, AwaitedAcks
+from coterie_protocols.scheduling.claim_acks import AwaitedAcks
 from coterie_protocols.scheduling.open_tasks import TaskKey
 from coterie_protocols.scheduling.reruns import get_run_attempt
 from coterie_protocols.scheduling.run import Run
@@ -47,7 +48,8 @@ class HeldClaim:
 class HeldClaims(Mapping[Cid, HeldClaim]):
     """The claims that this peer holds, by event CID. Times are monotonic seconds."""
 
-    def __init__(self, candidates: Candidates, results: PredeterminedResults) -> None:
+    def __init__(self, candidates: Candidates, results: PredeterminedResults, router: Router) -> None:
+        self._router = router
         self._candidates = candidates
         self._settings = candidates.settings
         self._state = candidates.state
@@ -86,7 +88,7 @@ class HeldClaims(Mapping[Cid, HeldClaim]):
         if has_competitors and self._acquires_group(run, key[1], claim):
             delay = max(delay, settings.group_settle_s)
         rivals = self._candidates.find_nearer_rivals(run, claim) if self._results.get(key) is None else set[PeerId]()
-        acks = AwaitedAcks(claim.cid, rivals, now + ACK_WAIT_S_MAX)
+        acks = AwaitedAcks(claim.cid, rivals, now)
         self._held[claim.cid] = HeldClaim(key, claim, now + delay, now + settings.lease_s, acks, worker=worker)
 
     def record_ack(self, claim: Cid, peer: PeerId) -> None:
@@ -108,12 +110,18 @@ class HeldClaims(Mapping[Cid, HeldClaim]):
         if held.start_at is None:
             effects.append(StopTask(held.key[0], held.key[1], cid, reason, stop))
 
+    def withdraw(self, cid: Cid, stop: StopCause, reason: str, effects: list[Effect]) -> None:
+        """Stop a claim unless it is stopped already, and stop waiting for its acknowledgements."""
+        self._held[cid].acks.peers.clear()
+        if self._held[cid].stop is None:
+            self.stop(cid, stop, reason, effects)
+
     def start_settled(self, now: float, effects: list[Effect]) -> list[Op]:
         """Start the tasks whose claims have settled. Record predetermined results instead of executing their tasks."""
         ops: list[Op] = []
         for cid, held in list(self._held.items()):
-            if held.acks.peers and held.stop is None:
-                effects += held.acks.poll(self._candidates.presence, now)
+            if held.acks.peers:
+                effects += held.acks.poll(self._router, now)
             if held.start_at is not None and held.start_at <= now and held.stop is None and not held.acks.peers:
                 result = self._results.get(held.key)
                 if result is not None:
@@ -181,9 +189,15 @@ class HeldClaims(Mapping[Cid, HeldClaim]):
         )
 
     def release_unstarted(self) -> list[Op]:
-        """Drop the stopped claims whose tasks never started, and release them unless a competing claim won."""
+        """Drop the stopped claims whose tasks never started, and release them unless a competing claim won.
+
+        A release opens the next attempt, which would supersede a nearer claim that has started without our knowledge.
+        It therefore needs the same acknowledgements as a start.
+        """
         stopped = [
-            (cid, held) for cid, held in self._held.items() if held.start_at is not None and held.stop is not None
+            (cid, held)
+            for cid, held in self._held.items()
+            if held.start_at is not None and held.stop is not None and not held.acks.peers
         ]
         ops: list[Op] = []
         for cid, held in stopped:
@@ -224,7 +238,7 @@ class HeldClaims(Mapping[Cid, HeldClaim]):
 
     def get_deadlines(self) -> list[float]:
         """Return the times at which claims settle and leases expire."""
-        live = [held for held in self._held.values() if held.stop is None and not held.is_protected]
+        live = [held for held in self._held.values() if held.acks.peers or not (held.stop or held.is_protected)]
         starts = [
             held.acks.query_at if held.acks.peers else held.start_at for held in live if held.start_at is not None
         ]

@@ -16,6 +16,7 @@ from coterie_protocols.effects import Effect, StartTask, StopCause
 from coterie_protocols.encoding import Cid
 from coterie_protocols.identity import PeerId
 from coterie_protocols.presence.presence import Presence
+from coterie_protocols.presence.router import Router
 from coterie_protocols.scheduling.approval import must_evaluate_condition
 from coterie_protocols.scheduling.candidates import Candidates
 from coterie_protocols.scheduling.claim_acks import ClaimAcknowledger
@@ -48,6 +49,7 @@ class Scheduler:
     held: HeldClaims = field(init=False)
     leases: Leases = field(init=False)
     quorum: Quorum = field(init=False)
+    router: Router = field(init=False)
     acknowledger: ClaimAcknowledger = field(init=False)
     member_limits: MemberLimits = field(init=False)
     open_tasks: OpenTasks = field(init=False)
@@ -59,12 +61,13 @@ class Scheduler:
         self.candidates = Candidates(self.me, self.settings, self.state, self.presence)
         self.leases = Leases(self.settings.lease_s)
         self.quorum = Quorum(self.me, self.state, self.presence)
-        self.acknowledger = ClaimAcknowledger(self.leases)
+        self.router = Router(self.presence)
+        self.acknowledger = ClaimAcknowledger(self.leases, self.router)
         self.group_watcher = GroupWatcher(self.me, self.state, self.presence)
         self.member_limits = MemberLimits(self.me, self.settings.member_queued, self.settings.member_running)
         self.open_tasks = OpenTasks(self.member_limits)
         results = PredeterminedResults(self.state, self.get_name)
-        self.held = HeldClaims(self.candidates, results)
+        self.held = HeldClaims(self.candidates, results, self.router)
         workers = WorkerTaskQueues(self.member_limits, self.candidates.workers)
         self.claimer = Claimer(
             self.candidates, self.held, self.leases, results, self.member_limits, self.open_tasks, workers
@@ -126,8 +129,8 @@ class Scheduler:
             self._close(key)
             self.claimer.local_attempts.pop(key, None)
         for cid, held in self.held.items():
-            if held.key in keys and held.stop is None:
-                self.held.stop(cid, "lost", reason, effects)
+            if held.key in keys:
+                self.held.withdraw(cid, "lost", reason, effects)
 
     def _consider(self, run: Run, task: str, now: float, ops: list[Op], effects: list[Effect]) -> None:
         key = (run.id, task)
@@ -172,8 +175,8 @@ class Scheduler:
             task_state.claim.cid if task_state.claim and task_state.phase == "claimed" and view.status is None else None
         )
         for cid, held in self.held.items():
-            if held.key == key and cid != holding_cid and held.stop is None:
-                self.held.stop(cid, stop_kind, view.reason or "another member's claim won", effects)
+            if held.key == key and cid != holding_cid:
+                self.held.withdraw(cid, stop_kind, view.reason or "another member's claim won", effects)
 
     def _handle_finished(self, key: TaskKey, run: Run, claim: ClaimRecord | None, now: float, ops: list[Op]) -> None:
         """Handle a task that has finished or was cancelled.
@@ -304,6 +307,6 @@ class Scheduler:
         self.claimer.stopping = True
         effects: list[Effect] = []
         for cid, held in self.held.items():
-            if held.stop is None and not (finish and held.start_at is None):
-                self.held.stop(cid, "released", reason, effects)
+            if not (finish and held.start_at is None):
+                self.held.withdraw(cid, "released", reason, effects)
         return self.held.release_unstarted(), effects

@@ -1,6 +1,7 @@
 """Encoding and decoding of peer-to-peer messages."""
 
 from collections.abc import Sequence
+from typing import Final
 
 from coterie_protocols.clock.event import (
     EVENT_BYTES_MAX,
@@ -25,6 +26,7 @@ from coterie_protocols.resources import machine_to_value, parse_machine_untruste
 from coterie_protocols.sync.messages import (
     ADDRESSES_MAX,
     ANNOUNCED_CLAIMS_MAX,
+    ANNOUNCED_ENVELOPES_MAX,
     ANNOUNCED_HEADS_MAX,
     ANNOUNCED_INTERVAL_S_MAX,
     ANNOUNCED_QUOTAS_MAX,
@@ -43,15 +45,19 @@ from coterie_protocols.sync.messages import (
     ClockChunk,
     ClockChunkRequest,
     DrainCommand,
+    Envelope,
     Events,
     EventsPruned,
     GroupKey,
     JoinRejected,
     MemberUsage,
     Message,
+    OfferAck,
+    OfferQuery,
     PeerRecords,
     Probe,
     ProbeAck,
+    RoutedMessage,
     SyncDone,
     SyncRequest,
 )
@@ -63,6 +69,8 @@ from coterie_protocols.sync.votes import (
     parse_vote_message_untrusted,
     vote_message_to_value,
 )
+
+ROUTED_KINDS: Final = frozenset({"claim-query", "claim-ack", "offer-query", "offer-ack"})
 
 
 def encode_message(message: Message) -> bytes:
@@ -96,10 +104,8 @@ def encode_message(message: Message) -> bytes:
             return encode({"kind": "refused", "reason": message.reason})
         case DrainCommand():
             return encode({"kind": "drain", "on": message.on, "keep": message.persistent})
-        case ClaimQuery():
-            return encode({"kind": "claim-query", "claim": encode_link(message.claim)})
-        case ClaimAck():
-            return encode({"kind": "claim-ack", "claim": encode_link(message.claim)})
+        case ClaimQuery() | ClaimAck() | OfferQuery() | OfferAck():
+            return encode(_routed_message_to_value(message))
         case VoteRequest() | Vote() | LeaseRequest() | LeaseAck():
             return encode(vote_message_to_value(message))
         case EventsPruned():
@@ -122,6 +128,39 @@ def encode_message(message: Message) -> bytes:
 def encode_events(events: Sequence[bytes]) -> bytes:
     """Encode an `Events` message."""
     return encode({"kind": "events", "events": list(events)})
+
+
+def _routed_message_to_value(message: RoutedMessage) -> dict[str, Value]:
+    match message:
+        case ClaimQuery():
+            return {"kind": "claim-query", "claim": encode_link(message.claim)}
+        case ClaimAck():
+            return {"kind": "claim-ack", "claim": encode_link(message.claim)}
+        case OfferQuery():
+            return {"kind": "offer-query", "boot": message.boot_ms, "n": message.number}
+        case OfferAck():
+            return {"kind": "offer-ack", "boot": message.boot_ms, "n": message.number, "seq": message.seq}
+
+
+def _parse_routed_message(fields: Fields) -> RoutedMessage:
+    kind = fields.choice("kind", ROUTED_KINDS)
+    if kind in ("claim-query", "claim-ack"):
+        claim = event_cid_from_link_untrusted(fields.raw("claim"))
+        return ClaimQuery(claim) if kind == "claim-query" else ClaimAck(claim)
+    offer = fields.integer("boot", 0, MS_MAX), fields.integer("n", 0, SEQ_MAX)
+    return OfferQuery(*offer) if kind == "offer-query" else OfferAck(*offer, fields.integer("seq", 0, SEQ_MAX))
+
+
+def _envelope_to_value(envelope: Envelope) -> Value:
+    return {"to": envelope.recipient, **_routed_message_to_value(envelope.message)}
+
+
+def _parse_envelope(value: object) -> Envelope | None:
+    """Return None for an unknown kind, which a later release may have added."""
+    fields = Fields(value, "envelope")
+    if fields.text("kind", 16) not in ROUTED_KINDS:
+        return None
+    return Envelope(decode_peer_id_untrusted(fields.raw("to")), _parse_routed_message(fields))
 
 
 def _announcement_to_value(message: Announcement) -> dict[str, Value]:
@@ -147,6 +186,7 @@ def _announcement_to_value(message: Announcement) -> dict[str, Value]:
         **({"machine": machine_to_value(message.machine)} if message.machine else {}),
         **({"draining": True} if message.draining else {}),
         **({"busy": [list(tags) for tags in message.busy_workers]} if message.busy_workers else {}),
+        **({"envelopes": list(map(_envelope_to_value, message.envelopes))} if message.envelopes else {}),
     }
 
 
@@ -179,6 +219,7 @@ def _parse_announcement(fields: Fields) -> Announcement:
         every_s=fields.integer("every", 1, ANNOUNCED_INTERVAL_S_MAX) if fields.has("every") else 0,
         draining=fields.has("draining") and fields.flag("draining"),
         machine=parse_machine_untrusted(fields.raw("machine")) if fields.has("machine") else None,
+        envelopes=tuple(filter(None, fields.items("envelopes", ANNOUNCED_ENVELOPES_MAX, _parse_envelope))),
     )
 
 
@@ -225,10 +266,8 @@ def decode_frame_untrusted(data: bytes) -> Message:
             return JoinRejected(fields.text("reason", REASON_CHARS_MAX))
         case "drain":
             return DrainCommand(fields.flag("on"), fields.flag("keep"))
-        case "claim-query":
-            return ClaimQuery(event_cid_from_link_untrusted(fields.raw("claim")))
-        case "claim-ack":
-            return ClaimAck(event_cid_from_link_untrusted(fields.raw("claim")))
+        case kind if kind in ROUTED_KINDS:
+            return _parse_routed_message(fields)
         case "propose" | "vote" | "renew" | "renewed" as kind:
             return parse_vote_message_untrusted(kind, fields)
         case "forgotten":

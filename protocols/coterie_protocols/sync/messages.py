@@ -31,6 +31,7 @@ RECORDS_PER_FRAME_MAX: Final = 256
 RECORD_BYTES_MAX: Final = 4096
 ANNOUNCED_HEADS_MAX: Final = 8
 ANNOUNCED_CLAIMS_MAX: Final = 64
+ANNOUNCED_ENVELOPES_MAX: Final = 16
 ADDRESSES_MAX: Final = 16
 ANNOUNCED_QUOTAS_MAX: Final = 16
 ANNOUNCED_WORKERS_MAX: Final = 32
@@ -64,6 +65,49 @@ class MemberUsage:
     limit: str
     used: int
     quota: int
+
+
+@dataclass(frozen=True, slots=True)
+class ClaimQuery:
+    """A claimant's request to a nearer candidate to acknowledge a claim."""
+
+    claim: Cid
+
+
+@dataclass(frozen=True, slots=True)
+class ClaimAck:
+    """The sender has stored the claim, and knows no competing claim that beats it."""
+
+    claim: Cid
+
+
+@dataclass(frozen=True, slots=True)
+class OfferQuery:
+    """A request to acknowledge the sender's announcement with this boot time and number, or a later one."""
+
+    boot_ms: int
+    number: int
+
+
+@dataclass(frozen=True, slots=True)
+class OfferAck:
+    """The sender knows the receiver as a candidate. `seq` is that of the sender's last event."""
+
+    boot_ms: int
+    number: int
+    seq: int
+
+
+RoutedMessage = ClaimQuery | ClaimAck | OfferQuery | OfferAck
+"""The messages that can travel in an announcement as well as in a frame."""
+
+
+@dataclass(frozen=True, slots=True)
+class Envelope:
+    """A message in an announcement. Only `recipient` acts on it."""
+
+    recipient: PeerId
+    message: RoutedMessage
 
 
 @dataclass(frozen=True, slots=True)
@@ -103,6 +147,7 @@ class Announcement:
     """Whether the sender is finishing its running tasks without accepting new ones."""
     machine: MachineStatus | None = None
     """The sender's capacity and condition. Older releases do not report them."""
+    envelopes: tuple[Envelope, ...] = ()
 
 
 MACHINE_CHARS_MAX: Final = 256
@@ -215,20 +260,6 @@ class DrainCommand:
 
 
 @dataclass(frozen=True, slots=True)
-class ClaimQuery:
-    """A claimant's request to a nearer candidate to acknowledge a claim."""
-
-    claim: Cid
-
-
-@dataclass(frozen=True, slots=True)
-class ClaimAck:
-    """The sender has stored the claim, and knows no competing claim that beats it."""
-
-    claim: Cid
-
-
-@dataclass(frozen=True, slots=True)
 class GroupKey:
     """A 16-byte secret that current members know and former members do not.
 
@@ -252,8 +283,7 @@ Message = (
     | ProbeAck
     | JoinRejected
     | DrainCommand
-    | ClaimQuery
-    | ClaimAck
+    | RoutedMessage
     | GroupKey
     | EventsPruned
     | PartialSnapshot

@@ -1,27 +1,30 @@
 """Tests that announcements respect the rate and size limits, inline new events, and send four heartbeats per lease."""
 
 from collections import Counter
-from dataclasses import replace
 from random import Random
 
 import pytest
 
 from coterie_protocols.clock.clock import Clock, EmptyEventReader
-from coterie_protocols.clock.ops import LABELS_MAX
+from coterie_protocols.clock.event import SEQ_MAX
+from coterie_protocols.clock.ops import LABELS_MAX, MS_MAX
 from coterie_protocols.encoding import encode
 from coterie_protocols.policy import POLICY_BYTES_MAX, Policy, policy_to_value
 from coterie_protocols.presence.announcer import HEARTBEATS_PER_LEASE, LABELS_BYTES_MAX, Announcer
-from coterie_protocols.presence.presence import HEARTBEAT_TIMEOUT_INTERVALS
+from coterie_protocols.presence.presence import HEARTBEAT_TIMEOUT_INTERVALS, Presence, SuspicionTracker
+from coterie_protocols.presence.router import Router
 from coterie_protocols.scheduling.workers import select_announced_tags
 from coterie_protocols.sync.message_encoding import encode_message
 from coterie_protocols.sync.messages import (
     ADDRESSES_MAX,
     ANNOUNCED_CLAIMS_MAX,
+    ANNOUNCED_ENVELOPES_MAX,
     ANNOUNCED_HEADS_MAX,
     ANNOUNCED_QUOTAS_MAX,
     GOSSIP_BYTES_MAX,
     INLINE_BYTES_MAX,
     MemberUsage,
+    OfferAck,
 )
 from protocols.builders import EventBuilder, key
 
@@ -33,9 +36,15 @@ class MeanRandom(Random):
         return (a + b) / 2
 
 
+def make_router() -> Router:
+    return Router(Presence(25.0, SuspicionTracker(1.0, 6.0)))
+
+
 def make_announcer(rng: Random | None = None) -> Announcer:
     """Create an announcer with round-numbered settings."""
-    return Announcer("one", ("linux",), 2, interval_s=0.1, presence_interval_s=10.0, rng=rng or MeanRandom())
+    return Announcer(
+        "one", ("linux",), 2, interval_s=0.1, presence_interval_s=10.0, rng=rng or MeanRandom(), router=make_router()
+    )
 
 
 def make_clock(pen: EventBuilder) -> Clock:
@@ -100,9 +109,9 @@ def test_small_events_are_inlined_once() -> None:
 
 
 def test_rejects_oversized_labels() -> None:
-    Announcer("one", ("x" * LABELS_BYTES_MAX,), 1, 0.1, 10.0, MeanRandom())
+    Announcer("one", ("x" * LABELS_BYTES_MAX,), 1, 0.1, 10.0, MeanRandom(), make_router())
     with pytest.raises(ValueError, match="labels"):
-        Announcer("one", ("x" * LABELS_BYTES_MAX, "y"), 1, 0.1, 10.0, MeanRandom())
+        Announcer("one", ("x" * LABELS_BYTES_MAX, "y"), 1, 0.1, 10.0, MeanRandom(), make_router())
 
 
 def test_new_address_is_announced_immediately() -> None:
@@ -120,14 +129,17 @@ def test_largest_announcement_fits_into_a_gossip_message() -> None:
     policy = Policy(repositories=tuple("r" * 250 for _ in range(12)))
     assert POLICY_BYTES_MAX - 100 < len(encode(policy_to_value(policy))) <= POLICY_BYTES_MAX
     labels = ["l" * (LABELS_BYTES_MAX // LABELS_MAX)] * LABELS_MAX
-    full = Announcer("n" * 64, labels, 64, interval_s=0.1, presence_interval_s=10.0, rng=MeanRandom(), policy=policy)
-    full.addresses = ("a" * 256,) * ADDRESSES_MAX
-    announcement = full.publish(make_clock(pen), [pen.genesis.cid] * ANNOUNCED_CLAIMS_MAX, 0.0)
-    usage = MemberUsage(key(1).peer_id, "queued", 2_000, 2_000)
-    free, busy = select_announced_tags(frozenset({f"{number:03}", "t" * 20}) for number in range(100))
-    announcement = replace(
-        announcement, reached_quotas=(usage,) * ANNOUNCED_QUOTAS_MAX, workers=free, busy_workers=busy
+    router = make_router()
+    for number in range(ANNOUNCED_ENVELOPES_MAX):
+        router.send(key(1).peer_id, OfferAck(MS_MAX, SEQ_MAX, SEQ_MAX - number), gossip=True)
+    full = Announcer(
+        "n" * 64, labels, 64, interval_s=0.1, presence_interval_s=10.0, rng=MeanRandom(), router=router, policy=policy
     )
+    full.addresses = ("a" * 256,) * ADDRESSES_MAX
+    usage = MemberUsage(key(1).peer_id, "queued", 2_000, 2_000)
+    full.get_reached_quotas = lambda: (usage,) * ANNOUNCED_QUOTAS_MAX
+    full.get_worker_tags = lambda: select_announced_tags(frozenset({f"{number:03}", "t" * 20}) for number in range(100))
+    announcement = full.publish(make_clock(pen), [pen.genesis.cid] * ANNOUNCED_CLAIMS_MAX, 0.0)
     assert len(encode_message(announcement)) <= GOSSIP_BYTES_MAX
 
 

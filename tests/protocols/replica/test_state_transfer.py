@@ -17,6 +17,7 @@ from coterie_protocols.effects import (
     StartTask,
 )
 from coterie_protocols.replica import partial_snapshots, pruning
+from coterie_protocols.replica.offer_acks import FIRST_CONTACT_S_MAX
 from coterie_protocols.replica.state_transfer import COMPLETE_CLOCK_TIMEOUT_S
 from coterie_protocols.stimuli import PeerDisconnected, RetentionUpdated
 from coterie_protocols.sync.messages import ClockChunk, ClockChunkRequest, EventsPruned, JoinRejected, SyncRequest
@@ -124,7 +125,7 @@ def test_peer_works_from_a_snapshot_and_requests_the_full_clock() -> None:
 
 def test_full_clock_replaces_the_snapshot_and_keeps_local_events() -> None:
     stage, sender = make_peer_with_snapshot(make_history())
-    stage.wait(2)
+    stage.wait(FIRST_CONTACT_S_MAX + 1)  # the worker never answers
     run, _ = stage.handle_submission(submit())
     old = list(sender.saved.values())
     effects = stage.deliver_message(FOUNDER, ClockChunk(tuple(event.data for event in old[:30]), None))

@@ -2,10 +2,14 @@
 
 from collections.abc import Iterable
 
+from coterie_protocols.clock.ops import Claim, Release
 from coterie_protocols.effects import Effect, StartTask
+from coterie_protocols.policy import ALLOW_ALL, Policy
+from coterie_protocols.replica.offer_acks import ANSWER_S_MAX
 from coterie_protocols.scheduling.claim_acks import ACK_WAIT_S_MAX
-from coterie_protocols.sync.messages import FINALITY_VERSION, ClaimAck, ClaimQuery
-from protocols.builders import spec
+from coterie_protocols.stimuli import DrainRequested, PolicyChanged
+from coterie_protocols.sync.messages import FINALITY_VERSION, ClaimAck, ClaimQuery, OfferAck, OfferQuery
+from protocols.builders import key, spec
 from protocols.replica_harness import sends
 from protocols.scheduler_scenario import SchedulerScenario
 
@@ -77,3 +81,36 @@ def test_candidate_that_has_claimed_does_not_acknowledge_a_rival() -> None:
     effects = scenario.stage.deliver_events(claim)
     effects += scenario.stage.deliver_message(scenario.others[0], ClaimQuery(claim.cid))
     assert ClaimAck(claim.cid) not in [message for _, message in sends(effects)]
+
+
+def test_release_of_an_unstarted_claim_waits_for_the_acknowledgements() -> None:
+    scenario = make_scenario(1)
+    stage = scenario.stage
+    [(claim, _)] = stage.written(scenario.begin() + wait(scenario, 1.0), Claim)
+    effects = stage.handle(DrainRequested(1, stage.peer, on=True, persistent=False)) + wait(scenario, 2.0)
+    assert not stage.written(effects, Release)
+    effects = stage.deliver_message(scenario.others[0], ClaimAck(claim.cid))
+    assert stage.written(effects, Release)
+    assert not has_start(effects)
+
+
+def test_changed_offer_blocks_claims_until_the_members_know_it_and_their_events_have_arrived() -> None:
+    scenario = make_scenario(0)
+    stage = scenario.stage
+    effects = stage.handle(PolicyChanged(Policy(repositories=("*",)))) + stage.handle(PolicyChanged(ALLOW_ALL))
+    *_, query = (message for _, message in sends(effects) if isinstance(message, OfferQuery))
+    effects = scenario.begin()
+    event = scenario.pen.write(scenario.others[0])
+    for other in scenario.others:
+        seq = scenario.pen.last[key(other).peer_id].header.seq
+        effects += stage.deliver_message(other, OfferAck(query.boot_ms, query.number, seq))
+    assert not stage.written(effects + wait(scenario, 2.0), Claim)
+    assert has_start(stage.deliver_events(event))
+
+
+def test_member_that_ignores_an_offer_blocks_claims_for_a_limited_time() -> None:
+    scenario = make_scenario(0)
+    scenario.stage.handle(PolicyChanged(Policy(repositories=("*",))))
+    scenario.stage.handle(PolicyChanged(ALLOW_ALL))
+    assert not has_start(scenario.begin() + wait(scenario, ANSWER_S_MAX - 1))
+    assert has_start(wait(scenario, 2.0))

@@ -1,0 +1,131 @@
+"""Offer acknowledgements, which ensure that the other members know this peer as a candidate (SPEC.md, section 8).
+
+The nearest candidate starts a job without asking anyone, and relies on the others to ask it (see `claim_acks`). They do
+so only if they know its *offer*: that it is an online member, and which jobs it accepts. After a start or a change of
+its offer, a peer therefore claims no job until each online member has acknowledged the offer, and until it has received
+the claims that those members wrote before.
+"""
+
+from dataclasses import dataclass, field, replace
+from typing import Final
+
+from coterie_protocols.clock.clock import Clock
+from coterie_protocols.effects import Send
+from coterie_protocols.identity import PeerId
+from coterie_protocols.presence.announcer import Announcer
+from coterie_protocols.presence.router import DIRECT_ONLY_S, QUERY_INTERVAL_S, Router
+from coterie_protocols.scheduling.candidates import Candidates
+from coterie_protocols.scheduling.claim_acks import ACK_WAIT_S_MAX
+from coterie_protocols.sync.messages import FINALITY_VERSION, OfferAck, OfferQuery
+
+FIRST_CONTACT_S_MAX: Final = 3.0
+"""A member from which nothing has arrived this long after the first query is declared offline."""
+ANSWER_S_MAX: Final = 10.0
+"""A member that is online but has not answered for this long is declared offline."""
+
+
+@dataclass(slots=True)
+class _AwaitedMember:
+    asked_at: float
+    query_at: float = float("-inf")
+    was_connected: bool = False
+    seq: int | None = None
+    """The length of the member's log when it acknowledged the offer."""
+
+
+@dataclass(slots=True)
+class OfferAcks:
+    """Collects the acknowledgements of this peer's offer, and acknowledges other offers."""
+
+    clock: Clock
+    candidates: Candidates
+    announcer: Announcer
+    router: Router
+    _offer: object = None
+    _query: OfferQuery | None = None
+    _asked: set[PeerId] = field(default_factory=set[PeerId])
+    _is_asking: bool = False
+    """Whether newly discovered members are asked too. A member that joins later presents its own offer instead."""
+    _awaited: dict[PeerId, _AwaitedMember] = field(default_factory=dict[PeerId, _AwaitedMember])
+    _offline: set[PeerId] = field(default_factory=set[PeerId])
+    """The members that are asked again when they come online."""
+
+    def update(self, now: float) -> list[Send]:
+        """Decide whether this peer may claim jobs, and return the queries that are due."""
+        if (offer := self._describe_offer()) != self._offer:
+            self._offer, self._is_asking = offer, offer is not None
+            self._asked, self._awaited, self._offline = {self.candidates.me}, {}, set()
+            self._query = OfferQuery(*self.announcer.get_next_position())
+            self.announcer.request_announcement()
+        members, presence = self.candidates.state.members, self.router.presence
+        unasked = set(filter(presence.is_alive, self._offline))
+        if self._is_asking:
+            unasked |= members.keys() - self._asked
+        self._asked |= unasked
+        self._offline -= unasked
+        self._awaited |= {peer: _AwaitedMember(now) for peer in sorted(unasked)}
+        self._awaited = {peer: wait for peer, wait in self._awaited.items() if self._keep_waiting(peer, wait, now)}
+        self._is_asking &= bool(self._awaited)
+        self.candidates.is_offer_known = not self._awaited
+        return [send for peer, wait in self._awaited.items() for send in self._ask(peer, wait, now)]
+
+    def _describe_offer(self) -> object:
+        """Return the inputs of `Candidates.find_nearer_rivals` that can change at runtime, or None if no job fits."""
+        candidates = self.candidates
+        if not candidates.settings.slots or not candidates.state.authority.has_role(candidates.me, "work"):
+            return None
+        resources = candidates.machine and replace(candidates.machine.per_job, disk=0)
+        return candidates.settings.labels, candidates.policy, resources
+
+    def _keep_waiting(self, peer: PeerId, wait: _AwaitedMember, now: float) -> bool:
+        presence = self.router.presence
+        announcement = presence.get_status(peer).announcement
+        is_outdated = announcement is not None and announcement.version < FINALITY_VERSION
+        if is_outdated or not self.candidates.state.authority.has_role(peer, "work"):
+            return False
+        if wait.seq is not None and self._get_log_length(peer) >= wait.seq:
+            return False
+        is_alive = presence.is_alive(peer)
+        limit_s = ACK_WAIT_S_MAX if wait.seq is not None else ANSWER_S_MAX if is_alive else FIRST_CONTACT_S_MAX
+        if now >= wait.asked_at + limit_s:
+            presence.declare_offline(peer, now)
+        if not presence.is_offline(peer):
+            return True
+        if not is_alive:  # a member that sends heartbeats but cannot hear us must not block us again and again
+            self._offline.add(peer)
+        return False
+
+    def _get_log_length(self, peer: PeerId) -> int:
+        tip = self.clock.frontier.get(peer)
+        return max(tip.seq if tip else 0, self.clock.horizon.seqs.get(peer, 0))
+
+    def _ask(self, peer: PeerId, wait: _AwaitedMember, now: float) -> list[Send]:
+        assert self._query is not None, "members are awaited only after the first update"
+        is_connected = self.router.presence.is_connected(peer)
+        if now < wait.query_at and is_connected == wait.was_connected:
+            return []
+        wait.query_at, wait.was_connected = now + QUERY_INTERVAL_S, is_connected
+        return self.router.send(peer, self._query, gossip=now >= wait.asked_at + DIRECT_ONLY_S)
+
+    def record_ack(self, peer: PeerId, ack: OfferAck) -> bool:
+        """Record an acknowledgement. Return whether it shows that events of the member are missing."""
+        wait = self._awaited.get(peer)
+        if wait is None or OfferQuery(ack.boot_ms, ack.number) != self._query:
+            return False
+        if wait.seq is None:
+            wait.seq = ack.seq
+        return self._get_log_length(peer) < wait.seq
+
+    def answer(self, peer: PeerId, query: OfferQuery, *, by_gossip: bool) -> list[Send]:
+        """Acknowledge a member's offer if it is known here. Otherwise the member repeats its query."""
+        announcement = self.router.presence.get_status(peer).announcement
+        if announcement is None or (announcement.boot_ms, announcement.number) < (query.boot_ms, query.number):
+            return []
+        if not self.candidates.state.authority.has_role(peer, "work"):
+            return []
+        ack = OfferAck(query.boot_ms, query.number, self._get_log_length(self.candidates.me))
+        return self.router.send(peer, ack, gossip=by_gossip)
+
+    def deadline(self) -> float:
+        """Return the time of the next query, or infinity if no member is awaited."""
+        return min((wait.query_at for wait in self._awaited.values()), default=float("inf"))
