@@ -2,6 +2,7 @@
 
 from collections.abc import Sequence
 from dataclasses import asdict, dataclass, replace
+from pathlib import Path
 from typing import Any, Final
 
 from coterie.local.execute import build_run_work
@@ -91,7 +92,7 @@ class _DryRun(WorkflowRun):
             for job in self.machine.iter_jobs()
             if job.outcome.status != "skipped" or job.outcome.reason.endswith(_DEPENDENCY_REJECTED)
         )
-        return find_obstacles(jobs, capabilities)
+        return find_obstacles(jobs, capabilities, Path(request.tree))
 
     def start(self, job: MatrixJob) -> None:
         self._started.append(job)

@@ -4,6 +4,7 @@ import re
 import shutil
 from collections.abc import Callable, Collection, Iterable, Iterator, Sequence
 from dataclasses import dataclass
+from pathlib import Path
 from typing import Final, Literal
 
 from coterie.formats.humanize import format_names
@@ -12,6 +13,7 @@ from coterie.runner.containers.engines import INSTALL_HINT
 from coterie.runner.jobs.environment import build_base_environment
 from coterie.runner.jobs.hosted_tools import DOWNLOAD_PAGES, PACKAGES
 from coterie.runner.jobs.job_runner import RunnerSettings
+from coterie.source.requirements import expand_local_actions
 from coterie_protocols.workflow.action_reference import RepositoryAction, read_reference
 from coterie_protocols.workflow.model import PlannedJob, Step, Submission
 from coterie_protocols.workflow.parser import CONTAINERS_LABEL
@@ -82,11 +84,11 @@ def get_search_path(settings: RunnerSettings) -> str:
     return build_base_environment(settings.env).get("PATH", "")
 
 
-def find_obstacles(jobs: Iterable[InspectedJob], capabilities: Capabilities) -> list[Obstacle]:
-    """Return each obstacle once, with the jobs that it affects."""
+def find_obstacles(jobs: Iterable[InspectedJob], capabilities: Capabilities, root: Path) -> list[Obstacle]:
+    """Return each obstacle once, with the jobs that it affects. `root` is the tree that has their local actions."""
     jobs_by_obstacle: dict[Obstacle, dict[str, None]] = {}
     for job in jobs:
-        for obstacle in _inspect_job(job, capabilities):
+        for obstacle in _inspect_job(job, capabilities, root):
             jobs_by_obstacle.setdefault(obstacle, {})[job.name] = None
     return [
         Obstacle(obstacle.kind, f"{obstacle.problem}: {format_names(list(names))}", obstacle.fix)
@@ -94,7 +96,7 @@ def find_obstacles(jobs: Iterable[InspectedJob], capabilities: Capabilities) -> 
     ]
 
 
-def _inspect_job(job: InspectedJob, capabilities: Capabilities) -> Iterator[Obstacle]:
+def _inspect_job(job: InspectedJob, capabilities: Capabilities, root: Path) -> Iterator[Obstacle]:
     missing = capabilities.find_missing_labels(job.planned)
     if any(map(is_other_platform, missing)):
         if not capabilities.skips_other_platforms:
@@ -106,19 +108,21 @@ def _inspect_job(job: InspectedJob, capabilities: Capabilities) -> Iterator[Obst
             yield Obstacle("service", "containers and services need a container engine", INSTALL_HINT)
         else:
             yield Obstacle("label", f"no machine has the label {label}", capabilities.label_fix.format(label))
-    steps = [step for step in job.planned.steps if not _is_skipped(step, capabilities.skipped_actions)]
+    own_steps = (step for step in job.planned.steps if not _is_skipped(step, capabilities.skipped_actions))
+    steps = [
+        step for step in expand_local_actions(root, own_steps) if not _is_skipped(step, capabilities.skipped_actions)
+    ]
     for action in filter(None, map(_get_action, steps)):
         if find_matching_pattern(REPORTING_ACTIONS, action):
             name = action.repository.lower()
             fix = f"provide its token, or {format_skip_hint([name])}"
             yield Obstacle("service", f"{name} reports to an outside service", fix)
-    may_request_identity = steps and "id-token" in job.submission.files.get(job.submission.plan.file, "")
     if job.planned.container is None:
         yield from _find_missing_tools(steps, capabilities.search_path)
-    if may_request_identity and requests_identity(job.submission, job.planned.job):
+    if steps and requests_identity(job.submission, job.planned.job):
         fix = "give the job a secret for that service instead; only GitHub issues these tokens"
         yield Obstacle("token", "OpenID Connect tokens (id-token: write) are not available", fix)
-    if capabilities.token_fix and _uses_token(job.planned, steps):
+    if capabilities.token_fix and _uses_token(job, steps):
         yield Obstacle("token", "GITHUB_TOKEN is empty", capabilities.token_fix)
 
 
@@ -134,9 +138,9 @@ def _is_skipped(step: Step, patterns: Collection[str]) -> bool:
     return action is not None and find_matching_pattern(patterns, action) is not None
 
 
-def _uses_token(job: PlannedJob, steps: Iterable[Step]) -> bool:
+def _uses_token(job: InspectedJob, steps: Iterable[Step]) -> bool:
     texts = (text for step in steps for text in (step.run or "", *step.env.values(), *step.with_.values()))
-    return any(map(_USES_TOKEN.search, (*job.env.values(), *texts)))
+    return any(map(_USES_TOKEN.search, (*job.submission.plan.env.values(), *job.planned.env.values(), *texts)))
 
 
 def _find_missing_tools(steps: Iterable[Step], search_path: str) -> Iterator[Obstacle]:

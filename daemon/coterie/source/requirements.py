@@ -20,7 +20,7 @@ from coterie_protocols.workflow.model import Step
 from coterie_protocols.workflow.parser import parse_workflow_untrusted
 
 LOCAL_FILES_MAX: Final = 500
-"""The maximum number of local actions and called workflows that are read."""
+"""The maximum number of local actions, and of called workflows, that are read."""
 CACHED_WORKFLOWS_MAX: Final = 64
 _CHECKOUT: Final = "actions/checkout"
 
@@ -39,7 +39,7 @@ class SourceRequirements:
 
 def find_requirements(root: Path, workflows: Iterable[str]) -> SourceRequirements:
     """Return the requirements of the given workflow texts, and of the actions and workflows in `root` that they use."""
-    steps = list(_iter_steps(root, workflows))
+    steps = expand_local_actions(root, _iter_workflow_steps(root, workflows))
     actions = [(read_reference(step.uses), step) for step in steps if step.uses]
     checkouts = [
         {name.lower(): value.strip().lower() for name, value in step.with_.items()}
@@ -61,41 +61,45 @@ def uses_actions(workflows: Iterable[str]) -> bool:
     return any(calls or any(step.uses for step in steps) for steps, calls in map(_parse_workflow, workflows))
 
 
-def _iter_steps(root: Path, workflows: Iterable[str]) -> Iterator[Step]:
-    """Yield the steps of the given workflow texts, and of the actions and workflows in `root` that they use.
+def expand_local_actions(root: Path, steps: Iterable[Step]) -> Iterator[Step]:
+    """Yield `steps` in order, each followed by the steps of the composite action in `root` that it uses, if any.
 
-    Missing and invalid files are skipped, because the run reports them with their position.
+    An action is expanded only once. Missing and invalid files are skipped, because the run reports them.
     """
-    pending, seen = [*map(_parse_workflow, workflows)], set[str]()
+    pending, seen = [*steps][::-1], set[str]()
     while pending:
-        steps, calls = pending.pop()
+        yield (step := pending.pop())
+        action = read_reference(step.uses or "")
+        if isinstance(action, LocalAction | SelfAction) and action.path not in seen and len(seen) < LOCAL_FILES_MAX:
+            seen.add(action.path)
+            pending += reversed(_read_action_steps(root, action.path))
+
+
+def _read_action_steps(root: Path, path: str) -> tuple[Step, ...]:
+    with suppress(UserError, OSError):
+        for name in (f"./{path}/action.yml", f"./{path}/action.yaml"):
+            if (text := read_workflow_in_tree(root, name)) is not None:
+                runs = read_action_untrusted(name, text).runs
+                return runs.steps if isinstance(runs, Composite) else ()
+    return ()
+
+
+def _iter_workflow_steps(root: Path, workflows: Iterable[str]) -> Iterator[Step]:
+    """Yield the steps of the given workflow texts, and of the workflows in `root` that they call."""
+    pending, seen = [*workflows], set[str]()
+    while pending:
+        steps, calls = _parse_workflow(pending.pop())
         yield from steps
-        actions = (read_reference(step.uses or "") for step in steps)
-        paths = (action.path for action in actions if isinstance(action, LocalAction | SelfAction))
-        for path in (*paths, *(call[2:] for call in calls if call.startswith(LOCAL_PREFIXES))):
-            if path not in seen and len(seen) < LOCAL_FILES_MAX:
-                seen.add(path)
+        for call in calls:
+            if call.startswith(LOCAL_PREFIXES) and call not in seen and len(seen) < LOCAL_FILES_MAX:
+                seen.add(call)
                 with suppress(UserError, OSError):
-                    pending.append(_read_local_file(root, path))
-
-
-_Outline = tuple[tuple[Step, ...], tuple[str, ...]]
-"""The steps of a file, and the workflows that it calls."""
-
-
-def _read_local_file(root: Path, path: str) -> _Outline:
-    """Read the workflow at `path`, or the action in that directory."""
-    if (text := read_workflow_in_tree(root, path)) is not None:
-        return _parse_workflow(text)
-    for name in (f"./{path}/action.yml", f"./{path}/action.yaml"):
-        if (text := read_workflow_in_tree(root, name)) is not None:
-            runs = read_action_untrusted(name, text).runs
-            return runs.steps if isinstance(runs, Composite) else (), ()
-    return (), ()
+                    pending.append(read_workflow_in_tree(root, call[2:]) or "")
 
 
 @lru_cache(CACHED_WORKFLOWS_MAX)  # most pushes change no workflow
-def _parse_workflow(text: str) -> _Outline:
+def _parse_workflow(text: str) -> tuple[tuple[Step, ...], tuple[str, ...]]:
+    """Return the steps of a workflow and the workflows that it calls, or nothing if it is invalid."""
     workflow, _ = parse_workflow_untrusted(text)
     jobs = workflow.jobs if workflow else ()
     return tuple(step for job in jobs for step in job.steps), tuple(job.call.uses for job in jobs if job.call)

@@ -63,6 +63,21 @@ def test_fixed_obstacles_are_not_reported(
     assert [job["id"] for job in forecast["jobs"] if job["runs"]] == ["test (ubuntu-latest)"]
 
 
+def test_local_actions_and_the_workflow_environment_are_inspected(
+    workflow: Path, capsys: pytest.CaptureFixture[str]
+) -> None:
+    Path("build").mkdir()
+    steps = "[{run: mvn test, shell: bash}, {uses: ./build}, {uses: codecov/codecov-action@v5}]"
+    Path("build/action.yml").write_text(f"runs: {{using: composite, steps: {steps}}}")
+    workflow.write_text(
+        "on: push\nenv: {GH_TOKEN: '${{ github.token }}'}\njobs: {a: {runs-on: ubuntu-latest, steps: [uses: ./build]}}"
+    )
+    obstacles = run_command(capsys, "run", str(workflow), "--dry-run", "--json").json()["obstacles"]
+    assert sorted(obstacle["kind"] for obstacle in obstacles) == ["service", "token", "tool"]
+    checks = check_workflows(Settings(container_engine="none"), None)
+    assert sorted(check.name for check in checks) == ["workflow service", "workflow token", "workflow tool"]
+
+
 def test_doctor_checks_every_workflow_of_the_repository(workflow: Path) -> None:
     workflow.with_name("broken.yml").write_text("on: push\njob: {}")
     checks = list(check_workflows(Settings(container_engine="none"), None))

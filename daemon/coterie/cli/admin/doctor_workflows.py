@@ -42,7 +42,7 @@ def check_workflows(settings: Settings, client: Client | None) -> Iterator[Check
             checks.append(Check("workflow", "warn", error.message.partition("\n")[0], f"see: coterie run {file} -n"))
     secrets = _list_secrets(client, directory)
     capabilities = _find_capabilities(settings, client, directory, has_token=TOKEN_NAME in secrets)
-    for obstacle in find_obstacles(jobs, capabilities):
+    for obstacle in find_obstacles(jobs, capabilities, directory.parent.parent):
         checks.append(Check(f"workflow {obstacle.kind}", "warn", obstacle.problem, obstacle.fix))
     if missing := sorted(find_secret_usage(texts).secrets - secrets - {ALL, TOKEN_NAME}):
         command = "coterie secret set" if client else "coterie run --secret"
