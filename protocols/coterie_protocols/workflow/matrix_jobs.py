@@ -90,8 +90,17 @@ class _MatrixJobPlanner:
             self._build_job(MatrixCombination({}, (DEFERRED,)), Strategy(), name, ()),
             timeout_minutes=job.timeout_minutes,
             continue_on_error=job.continue_on_error,
+            concurrency=self._evaluate_common_concurrency(),
             deferred=True,
         )
+
+    def _evaluate_common_concurrency(self) -> Concurrency | None:
+        """Return the group of a deferred job if it is already known. Errors are reported when the job is expanded."""
+        static = StaticEvaluator(Diagnostics(""), availability.MATRIX_JOB, self._contexts, ("matrix", "strategy"))
+        try:
+            return self._evaluate_concurrency(static)
+        except (NeedsUnavailable, EvaluationFailed):
+            return None
 
     def plan_all(self) -> tuple[PlannedJob, ...]:
         strategy, combinations = self._evaluate_strategy()

@@ -1,6 +1,6 @@
 """Evaluate the values that are needed before a job starts, such as matrices, labels and names."""
 
-from collections.abc import Mapping
+from collections.abc import Iterable, Mapping
 from typing import assert_never
 
 from coterie_protocols.workflow.availability import ExpressionScope
@@ -27,10 +27,17 @@ class StaticEvaluator:
     """An evaluator for the nodes in one expression scope, using the contexts that are available so far.
 
     Its methods raise EvaluationFailed on errors, and NeedsUnavailable if an expression uses `needs` before that context
-    is available.
+    is available. `pending` names the other contexts that are unknown until then.
     """
 
-    def __init__(self, diagnostics: Diagnostics, scope: ExpressionScope, contexts: Mapping[str, Json]) -> None:
+    def __init__(
+        self,
+        diagnostics: Diagnostics,
+        scope: ExpressionScope,
+        contexts: Mapping[str, Json],
+        pending: Iterable[str] = (),
+    ) -> None:
+        self._pending = {"needs", *pending} - contexts.keys()
         self._diagnostics = diagnostics
         self._scope = scope
         self._contexts = contexts
@@ -58,7 +65,7 @@ class StaticEvaluator:
     def evaluate_expression(self, source: str, location: Node | Position) -> Json:
         try:
             expression = parse_in_scope(source, self._scope)
-            if "needs" not in self._contexts and "needs" in source.lower() and "needs" in find_contexts(expression):
+            if any(name in source.lower() and name in find_contexts(expression) for name in self._pending):
                 raise NeedsUnavailable
             return evaluate(expression, self._contexts)
         except ExpressionError as error:

@@ -184,7 +184,7 @@ def _build_approval_placeholder(job: PlannedJob, gate: "Gate", options: RunOptio
     task = build_task_spec(job)
     id = job.id if job.deferred else format_placeholder_id(job.id)
     may_be_skipped = task.conditional or options.skips_other_platforms
-    group = task.group if options.has_current_rules or not may_be_skipped else None
+    group = build_group(job.concurrency) if options.has_current_rules or not may_be_skipped else None
     return replace(task, id=id, labels=gate.to_labels(), max_parallel=0, deferred=True, group=group)
 
 
@@ -220,7 +220,7 @@ def build_task_spec(job: PlannedJob) -> TaskSpec:
         fail_fast=job.strategy.fail_fast and job.strategy.job_total > 1,
         max_parallel=min(job.strategy.max_parallel, TASKS_MAX),
         deferred=job.deferred,
-        group=build_group(job.concurrency),
+        group=None if job.deferred else build_group(job.concurrency),
     )
 
 
@@ -248,7 +248,7 @@ def _build_whole_run_group(plan: Plan) -> ConcurrencyGroup | None:
     The run holds the group from start to finish. A newer run does not cancel or replace this run, because that would
     also affect the jobs that are outside the group.
     """
-    names = {group.name for job in plan.jobs if (group := build_group(job.concurrency)) is not None}
+    names = {group.name for job in plan.jobs if (group := build_task_spec(job).group) is not None}
     run_group = build_group(plan.concurrency)
     names -= {run_group.name} if run_group is not None else set()
     if len(names) > 1:

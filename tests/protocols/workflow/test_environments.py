@@ -165,6 +165,22 @@ def test_gate_is_created_per_job_and_per_matrix_combination() -> None:
         build_task_specs(plan, "run", {"b (1)": gate})
 
 
+@pytest.mark.parametrize(
+    ("settings", "expected"),
+    [
+        ("concurrency: one", "one"),
+        ("concurrency: one, name: '${{ needs.a.result }}'", "one"),
+        ("concurrency: '${{ needs.a.result }}'", None),
+        ("concurrency: 'one-${{ matrix.v }}', strategy: {matrix: {v: ['${{ needs.a.result }}']}}", None),
+    ],
+)
+def test_gate_holds_the_group_of_its_job_if_that_is_known(settings: str, expected: str | None) -> None:
+    plan = submission(job(f"needs: a, {settings}, environment: prod, {STEPS}")).plan
+    _, gate = build_task_specs(plan, "job", {plan.jobs[1].id: Gate(("prod",), (ANNA,))})
+    assert (gate.group and gate.group.name) == expected
+    assert not any(task.deferred and task.group for task in build_task_specs(plan, "job"))
+
+
 def test_workers_get_the_denial_reason() -> None:
     access = EnvironmentAccess(denied={"prod": "it is closed"}, approvers={"test": (ANNA,)})
     job_body = f'strategy: {{matrix: {{e: [prod, test, free]}}}}, environment: "${{{{ matrix.e }}}}", {STEPS}'

@@ -144,7 +144,7 @@ def _check_workers(spec: TaskSpec, replica: Replica, run: Run) -> Iterator[tuple
 def _explain_rejection(peer: PeerId, spec: TaskSpec, facts: TaskFacts | None, replica: Replica, run: Run) -> str:
     assert run.submission is not None, "only submitted runs are shown"
     capacity = replica.capacity
-    missing_labels = [label for label in spec.labels if not capacity.offers(peer, [label])]
+    missing_labels = [label for label in spec.requested_labels if not capacity.offers(peer, [label])]
     if missing_labels:
         has_status = peer == replica.me or replica.members.get_status(peer).version is not None
         reason = f"{'does not offer' if has_status else 'is offline and joined without'} {', '.join(missing_labels)}"
@@ -152,6 +152,8 @@ def _explain_rejection(peer: PeerId, spec: TaskSpec, facts: TaskFacts | None, re
         if machine is None or not request:
             return reason
         return f"{reason} (a job can have {_describe_amounts(machine.per_job, request)})"
+    if not capacity.offers(peer, spec.labels):
+        return "runs a release before 0.3.0, which would execute this job incorrectly"
     reason = capacity.get_policy_rejection(peer, facts)
     reached_limits = capacity.get_reached_limits(peer, run.submission.header.author, DISK)
     return f"policy: {reason}" if reason else format_limits(reached_limits)
