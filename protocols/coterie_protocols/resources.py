@@ -1,11 +1,9 @@
 """The resources that jobs request through `runs-on` labels, and the capacity that machines announce."""
 
-import math
 import re
 from collections.abc import Callable, Iterable
 from collections.abc import Set as AbstractSet
 from dataclasses import dataclass
-from fractions import Fraction
 from functools import lru_cache
 from typing import TYPE_CHECKING, Final
 
@@ -88,9 +86,9 @@ def parse_resource_label(label: str) -> Resources:
     """Return what a label such as `cpu-8`, `memory-16gb` or `gpu` requests. Other labels request nothing."""
     label = label.lower()
     if match := _CPU_LABEL.fullmatch(label):
-        return Resources(millicpus=int(Fraction(match[1]) * 1000))
+        return Resources(millicpus=_parse_thousandths(match[1]))
     if match := _SIZE_LABEL.fullmatch(label):
-        size = math.ceil(Fraction(match[2]) * _UNITS[match[3]])
+        size = -(-_parse_thousandths(match[2]) * _UNITS[match[3]] // 1000)  # rounded up
         return Resources(memory=size) if match[1] == "memory" else Resources(disk=size)
     if match := _GPU_LABEL.fullmatch(label):
         return Resources(gpus=int(match[1] or 1))
@@ -170,3 +168,9 @@ def _parse_resources(value: object) -> Resources:
 def _parse_gpu(value: object) -> Gpu:
     fields = Fields(value, "gpu")
     return Gpu(fields.text("model", GPU_MODEL_CHARS_MAX), fields.integer("memory", 0, AMOUNT_MAX))
+
+
+def _parse_thousandths(number: str) -> int:
+    """Return a match of `_NUMBER` multiplied by 1000, without the rounding errors of floats."""
+    whole, _, fraction = number.partition(".")
+    return int(whole + fraction.ljust(3, "0"))

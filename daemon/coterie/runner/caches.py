@@ -7,9 +7,8 @@ import hashlib
 import os
 from collections.abc import Iterable, Iterator, Mapping, Sequence
 from pathlib import Path
-from typing import Final
+from typing import TYPE_CHECKING, Final
 
-from coterie.ports.blobs import Blobs
 from coterie.ports.tasks import ArtifactStore
 from coterie.runner.built_in.action import ActionFailed
 from coterie_protocols.clock.job_files import Cache
@@ -18,6 +17,9 @@ from coterie_protocols.errors import UserError
 from coterie_protocols.names import Cid
 from coterie_protocols.workflow.model import TRIAL_KEY, Submission
 from coterie_protocols.workflow.static_contexts import DIRECTORY_KEY, ORIGIN_KEY, merge_git_metadata
+
+if TYPE_CHECKING:
+    from coterie.ports.blobs import Blobs
 
 KEYS_MAX: Final = 10
 KEY_CHARS_MAX: Final = 512
@@ -116,7 +118,7 @@ def mark_used(blob: Path) -> None:
     os.utime(blob)
 
 
-def evict_caches(blobs: Blobs, caches: Iterable[Cache], bytes_max: int) -> frozenset[Cid]:
+def evict_caches(blobs: "Blobs", caches: Iterable[Cache], bytes_max: int) -> frozenset[Cid]:
     """Remove the least recently used cache blobs until the total is at most `bytes_max`. Return the removed CIDs."""
     local_blobs = {cache.blob: blobs.get_path(cache.blob).stat() for cache in caches if blobs.has(cache.blob)}
     total = sum(status.st_size for status in local_blobs.values())

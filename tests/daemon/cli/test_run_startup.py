@@ -14,8 +14,11 @@ jobs:
 """
 UNNEEDED_MODULES = (
     "coterie.app.app",
+    "coterie.ports.blobs",
+    "coterie.ports.relay",
     "coterie.runner.actions.action_step",
     "coterie.runner.containers.factory",
+    "coterie.runner.files.file_patterns",
     "coterie.runner.service",
     "coterie.settings.settings",
     "coterie.source.tree",
@@ -24,6 +27,7 @@ UNNEEDED_MODULES = (
     "coterie_protocols.identity",
     "coterie_protocols.scheduling.state",
     "coterie_protocols.workflow.environments",
+    *("decimal", "fractions"),
     *("asyncio", "httpx", "jsonschema", "libipld", "libp2p", "nacl", "pydantic", "rich", "sqlite3", "structlog"),
 )
 """A local run needs no clock or membership, and a script-only job needs no actions or containers."""

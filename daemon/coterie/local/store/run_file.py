@@ -22,6 +22,8 @@ from coterie_protocols.scheduling.step_records import Annotation
 from coterie_protocols.workflow.model import TRIAL_KEY
 
 SCHEMA: Final = "coterie.local-run/1"
+_STEP_KEYS: Final = ("path", "stage", "title", "outcome", "conclusion", "seconds", "reason", "annotations", "summary")
+"""The keys of a step's record. Earlier releases reject any others."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -181,11 +183,12 @@ def _parse_line(line: bytes) -> dict[str, Any]:
 
 
 def _encode_job(job: SavedJob) -> dict[str, Any]:
-    """Return a job's record without the keys of a step that earlier releases would reject."""
-    record = asdict(job)
-    for step in record["steps"]:
-        del step["cpu_ms"], step["peak_memory"], step["cause"]
-    return record
+    """Return a job's record as JSON values."""
+    steps = [
+        {**{key: getattr(step, key) for key in _STEP_KEYS}, "annotations": list(map(asdict, step.annotations))}
+        for step in job.steps
+    ]
+    return {**asdict(replace(job, steps=[])), "steps": steps}
 
 
 def _parse_job(values: Mapping[str, Any], causes: Sequence[str]) -> SavedJob:

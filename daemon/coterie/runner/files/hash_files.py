@@ -11,7 +11,6 @@ from typing import TypeVar
 
 import trio
 
-from coterie.runner.files.file_patterns import BadFilePattern, FilePatterns
 from coterie.sandbox.untrusted_files import FILE_SYSTEM_ROOT, open_guarded
 from coterie.sandbox.workspace import Workspace
 from coterie_protocols.workflow.expressions import ExpressionError, to_text
@@ -73,6 +72,8 @@ def hash_files(workspace: Path, arguments: tuple[str, ...], checkpoint: Callable
 
     This call blocks. `checkpoint` is called periodically and may raise to abort. Raise ExpressionError on failure.
     """
+    from coterie.runner.files.file_patterns import BadFilePattern, FilePatterns  # lazy: most jobs hash no files
+
     follow = bool(arguments) and arguments[0].lower() == _FOLLOW
     root = str(workspace)
     total, count = hashlib.sha256(), 0

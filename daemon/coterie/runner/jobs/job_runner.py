@@ -12,8 +12,6 @@ from typing import TYPE_CHECKING, Final
 
 import trio
 
-from coterie.ports.job_api import JobApi
-from coterie.ports.relay import PermissionResolver, TokenIssuer
 from coterie.ports.tasks import ArtifactStore, LogWriter
 from coterie.runner.actions.action_finder import ActionFinder, may_use_toolkit
 from coterie.runner.actions.action_sources import ActionSources
@@ -66,6 +64,8 @@ from coterie_protocols.workflow.model import PlannedJob, Submission
 from coterie_protocols.workflow.secret_validation import TOKEN_NAME
 
 if TYPE_CHECKING:
+    from coterie.ports.job_api import JobApi
+    from coterie.ports.relay import PermissionResolver, TokenIssuer
     from coterie.runner.service import ToolkitService
     from coterie.runner.service.gateway import Gateway
 
@@ -117,7 +117,7 @@ class JobRequest:
     report: Callable[[str, int], None]
     on_step: Callable[[StepResult], None] = ignore_step_result
     cancellation: Cancellation = field(default_factory=Cancellation)
-    get_permissions: PermissionResolver = dict[str, str]
+    get_permissions: "PermissionResolver" = dict[str, str]
     cache_access: CacheAccess = FULL_CACHE_ACCESS
 
 
@@ -160,6 +160,10 @@ class JobRunner:
         self.tokens: TokenIssuer | None = None
         """The source of `github.token`. Only a daemon has one, and sets it once its network is up."""
         self._env = build_base_environment(settings.env)
+
+    def configure(self, settings: RunnerSettings) -> None:
+        """Apply `settings` to the jobs that start from now on. The isolation and container engine must not change."""
+        self.settings, self._env = settings, build_base_environment(settings.env)
 
     @asynccontextmanager
     async def prepare(self) -> AsyncGenerator[Isolation]:
