@@ -64,6 +64,22 @@ def write_file(directory: Path, name: str, text: str) -> str:
     return str(directory / name)
 
 
+def test_local_run_shows_its_commit_and_the_cause_of_its_failure(local_cli: Cli, tmp_path: Path) -> None:
+    tree = tmp_path / "shop"
+    subprocess.run(["git", "init", "-qb", "prices", tree], check=True)
+    script = "echo 'AssertionError: ${{ secrets.KEY }} is not 42'; echo done; exit 3"
+    file = write_file(tree, "ci.yml", CI.replace("exit 3", f'"{script}"'))
+    git = ["git", "-C", tree, "-c", "user.name=A", "-c", "user.email=a@example.org"]
+    subprocess.run([*git, "commit", "--allow-empty", "-qm", "Round prices"], check=True)
+    cause = "step 'Run echo 'AssertionError: *** is not 42'; echo done; exit 3': AssertionError: *** is not 42"
+
+    assert local_cli("run", file, "--secret", "KEY=hunter22", "--json").code == 1
+    listed = local_cli("list", "-R", "shop", "-b", "prices").out
+    assert [text for text in ("shop", "prices", "Round prices", f"test: {cause}") if text not in listed] == []
+    assert cause in local_cli("status", "last").out
+    assert "no runs match" in local_cli("list", "-b", "main").err
+
+
 def test_inspects_a_stored_run_without_a_daemon(local_cli: Cli, tmp_path: Path) -> None:
     assert local_cli("run", write_file(tmp_path, "ci.yml", CI), "-q").code == 1
     listed = local_cli("list")

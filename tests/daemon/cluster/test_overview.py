@@ -49,13 +49,13 @@ class RunHistory:
         self.blobs = FileBlobs(directory / "blobs", 10_000_000)
         self.time_ms = 1_000
 
-    def run(self, op: Submit, status: Status | None = None, log: str = LOG) -> RunId:
+    def run(self, op: Submit, status: Status | None = None, log: str = LOG, record: StepRecord = RECORD) -> RunId:
         """Add a run with one task. If `status` is given, peer 2 finishes the task with it."""
         self.time_ms += 1_000
         run = run_of(self.author.write(1, op, time_ms=self.time_ms))
         if status is not None:
             claimed = self.author.write(2, claim(run))
-            steps = self.blobs.put(encode_steps([JobSteps("t", (RECORD,))])) if status == "failure" else None
+            steps = self.blobs.put(encode_steps([JobSteps("t", (record,))])) if status == "failure" else None
             self.author.write(2, replace(done(run, claimed, status), steps=steps, log=self.blobs.put(log.encode())))
         return run
 
@@ -71,6 +71,12 @@ def history(tmp_path: Path) -> RunHistory:
 
 async def list_run_ids(overview: OverviewService, before: str = "", limit: int = 50, **filters: str) -> list[str]:
     return [row.run for row in (await overview.list_rows(RunFilter(**filters), before, limit)).rows]
+
+
+async def test_a_failure_without_an_annotation_shows_its_cause(history: RunHistory) -> None:
+    run = history.run(make_branch_submit("main"), "failure", record=replace(RECORD, annotations=(), cause="4 != 5"))
+    row = await history.overview().get_row(run)
+    assert (row.failure and row.failure.message) == "4 != 5"
 
 
 async def test_a_failure_has_its_source_line_and_log_line(history: RunHistory) -> None:

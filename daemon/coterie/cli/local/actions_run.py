@@ -222,7 +222,7 @@ def run_request(
             print_markdown(join_summaries(reporter.summaries, named=len(run.jobs) > 1))
         if len(run.jobs) > 1 and not only_failures:
             print_failures(reporter.failed)
-        print_summary(run.jobs, run.attempt, status, time.monotonic() - started_at, reporter.causes, only_failures)
+        print_summary(run.jobs, run.attempt, status, time.monotonic() - started_at, only_failures)
         if status != "success":
             print_message(f"to rerun the unsuccessful jobs: coterie workflow run --resume {run.id}")
     return 0 if status == "success" else EXIT_INTERRUPTED if interrupted else EXIT_FAILED

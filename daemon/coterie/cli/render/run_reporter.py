@@ -24,7 +24,6 @@ from coterie.cli.render.output import (
     print_table,
     print_text,
 )
-from coterie.formats.failure_summary import LINES_MAX, explain_exit_code, summarize_failure
 from coterie.local.preparation import PreparedRun
 from coterie.local.request import RunRequest
 from coterie.local.store.run_file import SavedRun
@@ -40,7 +39,6 @@ TAIL_LINES: Final = 50
 WIDTH_MAX: Final = 32
 INDENT: Final = "  "
 LEVELS: Final = {"failure": "error"}
-_NO_CAUSES: Final[Mapping[str, str]] = {}
 
 
 @dataclass(slots=True)
@@ -53,8 +51,6 @@ class _JobDisplayState:
     """True while no step is running. Log groups in that state contain output, such as service logs, not a header."""
     in_group: bool = False
     tail: deque[str] = field(default_factory=lambda: deque[str](maxlen=TAIL_LINES))
-    output: deque[str] = field(default_factory=lambda: deque[str](maxlen=LINES_MAX))
-    """The step's last lines without formatting."""
 
 
 class LineReporter:
@@ -69,8 +65,6 @@ class LineReporter:
         """The Markdown summaries written by steps, by job."""
         self.failed: dict[str, FailedStep] = {}
         """The failed step of each job, excluding steps with continue-on-error."""
-        self.causes: dict[str, str] = {}
-        """The line of output that explains each of those failures."""
 
     def on_job_started(self, job: str) -> None:
         """Assign the job a color."""
@@ -84,7 +78,6 @@ class LineReporter:
         state = self._jobs[job]
         state.depth, state.in_header, state.between_steps, state.in_group = depth, True, False, False
         state.tail.clear()
-        state.output.clear()
         if not self._quiet:
             self._print(job, colorize(f"▸ {title}", "bold"))
 
@@ -104,7 +97,6 @@ class LineReporter:
             message = INDENT * (1 + state.in_group) + message
             state.in_group = state.in_group or text.startswith(GROUP)
             state.tail.append(message)
-            state.output.append(text)
             if not self._quiet:
                 self._print(job, message)
 
@@ -120,7 +112,6 @@ class LineReporter:
             return
         if end.conclusion == "failure":
             self.failed.setdefault(job, FailedStep(end.title, tuple(state.tail)[-FAILURE_LINES:]))
-            self.causes.setdefault(job, summarize_failure(state.output))
         if self._quiet and end.conclusion == "success":
             return
         while self._quiet and state.tail:
@@ -160,20 +151,15 @@ def shorten_job_name(job: str) -> str:
 
 
 def print_summary(
-    jobs: Mapping[str, "SavedJob"],
-    attempt: int,
-    status: str,
-    seconds: float,
-    causes: Mapping[str, str] = _NO_CAUSES,
-    only_failures: bool = False,
+    jobs: Mapping[str, "SavedJob"], attempt: int, status: str, seconds: float, only_failures: bool = False
 ) -> None:
-    """Print each job's result, and why any jobs did not run. `causes` explains the failures, by job."""
+    """Print each job's result, and why any jobs did not run."""
     rows = [
         [
             format_status(job.status),
             _format_job_name(job),
             _format_job_time(job, attempt),
-            _format_job_note(job, causes.get(job.id, "")),
+            f"{job.explain()} (continue-on-error)" if job.tolerated else job.explain(),
         ]
         for job in jobs.values()
         if not only_failures or job.status in ("failure", "cancelled")
@@ -199,11 +185,6 @@ def _format_job_time(job: "SavedJob", attempt: int) -> str:
     if job.attempt != attempt:
         return "earlier"
     return format_duration(job.seconds) if job.log else ""
-
-
-def _format_job_note(job: "SavedJob", cause: str) -> str:
-    note = explain_exit_code(job.reason.split("\n", 1)[0], cause)
-    return f"{note} (continue-on-error)" if job.tolerated else note
 
 
 def show_dry_run(prepared: PreparedRun, run: SavedRun | None, request: RunRequest, as_json: bool) -> None:

@@ -1,26 +1,23 @@
 """Fetches and caches the first failure of each run for the dashboard, with its line in the log."""
 
 from collections.abc import Iterable
-from dataclasses import replace
 from typing import Final, NamedTuple
 
 import trio
 
-from coterie.cluster.diagnosis.failures import JobFailure, diagnose_failure, extract_step_output, find_failed_jobs
+from coterie.cluster.diagnosis.failures import JobFailure, diagnose_failure, find_failed_jobs
 from coterie.cluster.interface import Daemon
 from coterie.cluster.overview.log_pages import LogPages
 from coterie.cluster.overview.views import FailureView
 from coterie.cluster.views import JobView, RunView, StepView
-from coterie.formats.failure_summary import LINES_MAX, explain_exit_code, summarize_failure
+from coterie.formats.failure_summary import explain_exit_code
 from coterie.formats.humanize import truncate_to_line
-from coterie.peer.fetch_server import closing
 from coterie_protocols.backoff import increase_backoff
 from coterie_protocols.bounded_cache import BoundedCache
-from coterie_protocols.errors import TryLater, UserError
+from coterie_protocols.errors import UserError
 
 CACHED_MAX: Final = 1024
 MESSAGE_CHARS_MAX: Final = 300
-LOG_TAIL_BYTES: Final = 128 * 1024
 WAIT_S: Final = 0.5
 """The timeout for data from other machines. When it expires, the run list is returned without that data."""
 RETRY_S: Final = 2.0
@@ -42,8 +39,6 @@ class FailureCache:
         self._daemon = daemon
         self._logs = logs
         self._cache = BoundedCache[str, FailureView](CACHED_MAX, lru=False)
-        self._incomplete = BoundedCache[str, bool](CACHED_MAX, lru=False)
-        """Whether a cached failure still lacks the line of output that explains it."""
         self._retries: dict[str, _Retry] = {}
 
     async def fetch(self, runs: Iterable[RunView]) -> None:
@@ -71,7 +66,7 @@ class FailureCache:
 
     def is_resolved(self, run: RunView) -> bool:
         """Return whether the run's failure is cached or the run has no failed job."""
-        return (run.run in self._cache and not self._incomplete.get(run.run)) or not find_failed_jobs(run)
+        return run.run in self._cache or not find_failed_jobs(run)
 
     def get(self, run: RunView) -> FailureView | None:
         """Return the available information about the run's first failure, or None if no job failed."""
@@ -84,32 +79,12 @@ class FailureCache:
         records = await self._daemon.fetch_steps(run.run, False)
         failure = diagnose_failure(find_failed_jobs(run)[0], records)
         if failure.step is not None:
-            view = _to_view(failure, await self._find_log_line(run, failure.job, failure.step))
-            self._cache.put(run.run, view)
-            if failure.error is None:
-                self._incomplete.put(run.run, True)
-                if (summary := await self._summarize_output(run, failure)) is None:
-                    return
-                self._cache.put(run.run, replace(view, message=explain_exit_code(view.message, summary)))
-                self._incomplete.put(run.run, False)
+            self._cache.put(run.run, _to_view(failure, await self._find_log_line(run, failure.job, failure.step)))
         elif run.ended_at is not None and not any(record.missing for record in records):
             self._cache.put(run.run, _to_view(failure))  # The job failed before its first step.
         else:
             return
         self._retries.pop(run.run, None)
-
-    async def _summarize_output(self, run: RunView, failure: JobFailure) -> str | None:
-        """Return the line of the step's output that explains its failure, or None if the log is unreachable."""
-        try:
-            async with self._daemon.open_log(run.run, failure.job.id, None, -LOG_TAIL_BYTES, False) as source:
-                async with closing(source) as chunks:
-                    tail = b"".join([chunk async for chunk in chunks])[-LOG_TAIL_BYTES:]
-        except TryLater:
-            return None
-        except UserError:  # The log has expired.
-            return ""
-        output = extract_step_output(run, failure, tail.decode(errors="replace").split("\n"))
-        return summarize_failure(output[-LINES_MAX:])
 
     async def _find_log_line(self, run: RunView, job: JobView, step: StepView) -> int | None:
         try:
@@ -119,5 +94,6 @@ class FailureCache:
 
 
 def _to_view(failure: JobFailure, log_line: int | None = None) -> FailureView:
-    message = truncate_to_line(failure.message, MESSAGE_CHARS_MAX)
+    cause = failure.step.cause if failure.step else ""
+    message = truncate_to_line(explain_exit_code(failure.message, cause), MESSAGE_CHARS_MAX)
     return FailureView(failure.job.id, failure.step_name, message, failure.file, failure.line, log_line)

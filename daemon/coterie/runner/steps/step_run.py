@@ -12,6 +12,7 @@ from typing import Final
 
 import trio
 
+from coterie.formats.failure_summary import summarize_failure
 from coterie.runner.actions.reporting_actions import REPORTING_ACTIONS, find_matching_pattern, format_skip_hint
 from coterie.runner.jobs.job_state import JobRuntimeState
 from coterie.runner.output.step_records import StepResult, mask_annotation
@@ -89,6 +90,7 @@ def _build_result(step: StepContext, state: _StageState, conclusion: Status, sec
         summary=mask(output.summary),
         cpu_ms=cpu_ms,
         peak_memory=peak_memory,
+        cause=summarize_failure(map(mask, output.tail.list_lines())) if conclusion == "failure" else "",
     )
 
 
