@@ -17,7 +17,6 @@ from coterie_protocols.effects import (
     StartTask,
 )
 from coterie_protocols.replica import partial_snapshots, pruning
-from coterie_protocols.replica.offer_acks import FIRST_CONTACT_S_MAX
 from coterie_protocols.replica.state_transfer import COMPLETE_CLOCK_TIMEOUT_S
 from coterie_protocols.stimuli import PeerDisconnected, RetentionUpdated
 from coterie_protocols.sync.messages import ClockChunk, ClockChunkRequest, EventsPruned, JoinRejected, SyncRequest
@@ -125,7 +124,7 @@ def test_peer_works_from_a_snapshot_and_requests_the_full_clock() -> None:
 
 def test_full_clock_replaces_the_snapshot_and_keeps_local_events() -> None:
     stage, sender = make_peer_with_snapshot(make_history())
-    stage.wait(FIRST_CONTACT_S_MAX + 1)  # the worker never answers
+    stage.wait(2)
     run, _ = stage.handle_submission(submit())
     old = list(sender.saved.values())
     effects = stage.deliver_message(FOUNDER, ClockChunk(tuple(event.data for event in old[:30]), None))
@@ -138,6 +137,7 @@ def test_full_clock_replaces_the_snapshot_and_keeps_local_events() -> None:
     assert not stage.replica.state.is_partial
     assert stage.replica.state.run(run) is not None
     sender.sync_events(*stage.saved.values(), by=JOINING_PEER)
+    stage.sync_events(*(event for event in sender.saved.values() if event not in old))  # its claim of the new run
     assert sender.replica.clock.fingerprint == stage.replica.clock.fingerprint
     assert sender.replica.state.digest() == stage.replica.state.digest()
 
