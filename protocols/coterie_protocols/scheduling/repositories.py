@@ -21,8 +21,11 @@ PROBLEMS: Final = "problems"
 NOTE_CHARS_MAX: Final = 256
 _ID_CHARS: Final = 16
 
-RepositoryMode = Literal["added", "discovered", "watched"]
-"""What recorded a repository: `repository add`, the `github.owners` setting or `repository watch`."""
+RepositoryMode = Literal["added", "discovered", "watched", "registered"]
+"""What recorded a repository: `repository add`, the `github.owners` setting, `repository watch` or `workflow register`.
+
+A registered repository has no notes. Its record is derived from its registrations.
+"""
 _MODES: Final = frozenset({"added", "discovered", "watched"})
 
 

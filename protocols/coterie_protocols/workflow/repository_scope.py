@@ -12,6 +12,8 @@ from coterie_protocols.workflow.static_contexts import DIRECTORY_KEY, ORIGIN_KEY
 
 FORMER_NAMES_KEY: Final = "former_names"
 """The git metadata key for the names that a repository had before it was renamed, separated by spaces."""
+ROOT_COMMIT_KEY: Final = "root_commit"
+"""The git metadata key for the first commit, which identifies a registered workflow's repository if it has no host."""
 _SCOPE_CHARS: Final = 8
 
 
@@ -20,6 +22,11 @@ def get_repository_scope(git: Mapping[str, str]) -> str:
     provenance = read_provenance(git)
     if provenance is not None and provenance.is_added:
         return provenance.repository_id
+    return get_source_name(git)
+
+
+def get_source_name(git: Mapping[str, str]) -> str:
+    """Return the hosted name or the directory hash of a source tree's repository, or an empty string outside Git."""
     return (git.get(ORIGIN_KEY) or git.get(DIRECTORY_KEY) or git.get("repository", "")) if git.get("sha") else ""
 
 

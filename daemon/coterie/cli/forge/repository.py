@@ -16,6 +16,7 @@ from coterie.formats.documents import RepositoryDocument
 from coterie_protocols.errors import UserError
 
 TOKEN_CHARS_MAX: Final = 4096
+_BRANCHES_BY_MODE: Final = {"discovered": "allowed", "registered": "none"}
 
 
 @click.group("repository", cls=CommandGroup)
@@ -226,7 +227,7 @@ def _format_row(document: RepositoryDocument) -> list[str]:
     return [
         document["repository"],
         document["default_branch"],
-        ",".join(document["branches"]) or ("allowed" if document.get("mode") == "discovered" else "all"),
+        ",".join(document["branches"]) or _BRANCHES_BY_MODE.get(document.get("mode", ""), "all"),
         document.get("mode", "watched"),
         document.get("polled_by", ""),
         format_age(document["looked_at"]) if document["looked_at"] else "",

@@ -11,7 +11,12 @@ from typing import Final
 
 from coterie.cli.render.output import colorize, print_message
 from coterie.source.git.git_command import parse_repository_slug, query_git
-from coterie.source.git.repository_names import build_host_facts, build_repository_facts, list_repository_names
+from coterie.source.git.repository_names import (
+    EXPLICIT_BARE_ONLY,
+    build_host_facts,
+    build_repository_facts,
+    list_repository_names,
+)
 from coterie.source.requirements import uses_actions
 from coterie.system.input_files import read_workflow_bytes, read_workflow_in_tree
 from coterie_protocols.workflow.calls import LOCAL_PREFIXES, CalledWorkflowCollector
@@ -128,7 +133,7 @@ def read_git_facts(directory: Path) -> dict[str, str]:
     results = dict(zip(queries, outputs, strict=True))
     root = results.get("folder") or root
     config = dict(line.partition(" ")[::2] for line in results["config"].splitlines())  # the last value of a key wins
-    url = config.get("remote.origin.url", "")
+    url = config.get("remote.origin.url", "") if os.path.exists(os.path.join(root, ".git")) else ""
     names = build_repository_facts(list_repository_names(root, url)) | build_host_facts(url)
     if not results["commit"]:
         return {name: value for name, value in names.items() if value}
@@ -163,7 +168,7 @@ def _find_default_branch(ref_listing: str) -> tuple[str, str]:
 
 
 def _run_query(directory: Path, query: tuple[str, ...]) -> str:
-    return query_git(directory, *query)
+    return query_git(directory, *EXPLICIT_BARE_ONLY, *query)
 
 
 def derive_repository_name(url: str, directory: str) -> str:

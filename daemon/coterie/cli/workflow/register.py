@@ -28,7 +28,8 @@ from coterie_protocols.errors import UserError
 @click.option(
     "--name",
     default="",
-    help="Name to register under; replaces any workflow with that name  [default: the workflow's name]",
+    help="Name to register under; replaces any workflow with that name  [default: the workflow's name, "
+    "followed by its repository if another repository uses that name]",
 )
 @click.option(
     "--missed",
@@ -69,7 +70,8 @@ def register(
     The workflow starts on its `schedule`, when other workflows start or finish (`workflow_run`), and on matching events
     from `coterie workflow trigger`. Each occurrence starts one run in the whole coterie, whichever peers are online.
 
-    The file and its source tree are stored as they are now, so register again after a change.
+    The file and its source tree are stored as they are now, so register again after a change. To follow the
+    repository's commits instead, use `coterie repository add`.
 
     A `coterie: 1` file contains no schedule: pass one, such as --cron '0 3 * * *'. It runs on this machine.
     """
@@ -87,6 +89,10 @@ def register(
         return
     print_raw(document["name"])
     print_message(format_next_start(document))
+    for repository in client.repositories()["repositories"]:
+        for problem in repository.get("problems", ()):
+            if problem.startswith(f"{document['name']} "):
+                print_message(f"warning: {problem}")
 
 
 def _register_engine_file(

@@ -57,9 +57,10 @@ def build_submission(
     from coterie.cli.workflow.file import needs_source, read_called_workflows, read_git_facts, read_workflow
     from coterie.cli.workflow.trial_runs import find_trial_changes, warn_if_workflow_pushes
     from coterie.client.request import upload_tree
-    from coterie.source.git.git_command import find_source_root
+    from coterie.source.git.git_command import find_source_root, query_git
     from coterie.system.input_files import read_workflow_text
     from coterie_protocols.workflow.model import TRIAL_KEY
+    from coterie_protocols.workflow.repository_scope import ROOT_COMMIT_KEY
     from coterie_protocols.workflow.run_options import check_matrix
     from coterie_protocols.workflow.static_contexts import merge_git_metadata
 
@@ -79,6 +80,8 @@ def build_submission(
     changes = find_trial_changes(root, value_files) if "sha" in git else []
     if changes and not for_registration:
         git[TRIAL_KEY] = "true"
+    if for_registration and "sha" in git:
+        git[ROOT_COMMIT_KEY] = query_git(root, "rev-list", "--first-parent", "--max-parents=0", "HEAD")
     request: dict[str, object] = {
         "file": path.relative_to(root).as_posix() if path.is_relative_to(root) else path.name,
         "text": workflow.text,

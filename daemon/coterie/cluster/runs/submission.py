@@ -9,6 +9,7 @@ from typing import Final
 import structlog
 
 from coterie.cluster.diagnosis.scheduling import format_limits
+from coterie.cluster.repository_lookup import find_repository
 from coterie.cluster.requests import SubmitRequest
 from coterie.cluster.secrets.run_values import OwnValues, RunValues, resolve_run_values
 from coterie.cluster.secrets.shared_store import SharedStore
@@ -116,7 +117,9 @@ class Submitter:
     def attach_provenance(self, request: SubmitRequest, provenance: Provenance | None = None) -> SubmitRequest:
         """Replace any provenance that a client supplied, by default with that of the repository that it names."""
         if provenance is None:
-            repository = self._replica.coterie.repositories.find(request.repositories, self._replica.me)
+            repositories, me = self._replica.coterie.repositories, self._replica.me
+            git = replace_provenance(request.git, None)
+            repository = repositories.find(request.repositories, me) or find_repository(repositories, git, me)
             provenance = repository.build_provenance() if repository else None
         return replace(request, git=replace_provenance(request.git, provenance))
 

@@ -6,6 +6,7 @@ from typing import Final
 
 import structlog
 
+from coterie.cluster.repository_lookup import update_provenance
 from coterie.cluster.requests import SubmitRequest
 from coterie.cluster.runs.submission import apply_event_context, plan_submission
 from coterie.cluster.secrets.run_values import OwnValues, RunValues, resolve_run_values
@@ -50,6 +51,7 @@ class WorkflowLauncher:
         May raise UserError or BadMessage.
         """
         listener = self._listeners.read(start.register.workflow)
+        listener = replace(listener, git=update_provenance(replica.coterie.repositories, listener.git, start.author))
         payload = self._build_payload(start, listener, replica)
         if payload is None:
             return None
@@ -57,7 +59,7 @@ class WorkflowLauncher:
         if not decision.starts:
             log.info("registered workflow not started", workflow=start.trigger_key.workflow, reason=decision.reason)
             return None
-        workflow = read_registration(self._blobs, start.register.workflow)
+        workflow = replace(read_registration(self._blobs, start.register.workflow), git=listener.git)
         is_fetched = replica.coterie.repositories.is_poller(start.author)
         request = build_request(workflow, start.event, payload, workflow.inputs, is_fetched=is_fetched)
         run_values = reseal_values(workflow, request, start.author, self._key, replica)

@@ -2,15 +2,24 @@
 
 import secrets
 from collections.abc import Collection, Mapping
+from dataclasses import replace
 from pathlib import Path
 from typing import Final, Protocol
 
 import trio
 
+from coterie.cluster.repository_lookup import update_provenance
 from coterie.cluster.requests import RegisterRequest, SubmitRequest, TriggerRequest
 from coterie.cluster.runs.submission import Submitter, plan_submission
 from coterie.cluster.triggers.launcher import build_request, read_registration, reseal_values
 from coterie.cluster.triggers.listeners import Listener, ListenerCache
+from coterie.cluster.triggers.registered_repositories import (
+    NAME_CHARS_MAX,
+    RegisteredFile,
+    are_unrelated,
+    list_registered_files,
+    qualify_name,
+)
 from coterie.cluster.triggers.views import InputsView, InputView, OutcomeView, RegistrationView, ScheduleView
 from coterie.formats.short_names import matches_path
 from coterie.peer.blob_fetcher import BlobFetcher
@@ -31,7 +40,6 @@ from coterie_protocols.workflow.plan import plan_workflow, read_workflow
 from coterie_protocols.workflow.registration import RegisteredWorkflow, encode_registration
 from coterie_protocols.workflow.trigger_filters import format_missing_trigger, get_string_at
 
-NAME_CHARS_MAX: Final = 200
 CRON_CHARS_MAX: Final = 200
 """The cron expression becomes part of a trigger key, which is limited to 256 characters."""
 
@@ -111,7 +119,7 @@ class WorkflowRegistry:
         """
         submit = await self.submitter.resolve_called_workflows(self.submitter.attach_provenance(submit, provenance))
         plan = _validate_registration(submit)
-        name = name or plan.name
+        name = name or self._choose_name(plan.name, submit.git)
         schedules = tuple(dict.fromkeys(pair for trigger in plan.triggers for pair in trigger.schedules))
         if len(name) > NAME_CHARS_MAX or any(len(cron) > CRON_CHARS_MAX for cron, _ in schedules):
             raise UserError(
@@ -124,6 +132,28 @@ class WorkflowRegistry:
         if existing is None or existing.op != op or (shared and existing.header.author != self._peer.replica.me):
             await self._peer.register(op)
         return name
+
+    def _choose_name(self, name: str, git: Mapping[str, str]) -> str:
+        """Return a workflow's own name, unless it would replace a workflow of another repository."""
+        registrations, qualified = self._peer.replica.coterie.registrations, qualify_name(name, git)
+        if qualified in registrations:
+            return qualified
+        listener = self._read_stored_listener(registrations[name]) if name in registrations else None
+        return qualified if listener and are_unrelated(git, listener.git) else name
+
+    def list_files(self) -> list[RegisteredFile]:
+        """Return the workflows that were registered by hand from a repository, as far as this machine stores them."""
+        coterie = self._peer.replica.coterie
+        listeners = ((item, self._read_stored_listener(item)) for item in coterie.registrations.values())
+        return list_registered_files(((item, found) for item, found in listeners if found), coterie.repositories)
+
+    def _read_stored_listener(self, registration: Registration) -> Listener | None:
+        """Return None if the workflow has not arrived yet or is unreadable, which is reported when it has to start."""
+        cid = registration.op.workflow
+        try:
+            return self._listeners.read(cid) if self._listeners.is_cached(cid) or self._blobs.has(cid) else None
+        except (UserError, BadMessage):
+            return None
 
     async def unregister(self, name: str) -> None:
         """Unregister a workflow. Raise NotFound if it is not registered."""
@@ -235,6 +265,8 @@ class WorkflowRegistry:
             if not decision.starts:
                 return OutcomeView(op.name, None, decision.reason)
             workflow = await self._fetch_workflow(registration)
+            git = update_provenance(self._peer.replica.coterie.repositories, workflow.git, author)
+            workflow = replace(workflow, git=git)
             submit_request = build_request(
                 workflow, request.event, request.payload, {**workflow.inputs, **request.inputs}, is_fetched=False
             )

@@ -83,7 +83,9 @@ class OutcomesView:
 
 @dataclass(frozen=True, slots=True)
 class RepositoryView:
-    """A repository that was added, watched or discovered on any member. `directory` is empty unless it is one.
+    """A repository that was added, watched, discovered or registered on any member.
+
+    `directory` is empty unless it is one.
 
     `looked_at` is the time of this machine's last poll. Runs for its pushes can read the secrets and variables for all
     repositories, and those whose `repository` is in `bound_names`. `polled_by` names the member that polls it now, and

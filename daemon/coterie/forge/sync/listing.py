@@ -1,9 +1,11 @@
 """The view of a repository in `coterie repository list`, which any member can build from the clock."""
 
 import re
-from collections.abc import Iterator
+import shlex
+from collections.abc import Iterable, Iterator
 
 from coterie.cluster.repository_records import read_notes
+from coterie.cluster.triggers.registered_repositories import RegisteredFile
 from coterie.cluster.triggers.views import RepositoryView
 from coterie.forge.repositories.cursors import NoteCursors
 from coterie.forge.repositories.repository_sync import UNSERVED_KEY, SyncState
@@ -46,7 +48,7 @@ def build_repository_view(
         refs=len(state.refs) if state else 0,
         looked_at=format_rfc3339(state.at_ms) if state and state.at_ms else None,
         problem=problems[0] if problems else "",
-        bound_names=(repository.bound_name,),
+        bound_names=() if repository.mode == "registered" else (repository.bound_name,),
         id=repository.id,
         mode=repository.mode,
         host_type=repository.host_type,
@@ -63,12 +65,20 @@ def build_repository_view(
     )
 
 
+def list_duplicate_problems(repository: Repository, files: Iterable[RegisteredFile]) -> Iterator[str]:
+    """Yield a problem for each workflow that runs both from the repository and from a registered snapshot."""
+    for file in files:
+        if file.is_duplicate and file.repository.id == repository.id:
+            command = f"coterie workflow unregister {shlex.quote(file.name)}"
+            yield f"{file.name} is also registered by hand, so it runs twice; to stop that: {command}"
+
+
 def _list_access_problems(peer: Peer, repository: Repository, poller: PeerId | None) -> Iterator[str]:
     if repository.state == "archived":
         yield "it is archived, so nothing runs"
     elif repository.state:
         yield "it was deleted or is no longer visible, so nothing runs"
-    if poller is None:
+    if poller is None and repository.mode != "registered":
         yield "no member with access to it is online"
     for member, text in read_pollers(peer, repository).items():
         if text != READY:

@@ -2,7 +2,7 @@
 
 import os
 import shutil
-from collections.abc import Callable, Mapping
+from collections.abc import Callable, Mapping, Sequence
 from dataclasses import dataclass, field, replace
 from pathlib import Path
 from typing import Any, Final
@@ -12,6 +12,7 @@ import trio
 
 from coterie.cluster.singleton_tasks import SingletonTasks, find_holder
 from coterie.cluster.triggers.polling_views import DiscoveryView, RunnerQueueView, WebhookView
+from coterie.cluster.triggers.registered_repositories import RegisteredFile
 from coterie.cluster.triggers.registry import WorkflowRegistry
 from coterie.cluster.triggers.views import RepositoryView
 from coterie.forge.clients import ForgeClients
@@ -31,7 +32,7 @@ from coterie.forge.sync.added_poller import AddedPoller, elect_leader
 from coterie.forge.sync.commands import RepositoryCommands
 from coterie.forge.sync.discovery_status import build_owner_view, build_polled_view, format_time
 from coterie.forge.sync.lister import ListRepositories, RepositoryLister
-from coterie.forge.sync.listing import build_repository_view
+from coterie.forge.sync.listing import build_repository_view, list_duplicate_problems
 from coterie.forge.sync.mirrors import Mirrors
 from coterie.forge.sync.poller import DiscoveryRules, OwnerPoller
 from coterie.forge.sync.renames import list_rename_problems
@@ -70,7 +71,7 @@ class RepositorySettings:
 
 
 class RepositoryService:
-    """All repositories, whether added, watched or discovered."""
+    """All repositories, whether added, watched, discovered or registered."""
 
     def __init__(
         self,
@@ -83,7 +84,7 @@ class RepositoryService:
         lister: ListRepositories | None = None,
         environment: Mapping[str, str] = os.environ,
     ) -> None:
-        self._settings, self._peer = settings, peer
+        self._settings, self._peer, self._registry = settings, peer, registry
         self.unreported: Callable[[], Mapping[str, str]] = dict
         self.runner_queues: Callable[[], tuple[RunnerQueueView, ...]] = tuple
         directory, rules = settings.data_dir, settings.rules
@@ -133,7 +134,7 @@ class RepositoryService:
             for name, registration in tuple(replica.coterie.registrations.items()):
                 is_mine = registration.op.shared and registration.header.author == replica.me
                 if is_mine and not name.startswith(added) and not any(p.covers(registration) for p in pollers):
-                    await self.sync.starter.registry.unregister(name)
+                    await self._registry.unregister(name)
         except UserError as error:
             log.warning("cannot unregister the workflows of owners that are no longer watched", reason=error.message)
 
@@ -169,6 +170,8 @@ class RepositoryService:
             return elect_leader(self._peer, repository)
         if repository.mode == "discovered":
             return find_holder(f"repositories of {repository.name.rpartition('/')[0]}", replica.runs)
+        if repository.mode == "registered":
+            return None
         return PeerId(repository.member) if replica.members.is_online(PeerId(repository.member)) else None
 
     def _is_leader(self, repository_id: str) -> bool:
@@ -229,20 +232,25 @@ class RepositoryService:
         default_permissions: str | None = None,
     ) -> RepositoryView:
         """Add a repository, or give this machine access to one. Raise UserError on failure."""
-        return self._build_view(
-            await self._commands.add(location, name, token, pull_request_target, default_permissions)
-        )
+        repository = await self._commands.add(location, name, token, pull_request_target, default_permissions)
+        return self._build_view(repository, self._registry.list_files())
 
     async def remove(self, name: str, *, is_local: bool) -> None:
         """Remove a repository from the coterie, or only this machine's access. Raise UserError on failure."""
-        repository = self._commands.find(name, self._list_records())
+        files = self._registry.list_files()
+        repository = self._commands.find(name, self._list_records(files))
+        if repository.mode == "registered" and not is_local:
+            for file in files:
+                if file.repository.id == repository.id:
+                    await self._registry.unregister(file.name)
+            return
         if repository.mode == "discovered" and self._find_poller(repository) is not None:
             raise UserError(f"{repository.name} was discovered", "remove it from `allow` in the `policy` setting")
         await self._commands.remove(repository, is_local=is_local)
 
     async def watch(self, directory: str, name: str, branches: tuple[str, ...]) -> RepositoryView:
         """Start watching a directory. Raise UserError on failure."""
-        return self._build_view(await self.watcher.watch(directory, name, branches))
+        return self._build_view(await self.watcher.watch(directory, name, branches), self._registry.list_files())
 
     async def unwatch(self, directory: str) -> None:
         """Stop watching a directory. Raise NotFound if it is not watched."""
@@ -250,21 +258,23 @@ class RepositoryService:
 
     def list_repositories(self) -> tuple[RepositoryView, ...]:
         """Return all repositories, with this machine's watched directories first."""
-        return tuple(map(self._build_view, self._list_records()))
+        files = self._registry.list_files()
+        return tuple(self._build_view(repository, files) for repository in self._list_records(files))
 
-    def _list_records(self) -> list[Repository]:
+    def _list_records(self, files: Sequence[RegisteredFile] = ()) -> list[Repository]:
         watched = self.watcher.entries
         others = (repository for repository in self._peer.replica.coterie.repositories if repository.id not in watched)
-        return [*map(self.watcher.describe, watched.values()), *others]
+        registered = {file.repository.id: file.repository for file in files if file.repository.mode == "registered"}
+        return [*map(self.watcher.describe, watched.values()), *others, *registered.values()]
 
-    def _build_view(self, repository: Repository) -> RepositoryView:
+    def _build_view(self, repository: Repository, files: Sequence[RegisteredFile]) -> RepositoryView:
         state, problem = self.sync.states.get(repository.id), self.watcher.problems.get(repository.id, "")
         view = build_repository_view(self._peer, repository, self._find_poller(repository), state, problem)
+        problems = [*view.problems, *list_duplicate_problems(repository, files)]
         if repository.former_names:
-            bound_names = self.sync.starter.registry.submitter.list_bound_repositories()
-            renames = list_rename_problems(self._peer.replica, repository, bound_names, self._settings.rules.allow)
-            problems = (*view.problems, *renames)
-            view = replace(view, problem=problems[0] if problems else "", problems=problems)
+            bound_names = self._registry.submitter.list_bound_repositories()
+            problems += list_rename_problems(self._peer.replica, repository, bound_names, self._settings.rules.allow)
+        view = replace(view, problem=problems[0] if problems else "", problems=tuple(problems))
         if (entry := self.watcher.entries.get(repository.id)) is None:
             return view
         refs, names = len(entry.refs), entry.bound_names

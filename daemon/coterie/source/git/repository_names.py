@@ -19,7 +19,7 @@ _WITH_USER: Final = re.compile(r"[^@/]*@(\[[^]/]+\]|[^:/]+):(.+)")
 _WITH_HOST: Final = re.compile(r"((?:\[[^]/]+\]|[^:/]+)(?::\d+(?=/))?)[:/](.+)")
 _GITHUB_ALIAS: Final = re.compile(r"(?:www\.|ssh\.)?github(?:\.com)?(?:[-_][\w-]+)?")
 _HINT: Final = "include the host, as in github.com/acme/app, or give the path of the watched directory"
-_EXPLICIT_BARE_ONLY: Final = ("-c", "safe.bareRepository=explicit")
+EXPLICIT_BARE_ONLY: Final = ("-c", "safe.bareRepository=explicit")
 """Stops git from discovering embedded bare repositories, which a commit can contain with an arbitrary origin.
 
 Git ignores this setting before 2.38, so callers also check for `.git`, which no commit can contain.
@@ -123,9 +123,9 @@ def _is_valid_name(text: str) -> bool:
 
 def find_repository_names(directory: Path) -> tuple[str, ...]:
     """Return the names of the work tree that contains `directory`, or of the directory itself outside git."""
-    top = query_git(directory, *_EXPLICIT_BARE_ONLY, "rev-parse", "--show-toplevel")
+    top = query_git(directory, *EXPLICIT_BARE_ONLY, "rev-parse", "--show-toplevel")
     if not top or not os.path.exists(os.path.join(top, ".git")):
         return list_repository_names(str(directory), "")
     return list_repository_names(
-        top, query_git(Path(top), *_EXPLICIT_BARE_ONLY, "config", "--local", "--get", "remote.origin.url")
+        top, query_git(Path(top), *EXPLICIT_BARE_ONLY, "config", "--local", "--get", "remote.origin.url")
     )
