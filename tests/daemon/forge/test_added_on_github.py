@@ -85,11 +85,11 @@ async def test_a_pull_request_runs_its_merge_commit_until_it_conflicts(
     pull["head"]["sha"] = push(github, "refs/pull/1/head", {"a": "3\n"})
     await harness.poll()
     assert harness.service.list_repositories()[0].problems == ("pull request #1 does not run: it has merge conflicts",)
-    pull |= {"state": "closed", "merged_at": "2026-01-01T00:00:00Z", "merge_commit_sha": base}
+    pull |= {"state": "closed", "merged_at": "2026-01-01T00:00:00Z", "merge_commit_sha": base, "merged_by": "bob"}
     await harness.poll()
     _, closed = harness.list_plans()
     assert (closed.payload["action"], closed.payload["pull_request"]["merged"]) == ("closed", True)
-    assert (closed.git["ref"], closed.git["sha"]) == ("refs/heads/main", base)
+    assert (closed.git["ref"], closed.git["sha"], closed.git["actor"]) == ("refs/heads/main", base, "bob")
 
 
 async def test_a_fork_waits_for_approval_and_pull_request_target_is_opt_in(

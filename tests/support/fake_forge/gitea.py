@@ -106,6 +106,17 @@ def disable_workflow(call: RouteCall, repo: Repo) -> Reply:
     return Reply(204)
 
 
+def list_pulls(call: RouteCall, repo: Repo) -> Reply:
+    """List pull requests. A head may name a fork under `repo`."""
+
+    def serialize(pull: dict[str, Any]) -> dict[str, Any]:
+        head, base = call.forge.state.repos.get(pull["head"].get("repo", ""), repo), serialize_repo(repo)
+        sides = {"head": {**pull["head"], "repo": serialize_repo(head)}, "base": {**pull["base"], "repo": base}}
+        return {**pull, **sides, "user": {"login": head.owner}}
+
+    return call.paginate([serialize(pull) for pull in reversed(repo.pulls) if pull["state"] == call.query["state"]])
+
+
 REPO = "/repos/{owner}/{repo}"
 ROUTES: dict[str, Route] = {
     "GET /version": lambda call: make_json_reply({"version": VERSIONS[call.forge.kind]}),
@@ -117,6 +128,8 @@ ROUTES: dict[str, Route] = {
     f"GET {REPO}/git/blobs/{{sha}}": with_repo(get_blob),
     f"GET {REPO}/actions/workflows": with_repo(list_workflows),
     f"PUT {REPO}/actions/workflows/{{workflow_id}}/disable": with_repo(disable_workflow),
+    f"GET {REPO}/pulls": with_repo(list_pulls),
+    f"GET {REPO}/releases": with_repo(lambda call, repo: call.paginate(repo.releases[::-1])),
     f"POST {REPO}/statuses/{{sha}}": with_repo(add_status),
     f"GET {REPO}/commits/{{ref}}/statuses": with_repo(list_statuses),
 }

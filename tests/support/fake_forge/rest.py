@@ -300,7 +300,10 @@ def _serialize_pull(call: RouteCall, repo: Repo, pull: dict[str, Any], schema: s
         }
         for side in ("head", "base")
     }
-    return fill(schema, {**pull, **sides, "user": user})
+    merger = pull.get("merged_by") if schema == "pull-request" else None  # a list omits it
+    fields = {name: value for name, value in pull.items() if name != "merged_by"}
+    fields |= {"merged_by": fill("simple-user", {"login": merger})} if merger else {}
+    return fill(schema, {**fields, **sides, "user": user})
 
 
 def list_releases(call: RouteCall, repo: Repo) -> Reply:

@@ -46,6 +46,7 @@ DELETE /repos/{owner}/{repo}/actions/runners/{runner_id}, POST /orgs/{org}/actio
 POST /repos/{owner}/{repo}/actions/runners/registration-token
 GET /orgs/{org}/actions/runners/jobs, GET /orgs/{org}/actions/runners/registration-token
 GET /repos/{owner}/{repo}/actions/runners/jobs, GET /repos/{owner}/{repo}/actions/runners/registration-token
+GET /repos/{owner}/{repo}/pulls, GET /repos/{owner}/{repo}/releases
 """
 GRAPHQL = (
     "Query RepositoryOwner RepositoryConnection PageInfo Repository Ref GitObject Tree TreeEntry Blob Commit RateLimit "

@@ -71,6 +71,8 @@ def add(
         return
     print_raw(document["repository"])
     print_message(f"default branch: {document['default_branch'] or 'none yet'}; the next push starts its workflows")
+    if document.get("host_type") == "git":
+        print_message("no forge was found there, so it gets no statuses or pull requests; for those, add its web URL")
     if document.get("host_type") != "directory" and len(document.get("pollers", ())) == 1:
         print_message("only this machine can poll it; run the same command on another so that it can take over")
     _print_warnings(document)

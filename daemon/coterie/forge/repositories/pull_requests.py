@@ -89,6 +89,9 @@ class PullRequestSync:
             activities = [item for item in activities if not compute_fingerprints(item, pull_request) <= by_jobs]
         if not activities or not self.workflows.subscription.allows(BRANCH + str(pull_request["base"]["ref"])):
             return True
+        if _is_merged(pull_request):  # a list of pull requests does not say who merged them
+            name = self.workflows.repository.full_name
+            pull_request = await fetch_pull_request(self.api, name, number) or pull_request
         events = await self._build_events(number, pull_request, activities)
         if events is None:
             self.progress.notices[f"pull/{number}"] = f"pull request #{number} does not run: it has merge conflicts"

@@ -19,7 +19,6 @@ _NON_INTERACTIVE_ENV: Final = {
     "GIT_ASKPASS": "true",
     "SSH_ASKPASS": "true",
     "GCM_INTERACTIVE": "never",
-    "GIT_SSH_COMMAND": "ssh -o BatchMode=yes",
     "GIT_OPTIONAL_LOCKS": "0",
     "LC_ALL": "C.UTF-8",
 }
@@ -154,6 +153,7 @@ def _build_environment() -> dict[str, str]:
     return {
         **{name: value for name, value in os.environ.items() if name not in _REPOSITORY_VARIABLES},
         **_NON_INTERACTIVE_ENV,
+        "GIT_SSH_COMMAND": f"{os.environ.get('GIT_SSH_COMMAND') or 'ssh'} -o BatchMode=yes",
     }
 
 
