@@ -203,6 +203,17 @@ class PolicyChanged:
 
 
 @dataclass(frozen=True, slots=True)
+class OfferChanged:
+    """The owner of this machine changed which tasks it accepts, or how many. See `SchedulerSettings` for the fields."""
+
+    labels: frozenset[str]
+    slots: int
+    policy: Policy
+    member_queued: int
+    member_running: int | None
+
+
+@dataclass(frozen=True, slots=True)
 class MachineMeasured:
     """The shell measured this machine's capacity and condition."""
 
@@ -325,6 +336,7 @@ Stimulus = (
     | DrainRequested
     | TriggerFilteredOut
     | PolicyChanged
+    | OfferChanged
     | MachineMeasured
     | TaskEnded
     | WorkerWaiting

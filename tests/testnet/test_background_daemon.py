@@ -50,10 +50,13 @@ def test_background_daemon_reloads_and_restarts(create_machine):
     assert "needs no restart" in run("config", "set", "notify", "http://127.0.0.1:9/hook").stderr
     assert len(json.loads(run("notify", "list", "--json").stdout)["targets"]) == 1
 
-    assert "coterie restart" in run("config", "set", "slots", "7").stderr
-    assert "(slots), run: coterie restart" in run("status").stderr
+    assert "needs no restart" in run("config", "set", "slots", "7").stderr
+    assert json.loads(run("status", "--json").stdout)["slots"] == 7
+
+    assert "coterie restart" in run("config", "set", "name", "garage").stderr
+    assert "(name), run: coterie restart" in run("status").stderr
     status = json.loads(run("restart", "--json").stdout)
-    assert (status["slots"], "gpu" in status["labels"]) == (7, True)
+    assert (status["name"], status["slots"], "gpu" in status["labels"]) == ("garage", 7, True)
     assert run("status").stderr == ""
 
 

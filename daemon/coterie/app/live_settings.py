@@ -12,10 +12,12 @@ from coterie.cluster.daemon_service import DaemonService
 from coterie.retention.collector import BlobCollector
 from coterie.settings.reloader import BackgroundTask, SettingsReloader
 from coterie.settings.settings import Settings
+from coterie_protocols.stimuli import OfferChanged
 
+OFFER_SETTINGS: Final = ("labels", "stands_in_for", "slots", "policy")
 CAPACITY_SETTINGS: Final = ("machine_cpus", "machine_memory", "pause", "job_cpus", "job_memory", "job_disk")
 JOB_SETTINGS: Final = (
-    *("job_mirror_credentials", "job_processes", "job_files", "log_bytes_max"),
+    *("job_env", "job_mirror_credentials", "job_processes", "job_files", "log_bytes_max"),
     *("action_overrides", "action_mirrors", "action_url", "action_cache", "skip_actions", "skip_other_platforms"),
 )
 
@@ -26,12 +28,12 @@ def subscribe_jobs(
     """Reload the settings that determine which jobs run here, and how. Return the tasks that inform the replica."""
     reloader.add_check(components.machine.list_labels)
     reloader.subscribe(
-        (*CAPACITY_SETTINGS, *JOB_SETTINGS),
+        (*OFFER_SETTINGS, *CAPACITY_SETTINGS, *JOB_SETTINGS),
         partial(_apply_job_settings, components, daemon, audit_log),
     )
     reloader.require_restart("policy.allow", lambda settings: settings.policy.allow)  # it determines what is polled
     return [
-        partial(components.submitters.resolve_all, components.peer),
+        reloader.rerun_on_change(OFFER_SETTINGS, partial(_announce_offer, components)),
         reloader.rerun_on_change(CAPACITY_SETTINGS, MachineMonitor(components.peer.deliver).run),
     ]
 
@@ -50,6 +52,15 @@ def _apply_job_settings(
     daemon.submitter.skips_other_platforms = settings.skip_other_platforms
     daemon.submitter.sources = job_settings.actions
     daemon.isolation = build_isolation_view(machine.isolation, settings.slots)
+
+
+async def _announce_offer(components: DaemonComponents, settings: Settings) -> None:
+    machine, limits, submitters = components.machine, settings.policy.limits, components.submitters
+    offer = OfferChanged(
+        machine.list_labels(settings), machine.count_slots(settings), submitters.policy, limits.queued, limits.running
+    )
+    await components.peer.deliver(offer)
+    await submitters.resolve_all(components.peer)
 
 
 def subscribe_retention(reloader: SettingsReloader, components: DaemonComponents, collector: BlobCollector) -> None:

@@ -96,6 +96,11 @@ class Announcer:
         self.addresses = addresses
         self._is_requested = True
 
+    def set_offer(self, labels: Sequence[str], slots: int, policy: Policy) -> None:
+        """Change the announced labels, slots and policy, and request an announcement."""
+        self._labels, self._slots = tuple(labels), slots
+        self.set_policy(policy)
+
     def set_policy(self, policy: Policy) -> None:
         """Change the announced policy, and request an announcement."""
         self._policy = policy

@@ -95,6 +95,7 @@ from coterie_protocols.stimuli import (
     Instant,
     MachineMeasured,
     NoteWritten,
+    OfferChanged,
     PeerConnected,
     PeerDisconnected,
     PolicyChanged,
@@ -373,6 +374,10 @@ class Replica:
             case PolicyChanged():
                 self.scheduler.candidates.policy = stimulus.policy
                 self.announcer.set_policy(stimulus.policy)
+            case OfferChanged():
+                self.scheduler.change_offer(stimulus)
+                self.announcer.set_offer(sorted(stimulus.labels), stimulus.slots, stimulus.policy)
+                reaction.effects.append(ViewChanged(None))
             case MachineMeasured():
                 self._drain.update_machine(stimulus.machine, reaction)
             case TriggerFilteredOut():

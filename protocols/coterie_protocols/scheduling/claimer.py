@@ -135,6 +135,14 @@ class Claimer:
                 replace(open_task, counts_toward_limit=False)
             )  # back to the waiting state, now indefinitely
 
+    def reevaluate_open_tasks(self) -> None:
+        """Determine again which open tasks this peer can execute. Due tasks return to the waiting state."""
+        self.ineligible.clear()  # the previous policy may have been the reason
+        for open_task in list(self.open_tasks):
+            self.open_tasks.add(replace(open_task, counts_toward_limit=self.candidates.can_execute(open_task)))
+        for open_task in list(self.workers):
+            self.workers.add(open_task)
+
     def claim_due(self, now: float) -> list[Claim]:
         """Claim the tasks that are due, as long as there are free slots or idle workers."""
         return [*self._claim_jobs(now), *self._claim_for_workers(now)]

@@ -9,7 +9,7 @@ without synchronized clocks. The result of a task is determined by the replicate
 
 from collections.abc import Iterable, Iterator
 from collections.abc import Set as AbstractSet
-from dataclasses import dataclass, field
+from dataclasses import dataclass, field, replace
 
 from coterie_protocols.clock.ops import Op, Release, RunId
 from coterie_protocols.effects import Effect, StartTask, StopCause
@@ -32,7 +32,7 @@ from coterie_protocols.scheduling.state import State, Touched
 from coterie_protocols.scheduling.task import ClaimRecord, TaskView
 from coterie_protocols.scheduling.task_results import PredeterminedResults, abandon_claim, build_kill_report
 from coterie_protocols.scheduling.workers import WorkerTaskQueues
-from coterie_protocols.stimuli import TaskEnded
+from coterie_protocols.stimuli import OfferChanged, TaskEnded
 
 
 @dataclass(slots=True)
@@ -74,6 +74,13 @@ class Scheduler:
         )
 
     # -- state changes --------------------------------------------------------------------------------------------
+
+    def change_offer(self, offer: OfferChanged) -> None:
+        """Apply the offer to all tasks that this peer has not claimed yet."""
+        self.settings = self.candidates.settings = replace(self.settings, labels=offer.labels, slots=offer.slots)
+        self.candidates.policy = offer.policy
+        self.member_limits.queued_max, self.member_limits.running_max = offer.member_queued, offer.member_running
+        self.claimer.reevaluate_open_tasks()
 
     def consider(self, touched: Iterable[Touched], now: float) -> tuple[list[Op], list[Effect]]:
         """Examine the tasks that may have changed. Return the ops to write and the effects that start or stop tasks."""

@@ -1,11 +1,21 @@
 """Tests for one peer's scheduler: which effects each stimulus causes, and when."""
 
+from dataclasses import replace
+
 import pytest
 
 from coterie_protocols.clock.ops import Claim, Done, Release, TriggerKey
 from coterie_protocols.effects import FetchBlobs, Reply, StartTask, StopTask
-from coterie_protocols.policy import Policy
-from coterie_protocols.stimuli import DiskQuotaChanged, PolicyChanged, RunCancelled, RunSubmitted, TaskEnded, TaskResult
+from coterie_protocols.policy import ALLOW_ALL, Policy
+from coterie_protocols.stimuli import (
+    DiskQuotaChanged,
+    OfferChanged,
+    PolicyChanged,
+    RunCancelled,
+    RunSubmitted,
+    TaskEnded,
+    TaskResult,
+)
 from coterie_protocols.sync.messages import DISK, QUEUED, RUNNING, MemberUsage
 from protocols.builders import PLAN, EventBuilder, cancel, claim, done, key, register, run_of, spec, submit
 from protocols.replica_harness import SCHEDULING, ReplicaHarness, broadcasts, of, ranking, scheduling, untimed
@@ -130,6 +140,33 @@ def test_denied_task_is_claimed_after_a_policy_change() -> None:
     effects = [*play.stage.handle(PolicyChanged(policy)), *untimed(play.stage.wait(5.0))]
     assert broadcasts(effects)[0].policy == policy
     assert [start.task for start in of(effects, StartTask)] == ["t"]
+
+
+def make_offer(labels: frozenset[str] = frozenset({"big"}), slots: int = 1, policy: Policy = ALLOW_ALL) -> OfferChanged:
+    return OfferChanged(labels, slots, policy, SCHEDULING.member_queued, None)
+
+
+def test_added_label_and_slots_start_a_waiting_task() -> None:
+    stage = ReplicaHarness(EventBuilder(), 1)
+    stage.handle(make_offer(frozenset(), slots=0))
+    assert of(stage.handle(RunSubmitted(7, submit(replace(spec("t"), labels=("big",))))), StartTask) == []
+    effects = [*stage.handle(make_offer(slots=3)), *untimed(stage.wait(5.0))]
+    assert (broadcasts(effects)[-1].labels, broadcasts(effects)[-1].slots) == (("big",), 3)
+    assert [start.task for start in of(effects, StartTask)] == ["t"]
+
+
+@pytest.mark.parametrize("offer", [make_offer(frozenset()), make_offer(slots=0), make_offer(policy=Policy(events=()))])
+def test_narrower_offer_applies_to_due_tasks_but_not_to_running_ones(offer: OfferChanged) -> None:
+    stage = ReplicaHarness(EventBuilder(), 1)
+    stage.handle(make_offer())
+    tasks = (replace(spec(name), labels=("big",)) for name in "ab")
+    (start,) = of(stage.handle(RunSubmitted(7, submit(*tasks))), StartTask)
+    effects = [
+        *stage.handle(offer),
+        *stage.handle(TaskEnded(start.run, start.task, start.claim, TaskResult("success"))),
+    ]
+    effects += untimed(stage.wait(5.0))
+    assert (of(effects, StopTask), of(effects, StartTask), len(stage.written(effects, Done))) == ([], [], 1)
 
 
 def test_does_not_wait_for_peers_where_the_submitter_is_over_quota() -> None:
