@@ -96,7 +96,8 @@ def _build_text_response(status: int, text: str) -> Response:
 
 
 def _format_page(run: RunView, summary: ChangeSummary, token: str) -> Iterator[str]:
-    title = escape(f"{summary.title}: {run.status}")
+    label = " (provisional)" if run.finality == "provisional" else ""
+    title = escape(f"{summary.title}: {run.status}{label}")
     yield '<!doctype html><html lang="en"><meta name="viewport" content="width=device-width">'
     if run.ended_at is None:
         yield f'<meta http-equiv="refresh" content="{REFRESH_S}">'

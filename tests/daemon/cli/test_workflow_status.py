@@ -66,6 +66,7 @@ def test_summaries_are_printed_raw_without_a_terminal(cli: Cli) -> None:
     assert "far: no peer in reach has it" in result.err
     assert cli("workflow", "summary", RUN, "build").out == "# Of Test\n\n"
     assert "no step wrote a summary" in cli("workflow", "summary", RUN, "lint").err
+    assert "no step wrote a summary" not in cli("workflow", "summary", RUN, "far").err
     assert cli("workflow", "summary", RUN, "--json").json()["schema"] == "coterie.run-steps/1"
 
 

@@ -82,6 +82,23 @@ def test_pages_show_draining_members_and_a_duplicate_identity(chromium: Browser,
         assert f"another machine is using this machine's key: {status.twin}; neither accepts new jobs" in page
 
 
+def test_provisional_result_is_labelled(chromium: Browser, tmp_path: Path) -> None:
+    daemon = FakeDaemon()
+    daemon.run_views = {RUN: replace(make_run_view(), finality="provisional")}
+    script = """
+        await page.waitForFunction(() => !location.hash);
+        const texts = [];
+        for (const path of argument) {
+            await page.goto(new URL(path, page.url()).href);
+            texts.push(await page.getByTitle("This result can still change").first().innerText());
+        }
+        return texts;
+    """
+    with serve_dashboard(daemon, tmp_path) as address:
+        labels = chromium.visit(address(), script, ["/", "/runs", f"/runs/{RUN}"])
+    assert labels == ["provisional"] * 3
+
+
 def test_long_machine_list_is_truncated_and_searchable(chromium: Browser, tmp_path: Path) -> None:
     daemon = FakeDaemon()
     alpha, beta = daemon.list_members()

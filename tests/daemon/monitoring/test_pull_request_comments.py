@@ -114,6 +114,10 @@ async def test_public_repositories_get_comments_only_on_request(
         assert len(pull_request.comments) == count
 
 
+def test_provisional_outcome_is_labelled() -> None:
+    assert format_comment("abc", [], True, is_provisional=True).endswith("No job failed for commit abc (provisional).")
+
+
 def test_job_output_cannot_leave_its_code_block() -> None:
     job = FailedJob("@job", "desk", "@step", "@reason", "@file", 1, ("````", "@everyone", "😀" * 300), "")
     failure = ChangeSummary("failed", "@title", "", "", "", "", "run", None, "coterie status run", (job,))

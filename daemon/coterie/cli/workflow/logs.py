@@ -144,7 +144,7 @@ def summary(socket: Path | None, as_json: bool, run: str, job: str | None) -> No
     text = join_summaries(summaries, named=len(jobs) > 1)
     if text:
         print_markdown(text)
-    else:
+    elif not any(entry["missing"] for entry in jobs):
         print_message("no step wrote a summary")
 
 

@@ -37,6 +37,11 @@ export function Status({ status, text = status }) {
   return html`<span class="status is-${kind}"><${StatusIcon} kind=${kind} />${text}</span>`;
 }
 
+/** The label of a result that the voters have not confirmed yet. */
+export function Provisional({ when }) {
+  return when ? html` <strong title="This result can still change">provisional</strong>` : null;
+}
+
 /** A status icon. It is hidden from screen readers, so always pair it with text. */
 export function StatusIcon({ kind }) {
   return html`<svg class="shape is-${kind}" viewBox="0 0 16 16" aria-hidden="true">${ICONS[kind]}</svg>`;

@@ -3,7 +3,7 @@
 import { useLiveQuery } from "./api.js";
 import { withQuery } from "./router.js";
 import {
-  RelativeTime, EmptyState, ErrorMessage, Failure, Status, StatusIcon, html, buildJobPath, formatCount, formatDuration, getDuplicateKeyError, getRunStatus,
+  RelativeTime, EmptyState, ErrorMessage, Failure, Provisional, Status, StatusIcon, html, buildJobPath, formatCount, formatDuration, getDuplicateKeyError, getRunStatus,
   shortenRepository,
 } from "./components.js";
 
@@ -36,7 +36,7 @@ function Repository({ summary, isAmbiguous }) {
   return html`<article class="repository">
     <div class="head">
       <h2><a href=${withQuery("/runs", { repository })} title=${repository}><b>${isAmbiguous ? repository : shortenRepository(repository)}</b></a></h2>
-      ${summary.status ? html`<span><span class="ref">${summary.default_branch}</span> <${Status} status=${getRunStatus(latest[0])} /></span>` : null}
+      ${summary.status ? html`<span><span class="ref">${summary.default_branch}</span> <${Status} status=${getRunStatus(latest[0])} /><${Provisional} when=${latest[0]?.is_provisional} /></span>` : null}
       ${summary.is_recorded ? null : html`<span class="quiet-text">pushes start no runs</span>`}
       <${Trend} workflow=${summary.trend_workflow} durations=${summary.durations} />
     </div>
@@ -69,7 +69,7 @@ function Run({ row, name, detail, children }) {
   return html`<li class="item">
     <div class="pair">
       <span><${StatusIcon} kind=${row.awaits_approval ? "asks" : status} /><span class="unseen">${status}: </span>
-        <a href=${buildJobPath(row.run)}><b>${name}</b></a> <span class="quiet-text">${detail}</span></span>
+        <a href=${buildJobPath(row.run)}><b>${name}</b></a> <span class="quiet-text">${detail}</span><${Provisional} when=${row.is_provisional} /></span>
       <${RelativeTime} at=${row.submitted_at} />
     </div>
     ${children}

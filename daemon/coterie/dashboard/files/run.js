@@ -3,7 +3,7 @@
 import { withSession, useLiveQuery } from "./api.js";
 import { useLocation, withQuery } from "./router.js";
 import {
-  RelativeTime, Button, Duration, ErrorMessage, Status, formatCount, html, buildJobPath, getRunStatus, shortenRunId, formatSize, useEffect, useMaySubmit, useMemo, usePeerNames,
+  RelativeTime, Button, Duration, ErrorMessage, Provisional, Status, formatCount, html, buildJobPath, getRunStatus, shortenRunId, formatSize, useEffect, useMaySubmit, useMemo, usePeerNames,
 } from "./components.js";
 import { Annotations } from "./run/annotations.js";
 import { expandReusableWorkflows } from "./run/reusable.js";
@@ -63,12 +63,11 @@ function RunHeader({ run, row, getPeerName }) {
   return html`
     <div class="head">
       <h1>${name}</h1>
-      <span role="status"><${Status} status=${getRunStatus({ status: run.status, jobs: Object.fromEntries(countByStatus(run.jobs)) })} /></span>
+      <span role="status"><${Status} status=${getRunStatus({ status: run.status, jobs: Object.fromEntries(countByStatus(run.jobs)) })} /><${Provisional} when=${run.finality === "provisional"} /></span>
       <${Actions} run=${run} mayCancel=${row?.may_cancel} />
     </div>
     <ul class="facts">
       ${row?.repository ? html`<li><a href=${withQuery("/runs", { repository: row.repository })}>${row.repository}</a></li>` : null}
-      ${run.finality === "provisional" ? html`<li><strong>provisional</strong></li>` : null}
       ${run.finality === "final" ? html`<li title="This result can no longer change">final</li>` : null}
       ${row?.workflow && row.workflow !== name ? html`<li><a href=${withQuery("/runs", { workflow: row.workflow })}>${row.workflow}</a></li>` : null}
       <li>${run.is_trial ? `trial ${run.event} with uncommitted changes` : run.event}</li>

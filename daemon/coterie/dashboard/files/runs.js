@@ -3,7 +3,7 @@
 import { useLiveQuery } from "./api.js";
 import { navigate, withQuery } from "./router.js";
 import {
-  RelativeTime, Button, Duration, EmptyState, Failure, TableHead, ErrorMessage, Status, formatCount, html,
+  RelativeTime, Button, Duration, EmptyState, Failure, TableHead, ErrorMessage, Provisional, Status, formatCount, html,
   buildJobPath, getRunStatus, shortenRepository, useMaySubmit, useStableRows, useEffect, useRef, useState,
 } from "./components.js";
 import { cancel, rerunFailed } from "./actions.js";
@@ -92,7 +92,7 @@ function Table({ rows, stale, maySubmit }) {
 
 function Row({ row, maySubmit }) {
   return html`<tr>
-    <td><a class="plain" href=${buildJobPath(row.run)}><${Status} status=${getRunStatus(row)} /></a></td>
+    <td><a class="plain" href=${buildJobPath(row.run)}><${Status} status=${getRunStatus(row)} /></a><${Provisional} when=${row.is_provisional} /></td>
     <td class="wide">
       <a href=${buildJobPath(row.run)}><b>${row.workflow}</b></a> ${row.title === row.workflow ? null : row.title}
       ${row.failure ? html`<${Failure} run=${row.run} failure=${row.failure} />` : null}
@@ -111,8 +111,7 @@ function Trigger({ row }) {
   return html`${row.repository ? html`<div title=${row.repository}>${shortenRepository(row.repository)}</div>` : null}
     ${ref ? html`<span class="ref">${ref}</span> ` : null}
     ${row.commit ? html`<code class="quiet-text">${(row.head || row.commit).slice(0, 7)}</code> ` : null}
-    <span class="quiet-text">${row.is_trial ? "trial run" : row.event} by ${row.actor || row.submitter}</span>
-    ${row.is_provisional ? html` <strong title="This result can still change">provisional</strong>` : null}`;
+    <span class="quiet-text">${row.is_trial ? "trial run" : row.event} by ${row.actor || row.submitter}</span>`;
 }
 
 /** Format job progress, such as "2 of 5 jobs done, 1 running". */

@@ -54,10 +54,12 @@ class PullRequestCommenter:
         current = [(other, summary) for other, summary in summaries if summary.commit == summaries[0][1].commit]
         failures = sorted((summary for _, summary in current if summary.jobs), key=lambda summary: summary.workflow)
         is_finished = all(runs.has_ended(other) for other, _ in current)
-        text, key = (
-            format_comment(summaries[0][1].commit, failures, is_finished),
-            (repository.id, provenance.pull_request),
+        # Between its end and its seal, a healthy run is provisional for only a round trip, which is not worth an edit.
+        is_provisional = any(
+            summary.is_provisional and self.replica.finality.get_missing_voters(other) for other, summary in current
         )
+        text = format_comment(summaries[0][1].commit, failures, is_finished, is_provisional)
+        key = repository.id, provenance.pull_request
         if self._written.get(key) == text:
             return
         try:
@@ -108,10 +110,13 @@ def _get_time(run: Run) -> int:
     return run.origin.submitted_ms if run.origin else 0
 
 
-def format_comment(commit: str, failures: Sequence[ChangeSummary], is_finished: bool) -> str:
+def format_comment(
+    commit: str, failures: Sequence[ChangeSummary], is_finished: bool, is_provisional: bool = False
+) -> str:
     """Return the comment's Markdown. Text from workflows and jobs appears only inside code blocks."""
     subject = f"commit {commit[:12]}" if re.fullmatch("[0-9a-f]+", commit) else "the latest commit"
     outcome = "No job failed" if is_finished else "No job has failed so far"
+    subject += " (provisional)" if is_provisional else ""
     text = f"{MARKER}\n**Coterie:** {'Jobs failed' if failures else outcome} for {subject}.\n"
     for section in (section for failure in failures for section in _format_failure(failure)):
         if len((text + section).encode()) > COMMENT_BYTES_MAX:
