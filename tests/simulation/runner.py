@@ -107,6 +107,9 @@ class FakeRunner:
         """Return False, because fake tasks have no cleanup and are simply killed."""
         return False
 
+    def cancel_workflow(self, claim: Cid, reason: str) -> None:
+        """Do nothing, because fake tasks have no condition."""
+
     async def _work_on(self, task: StartTask, rng: Random, attempt: Attempt) -> TaskResult:
         work = self._work
         takes_s = min(work.longest_s, work.median_s * rng.lognormvariate(0, work.sigma))

@@ -1,12 +1,15 @@
 """Runs a workflow both locally (`coterie workflow run`) and distributed as tasks, so that tests can compare results."""
 
+import fcntl
 import re
-from collections.abc import AsyncGenerator, Callable, Mapping
-from contextlib import asynccontextmanager
-from dataclasses import dataclass, field
+import signal
+from collections.abc import AsyncGenerator, Callable, Generator, Mapping
+from contextlib import asynccontextmanager, contextmanager
+from dataclasses import dataclass, field, replace
 from pathlib import Path
 
 import trio
+import trio.testing
 
 from coterie.cli.render.run_reporter import SilentReporter
 from coterie.cluster.requests import SubmitRequest
@@ -15,7 +18,7 @@ from coterie.local.execute import execute_local_run
 from coterie.local.preparation import prepare_local_run
 from coterie.local.request import RunRequest
 from coterie.local.store.directories import LOGS
-from coterie.local.store.run_file import SavedRun
+from coterie.local.store.run_file import SavedJob, SavedRun
 from coterie_protocols.clock.ops import RunId
 from coterie_protocols.scheduling.run import get_effective_status
 from coterie_protocols.sync.messages import VERSION
@@ -25,6 +28,13 @@ FILE = ".github/workflows/main.yml"
 RUN_S_MAX = 120.0
 OUTPUT_MARKER = "SAID "
 """The prefix of the output lines that are compared."""
+BLOCKING_STEP = {"name": "block", "run": "flock --shared ${{ vars.LOCK }} true"}
+"""A step that lasts until the run has been cancelled.
+
+A run is cancelled when all of its running jobs have reached this step, so the results do not depend on timing.
+"""
+SLOTS = 64
+"""Enough slots that blocked jobs never keep others from starting."""
 _MARKED_LINE = re.compile(rf"^\S+Z (?:(.+?) \| )?{OUTPUT_MARKER}(.*)$", re.MULTILINE)
 GIT = {
     "sha": "a" * 40,
@@ -48,6 +58,8 @@ class WorkflowCase:
     variables: Mapping[str, str] = field(default_factory=dict[str, str])
     files: Mapping[str, str] = field(default_factory=dict[str, str])
     skips_other_platforms: bool = False
+    is_cancelled: bool = False
+    """Whether the workflows may contain BLOCKING_STEP."""
 
     @property
     def payload(self) -> Mapping[str, str]:
@@ -64,8 +76,50 @@ class RunOutcome:
     output: Mapping[str, list[str]]
 
 
+@contextmanager
+def _block_steps(case: WorkflowCase, directory: Path) -> Generator[tuple[WorkflowCase, Callable[[], None]]]:
+    """Yield the case with the lock that BLOCKING_STEP waits for, and a function that releases the lock."""
+    directory.mkdir(parents=True, exist_ok=True)
+    with open(directory / "block.lock", "w") as lock:
+        fcntl.flock(lock, fcntl.LOCK_EX)
+        variables = {**case.variables, "LOCK": lock.name} if case.is_cancelled else case.variables
+        yield replace(case, variables=variables), lambda: fcntl.flock(lock, fcntl.LOCK_UN)
+
+
+class _CancellingReporter(SilentReporter):
+    """Presses Ctrl-C once all running jobs are blocked, and then unblocks them."""
+
+    def __init__(self, unblock: Callable[[], None]) -> None:
+        self._unblock = unblock
+        self._steps: dict[str, str] = {}
+        self._has_cancelled = False
+
+    def on_job_started(self, job: str) -> None:
+        self._steps[job] = ""
+
+    def on_step_started(self, job: str, title: str, depth: int) -> None:
+        self._steps[job] = title
+        trio.lowlevel.spawn_system_task(self._cancel_if_blocked)
+
+    def on_job_finished(self, job: SavedJob) -> None:
+        self._steps.pop(job.id, None)
+        trio.lowlevel.spawn_system_task(self._cancel_if_blocked)
+
+    async def _cancel_if_blocked(self) -> None:
+        if set(self._steps.values()) == {BLOCKING_STEP["name"]} and not self._has_cancelled:
+            self._has_cancelled = True
+            signal.raise_signal(signal.SIGINT)
+            await trio.testing.wait_all_tasks_blocked()
+            self._unblock()
+
+
 def run_standalone(case: WorkflowCase, directory: Path) -> RunOutcome:
     """Run the case as `coterie workflow run` does."""
+    with _block_steps(case, directory) as (blocked_case, unblock):
+        return _run_standalone(blocked_case, directory, _CancellingReporter(unblock))
+
+
+def _run_standalone(case: WorkflowCase, directory: Path, reporter: SilentReporter) -> RunOutcome:
     tree, run_dir = directory / "tree", directory / "run"
     (tree / FILE).parent.mkdir(parents=True)
     (run_dir / LOGS).mkdir(parents=True)
@@ -85,7 +139,7 @@ def run_standalone(case: WorkflowCase, directory: Path) -> RunOutcome:
     )
     run = SavedRun(run_dir, "1", request)
     status = execute_local_run(
-        prepare_local_run(request, GIT, case.secrets, directory, print), run, SilentReporter(), 4, print
+        prepare_local_run(request, GIT, case.secrets, directory, print), run, reporter, SLOTS, print
     ).status
     jobs = {job.id: "success" if job.tolerated else job.status for job in run.jobs.values()}
     logs = {job.id: (run_dir / LOGS / job.log).read_text() for job in run.jobs.values() if job.log}
@@ -95,11 +149,17 @@ def run_standalone(case: WorkflowCase, directory: Path) -> RunOutcome:
 def run_distributed(case: WorkflowCase, directory: Path, version: int = VERSION) -> RunOutcome:
     """Run the case as a coterie does: each job is a separate task, and the results are recorded in the clock."""
 
-    async def run() -> RunOutcome:
-        async with open_cluster(directory, version) as cluster:
-            return await cluster.finish((await cluster.service.submit(build_request(case))).run)
+    async def run(case: WorkflowCase, unblock: Callable[[], None]) -> RunOutcome:
+        async with open_cluster(directory, version, SLOTS) as cluster:
+            run_id = (await cluster.service.submit(build_request(case))).run
+            if case.is_cancelled:
+                await cluster.wait_until(run_id, cluster.is_blocked)
+                await cluster.service.cancel(run_id, "")
+                unblock()
+            return await cluster.finish(run_id)
 
-    return trio.run(run)
+    with _block_steps(case, directory) as arguments:
+        return trio.run(run, *arguments)
 
 
 def build_request(case: WorkflowCase) -> SubmitRequest:
@@ -126,6 +186,15 @@ class OneMemberCluster(ServiceHarness):
                 await anext(changes)
             return view
 
+    def is_blocked(self, view: RunView) -> bool:
+        """Return whether no task can start, and all running tasks, if any, have reached BLOCKING_STEP."""
+        runs = self.peer_harness.replica.runs
+        run = runs.get(RunId(view.run))
+        assert run is not None
+        blocked = {job.id for job in view.jobs if job.step == BLOCKING_STEP["name"]}
+        tasks = (runs.get_task(run, task) for task in run.specs)
+        return all(task.spec.id in blocked for task in tasks if task.ready or task.state.phase == "claimed")
+
     async def finish(self, run_id: str) -> RunOutcome:
         """Wait until a run is over, and return its outcome."""
         state = self.peer_harness.replica.state
@@ -144,8 +213,8 @@ class OneMemberCluster(ServiceHarness):
 
 
 @asynccontextmanager
-async def open_cluster(directory: Path, version: int = VERSION) -> AsyncGenerator[OneMemberCluster]:
-    cluster = OneMemberCluster(directory, slots=4, version=version, runs_steps=True)
+async def open_cluster(directory: Path, version: int = VERSION, slots: int = 4) -> AsyncGenerator[OneMemberCluster]:
+    cluster = OneMemberCluster(directory, slots=slots, version=version, runs_steps=True)
     assert cluster.runner is not None
     await cluster.runner.clean()
     async with cluster.runner.ready(), cluster.peer_harness.start():

@@ -152,6 +152,9 @@ class FakeRunner:
         """Return `cleans_up`. An interrupt does not finish the task."""
         return self.cleans_up
 
+    def cancel_workflow(self, claim: Cid, reason: str) -> None:
+        """Do nothing, because fake tasks have no condition."""
+
     def finish(self, task: str, result: TaskResult) -> None:
         """Set the result of a running or future task."""
         self.results[task] = result

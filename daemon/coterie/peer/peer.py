@@ -308,6 +308,7 @@ class Peer:
             case Prune():
                 self._nursery.start_soon(self.history.prune)
             case ViewChanged():
+                self._tasks.forward_cancellations(effect.run)
                 self.changes.notify(effect.run)
             case _:
                 assert_never(effect)

@@ -59,6 +59,7 @@ class RunningTasks:
     steps: dict[Cid, str] = field(default_factory=dict[Cid, str])
     """The current step of each task."""
     _scopes: dict[Cid, trio.CancelScope] = field(default_factory=dict[Cid, trio.CancelScope])
+    _tasks: dict[Cid, StartTask] = field(default_factory=dict[Cid, StartTask])
     _stops: dict[Cid, StopTask] = field(default_factory=dict[Cid, StopTask])
     _cleaning_up: set[Cid] = field(default_factory=set[Cid])
 
@@ -68,6 +69,7 @@ class RunningTasks:
     def start(self, task: StartTask, blob_fetcher: BlobFetcher, nursery: trio.Nursery) -> None:
         """Start a task in `nursery`."""
         scope = self._scopes[task.claim] = trio.CancelScope()
+        self._tasks[task.claim] = task
         nursery.start_soon(self._run, task, blob_fetcher, scope)
         self.metrics.record_task_start()
         self.metrics.jobs.record_start(task, self.replica.runs, self.wall_ms())
@@ -84,6 +86,13 @@ class RunningTasks:
             self._cleaning_up.add(effect.claim)
         else:
             scope.cancel()
+
+    def forward_cancellations(self, run_id: RunId | None) -> None:
+        """Let the run's jobs that survived a cancellation evaluate their `if` again, since only the runner can."""
+        for task in self._tasks.values():
+            run = self.replica.runs.get(task.run) if task.run == run_id else None
+            if run is not None and (cancel := self.replica.runs.get_survived_cancel(run, task.task)) is not None:
+                self.runner.cancel_workflow(task.claim, cancel.reason or "the run was cancelled")
 
     def prepare_shutdown(self) -> None:
         """Prepare for daemon shutdown. Cancel the tasks that are cleaning up, since their results are not needed."""
@@ -122,7 +131,7 @@ class RunningTasks:
         self._log_end(task, result, reason, started_ms)
         self.metrics.record_task_end(status := result.status if result else "cancelled")
         self.metrics.jobs.record_end(task, status, max(0, self.wall_ms() - started_ms) / 1000)
-        del self._scopes[task.claim]
+        del self._scopes[task.claim], self._tasks[task.claim]
         self._cleaning_up.discard(task.claim)
         unstarted = self.steps.pop(task.claim, None) is None and task.worker is None
         await self.deliver(TaskEnded(task.run, task.task, task.claim, result, reason, ineligible, unstarted))
@@ -174,6 +183,8 @@ class RunningTasks:
             return await self.workers.run(task)
 
         def report(step: str) -> None:
+            if task.claim not in self.steps:  # the run may have been cancelled while the blobs were fetched
+                self.forward_cancellations(task.run)
             self.steps[task.claim] = step
             self.changes.notify(task.run)
 

@@ -86,6 +86,10 @@ class Runner(Protocol):
         """
         ...
 
+    def cancel_workflow(self, claim: Cid, reason: str) -> None:
+        """Report that a running job's workflow was cancelled. The job is interrupted unless its `if` still holds."""
+        ...
+
 
 class Launcher(Protocol):
     """A builder of submissions from the blobs of registered workflows."""

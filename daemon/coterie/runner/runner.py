@@ -62,6 +62,7 @@ class LocalRunner:
         self.resolve_shared_values: SharedValueResolver | None = None
         """Applies the shared secrets and environment rules. The daemon sets it once its replica exists."""
         self._running: dict[Cid, WorkflowRun] = {}
+        self._single_jobs: set[Cid] = set()
 
     def ready(self) -> AbstractAsyncContextManager[Isolation]:
         """Return a context that keeps supervisors ready, which saves each task a Python startup.
@@ -191,7 +192,11 @@ class LocalRunner:
         request = replace(
             request, workflow=job_task.workflow, is_selected=job_task.is_own, preset_outcome=job_task.find_deadlock
         )
-        await self._execute(request, observer)
+        self._single_jobs.add(task.claim)
+        try:
+            await self._execute(request, observer)
+        finally:
+            self._single_jobs.remove(task.claim)
         executed = job_task.workflow.jobs[0]
         outcome = executed.outcome
         if outcome.tolerated and isinstance(executed.planned.continue_on_error, Expr):
@@ -226,7 +231,15 @@ class LocalRunner:
         run = self._running.get(claim)
         if run is not None:
             run.cancel(reason)
+            # Under the current rules, the scheduler has already spared the jobs whose `if` lets them continue.
+            if run.machine.top.submission.options.has_current_rules and claim in self._single_jobs:
+                run.interrupt_jobs(reason)
         return run is not None
+
+    def cancel_workflow(self, claim: Cid, reason: str) -> None:
+        """Report that a running job's workflow was cancelled. The job is interrupted unless its `if` still holds."""
+        if (run := self._running.get(claim)) is not None:
+            run.cancel(reason)
 
     def _store_records(self, records: StepRecords, log: LogWriter) -> Cid | None:
         """Store the step records and return their CID. A full disk does not change the task's result."""

@@ -217,6 +217,7 @@ def _task_to_value(task: TaskSpec) -> dict[str, Value]:
         "max_parallel": task.max_parallel,
         "deferred": task.deferred,
         "always": task.always,
+        "after_failure": task.after_failure,
         "role": task.role,
         "protected": task.protected,
         "omitted": task.omitted,

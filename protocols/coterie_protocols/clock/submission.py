@@ -49,8 +49,9 @@ class TaskSpec:
     Matrix combinations inherit `protected` from their deferred task. The jobs of a protected call are exempt if their
     `environment` is among the call's `unprotected` ones. So is an `omitted` task, which the run's options leave out.
 
-    An `always` task is not cancelled with its workflow, because its `if` may still hold. `callers` is derived and not
-    transmitted: it has the `close` tasks of the calls that enclose the task, outermost first.
+    An `always` task is not cancelled with its workflow, because its `if` may still hold. With `after_failure`, that
+    is true only if a dependency fails. `callers` is derived and not transmitted: it has the `close` tasks of the calls
+    that enclose the task, outermost first.
     """
 
     id: str
@@ -65,6 +66,7 @@ class TaskSpec:
     group: ConcurrencyGroup | None = None
     protected: bool = False
     always: bool = False
+    after_failure: bool = False
     role: TaskRole = ""
     callers: tuple[str, ...] = ()
     omitted: bool = False

@@ -111,6 +111,7 @@ def _parse_task(fields: Fields, defaults: TaskSpec) -> TaskSpec:
         group=_parse_optional_group(fields.raw("group")) if fields.has("group") else defaults.group,
         protected=fields.raw("protected") is True if fields.has("protected") else defaults.protected,
         always=fields.raw("always") is True if fields.has("always") else defaults.always,
+        after_failure=fields.raw("after_failure") is True if fields.has("after_failure") else defaults.after_failure,
         role=_parse_role(fields.raw("role")) if fields.has("role") else defaults.role,
         omitted=fields.raw("omitted") is True if fields.has("omitted") else defaults.omitted,
         environment=_parse_name(fields.raw("environment")) if fields.has("environment") else defaults.environment,

@@ -237,6 +237,11 @@ class Run(RunRecords):
         """Return whether a task outlives the cancellation of its workflow. An unstarted run has nothing to clean up."""
         if not spec.always or cancel.waiting or self._is_force_cancelled(authority):
             return False
+        if spec.after_failure and not any(
+            view.spec.callers == spec.callers and (blocks_dependents(view) or get_effective_status(view) == "failure")
+            for view in self._iter_ancestor_views(spec)
+        ):
+            return False
         return any(self.get_task_state(task, authority).claim is not None for task in (*self.specs, *self.deferred))
 
     def _is_force_cancelled(self, authority: Authority) -> bool:
@@ -337,9 +342,11 @@ class Run(RunRecords):
 
     def _find_stopping_ancestor(self, spec: TaskSpec) -> str | None:
         """Return an indirect dependency that is still running although the tasks between them were cancelled."""
-        tasks = (task for job in self._graph.get_ancestors(spec.id) for task in self._graph.jobs[job])
-        views = (self._derived.views.get(task) for task in tasks)
-        return next((view.spec.id for view in views if view is not None and blocks_dependents(view)), None)
+        return next((view.spec.id for view in self._iter_ancestor_views(spec) if blocks_dependents(view)), None)
+
+    def _iter_ancestor_views(self, spec: TaskSpec) -> Iterable[TaskView]:
+        """Return the views of a task's direct and indirect dependencies that have been derived so far."""
+        return filter(None, map(self._derived.views.get, self.get_ancestor_tasks(spec.id)))
 
     def get_status(self, authority: Authority) -> RunStatus:
         """Return the status of the run by GitHub's rules. A failure with `continue-on-error` counts as a success."""

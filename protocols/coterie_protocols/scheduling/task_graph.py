@@ -138,6 +138,7 @@ def _inherit_from_job(combination: TaskSpec, deferred_task: TaskSpec) -> TaskSpe
         conditional=conditional,
         deferred=False,
         always=deferred_task.always,
+        after_failure=deferred_task.after_failure,
         role="",
         callers=deferred_task.callers,
         protected=deferred_task.protected or combination.protected,

@@ -34,7 +34,8 @@ def split_call(task: TaskSpec) -> tuple[TaskSpec, ...]:
     if task.deferred:
         return (replace(call, role="nested"),)
     name = format_opening_name(task.id)
-    opening = TaskSpec(name, name, task.needs, (), task.conditional, deferred=True, always=task.always, role="open")
+    opening = TaskSpec(name, name, task.needs, (), task.conditional, deferred=True, role="open")
+    opening = replace(opening, always=task.always, after_failure=task.after_failure)
     return opening, replace(call, needs=(*task.needs, name), conditional=True, role="close")
 
 

@@ -95,14 +95,14 @@ def build_job_tasks(
         is_gated = any(job.id in gates for job in combinations)
         has_group = any(job.concurrency is not None for job in combinations)
         if first.if_ and has_group and not (first.deferred or is_gated or _is_split(first, options)):
-            tasks.append(replace(_build_condition_placeholder(first), always=_is_always(first, options)))
+            tasks.append(_mark_cleanup(_build_condition_placeholder(first), first, options))
             continue
         for job in combinations:
             if job.id in gates and will_run(job, options):
                 gate = _build_approval_placeholder(job, gates[job.id], options)
                 # The condition is evaluated before approval is requested, and so is whether the job is withheld.
                 conditional = gate.conditional or options.skips_other_platforms
-                tasks.append(replace(gate, conditional=conditional, always=_is_always(job, options)))
+                tasks.append(_mark_cleanup(replace(gate, conditional=conditional), job, options))
             else:
                 tasks += _build_tasks(job, options)
     return tuple(tasks)
@@ -128,7 +128,7 @@ def _select_combinations(combinations: Sequence[PlannedJob], options: RunOptions
 
 
 def _build_tasks(job: PlannedJob, options: RunOptions) -> tuple[TaskSpec, ...]:
-    task = replace(build_task_spec(job), always=_is_always(job, options))
+    task = _mark_cleanup(build_task_spec(job), job, options)
     if _is_split(job, options):
         return split_call(task)
     # Any machine can evaluate the `if` of a job that will not run, and record why it was skipped.
@@ -139,8 +139,11 @@ def _is_split(job: PlannedJob, options: RunOptions) -> bool:
     return job.call is not None and options.has_current_rules
 
 
-def _is_always(job: PlannedJob, options: RunOptions) -> bool:
-    return options.has_current_rules and may_run_after_cancellation(job.if_)
+def _mark_cleanup(task: TaskSpec, job: PlannedJob, options: RunOptions) -> TaskSpec:
+    """Mark the task of a job whose `if` may hold after a cancellation."""
+    if not options.has_current_rules or not may_run_after_cancellation(job.if_, has_failure=True):
+        return task
+    return replace(task, always=True, after_failure=not may_run_after_cancellation(job.if_))
 
 
 def _exclude_older_releases(tasks: tuple[TaskSpec, ...], plan: Plan, options: RunOptions) -> tuple[TaskSpec, ...]:

@@ -1,5 +1,6 @@
 """Tests for called workflows, cancellation, reruns and skipped platforms in a cluster whose jobs really run."""
 
+import os
 from dataclasses import replace
 from pathlib import Path
 
@@ -139,6 +140,25 @@ async def test_second_cancellation_ends_a_cleanup_job_that_has_no_machine(tmp_pa
         await cluster.wait_until(run, lambda view: is_running(view, "work"))
         assert (await cluster.service.cancel(run, "")).status == "running"
         assert (await cluster.service.cancel(run, "")).status == "cancelled"
+
+
+async def test_second_cancellation_stops_a_running_cleanup_job(tmp_path: Path) -> None:
+    async with open_cluster(tmp_path) as cluster:
+        run = (await cluster.service.submit(build(f"clean: {{if: always(), {BLOCKS}}}"))).run
+        await cluster.wait_until(run, lambda view: is_running(view, "clean"))
+        assert (await cluster.service.cancel(run, "")).status == "running"
+        await cluster.service.cancel(run, "")
+        assert (await cluster.finish(run)).jobs == {"clean": "cancelled"}
+
+
+async def test_fail_fast_stops_combinations_whatever_their_condition(tmp_path: Path) -> None:
+    fifo = tmp_path / "fifo"
+    os.mkfifo(fifo)
+    scripts = f"['cat {fifo}; exit 1', 'echo >{fifo}; sleep 50']"
+    job = f"if: always(), strategy: {{matrix: {{run: {scripts}}}}}, {LINUX}, steps: [run: '${{{{ matrix.run }}}}']"
+    async with open_cluster(tmp_path) as cluster:
+        outcome = await cluster.finish((await cluster.service.submit(build(f"test: {{{job}}}"))).run)
+    assert sorted(outcome.jobs.values()) == ["cancelled", "failure"]
 
 
 async def test_run_that_never_started_has_nothing_to_clean_up(tmp_path: Path) -> None:

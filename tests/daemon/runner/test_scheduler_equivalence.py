@@ -9,11 +9,12 @@ import pytest
 from hypothesis import Phase, given, settings
 from hypothesis import strategies as st
 
-from support.differential_run import RunOutcome, WorkflowCase, run_distributed, run_standalone
+from support.differential_run import BLOCKING_STEP, RunOutcome, WorkflowCase, run_distributed, run_standalone
 
 CONDITIONS: Final = (
     *(None, None, None, None, "always()", "failure()", "!cancelled()", "false", "success() || failure()"),
     *("always() && contains(needs.*.result, 'skipped')", "contains(needs.*.outputs.value, 'j0')"),
+    *("cancelled()", "failure() || cancelled()", "success() || contains(needs.*.outputs.value, 'j1')"),
 )
 REPORT: Final = (
     "echo SAID ${{ join(needs.*.result, '+') }} ${{ join(needs.*.outputs.value, '+') }} "
@@ -52,7 +53,7 @@ def jobs(draw: st.DrawFn, key: str, earlier: list[str], callees: list[str]) -> d
         "runs-on": draw(st.sampled_from(labels)),
         "continue-on-error": draw(st.integers(0, 5)) == 0,
         "outputs": {"value": key},
-        "steps": [{"run": f"{REPORT}; exit {exit_code}"}],
+        "steps": [*draw(st.sampled_from([[], [], [BLOCKING_STEP]])), {"run": f"{REPORT}; exit {exit_code}"}],
     }
 
 
@@ -72,7 +73,7 @@ def workflows(draw: st.DrawFn, count_max: int, callees: list[str], is_called: bo
 def cases(draw: st.DrawFn) -> WorkflowCase:
     files = {"inner.yml": draw(workflows(2, [], True)), "outer.yml": draw(workflows(2, ["inner.yml"], True))}
     text = draw(workflows(4, sorted(files), False))
-    return WorkflowCase(text, secrets={"KEY": "hush-hush"}, files=files, skips_other_platforms=True)
+    return WorkflowCase(text, secrets={"KEY": "hush-hush"}, files=files, skips_other_platforms=True, is_cancelled=True)
 
 
 def normalize(outcome: RunOutcome) -> RunOutcome:
@@ -85,6 +86,28 @@ def compare_schedulers(case: WorkflowCase) -> None:
     with tempfile.TemporaryDirectory() as directory:
         standalone = run_standalone(case, Path(directory, "standalone"))
         assert normalize(run_distributed(case, Path(directory, "distributed"))) == normalize(standalone)
+
+
+def test_both_schedulers_treat_each_condition_alike_after_a_cancellation(tmp_path: Path) -> None:
+    def build_job(needs: list[str], condition: str, *steps: dict[str, str]) -> dict[str, Any]:
+        return {"runs-on": "ubuntu-latest", "needs": needs, "if": condition, "steps": [*steps, {"run": REPORT}]}
+
+    workflow_jobs = {
+        "fails": build_job([], "true", {"run": "exit 1"}),
+        "blocks": build_job([], "true", BLOCKING_STEP),
+        "unstarted": build_job(["blocks"], "true"),
+        "reports-failure": build_job(["fails", "unstarted"], "failure()"),
+        "sees-no-failure": build_job(["blocks"], "failure()"),
+        "keeps-reporting": build_job(["fails"], "failure()", BLOCKING_STEP),
+        "stops": build_job([], "success() || failure()", BLOCKING_STEP),
+        "stops-by-context": build_job([], "success() || github.event_name == 'schedule'", BLOCKING_STEP),
+        "continues-by-context": build_job([], "success() || github.event_name == 'push'", BLOCKING_STEP),
+    }
+    case = WorkflowCase(json.dumps({"on": "push", "jobs": workflow_jobs}), is_cancelled=True)
+    outcome = run_distributed(case, tmp_path / "distributed")
+    assert outcome == run_standalone(case, tmp_path / "standalone")
+    assert outcome.output.keys() == {"reports-failure", "keeps-reporting", "continues-by-context"}
+    assert outcome.output["reports-failure"][0].startswith("failure+cancelled")
 
 
 @settings(max_examples=5, phases=[Phase.generate])

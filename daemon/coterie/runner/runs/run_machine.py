@@ -101,8 +101,8 @@ class RunMachine:
     def get_status(self) -> Status:
         """Return the overall status of the run."""
         results: set[Status] = {result.result for result in self.top.results.values()}
-        if self.top.cancelled is not None:
-            results.add("cancelled")
+        if self.top.cancelled is not None and "cancelled" in results:
+            return "cancelled"
         result = combine_statuses(results)
         if result != "skipped":
             return result

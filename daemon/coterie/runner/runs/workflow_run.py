@@ -19,6 +19,7 @@ from coterie.runner.runs.workflow_instance import MatrixJob, WorkflowInstance
 from coterie_protocols.errors import UserError
 from coterie_protocols.names import CALL_SEPARATOR
 from coterie_protocols.results import NO_MACHINE, WITHHELD
+from coterie_protocols.workflow.cleanup_jobs import may_run_after_cancellation
 from coterie_protocols.workflow.deferred_jobs import evaluate_call_arguments, expand_job, plan_call
 from coterie_protocols.workflow.expressions import ExpressionError, interpolate
 from coterie_protocols.workflow.model import Json, PlannedJob
@@ -96,6 +97,11 @@ class WorkflowRun:
         """Cancel the run. Running jobs are interrupted and get a grace period for their `always()` steps."""
         self.machine.cancel(reason)
 
+    def interrupt_jobs(self, reason: str) -> None:
+        """Interrupt the running jobs, even those whose `if` holds after a cancellation."""
+        for cancellation in self._cancellations.values():
+            cancellation.request(reason)
+
     # --- JobDriver: execution ---
 
     def start(self, job: MatrixJob) -> None:
@@ -154,7 +160,10 @@ class WorkflowRun:
             needs = {need: results[need] for need in job.needs_jobs}
             task = replace(config.task, needs=needs, ancestors={key: need.result for key, need in results.items()})
             if outcome := evaluate_job_condition(replace(config, task=task), job, workflow.cancelled is not None):
-                return outcome
+                has_failure = any(need.result == "failure" for need in results.values())
+                if workflow.cancelled is None or may_run_after_cancellation(job.if_, has_failure):
+                    return outcome
+                return JobOutcome("cancelled", workflow.cancelled)
         is_withheld = workflow.is_incomplete(job) and workflow.may_publish(job)
         return JobOutcome("skipped", WITHHELD) if is_withheld else None
 

@@ -82,6 +82,13 @@ class RunQueries:
         """Return the effective cancellation of the run or, if `task` is set, of only that task."""
         return run.get_cancellation(self._state.authority, task)
 
+    def get_survived_cancel(self, run: Run, task: str) -> Cancel | None:
+        """Return the cancellation of a task's workflow, if the task is unfinished and has survived it."""
+        view = self.get_task(run, task) if task in run.specs else None
+        if view is None or view.status is not None or not view.spec.always:
+            return None
+        return run.get_workflow_cancel(view.spec, self._state.authority)
+
     def get_artifacts(self, run: Run) -> tuple[Artifact, ...]:
         """Return the newest artifact of each name."""
         return run.get_artifacts(self._state.authority)
