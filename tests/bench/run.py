@@ -34,6 +34,7 @@ BENCHES: Final = {
     "append": "durable appends",
     "merge": "merging a remote log",
     "catchup": "catch-up sync",
+    "blobs": "a large blob, compared with Kubo",
     "newcomer": "a machine joins an old coterie",
     "history": "a clock with thousands of runs",
     "start": "submit to first step",

@@ -18,7 +18,7 @@ from coterie_protocols.identity import PeerId
 from coterie_protocols.replica.queries.runs import RunQueries
 from coterie_protocols.sync.requests import BlobRequest, LogRequest, decode_request_untrusted
 
-CHUNK_BYTES: Final = 64 * 1024
+CHUNK_BYTES: Final = 256 * 1024
 UPLOADS_MAX: Final = 256
 
 

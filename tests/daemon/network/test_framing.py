@@ -27,6 +27,11 @@ class SlowStream:
     muxed_stream: SimpleNamespace = field(
         default_factory=lambda: SimpleNamespace(send_window=4 * CHUNK_BYTES, closed=False)
     )
+    frame_waiters: trio.lowlevel.ParkingLot = field(default_factory=trio.lowlevel.ParkingLot)
+
+    def __post_init__(self) -> None:
+        transport = SimpleNamespace(wait_for_frame=self.frame_waiters.park)
+        self.muxed_stream.conn = SimpleNamespace(coterie_transport=transport)
 
     async def write(self, data: bytes) -> None:
         assert len(data) <= self.muxed_stream.send_window, "py-libp2p waits at most five seconds for the window"
@@ -45,6 +50,7 @@ class SlowStream:
             if not self.muxed_stream.send_window:
                 await trio.sleep(self.window_s)
                 self.muxed_stream.send_window = 4 * CHUNK_BYTES
+                self.frame_waiters.unpark_all()
 
 
 async def try_write(line: SlowStream, size: int) -> bool:
@@ -88,3 +94,8 @@ async def test_frame_read_times_out_only_when_stalled(piece_s: float, arrives: b
     else:
         with pytest.raises(StreamBroken):
             await reader.read_frame()
+
+
+async def test_write_continues_as_soon_as_the_window_opens(autojump_clock: MockClock) -> None:
+    assert await try_write(SlowStream(0.0, window_s=0.001), 40 * CHUNK_BYTES)
+    assert trio.current_time() < 0.02

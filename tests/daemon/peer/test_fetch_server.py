@@ -42,7 +42,7 @@ async def fetch(serve: Serve, request: bytes) -> bytes:
 
 
 async def test_serves_a_complete_blob(serve: Serve, blobs: FileBlobs) -> None:
-    data = bytes(range(256)) * 1024
+    data = bytes(range(256)) * 2048
     assert len(data) > CHUNK_BYTES
     assert await fetch(serve, encode_request(BlobRequest(blobs.put(data)))) == data
 

@@ -39,7 +39,7 @@ _NAMES: Final[tuple[tuple[object, tuple[str, ...]], ...]] = (
     (yamux.Yamux, ("_write_frame",)),
     (
         yamux.YamuxStream,
-        ("_auto_tune_and_send_window_update", "_apply_autotune_epoch", "send_window_update"),
+        ("_auto_tune_and_send_window_update", "_apply_autotune_epoch", "send_window_update", "write"),
     ),
     (yamux, ("MAX_WINDOW_SIZE", "DEFAULT_WINDOW_SIZE")),
     (pubsub, ("SUBSCRIPTION_CHANNEL_SIZE", "maybe_consume_signed_record", "env_to_send_in_RPC")),

@@ -42,7 +42,9 @@ if TYPE_CHECKING:
 FETCH_PROTOCOL: Final = "/coterie/fetch/1"
 CHUNK, END, ERROR = b"\0", b"\1", b"\2"
 ERROR_BYTES_MAX: Final = 1024
-RECORDS_QUEUED_MAX: Final = 2
+BATCH_BYTES: Final = 256 * 1024
+"""How much is written or read at once. Each write and read takes several event loop iterations, whatever its size."""
+BATCHES_QUEUED_MAX: Final = 2
 LINK_WAIT_S_MAX: Final = 30.0
 LINK_POLL_S: Final = 0.1
 LINGER_S: Final = 60.0
@@ -152,7 +154,7 @@ class FetchProtocol:
 
     async def _serve_request(self, link: Link, stream: "INetStream", request: bytes) -> None:
         """Serve a request. One task reads the response, which may be slow, while another writes data and keepalives."""
-        send, receive = trio.open_memory_channel[bytes](RECORDS_QUEUED_MAX)
+        send, receive = trio.open_memory_channel[bytes](BATCHES_QUEUED_MAX)
         failure: StreamBroken | None = None
         async with trio.open_nursery() as nursery:
             nursery.start_soon(self._read_response, link, request, send)
@@ -173,8 +175,8 @@ class FetchProtocol:
                 async with self._serve(link.peer, request) as chunks:
                     async for data in chunks:
                         chunk = data[: response_bytes_max - sent_bytes]
-                        for start in range(0, len(chunk), size):
-                            await send.send(encode_record(CHUNK, chunk[start : start + size]))
+                        for start in range(0, len(chunk), BATCH_BYTES):
+                            await send.send(_encode_chunks(chunk[start : start + BATCH_BYTES], size))
                         sent_bytes += len(chunk)
                         if len(chunk) < len(data):
                             raise BadMessage("the response exceeds the relay's data limit")
@@ -196,6 +198,11 @@ class FetchProtocol:
                 self._counters.fetch_bytes_out += len(record)
 
 
+def _encode_chunks(data: bytes, chunk_bytes_max: int) -> bytes:
+    starts = range(0, len(data), chunk_bytes_max)
+    return b"".join(encode_record(CHUNK, data[start : start + chunk_bytes_max]) for start in starts)
+
+
 def _encode_error(reason: str) -> bytes:
     return encode_record(ERROR, reason.encode()[:ERROR_BYTES_MAX])
 
@@ -205,7 +212,7 @@ class _FetchResponse(AsyncIterator[bytes]):
 
     def __init__(self, settings: NetworkSettings, counters: LiveCounters, link: Link, stream: "INetStream") -> None:
         self._idle_timeout_s = settings.fetch_idle_timeout_s
-        self._reader = FrameReader(stream, settings.chunk_bytes_max + 1, settings.write_timeout_s)
+        self._reader = FrameReader(stream, settings.chunk_bytes_max + 1, settings.write_timeout_s, BATCH_BYTES)
         self._counters = counters
         self._link = link
         self._received_bytes = 0
@@ -221,6 +228,10 @@ class _FetchResponse(AsyncIterator[bytes]):
             record = await self._read_record()
             kind, data = record[:1], record[1:]
             if kind == CHUNK:
+                parts = [data]
+                while self._reader.has_frame(CHUNK):
+                    parts.append((await self._read_record())[1:])
+                data = b"".join(parts)
                 self._received_bytes += len(data)
                 if data:
                     return data

@@ -12,6 +12,7 @@ from google.protobuf.message import DecodeError, Message
 from libp2p.network.connection.swarm_connection import SwarmConn
 from libp2p.network.stream.exceptions import StreamEOF
 from libp2p.protocol_muxer.multiselect_communicator import MultiselectCommunicator
+from libp2p.security.noise.io import MAX_PLAINTEXT_LENGTH
 from libp2p.stream_muxer.yamux import yamux
 
 from coterie.network.messaging.multistream import LazyMultiselectClient
@@ -24,9 +25,13 @@ if TYPE_CHECKING:
 
 LENGTH_BYTES: Final = 4
 READ_BYTES: Final = 64 * 1024
-WRITE_BYTES: Final = yamux.MAX_MESSAGE_SIZE - yamux.HEADER_SIZE
-"""The payload size of one muxer frame. A connection that accepts this much per write timeout is slow but alive."""
-WINDOW_POLL_S: Final = 0.01
+WRITE_BYTES: Final = MAX_PLAINTEXT_LENGTH - yamux.HEADER_SIZE
+"""The payload of a muxer frame that fills one Noise record.
+
+A connection that accepts this much per write timeout is slow but alive.
+"""
+CLOSED_POLL_S: Final = 0.1
+"""How often a blocked writer checks whether this side has closed the stream. py-libp2p has no event for that."""
 RESET_TIMEOUT_S: Final = 1.0
 
 MESSAGE_BYTES_MAX: Final = 4096
@@ -53,12 +58,22 @@ def encode_frame(data: bytes) -> bytes:
 class FrameReader:
     """Reads frames from a stream, buffering at most one frame plus one read."""
 
-    def __init__(self, stream: "INetStream", frame_bytes_max: int, timeout_s: float) -> None:
+    def __init__(
+        self, stream: "INetStream", frame_bytes_max: int, timeout_s: float, read_bytes: int = READ_BYTES
+    ) -> None:
         """`timeout_s` limits each read within a frame, not the whole frame, so slow connections still work."""
         self._stream = stream
         self._frame_bytes_max = frame_bytes_max
         self._timeout_s = timeout_s
+        self._read_bytes = read_bytes
         self._buffer = bytearray()
+
+    def has_frame(self, prefix: bytes) -> bool:
+        """Return whether the next frame has been read ahead completely, and starts with `prefix`."""
+        length = int.from_bytes(self._buffer[:LENGTH_BYTES], "big")
+        return len(prefix) <= length <= len(self._buffer) - LENGTH_BYTES and self._buffer.startswith(
+            prefix, LENGTH_BYTES
+        )
 
     async def read_frame(self, wait_s: float = inf) -> bytes | None:
         """Return the next frame, which must start within `wait_s`, or None at EOF between frames.
@@ -86,7 +101,7 @@ class FrameReader:
     async def _fill_buffer(self, wait_s: float) -> bool:
         try:
             with trio.fail_after(wait_s):
-                data = await self._stream.read(READ_BYTES)
+                data = await self._stream.read(self._read_bytes)
         except trio.TooSlowError:
             raise StreamTimeout(f"no data received for {wait_s:g} s") from None
         except StreamEOF:
@@ -115,12 +130,15 @@ async def write(stream: "INetStream", data: bytes, timeout_s: float) -> None:
 async def _wait_for_window(stream: "INetStream") -> int:
     """Wait for the send window to open and return the number of bytes to write.
 
-    py-libp2p's own wait times out after five seconds, which is too short for a slow connection to drain.
+    py-libp2p's own wait polls, which limits the throughput, and times out after five seconds, which is too short for a
+    slow connection to drain.
     """
     muxed: Any = cast(Any, stream).muxed_stream
-    while muxed.send_window <= 0 and not muxed.closed:  # noqa: ASYNC110 - py-libp2p has no event for this
-        await trio.sleep(WINDOW_POLL_S)
-    return min(WRITE_BYTES, muxed.send_window) if muxed.send_window > 0 else WRITE_BYTES
+    while muxed.send_window <= 0 and not muxed.closed:
+        with trio.move_on_after(CLOSED_POLL_S):
+            await muxed.conn.coterie_transport.wait_for_frame()
+    window: int = muxed.send_window
+    return min(WRITE_BYTES, window) if window > 0 else WRITE_BYTES
 
 
 async def open_stream(connection: SwarmConn, protocol: str, timeout_s: float) -> "INetStream":

@@ -1,14 +1,16 @@
-"""Patches for yamux: atomic writes, bounded buffers, batched window updates, pings and immediate abort."""
+"""Patches for yamux: atomic writes, bounded buffers, batched window updates, fast writes, pings and immediate abort."""
 
 import struct
 from collections.abc import Awaitable, Callable
-from contextlib import suppress
+from contextlib import nullcontext, suppress
 from typing import TYPE_CHECKING, Any, Final, cast
 
 import trio
 from libp2p.io.exceptions import ConnectionClosedError, IOException
+from libp2p.io.trio import TrioTCPStream
 from libp2p.stream_muxer.yamux import yamux
 
+from coterie.network.messaging.framing import WRITE_BYTES
 from coterie.network.transport.connection import iter_layers
 from coterie.network.transport.throttling import BYTE_S, FRAME_S, ReadThrottle, estimate_frame_cost
 from coterie.network.transport.websocket import WebSocket
@@ -28,6 +30,7 @@ WINDOW_UPDATE_DIVISOR: Final = 4
 WRITE_STALL_S: Final = 10.0
 """How long writing one muxer frame (64 KiB) may take before the connection is considered dead."""
 CLOSE_TIMEOUT_S: Final = 1.0
+_LIBRARY_WRITE: Final = yamux.YamuxStream.write
 
 
 def patch_flow_control() -> None:
@@ -39,6 +42,20 @@ def patch_flow_control() -> None:
     """
     yamux.MAX_WINDOW_SIZE = WINDOW_BYTES_MAX
     cast(Any, yamux.YamuxStream)._auto_tune_and_send_window_update = _send_batched_window_update
+    cast(Any, yamux.YamuxStream).write = _write_data
+
+
+async def _write_data(stream: Any, data: bytes) -> None:
+    """Write data to a stream. Data that fits in one frame and in the window needs none of py-libp2p's locks.
+
+    Acquiring a lock takes an event loop iteration, which costs as much as encrypting a frame.
+    """
+    if stream.closed or stream.send_closed or not 0 < len(data) <= min(stream.send_window, WRITE_BYTES):
+        await _LIBRARY_WRITE(stream, data)
+        return
+    stream.send_window -= len(data)
+    header = struct.pack(yamux.YAMUX_HEADER_FORMAT, 0, yamux.TYPE_DATA, 0, stream.stream_id, len(data))
+    await stream.conn._write_frame(header + data)
 
 
 async def _send_batched_window_update(stream: Any, *, bytes_read: int = 0) -> None:
@@ -70,6 +87,7 @@ class YamuxConnection:
         self.last_received_at = trio.current_time()
         self._muxed = cast(Any, muxed)
         self._received = trio.Event()
+        self._frame_waiters = trio.lowlevel.ParkingLot()
         self._write_scope = trio.CancelScope()
         self._aborted = False
         self._read_session: Callable[[int | None], Awaitable[bytes]] = session.read
@@ -78,6 +96,9 @@ class YamuxConnection:
         session.read, session.close, session.conn.read_msg = self._read, self._close, self._receive
         self._muxed._write_frame = self._write_frame
         self._muxed.stream_buffers = _Buffers(self._check_buffer_limits)
+        for layer in iter_layers(muxed):
+            if isinstance(layer, TrioTCPStream):  # the muxer has one reader, and serializes its writes
+                cast(Any, layer).read_lock = cast(Any, layer).write_lock = nullcontext()
 
     def abort(self) -> None:
         """Stop all reads and writes. py-libp2p then tears down the layers above."""
@@ -108,8 +129,13 @@ class YamuxConnection:
             return True
         return False
 
+    async def wait_for_frame(self) -> None:
+        """Wait until the muxer has handled more input, such as a window update."""
+        await self._frame_waiters.park()
+
     async def _read(self, n: int | None = None) -> bytes:
-        """Read part of a frame."""
+        """Read part of a frame. The muxer has handled everything that it read before."""
+        self._frame_waiters.unpark_all()
         data = await self._read_session(n)
         if not self._is_unthrottled:
             await self._charge(estimate_frame_cost(data))
@@ -146,7 +172,7 @@ class YamuxConnection:
             if scope.cancelled_caught:
                 self.abort()
                 raise ConnectionClosedError("write timed out: the peer is not reading")
-        await trio.lowlevel.checkpoint()
+        await trio.lowlevel.checkpoint_if_cancelled()
 
     async def _close(self) -> None:
         """Close with a timeout. Closing a circuit writes to the relay's connection, which may also be stalled."""
