@@ -35,6 +35,7 @@ BENCHES: Final = {
     "merge": "merging a remote log",
     "catchup": "catch-up sync",
     "blobs": "a large blob, compared with Kubo",
+    "cache": "restoring a large cache, compared with zstd and tar",
     "newcomer": "a machine joins an old coterie",
     "history": "a clock with thousands of runs",
     "start": "submit to first step",

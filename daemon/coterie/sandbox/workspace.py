@@ -13,13 +13,10 @@ from typing import Final
 
 import trio
 
+from coterie.sandbox.hosted_paths import HOSTED_HOME, HOSTED_TOOL_CACHE
 from coterie.sandbox.untrusted_files import is_small_tree, remove_tree
 from coterie.system.disk import translate_disk_errors
 
-HOSTED_HOME: Final = "/home/runner"
-HOSTED_TOOL_CACHE: Final = "/opt/hostedtoolcache"
-SHADOWED_TOOL_CACHE: Final = "/home/.hostedtoolcache"
-"""Where a job with fixed paths sees the machine's own HOSTED_TOOL_CACHE, which the job's tool cache covers."""
 _REPOSITORY_NAME: Final = re.compile(r"(?!(?:\.\.?|_temp|_actions|_coterie)$)[\w.-]{1,100}", re.ASCII)
 """The repository names that GitHub allows, except those of the workspace's neighbors."""
 

@@ -225,6 +225,14 @@ def compress_tar(program: str, *members: tarfile.TarInfo) -> bytes:
             "is a symlink",
         ),
         ([make_tar_member("store", tarfile.SYMTYPE, "../home"), make_tar_member("store/a/x")], "is a symlink"),
+        (
+            [
+                make_tar_member("store/link", tarfile.SYMTYPE, "../../home"),
+                make_tar_member("store/copy", tarfile.LNKTYPE, "store/link"),
+                make_tar_member("store/copy/x"),
+            ],
+            "is a symlink",
+        ),
     ],
 )
 async def test_restore_rejects_entries_outside_the_cached_paths(

@@ -9,8 +9,8 @@ from glob import glob
 from coterie.runner.job_helpers.tools.node import Node
 from coterie.runner.steps.step_context import StepContext
 from coterie.runner.steps.step_use import JobStepFailed
+from coterie.sandbox.hosted_paths import HOSTED_TOOL_CACHE
 from coterie.sandbox.isolation.job_processes import JobCommand
-from coterie.sandbox.workspace import HOSTED_TOOL_CACHE
 from coterie.system.locations import get_home_dir
 
 

@@ -1,4 +1,4 @@
-"""Creates cache archives, and extracts them after checking that all members are within the cache's paths.
+"""Creates cache archives, and extracts them while checking that all members are within the cache's paths.
 
 It runs `tar` as GitHub does, so that the archives are compatible. Source: actions/toolkit,
 packages/cache/src/internal/{tar,cacheUtils}.ts.
@@ -6,20 +6,19 @@ packages/cache/src/internal/{tar,cacheUtils}.ts.
 
 import os
 import re
-import subprocess
 import tempfile
-from collections.abc import Iterator, Sequence
-from dataclasses import dataclass
+from contextlib import closing
 from functools import cache
-from tempfile import TemporaryFile
-from typing import IO, Final
+from pathlib import Path
+from typing import Final
 
 from coterie.runner.files.file_patterns import BadFilePattern, FilePatterns
 from coterie.runner.job_helpers import remove_on_failure
-from coterie.sandbox.workspace import HOSTED_HOME
+from coterie.runner.job_helpers.tar_program import TarMember, create_archive, list_members, start_extraction
+from coterie.sandbox.hosted_paths import HOSTED_HOME
+from coterie.sandbox.untrusted_files import remove_tree
 from coterie_protocols.errors import UserError
 
-_COMPRESSORS: Final = {"zstd": ("zstd -T0", "zstd -d"), "gzip": ("gzip", "gzip -d")}
 _ARCHIVED_HOME: Final = "../home/"
 """The name of HOME in archives: its path relative to a workspace without fixed paths.
 
@@ -42,131 +41,118 @@ def _rename_members(old: str, new: str) -> tuple[str, ...]:
     return (f"--transform=s,^{re.escape(old)},{new},S",) if old and new else ()
 
 
+def _parse_patterns(patterns: str) -> FilePatterns:
+    try:
+        return FilePatterns(patterns, os.getcwd(), os.environ["HOME"], descendants=False)
+    except BadFilePattern as error:
+        raise UserError(str(error)) from None
+
+
 def pack(patterns: str, out: str, compression: str) -> dict[str, int]:
     """Archive the matching paths in `out`, relative to the workspace, and return the number of `paths`."""
     workspace = os.getcwd()
-    try:
-        search = FilePatterns(patterns, workspace, os.environ["HOME"], descendants=False)
-    except BadFilePattern as error:
-        raise UserError(str(error)) from None
-    paths = [_to_member_name(match.path, workspace) for match in search.find()]
+    paths = [_to_member_name(match.path, workspace) for match in _parse_patterns(patterns).find()]
     if not paths:
         return {"paths": 0}
     with remove_on_failure(out), tempfile.NamedTemporaryFile() as manifest:
         manifest.write(b"\0".join(map(os.fsencode, paths)))
         manifest.flush()
         manifest_options = ("--null", "--verbatim-files-from", f"--files-from={manifest.name}")
-        run_tar(
-            ("--posix", *_rename_members(_get_home(), _ARCHIVED_HOME), "-cf", out, *manifest_options),
-            compression,
-            packing=True,
-        )
+        create_archive(out, compression, ("--posix", *_rename_members(_get_home(), _ARCHIVED_HOME), *manifest_options))
     return {"paths": len(paths)}
-
-
-_LINE: Final = re.compile(rb"(.)\S+ +\S+ +\S+ +\S+ +\S+ +((?:\\.|[^ \\])+)(?: (?:->|link to) (.*))?", re.DOTALL)
-"""A line of `tar --list --verbose`: type, owner, size, date, time and name. Spaces in names are escaped."""
-_ESCAPED: Final = re.compile(rb"\\([0-7]{3}|.)", re.DOTALL)
-_ESCAPE_LETTERS: Final = {b"a": b"\a", b"b": b"\b", b"f": b"\f", b"n": b"\n", b"r": b"\r", b"t": b"\t", b"v": b"\v"}
 
 
 def unpack(archive: str, compression: str, patterns: str) -> dict[str, int]:
     """Extract the archive, overwriting existing files, and delete it. Raise UserError on failure.
 
-    Nothing is written if any member is outside the paths that `patterns` match.
+    One tar process lists the members while another extracts those that have passed the checks. Until all members have
+    passed, only new paths are written, and they are removed on failure. A rejected archive therefore leaves no files.
     """
+    checker, new_paths = _MemberChecker(_parse_patterns(patterns)), set[str]()
     try:
-        check_members(archive, compression, patterns)
-        run_tar((*_rename_members(_ARCHIVED_HOME, _get_home()), "-xf", archive), compression, packing=False)
+        with (
+            start_extraction(archive, compression, _rename_members(_ARCHIVED_HOME, _get_home())) as extraction,
+            closing(list_members(archive, compression)) as members,
+        ):
+            overwrites = False
+            for member in members:
+                path = checker.check(member)
+                if not overwrites and (root := checker.find_new_root(path)):
+                    new_paths.add(root)
+                    extraction.release(member.offset)
+                else:
+                    overwrites = True
+    except BaseException:  # includes cancellation
+        for path in new_paths:
+            _remove(Path(path))
+        raise
     finally:
         os.unlink(archive)
     return {}
 
 
-@dataclass(frozen=True, slots=True)
-class _TarMember:
-    kind: str
-    name: str
-    target: str
+def _remove(path: Path) -> None:
+    if path.is_dir() and not path.is_symlink():
+        remove_tree(path)
+    else:
+        path.unlink(missing_ok=True)
 
 
-def check_members(archive: str, compression: str, patterns: str) -> None:
-    """Raise UserError if a member is outside the paths that `patterns` match, or under a symlink in the archive."""
-    workspace = os.getcwd()
-    try:
-        allowed = FilePatterns(patterns, workspace, os.environ["HOME"], descendants=False)
-    except BadFilePattern as error:
-        raise UserError(str(error)) from None
+class _MemberChecker:
+    """Checks the members of one archive, in order, against the paths that `allowed` matches."""
 
-    @cache
-    def is_allowed(path: str) -> bool:
-        """Return whether the path or one of its ancestors matches."""
-        return (path != "/" and is_allowed(os.path.dirname(path))) or allowed.matches(path)
+    def __init__(self, allowed: FilePatterns) -> None:
+        self._allowed = allowed
+        self._workspace, self._home = os.getcwd(), _get_home()
+        self._links = set[str]()
+        self._directories = {"/"}
+        self._is_allowed_directory = cache(self._is_allowed)
+        self._find_cached_root = cache(self._find_root)
 
-    links: set[str] = set()
-    directories: set[str] = set()
-    for member in _iter_members(archive, compression):
-        path = _resolve_member_path(workspace, member.name)
-        if not is_allowed(path) or (
-            member.kind == "h" and not is_allowed(_resolve_member_path(workspace, member.target))
-        ):
+    def check(self, member: TarMember) -> str:
+        """Return a member's absolute path. Raise UserError if it is not allowed, or is under a link in the archive."""
+        path = self._check_name(member.name, member)
+        if member.kind == "h":
+            self._check_name(member.target, member)
+        if member.kind in "lh":  # a hard link to a symlink is a symlink too
+            if path in self._directories:
+                raise _build_link_error(path)
+            self._links.add(path)
+        return path
+
+    def _check_name(self, name: str, member: TarMember) -> str:
+        if ".." in name.lstrip("./").split("/"):  # after a symlink, `..` could lead anywhere
+            raise UserError(f"cache member {name!r} escapes its directory")
+        if self._home and name.startswith(_ARCHIVED_HOME):
+            name = self._home + name.removeprefix(_ARCHIVED_HOME)
+        path = os.path.normpath(f"/{name.lstrip('/')}" if name.startswith("/") else f"{self._workspace}/{name}")
+        if not self._is_allowed(path):
             raise UserError(f"cache member {member.name!r} is outside the cache's paths")
-        directories.add(os.path.dirname(path))
-        if member.kind == "l":
-            links.add(path)
-    for directory in directories:
-        while directory != "/":
-            if directory in links:
-                raise UserError(f"cache member {directory!r} is a symlink with other members under it")
-            directory = os.path.dirname(directory)
+        directory = _get_parent(path)
+        while directory not in self._directories:
+            if directory in self._links:
+                raise _build_link_error(directory)
+            self._directories.add(directory)
+            directory = _get_parent(directory)
+        return path
+
+    def _is_allowed(self, path: str) -> bool:
+        """Return whether the path or one of its ancestors matches."""
+        return (path != "/" and self._is_allowed_directory(_get_parent(path))) or self._allowed.matches(path)
+
+    def find_new_root(self, path: str) -> str:
+        """Return the outermost allowed path at or above `path` that did not exist before, or an empty string."""
+        return self._find_cached_root(_get_parent(path)) or self._find_cached_root(path)
+
+    def _find_root(self, path: str) -> str:
+        if path == "/" or not self._is_allowed(path):
+            return ""
+        return self._find_cached_root(_get_parent(path)) or ("" if os.path.lexists(path) else path)
 
 
-def _resolve_member_path(workspace: str, name: str) -> str:
-    if ".." in name.lstrip("./").split("/"):  # after a symlink, `..` could lead anywhere
-        raise UserError(f"cache member {name!r} escapes its directory")
-    if name.startswith(_ARCHIVED_HOME) and _get_home():
-        name = _get_home() + name.removeprefix(_ARCHIVED_HOME)
-    return os.path.normpath(os.path.join(workspace, name))
+def _get_parent(path: str) -> str:
+    return path.rpartition("/")[0] or "/"
 
 
-def _iter_members(archive: str, compression: str) -> Iterator[_TarMember]:
-    for line in list_tar(archive, compression):
-        match = _LINE.fullmatch(line)
-        if match is None:
-            raise UserError(f"unexpected member in the cache archive: {os.fsdecode(line)!r}")
-        yield _TarMember(match[1].decode("latin-1"), _unescape(match[2]), _unescape(match[3] or b""))
-
-
-def _unescape(text: bytes) -> str:
-    return os.fsdecode(_ESCAPED.sub(lambda match: _decode_escape(match[1]), text))
-
-
-def _decode_escape(escaped: bytes) -> bytes:
-    return bytes([int(escaped, 8) & 0xFF]) if len(escaped) == 3 else _ESCAPE_LETTERS.get(escaped, escaped)
-
-
-def run_tar(arguments: Sequence[str], compression: str, packing: bool) -> None:
-    """Run tar in the workspace, preserving absolute paths. Raise UserError on failure."""
-    _execute_tar(arguments, _COMPRESSORS[compression][0 if packing else 1], None)
-
-
-def list_tar(archive: str, compression: str) -> Iterator[bytes]:
-    """Yield the listing line of each member, with spaces in names escaped. Raise UserError on failure."""
-    format_options = ("--quoting-style=escape", "--quote-chars= ", "--numeric-owner")
-    with TemporaryFile() as listing:
-        _execute_tar(("-tvf", archive, *format_options), _COMPRESSORS[compression][1], listing)
-        listing.seek(0)
-        for line in listing:
-            yield line.removesuffix(b"\n")
-
-
-def _execute_tar(arguments: Sequence[str], program: str, out: IO[bytes] | None) -> None:
-    command = ["tar", "-P", f"--use-compress-program={program}", *arguments]
-    env = {**os.environ, "LC_ALL": "C.UTF-8"} if out else None  # the listing is localized
-    try:
-        process = subprocess.run(command, stdout=out, stderr=subprocess.PIPE, env=env, check=False)
-    except FileNotFoundError:
-        raise UserError("tar is not installed") from None
-    if process.returncode != 0:
-        errors = process.stderr.decode("utf-8", "replace").strip().splitlines()
-        raise UserError(f"Tar failed with error: {errors[-1] if errors else f'exit code {process.returncode}'}")
+def _build_link_error(path: str) -> UserError:
+    return UserError(f"cache member {path!r} is a symlink with other members under it")

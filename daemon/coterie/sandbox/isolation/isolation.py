@@ -11,9 +11,10 @@ from typing import Final, Literal
 
 import coterie
 import coterie_protocols
+from coterie.sandbox.hosted_paths import HOSTED_TOOL_CACHE, SHADOWED_TOOL_CACHE
 from coterie.sandbox.isolation.toolchains import find_installation_root, find_toolchain_dirs, get_user_homes
 from coterie.sandbox.processes.landlock import can_scope_abstract_sockets
-from coterie.sandbox.workspace import HOSTED_TOOL_CACHE, SHADOWED_TOOL_CACHE, Workspace
+from coterie.sandbox.workspace import Workspace
 from coterie.system.locations import SYSTEM_DATA_DIR, get_user_data_dir
 from coterie_protocols.errors import UserError
 from coterie_protocols.names import OFFLINE_LABEL

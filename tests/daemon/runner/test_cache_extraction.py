@@ -1,0 +1,84 @@
+"""Tests the extraction of caches that are large enough to be extracted while they are still being checked."""
+
+import gzip
+import io
+import os
+import tarfile
+from collections.abc import Iterator
+from pathlib import Path
+
+import pytest
+
+from coterie.runner.job_helpers import cache
+from coterie.runner.job_helpers.tar_program import TarMember, list_members
+from coterie_protocols.errors import UserError
+
+CONTENT = bytes(1024 * 1024)
+NAMES = [f"store/{number}" for number in range(12)]
+
+
+@pytest.fixture
+def workspace(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Path:
+    (tmp_path / "workspace").mkdir()
+    monkeypatch.chdir(tmp_path / "workspace")
+    monkeypatch.setenv("HOME", str(tmp_path / "home"))
+    return tmp_path / "workspace"
+
+
+def make_archive(*names: str, trailer: bytes = b"") -> bytes:
+    data = io.BytesIO()
+    with tarfile.open(fileobj=data, mode="w", format=tarfile.PAX_FORMAT) as tar:
+        for name in names:
+            info = tarfile.TarInfo(name)
+            info.size, info.mtime = len(CONTENT), 1.5  # a fractional time needs an extended header
+            tar.addfile(info, io.BytesIO(CONTENT))
+    return gzip.compress(data.getvalue() + trailer, 1)
+
+
+def unpack(archive: bytes) -> None:
+    Path("../archive").write_bytes(archive)
+    cache.unpack("../archive", "gzip", "store")
+
+
+def test_new_files_are_extracted_during_the_checks(workspace: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    extracted_early = list[str]()
+
+    def list_and_observe(archive: str, compression: str) -> Iterator[TarMember]:
+        for member in list_members(archive, compression):
+            assert not os.path.exists(member.name)
+            yield member
+        extracted_early.extend(os.listdir("store"))
+
+    monkeypatch.setattr(cache, "list_members", list_and_observe)
+    unpack(make_archive(*NAMES))
+    assert len(extracted_early) >= len(NAMES) // 2
+    assert all((workspace / name).read_bytes() == CONTENT for name in NAMES)
+
+
+def test_rejected_archive_leaves_no_files(workspace: Path) -> None:
+    with pytest.raises(UserError, match="'outside' is outside the cache's paths"):
+        unpack(make_archive(*NAMES, "outside", *NAMES))
+    assert not os.listdir(workspace)
+
+
+@pytest.mark.parametrize("existing", [NAMES[0], NAMES[6]])
+def test_rejected_archive_overwrites_nothing(workspace: Path, existing: str) -> None:
+    (workspace / "store").mkdir()
+    (workspace / existing).write_text("mine")
+    with pytest.raises(UserError, match="outside the cache's paths"):
+        unpack(make_archive(*NAMES, "outside"))
+    assert [(path, path.read_text()) for path in workspace.glob("*/*")] == [(workspace / existing, "mine")]
+    unpack(make_archive(*NAMES))
+    assert all((workspace / name).read_bytes() == CONTENT for name in NAMES)
+
+
+def test_truncated_archive_leaves_no_files(workspace: Path) -> None:
+    archive = make_archive(*NAMES)
+    with pytest.raises(UserError, match="Tar failed"):
+        unpack(archive[: len(archive) * 9 // 10])
+    assert not os.listdir(workspace)
+
+
+def test_data_after_the_end_marker_is_ignored(workspace: Path) -> None:
+    unpack(make_archive(NAMES[0], trailer=gzip.decompress(make_archive(*["outside"] * 6))))
+    assert os.listdir(workspace) == ["store"]
