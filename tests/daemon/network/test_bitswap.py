@@ -236,6 +236,8 @@ async def test_long_wantlists_are_truncated() -> None:
             node = FakeIpfsNode(visitor)
             stream = await visitor.open(await visitor.dial(a), PROTOCOL)
             await write_message(stream, flood, DEADLINE_S)
+            if visitor is member:
+                await poll_until(lambda: bool(node.blocks()))  # noqa: B023 - a full ledger drops further wants
             await write_message(stream, encode_wants([Want(RAW_PREFIX + b"?" * 32)]), DEADLINE_S)
             await poll_until(lambda: any(RAW_PREFIX + b"?" * 32 in reply.absent for reply in node.messages))  # noqa: B023 - as above
             assert node.blocks() == ([b"x"] if visitor is member else [])
