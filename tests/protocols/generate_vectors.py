@@ -44,13 +44,18 @@ from coterie_protocols.replica.prober import Prober
 from coterie_protocols.sync.message_encoding import encode_message
 from coterie_protocols.sync.messages import (
     Announcement,
+    ClaimAck,
+    ClaimQuery,
     ClockChunk,
     ClockChunkRequest,
     DrainCommand,
+    Envelope,
     Events,
     EventsPruned,
     GroupKey,
     JoinRejected,
+    OfferAck,
+    OfferQuery,
     PeerRecords,
     Probe,
     SyncDone,
@@ -79,6 +84,7 @@ from protocols.builders import (
     seal as seal_event,
 )
 from protocols.checkpoint_vectors import vectors as checkpoint_vectors
+from protocols.finality_vectors import build_finality_vectors
 from protocols.histories import Observer
 from protocols.member_vectors import build_member_vectors
 from protocols.odd_events import generate_bad_op_events, generate_rejected_events, generate_unusual_valid_events
@@ -249,6 +255,7 @@ def messages() -> Json:
         heads=tuple(head.cid for head in clock.heads[:8]),
         fingerprint=clock.fingerprint,
         events=(pen.events[-1].data,),
+        envelopes=(Envelope(key(2).peer_id, ClaimQuery(pen.events[-1].cid)),),
     )
     request = LogRequest(run_of(pen.events[9]), "test (1)", 2, 100, True)
     record = sign_peer_record(key(1), 1_700_000_000_000, announcement.addresses)
@@ -277,6 +284,10 @@ def messages() -> Json:
             "probe": encode_message(probe).hex(),
             "vouch": acknowledgement.data.hex(),
             "drain": encode_message(DrainCommand(on=True, persistent=False)).hex(),
+            "claim-query": encode_message(ClaimQuery(pen.events[-1].cid)).hex(),
+            "claim-ack": encode_message(ClaimAck(pen.events[-1].cid)).hex(),
+            "offer-query": encode_message(OfferQuery(1_700_000_000_000, 3)).hex(),
+            "offer-ack": encode_message(OfferAck(1_700_000_000_000, 3, 7)).hex(),
             "forgotten": encode_message(EventsPruned((pen.events[0].data,))).hex(),
             "excerpt": encode_message(snapshot).hex(),
             "all": encode_message(ClockChunkRequest(0)).hex(),
@@ -500,6 +511,7 @@ def files() -> dict[str, str]:
         "invites": invites(),
         "digests": digests(),
         "checkpoints": checkpoint_vectors(),
+        "finality": build_finality_vectors(),
         "members": build_member_vectors(),
         "removals": build_removal_vectors(),
         "rights": build_permission_vectors(),

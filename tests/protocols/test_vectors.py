@@ -40,7 +40,7 @@ def load(name: str) -> Any:
     return json.loads((DIRECTORY / f"{name}.json").read_text(encoding="utf-8"))
 
 
-SIGNATURES = load("signatures")
+SIGNATURES, FINALITY = load("signatures"), load("finality")
 EVENTS, MESSAGES, INVITES, DIGESTS, SEALED, RENDEZVOUS, PEER_RECORDS = map(
     load, ("events", "messages", "invites", "digests", "sealed", "rendezvous", "peer_records")
 )
@@ -180,6 +180,40 @@ def test_checkpoints() -> None:
         assert (observer.clock.fingerprint.hex(), state.digest()) == (decoded["set"], decoded["digest"])
         assert {run.id: run.get_status(state.authority) for run in state.runs} == decoded["runs"]
     assert len(vector["after"]["runs"]) < len(vector["before"]["runs"])
+
+
+@pytest.mark.parametrize("name", FINALITY["histories"])
+@pytest.mark.parametrize("order", [1, -1], ids=["forward", "backward"])
+def test_finality_histories(name: str, order: int) -> None:
+    history = FINALITY["histories"][name]
+    observer = Observer(Cid(FINALITY["coterie"]))
+    events = [decode_event_untrusted(bytes.fromhex(data)) for data in history["events"]]
+    observer.receive_all([decode_event_untrusted(bytes.fromhex(data)) for data in FINALITY["first events"]])
+    observer.receive_all(events[::order])
+    run, authority = observer.state.run(history["run"]), observer.state.authority
+    assert run is not None
+    views = {task: run.get_view(task, authority) for task in run.specs}
+    grants = {task: grant.position for task in run.specs if (grant := run.get_grant(task, authority))}
+    assert {
+        "status": run.get_status(authority),
+        "final": not run.awaits_seal(authority),
+        "tasks": {task: view.status or ("ready" if view.ready else view.state.phase) for task, view in views.items()},
+        "fencing tokens": grants,
+    } == history["expected"]
+
+
+def test_finality_frames_and_vote_signature() -> None:
+    values: dict[str, Any] = {}
+    for kind, data in FINALITY["frames"].items():
+        raw = bytes.fromhex(data)
+        assert encode_message(decode_frame_untrusted(raw)) == raw
+        values[kind] = dag_cbor.decode(raw)
+        assert values[kind]["kind"] == kind
+    # Sign again as SPEC.md describes, with an independent codec and signer.
+    fields = [values["propose"][name] for name in ("sequence", "position", "epoch", "ballot", "value")]
+    message = b"coterie/vote/1\n" + dag_cbor.encode([FINALITY["coterie"], *fields])
+    assert message.hex() == FINALITY["vote"]["signed bytes"]
+    assert NaclKey(bytes.fromhex(FINALITY["vote"]["seed"])).sign(message).signature.hex() == values["vote"]["signature"]
 
 
 def test_sealed_secrets_decrypt_as_specified() -> None:

@@ -136,6 +136,21 @@ const CHECKS = {
     ...refused(bad, decodeFrame)
   ],
 
+  // The observer does not apply decisions. Like an older release, it must accept and store their events.
+  finality: ({ coterie, 'first events': first, histories, frames, vote }) => [
+    ...Object.entries(histories).map(([name, { events }]) => () => {
+      const clock = new Clock(coterie)
+      for (const data of [...first, ...events]) assert.equal(clock.insert(decodeEvent(bytes(data))).length, 1, name)
+    }),
+    () => {
+      const request = decode(bytes(frames.propose))
+      const fields = ['sequence', 'position', 'epoch', 'ballot', 'value'].map((name) => request.get(name))
+      const message = Buffer.concat([Buffer.from('coterie/vote/1\n'), encode([coterie, ...fields])])
+      const signature = bytes(decode(bytes(frames.vote)).get('signature'))
+      assert.ok(verified(new Identity(bytes(vote.seed)).peer, signature, message))
+    }
+  ],
+
   sealed: ({ seeds, submitter, values, sealed }) => Object.entries(seeds).map(([peer, seed]) => () => {
     const { box, keys } = JSON.parse(sealed)
     const { publicKey, privateKey } = sodium.crypto_sign_seed_keypair(bytes(seed))
