@@ -17,7 +17,8 @@ FINALITY_RULES: Final = 3
 TaskRole = Literal["", "nested", "open", "lock", "close"]
 """The part that a deferred task plays in the call of a reusable workflow.
 
-- `nested` represents a matrix of calls. It is replaced by an `open` and a `close` task for each call.
+- `nested` represents a matrix of calls. It is replaced by an `open` and a `close` task for each call. It can
+  also represent a deferred job whose combinations need approval, and is then replaced by their gates.
 - `open` is replaced by the jobs of the called workflow. It belongs to the `close` task that follows it.
 - `lock` holds a concurrency group until the tasks that need it have finished.
 - `close` is the calling job itself. It combines the results and outputs of the called workflow.

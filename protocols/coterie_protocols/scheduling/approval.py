@@ -27,10 +27,14 @@ _APPROVER: Final = "approver:"
 
 @dataclass(frozen=True, slots=True)
 class Gate:
-    """A required approval: one of `approvers` must allow the task to use `environments`."""
+    """A required approval: one of `approvers` must allow the task to use `environments`.
+
+    A gate `awaits_expansion` if its job's concurrency group depends on other jobs, and is thus still unknown.
+    """
 
     environments: tuple[str, ...]
     approvers: tuple[PeerId, ...]
+    awaits_expansion: bool = False
 
     def to_labels(self) -> tuple[str, ...]:
         """Encode the gate as task labels."""

@@ -220,8 +220,9 @@ def build_gates(
 ) -> dict[str, Gate]:
     """Return the approval gates by job id. `approvers_by_environment` lists the environments that need approval.
 
-    With `split_calls`, a calling job needs no approval, because the jobs that it calls get their own gates. Raise
-    InvalidWorkflow if no peer can approve all environments of a job.
+    With `split_calls`, a calling job needs no approval, because the jobs that it calls get their own gates, and a
+    gate may be left to the expansion of its job. Raise InvalidWorkflow if no peer can approve all environments of a
+    job.
     """
     gates: dict[str, Gate] = {}
     for job in submission.plan.jobs if approvers_by_environment else ():
@@ -230,6 +231,9 @@ def build_gates(
         used = _find_environments(submission, job)
         names = tuple(name for name in sorted(approvers_by_environment) if name in used or ALL in used)
         if not names:
+            continue
+        if split_calls and _has_unknown_group(submission, job):
+            gates[job.id] = Gate(names, (), awaits_expansion=True)
             continue
         approvers = tuple(
             peer
@@ -243,6 +247,13 @@ def build_gates(
             )
         gates[job.id] = Gate(names, approvers)
     return gates
+
+
+def _has_unknown_group(submission: Submission, job: PlannedJob) -> bool:
+    if not job.deferred or job.concurrency is not None:
+        return False
+    workflow, _ = parse_workflow_untrusted(submission.files.get(submission.plan.file, ""))
+    return workflow is not None and any(item.key == job.job and "concurrency" in item.nodes for item in workflow.jobs)
 
 
 def mark_protected_tasks(op: Submit, submission: Submission, rules: Rules) -> Submit:

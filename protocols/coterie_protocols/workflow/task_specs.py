@@ -46,6 +46,9 @@ if TYPE_CHECKING:
 WHOLE_RUN: Final = "run"
 NO_GATES: "Final[Mapping[str, Gate]]" = {}
 
+GATE_SUFFIX: Final = " (approval gate)"
+"""Ends the id of a gate that an expansion creates. The deferred job already has the usual placeholder id."""
+
 CHARS_MAX: Final = 256
 
 
@@ -98,24 +101,22 @@ def build_job_tasks(
             tasks.append(_mark_cleanup(_build_condition_placeholder(first), first, options))
             continue
         for job in combinations:
-            if job.id in gates and will_run(job, options):
-                gate = _build_approval_placeholder(job, gates[job.id], options)
-                # The condition is evaluated before approval is requested, and so is whether the job is withheld.
-                conditional = gate.conditional or options.skips_other_platforms
-                tasks.append(_mark_cleanup(replace(gate, conditional=conditional), job, options))
-            else:
-                tasks += _build_tasks(job, options)
+            gate_id = job.id if job.deferred else format_placeholder_id(job.id)
+            tasks += _build_gate_or_tasks(job, gates, options, gate_id)
     return tuple(tasks)
 
 
 def build_matrix_tasks(
-    combinations: Sequence[PlannedJob], options: RunOptions, is_incomplete: bool = False
+    combinations: Sequence[PlannedJob],
+    options: RunOptions,
+    is_incomplete: bool = False,
+    gates: "Mapping[str, Gate]" = NO_GATES,
 ) -> tuple[TaskSpec, ...]:
     """Return the tasks that replace a placeholder. `is_incomplete` means that a dependency was left out."""
     tasks: list[TaskSpec] = []
     for job in _select_combinations(combinations, options):
         is_affected = is_incomplete or _depends_on_options(job, options)
-        job_tasks = _build_tasks(job, options)
+        job_tasks = _build_gate_or_tasks(job, gates, options, job.id + GATE_SUFFIX)
         tasks += (
             map(_require_current_release, job_tasks) if is_affected and not options.has_current_rules else job_tasks
         )
@@ -125,6 +126,17 @@ def build_matrix_tasks(
 def _select_combinations(combinations: Sequence[PlannedJob], options: RunOptions) -> Sequence[PlannedJob]:
     """Return the selected combinations. If there are none, the first one stays to record that the job was skipped."""
     return [job for job in combinations if matches_matrix(job, options)] or combinations[:1]
+
+
+def _build_gate_or_tasks(
+    job: PlannedJob, gates: "Mapping[str, Gate]", options: RunOptions, gate_id: str
+) -> tuple[TaskSpec, ...]:
+    gate = gates.get(job.id)
+    if gate is None or not will_run(job, options):
+        return _build_tasks(job, options)
+    if gate.awaits_expansion:
+        return (replace(_mark_cleanup(build_task_spec(job), job, options), role="nested"),)
+    return (replace(_build_approval_placeholder(job, gate, options), id=gate_id),)
 
 
 def _build_tasks(job: PlannedJob, options: RunOptions) -> tuple[TaskSpec, ...]:
@@ -185,10 +197,11 @@ def _build_approval_placeholder(job: PlannedJob, gate: "Gate", options: RunOptio
     release. Such a member would let it cancel other jobs before the job's `if` has been evaluated.
     """
     task = build_task_spec(job)
-    id = job.id if job.deferred else format_placeholder_id(job.id)
+    # The condition is evaluated before approval is requested, and so is whether the job is withheld.
     may_be_skipped = task.conditional or options.skips_other_platforms
     group = build_group(job.concurrency) if options.has_current_rules or not may_be_skipped else None
-    return replace(task, id=id, labels=gate.to_labels(), max_parallel=0, deferred=True, group=group)
+    task = _mark_cleanup(replace(task, conditional=may_be_skipped), job, options)
+    return replace(task, labels=gate.to_labels(), max_parallel=0, deferred=True, group=group)
 
 
 def format_placeholder_id(job: str) -> str:

@@ -204,6 +204,31 @@ def test_skipped_platforms_let_dependents_run_but_not_publish(tmp_path: Path, ve
     assert outcome.output == {"green": ["success success success success"]}
 
 
+@pytest.mark.parametrize("condition", ["", "if: always(), "])
+async def test_job_awaiting_approval_holds_a_group_that_depends_on_needs(tmp_path: Path, condition: str) -> None:
+    group = "concurrency: {group: 'to-${{ needs.build.result }}', cancel-in-progress: true}"
+    request = build(f"build: {{{PASSES}}}, deploy: {{needs: build, {condition}environment: prod, {group}, {PASSES}}}")
+
+    def is_asking(view: RunView) -> bool:
+        return any(job.approvers for job in view.jobs)
+
+    async with open_cluster(tmp_path) as cluster:
+        rules = EnvironmentRules(approvers=(cluster.service.key.peer_id,), protected=True)
+        cluster.service.values.environments.set("prod", "", rules)
+        older = (await cluster.service.submit(request)).run
+        await cluster.wait_until(older, is_asking)
+        newer = (await cluster.service.submit(request)).run
+        assert (await cluster.finish(older)).status == "cancelled"
+        await cluster.wait_until(newer, is_asking)
+        await cluster.service.approve(newer, "deploy", reject=False, comment="")
+        view = await cluster.wait_until(newer, lambda view: view.finality == "final")
+        assert [(job.id, job.status, job.is_protected) for job in view.jobs][1:] == [("deploy", "success", True)]
+        rerun = (await cluster.service.rerun(newer, RerunRequest(job="deploy"))).run
+        await cluster.wait_until(rerun, is_asking)
+        await cluster.service.approve(rerun, None, reject=True, comment="")
+        assert (await cluster.finish(rerun)).status == "failure"
+
+
 async def test_withheld_job_does_not_ask_for_approval(tmp_path: Path) -> None:
     request = build(
         f"build: {{runs-on: windows-2025, steps: [{{run: x}}]}}, deploy: {{needs: build, environment: prod, {PASSES}}}"

@@ -13,7 +13,7 @@ from coterie.forge.hosts import Host
 from coterie.forge.reporting.commit_runs import Commit
 from coterie.formats.humanize import truncate_to_line
 from coterie_protocols.scheduling.step_records import Annotation
-from coterie_protocols.workflow.task_specs import format_placeholder_id
+from coterie_protocols.workflow.task_specs import GATE_SUFFIX, format_placeholder_id
 
 JOBS_MAX: Final = 20
 """The maximum number of per-job statuses. A larger run gets one status, as GitHub allows only 500 writes per hour."""
@@ -118,7 +118,7 @@ def _build_job_report(commit: Commit, run: RunView, job: JobView, names: Mapping
     description = f"{job.status}{_format_duration(job)}{location}" + (f": {job.reason}" if include_reason else "")
     command = f"; coterie logs {run.run[:RUN_CHARS_SHOWN]}" if job.status == "failure" else ""
     return JobReport(
-        format_context(commit, job.id.removesuffix(format_placeholder_id(""))),
+        format_context(commit, job.id.removesuffix(format_placeholder_id("")).removesuffix(GATE_SUFFIX)),
         STATES.get(job.status, "pending"),
         _format_line(
             (_format_label(run) if job.status in STATES else "") + description, DESCRIPTION_CHARS_MAX - len(command)

@@ -19,6 +19,7 @@ from coterie_protocols.workflow.calls import get_declared_outputs
 from coterie_protocols.workflow.environments import build_gates, mark_called_tasks
 from coterie_protocols.workflow.model import PlannedJob
 from coterie_protocols.workflow.task_specs import (
+    GATE_SUFFIX,
     build_group,
     build_job_tasks,
     build_matrix_tasks,
@@ -110,6 +111,8 @@ class JobTask:
         jobs = self.workflow.planned[self._key]
         if self._id == self._qualify(jobs[0].id if jobs[0].deferred else format_placeholder_id(self._key)):
             return jobs
+        if jobs[0].deferred:
+            return [job for job in self._list_combinations() if self._id == self._qualify(job.id + GATE_SUFFIX)]
         return [job for job in jobs if self._id == self._qualify(format_placeholder_id(job.id))]
 
     def _expand_matrix(self, jobs: Sequence[PlannedJob]) -> JobOutcome | Expansion:
@@ -117,7 +120,10 @@ class JobTask:
         if outcome := self._evaluator.decide(workflow, jobs[0]):
             return outcome
         combinations = self._list_combinations() if jobs[0].deferred else jobs
-        tasks = build_matrix_tasks(combinations, workflow.submission.options, workflow.is_incomplete(jobs[0]))
+        submission = workflow.submission
+        expanded = replace(submission, plan=replace(submission.plan, jobs=tuple(combinations)))
+        gates = build_gates(expanded, submission.approvers, split_calls=True) if self._task.role == "nested" else {}
+        tasks = build_matrix_tasks(combinations, submission.options, workflow.is_incomplete(jobs[0]), gates)
         return _qualify_in(workflow, tasks)
 
     def _expand_call(self) -> JobOutcome | Expansion:
