@@ -130,11 +130,18 @@ def test_further_variables_are_passed_by_pattern() -> None:
         "/bin/sh: 1: ninja: not found",
         "make: ninja: No such file or directory",
         "/usr/bin/env: \u2018ninja\u2019: No such file or directory",
+        "::error::Unable to locate executable file: ninja. Please verify either the file path exists",
+        "Error: spawnSync ninja ENOENT",
     ],
 )
 def test_a_missing_program_names_its_package(line: str) -> None:
     [hint] = explain_missing_programs(line)
     assert "apt install ninja-build" in hint
+
+
+async def test_a_missing_shell_names_its_package(tmp_path: Path) -> None:
+    result = await RunnerHarness(tmp_path).run_steps("- {run: puts 1, shell: 'ruby {0}', env: {PATH: /nonexistent}}")
+    assert "apt install ruby" in result.reason
 
 
 def test_a_missing_file_is_not_a_missing_program() -> None:

@@ -225,7 +225,7 @@ def run_request(
         print_summary(run.jobs, run.attempt, status, time.monotonic() - started_at, only_failures)
         if status != "success":
             print_message(f"to rerun the unsuccessful jobs: coterie workflow run --resume {run.id}")
-    return 0 if status == "success" else EXIT_INTERRUPTED if interrupted else EXIT_FAILED
+    return EXIT_INTERRUPTED if interrupted else 0 if status == "success" else EXIT_FAILED
 
 
 def _summarize(submission: Submission) -> dict[str, str]:

@@ -79,15 +79,18 @@ DOWNLOAD_PAGES: Final[Mapping[str, str]] = {
 """Where to get the programs that distributions do not reliably package."""
 
 _NOT_FOUND: Final = re.compile(
-    r": ([\w.+-]{1,40}): (?:[Cc]ommand )?not found\b"
+    r":[: ]([\w.+-]{1,40}): (?:[Cc]ommand )?not found\b"
     r"|(?:make(?:\[\d+\])?|env): ['\u2018]?([\w.+-]{1,40})['\u2019]?: No such file"
+    r"|Unable to locate executable file: ([\w+-]{1,40})\."
+    r"|\bspawn(?:Sync)? ([\w.+-]{1,40}) ENOENT"
 )
-"""How shells, `make` and `env` report a missing program."""
+"""How shells, `make`, `env`, GitHub's toolkit and Node.js report a missing program."""
+_NOT_FOUND_MARKERS: Final = ("not found", "No such file", "Unable to locate", "ENOENT")
 
 
 def explain_missing_programs(output: str) -> Iterator[str]:
     """Yield installation instructions for each program of GitHub's image that `output` reports as missing."""
-    if "not found" not in output and "No such file" not in output:
+    if not any(marker in output for marker in _NOT_FOUND_MARKERS):
         return
     for name in map("".join, _NOT_FOUND.findall(output)):
         if name in PACKAGES:

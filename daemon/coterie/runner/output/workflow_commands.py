@@ -116,6 +116,7 @@ class CommandReader:
         return True
 
     def handle_line(self, line: str) -> None:
+        self._collect_hints(line)
         if "::" not in line and "##[" not in line:
             self._handle_plain_line(line)
             return
@@ -135,7 +136,6 @@ class CommandReader:
         self.missing_programs.update(dict.fromkeys(explain_missing_programs(lines)))
 
     def _handle_plain_line(self, line: str) -> None:
-        self._collect_hints(line)
         if not self._matchers:
             self._output.write(line)
             return
