@@ -19,6 +19,7 @@ from coterie.forge.tokens import Token
 from coterie.ports.relay import JobToken
 from coterie.runner.jobs.contexts import JobAttempt, JobConfig
 from coterie.runner.service.gateway import open_gateway
+from coterie.runner.service.gh_config import GhConfig
 from coterie.sandbox.workspace import Workspace, make_workspace
 from coterie_protocols.scheduling.repositories import Repository
 from coterie_protocols.workflow.model import Submission
@@ -43,6 +44,7 @@ class RelayedJob:
     pushes: list[RefUpdate] = field(default_factory=list)
     edits: dict[str, str] = field(default_factory=dict)
     is_active: bool = True
+    gh: GhConfig | None = None
 
     async def run(self, script: str) -> subprocess.CompletedProcess[str]:
         """Run a shell script. Its output and errors are both in `stdout`."""
@@ -52,6 +54,13 @@ class RelayedJob:
 
     async def run_in_checkout(self, script: str) -> subprocess.CompletedProcess[str]:
         return await self.run(f"rm -rf work\n{CHECK_OUT}\n{script}")
+
+    async def run_gh(self, arguments: str) -> subprocess.CompletedProcess[str]:
+        """Run `gh` with the job's token. The proxy keeps any request that bypasses the socket on this machine."""
+        assert self.gh is not None
+        env = {"GH_TOKEN": TOKEN, "GH_REPO": "acme/app", "HTTPS_PROXY": self.env["GITHUB_API_URL"], "CI": "true"}
+        self.env |= {**env, **self.gh.build_variables(env, is_container=False), "DO_NOT_TRACK": "1"}
+        return await self.run(f"gh {arguments}")
 
     async def call_api(self, method: str, path: str, body: object = None, **headers: str) -> httpx.Response:
         async with httpx.AsyncClient(trust_env=False, verify=False) as http:
@@ -100,5 +109,5 @@ async def open_relayed_job(
         job_token = JobToken(TOKEN, permissions, url, forward, has_forge=host is not None)
         async with open_gateway(job_token, config, submission.plan.jobs[0], runs_actions=True) as gateway:
             job.env = {**gateway.config.base_env, "GITHUB_API_URL": gateway.config.host_urls["api_url"]}
-            job.env["GIT_TERMINAL_PROMPT"] = "0"
+            job.env["GIT_TERMINAL_PROMPT"], job.gh = "0", gateway.gh
             yield job

@@ -11,6 +11,7 @@ from support.container_engine import IMAGE, require_container_engine
 from support.git_repository import WorkTree
 from support.gitea import ADMIN, serve_gitea
 from support.real_daemon import DaemonProcess, kill_on_exit, until
+from support.tools import require_tool
 
 DEADLINE_S = 120.0
 FILE = ".github/workflows/ci.yml"
@@ -230,6 +231,43 @@ def test_a_job_container_pushes_and_edits_a_pull_request_without_looping(tmp_pat
         assert work.git("log", "-1", "--format=%s", "origin/main") == "scraped"
         push_and_succeed(one, work, {FILE: build_workflow("true")}, "HEAD:other")
         assert len(list_runs(one)) == 2, "the job's edits started no runs"
+
+
+@pytest.mark.nightly
+@pytest.mark.needs_tool("gitea")
+@pytest.mark.needs_tool("gh")
+@pytest.mark.parametrize("has_container", [False, True])
+def test_container_actions_and_gh_reach_the_relay(tmp_path, gitea, monkeypatch, has_container):
+    engine, name, gh = require_container_engine(), f"action-{has_container}", require_tool("gh")
+    container = f"    container: {{image: {IMAGE}, volumes: ['{gh}:{gh}:ro']}}\n" if has_container else ""
+    work = gitea.create_repository(name, tmp_path / "work")
+    issue = 'wget -qO- --header "Authorization: token $TOKEN" --post-data "{\\"title\\": \\"$1\\"}"'
+    files = {
+        "issue.sh": f"{issue} $GITHUB_API_URL/repos/acme/{name}/issues",
+        "gh.sh": f"./gh api --hostname forge.test repos/acme/{name}/issues -f title=$1",
+    }
+    action = f"uses: 'docker://{IMAGE}'"
+    workflow = f"""
+on: push
+permissions: {{contents: read, issues: write}}
+env: {{TOKEN: "${{{{ github.token }}}}", GH_ENTERPRISE_TOKEN: "${{{{ github.token }}}}", DO_NOT_TRACK: 1}}
+jobs:
+  work:
+    runs-on: ubuntu-latest
+{container}    steps:
+      - uses: actions/checkout@v4
+      - run: cp {gh} .  # it is linked statically
+      - {{{action}, with: {{args: sh issue.sh first}}}}
+      - {{{action}, with: {{args: sh gh.sh second}}}}
+      - run: sh gh.sh third
+"""
+    monkeypatch.setenv("GITEA_TOKEN", gitea.get_environment()["GITEA_TOKEN"])
+    monkeypatch.setenv("COTERIE_CONTAINER_ENGINE", Path(engine.program).name)
+    with start_pair(tmp_path, {"slots": 0}, {"isolation": "host" if has_container else "auto"}) as (one, _):
+        add_repository(one, f"{gitea.url}/acme/{name}")
+        push_and_succeed(one, work, {FILE: workflow, **files})
+    titles = {issue["title"] for issue in gitea.request("GET", f"/repos/acme/{name}/issues")}
+    assert titles == {"first", "second", "third"}
 
 
 @pytest.mark.nightly

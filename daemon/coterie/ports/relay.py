@@ -12,6 +12,9 @@ if TYPE_CHECKING:
 
     from coterie_protocols.names import Cid, RunId
 
+TOKEN_PREFIX: Final = "cjt_"
+"""The prefix of a token that only relays accept."""
+GRAPHQL_PATH: Final = "/api/graphql"
 API_PATH: Final = "/api/v3"
 """The path at which a relay serves the forge's API."""
 REPOSITORY_PATH: Final = "/origin"

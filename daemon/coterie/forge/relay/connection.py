@@ -73,12 +73,23 @@ class RelayConnection:
             if has_token and f"{path}/".lower().startswith(prefix):
                 own_path = path[len(prefix) - 1 :].rstrip("/")
                 response = await ApiRelay(self.rules, upstream).handle(request, base_url, own_path)
+            elif has_token and self._is_graphql(base_url, path) and not self._is_native:
+                from coterie.forge.relay.graphql_relay import GraphQLRelay  # slow to import
+
+                response = await GraphQLRelay(self.rules, upstream).handle(request)
             elif has_token and request.method not in ("GET", "HEAD") and not self._is_native:
-                raise RelayError(f"the job's token is limited to the REST API of {grant.repository.full_name}")
+                raise RelayError(f"the job's token is limited to the repository {grant.repository.full_name}")
             else:
                 authorization = request.headers.get("authorization", "") if self._is_native else own_authorization
                 response = await upstream.forward(request, base_url, path, authorization)
+            if _is_gh(request):  # it would send the redirected request to the relay too
+                response = await upstream.follow_download(request, response)
             return _localize_links(request, response)
+        if _is_gh(request):
+            raise RelayError(
+                f"the job's token is valid only for {grant.repository.name}, but gh addressed "
+                f"{request.headers.get('host')}; set GH_HOST to the repository's host, or give gh a token of your own"
+            )
         if git_path:
             if has_token and git_path.startswith(LFS_PATH):
                 return await LfsRelay(self.rules, upstream).handle(request, git_path.removeprefix(LFS_PATH))
@@ -97,6 +108,10 @@ class RelayConnection:
         """Whether the job's token is an installation token, whose limits the forge enforces."""
         return self.rules.grant.job_token.startswith("ghs_")
 
+    def _is_graphql(self, base_url: str, path: str) -> bool:
+        host = self.rules.grant.host
+        return host is not None and bool(host.graphql) and (path == "/graphql" or base_url + path == host.graphql)
+
     def _list_git_paths(self) -> tuple[str, ...]:
         grant = self.rules.grant
         path = urlsplit(grant.url).path.lower().rstrip("/").removesuffix(".git")
@@ -112,11 +127,17 @@ class RelayConnection:
         if match := _API_PATH.fullmatch(request.path.removeprefix(urlsplit(host.web).path)):
             if match[1] == "graphql" and match[2].strip("/"):  # it would be checked as a REST route
                 raise RelayError("invalid path", 400)
-            return {"uploads": uploads, "graphql": host.graphql or host.api}.get(match[1], host.api), match[2]
+            if match[1] == "graphql" and not host.graphql:
+                raise RelayError(f"{host.name} has no GraphQL API, which most gh commands need; use its REST API", 404)
+            return {"uploads": uploads, "graphql": host.graphql}.get(match[1], host.api), match[2]
         if request.path.startswith(f"{API_PATH}/"):
             return host.api, request.path.removeprefix(API_PATH)
         bases = () if api.path else (host.api, uploads)
         return next(((base, request.path) for base in bases if urlsplit(base).netloc == requested), None)
+
+
+def _is_gh(request: HttpRequest) -> bool:
+    return request.headers.get("user-agent", "").startswith("GitHub CLI")
 
 
 def _localize_links(request: HttpRequest, response: Response) -> Response:

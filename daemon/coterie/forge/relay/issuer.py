@@ -5,7 +5,6 @@ from collections.abc import AsyncGenerator
 from contextlib import AsyncExitStack, asynccontextmanager, suppress
 from dataclasses import dataclass
 from functools import partial
-from typing import Final
 
 import trio
 
@@ -14,13 +13,11 @@ from coterie.forge.relay.grant import RelayError
 from coterie.forge.relay.handshake import RELAY_SERVICE, RelayReply, RelayRequest, receive_message, send_message
 from coterie.forge.relay.server import HANDSHAKE_S_MAX, RelayServer
 from coterie.ports.network import MemberStreams, Unreachable
-from coterie.ports.relay import JobToken, PermissionResolver
+from coterie.ports.relay import TOKEN_PREFIX, JobToken, PermissionResolver
 from coterie.runner.service.http import HttpRequest, Response, serve_connection
 from coterie_protocols.identity import PeerId
 from coterie_protocols.names import Cid, RunId
 from coterie_protocols.workflow.token_permissions import get_default_permissions
-
-TOKEN_PREFIX: Final = "cjt_"
 
 
 @dataclass(slots=True)

@@ -4,8 +4,9 @@ import json
 from collections.abc import AsyncIterator, Mapping
 from contextlib import AsyncExitStack, suppress
 from dataclasses import dataclass
+from http import HTTPStatus
 from typing import Any, Final
-from urllib.parse import parse_qsl, quote, urlencode
+from urllib.parse import parse_qsl, quote, urlencode, urlsplit
 
 import httpx
 
@@ -18,7 +19,7 @@ CONNECT_S_MAX: Final = 30.0
 JSON_BYTES_MAX: Final = 16 * 1024 * 1024
 _REQUEST_HEADERS: Final = (
     *("accept", "accept-encoding", "content-encoding", "content-length", "content-type", "git-protocol"),
-    *("if-modified-since", "if-none-match", "range", "user-agent", "x-github-api-version"),
+    *("if-modified-since", "if-none-match", "range", "user-agent", "x-github-api-version", "graphql-features"),
 )
 """Other headers are dropped, because some of them change the method (X-HTTP-Method-Override) or the user (Sudo)."""
 _RESPONSE_HEADERS: Final = (
@@ -64,16 +65,29 @@ class Upstream:
         sent = {
             name: value for name, value in {**sent, **(headers or {}), "authorization": authorization}.items() if value
         }
-        url = f"{base_url}{quote(path)}{'?' if query else ''}{urlencode(query)}"
+        return await self._send(
+            request.method, f"{base_url}{quote(path)}{'?' if query else ''}{urlencode(query)}", sent, body
+        )
+
+    async def follow_download(self, request: HttpRequest, response: Response) -> Response:
+        """Follow the forge's redirect to a signed download URL, without any credential."""
+        location = response.headers.get("location", "")
+        if request.method != "GET" or response.status != HTTPStatus.FOUND or not location.startswith("https://"):
+            return response
+        return await self._send("GET", location, {"accept-encoding": "identity"}, None)
+
+    async def _send(
+        self, method: str, url: str, headers: Mapping[str, str], body: AsyncIterator[bytes] | bytes | None
+    ) -> Response:
         timeout = httpx.Timeout(READ_S_MAX, connect=CONNECT_S_MAX)
         try:
             # Building the request directly omits the client's cookies, which may hold another job's session.
             outgoing = httpx.Request(
-                request.method, url, headers=sent, content=body, extensions={"timeout": timeout.as_dict()}
+                method, url, headers=headers, content=body, extensions={"timeout": timeout.as_dict()}
             )
             response = await self.http.send(outgoing, stream=True)
         except (httpx.RequestError, httpx.InvalidURL, UnicodeError) as error:
-            raise RelayError(f"cannot reach {base_url}: {error or type(error).__name__}", 502) from None
+            raise RelayError(f"cannot reach {urlsplit(url).hostname}: {error or type(error).__name__}", 502) from None
         self.resources.push_async_callback(response.aclose)
         received = {name: response.headers[name] for name in _RESPONSE_HEADERS if name in response.headers}
         return Response(response.status_code, received, _RawBody(response))

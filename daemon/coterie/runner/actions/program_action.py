@@ -98,11 +98,12 @@ async def run_docker(step: StepContext, action: Docker, directory: Path, inputs:
         "HOME": HOME,
     }
     await step.log_start((*format_section("with", inputs), *format_section("env", step.env)))
+    network, env = await step.job.connect_action_container(env)
     container = _ActionContainer(
         factory=factory,
         mover=containers.workspace_mover,
         image=await _prepare_image(step, factory, action, directory),
-        network=tuple(containers.build_network_options()),
+        network=tuple(network),
         entrypoint=entrypoints[step.stage],
         arguments=tuple(arguments or split_command(lowercase_inputs.get("args", ""))),
     )

@@ -103,7 +103,6 @@ class JobContainer:
     exchange: ExchangeDirectory
     paths: PathMapping
     id: str
-    pid: int
     variables: Mapping[str, str]
 
     async def run(self, command: JobCommand, listener: Callable[[str], None] | OutputListener) -> Exit:
@@ -201,9 +200,7 @@ async def start_job_container(
     if not container.is_running:
         await factory.client.run("logs", container.id, listener=factory.write)
         raise JobStepFailed(f"the container for {spec.image} exited immediately; the image must include `tail`")
-    return JobContainer(
-        factory.client, exchange, paths, container.id, container.pid, {"PATH": _DEFAULT_PATH, **container.env}
-    )
+    return JobContainer(factory.client, exchange, paths, container.id, {"PATH": _DEFAULT_PATH, **container.env})
 
 
 def _find_host_node() -> str | None:

@@ -1,42 +1,86 @@
-"""Opens a port on a container's loopback interface, without running anything in the container.
+"""Opens a port on the loopback interface of a job's containers, whatever their images and the daemon's privileges.
 
-A socket stays in the network namespace in which it was created. A helper process therefore enters the container's
-namespace, creates a socket and passes it back. This needs root, or a rootless engine that runs as the same user.
+A socket stays in the network namespace in which it was created. A helper container therefore creates the socket and
+passes it to the daemon. The helper's image is empty: it runs the daemon's own Python, mounted read-only.
 """
 
+import os
 import socket
 import sys
+import tarfile
+from collections.abc import Sequence
 from typing import Final
 
 import trio
 
-HELPER_S_MAX: Final = 30.0
+from coterie.runner.containers.factory import ContainerFactory, has_image
+from coterie.system.locations import shorten_socket_path
+
+HELPER_S_MAX: Final = 60.0
+EMPTY_IMAGE: Final = "localhost/coterie-empty:1"
+_LIBRARY_PATHS: Final = ("/usr", "/lib", "/lib64", "/etc/ld.so.cache", "/nix/store")
 _HELPER: Final = """
-import ctypes, fcntl, os, socket, sys
-NS_GET_USERNS = 0xB701
-setns = ctypes.CDLL(None, use_errno=True).setns
-network = os.open(f"/proc/{sys.argv[1]}/ns/net", os.O_RDONLY)
-if setns(network, 0) and (setns(fcntl.ioctl(network, NS_GET_USERNS), 0) or setns(network, 0)):
-    sys.exit(os.strerror(ctypes.get_errno()))
-created = socket.socket()
-socket.send_fds(socket.socket(fileno=0), [b"."], [created.fileno()])
+import signal, socket, sys
+with socket.create_server(("127.0.0.1", int(sys.argv[1]))) as created, socket.socket(socket.AF_UNIX) as daemon:
+    daemon.connect("/socket")
+    socket.send_fds(daemon, [b"."], [created.fileno()])
+if sys.argv[2] == "--detach":
+    signal.pause()
 """
 
 
-async def listen_in_container(container_id: str, pid: int, port: int) -> trio.SocketListener:
-    """Listen on 127.0.0.1 in the container whose first process is `pid`. Raise OSError on failure."""
-    # The PID belongs to an unrelated process if the engine runs on another machine or in another PID namespace.
-    if container_id.encode() not in await trio.Path(f"/proc/{pid}/mountinfo").read_bytes():
-        raise OSError("the container does not run on this machine")
-    ours, theirs = socket.socketpair()
-    with ours, theirs, trio.move_on_after(HELPER_S_MAX):
-        command = [sys.executable, "-I", "-S", "-c", _HELPER, str(pid)]
-        helper = await trio.run_process(command, stdin=theirs.fileno(), capture_stderr=True, check=False)
-        if helper.returncode:
-            raise OSError(helper.stderr.decode(errors="replace").strip().rpartition("\n")[2])
-        _, [descriptor], _, _ = socket.recv_fds(ours, 1, 1)
-        with socket.socket(fileno=descriptor) as created:
-            created.bind(("127.0.0.1", port))
-            created.listen()
-            return trio.SocketListener(trio.socket.from_stdlib_socket(created.dup()))  # the copy is not inheritable
-    raise TimeoutError(f"timed out after {HELPER_S_MAX:g} s")
+async def listen_in_container(factory: ContainerFactory, container_id: str, port: int) -> trio.SocketListener:
+    """Listen on 127.0.0.1 in a running container. Raise JobStepFailed or OSError on failure."""
+    _, listener = await _run_helper(factory, ("--network", f"container:{container_id}"), "--rm", port)
+    return listener
+
+
+async def listen_in_new_namespace(
+    factory: ContainerFactory, network: Sequence[str], port: int
+) -> tuple[str, trio.SocketListener]:
+    """Start a container whose network namespace others can join, and listen on 127.0.0.1 in it.
+
+    Return the container's ID. It is removed with the job's other containers. Raise JobStepFailed or OSError on failure.
+    """
+    return await _run_helper(factory, network, "--detach", port)
+
+
+async def _run_helper(
+    factory: ContainerFactory, network: Sequence[str], mode: str, port: int
+) -> tuple[str, trio.SocketListener]:
+    await _import_empty_image(factory)
+    path, id_file = factory.client.allocate_path("socket"), factory.client.allocate_path("id")
+    python, mounted = _locate_python()
+    with trio.socket.socket(socket.AF_UNIX) as server, trio.move_on_after(HELPER_S_MAX):
+        with shorten_socket_path(path) as address:
+            await server.bind(address)
+        server.listen()
+        path.chmod(0o666)  # the engine may map users, and the directory is private
+        await factory.client.run_checked(
+            *("run", mode, "--cidfile", str(id_file), *network, "--security-opt", "label=disable"),
+            *(word for source in mounted for word in ("--volume", f"{source}:{source}:ro")),
+            *("--volume", f"{path}:/socket", *factory.build_enforced_options()),
+            *(EMPTY_IMAGE, python, "-I", "-S", "-c", _HELPER, str(port), mode),
+        )
+        connection, _ = await server.accept()
+        with connection:
+            _, [(_, _, descriptor)], _, _ = await connection.recvmsg(1, socket.CMSG_LEN(4), socket.MSG_CMSG_CLOEXEC)
+        listener = trio.SocketListener(trio.socket.socket(fileno=int.from_bytes(descriptor, sys.byteorder)))
+        return id_file.read_text().strip() if mode == "--detach" else "", listener
+    raise TimeoutError(f"the helper container did not respond within {HELPER_S_MAX:g} s")
+
+
+def _locate_python() -> tuple[str, list[str]]:
+    """Return the interpreter's path, and the paths that it needs."""
+    python = os.path.realpath(sys.executable)
+    needed = dict.fromkeys((*_LIBRARY_PATHS, os.path.realpath(sys.base_prefix), python))
+    return python, list(filter(os.path.exists, needed))
+
+
+async def _import_empty_image(factory: ContainerFactory) -> None:
+    engine = factory.client.engine
+    if not await has_image(engine, EMPTY_IMAGE):
+        archive = factory.client.allocate_path("image")
+        with tarfile.open(archive, "w") as tar:
+            tar.addfile(tarfile.TarInfo("empty"))  # engines reject an archive without entries
+        await factory.client.run_checked("import", str(archive), EMPTY_IMAGE)

@@ -13,6 +13,7 @@ from typing import Any, Final
 
 from coterie.runner.job_helpers import log_line
 from coterie.runner.job_helpers.git_program import (
+    LFS_URL_VARIABLE,
     TOKEN_VARIABLE,
     Git,
     configure_ssh_key,
@@ -224,6 +225,9 @@ def _init(dest: Path, commit: str, origin: str, options: _CheckoutOptions) -> Gi
         configure_ssh_key(git, options.ssh_hosts, options.ssh_strict, options.persist)
         url = git.query("ls-remote", "--get-url", "origin")  # a gateway may rewrite it
         configure_token(git, url)
+        if options.own and (lfs_url := os.environ.get(LFS_URL_VARIABLE)):
+            git.run("config", "lfs.url", lfs_url)
+            configure_token(git, lfs_url)
         if os.path.isabs(url) and options.persist and not _is_writable(origin):
             log_line(f"Steps cannot push to origin ({origin}): the host is read-only unless you use --isolation host")
     return git
@@ -326,7 +330,8 @@ def _resolve_remote_ref(git: Git, requested: str) -> tuple[str, str]:
 
 def _finish(git: Git, options: _CheckoutOptions) -> str:
     if not options.persist:
-        remove_token(git, git.query("ls-remote", "--get-url", "origin"))
+        for url in (git.query("ls-remote", "--get-url", "origin"), os.environ.get(LFS_URL_VARIABLE, "")):
+            remove_token(git, url)
     if options.lfs:
         _fetch_large_files(git)
     commit = git.run("rev-parse", "HEAD").strip()

@@ -27,7 +27,7 @@ from coterie.runner.output.step_records import StepResult, ignore_step_result
 from coterie.runner.steps.background_steps import BackgroundSteps
 from coterie.runner.steps.conditions import Progress, build_status_functions
 from coterie.runner.steps.environment_files import prepend_paths
-from coterie.runner.steps.step_use import StepEffects, StepInstance
+from coterie.runner.steps.step_use import JobStepFailed, StepEffects, StepInstance
 from coterie.sandbox.isolation.job_processes import Exit, JobCommand, JobProcesses
 from coterie.sandbox.output_reader import OutputListener
 from coterie_protocols.clock.job_files import Artifact, Cache
@@ -123,17 +123,32 @@ class JobRuntimeState:
     async def connect_container(self) -> None:
         """Make the job's token work in the job container, if the job has both."""
         gateway, container = self.resources.gateway, self.resources.containers.job
-        if gateway is None or container is None:
-            return
+        if gateway is not None and container is not None and await self._connect(gateway):
+            self._gateway_variables = gateway.build_container_variables(container.variables)
+            self.api_url = gateway.urls["api_url"]
+
+    async def connect_action_container(self, env: Mapping[str, str]) -> tuple[list[str], dict[str, str]]:
+        """Return the network options and the environment with which the job's token works in an action's container."""
+        gateway = self.resources.gateway
+        if gateway is None or not (container_id := await self._connect(gateway)):
+            return self.resources.containers.build_network_options(), dict(env)
+        variables = self._route_gh({**env, **gateway.build_container_variables(env)}, is_container=True)
+        return ["--network", f"container:{container_id}"], variables
+
+    async def _connect(self, gateway: "Gateway") -> str:
+        """Return the ID of a container that can reach the gateway, or an empty string after a warning."""
         try:
-            self._gateway_variables = await gateway.connect_container(container)
-        except OSError as error:
+            return await gateway.connect_containers(self.resources.containers)
+        except (JobStepFailed, OSError) as error:
             self.write(
-                f"The container cannot reach the relay for github.token ({error}). "
-                "This needs Podman, rootless Docker or a daemon that runs as root."
+                f"##[warning]github.token does not work in containers: {error}. The container engine must run on this "
+                "machine; otherwise pass a token of your own."
             )
-            return
-        self.api_url = gateway.api_url
+            return ""
+
+    def _route_gh(self, env: dict[str, str], *, is_container: bool) -> dict[str, str]:
+        gh = self.resources.gateway.gh if self.resources.gateway else None
+        return env if gh is None else env | gh.build_variables(env, is_container=is_container)
 
     async def run(self, command: JobCommand, listener: OutputListener) -> Exit:
         """Run a step's command, in the job container if there is one."""
@@ -146,11 +161,13 @@ class JobRuntimeState:
         if container is None:
             return self.build_host_variables(env, github)
         variables = {**container.variables, **self._gateway_variables, **self.build_container_variables(env, github)}
-        return self._prepend_path({**variables, "GITHUB_API_URL": self.api_url})
+        urls = {name: url for name, url in self._gateway_variables.items() if name.startswith("GITHUB_")}
+        return self._prepend_path(self._route_gh(variables | urls, is_container=True))
 
     def build_host_variables(self, env: Mapping[str, str], github: Mapping[str, str]) -> dict[str, str]:
         """Return the environment of a process on the host."""
-        return self._prepend_path({**self._defaults, **_sanitize_variables(env), **self._fixed, **github})
+        variables = {**self._defaults, **_sanitize_variables(env), **self._fixed, **github}
+        return self._prepend_path(self._route_gh(variables, is_container=False))
 
     def build_container_variables(self, env: Mapping[str, str], github: Mapping[str, str]) -> dict[str, str]:
         """Return the variables to add to a container's base environment."""

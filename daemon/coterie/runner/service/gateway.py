@@ -7,8 +7,8 @@ TLS with a certificate that only this job's git trusts.
 import re
 import ssl
 from collections.abc import AsyncGenerator, Callable, Mapping, Sequence
-from contextlib import asynccontextmanager, suppress
-from dataclasses import dataclass, replace
+from contextlib import asynccontextmanager, nullcontext, suppress
+from dataclasses import dataclass, field, replace
 from datetime import UTC, datetime, timedelta
 from functools import partial
 from ipaddress import ip_address
@@ -21,8 +21,10 @@ from urllib.request import proxy_bypass_environment  # type: ignore[attr-defined
 
 import trio
 
-from coterie.ports.relay import API_PATH, REPOSITORY_PATH, JobToken
+from coterie.ports.relay import API_PATH, GRAPHQL_PATH, REPOSITORY_PATH, TOKEN_PREFIX, JobToken
+from coterie.runner.job_helpers.git_program import LFS_URL_VARIABLE
 from coterie.runner.jobs.contexts import NODE_HOOK_VARIABLE, REMOTE_VARIABLE, JobConfig
+from coterie.runner.service.gh_config import GhConfig, open_gh_config
 from coterie.runner.service.service import LOOPBACK, TOKEN_S
 from coterie_protocols.workflow.model import PlannedJob
 from coterie_protocols.workflow.secret_usage import may_read_token
@@ -30,7 +32,7 @@ from coterie_protocols.workflow.secret_validation import TOKEN_NAME
 from coterie_protocols.workflow.static_contexts import get_host_urls
 
 if TYPE_CHECKING:
-    from coterie.runner.containers.job_container import JobContainer
+    from coterie.runner.containers.job_containers import JobContainers
 
 CONNECTIONS_MAX: Final = 24
 HEAD_BYTES_MAX: Final = 8192
@@ -40,30 +42,48 @@ _READABLE: Final = 0o644
 _NODE_HOOK: Final = Path(__file__).with_name("gateway_hook.cjs")
 
 
-@dataclass(frozen=True, slots=True)
+@dataclass(slots=True)
 class Gateway:
     """A running gateway. `config` is the job's configuration with the token and the gateway applied.
 
-    `api_url` is the API's address for a job container, and `git_config` has the settings that route git.
+    `urls` are the host's URLs for connected containers, and `git_config` has the settings that route git.
     """
 
     port: int
     config: JobConfig
-    api_url: str
+    urls: Mapping[str, str]
     git_config: Sequence[tuple[str, str]]
     serve: Callable[[trio.SocketListener], None]
+    gh: GhConfig | None
+    _container_id: str = ""
+    _lock: trio.Lock = field(default_factory=trio.Lock)
 
-    async def connect_container(self, container: "JobContainer") -> dict[str, str]:
-        """Open the same port in a job container, and return the variables that use it. Raise OSError on failure."""
-        from coterie.runner.containers.loopback import listen_in_container
+    async def connect_containers(self, containers: "JobContainers") -> str:
+        """Open the same port in the job container or, if there is none, in a namespace for container actions.
 
-        self.serve(await listen_in_container(container.id, container.pid, self.port))
+        Return the ID of the container whose network has the port. Raise JobStepFailed or OSError on failure.
+        """
+        from coterie.runner.containers.loopback import listen_in_container, listen_in_new_namespace
+
+        async with self._lock:
+            if not self._container_id:
+                factory, network = await containers.open(), containers.build_network_options()
+                if containers.job is None:
+                    id_, listener = await listen_in_new_namespace(factory, network, self.port)
+                else:
+                    id_, listener = containers.job.id, await listen_in_container(factory, containers.job.id, self.port)
+                self.serve(listener)
+                self._container_id = id_
+        return self._container_id
+
+    def build_container_variables(self, base_env: Mapping[str, str]) -> dict[str, str]:
+        """Return the variables with which a connected container, whose own are `base_env`, uses the gateway."""
         host_env = self.config.base_env
         env = {name: host_env[name] for name in (REMOTE_VARIABLE, NODE_HOOK_VARIABLE) if name in host_env}
-        env["GIT_CONFIG_COUNT"] = container.variables.get("GIT_CONFIG_COUNT", "0")
+        env["GIT_CONFIG_COUNT"] = base_env.get("GIT_CONFIG_COUNT", "0")
         for setting in self.git_config:
             _add_git_config(env, *setting)
-        return env
+        return {**env, "GITHUB_API_URL": self.urls["api_url"], "GITHUB_GRAPHQL_URL": self.urls["graphql_url"]}
 
 
 @asynccontextmanager
@@ -84,28 +104,42 @@ async def open_gateway(
         _add_git_config(env, f"url.{url}{REPOSITORY_PATH}.insteadOf", token.remote)
     added = range(int(config.base_env.get("GIT_CONFIG_COUNT", "0")), int(env["GIT_CONFIG_COUNT"]))
     git_config = [(env[f"GIT_CONFIG_KEY_{index}"], env[f"GIT_CONFIG_VALUE_{index}"]) for index in added]
-    api_url = urls["api_url"]
+    may_call_api = runs_actions or any(map(may_read_token, config.submission.files.values()))
+    relayed_urls = urls
     if not token.has_forge and not token.is_supplied:  # any other address would send the token to an unrelated host
         server = urls["server_url"] if token.remote.startswith(f"{urls['server_url']}/") else url
-        api_url = url + API_PATH
-        urls = {"server_url": server, "api_url": api_url, "graphql_url": ""}
-    elif not token.is_supplied:
+        urls = relayed_urls = {"server_url": server, "api_url": url + API_PATH, "graphql_url": ""}
+    elif not token.is_supplied and may_call_api:
         env |= _install_node_hook(urls["api_url"], port, config.workspace.files) if runs_actions else {}
-        workflow = config.submission.files.get(config.submission.plan.file, "")
-        api_url = url + API_PATH if runs_actions or may_read_token(workflow) else api_url
-        if job.container is None:  # a container gets the address only if `connect_container` succeeds
-            urls["api_url"] = api_url
+        relayed_urls = {**urls, "api_url": url + API_PATH, "graphql_url": urls["graphql_url"] and url + GRAPHQL_PATH}
+        if job.container is None:  # a container gets the addresses only if `connect_containers` succeeds
+            urls = relayed_urls
+    if (
+        token.has_forge and not token.is_supplied and _is_loopback(remote.hostname)
+    ):  # git-lfs ignores proxies for such a server
+        env[LFS_URL_VARIABLE] = f"{url}{remote.path.rstrip('/').removesuffix('.git')}.git/info/lfs"
     config.masker.add(token.value)
     job_config = replace(config, base_env=env, secrets={**config.secrets, TOKEN_NAME: token.value}, host_urls=urls)
-    async with listener, trio.open_nursery() as nursery:
-        forward = partial(_forward, token, tls, trio.Semaphore(CONNECTIONS_MAX))
+    needs_gh = may_call_api and token.value.startswith(TOKEN_PREFIX)
+    with listener.socket, open_gh_config(config.workspace, token.value) if needs_gh else nullcontext() as gh:
+        async with trio.open_nursery() as nursery:
+            forward = partial(_forward, token, tls, trio.Semaphore(CONNECTIONS_MAX))
 
-        def serve(opened: trio.SocketListener) -> None:
-            nursery.start_soon(trio.serve_listeners, forward, [opened])
+            def serve(opened: trio.SocketListener) -> None:
+                nursery.start_soon(trio.serve_listeners, forward, [opened])
 
-        serve(listener)
-        yield Gateway(port, job_config, api_url, git_config, serve)
-        nursery.cancel_scope.cancel()
+            serve(listener)
+            if gh is not None:
+                serve(gh.listener)
+            yield Gateway(port, job_config, relayed_urls, git_config, serve, gh)
+            nursery.cancel_scope.cancel()
+
+
+def _is_loopback(hostname: str | None) -> bool:
+    try:
+        return ip_address(hostname or "").is_loopback
+    except ValueError:
+        return hostname == "localhost"
 
 
 async def _forward(

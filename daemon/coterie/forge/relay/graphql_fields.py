@@ -1,0 +1,115 @@
+"""The GraphQL fields that a job may select with the repository's credential.
+
+GitHub's graph links a repository to everything that the credential can see. A selection is therefore checked in one of
+two scopes. In the *repository* scope, it may follow only fields that stay within the job's repository. A field that can
+lead elsewhere opens the *identity* scope, in which only names and IDs can be read.
+"""
+
+from collections.abc import Mapping
+from dataclasses import dataclass, field
+from typing import Final, Literal
+
+from graphql import FieldNode, FragmentDefinitionNode, FragmentSpreadNode, InlineFragmentNode, SelectionSetNode
+
+from coterie.forge.relay.grant import RelayError, build_permission_error
+from coterie_protocols.workflow.token_permissions import Permissions, has_permission
+
+Scope = Literal["repository", "identity"]
+
+
+def _split(names: str) -> frozenset[str]:
+    return frozenset(names.split())
+
+
+_PAGING_FIELDS: Final = _split("nodes edges node pageInfo")
+_PAGING_ARGUMENTS: Final = _split("first last after before")
+_FIELDS_BY_PERMISSIONS: Final = {
+    (): _split("defaultBranchRef languages primaryLanguage licenseInfo repositoryTopics topic"),
+    ("contents",): _split(
+        "ref refs target object history release releases latestRelease releaseAssets tagCommit tarballUrl zipballUrl"
+    ),
+    ("issues",): _split("issue issues"),
+    ("pull-requests",): _split(
+        "pullRequest pullRequests pullRequestReview pullRequestTemplates baseRef commits commit authors files "
+        "mergeCommit potentialMergeCommit reviews latestReviews autoMergeRequest"
+    ),
+    ("issues", "pull-requests"): _split(
+        "issueOrPullRequest issueTemplates subIssuesSummary comments commentEdge issueComment label labels "
+        "labelable assignable milestone milestones reactionGroups"
+    ),
+    ("statuses", "checks", "contents"): _split(
+        "statusCheckRollup contexts checkRunCountsByState statusContextCountsByState checkSuite workflowRun workflow"
+    ),
+}
+_REPOSITORY_FIELDS: Final = {name: scopes for scopes, names in _FIELDS_BY_PERMISSIONS.items() for name in names}
+"""The fields that stay within the repository, each with the permissions of which it needs one."""
+_SECRET_VALUES: Final = _split("tempCloneToken")
+_LINKS: Final = _split(
+    "owner repository author user users assignees assignedActors assignableUsers suggestedActors "
+    "headRef headRepository headRepositoryOwner mergedBy enabledBy reviewRequests closingIssuesReferences "
+    "closedByPullRequestsReferences issueType"
+)
+"""The fields that open the identity scope."""
+_IDENTITY_FIELDS: Final = _PAGING_FIELDS | _split("owner repository user organization requestedReviewer")
+_IDENTITY_VALUES: Final = _split(
+    "__typename id databaseId login name nameWithOwner slug number url totalCount hasNextPage endCursor "
+    "description color"
+)
+_OMITTED: Final = _split("parent projectCards subIssues blockedBy blocking")
+"""Fields that `gh` requests by default, and whose items may belong to other repositories."""
+
+
+@dataclass(slots=True)
+class SelectionChecker:
+    """Checks the selections of one document, whose fragments must not form cycles."""
+
+    permissions: Permissions
+    fragments: Mapping[str, FragmentDefinitionNode]
+    _checked: set[tuple[str, Scope]] = field(default_factory=set[tuple[str, Scope]])
+
+    def check(self, selections: SelectionSetNode | None, scope: Scope) -> None:
+        """Remove the omitted fields, and raise RelayError if any other field is not allowed."""
+        if selections is None:
+            return
+        selections.selections = tuple(
+            item for item in selections.selections if not (isinstance(item, FieldNode) and item.name.value in _OMITTED)
+        )
+        if not selections.selections:  # it would be printed without braces, and so mean something else
+            raise build_unsupported_error(f"the fields {', '.join(sorted(_OMITTED))}")
+        for selection in selections.selections:
+            if isinstance(selection, FieldNode):
+                self.check(selection.selection_set, self._enter(selection, scope))
+            elif isinstance(selection, InlineFragmentNode):
+                self.check(selection.selection_set, scope)
+            elif isinstance(selection, FragmentSpreadNode) and (selection.name.value, scope) not in self._checked:
+                self._checked.add((selection.name.value, scope))
+                self.check(self.fragments[selection.name.value].selection_set, scope)
+
+    def _enter(self, node: FieldNode, scope: Scope) -> Scope:
+        """Return the scope of a field's own selections."""
+        name, is_value = node.name.value, node.selection_set is None
+        if scope == "identity":
+            is_lookup = any(argument.name.value not in _PAGING_ARGUMENTS for argument in node.arguments)
+            if not is_lookup and name in (_IDENTITY_VALUES if is_value else _IDENTITY_FIELDS):
+                return scope
+        elif name in _REPOSITORY_FIELDS:
+            require_read(self.permissions, *_REPOSITORY_FIELDS[name])
+            return scope
+        elif name in _LINKS:
+            return "identity"
+        elif name not in _SECRET_VALUES if is_value else name in _PAGING_FIELDS:
+            return scope
+        raise build_unsupported_error(f"the field `{name}`")
+
+
+def require_read(permissions: Permissions, *scopes: str) -> None:
+    """Raise RelayError unless the job may read one of `scopes`, or there are none."""
+    if scopes and not any(has_permission(permissions, scope, "read") for scope in scopes):
+        raise build_permission_error(scopes[0], "read")
+
+
+def build_unsupported_error(subject: str) -> RelayError:
+    return RelayError(
+        f"the job's token cannot use {subject} of the GraphQL API, because Coterie cannot limit it to this repository "
+        "and the job's permissions; configure a GitHub App, or pass a token of your own"
+    )

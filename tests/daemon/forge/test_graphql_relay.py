@@ -1,0 +1,176 @@
+"""Which GraphQL requests reach GitHub with the relay's credential, and whether the real `gh` works within them."""
+
+import json
+from contextlib import asynccontextmanager
+from dataclasses import replace
+
+import httpx
+import pytest
+
+from coterie.forge.hosts import parse_host
+from coterie.monitoring.notifications.pull_request_comments import MARKER
+from coterie_protocols.workflow.token_permissions import READ_ALL, WRITE_ALL
+from support.fake_forge import graph
+from support.relay_harness import TOKEN, open_relayed_job
+
+HOST = parse_host("github.com", {})
+GITEA = replace(parse_host("forge.test", {}), kind="gitea", graphql="")
+CREDENTIAL = "credential-of-the-daemon"
+OWN = 'repository(owner: "acme", name: "app")'
+ASSET_URL = "https://assets.test/signed?key=a%2Fb"
+RELEASE = {
+    "id": 1,
+    "tag_name": "v1",
+    "url": f"{HOST.api}/repos/acme/app/releases/1",
+    "upload_url": "https://uploads.github.com/repos/acme/app/releases/1/assets{?name,label}",
+    "assets": [{"name": "old", "url": f"{HOST.api}/repos/acme/app/releases/assets/1"}],
+}
+DOCUMENTS = {
+    "/issues/1": {},
+    "/issues/2": {"pull_request": {"merged_at": None}},
+    "/issues/comments/3": {"body": "", "issue_url": f"{HOST.api}/repos/acme/app/issues/2"},
+    "/pulls/2": {"number": 2, "state": "closed"},
+    "/branches/topic": {"commit": {"sha": "a" * 40}},
+    "/releases": [RELEASE],
+    "/releases/tags/v1": RELEASE,
+    "/releases/1/assets": {},
+}
+
+
+@asynccontextmanager
+async def open_job(tmp_path, permissions, host=HOST):
+    """Yield a job, and the job's GraphQL documents and other requests that the forge receives."""
+    received = []
+
+    def respond(request):
+        path, status, headers = request.url.path.removeprefix("/repos/acme/app"), 200, {}
+        if str(request.url) == ASSET_URL:
+            assert "authorization" not in request.headers
+            return httpx.Response(200, stream=httpx.ByteStream(b"content"))
+        assert request.headers["authorization"] == f"Bearer {CREDENTIAL}", request.url
+        if path == "/graphql":
+            fields = json.loads(request.content)
+            body = graph.answer(fields["query"], fields["variables"])
+            received.extend([] if "fullDatabaseId repository" in fields["query"] else [fields["query"]])
+        elif path == "/releases/assets/1":
+            body, status, headers = {}, 302, {"location": ASSET_URL}
+        else:
+            received.append(f"{request.method} {path}")
+            body, status = DOCUMENTS.get(path, {}), 200 if path in DOCUMENTS else 404
+        headers["content-type"] = "application/json"
+        return httpx.Response(status, headers=headers, stream=httpx.ByteStream(json.dumps(body).encode()))
+
+    options = {"host": host, "credential": CREDENTIAL, "transport": httpx.MockTransport(respond)}
+    async with open_relayed_job(tmp_path, f"{host.web}/acme/app", permissions, **options) as job:
+        yield job, received
+
+
+async def find_denial(job, query, **variables) -> str:
+    response = (await job.call_api("POST", "/graphql", {"query": query, "variables": variables})).json()
+    return response.get("message") or "".join(error["message"] for error in response.get("errors", ()))
+
+
+async def test_graphql_cannot_leave_the_repository(tmp_path):
+    denied = [
+        '{ repository(owner: "acme", name: "other") { id } }',
+        f'{{ {OWN} {{ id }} other: repository(owner: "acme", name: "other") {{ id }} }}',
+        '{ repository(owner: "acme", name: "other", name: "app") { id } }',
+        'query($name: String = "other") { repository(owner: "acme", name: $name) { id } }',
+        '{ ... on Query { repository(owner: "acme", name: "other") { id } } }',
+        '{ viewer { repository(name: "other") { description } } }',
+        "{ viewer { email } }",
+        '{ organization(login: "acme") { id } }',
+        '{ node(id: "otherI") { id } }',
+        '{ nodes(ids: ["otherI"]) { id } }',
+        f"{{ {OWN} {{ id: tempCloneToken }} }}",
+        f"{{ {OWN} {{ deployKeys(first: 1) {{ totalCount }} }} }}",
+        f"{{ {OWN} {{ owner {{ ... on User {{ repositories(first: 1) {{ totalCount }} }} }} }} }}",
+        f"{{ {OWN} {{ ...f owner {{ ...f }} }} }} fragment f on Repository {{ issues {{ totalCount }} }}",
+        f"{{ {OWN} {{ ...f }} }} fragment f on Repository {{ ...f }}",
+        f"{{ {OWN} {{ ... {{ parent {{ id }} }} f }} }} fragment f on Repository {{ tempCloneToken }}",
+        f"query a {{ {OWN} {{ id }} }} query b {{ viewer {{ email }} }}",
+        f"{{ {OWN} {{ {'nodes {' * 1500} id {'}' * 1500} }} }}",
+        *(
+            f"{{ search(type: ISSUE, query: {json.dumps(query)}) {{ issueCount }} }}"
+            for query in (
+                *("bug", "repo:acme/app repo:acme/other", "repo:acme/app OR bug"),
+                *('" repo:acme/app "', "-( repo:acme/app )", "-repo:acme/app"),
+            )
+        ),
+        'mutation { addComment(input: {subjectId: "otherI", body: "x"}) { clientMutationId } }',
+        'mutation { addComment(input: {subjectId: "R", body: "x"}) { clientMutationId } }',
+        f'mutation {{ addComment(input: {{subjectId: "PR", body: "{MARKER}"}}) {{ clientMutationId }} }}',
+        'mutation { createIssue(input: {repositoryId: "R", parentIssueId: "otherI"}) { clientMutationId } }',
+        'mutation { closeIssue(input: {issueId: "I"}) { issue { author { email } } } }',
+        'mutation { a: closeIssue(input: {issueId: "I"}) { id } b: closeIssue(input: {issueId: "otherI"}) { id } }',
+        'mutation { mergePullRequest(input: {pullRequestId: "PR"}) { clientMutationId } }',
+        'mutation { addPullRequestReview(input: {pullRequestId: "PR", event: APPROVE}) { clientMutationId } }',
+    ]
+    async with open_job(tmp_path, WRITE_ALL) as (job, received):
+        for query in denied:
+            assert await find_denial(job, query), query
+    assert received == []
+
+
+async def test_graphql_needs_the_same_permissions_as_rest(tmp_path):
+    comment = "mutation($input: AddCommentInput!) { addComment(input: $input) { clientMutationId } }"
+    async with open_job(tmp_path, {"issues": "write"}) as (job, _):
+        assert not await find_denial(job, f"{{ {OWN} {{ issues {{ nodes {{ title author {{ login }} }} }} }} }}")
+        assert not await find_denial(job, comment, input={"subjectId": "I", "body": "x"})
+        assert "`pull-requests: write`" in await find_denial(job, comment, input={"subjectId": "PR", "body": "x"})
+        assert "`pull-requests: read`" in await find_denial(job, '{ node(id: "PR") { id } }')
+        assert "`contents: read`" in await find_denial(job, f'{{ {OWN} {{ object(expression: "HEAD") {{ id }} }} }}')
+
+
+@pytest.mark.nightly
+@pytest.mark.needs_tool("gh")
+@pytest.mark.parametrize(
+    ("command", "expected"),
+    [
+        ("repo view acme/app --json name,defaultBranchRef", "defaultBranchRef"),
+        ("issue create --title T --body B --label bot --assignee acme", "createIssue"),
+        ("pr diff 2 --name-only", "GET /pulls/2"),
+        ("issue list", "issues("),
+        ("issue list --label bot --search 'some words'", "search("),
+        ("issue view 1", "issueOrPullRequest"),
+        ("issue comment 1 --body B", "addComment"),
+        ("issue edit 1 --title T --add-label bot", "addLabelsToLabelable"),
+        ("issue close 1 --comment B", "closeIssue"),
+        ("pr create --head topic --base main --title T --body B --label bot", "createPullRequest"),
+        ("pr list --head topic", "pullRequests("),
+        ("pr view 2", "pullRequest("),
+        ("pr view 2 --json files,commits,labels,reviews,statusCheckRollup,mergeable", "files("),
+        ("pr comment 2 --body B", "addComment"),
+        ("pr comment 2 --edit-last --body B", "updateIssueComment"),
+        ("pr edit 2 --title T --add-label bot", "updatePullRequest"),
+        ("pr review 2 --comment --body B", "addPullRequestReview"),
+        ("pr ready 2 --undo", "convertPullRequestToDraft"),
+        ("pr close 2", "closePullRequest"),
+        ("label list", "labels("),
+        ("release list", "releases("),
+        ("release upload v1 /etc/passwd", "POST /releases/1/assets"),
+        ("release download v1 && grep content old", "GET /releases/tags/v1"),
+        ("api 'repos/{owner}/{repo}/issues/1'", "GET /issues/1"),
+    ],
+)
+async def test_gh_works(tmp_path, command, expected):
+    async with open_job(tmp_path, WRITE_ALL) as (job, received):
+        result = await job.run_gh(command)
+    assert result.returncode == 0, result.stdout
+    assert any(expected in request for request in received), received
+
+
+@pytest.mark.needs_tool("gh")
+@pytest.mark.parametrize(
+    ("host", "command", "expected"),
+    [
+        (HOST, "issue comment 1 --body B", "`issues: write`"),
+        (HOST, "api graphql -f query='{organization(login: \"acme\") {id}}'", "configure a GitHub App"),
+        (GITEA, "issue list", "give gh a token of your own"),
+    ],
+)
+async def test_gh_shows_why_a_request_is_denied(tmp_path, host, command, expected):
+    async with open_job(tmp_path, READ_ALL, host) as (job, _):
+        result = await job.run_gh(command)
+        assert job.gh.build_variables({"GH_TOKEN": "my-own", "GITHUB_TOKEN": TOKEN}, is_container=False) == {}
+    assert (result.returncode, expected in result.stdout) == (1, True), result.stdout
