@@ -50,6 +50,7 @@ from coterie.monitoring.notifications.service import NotificationService
 from coterie.monitoring.notifications.summarizer import ChangeSummarizer, RunDetails
 from coterie.monitoring.pings.service import PingService
 from coterie.network.adapter import Libp2pNetwork
+from coterie.peer.blob_copies import COPY_SERVICE, build_copier
 from coterie.peer.blob_fetcher import BlobFetcher
 from coterie.peer.metrics import ReachabilityMetrics
 from coterie.peer.peer import Peer
@@ -120,6 +121,9 @@ def build_services(
         get_run_url=links.get_url,
         update_comment=commenter.update,
     )
+    copier = build_copier(peer.replica, network.streams, network.connected, blob_fetcher)
+    network.streams.register(COPY_SERVICE, copier.handle_stream)
+    peer.copy_blobs = copier.copy
     relay_dir = settings.data_dir / "relay"
     relay = RelayServer(peer, RunPlanCache(components.blobs), blob_fetcher, repositories.find_access, relay_dir, app)
     network.streams.register(RELAY_SERVICE, relay.handle_stream)

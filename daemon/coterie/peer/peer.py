@@ -29,7 +29,7 @@ from coterie.ports.network import Network
 from coterie.ports.tasks import Launcher, Logs, Runner
 from coterie.system.changes import ChangeNotifier
 from coterie_protocols.clock.event import Event
-from coterie_protocols.clock.ops import Claim, Note, Register, Role, RunId, Submit, Unregister
+from coterie_protocols.clock.ops import Claim, Note, Register, Role, RunId, Submit, Unregister, get_referenced_blobs
 from coterie_protocols.effects import (
     Broadcast,
     DiscardStagedEvents,
@@ -136,6 +136,8 @@ class Peer:
         self._launcher = launcher
         self.refresh_workflow: Callable[[str], Awaitable[None]] | None = None
         """Registers a workflow again from its repository's newest commit, before a scheduled run starts."""
+        self.copy_blobs: Callable[[Sequence[Cid]], Awaitable[None]] | None = None
+        """Has another member store blobs, before an automatic run refers to them."""
         self._wall_ms = wall_ms
         self._settings = settings
         self._inbox = Inbox(settings.inbox_max, verifier)
@@ -361,7 +363,7 @@ class Peer:
             if submit is None:
                 await self.deliver(TriggerFilteredOut(start.trigger_key))
                 return
-            run = await self.submit(submit)
+            run = await self.submit_automatic(submit)
         except (UserError, BadMessage) as error:
             log.warning("registered workflow not started", workflow=workflow, occasion=trigger_key, reason=str(error))
         else:
@@ -374,6 +376,13 @@ class Peer:
         run = await self._requests.request(lambda request_id: RunSubmitted(request_id, op))
         assert run is not None, "a submitted run has an ID"
         return run
+
+    async def submit_automatic(self, op: Submit) -> RunId:
+        """Submit a run that has to survive the failure of this machine, because no user would submit it again."""
+        if self.copy_blobs is not None:
+            await self.copy_blobs(get_referenced_blobs(op))
+        existing = self.replica.runs.find_by_trigger(op.trigger_key) if op.trigger_key else None
+        return existing.id if existing else await self.submit(op)  # another member may have been faster
 
     async def cancel(self, run: RunId, reason: str) -> RunId:
         """Request the cancellation of a run. Raise UserError on failure."""

@@ -178,7 +178,8 @@ class WorkflowRegistry:
         existing = self._peer.replica.runs.find_by_trigger(trigger_key)
         if existing is not None:
             return existing.id
-        return await self._peer.submit(await self.submitter.build_op(request, source, trigger_key, provenance))
+        op = await self.submitter.build_op(request, source, trigger_key, provenance)
+        return await self._peer.submit_automatic(op)
 
     async def trigger(self, request: TriggerRequest) -> tuple[OutcomeView, ...]:
         """Start every registered workflow whose triggers and filters match the event."""
