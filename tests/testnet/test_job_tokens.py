@@ -1,5 +1,6 @@
 """Jobs that push back and call the API, with two real daemons."""
 
+import shutil
 import signal
 from contextlib import contextmanager
 from pathlib import Path
@@ -244,9 +245,10 @@ def test_container_actions_and_gh_reach_the_relay(tmp_path, gitea, monkeypatch, 
     issue = 'wget -qO- --header "Authorization: token $TOKEN" --post-data "{\\"title\\": \\"$1\\"}"'
     files = {
         "issue.sh": f"{issue} $GITHUB_API_URL/repos/acme/{name}/issues",
-        "gh.sh": f"./gh api --hostname forge.test repos/acme/{name}/issues -f title=$1",
+        "gh.sh": f"./loader ./gh api --hostname forge.test repos/acme/{name}/issues -f title=$1",
     }
     action = f"uses: 'docker://{IMAGE}'"
+    shutil.copy(next(Path("/").glob("lib*/ld-linux*")), work.directory / "loader")  # the image has none for gh
     workflow = f"""
 on: push
 permissions: {{contents: read, issues: write}}
@@ -256,7 +258,7 @@ jobs:
     runs-on: ubuntu-latest
 {container}    steps:
       - uses: actions/checkout@v4
-      - run: cp {gh} .  # it is linked statically
+      - run: cp {gh} .
       - {{{action}, with: {{args: sh issue.sh first}}}}
       - {{{action}, with: {{args: sh gh.sh second}}}}
       - run: sh gh.sh third
