@@ -213,6 +213,14 @@ class FetchBlobs:
 
 
 @dataclass(frozen=True, slots=True)
+class WatchBlob:
+    """Deliver `BlobAvailable` if little or nothing of a large blob remains to be downloaded, now or soon."""
+
+    blob: Cid
+    size_bytes: int
+
+
+@dataclass(frozen=True, slots=True)
 class RememberAddresses:
     """Record the multiaddrs that a member advertises, and stay connected to it.
 
@@ -330,6 +338,7 @@ Effect = (
     | StartWorkflow
     | StopTask
     | FetchBlobs
+    | WatchBlob
     | RememberAddresses
     | Disconnect
     | SendRemovalNotice

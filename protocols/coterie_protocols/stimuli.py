@@ -214,6 +214,13 @@ class OfferChanged:
 
 
 @dataclass(frozen=True, slots=True)
+class BlobAvailable:
+    """Little or nothing of a blob remains to be downloaded. This answers `WatchBlob`."""
+
+    blob: Cid
+
+
+@dataclass(frozen=True, slots=True)
 class MachineMeasured:
     """The shell measured this machine's capacity and condition."""
 
@@ -338,6 +345,7 @@ Stimulus = (
     | PolicyChanged
     | OfferChanged
     | MachineMeasured
+    | BlobAvailable
     | TaskEnded
     | WorkerWaiting
     | WorkerLeft

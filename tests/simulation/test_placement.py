@@ -1,11 +1,12 @@
 """Tests placement by resources in a cluster of unequal machines."""
 
 from collections.abc import Mapping, Sequence
-from dataclasses import replace
+from dataclasses import dataclass, replace
 
 import pytest
 
 from coterie_protocols.clock.ops import TaskSpec
+from coterie_protocols.clock.placement import LargeInput
 from coterie_protocols.resources import GIB, NO_RESOURCES, MachineStatus, Resources, parse_request
 from coterie_protocols.stimuli import MachineMeasured
 from simulation.runner import Attempt, Work
@@ -103,3 +104,68 @@ def test_paused_machine_claims_nothing_until_the_pause_ends() -> None:
 
     swarm.run(scenario)
     assert [attempt.machine for attempt in swarm.journal.attempts] == ["laptop"]
+
+
+@dataclass(frozen=True)
+class Start:
+    """The start of a job, and the reasons in its claim as the first member sees them."""
+
+    machine: str
+    waited_s: float
+    reasons: tuple[str, ...]
+
+
+def simulate_runs(members: Sequence[Member], holder: str = "", labels: tuple[str, ...] = ()) -> list[Start]:
+    """Submit single jobs, one after the other. If `holder` is set, they read a large blob that no other machine has."""
+    swarm, starts = Swarm(SwarmSettings(seed=1, work=Work(median_s=1.0, sigma=0.0)), members), list[Start]()
+
+    async def scenario(swarm: Swarm) -> None:
+        op = replace(independent_submit(swarm.blob("founder"), 1), tasks=(TaskSpec("job", "job", (), labels),))
+        if holder:
+            op = replace(op, large_inputs=(LargeInput(swarm.blob(holder, b"cache"), GIB),))
+        await swarm.until(START_S)
+        for number in range(6):
+            submitted_s = swarm.medium.now()
+            swarm.submit("founder", op)
+            await swarm.until(submitted_s + 5)
+            [attempt] = swarm.journal.attempts[number:]  # the job started exactly once
+            runs = swarm.machines["founder"].replica.runs
+            placement = runs.get_task_state(runs.get(attempt.run), "job").claim.op.placement
+            assert (placement.rank, placement.member_count) == (len(placement.passed_over) + 1, len(members))
+            reasons = tuple(reason for _, reason in placement.passed_over)
+            starts.append(Start(attempt.machine, attempt.started_s - submitted_s, reasons))
+
+    swarm.run(scenario)
+    return starts
+
+
+def test_machine_that_has_a_large_input_claims_first() -> None:
+    starts = simulate_runs([Member("founder"), Member("cold"), Member("warm")], holder="warm")
+    assert {start.machine for start in starts} == {"warm"}
+    [reason] = {reason for start in starts for reason in start.reasons}
+    assert "already had" in reason
+
+
+def test_large_input_that_no_candidate_has_delays_a_job_briefly() -> None:
+    starts = simulate_runs([Member("founder", slots=0), Member("a"), Member("b")], holder="founder")
+    assert all(1.0 <= start.waited_s < 1.5 for start in starts)
+
+
+def test_only_candidate_does_not_wait_because_of_a_large_input() -> None:
+    starts = simulate_runs([Member("founder", slots=0), Member("cold")], holder="founder")
+    assert max(start.waited_s for start in starts) < 0.5
+
+
+@pytest.mark.parametrize(
+    ("other", "expected"),
+    [
+        (Member("other", machine=make_machine(1, 8)), "did not offer cpu-2"),
+        (Member("other", slots=0, machine=make_machine(8, 8)), "was not accepting jobs"),
+        (Member("other", machine=make_machine(8, 8, load_percent=400)), "was heavily loaded (4.0 per CPU)"),
+        (Member("other", machine=replace(make_machine(8, 8), pause_reason="on battery")), "was paused: on battery"),
+    ],
+)
+def test_claim_records_why_a_nearer_machine_was_passed_over(other: Member, expected: str) -> None:
+    starts = simulate_runs([Member("founder", machine=make_machine(8, 8)), other], labels=("cpu-2",))
+    assert {start.reasons for start in starts} == {(), (expected,)}
+    assert max(start.waited_s for start in starts) < 0.5

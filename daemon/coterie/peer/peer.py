@@ -15,6 +15,7 @@ import structlog
 import trio
 
 from coterie.peer.blob_fetcher import BlobFetcher
+from coterie.peer.blob_watcher import BlobWatcher
 from coterie.peer.event_streams import EventStreams
 from coterie.peer.history import HistoryRetention
 from coterie.peer.inbox import Inbox, is_bulk
@@ -59,6 +60,7 @@ from coterie_protocols.effects import (
     StopTask,
     UseAliases,
     ViewChanged,
+    WatchBlob,
 )
 from coterie_protocols.encoding import Cid
 from coterie_protocols.errors import BadMessage, UserError
@@ -191,6 +193,7 @@ class Peer:
         """Run until cancelled. Store errors propagate, because a peer that cannot save events must stop."""
         async with trio.open_nursery() as nursery:
             self._network, self._copies, self._nursery = network, blob_fetcher, nursery
+            self._blob_watcher = BlobWatcher(lambda cid, size: 0 if self._tasks.blobs.has(cid) else size, self.deliver)
             draining = bool(self._store.get_metadata(DRAIN_KEY))
             self._execute(
                 self.replica.start(self.now(), network.addresses(), self._record_boot_time(), draining=draining)
@@ -290,6 +293,8 @@ class Peer:
                 self._nursery.start_soon(self._launch, effect)
             case FetchBlobs():
                 self._copies.prefetch(effect.blobs, effect.sources, effect.member)
+            case WatchBlob():
+                self._blob_watcher.watch(effect, self._nursery)
             case RememberAddresses():
                 self._network.keep_connected(effect.peer, effect.addresses, effect.record)
             case Disconnect():

@@ -63,6 +63,7 @@ from coterie_protocols.clock.ops import (
     Unknown,
     Unregister,
 )
+from coterie_protocols.clock.placement_encoding import parse_placement_untrusted
 from coterie_protocols.clock.submission_decoding import (
     parse_expand_untrusted,
     parse_pair_untrusted,
@@ -250,6 +251,7 @@ def _parse_claim(fields: Fields) -> Claim:
         attempt=fields.integer("attempt", 1, ATTEMPT_MAX),
         supersedes=None if supersedes is None else event_cid_from_text_untrusted(supersedes),
         consumed=fields.mapping("consumed", NEEDS_MAX, event_cid_from_text_untrusted),
+        placement=parse_placement_untrusted(fields.raw("placed")),
     )
 
 

@@ -32,6 +32,7 @@ from coterie_protocols.clock.ops import (
     Unknown,
     Unregister,
 )
+from coterie_protocols.clock.placement_encoding import large_inputs_to_value, placement_to_value
 from coterie_protocols.clock.provenance import provenance_to_value
 from coterie_protocols.encoding import Value
 from coterie_protocols.identity import PeerId
@@ -106,6 +107,7 @@ def op_to_value(op: Op) -> dict[str, Value]:
                 **_attempt_to_value("claim", op),
                 "supersedes": op.supersedes,
                 "consumed": dict(op.consumed),
+                **({"placed": placement_to_value(op.placement)} if op.placement else {}),
             }
         case Release():
             return {
@@ -247,6 +249,7 @@ def _submit_to_value(op: Submit) -> dict[str, Value]:
         **({"rules": op.rules} if op.rules != RULES_VERSION else {}),
         **({"epoch": op.epoch} if op.epoch else {}),
         **({"order": op.order} if op.order else {}),
+        **({"large": large_inputs_to_value(op.large_inputs)} if op.large_inputs else {}),
     }
 
 

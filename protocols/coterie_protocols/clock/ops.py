@@ -10,6 +10,7 @@ from typing import Final, Literal
 from coterie_protocols.clock.decisions import Decision, Discard, SetVoters
 from coterie_protocols.clock.job_files import Artifact as Artifact
 from coterie_protocols.clock.job_files import Cache as Cache
+from coterie_protocols.clock.placement import PlacementRecord
 from coterie_protocols.clock.submission import EXECUTION_GUARANTEES as EXECUTION_GUARANTEES
 from coterie_protocols.clock.submission import FINALITY_RULES as FINALITY_RULES
 from coterie_protocols.clock.submission import RULES_VERSION as RULES_VERSION
@@ -172,6 +173,7 @@ class Claim:
     attempt: int
     supersedes: Cid | None
     consumed: Mapping[str, Cid]
+    placement: PlacementRecord | None = field(default=None, compare=False)
 
 
 @dataclass(frozen=True, slots=True)

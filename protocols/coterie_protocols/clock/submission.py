@@ -4,6 +4,7 @@ from collections.abc import Mapping
 from dataclasses import dataclass, field
 from typing import Final, Literal
 
+from coterie_protocols.clock.placement import LargeInput
 from coterie_protocols.clock.provenance import Provenance
 from coterie_protocols.names import RELEASE_LABEL, Cid, Placement, RunId
 
@@ -161,6 +162,7 @@ class Submit:
 
     It is the time of submission in Unix milliseconds, but always greater than that of any run that the submitter knew.
     """
+    large_inputs: tuple[LargeInput, ...] = ()
 
 
 @dataclass(frozen=True, slots=True)

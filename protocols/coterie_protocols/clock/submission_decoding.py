@@ -28,6 +28,7 @@ from coterie_protocols.clock.ops import (
     TaskSpec,
     TriggerKey,
 )
+from coterie_protocols.clock.placement_encoding import parse_large_inputs_untrusted
 from coterie_protocols.clock.provenance import parse_provenance_untrusted
 from coterie_protocols.clock.submission import TaskRole
 from coterie_protocols.encoding import blob_cid_from_text_untrusted, event_cid_from_text_untrusted
@@ -67,6 +68,7 @@ def parse_submit_untrusted(fields: Fields) -> Submit:
         rules=fields.lenient_integer("rules", RULES_VERSION, MS_MAX),
         epoch=fields.lenient_integer("epoch", 0, MS_MAX),
         order=fields.lenient_integer("order", 0, MS_MAX),
+        large_inputs=parse_large_inputs_untrusted(fields),
     )
 
 

@@ -86,6 +86,7 @@ from coterie_protocols.scheduling.workflow_starter import TRIGGER_AGE_MS_MAX, Wo
 from coterie_protocols.stimuli import (
     AddressesChanged,
     ApprovalDecided,
+    BlobAvailable,
     DeadlineReached,
     DiskQuotaChanged,
     DrainRequested,
@@ -378,6 +379,8 @@ class Replica:
                 self.scheduler.change_offer(stimulus)
                 self.announcer.set_offer(sorted(stimulus.labels), stimulus.slots, stimulus.policy)
                 reaction.effects.append(ViewChanged(None))
+            case BlobAvailable():
+                self.scheduler.open_tasks.mark_available(stimulus.blob)
             case MachineMeasured():
                 self._drain.update_machine(stimulus.machine, reaction)
             case TriggerFilteredOut():

@@ -55,6 +55,7 @@ class CacheIndex:
     def __init__(self, caches_max: int = CACHES_MAX) -> None:
         self._caches_max = caches_max
         self._saved: dict[_CacheOrder, tuple[Header, Cache]] = {}
+        self._tasks: dict[Cache, str] = {}
         self._restorable: tuple[Authority, tuple[Cache, ...]] | None = None
         self._other_blobs = BlobFingerprints()
 
@@ -71,6 +72,7 @@ class CacheIndex:
         """Record the caches of a finished job, regardless of its status."""
         for position, cache in enumerate(op.caches):
             self._saved[header.lamport, header.cid, index, position] = header, cache
+            self._tasks[cache] = op.task
             self._restorable = None
 
     @property
@@ -83,6 +85,10 @@ class CacheIndex:
         if self._restorable is None or self._restorable[0] is not authority:
             self._restorable = authority, self._select_restorable(authority)
         return self._restorable[1]
+
+    def list_with_tasks(self, authority: Authority) -> list[tuple[Cache, str]]:
+        """Return the restorable caches, newest first, each with the id of the task that saved it."""
+        return [(cache, self._tasks[cache]) for cache in self.get_restorable(authority)]
 
     def get_events(self, authority: Authority) -> set[Cid]:
         """Return the events that saved the restorable caches."""

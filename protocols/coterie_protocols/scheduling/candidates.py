@@ -2,6 +2,7 @@
 
 from collections.abc import Iterable, Mapping
 from dataclasses import dataclass, field, replace
+from typing import Final
 
 from coterie_protocols.clock.ops import TaskSpec
 from coterie_protocols.identity import PeerId
@@ -26,6 +27,9 @@ from coterie_protocols.scheduling.task import ClaimRecord
 from coterie_protocols.scheduling.task_facts import collect_task_facts
 from coterie_protocols.scheduling.workers import LocalWorkers, Tags, accepts_tags, get_worker_tags, is_singleton_task
 from coterie_protocols.sync.messages import DISK, FINALITY_VERSION, RUNNING, MemberUsage
+
+DOWNLOAD_DELAY_S_MAX: Final = 5.0
+"""The longest additional delay of a claim because this machine would have to download a large input."""
 
 
 @dataclass(slots=True)
@@ -63,10 +67,20 @@ class Candidates:
         stagger = self.settings.careful_stagger_s if open_task.careful else self.settings.stagger_s
         preferred = [peer for peer in self._list_preferred_peers(open_task) if self._is_eligible(peer, open_task)]
         open_task.is_nearest = not preferred
-        return stagger * sum(
-            self._is_free(peer, open_task.tags, free) and self._has_resources(peer, open_task, reserved)
-            for peer in preferred
-        )
+
+        def count_free(peers: Iterable[PeerId]) -> int:
+            return sum(
+                self._is_free(peer, open_task.tags, free) and self.has_resources(peer, open_task, reserved)
+                for peer in peers
+            )
+
+        delay = stagger * count_free(preferred)
+        if open_task.missing_blobs:
+            # Which members have the blobs is unknown, so all others get their turn first.
+            others = (peer for peer in self.get_ranking(open_task) if peer != self.me)
+            if other_count := count_free(peer for peer in others if self._is_eligible(peer, open_task)):
+                delay += min(stagger * (other_count + 1), DOWNLOAD_DELAY_S_MAX)
+        return delay
 
     def find_nearer_rivals(self, run: Run, claim: ClaimRecord) -> set[PeerId]:
         """Return the members that must acknowledge our claim: the nearer ones that could claim the same attempt.
@@ -107,23 +121,25 @@ class Candidates:
 
     def _list_preferred_peers(self, open_task: OpenTask) -> Iterable[PeerId]:
         """Return the peers that claim before this one: the nearer ones, unless one machine is much busier."""
-        ranking = self._get_ranking(open_task)
+        ranking = self.get_ranking(open_task)
         position = ranking.index(self.me)
         if self.machine is None or open_task.tags is not None:
             return ranking[:position]
         return [
-            *(peer for peer in ranking[:position] if not self._is_much_busier(peer, self.me)),
-            *(peer for peer in ranking[position + 1 :] if self._is_much_busier(self.me, peer)),
+            *(peer for peer in ranking[:position] if not self.is_much_busier(peer, self.me)),
+            *(peer for peer in ranking[position + 1 :] if self.is_much_busier(self.me, peer)),
         ]
 
-    def _is_much_busier(self, peer: PeerId, other: PeerId) -> bool:
+    def is_much_busier(self, peer: PeerId, other: PeerId) -> bool:
+        """Return whether `peer` is so heavily loaded that it lets `other` claim first."""
         machine = self.get_machine(peer)
         if machine is None or machine.load_percent < HEAVY_LOAD_PERCENT:
             return False
         other_machine = self.get_machine(other)
         return other_machine is not None and machine.is_much_busier_than(other_machine)
 
-    def _has_resources(self, peer: PeerId, open_task: OpenTask, reserved: Mapping[PeerId, Resources]) -> bool:
+    def has_resources(self, peer: PeerId, open_task: OpenTask, reserved: Mapping[PeerId, Resources]) -> bool:
+        """Return whether the unreserved resources of a peer cover a task's request."""
         if not open_task.requests_resources:
             return True
         return self.get_request(peer, open_task.labels).fits_in(self.get_available(peer, reserved))
@@ -181,7 +197,8 @@ class Candidates:
     def _is_free(self, peer: PeerId, tags: Tags | None, free: Mapping[PeerId, int]) -> bool:
         return free.get(peer, 0) > 0 if tags is None else self.has_worker(peer, tags, free=True)
 
-    def _get_ranking(self, open_task: OpenTask) -> tuple[PeerId, ...]:
+    def get_ranking(self, open_task: OpenTask) -> tuple[PeerId, ...]:
+        """Return the members with the `work` role, nearest first."""
         authority = self.state.authority
         if open_task.ranked_for is not authority:
             workers = [peer for peer in authority.members if authority.has_role(peer, "work")]

@@ -6,6 +6,8 @@ from dataclasses import dataclass, field, replace
 from typing import Final
 
 from coterie_protocols.clock.ops import Claim, RunId, Submit
+from coterie_protocols.clock.placement import PlacementRecord
+from coterie_protocols.effects import WatchBlob
 from coterie_protocols.encoding import Cid
 from coterie_protocols.errors import TryLater
 from coterie_protocols.identity import PeerId
@@ -17,6 +19,7 @@ from coterie_protocols.scheduling.candidates import Candidates
 from coterie_protocols.scheduling.held_claims import HeldClaims
 from coterie_protocols.scheduling.leases import Leases
 from coterie_protocols.scheduling.open_tasks import OpenTask, OpenTasks, TaskKey
+from coterie_protocols.scheduling.placement import record_placement
 from coterie_protocols.scheduling.resource_budget import ResourceBudget
 from coterie_protocols.scheduling.run import Run
 from coterie_protocols.scheduling.settings import MemberLimits
@@ -55,6 +58,7 @@ class Claimer:
     """The runs that this peer cannot execute, each with the reason."""
     local_attempts: dict[TaskKey, set[int]] = field(default_factory=dict[TaskKey, set[int]])
     """The attempts of unfinished tasks that this peer has claimed since it started."""
+    _blob_watches: dict[Cid, WatchBlob] = field(default_factory=dict[Cid, WatchBlob])
 
     def open(self, key: TaskKey, run: Run, view: TaskView, now: float) -> None:
         """Open the next attempt of a task, with a backoff if earlier attempts failed."""
@@ -101,7 +105,20 @@ class Claimer:
             self.workers.add(open_task)
             return
         open_task.counts_toward_limit = run.id not in self.ineligible and self.candidates.can_execute(open_task)
+        if not is_finished and not run.specs[key[1]].deferred:  # a placeholder runs no steps
+            self._watch_large_inputs(open_task, run.submission.op)
         self.open_tasks.add(open_task)
+
+    def _watch_large_inputs(self, open_task: OpenTask, op: Submit) -> None:
+        open_task.large_inputs = tuple(item for item in op.large_inputs if item.task in ("", open_task.key[1]))
+        for item in open_task.large_inputs:
+            open_task.missing_blobs.add(item.blob)
+            self._blob_watches[item.blob] = WatchBlob(item.blob, item.size_bytes)
+
+    def take_blob_watches(self) -> list[WatchBlob]:
+        """Return the effects for the large inputs of the tasks that have opened since the previous call."""
+        watches, self._blob_watches = list(self._blob_watches.values()), {}
+        return watches
 
     def _lacks_original_run(self, op: Submit) -> bool:
         """Return whether the op submits a rerun whose original run has not arrived yet.
@@ -166,7 +183,8 @@ class Claimer:
                 self.open_tasks.add(open_task)
                 delays[open_task.key] = None
                 continue
-            claims.append(self._claim(open_task))
+            placement = record_placement(self.candidates, open_task, self.count_free_slots(), self.sum_reserved())
+            claims.append(self._claim(open_task, placement))
             running[open_task.member] += 1
             if self.open_tasks.with_requests:
                 budget = self._build_budget(claims, running)
@@ -268,13 +286,13 @@ class Claimer:
     def _may_claim_jobs(self) -> bool:
         return self.candidates.is_offer_known and self._may_claim()
 
-    def _claim(self, open_task: OpenTask) -> Claim:
+    def _claim(self, open_task: OpenTask, placement: PlacementRecord | None = None) -> Claim:
         id, task = open_task.key
         self.local_attempts.setdefault(open_task.key, set()).add(open_task.attempt)
         run = self.candidates.state.run(id)
         assert run is not None, "an open task belongs to a known run"
         consumed = run.get_consumed(run.specs[task], self.candidates.state.authority)
-        return Claim(id, task, open_task.attempt, open_task.supersedes, consumed)
+        return Claim(id, task, open_task.attempt, open_task.supersedes, consumed, placement)
 
     def _compute_delays(self, *queues: OpenTasks, budget: ResourceBudget | None = None) -> dict[TaskKey, float | None]:
         """Return the claim delay in seconds for each waiting task, or None for tasks that cannot run here now."""

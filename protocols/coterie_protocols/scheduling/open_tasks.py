@@ -6,6 +6,7 @@ from dataclasses import dataclass, field
 from typing import Final
 
 from coterie_protocols.clock.ops import RunId
+from coterie_protocols.clock.placement import LargeInput
 from coterie_protocols.encoding import Cid
 from coterie_protocols.identity import PeerId
 from coterie_protocols.membership.authority import Authority
@@ -50,6 +51,9 @@ class OpenTask:
 
     The flag steers peers that have a free slot to different tasks.
     """
+    large_inputs: tuple[LargeInput, ...] = ()
+    missing_blobs: set[Cid] = field(default_factory=set[Cid])
+    """The large inputs that the shell has not reported as available."""
     requests_resources: bool = field(init=False)
 
     def __post_init__(self) -> None:
@@ -125,6 +129,11 @@ class OpenTasks:
                 self._admit(open_task)
             if not overflow:
                 del self._overflow[member]
+
+    def mark_available(self, blob: Cid) -> None:
+        """Record that a blob no longer requires a large download."""
+        for open_task in self._open_tasks.values():
+            open_task.missing_blobs.discard(blob)
 
     def get_reached_limits(self) -> tuple[MemberUsage, ...]:
         """Return the usage of the members that have reached their queue limit on this machine."""

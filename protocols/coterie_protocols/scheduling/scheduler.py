@@ -244,6 +244,7 @@ class Scheduler:
         self.held.expire(now, effects)
         self._expire_remote_leases(now)
         effects += self.acknowledger.answer(now)
+        effects += self.claimer.take_blob_watches()
         return [*ops, *self.held.release_unstarted(), *self.claimer.claim_due(now)], effects
 
     def get_name(self, peer: PeerId) -> str:

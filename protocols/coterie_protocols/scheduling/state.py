@@ -522,6 +522,10 @@ class State:
         """The caches that jobs can restore, newest first."""
         return self._caches.get_restorable(self.authority)
 
+    def list_caches_with_tasks(self) -> list[tuple[Cache, str]]:
+        """Return `caches`, each with the id of the task that saved it."""
+        return self._caches.list_with_tasks(self.authority)
+
     def digest(self) -> str:
         """Return the hex SHA-256 hash of the members, runs and registrations.
 

@@ -37,6 +37,7 @@ from coterie_protocols.clock.ops import (
     Unregister,
     get_entry_prefix,
 )
+from coterie_protocols.clock.placement import LargeInput, PlacementRecord
 from coterie_protocols.encoding import Value, blob_cid_from_digest, decode_value_untrusted, encode
 from coterie_protocols.errors import BadMessage
 from protocols.builders import EventBuilder, cancel, claim, done, expand, key, register, release, run_of, spec, submit
@@ -81,6 +82,8 @@ SAMPLE_OPS: dict[str, Op] = {
     "submit": FULL,
     "claim": claim(RUN, "t", 2, held),
     "first claim": replace(claim(RUN), consumed={"a": held.cid}),
+    "placed claim": replace(claim(RUN), placement=PlacementRecord(2, 3, ((key(2).peer_id, "was offline"),))),
+    "submit with large inputs": replace(FULL, large_inputs=(LargeInput(FULL.plan, 2**30, "a"),)),
     "release": release(RUN, held),
     "done": done(RUN, held),
     "full done": replace(done(RUN, held), log=FULL.plan, jobs=(JobReport("a", "success", 1, 2),)),

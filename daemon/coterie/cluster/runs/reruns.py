@@ -5,6 +5,7 @@ from contextlib import suppress
 from dataclasses import dataclass, replace
 
 from coterie.cluster.requests import RerunRequest
+from coterie.cluster.runs.large_inputs import attach_large_inputs
 from coterie.cluster.runs.submission import Submitter, attach_facts
 from coterie.cluster.secrets.value_store import ValueStores
 from coterie.cluster.view_builders import find_task_specs
@@ -95,7 +96,8 @@ class RerunPlanner:
             trigger_key=None,
             rerun=rerun,
         )
-        return attach_facts(self.submitter.protect_rerun(rerun_op, submission), submission)
+        rerun_op = attach_facts(self.submitter.protect_rerun(rerun_op, submission), submission)
+        return attach_large_inputs(rerun_op, submission, self.blobs, self.replica)
 
     async def _fetch_plan(self, op: Submit, author: PeerId) -> Submission:
         """Fetch the plan and source tree, so that other peers can get them from this machine, and return the plan."""

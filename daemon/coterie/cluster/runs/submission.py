@@ -11,6 +11,7 @@ import structlog
 from coterie.cluster.diagnosis.scheduling import format_limits
 from coterie.cluster.repository_lookup import find_repository
 from coterie.cluster.requests import SubmitRequest
+from coterie.cluster.runs.large_inputs import attach_large_inputs
 from coterie.cluster.secrets.run_values import OwnValues, RunValues, resolve_run_values
 from coterie.cluster.secrets.shared_store import SharedStore
 from coterie.cluster.secrets.value_store import ValueStores, apply_overrides
@@ -244,7 +245,8 @@ def plan_submission(
         group=scope_group(build_group(plan.concurrency), submission),
         trigger_key=trigger_key,
     )
-    return attach_facts(mark_protected_tasks(op, submission, run_values.rules), submission)
+    op = attach_facts(mark_protected_tasks(op, submission, run_values.rules), submission)
+    return attach_large_inputs(op, submission, blobs, replica)
 
 
 def _build_options(request: SubmitRequest, replica: Replica, skips_by_default: bool | None) -> RunOptions:

@@ -56,6 +56,10 @@ class CoterieQueries:
         """The caches that jobs can restore, newest first."""
         return self._state.caches
 
+    def list_caches_with_tasks(self) -> list[tuple[Cache, str]]:
+        """Return `caches`, each with the id of the task that saved it."""
+        return self._state.list_caches_with_tasks()
+
     @property
     def removable_caches(self) -> tuple[Cache, ...]:
         """All saved caches whose blobs are referenced only as caches."""
