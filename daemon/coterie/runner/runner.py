@@ -72,8 +72,8 @@ class LocalRunner:
         return self._jobs.prepare()
 
     def configure(self, settings: RunnerSettings) -> None:
-        """Apply `settings` to the jobs that start from now on. The isolation and container engine must not change."""
-        self._jobs.settings = settings
+        """See `JobRunner.configure`."""
+        self._jobs.configure(settings)
 
     def set_job_api(self, api: JobApi) -> None:
         """Let the jobs that start from now on submit worker tasks through `api`."""
