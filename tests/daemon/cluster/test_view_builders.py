@@ -343,6 +343,13 @@ def test_a_member_that_was_never_seen_is_unknown() -> None:
     assert (view.roles, view.slots, view.free) == (("submit", "work"), 2, 2)
 
 
+def test_a_member_without_the_work_role_has_no_slots() -> None:
+    history = EventBuilder()
+    history.join(2, "submit", slots=2)
+    view = build_member_view(PeerHarness(history).replica, OTHER, 100.0, frozenset(), "home", 2)
+    assert (view.slots, view.free) == (0, 0)
+
+
 def test_an_announced_member_goes_from_alive_to_suspect_to_gone() -> None:
     harness = RunScenario(submit()).make_harness()
     announce_other(harness)

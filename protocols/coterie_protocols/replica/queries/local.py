@@ -33,13 +33,13 @@ class LocalQueries:
 
     @property
     def slots(self) -> int:
-        """The configured number of slots, even while this peer is draining."""
-        return self._scheduler.settings.slots
+        """The configured number of slots, even while this peer is draining. Without the role `work`, it has none."""
+        return self._scheduler.settings.slots if self.may("work") else 0
 
     @property
     def free_slots(self) -> int:
         """The number of additional jobs that this peer would accept now."""
-        return self._scheduler.claimer.count_local_free_slots()
+        return min(self.slots, self._scheduler.claimer.count_local_free_slots())
 
     @property
     def jobs(self) -> list[TaskKey]:
