@@ -22,7 +22,7 @@ from coterie.cli.render.execution_table import (
     format_step_progress,
     get_first_line,
 )
-from coterie.cli.render.failed_steps import fetch_failed_steps, print_failures
+from coterie.cli.render.failed_steps import explain_failures, fetch_failed_steps, print_failures
 from coterie.cli.render.formatting import (
     format_age,
     format_duration,
@@ -67,6 +67,7 @@ from coterie.formats.documents import (
     ExecutionDocument,
     ExecutionStepDocument,
     JobDocument,
+    JobStepsDocument,
     RunDocument,
     RunOrExecutionDocument,
 )
@@ -275,13 +276,15 @@ def _print_states(states: Iterable[State], final_only: bool) -> State:
 
 def _print_run_lines(client: Client, follower: RunFollower) -> RunDocument:
     """Print a line for each state change of a job."""
-    printed = dict[str, str]()
+    printed, explained, steps = dict[str, str](), set[str](), list[JobStepsDocument]()
     names = map_peer_names(client.members())
     run, last_note = follower.run, ""
     for run in _iter_states(follower):
         if run.get("missing_voters") and run["finality_note"] != last_note and not follower.is_finished(run):
             print_message(flatten_line(last_note := run["finality_note"]))
-        for job in sanitize_document(run["jobs"]):
+        if (failed := {job["id"] for job in run["jobs"] if job["status"] == "failure"}) != explained:
+            explained, steps = failed, client.run_steps(run["run"])["jobs"]
+        for job in sanitize_document(explain_failures(run, steps)["jobs"]):
             if job["peer"] and job["peer"] not in names:
                 names = {**names, **_fetch_peer_names(client)}
             line = format_job_line(job, names)

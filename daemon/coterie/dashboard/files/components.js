@@ -195,6 +195,9 @@ export const shortenRunId = (run) => run.slice(0, run.startsWith("ex-") ? EXECUT
 /** Remove the host from a repository's name. */
 export const shortenRepository = (name) => name.replace(/^[^/]+\/(?=.+\/)/, "");
 
+/** Return a failure reason with the failed step's `cause`, if there is one, in place of the exit code. */
+export const explainExitCode = (reason, cause) => reason.replace(/(Process completed with )?exit code \d+\.?$/, (text) => cause || text);
+
 /** Shorten a peer ID to its suffix, because all peer IDs share a prefix. */
 export const shortenPeerId = (peer) => `…${peer.slice(-PEER_CHARS)}`;
 

@@ -27,9 +27,11 @@ export function Page({ hash }) {
           <input type="search" value=${searchText} placeholder="name, label or ID" onInput=${(event) => setSearchText(event.target.value)} /></label></form>`
       : null}
     <${Table} key=${searchText} data=${data} searchText=${searchText.toLowerCase()} selected=${selected} relayed=${network?.report.relay?.peers ?? []} />
-    <section class="quiet-text">
-      <p>To add a machine, run this command and follow its output:</p><${Command} text="coterie invite" />
-    </section>`;
+    ${status?.roles.includes("admin")
+      ? html`<section class="quiet-text">
+          <p>To add a machine, run this command and follow its output:</p><${Command} text="coterie invite" />
+        </section>`
+      : null}`;
 }
 
 /**
@@ -71,7 +73,7 @@ function Row({ member, seenAt, common, relayed, isSelected }) {
     <td><${State} member=${member} />
       ${wasSeen ? html`<div class="quiet-text">last seen <${RelativeTime} at=${seenAt} /></div>` : null}</td>
     <td>${renderSlots(member)}</td>
-    <td>${member.capacity ? html`<${Capacity} ...${member.capacity} />` : null}</td>
+    <td class="capacity">${member.capacity && member.roles.includes("work") ? html`<${Capacity} ...${member.capacity} />` : null}</td>
     <td><${Labels} labels=${member.labels} common=${common} /></td>
     <td>${renderConnection(member, relayed)}</td>
   </tr>`;
@@ -85,7 +87,7 @@ const State = ({ member }) =>
 function renderSlots(member) {
   if (isDraining(member)) return html`<span class="quiet-text">not accepting new jobs</span>`;
   if (isOnline(member) && member.paused) return html`<span class="quiet-text">paused: ${member.paused}</span>`;
-  if (isOnline(member) && member.roles.includes("work") && member.slots) return html`<${Slots} ...${member} />`;
+  if (isOnline(member) && member.slots) return html`<${Slots} ...${member} />`;
   return html`<span class="quiet-text">${member.slots ? formatCount(member.slots, "slot") : "does not run jobs"}</span>`;
 }
 

@@ -73,7 +73,7 @@ function RunHeader({ run, row, getPeerName }) {
       <li>${run.is_trial ? `trial ${run.event} with uncommitted changes` : run.event}</li>
       ${ref ? html`<li><a href=${withQuery("/runs", { [row.branch ? "branch" : "tag"]: ref })}>${ref}</a></li>` : null}
       ${row?.pull_request ? html`<li>${row.head_branch} #${row.pull_request}</li>` : null}
-      ${row?.commit ? html`<li><code title=${row.commit}>${(row.head || row.commit).slice(0, 8)}</code></li>` : null}
+      ${row?.commit ? html`<li><code title=${row.commit}>${(row.head || row.commit).slice(0, 7)}</code></li>` : null}
       <li><${RelativeTime} at=${run.submitted_at} /> by ${row?.actor || getPeerName(run.submitter)}</li>
       <li>${run.ended_at ? "took " : "for "}<${Duration} from=${run.submitted_at} to=${run.ended_at} /></li>
       ${run.rerun_of ? html`<li>rerun of <a href=${buildJobPath(run.rerun_of)}><code>${shortenRunId(run.rerun_of)}</code></a></li>` : null}

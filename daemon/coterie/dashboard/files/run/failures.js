@@ -1,7 +1,7 @@
 // A run's failed jobs, each with the last lines of its failed step.
 
 import { get } from "../api.js";
-import { StatusIcon, ShowMore, html, buildJobPath, useEffect, useMemo, useState } from "../components.js";
+import { StatusIcon, ShowMore, explainExitCode, html, buildJobPath, useEffect, useMemo, useState } from "../components.js";
 import { Line } from "../log/line.js";
 import { stripJobPrefix } from "../log/text.js";
 import { Annotation } from "./annotations.js";
@@ -34,7 +34,7 @@ function FailedJob({ run, job, name, steps }) {
     <h3><${StatusIcon} kind="failure" />
       <a href=${buildJobPath(run, job.id, line?.number)} title=${job.id}>${name}${step ? html` › ${step.name}` : null}</a></h3>
     ${errors.slice(0, VISIBLE_ERRORS_MAX).map((annotation, index) => html`<${Annotation} key=${index} annotation=${annotation} />`)}
-    ${errors.length ? null : html`<p class="message">${step?.reason || job.reason}</p>`}
+    ${errors.length ? null : html`<p class="message">${explainExitCode(step?.reason || job.reason, step?.cause)}</p>`}
     ${tail?.length === 0
       ? null
       : html`<div class="log end ${tail ? "" : "awaited"}">${tail?.map(({ number, text }) => html`<${Line} key=${number}

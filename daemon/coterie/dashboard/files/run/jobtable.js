@@ -1,6 +1,6 @@
 // A run's jobs as a table, most urgent first.
 
-import { Duration, TableHead, Machine, ShowMore, Status, html, buildJobPath, useStableRows, useMemo, useState } from "../components.js";
+import { Duration, TableHead, Machine, ShowMore, Status, explainExitCode, html, buildJobPath, useStableRows, useMemo, useState } from "../components.js";
 import { buildShortNames } from "./jobnames.js";
 import { sortByUrgency } from "./layout.js";
 
@@ -33,7 +33,6 @@ function Row({ run, job, steps, label, getPeerName }) {
 function getJobNote(job, steps) {
   if (job.kept_from) return "reused from the original run";
   if (job.status === "running") return job.step;
-  const failed = job.status === "failure" && steps?.find((step) => step.cause);
-  if (failed && /exit code \d+\.?$/.test(job.reason)) return `${failed.name}: ${failed.cause}`;
+  if (job.status === "failure") return explainExitCode(job.reason, steps?.find((step) => step.cause)?.cause);
   return job.status === "success" ? job.approval : job.reason || job.approval;
 }
