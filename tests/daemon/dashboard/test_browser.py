@@ -82,6 +82,32 @@ def test_pages_show_draining_members_and_a_duplicate_identity(chromium: Browser,
         assert f"another machine is using this machine's key: {status.twin}; neither accepts new jobs" in page
 
 
+@pytest.mark.parametrize(("roles", "actions"), [(("observe",), []), (("submit",), ["Rerun"])])
+def test_actions_follow_the_roles(
+    chromium: Browser, tmp_path: Path, roles: tuple[str, ...], actions: list[str]
+) -> None:
+    daemon = FakeDaemon()
+    status = replace(daemon.get_status(), roles=roles)
+    daemon.get_status = lambda: status
+    run = make_run_view(RUN, "failure", (make_job_view("build", "failure"),))
+    daemon.run_views = {RUN: replace(run, ended_at=run.submitted_at)}
+    script = """
+        await page.waitForFunction(() => !location.hash);
+        const actions = [];
+        for (const [path, expected] of argument) {
+            await page.goto(new URL(path, page.url()).href);
+            for (const name of expected) await page.getByRole("button", { name }).waitFor();
+            await page.locator(".coterie", { hasText: "viewed from" }).waitFor();
+            await page.locator("main table").waitFor();
+            actions.push(...(await page.locator("main button").allInnerTexts()));
+        }
+        return actions;
+    """
+    with serve_dashboard(daemon, tmp_path) as address:
+        pages = [[f"/runs/{RUN}", actions], ["/machines", []]]
+        assert chromium.visit(address(), script, pages) == actions
+
+
 def test_provisional_result_is_labelled(chromium: Browser, tmp_path: Path) -> None:
     daemon = FakeDaemon()
     daemon.run_views = {RUN: replace(make_run_view(), finality="provisional")}
