@@ -4,6 +4,7 @@ import os
 import signal
 import subprocess
 import sys
+from functools import partial
 from pathlib import Path
 
 import pytest
@@ -11,7 +12,9 @@ import trio
 
 from coterie.runner.containers.engine import Engine
 from coterie.runner.jobs.job_runner import RunnerSettings, filter_environment
+from coterie.runner.jobs.package_mirrors import PackageMirrors
 from coterie.sandbox.isolation.isolation import IsolationSettings, Level, ResourceLimits
+from coterie.system.machine import get_architecture
 from coterie_protocols.stimuli import TaskResult
 from support.container_engine import IMAGE, require_container_engine
 from support.runner_harness import SHORT_GRACE, RunnerHarness, make_single_job_workflow
@@ -86,6 +89,44 @@ async def test_job_directories_are_writable_for_any_container_user(harness: Runn
     job = f"container: {{image: {IMAGE}, options: --user 1234}}\noutputs: {{who: '${{{{ steps.it.outputs.ok }}}}'}}"
     result = await run(harness, steps, job)
     assert (result.status, result.outputs) == ("success", {"who": "1234"}), harness.log.text
+
+
+async def test_containers_get_mirrors_and_a_read_only_tool_cache(
+    tmp_path: Path, engine: Engine, request: pytest.FixtureRequest
+) -> None:
+    installation = tmp_path / "tools/node/99.0.0" / get_architecture()
+    (installation / "bin").mkdir(parents=True)
+    (installation / "bin/node").write_text("#!/bin/sh\necho v99.0.0")
+    (installation / "bin/node").chmod(0o755)
+    installation.with_suffix(".complete").touch()
+    request.addfinalizer(partial(os.umask, os.umask(0o077)))  # as in the systemd service
+    mirrors = PackageMirrors(
+        {"PIP_INDEX_URL": "https://pip.invalid", "GOPROXY": "https://go.invalid", "UV_INDEX": "http://localhost:1/"},
+        {".npmrc": "registry=https://npm.invalid\n", ".config/go/env": "GOSUMDB=off\n", ".pip/pip.conf": "file:///x"},
+    )
+    settings = RunnerSettings(
+        env=filter_environment({**os.environ, "TEAM": "core"}, ["TEAM"]),
+        mirrors=mirrors,
+        grace=SHORT_GRACE,
+        isolation=IsolationSettings("host", tool_caches=(tmp_path / "tools",)),
+    )
+    (tmp_path / "harness").mkdir()
+    harness = RunnerHarness(tmp_path / "harness", settings)
+    check = 'test "$PIP_INDEX_URL $TEAM $UV_INDEX" = "https://pip.invalid core " && grep npm $NPM_CONFIG_GLOBALCONFIG'
+    steps = f"""
+- run: {check}
+- run: test $GOPROXY = off && grep GOSUMDB ~/.config/go/env && test ! -e ~/.pip && touch ~/.config/new
+- run: cd $RUNNER_TOOL_CACHE/node && 99.0.0/*/bin/node && mkdir 98.0.0 && ! touch 99.0.0/{installation.name}/new
+- {{uses: actions/setup-node@v4, with: {{node-version: 99}}}}
+- run: node | grep v99
+- uses: docker://{IMAGE}
+  with:
+    entrypoint: sh
+    args: -c '{check}'
+"""
+    installation.chmod(0o777)
+    result = await run(harness, steps, f"container: {{image: {IMAGE}, options: --user 1234, env: {{GOPROXY: 'off'}}}}")
+    assert result.status == "success", harness.log.text
 
 
 async def test_reports_a_tool_that_is_only_on_the_host(harness: RunnerHarness) -> None:

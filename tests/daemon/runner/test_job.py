@@ -426,6 +426,11 @@ async def test_port_conflict_on_a_shared_network_gets_a_hint(harness: RunnerHarn
     assert "`job_network: own`" in result.reason
 
 
+async def test_script_from_another_workspace_gets_a_hint(harness: RunnerHarness) -> None:
+    result = await harness.run_steps("- run: echo '#!/work/2/.venv/bin/python' >tool; chmod +x tool; ./tool")
+    assert "Add `${{ github.workspace }}` to the cache key" in result.reason
+
+
 def test_docker_hint_requires_an_existing_socket(tmp_path: Path) -> None:
     confinement = Confinement(level="bwrap", slirp_program="slirp4netns")
     assert build_failure_hints(confinement, str(tmp_path / "none")) == {}

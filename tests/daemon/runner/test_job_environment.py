@@ -139,6 +139,15 @@ def test_a_missing_program_names_its_package(line: str) -> None:
     assert "apt install ninja-build" in hint
 
 
+async def test_steps_do_not_inherit_the_umask_of_the_service(tmp_path: Path) -> None:
+    previous = os.umask(0o077)
+    try:
+        result = await RunnerHarness(tmp_path).run_steps("- run: test $(umask) = 0022")
+    finally:
+        os.umask(previous)
+    assert result.status == "success"
+
+
 async def test_a_missing_shell_names_its_package(tmp_path: Path) -> None:
     result = await RunnerHarness(tmp_path).run_steps("- {run: puts 1, shell: 'ruby {0}', env: {PATH: /nonexistent}}")
     assert "apt install ruby" in result.reason

@@ -92,6 +92,7 @@ async def run_docker(step: StepContext, action: Docker, directory: Path, inputs:
     env = {
         **CI_VARIABLES,
         **action_env,
+        **containers.variables,
         **step.build_container_variables(),
         **build_input_variables(inputs),
         **{f"STATE_{name}": value for name, value in step.use.state.items()},

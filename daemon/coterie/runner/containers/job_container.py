@@ -176,16 +176,20 @@ async def start_job_container(
     factory: ContainerFactory,
     exchange: ExchangeDirectory,
     paths: PathMapping,
-    network: Sequence[str],
+    options: Sequence[str],
     spec: ContainerSpec,
+    defaults: Mapping[str, str],
 ) -> JobContainer:
-    """Start the job container with the job's directories mounted. Raise JobStepFailed on failure."""
+    """Start the job container with the job's directories mounted. Raise JobStepFailed on failure.
+
+    `defaults` are the variables that steps get unless the image or the workflow sets them.
+    """
     node = _find_host_node()
     container = await factory.start(
         spec,
         [
             *(
-                *network,
+                *options,
                 "--workdir",
                 paths.to_container(str(factory.rules.workspace.source)),
                 "--entrypoint",
@@ -200,7 +204,8 @@ async def start_job_container(
     if not container.is_running:
         await factory.client.run("logs", container.id, listener=factory.write)
         raise JobStepFailed(f"the container for {spec.image} exited immediately; the image must include `tail`")
-    return JobContainer(factory.client, exchange, paths, container.id, {"PATH": _DEFAULT_PATH, **container.env})
+    variables = {**defaults, "PATH": _DEFAULT_PATH, **container.env}
+    return JobContainer(factory.client, exchange, paths, container.id, variables)
 
 
 def _find_host_node() -> str | None:

@@ -4,9 +4,9 @@ Source: actions/runner, ContainerOperationProvider.cs.
 """
 
 import os
-from collections.abc import AsyncGenerator, Callable, Mapping
+from collections.abc import AsyncGenerator, Callable, Mapping, Sequence
 from contextlib import AbstractAsyncContextManager, asynccontextmanager, suppress
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 from pathlib import Path
 from typing import TYPE_CHECKING, Final
 
@@ -37,7 +37,10 @@ SupervisorContext = AbstractAsyncContextManager[JobProcesses]
 
 @dataclass(frozen=True, slots=True)
 class ContainerJobConfig:
-    """The directories, log, limits and network access of the job that the containers belong to."""
+    """The directories, log, limits and network access of the job that the containers belong to.
+
+    `variables` are the machine's defaults for steps in containers. `tools` are the installations in its tool cache.
+    """
 
     repository: str
     workspace: Workspace
@@ -48,6 +51,8 @@ class ContainerJobConfig:
     network: bool
     has_private_network: bool
     gpus: GpuAccess = NO_GPU_ACCESS
+    variables: Mapping[str, str] = field(default_factory=dict[str, str])
+    tools: Sequence[Path] = ()
 
 
 class JobContainers:
@@ -67,6 +72,7 @@ class JobContainers:
     ) -> None:
         self._engines = engines
         self._setup = setup
+        self.variables = setup.variables
         self._nursery = nursery
         self._directory = directory
         self._start = start
@@ -93,7 +99,7 @@ class JobContainers:
                 raise JobStepFailed(
                     f"no container engine is available on this machine ({error}); {INSTALL_HINT}"
                 ) from None
-            make_world_writable(setup.workspace)
+            make_world_writable(setup.workspace, setup.tools)
             setup.exchange.make_world_writable()
             self._nursery.start_soon(self._engines.remove_orphans)
             self._directory.mkdir(mode=0o700)
@@ -136,9 +142,10 @@ class JobContainers:
         if job is not None:
             write(f"##[group]Starting job container {job.image} ({engine})")
             paths = map_job_paths(rules.workspace, self._setup.repository)
-            self.job = await start_job_container(
-                factory, self._setup.exchange, paths, self.build_network_options(), job
-            )
+            # The job's tool cache links to these paths.
+            mounts = (word for tool in self._setup.tools for word in ("--volume", f"{tool}:{tool}:ro"))
+            options = (*self.build_network_options(), *mounts)
+            self.job = await start_job_container(factory, self._setup.exchange, paths, options, job, self.variables)
             write("##[endgroup]")
         for name, spec in services.items():
             await service_containers.wait_until_healthy(name, spec)
@@ -181,16 +188,20 @@ async def job_containers(
             remove_tree(directory)
 
 
-def make_world_writable(workspace: Workspace) -> None:
+def make_world_writable(workspace: Workspace, tools: Sequence[Path] = ()) -> None:
     """Make the job's directories writable by any user. The private parent directory keeps other host users out."""
     workspace.root.parent.chmod(0o700)
-    for directory in (workspace.source, workspace.home, workspace.temp, workspace.tools, workspace.files):
+    # Package mirror settings and links to the machine's tools have created some subdirectories already.
+    versions = [workspace.tools.joinpath(*tool.parts[-3:-1]) for tool in tools]
+    prepared = (workspace.home / ".config", workspace.home / ".cargo", *versions, *(path.parent for path in versions))
+    for directory in (workspace.source, workspace.home, workspace.temp, workspace.tools, workspace.files, *prepared):
         with (
             suppress(NotADirectoryError, FileNotFoundError),  # a step has replaced the directory
             open_directory(workspace.root, directory.relative_to(workspace.root).parts) as descriptor,
         ):
             os.fchmod(descriptor, 0o777)
-    workspace.actions.chmod(0o755)
+    for directory in (workspace.root, workspace.actions):
+        directory.chmod(0o755)
 
 
 async def restore_ownership(factory: "ContainerFactory") -> None:

@@ -80,10 +80,33 @@ def prepare_job_environment(
         job_env |= _link_toolchains(workspace)
     for name, text in {**_HOME_FILES, **mirrors.files}.items():
         if name != NPM_FILE:
-            (workspace.home / name).parent.mkdir(parents=True, exist_ok=True)
-            (workspace.home / name).write_text(text, encoding="utf-8")
+            _write_readable(workspace.home, name, text)
     _copy_asdf_versions(workspace)
     return job_env
+
+
+def prepare_container_environment(workspace: Workspace, mirrors: PackageMirrors) -> dict[str, str]:
+    """Return the mirror variables for the job's containers. Call this after `prepare_job_environment`.
+
+    Containers share the job's HOME, so they already have the other package managers' files.
+    """
+    reachable = mirrors.select_for_containers()
+    if NPM_FILE not in reachable.files:
+        return {**reachable.variables}
+    # Unlike the job's own npm settings, these have no paths of the host.
+    file = _write_readable(workspace.root, "container-npmrc", reachable.files[NPM_FILE])
+    return {**reachable.variables, "NPM_CONFIG_GLOBALCONFIG": str(file)}
+
+
+def _write_readable(directory: Path, name: str, text: str) -> Path:
+    """Write a file that any user of a container can read, whatever the daemon's umask, and return its path."""
+    file = directory / name
+    file.parent.mkdir(parents=True, exist_ok=True)
+    for parent in Path(name).parents[:-1]:
+        (directory / parent).chmod(0o755)
+    file.write_text(text, encoding="utf-8")
+    file.chmod(0o644)
+    return file
 
 
 def _link_toolchains(workspace: Workspace) -> dict[str, str]:

@@ -21,13 +21,18 @@ from coterie.runner.containers.job_containers import ContainerJobConfig, job_con
 from coterie.runner.files.exchange import ExchangeDirectory
 from coterie.runner.jobs.cancellation import Cancellation
 from coterie.runner.jobs.contexts import (
+    HOST_ONLY_VARIABLES,
     NEEDS_FILE,
     JobAttempt,
     JobConfig,
     build_condition_contexts,
     build_needs_context,
 )
-from coterie.runner.jobs.environment import build_base_environment, prepare_job_environment
+from coterie.runner.jobs.environment import (
+    build_base_environment,
+    prepare_container_environment,
+    prepare_job_environment,
+)
 from coterie.runner.jobs.job import JobLimits, JobOutcome, JobRun
 from coterie.runner.jobs.job_state import GuardedArtifactStore, JobResources
 from coterie.runner.jobs.package_mirrors import PackageMirrors
@@ -253,16 +258,17 @@ class JobRunner:
                 f"Not isolated: steps have all the privileges of the user who runs coterie. Fix: {isolation.remedy}"
             )
         repository = request.config.submission.git.get("repository", "")
-        env = prepare_job_environment(
-            request.config.workspace, request.config.base_env, isolation.confinement, settings.mirrors
-        )
+        workspace, mirrors = request.config.workspace, settings.mirrors
+        if request.job.container is not None:  # it shares HOME, while built-in actions still run on the host
+            mirrors = replace(mirrors, files=mirrors.select_for_containers().files)
+        env = prepare_job_environment(workspace, request.config.base_env, isolation.confinement, mirrors)
         for credential in settings.mirrors.credentials:
             request.config.masker.add(credential)
         if gpus.reserved:
             log.handle_line(f"GPUs: {', '.join(f'{gpu.description.model} ({gpu.id})' for gpu in gpus.reserved)}")
         if request.job.container is None:
             env = {**env, **gpus.build_environment(hides_other_nodes=isolation.level != "host")}
-            link_tool_caches(request.config.workspace, settings.isolation.tool_caches)
+        installations = link_tool_caches(workspace, settings.isolation.tool_caches)
         link_repository_name(request.config.workspace, repository)
         store = GuardedArtifactStore(request.store, request.config.masker, request.cache_access)
         request = replace(request, config=replace(request.config, base_env=env), store=store)
@@ -290,6 +296,8 @@ class JobRunner:
                 network=confinement.network,
                 has_private_network=confinement.network and confinement.slirp_program is not None,
                 gpus=gpus,
+                variables={**prepare_container_environment(workspace, mirrors), **_select_added(settings.env)},
+                tools=installations,
             )
             async with (
                 job_processes(self.supervisors, settings.grace, confinement) as processes,
@@ -404,6 +412,11 @@ def evaluate_job_condition(config: JobConfig, job: PlannedJob, cancelled: bool =
         return None
     missing = [f"{key} {_STATUS_PHRASES[result]}" for key, result in results.items() if result in _STATUS_PHRASES]
     return JobOutcome("skipped", decision.reason if job.if_ or not missing else " and ".join(missing))
+
+
+def _select_added(env: Mapping[str, str]) -> dict[str, str]:
+    """Return the variables that the machine's owner added. The others describe the host, and do not suit containers."""
+    return {name: value for name, value in env.items() if name not in (*INHERITED_VARIABLES, *HOST_ONLY_VARIABLES)}
 
 
 def filter_environment(environ: Mapping[str, str], patterns: Iterable[str] = ()) -> dict[str, str]:

@@ -25,6 +25,9 @@ _VARIABLES: Final = re.compile(
     re.VERBOSE,
 )
 _USER_INFO: Final = re.compile(r"(?<=://)([^/\s]+)@")
+_LOCAL_URL: Final = re.compile(
+    r"file://|://(?:[^/\s]+@)?(?:localhost|127(?:\.\d+){3}|\[::1\])(?![\w.-])", re.IGNORECASE
+)
 _NPM_CREDENTIAL: Final = re.compile(r"^//\S+:_(?:authToken|auth|password)\s*=\s*\"?([^\s\"]+).*\n", re.MULTILINE)
 _NPM_USERNAME: Final = re.compile(r"^//\S+:username\s*=.*\n", re.MULTILINE)
 _PIP_KEYS: Final = ("index-url", "extra-index-url", "trusted-host")
@@ -38,6 +41,14 @@ class PackageMirrors:
     variables: Mapping[str, str] = field(default_factory=dict[str, str], repr=False)
     files: Mapping[str, str] = field(default_factory=dict[str, str], repr=False)
     credentials: tuple[str, ...] = field(default=(), repr=False)
+
+    def select_for_containers(self) -> "PackageMirrors":
+        """Return the settings that work in a container, which has neither the machine's loopback nor its files."""
+        variables, files = (
+            {name: text for name, text in settings.items() if not _LOCAL_URL.search(text)}
+            for settings in (self.variables, self.files)
+        )
+        return PackageMirrors(variables, files, self.credentials)
 
 
 def read_package_mirrors(environ: Mapping[str, str], home: Path, keep_credentials: bool = False) -> PackageMirrors:

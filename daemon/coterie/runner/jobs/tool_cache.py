@@ -20,14 +20,20 @@ def list_tool_caches(configured: Path | None, data_dir: Path, environ: Mapping[s
     return tuple(dict.fromkeys(Path(os.path.realpath(directory)) for directory in directories))
 
 
-def link_tool_caches(workspace: Workspace, caches: Iterable[Path]) -> None:
-    """Link the complete installations of `caches` into the job's tool cache. Call this before any step runs."""
+def link_tool_caches(workspace: Workspace, caches: Iterable[Path]) -> list[Path]:
+    """Link the complete installations of `caches` into the job's tool cache, and return their paths on the host.
+
+    Call this before any step runs.
+    """
+    linked: list[Path] = []
     for cache in caches:
         is_shadowed = workspace.has_fixed_paths and str(cache) == HOSTED_TOOL_CACHE
         for marker in cache.glob("*/*/*.complete"):
             installation = marker.relative_to(cache).with_suffix("")
             link = workspace.tools / installation
-            if not link.is_symlink():
+            if not link.is_symlink() and (cache / installation).is_dir():
                 link.parent.mkdir(parents=True, exist_ok=True)
                 link.symlink_to(Path(SHADOWED_TOOL_CACHE if is_shadowed else cache, installation))
                 link.with_name(marker.name).touch()
+                linked.append(cache / installation)
+    return linked

@@ -12,6 +12,11 @@ _PORT_HINT: Final = (
     "If another job or program on this machine is using the port, set `job_network: own` "
     "(COTERIE_JOB_NETWORK=own) to give each job a private network."
 )
+_MOVED_SCRIPT_ERRORS: Final = ("bad interpreter", "cannot execute: required file not found")
+_MOVED_SCRIPT_HINT: Final = (
+    "If the script comes from a cache or an artifact, it may refer to another job's workspace, because paths differ "
+    "between jobs unless the isolation level is `bwrap`. Add `${{ github.workspace }}` to the cache key."
+)
 _DOCKER_HINT: Final = (
     "Isolated jobs cannot access the host's Docker daemon. To allow it, set `isolation: host` (--isolation host)."
 )
@@ -22,6 +27,8 @@ def build_failure_hints(confinement: Confinement, docker_socket: str = DOCKER_SO
     hints: dict[str, str] = {}
     if confinement.network and confinement.slirp_program is None:
         hints |= dict.fromkeys(_PORT_ERRORS, _PORT_HINT)
+    if confinement.level != "bwrap":
+        hints |= dict.fromkeys(_MOVED_SCRIPT_ERRORS, _MOVED_SCRIPT_HINT)
     if confinement.level != "host" and os.path.exists(docker_socket):
         hints["connect to the Docker daemon"] = _DOCKER_HINT
     return hints

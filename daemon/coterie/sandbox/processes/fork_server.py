@@ -198,6 +198,7 @@ def confine(
     `oom_event_files` and `limits`, see `LimitEnforcer`. `slirp_program` connects the job's private network, or is None
     to use the host's network. `devices` are additional device nodes that the job may open. Raise OSError on failure.
     """
+    os.umask(0o022)  # as on GitHub; the service's stricter umask would end up in packages and container images
     for cgroup_file in cgroup_files:
         with open(cgroup_file, "w") as file:
             file.write("0")
