@@ -22,13 +22,25 @@ WORKFLOWS = ".github/workflows"
 CI = """
 name: CI
 on: {push: {branches: [main]}, pull_request: , workflow_dispatch: }
+permissions: write-all
 jobs:
   test:
     runs-on: ubuntu-latest
-    env: {KEY: "${{ secrets.KEY }}"}
+    env: {KEY: "${{ secrets.KEY }}", ALL: "${{ secrets.ALL }}", TOKEN: "${{ github.token }}"}
     steps:
       - uses: actions/checkout@v4
-      - run: echo "$GITHUB_EVENT_NAME by $GITHUB_ACTOR, key ${#KEY}, files $(echo *)."
+        with: {fetch-depth: 0}
+      - uses: actions/cache@v4
+        with: {path: .cached, key: "key-${{ github.run_id }}", restore-keys: key-}
+      - run: |
+          echo "$GITHUB_EVENT_NAME by $GITHUB_ACTOR, secrets ${#KEY} ${#ALL}, files $(echo *)."
+          echo "cache [$(cat .cached)]" && echo "$GITHUB_ACTOR" > .cached
+      - if: github.event_name == 'pull_request'
+        run: |
+          git push origin "HEAD:refs/heads/run-$GITHUB_RUN_ID" && pushed=yes || pushed=no
+          url="$GITHUB_API_URL/repos/$GITHUB_REPOSITORY/issues"
+          code=$(curl -so /dev/null -w '%{http_code}' -H "Authorization: token $TOKEN" "$url" -d '{"title": "x"}')
+          echo "pushed $pushed, API $code"
 """
 DEPLOY = """
 name: Deploy
@@ -48,25 +60,6 @@ jobs:
       - run: |
           echo "$GITHUB_RUN_ID" >> runs
           git add runs && git -c user.name=bot -c user.email=bot@example.org commit -m "Add a run" && git push
-"""
-PROBE = """
-name: CI
-on: {push: {branches: [main]}, pull_request: }
-permissions: write-all
-jobs:
-  test:
-    runs-on: ubuntu-latest
-    env: {KEY: "${{ secrets.KEY }}", ALL: "${{ secrets.ALL }}", TOKEN: "${{ github.token }}"}
-    steps:
-      - uses: actions/checkout@v4
-      - uses: actions/cache@v4
-        with: {path: cached, key: "key-${{ github.run_id }}", restore-keys: key-}
-      - run: |
-          git push origin "HEAD:refs/heads/run-$GITHUB_RUN_ID" && pushed=yes || pushed=no
-          url="$GITHUB_API_URL/repos/$GITHUB_REPOSITORY/issues"
-          code=$(curl -so /dev/null -w '%{http_code}' -H "Authorization: token $TOKEN" "$url" -d '{"title": "x"}')
-          echo "secrets ${#KEY} ${#ALL}, pushed $pushed, API $code, cache [$(cat cached)]"
-          echo "$GITHUB_EVENT_NAME" > cached
 """
 
 
@@ -145,86 +138,82 @@ def wait_for_value(fetch: Callable[[], object], expected: object) -> None:
 def test_two_repositories_through_pull_requests_rotation_and_failover(
     gitea: GiteaServer, daemons: list[DaemonProcess], tmp_path: Path
 ) -> None:
+    """The stages build on each other, so that they need only one Gitea and one coterie."""
     one, two = daemons
     app, data = (gitea.create_repository(name, tmp_path / name, private=name == "data") for name in ("app", "data"))
     for name in ("app", "data"):
         run(one, "repository", "add", f"{gitea.url}/acme/{name}")
-    key = tmp_path / "key"
-    key.write_text("12345")
-    run(one, "secret", "set", "KEY", "--repository", f"{gitea.url}/acme/app", "--file", key)
+    set_secret(one, "KEY", "12345", "--repository", f"{gitea.url}/acme/app")
+    set_secret(one, "ALL", "123", "--shared")
+    check_push_and_push_back(gitea, one, app, data)
+    check_dispatch_and_pull_request(gitea, one, two, app)
+    check_fork(gitea, one, tmp_path / "fork")
+    # The job's own push started nothing, and neither did the other repository's CI.
+    assert (len(list_runs(one, "Generate")), list_runs(one, "Deploy")) == (1, [])
+    set_secret(one, "KEY", "1234567", "--repository", f"{gitea.url}/acme/app")
+    check_failover(gitea, one, two, app)
 
-    # The first push runs. A job's own push starts nothing, and neither does another repository's CI.
+
+def set_secret(daemon: DaemonProcess, name: str, value: str, *options: str) -> None:
+    (file := daemon.data_dir.parent / "secret").write_text(value)
+    run(daemon, "secret", "set", name, "--file", file, *options)
+
+
+def check_push_and_push_back(gitea: GiteaServer, one: DaemonProcess, app: WorkTree, data: WorkTree) -> None:
     push(data, {f"{WORKFLOWS}/generate.yml": GENERATE % "push", f"{WORKFLOWS}/deploy.yml": DEPLOY})
     first = push(app, {f"{WORKFLOWS}/ci.yml": CI, "a": "1"})
-    assert "push by ada, key 5, files a." in read_ci_log(one, 1)
+    assert "push by ada, secrets 5 3, files a." in read_ci_log(one, 1)
     wait_until_green(gitea, "acme/app", first)
     assert wait_for_run(one, "Generate", 1)["status"] == "success"
     data.git("pull", "--quiet", "origin", "main")
     assert (data.directory / "runs").exists()
 
-    # A member without access sees the repository, and dispatches through the poller.
+
+def check_dispatch_and_pull_request(gitea: GiteaServer, one: DaemonProcess, two: DaemonProcess, app: WorkTree) -> None:
+    """A member without access sees the repository, and dispatches through the poller."""
     wait_for_value(lambda: get_repository(two, "app").get("polled_by"), "one")
     head = push(app, {"b": "1"}, "topic")
     run(two, "workflow", "trigger", "workflow_dispatch", "--workflow", "ci.yml", "--ref", "topic")
-    assert "workflow_dispatch by two, key 5, files a b." in read_ci_log(two, 2)
-
+    assert "workflow_dispatch by two, secrets 5 3, files a b." in read_ci_log(two, 2)
     gitea.open_pull_request("acme/app", "topic")
-    assert "pull_request by ada, key 5, files a b." in read_ci_log(one, 3)
+    log = read_ci_log(one, 3)
+    assert "pull_request by ada, secrets 5 3, files a b." in log
+    assert "pushed yes, API 201" in log
     wait_until_green(gitea, "acme/app", head)
 
-    # Each head commit of a fork needs an approval, and gets no secrets.
+
+def check_fork(gitea: GiteaServer, one: DaemonProcess, directory: Path) -> None:
+    """Each head commit of a fork needs an approval, and gets neither secrets nor write access."""
     gitea.create_user("bob")
-    fork = gitea.fork("acme/app", "bob", tmp_path / "fork")
-    push(fork, {"c": "1"}, "fix")
-    gitea.open_pull_request("acme/app", "bob:fix", user="bob")
+    fork = gitea.fork("acme/app", "bob", directory)
+    push(fork, {"c": "1"})  # the branch has the base's name
+    gitea.open_pull_request("acme/app", "bob:main", user="bob")
     (request,) = until(lambda: list_runs(one, "Approve"), bool, WAIT_S_MAX)
     assert len(list_runs(one, "CI")) == 3
     run(one, "workflow", "approve", request["run"])
-    assert "pull_request by bob, key 0, files a c." in read_ci_log(one, 4)
-    push(fork, {"d": "1"}, "fix")
+    log = read_ci_log(one, 4)
+    for expected in ("pull_request by bob, secrets 0 0, files a c.", "cache [ada]", "pushed no, API 403"):
+        assert expected in log
+    push(fork, {"d": "1"})
+    run(one, "workflow", "trigger", "workflow_dispatch", "--workflow", "ci.yml")
+    assert "cache [ada]" in read_ci_log(one, 5)  # the fork's cache did not reach the base branch
     wait_for_value(lambda: len(list_runs(one, "Approve")), 2)
 
-    # The other member takes over, with the rotated secret and under the repository's new name.
-    key.write_text("1234567")
-    run(one, "secret", "set", "KEY", "--repository", f"{gitea.url}/acme/app", "--file", key)
+
+def check_failover(gitea: GiteaServer, one: DaemonProcess, two: DaemonProcess, app: WorkTree) -> None:
+    """The other member takes over, with the rotated secret and under the repository's new name."""
     run(two, "repository", "add", f"{gitea.url}/acme/app")
     wait_for_value(lambda: get_repository(one, "app")["pollers"], ["one", "two"])
-    leader = next(daemon for daemon in daemons if daemon.data_dir.name == get_repository(one, "app")["polled_by"])
-    (survivor,) = (daemon for daemon in daemons if daemon is not leader)
-    assert (len(list_runs(one, "Generate")), list_runs(one, "Deploy")) == (1, [])
+    leader, survivor = (one, two) if get_repository(one, "app")["polled_by"] == "one" else (two, one)
     leader.stop(signal.SIGKILL)
-    last = push(app, {"e": "1"})
+    last = app.commit({"e": "1"})
+    gitea.request("PUT", "/repos/acme/app/collaborators/bob", {"permission": "write"})
     gitea.request("PATCH", "/repos/acme/app", {"name": "shop"})
-    until(lambda: gitea.get_statuses("acme/shop", last), bool, WAIT_S_MAX)
-    pushed = [item for item in list_runs(survivor, "CI") if item["event"] == "push"]
-    survivor.wait_until_finished(pushed[-1]["run"], WAIT_S_MAX)
-    assert "key 7, files a b e." in run(survivor, "workflow", "logs", pushed[-1]["run"], "test")
-    assert len(pushed) == 2
+    app.git("push", "--quiet", gitea.get_push_url("acme/shop", "bob"), "HEAD:main")
+    log = read_ci_log(survivor, 6)
+    assert "push by bob, secrets 7 3, files a b e." in log
+    wait_until_green(gitea, "acme/shop", last)
     assert get_repository(survivor, "shop")["state"] == "active"
-
-
-@pytest.mark.nightly
-def test_a_fork_gets_no_secrets_and_writes_neither_the_repository_nor_its_caches(
-    gitea: GiteaServer, daemons: list[DaemonProcess], tmp_path: Path
-) -> None:
-    one, _ = daemons
-    work = gitea.create_repository("probe", tmp_path / "probe", private=False)
-    run(one, "repository", "add", f"{gitea.url}/acme/probe")
-    (key := tmp_path / "key").write_text("12345")
-    run(one, "secret", "set", "KEY", "--repository", f"{gitea.url}/acme/probe", "--file", key)
-    run(one, "secret", "set", "ALL", "--shared", "--file", key)
-    push(work, {f"{WORKFLOWS}/ci.yml": PROBE})
-    assert "secrets 5 5, pushed yes, API 201, cache []" in read_ci_log(one, 1)
-
-    gitea.create_user("carol")
-    push(gitea.fork("acme/probe", "carol", tmp_path / "fork"), {"c": "1"})  # the branch has the base's name
-    gitea.open_pull_request("acme/probe", "carol:main", user="carol")
-    (request,) = until(lambda: list_runs(one, "Approve"), bool, WAIT_S_MAX)
-    run(one, "workflow", "approve", request["run"])
-    assert "secrets 0 0, pushed no, API 403, cache [push]" in read_ci_log(one, 2)
-
-    push(work, {"a": "1"})
-    assert "secrets 5 5, pushed yes, API 201, cache [push]" in read_ci_log(one, 3)
 
 
 @pytest.mark.nightly

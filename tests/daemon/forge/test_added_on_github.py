@@ -11,6 +11,7 @@ import pytest
 
 from coterie.cluster.repository_records import EDIT_PENDING, record_job_edit, save_repository
 from coterie.forge.hosts import parse_host
+from coterie.forge.repositories.forge_queries import RECENT_ITEMS
 from coterie.forge.sync.poller import DiscoveryRules
 from coterie.runner.caches import get_cache_scopes
 from coterie_protocols.policy import Policy
@@ -209,6 +210,20 @@ async def test_merge_queues_and_new_releases_run(harness: RepositoryHarness, git
     await harness.poll()
     events = [(plan.event, plan.git["sha"]) for plan in harness.list_plans()]
     assert events == [("merge_group", queued), ("release", released)]
+
+
+@pytest.mark.parametrize("count", [1, RECENT_ITEMS + 1])
+async def test_a_release_is_new_whatever_its_id_unless_it_only_moved_up_the_list(
+    harness: RepositoryHarness, github: FakeForge, count: int
+) -> None:
+    repo = github.state.repos["acme/app"]
+    push(github, "refs/tags/v1", {"b": "1"})
+    repo.releases += [{"id": 10 + number, "tag_name": "v1"} for number in range(count)]
+    await harness.service.add(f"{github.url}/acme/app", "", "", None)
+    del repo.releases[-2:]
+    repo.releases.append({"id": 1, "tag_name": "v1"})
+    await harness.poll()
+    assert [plan.payload["release"]["id"] for plan in harness.list_plans()] == [1]
 
 
 @pytest.mark.parametrize("mode", ["added", "discovered", "both"])

@@ -34,11 +34,16 @@ async def sync_releases(
     listed = {int(item["id"]): item for item in await list_releases(api, workflows.repository.full_name)}
     states = {int(key.removeprefix(_PREFIX)): state for key, state in cursors.items() if key.startswith(_PREFIX)}
     newest = int(cursors[NEWEST_KEY]) if NEWEST_KEY in cursors else None
+    # Gitea assigns the ID when the tag is pushed, so a new release can have a low one. An old release can only enter
+    # the list at its end, after the list was full.
+    order = list(listed)
+    last_known = max((order.index(id_) for id_ in states.keys() & listed.keys()), default=0)
+    recent = order if len(states) < RECENT_ITEMS else order[:last_known]
     for id_ in sorted(listed.keys() | states.keys()):
         release, old = listed.get(id_), states.get(id_, "")
         new = describe_release(release) if release else ""
         is_displaced = release is None and len(listed) >= RECENT_ITEMS  # by newer releases, rather than deleted
-        is_known = not is_displaced and (bool(old) or (newest is not None and id_ > newest))
+        is_known = not is_displaced and (bool(old) or (newest is not None and (id_ > newest or id_ in recent)))
         if is_known and (actions := list_release_activities(old, new)):
             release = release or {"id": id_, "tag_name": old.split(" ", 2)[2]}
             if new and TAG + release["tag_name"] not in refs:  # publishing created the tag after the fetch
