@@ -41,6 +41,10 @@ class BoundedCache(Generic[K, V]):
             self._entries.move_to_end(key)
         return self._entries.get(key, default)
 
+    def list_keys(self) -> list[K]:
+        """Return the keys in eviction order."""
+        return list(self._entries)
+
     def peek(self, key: K) -> V | None:
         """Return the value for `key`, if any, without changing the eviction order."""
         return self._entries.get(key)

@@ -38,16 +38,21 @@ _STEPS: Final = """
 """
 
 
-def write_archive(folder: Path, count: int) -> Path:
-    """Create a cache archive of `count` files, ten to a directory."""
+def write_source_files(folder: Path, count: int) -> list[Path]:
+    """Create `count` files, ten to a directory."""
     rng, library = random.Random(1), Path(sysconfig.get_path("stdlib"))
     text = b"".join(path.read_bytes() for pattern in ("*.py", "*/*.py") for path in sorted(library.glob(pattern)))
-    for number in range(count):
-        path = folder / f"deps/package{number // 100}/module{number // 10}/file{number}.py"
+    paths = [folder / f"package{number // 100}/module{number // 10}/file{number}.py" for number in range(count)]
+    for path in paths:
         path.parent.mkdir(parents=True, exist_ok=True)
         size = int(rng.expovariate(1 / MEAN_FILE_BYTES))
         start = rng.randrange(len(text) - size)
         path.write_bytes(text[start : start + size])
+    return paths
+
+
+def write_archive(folder: Path, count: int) -> Path:
+    write_source_files(folder / "deps", count)
     subprocess.run(["tar", "--posix", "--zstd", "-cf", "cache.tzst", "deps"], cwd=folder, check=True)
     return folder / "cache.tzst"
 

@@ -14,8 +14,9 @@ from coterie_protocols.clock.genesis_and_join import TOKEN_PREFIX, token_from_te
 from coterie_protocols.clock.op_decoding import parse_op_untrusted
 from coterie_protocols.clock.op_encoding import op_to_value
 from coterie_protocols.clock.ops import Unknown
-from coterie_protocols.encoding import Cid, decode_value_untrusted, encode
+from coterie_protocols.encoding import Cid, blob_cid_from_digest, decode_value_untrusted, encode
 from coterie_protocols.errors import BadMessage
+from coterie_protocols.formats.chunk_list import Chunk, decode_chunk_list_untrusted, encode_chunk_list
 from coterie_protocols.identity import SigningKey
 from coterie_protocols.membership.invitation import (
     INVITATION_PREFIX,
@@ -35,7 +36,13 @@ from coterie_protocols.sync.message_encoding import (
     decode_frame_untrusted,
     encode_message,
 )
-from coterie_protocols.sync.requests import decode_request_untrusted, encode_request
+from coterie_protocols.sync.requests import (
+    BlobRequest,
+    ChunkListRequest,
+    RangesRequest,
+    decode_request_untrusted,
+    encode_request,
+)
 from coterie_protocols.workflow.registration import (
     RegisteredWorkflow,
     decode_registration_untrusted,
@@ -97,6 +104,11 @@ def request(data: bytes) -> None:
     assert decode_request_untrusted(encode_request(decoded)) == decoded
 
 
+def chunk_list(data: bytes) -> None:
+    """Check that a decoded chunk list round-trips."""
+    assert encode_chunk_list(decode_chunk_list_untrusted(data)) == data
+
+
 def token(data: bytes) -> None:
     """Check that a decoded text token round-trips."""
     decoded = token_from_text_untrusted(TOKEN_PREFIX + data.decode("latin-1"))
@@ -136,7 +148,7 @@ def registration(data: bytes) -> None:
 
 TARGETS: tuple[Callable[[bytes], None], ...] = (
     value, op, event, verified_event, body, frame, announcement, request, token, short_token, pasted, steps, sealed,
-    registration,
+    registration, chunk_list,
 )  # fmt: skip
 
 
@@ -172,8 +184,12 @@ def corpus() -> list[bytes]:
     secrets = seal({"": {"A": "b"}}, SIGNER.peer_id, [SIGNER.peer_id], bytes(RANDOM_BYTES)).encode()
     registered = encode_registration(RegisteredWorkflow("a.yml", "on: push", variables={"": {"A": "b"}}))
     pasted = f"coterie join {whole_token}".encode()
+    blob = blob_cid_from_digest(bytes(32))
+    requests = (BlobRequest(blob, 1, 2), ChunkListRequest(blob), RangesRequest(blob, ((0, 1), (300, 70_000))))
     return [
         *seeds,
+        *map(encode_request, requests),
+        encode_chunk_list([Chunk(bytes(32), 0, 9), Chunk(bytes(range(32)), 9, 5000)]),
         *bodies,
         *short,
         pasted,

@@ -15,7 +15,13 @@ from coterie_protocols.encoding import Cid
 from coterie_protocols.errors import BadMessage, NotFound
 from coterie_protocols.formats.unixfs import compute_file_cid
 from coterie_protocols.identity import PeerId
-from coterie_protocols.sync.requests import BlobRequest, LogRequest, decode_request_untrusted
+from coterie_protocols.sync.requests import (
+    BlobRequest,
+    ChunkListRequest,
+    LogRequest,
+    RangesRequest,
+    decode_request_untrusted,
+)
 
 
 class MemoryFiles:
@@ -74,7 +80,11 @@ class MemoryFiles:
     async def adopt(self, path: Path) -> Cid:
         return self.put_file(path)
 
-    async def receive(self, cid: Cid, chunks: AsyncIterator[bytes]) -> None:
+    def get_partial_size(self, cid: Cid) -> int:
+        """Return 0, because interrupted streams are discarded."""
+        return 0
+
+    async def receive(self, cid: Cid, chunks: AsyncIterator[bytes], offset: int = 0) -> None:
         """Store the received content. Raise BadMessage if it does not hash to `cid`."""
         data = b"".join([chunk async for chunk in chunks])
         if compute_file_cid(data) != cid:
@@ -149,7 +159,9 @@ def make_request_handler(files: MemoryFiles) -> Serve:
         request = decode_request_untrusted(data)
         match request:
             case BlobRequest():
-                yield _once(files.blob(request.blob))
+                yield _once(files.blob(request.blob)[request.offset :])
+            case ChunkListRequest() | RangesRequest():
+                raise BadMessage("source tree not found")
             case LogRequest():
                 yield files.read(request.run, request.task, request.attempt, request.offset, request.follow)
             case _:

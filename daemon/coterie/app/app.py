@@ -161,7 +161,11 @@ async def _open_resources(
                 ),
                 components.peer.deliver,
                 create_fetch_handler(
-                    components.blobs, components.logs, create_log_finder(replica.runs), components.uploads
+                    components.blobs,
+                    components.logs,
+                    create_log_finder(replica.runs),
+                    components.uploads,
+                    components.source_chunks,
                 ),
                 lambda peer: peer in replica.members,
                 random.Random(secrets.randbits(64)),

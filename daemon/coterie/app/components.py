@@ -34,6 +34,7 @@ from coterie.runner.output.logs import FileLogs
 from coterie.runner.runner import LocalRunner
 from coterie.settings.settings import Settings
 from coterie.store.blobs.blob_store import BlobStore
+from coterie.store.blobs.source_chunks import StoredSourceChunks
 from coterie.store.sqlite import SqliteStore
 from coterie.system.wall_clock import unix_ms
 from coterie_protocols.identity import SigningKey
@@ -61,6 +62,7 @@ class DaemonComponents:
     quotas: DiskQuotas
     snapshot: SnapshotFile
     runner: LocalRunner
+    source_chunks: StoredSourceChunks
     uploads: UploadProgress = field(default_factory=UploadProgress)
 
 
@@ -110,7 +112,20 @@ def build_components(
         replica.log.get_author_bytes,
     )
     return DaemonComponents(
-        store, blobs, logs, peer, checks, executions, tracing, machine, launcher, submitters, quotas, snapshot, runner
+        store,
+        blobs,
+        logs,
+        peer,
+        checks,
+        executions,
+        tracing,
+        machine,
+        launcher,
+        submitters,
+        quotas,
+        snapshot,
+        runner,
+        StoredSourceChunks(blobs),
     )
 
 

@@ -87,7 +87,12 @@ def build_services(
     """Build the services. Raise UserError if a file named in the settings is unusable."""
     peer = components.peer
     blob_fetcher = BlobFetcher(
-        components.blobs, network, lambda: tuple(peer.replica.members), peer.is_alive, components.quotas
+        components.blobs,
+        network,
+        lambda: tuple(peer.replica.members),
+        peer.is_alive,
+        components.quotas,
+        components.source_chunks,
     )
     inventory = _build_inventory(settings, components)
     collector = _build_collector(settings, components, inventory)

@@ -7,7 +7,7 @@ from typing import Final, Protocol
 import libipld
 import trio
 
-from coterie.peer.blob_fetcher import stream_remote_blob
+from coterie.peer.blob_download import BlobDownload
 from coterie.peer.fetch_server import read_blob
 from coterie.ports.blobs import Blobs
 from coterie.ports.network import Download, FileDownloader, Network, Unreachable
@@ -105,29 +105,21 @@ class SharedBlobs:
                 )
 
     async def _download_from_member(self, cid: Cid, exit_stack: AsyncExitStack) -> Download | None:
-        """Download from the first member that has the blob.
+        """Download from the first member that has the blob, and continue from another if that one fails.
 
         Members that lack the blob respond immediately. Connected members are tried first, because in a large coterie
         the other members must be dialed.
         """
         connected = self._network.connected()
-        deadline = trio.current_time() + SEARCH_S_MAX
-        for peer in sorted(self._members(), key=lambda member: member not in connected):
-            if peer == self._network.peer_id:
-                continue
-            if trio.current_time() > deadline:
-                break
-            async with AsyncExitStack() as request_stack:
-                try:
-                    chunks = await request_stack.enter_async_context(
-                        aclosing(stream_remote_blob(self._network, peer, cid))
-                    )
-                    first = await anext(chunks, b"")
-                except Unreachable:
-                    continue
-                exit_stack.push_async_exit(request_stack.pop_all())
-                return Download(None, _verify_stream(cid, first, chunks))
-        return None
+        peers = [peer for peer in self._members() if peer != self._network.peer_id]
+        peers.sort(key=lambda peer: peer not in connected)
+        stream = BlobDownload(self._network, cid).stream(peers, trio.current_time() + SEARCH_S_MAX)
+        chunks = await exit_stack.enter_async_context(aclosing(stream))
+        try:
+            first = await anext(chunks, b"")
+        except Unreachable:
+            return None
+        return Download(None, _verify_stream(cid, first, chunks))
 
     async def _download_from_trusted_node(self, cid: Cid, exit_stack: AsyncExitStack) -> Download:
         for node in self._trusted_nodes():

@@ -7,14 +7,14 @@ from typing import Final
 import structlog
 import trio
 
+from coterie.peer.blob_download import BlobDownload
 from coterie.peer.disk_quotas import DiskQuotas, QuotaExceeded, QuotaReservation
-from coterie.ports.blobs import BlobRemoval, Blobs
+from coterie.ports.blobs import BlobRemoval, Blobs, SourceChunks
 from coterie.ports.network import Network, Unreachable
 from coterie.system.wall_clock import format_rfc3339
 from coterie_protocols.encoding import Cid
 from coterie_protocols.errors import BadMessage, TryLater, UserError
 from coterie_protocols.identity import PeerId
-from coterie_protocols.sync.requests import BlobRequest, encode_request
 
 QUEUED_FETCHES_MAX: Final = 4096
 CONCURRENT_FETCHES_MAX: Final = 4
@@ -23,8 +23,6 @@ STALL_TIMEOUT_S: Final = 120.0
 REJOIN_S_MAX: Final = 10.0
 """How long to wait for a source that is online but disconnected, for example because its relay failed."""
 CONNECTION_POLL_S: Final = 0.5
-RESUME_DELAYS_S: Final = (0.5, 1.0, 2.0, 4.0)
-"""The delays before resuming an interrupted transfer. Any progress restarts the sequence."""
 WARNING_INTERVAL_S: Final = 600.0
 
 log = structlog.get_logger(__name__)
@@ -45,18 +43,33 @@ class BlobFetcher:
         members: Callable[[], Sequence[PeerId]],
         is_alive: Callable[[PeerId], bool],
         quotas: DiskQuotas,
+        source_chunks: SourceChunks | None = None,
     ) -> None:
         self._blobs = blobs
         self._network = network
         self._members = members
         self._is_alive = is_alive
         self.quotas = quotas
+        self._source_chunks = source_chunks
         self._send_channel, self._receive_channel = trio.open_memory_channel[
             tuple[Cid, tuple[PeerId, ...], PeerId | None]
         ](QUEUED_FETCHES_MAX)
         self._fetching: dict[Cid, trio.Event] = {}
+        self._downloads: dict[Cid, BlobDownload] = {}
         self._stall_timeouts: set[trio.CancelScope] = set()
         self._next_warning_at = float("-inf")
+
+    def estimate_missing_bytes(self, cid: Cid, size_bytes: int | None = None) -> int | None:
+        """Return how many bytes of a blob this machine would still have to download, without any network request.
+
+        Return None if that is unknown: `size_bytes` is not given, and no running download has received a chunk list.
+        """
+        if self._blobs.has(cid):
+            return 0
+        download = self._downloads.get(cid)
+        if download is not None and (missing_bytes := download.count_missing_bytes()) is not None:
+            return missing_bytes
+        return None if size_bytes is None else max(0, size_bytes - self._blobs.get_partial_size(cid))
 
     def prefetch(self, blobs: Sequence[Cid], sources: Sequence[PeerId], member: PeerId | None = None) -> None:
         """Queue blobs for background fetching. If the queue is full, the new request is dropped.
@@ -154,25 +167,48 @@ class BlobFetcher:
             connected_peers = [peer for peer in dict.fromkeys((*sources, *self._members())) if peer in connected]
             # In a large coterie, an online peer may need to be dialed first.
             unconnected_sources = [peer for peer in sources if peer not in connected]
-            for peer in (*connected_peers, *unconnected_sources):
-                if await self._fetch(cid, peer, member):
-                    return True
-            return False
+            return await self._fetch_from_peers(cid, (*connected_peers, *unconnected_sources), member)
         finally:
             del self._fetching[cid]
+            self._downloads.pop(cid, None)
             done.set()
 
-    async def _fetch(self, cid: Cid, peer: PeerId, member: PeerId | None) -> bool:
+    async def _fetch_from_peers(self, cid: Cid, peers: Sequence[PeerId], member: PeerId | None) -> bool:
+        """Fetch a blob, continuing wherever an earlier download or another peer stopped.
+
+        If the result is wrong, any contributor may be at fault. Each peer is then tried alone, from the start.
+        """
+        offset = self._blobs.get_partial_size(cid)
         try:
-            with self.quotas.open_reservation(member) as reservation:
-                async with aclosing(stream_remote_blob(self._network, peer, cid)) as chunks:
-                    async with aclosing(self._track_progress(chunks, reservation)) as tracked_chunks:
-                        await self._blobs.receive(cid, tracked_chunks)
-                reservation.commit(cid)
-        except (Unreachable, BadMessage) as error:
-            log.debug("blob not fetched", blob=cid, peer=peer, reason=str(error))
+            await self._fetch(cid, peers, offset, member)
+        except Unreachable:
             return False
-        return True
+        except BadMessage as error:
+            senders = self._downloads[cid].senders
+            log.debug("blob rejected", blob=cid, peers=sorted(senders), reason=str(error))
+        else:
+            return True
+        for peer in peers:
+            if offset or senders != {peer}:
+                try:
+                    await self._fetch(cid, (peer,), 0, member)
+                except (Unreachable, BadMessage) as error:
+                    log.debug("blob not fetched", blob=cid, peer=peer, reason=str(error))
+                else:
+                    return True
+        return False
+
+    async def _fetch(self, cid: Cid, peers: Sequence[PeerId], offset: int, member: PeerId | None) -> None:
+        download = self._downloads[cid] = BlobDownload(self._network, cid, offset, self._source_chunks)
+        with self.quotas.open_reservation(member) as reservation:
+            if offset:
+                reservation.add(offset)
+            async with aclosing(download.stream(peers)) as chunks:
+                async with aclosing(self._track_progress(chunks, reservation)) as tracked_chunks:
+                    await self._blobs.receive(cid, tracked_chunks, offset)
+            reservation.commit(cid)
+        if self._source_chunks is not None and download.chunk_list:
+            self._source_chunks.remember(cid, download.chunk_list)
 
     async def _track_progress(
         self, chunks: AsyncIterator[bytes], reservation: QuotaReservation
@@ -188,23 +224,3 @@ class BlobFetcher:
 def format_removal(removal: BlobRemoval) -> str:
     """Describe when and why a blob was evicted, for example "on 2026-11-21 after 30 days"."""
     return f"on {format_rfc3339(removal.at_ms)[:10]} {removal.why}"
-
-
-async def stream_remote_blob(network: Network, peer: PeerId, cid: Cid) -> AsyncGenerator[bytes]:
-    """Yield a blob's chunks from `peer`, resuming interrupted transfers. Raise Unreachable on failure.
-
-    Public relays limit the data per connection, so they interrupt every large transfer.
-    """
-    offset, pauses_s = 0, iter(RESUME_DELAYS_S)
-    while True:
-        try:
-            async with network.fetch(peer, encode_request(BlobRequest(cid, offset))) as chunks:
-                async for chunk in chunks:
-                    offset, pauses_s = offset + len(chunk), iter(RESUME_DELAYS_S)
-                    yield chunk
-            return
-        except Unreachable:
-            pause_s = next(pauses_s, None)
-            if pause_s is None or not offset:
-                raise
-            await trio.sleep(pause_s)

@@ -1,14 +1,15 @@
 """The handler for members' `fetch` requests: serves blobs, and the logs of attempts that ran on this machine."""
 
-from collections.abc import AsyncGenerator, AsyncIterator, Callable
+from collections.abc import AsyncGenerator, AsyncIterator, Callable, Iterable
 from contextlib import aclosing, asynccontextmanager
 from os import SEEK_END
+from sys import maxsize
 from typing import Final, assert_never
 
 import trio
 
 from coterie.formats.lines import resolve_log_offset
-from coterie.ports.blobs import Blobs
+from coterie.ports.blobs import Blobs, SourceChunks
 from coterie.ports.network import Serve
 from coterie.ports.tasks import Logs
 from coterie_protocols.bounded_cache import BoundedCache
@@ -16,25 +17,26 @@ from coterie_protocols.encoding import Cid
 from coterie_protocols.errors import BadMessage, NotFound
 from coterie_protocols.identity import PeerId
 from coterie_protocols.replica.queries.runs import RunQueries
-from coterie_protocols.sync.requests import BlobRequest, LogRequest, decode_request_untrusted
+from coterie_protocols.sync.requests import (
+    BlobRequest,
+    ChunkListRequest,
+    LogRequest,
+    RangesRequest,
+    decode_request_untrusted,
+)
 
 CHUNK_BYTES: Final = 256 * 1024
 UPLOADS_MAX: Final = 256
 
 
 class UploadProgress(BoundedCache[Cid, int]):
-    """For each recently requested blob, the most bytes that any member has been sent."""
+    """For each recently requested blob, the furthest position that has been sent to any member."""
 
     def __init__(self) -> None:
         super().__init__(UPLOADS_MAX)
 
-    async def track(self, request: BlobRequest, chunks: AsyncIterator[bytes]) -> AsyncGenerator[bytes]:
-        """Yield the chunks of a response, recording the progress."""
-        position = request.offset
-        async for chunk in chunks:
-            yield chunk
-            position += len(chunk)
-            self.put(request.blob, max(position, self.get(request.blob, 0)))
+    def record(self, cid: Cid, position: int) -> None:
+        self.put(cid, max(position, self.get(cid, 0)))
 
 
 FindLogBlob = Callable[[LogRequest], Cid | None]
@@ -46,7 +48,11 @@ def _find_no_log(request: LogRequest) -> None:
 
 
 def create_fetch_handler(
-    blobs: Blobs, logs: Logs, find_log: FindLogBlob = _find_no_log, uploads: UploadProgress | None = None
+    blobs: Blobs,
+    logs: Logs,
+    find_log: FindLogBlob = _find_no_log,
+    uploads: UploadProgress | None = None,
+    source_chunks: SourceChunks | None = None,
 ) -> Serve:
     """Return a handler for fetch requests.
 
@@ -63,11 +69,15 @@ def create_fetch_handler(
                 is_resumed = request.offset != 0  # the blob was verified when the transfer began
                 if not (blobs.has(request.blob) if is_resumed else await blobs.verify(request.blob)):
                     raise BadMessage("blob not found")
-                async with (
-                    aclosing(read_blob(blobs, request.blob, request.offset)) as chunks,
-                    aclosing(progress.track(request, chunks)) as tracked,
-                ):
-                    yield tracked
+                ranges = [(request.offset, request.length or maxsize)]
+                async with aclosing(_read_ranges(blobs, request.blob, ranges, progress)) as chunks:
+                    yield chunks
+            case RangesRequest():
+                async with aclosing(_read_ranges(blobs, request.blob, request.ranges, progress)) as chunks:
+                    yield chunks
+            case ChunkListRequest():
+                async with aclosing(_read_chunk_list(source_chunks, request.blob)) as chunks:
+                    yield chunks
             case LogRequest():
                 log_blob = find_log(request)
                 is_stored = log_blob is not None and await blobs.verify(log_blob)
@@ -99,6 +109,39 @@ async def _read_log(logs: Logs, request: LogRequest) -> AsyncGenerator[bytes]:
                 yield chunk
     except NotFound:
         raise BadMessage("log not found") from None
+
+
+async def _read_chunk_list(source_chunks: SourceChunks | None, cid: Cid) -> AsyncGenerator[bytes]:
+    chunk_list = None if source_chunks is None else await source_chunks.list_chunks(cid)
+    if chunk_list is None:
+        raise BadMessage("source tree not found")
+    yield chunk_list
+
+
+async def _read_ranges(
+    blobs: Blobs, cid: Cid, ranges: Iterable[tuple[int, int]], progress: UploadProgress
+) -> AsyncGenerator[bytes]:
+    """Yield ranges of a local blob, each given as an offset and a maximum length."""
+
+    def read(position: int, length: int) -> bytes:
+        file.seek(position)
+        return file.read(length)
+
+    try:
+        file = await trio.to_thread.run_sync(blobs.open_blob, cid)
+    except (KeyError, FileNotFoundError):
+        raise BadMessage("blob not found") from None
+    with file:
+        size = file.seek(0, SEEK_END)
+        for position, length in ranges:
+            end = min(position + length, size)
+            for start in range(position, end, CHUNK_BYTES):
+                try:
+                    chunk = await trio.to_thread.run_sync(read, start, min(CHUNK_BYTES, end - start))
+                except OSError as error:
+                    raise BadMessage(f"cannot read the blob: {error.strerror}") from None
+                yield chunk
+                progress.record(cid, start + len(chunk))
 
 
 async def read_blob(blobs: Blobs, cid: Cid, offset: int) -> AsyncGenerator[bytes]:

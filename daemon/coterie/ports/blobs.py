@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import AsyncIterator
+from collections.abc import AsyncIterator, Sequence
 from dataclasses import dataclass
 from pathlib import Path
 from typing import TYPE_CHECKING, NamedTuple, Protocol
@@ -11,6 +11,7 @@ if TYPE_CHECKING:
     from io import BufferedReader
 
     from coterie_protocols.encoding import Cid
+    from coterie_protocols.formats.chunk_list import Chunk
 
 
 @dataclass(frozen=True, slots=True)
@@ -84,8 +85,16 @@ class Blobs(Protocol):
         """Store an immutable file, without copying it if possible, and return its CID."""
         ...
 
-    async def receive(self, cid: Cid, chunks: AsyncIterator[bytes]) -> None:
-        """Store a stream of chunks. Raise BadMessage if the data does not hash to `cid` or is too large."""
+    async def receive(self, cid: Cid, chunks: AsyncIterator[bytes], offset: int = 0) -> None:
+        """Store a stream of chunks. Raise BadMessage if the data does not hash to `cid` or is too large.
+
+        If the stream is interrupted, its data may be retained. A later stream can then start at an `offset` of at most
+        `get_partial_size`. Only one stream per blob may be received at a time.
+        """
+        ...
+
+    def get_partial_size(self, cid: Cid) -> int:
+        """Return how many bytes of an unfinished blob have been received."""
         ...
 
     def remove(self, cid: Cid) -> None:
@@ -98,6 +107,33 @@ class Blobs(Protocol):
 
     def get_removal(self, cid: Cid) -> BlobRemoval | None:
         """Return when and why a blob was evicted, or None if it was never evicted or has been fetched again."""
+        ...
+
+
+class StoredChunk(NamedTuple):
+    """A chunk of a stored blob."""
+
+    blob: Cid
+    chunk: Chunk
+
+
+class SourceChunks(Protocol):
+    """The content-defined chunks of the stored source trees. Successive commits share most of their chunks."""
+
+    async def list_chunks(self, cid: Cid) -> bytes | None:
+        """Return the encoded chunk list of a stored source tree, or None for any other blob."""
+        ...
+
+    def remember(self, cid: Cid, chunk_list: bytes) -> None:
+        """Cache the well-formed chunk list with which a stored tree was downloaded."""
+        ...
+
+    async def find(self, chunks: Sequence[Chunk]) -> dict[bytes, StoredChunk]:
+        """Return the locations of stored copies of the chunks, by digest. The search is not exhaustive."""
+        ...
+
+    async def read(self, chunks: Sequence[StoredChunk]) -> bytes | None:
+        """Return the concatenated chunks, or None if one is no longer stored or does not match its digest."""
         ...
 
 

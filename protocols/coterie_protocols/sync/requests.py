@@ -10,14 +10,31 @@ from coterie_protocols.errors import BadMessage
 from coterie_protocols.fields import Fields
 
 REQUEST_BYTES_MAX: Final = 4 * 1024
+RANGES_MAX: Final = 100
 
 
 @dataclass(frozen=True, slots=True)
 class BlobRequest:
-    """A request for the bytes of a blob, starting at `offset`."""
+    """A request for the bytes of a blob, starting at `offset`. Peers before 0.3.0 ignore the maximum `length`."""
 
     blob: Cid
     offset: int = 0
+    length: int | None = None
+
+
+@dataclass(frozen=True, slots=True)
+class ChunkListRequest:
+    """A request for the chunk list of a source tree."""
+
+    blob: Cid
+
+
+@dataclass(frozen=True, slots=True)
+class RangesRequest:
+    """A request for the concatenated `ranges` of a blob, each an offset and a length."""
+
+    blob: Cid
+    ranges: tuple[tuple[int, int], ...]
 
 
 @dataclass(frozen=True, slots=True)
@@ -31,7 +48,7 @@ class LogRequest:
     follow: bool
 
 
-Request = BlobRequest | LogRequest
+Request = BlobRequest | ChunkListRequest | RangesRequest | LogRequest
 
 
 def encode_request(request: Request) -> bytes:
@@ -39,7 +56,13 @@ def encode_request(request: Request) -> bytes:
     match request:
         case BlobRequest():
             offset_field = {"offset": request.offset} if request.offset else {}
-            return encode({"kind": "blob", "cid": request.blob, **offset_field})
+            length_field = {} if request.length is None else {"length": request.length}
+            return encode({"kind": "blob", "cid": request.blob, **offset_field, **length_field})
+        case ChunkListRequest():
+            return encode({"kind": "chunks", "cid": request.blob})
+        case RangesRequest():
+            ranges = [{"offset": offset, "length": length} for offset, length in request.ranges]
+            return encode({"kind": "ranges", "cid": request.blob, "ranges": ranges})
         case LogRequest():
             return encode(
                 {
@@ -59,7 +82,13 @@ def decode_request_untrusted(data: bytes) -> Request:
     match fields.text("kind", 16):
         case "blob":
             offset = fields.integer("offset", 0, SEQ_MAX) if fields.has("offset") else 0
-            return BlobRequest(blob_cid_from_text_untrusted(fields.raw("cid")), offset)
+            length = fields.integer("length", 1, SEQ_MAX) if fields.has("length") else None
+            return BlobRequest(blob_cid_from_text_untrusted(fields.raw("cid")), offset, length)
+        case "chunks":
+            return ChunkListRequest(blob_cid_from_text_untrusted(fields.raw("cid")))
+        case "ranges":
+            ranges = fields.items("ranges", RANGES_MAX, _parse_range)
+            return RangesRequest(blob_cid_from_text_untrusted(fields.raw("cid")), ranges)
         case "log":
             return LogRequest(
                 run=RunId(fields.text("run", 32)),
@@ -70,3 +99,8 @@ def decode_request_untrusted(data: bytes) -> Request:
             )
         case kind:
             raise BadMessage(f"request: unknown kind {kind!r}")
+
+
+def _parse_range(value: object) -> tuple[int, int]:
+    fields = Fields(value, "range")
+    return fields.integer("offset", 0, SEQ_MAX), fields.integer("length", 1, SEQ_MAX)

@@ -23,7 +23,7 @@ from contracts.relay_helpers import (
 from coterie.network.messaging.framing import StreamBroken, close_stream, open_stream, read_message, write_message
 from coterie.network.relaying.circuits import HOP_PROTOCOL, build_hop_connect, decode_limit
 from coterie.network.transport import connection
-from coterie.peer import blob_fetcher
+from coterie.peer import blob_download
 from coterie.ports.network import Unreachable
 from coterie_protocols.encoding import blob_cid_from_digest
 from coterie_protocols.stimuli import GossipReceived, PeerDisconnected
@@ -118,7 +118,7 @@ async def test_circuit_is_renewed_before_it_expires(key: bytes | None, monkeypat
 
 
 async def test_large_blob_is_resumed_across_limited_circuits(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(blob_fetcher, "RESUME_DELAYS_S", (0.1,) * 40)
+    monkeypatch.setattr(blob_download, "RESUME_DELAYS_S", (0.1,) * 40)
     blob = os.urandom(400 * 1024)
 
     async def answer(request: bytes) -> AsyncGenerator[bytes]:
@@ -137,7 +137,7 @@ async def test_large_blob_is_resumed_across_limited_circuits(monkeypatch: pytest
         left.responder = answer
         with pytest.raises(Unreachable, match="exceeds the relay's data limit"):
             await fetch_all(right.network, left.peer, encode_request(BlobRequest(blob_cid_from_digest(blob))))
-        chunks = blob_fetcher.stream_remote_blob(right.network, left.peer, blob_cid_from_digest(blob))
+        chunks = blob_download.BlobDownload(right.network, blob_cid_from_digest(blob)).stream([left.peer])
         assert b"".join([chunk async for chunk in chunks]) == blob
         await send_frames(right, left, 3)
         assert right.get_stimuli(PeerDisconnected) == []

@@ -261,10 +261,10 @@ async def test_full_disk_fails_the_fetch_but_not_the_peer(harness: Harness, monk
     harness.stores.held = {FIRST: {CID: DATA, large: b"large", other: b"other"}}
     receive = harness.files.receive
 
-    async def full(cid: Cid, chunks: AsyncIterator[bytes]) -> None:
+    async def full(cid: Cid, chunks: AsyncIterator[bytes], offset: int) -> None:
         if cid != other:
             raise DiskFailed("cannot write below /blobs: the disk is full", "free some space")
-        await receive(cid, chunks)
+        await receive(cid, chunks, offset)
 
     monkeypatch.setattr(harness.files, "receive", full)
     harness.copies.prefetch((CID, large, other), (FIRST,))

@@ -39,9 +39,12 @@ from coterie_protocols.sync.messages import (
 )
 from coterie_protocols.sync.peer_exchange import sign_peer_record
 from coterie_protocols.sync.requests import (
+    RANGES_MAX,
     REQUEST_BYTES_MAX,
     BlobRequest,
+    ChunkListRequest,
     LogRequest,
+    RangesRequest,
     Request,
     decode_request_untrusted,
     encode_request,
@@ -95,6 +98,9 @@ MESSAGES: dict[str, Message] = {
 REQUESTS: dict[str, Request] = {
     "blob": BlobRequest(blob_cid_from_digest(bytes(32))),
     "rest of a blob": BlobRequest(blob_cid_from_digest(bytes(32)), 1),
+    "head of a blob": BlobRequest(blob_cid_from_digest(bytes(32)), 0, 1),
+    "chunk list": ChunkListRequest(blob_cid_from_digest(bytes(32))),
+    "most ranges": RangesRequest(blob_cid_from_digest(bytes(32)), ((2**53, 2**53),) * RANGES_MAX),
     "log": LogRequest(RunId("r"), "test (3.12, linux)", 2, 10, True),
 }
 
@@ -131,7 +137,7 @@ ENCODED_SAMPLES: list[tuple[Decode, bytes]] = [
 
 def encoded(value: object) -> bytes:
     """Encode a decoded message or request again."""
-    if isinstance(value, BlobRequest | LogRequest):
+    if isinstance(value, Request):
         return encode_request(value)
     assert isinstance(value, Message)
     return encode_message(value)

@@ -25,7 +25,7 @@ if TYPE_CHECKING:
 
 LENGTH_BYTES: Final = 4
 READ_BYTES: Final = 64 * 1024
-WRITE_BYTES: Final = MAX_PLAINTEXT_LENGTH - yamux.HEADER_SIZE
+WRITE_BYTES: Final[int] = MAX_PLAINTEXT_LENGTH - yamux.HEADER_SIZE
 """The payload of a muxer frame that fills one Noise record.
 
 A connection that accepts this much per write timeout is slow but alive.

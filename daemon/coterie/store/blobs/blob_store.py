@@ -139,6 +139,10 @@ class BlobStore(FileBlobs):
         """Return the CIDs of all stored blobs."""
         return list({*super().list_cids(), *(blob.cid for blob in self._compressed.list_blobs())})
 
+    def list_sizes(self) -> dict[Cid, int]:
+        """Return the approximate uncompressed size of each stored blob."""
+        return {file.cid: file.bytes for file in self._scan_files()} | self._compressed.list_sizes()
+
     def _scan_files(self) -> Iterator[StoredBlob]:
         with translate_disk_errors(self._directory):
             for shard_dir in filter(os.DirEntry.is_dir, os.scandir(self._directory)):

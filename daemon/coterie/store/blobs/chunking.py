@@ -1,8 +1,8 @@
 """Content-defined chunking, so that similar source trees share most of their chunks.
 
-A candidate boundary is a tar header, or a byte pair that is rare in text and common in compressed data. A hash of the
-bytes at the candidate decides whether the candidate becomes a boundary. The decision depends only on those bytes, so a
-change in one place does not move boundaries elsewhere.
+A boundary is one of a quarter of the tar headers, or a byte pair that is absent from text and occurs every 16 KiB in
+compressed data. Whether a position is such a boundary depends only on the bytes there, so a change in one place does
+not move boundaries elsewhere. A chunk that has become large ends at any tar header.
 """
 
 import re
@@ -10,27 +10,25 @@ import zlib
 from collections.abc import Iterator
 from typing import BinaryIO, Final
 
-from coterie_protocols.formats.unixfs import LEAF_BYTES
+from coterie_protocols.formats.chunk_list import CHUNK_BYTES_MAX
 
 CHUNK_BYTES_MIN: Final = 4 * 1024
-CHUNK_BYTES_MAX: Final = LEAF_BYTES
-"""The chunk size for data without boundaries, such as logs. An IPFS block then spans at most two chunks."""
 READ_BYTES: Final = 1024 * 1024
+TAR_HEADER_BYTES: Final = 512
 _MAGIC: Final = b"ustar"
 _MAGIC_OFFSET: Final = 257
 """The offset of the magic string in a tar header (POSIX.1-2001)."""
-_CANDIDATES: Final = re.compile(_MAGIC + rb"|[\x00-\x0f][\xf0-\xff]")
-_HASHED_BYTES: Final = 32
 _HEADER_MODULUS: Final = 4
-_PAIR_MODULUS: Final = 64
-"""One in 256 byte pairs of compressed data is a candidate, so this gives an average chunk size of 16 KiB."""
+_PAIR: Final = re.compile(rb"\x0f[\xf0-\xf3]")
+_SEARCH_BYTES: Final = 16 * 1024
+"""How far each kind of boundary is searched for at a time. One search for both kinds is several times slower."""
 
 
 def split_into_chunks(file: BinaryIO) -> Iterator[bytes]:
     """Yield the chunks of a file, starting at its current position."""
     buffer, start, at_end = b"", 0, False
     while True:
-        while not at_end and len(buffer) - start < CHUNK_BYTES_MAX + _HASHED_BYTES:
+        while not at_end and len(buffer) - start < CHUNK_BYTES_MAX:
             data = file.read(READ_BYTES)
             buffer, start, at_end = buffer[start:] + data, 0, not data
         if start == len(buffer):
@@ -47,12 +45,23 @@ def is_source_tree(head: bytes) -> bool:
 
 def _find_chunk_end(buffer: bytes, start: int) -> int:
     last = min(start + CHUNK_BYTES_MAX, len(buffer))
-    for match in _CANDIDATES.finditer(buffer, start + CHUNK_BYTES_MIN, last):
-        offset = match.start()
-        if match[0] == _MAGIC:
-            header = offset - _MAGIC_OFFSET
-            if header > start and not zlib.crc32(buffer[header:offset]) % _HEADER_MODULUS:
-                return header
-        elif not zlib.crc32(buffer[offset : offset + _HASHED_BYTES]) % _PAIR_MODULUS:
-            return offset
+    for low in range(start + CHUNK_BYTES_MIN, last, _SEARCH_BYTES):
+        high = min(low + _SEARCH_BYTES, last)
+        pair = _PAIR.search(buffer, low, min(high + 1, last))
+        header = _find_header(buffer, low, pair.start() if pair else high, last, low - start >= _SEARCH_BYTES)
+        if header is not None:
+            return header
+        if pair:
+            return pair.start()
     return last
+
+
+def _find_header(buffer: bytes, low: int, high: int, last: int, is_large: bool) -> int | None:
+    """Return the first tar header from `low` to `high` that is a boundary. No byte from `last` on is examined."""
+    end = min(high + _MAGIC_OFFSET + len(_MAGIC) - 1, last)
+    while (magic := buffer.find(_MAGIC, low + _MAGIC_OFFSET, end)) >= 0:
+        header = magic - _MAGIC_OFFSET
+        if is_large or not zlib.crc32(buffer[header:magic]) % _HEADER_MODULUS:
+            return header
+        low = header + 1
+    return None

@@ -47,6 +47,10 @@ class CompressedBlobs:
         rows = self._database.fetch_all("SELECT size FROM packed WHERE blob = ? AND size IS NOT NULL", (cid,))
         return int(rows[0][0]) if rows else None
 
+    def list_sizes(self) -> dict[Cid, int]:
+        """Return the uncompressed size of each blob."""
+        return dict(self._database.fetch_all("SELECT blob, size FROM packed WHERE size IS NOT NULL"))
+
     def open(self, cid: Cid) -> BufferedReader:
         """Open a blob for reading its uncompressed bytes. Raise KeyError if it is not stored."""
         with self._open_lock:  # makes opening and removal mutually exclusive

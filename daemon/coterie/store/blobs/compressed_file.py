@@ -10,7 +10,7 @@ from struct import Struct
 from typing import TYPE_CHECKING, Final
 
 from coterie.store.blobs.blob_database import BlobDatabase
-from coterie.store.blobs.chunking import CHUNK_BYTES_MAX
+from coterie_protocols.formats.chunk_list import CHUNK_BYTES_MAX
 
 if TYPE_CHECKING:
     from _typeshed import WriteableBuffer

@@ -18,6 +18,7 @@ from typing import BinaryIO, Final
 import trio
 
 from coterie.ports.blobs import BlobRemoval
+from coterie.store.blobs.partial_files import SUFFIX, PartialFiles
 from coterie.system.disk import translate_disk_errors, write_with_reserve
 from coterie_protocols.encoding import Cid
 from coterie_protocols.errors import BadMessage, UserError
@@ -25,7 +26,7 @@ from coterie_protocols.formats.unixfs import LEAF_BYTES, CidHasher, UnixfsHasher
 
 _CID_CHARS = 59
 INCOMING = "incoming"
-"""The directory for files whose CID is not known yet."""
+"""The directory for files that are still being written."""
 
 INLINE_HASH_BYTES_MAX: Final = 1024 * 1024
 """Files up to this size are hashed on the event loop, within a millisecond. Larger ones are hashed in a thread."""
@@ -35,18 +36,22 @@ class FileBlobs:
     """A store of blobs under `directory`, each at most `blob_bytes_max` bytes.
 
     The synchronous methods are thread-safe. Disk errors raise DiskFailed. Unless the directory is `shared` with other
-    processes, incomplete files from an earlier process are removed.
+    processes, incomplete files from an earlier process are removed, except for downloads that can resume.
     """
 
     def __init__(self, directory: Path, blob_bytes_max: int, shared: bool = False) -> None:
         self._directory = directory
         self._incoming = directory / INCOMING
+        self._partial_files = PartialFiles(self._incoming)
         self._blob_bytes_max = blob_bytes_max
         with translate_disk_errors(directory):
             self._incoming.mkdir(parents=True, exist_ok=True, mode=0o700)
             _sync_directory(directory.parent)  # otherwise a power failure could lose the new directory
-            for leftover in () if shared else self._incoming.iterdir():
-                leftover.unlink()
+            if not shared:
+                for leftover in self._incoming.iterdir():
+                    if leftover.suffix != SUFFIX:
+                        leftover.unlink()
+                self._partial_files.prune()
 
     def has(self, cid: Cid) -> bool:
         """Return whether the complete blob is stored."""
@@ -137,32 +142,52 @@ class FileBlobs:
             return self._adopt(path)
         return await trio.to_thread.run_sync(self._adopt, path)
 
-    async def receive(self, cid: Cid, chunks: AsyncIterator[bytes]) -> None:
-        """Store a stream that must hash to `cid`. Raise BadMessage if the hash differs or the size limit is
-        exceeded.
+    def get_partial_size(self, cid: Cid) -> int:
+        """Return how many bytes of an unfinished blob have been received."""
+        return self._partial_files.get_size(cid)
+
+    async def receive(self, cid: Cid, chunks: AsyncIterator[bytes], offset: int = 0) -> None:
+        """Store a stream that continues the first `offset` bytes of an earlier one.
+
+        Raise BadMessage if the result does not hash to `cid` or exceeds the size limit.
         """
-        if not await self.verify(cid):
-            await self._store_stream(chunks, create_hasher_for(cid), cid)
+        if await self.verify(cid):
+            return
+        hasher = create_hasher_for(cid)
+        with self._partial_files.open(cid, offset) as (file, name):
+            if offset:
+                await trio.to_thread.run_sync(self._hash_file, name, hasher)
+            size = await self._write_stream(chunks, file, hasher, offset)
+            if hasher.cid() != cid:
+                raise BadMessage(f"the {size} bytes received do not hash to {cid}")
+            await trio.to_thread.run_sync(self._commit_unless_stored, file, name, cid)
+            name.unlink(missing_ok=True)
 
     async def add(self, chunks: AsyncIterator[bytes]) -> Cid:
         """Store a stream and return its CID. Raise BadMessage if it exceeds the size limit."""
-        return await self._store_stream(chunks, UnixfsHasher(), None)
-
-    async def _store_stream(self, chunks: AsyncIterator[bytes], hasher: CidHasher, expected: Cid | None) -> Cid:
-        size = 0
+        hasher = UnixfsHasher()
         with self._open_temp_file() as (file, name):
-            async for chunk in chunks:
-                size += len(chunk)
-                if size > self._blob_bytes_max:
-                    raise BadMessage(f"the blob is larger than {self._blob_bytes_max} bytes")
-                hasher.update(chunk)
-                with translate_disk_errors(self._directory):
-                    write_with_reserve(file, chunk)
+            await self._write_stream(chunks, file, hasher, 0)
             cid = hasher.cid()
-            if expected not in (cid, None):
-                raise BadMessage(f"the {size} bytes received do not hash to {expected}")
             await trio.to_thread.run_sync(self._commit_unless_stored, file, name, cid)
         return cid
+
+    def _hash_file(self, path: Path, hasher: CidHasher) -> None:
+        with translate_disk_errors(self._directory):
+            for chunk in _read_chunks(path):
+                trio.from_thread.check_cancelled()
+                hasher.update(chunk)
+
+    async def _write_stream(self, chunks: AsyncIterator[bytes], file: int, hasher: CidHasher, size: int) -> int:
+        """Append the chunks to a file of `size` bytes, and return its new size."""
+        async for chunk in chunks:
+            size += len(chunk)
+            if size > self._blob_bytes_max:
+                raise BadMessage(f"the blob is larger than {self._blob_bytes_max} bytes")
+            hasher.update(chunk)
+            with translate_disk_errors(self._directory):
+                write_with_reserve(file, chunk)
+        return size
 
     def _put(self, chunks: Iterator[bytes], description: str) -> Cid:
         hasher = UnixfsHasher()

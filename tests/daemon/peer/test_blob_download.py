@@ -1,0 +1,228 @@
+"""Tests that downloads transfer only what is missing. The stores and the handler are real; the network is fake."""
+
+import io
+import os
+import random
+import tarfile
+from collections.abc import AsyncGenerator, AsyncIterator, Callable, Iterator
+from contextlib import aclosing, asynccontextmanager
+from dataclasses import replace
+from pathlib import Path
+
+import pytest
+
+from coterie.peer import blob_download
+from coterie.peer.blob_download import HEAD_BYTES
+from coterie.peer.blob_fetcher import BlobFetcher
+from coterie.peer.fetch_server import create_fetch_handler
+from coterie.ports.blobs import StoredBlob
+from coterie.ports.network import Unreachable
+from coterie.store.blobs import BlobStore
+from coterie.store.blobs.partial_files import RETAINED_BYTES_MIN, RETAINED_FILES_MAX
+from coterie.store.blobs.source_chunks import StoredSourceChunks
+from coterie_protocols.encoding import Cid
+from coterie_protocols.errors import BadMessage, TryLater
+from coterie_protocols.formats.chunk_list import decode_chunk_list_untrusted, encode_chunk_list
+from coterie_protocols.identity import PeerId
+from coterie_protocols.sync.requests import BlobRequest, ChunkListRequest, decode_request_untrusted, encode_request
+from protocols.builders import key
+from simulation.memory_files import MemoryFiles, UnlimitedQuotas
+from support.peer_harness import FakeNetwork
+
+ME, FIRST, SECOND = (key(number).peer_id for number in (1, 2, 3))
+MIB = 1024 * 1024
+RNG = random.Random(1)
+FILES = {f"src/{number}": RNG.randbytes(10_000).hex().encode() for number in range(100)} | {
+    "pack": RNG.randbytes(2 * MIB)
+}
+
+
+def make_tree(files: dict[str, bytes]) -> bytes:
+    buffer = io.BytesIO()
+    with tarfile.open(fileobj=buffer, mode="w", format=tarfile.PAX_FORMAT) as tar:
+        for name, content in files.items():
+            entry = tarfile.TarInfo(name)
+            entry.size = len(content)
+            tar.addfile(entry, io.BytesIO(content))
+    return buffer.getvalue()
+
+
+OLD = make_tree(FILES)
+NEW = make_tree(FILES | {"src/40": b"edited", "pack": FILES["pack"][:MIB] + b"inserted" + FILES["pack"][MIB:]})
+
+
+class Member:
+    """A member that serves its store, and becomes unreachable once it has sent `bytes_max`."""
+
+    def __init__(self, directory: Path) -> None:
+        self.blobs = BlobStore(directory, 2**30)
+        self._serve = create_fetch_handler(self.blobs, MemoryFiles(), source_chunks=StoredSourceChunks(self.blobs))
+        self.sent_bytes, self.bytes_max = 0, 2**30
+        self.is_old_release = False
+        self.alter: Callable[[object, bytes], bytes] = lambda request, data: data
+
+    async def respond(self, data: bytes) -> AsyncGenerator[bytes]:
+        request = decode_request_untrusted(data)
+        if self.is_old_release:
+            if not isinstance(request, BlobRequest):
+                raise Unreachable("unknown kind")
+            request = replace(request, length=None)
+        try:
+            async with self._serve(ME, encode_request(request)) as chunks:
+                async for chunk in chunks:
+                    if self.sent_bytes >= self.bytes_max:
+                        raise Unreachable("the connection was lost")
+                    self.sent_bytes += len(chunk)
+                    yield self.alter(request, chunk)
+        except BadMessage as error:
+            raise Unreachable(str(error)) from None
+
+
+class Harness:
+    def __init__(self, directory: Path) -> None:
+        self.directory = directory / "me"
+        self.first, self.second = Member(directory / "first"), Member(directory / "second")
+        self.network = FakeNetwork(ME)
+        self.network.connected_peers = {FIRST, SECOND}
+        self.network.responder = self._respond
+        self.blobs = BlobStore(self.directory, 2**30)
+        self.restart()
+
+    def restart(self) -> None:
+        self.blobs.close()
+        self.blobs = BlobStore(self.directory, 2**30)
+        chunks = StoredSourceChunks(self.blobs)
+        self.fetcher = BlobFetcher(self.blobs, self.network, lambda: (FIRST, SECOND), bool, UnlimitedQuotas(), chunks)
+
+    @asynccontextmanager
+    async def _respond(self, peer: PeerId, request: bytes) -> AsyncGenerator[AsyncIterator[bytes]]:
+        async with aclosing((self.first if peer == FIRST else self.second).respond(request)) as chunks:
+            yield chunks
+
+    def publish(self, data: bytes) -> Cid:
+        self.second.blobs.put(data)
+        return self.first.blobs.put(data)
+
+    async def fetch(self, data: bytes) -> int:
+        """Fetch a blob that both members have, and return how many bytes they sent for it."""
+        cid, sent_bytes = self.publish(data), self.first.sent_bytes + self.second.sent_bytes
+        await self.fetcher.require((cid,), (FIRST,))
+        assert self.blobs.read_bytes(cid) == data
+        assert not os.listdir(self.directory / "incoming")
+        return self.first.sent_bytes + self.second.sent_bytes - sent_bytes
+
+    async def interrupt(self, data: bytes) -> Cid:
+        """Start a download that fails after about 2 MiB."""
+        cid = self.publish(data)
+        self.first.bytes_max, self.second.bytes_max = self.first.sent_bytes + 2 * MIB, 0
+        with pytest.raises(TryLater):
+            await self.fetcher.require((cid,), (FIRST,))
+        self.first.bytes_max = self.second.bytes_max = 2**30
+        return cid
+
+
+@pytest.fixture
+def harness(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Iterator[Harness]:
+    monkeypatch.setattr(blob_download, "RESUME_DELAYS_S", (0.0,) * 4)
+    harness = Harness(tmp_path)
+    yield harness
+    for blobs in (harness.blobs, harness.first.blobs, harness.second.blobs):
+        blobs.close()
+
+
+@pytest.mark.parametrize("earlier", ["downloaded", "submitted here", "compressed before a restart"])
+async def test_second_commit_transfers_only_the_changes(harness: Harness, earlier: str) -> None:
+    if earlier == "downloaded":
+        assert await harness.fetch(OLD) < len(OLD) * 1.01
+    cid = harness.blobs.put(OLD)
+    if earlier == "compressed before a restart":
+        assert harness.blobs.compress(StoredBlob(cid, 0, 2**50))
+        harness.restart()
+    assert await harness.fetch(NEW) < HEAD_BYTES + len(NEW) / 20
+
+
+async def test_many_changes_take_several_requests(harness: Harness, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(blob_download, "RANGES_MAX", 2)
+    await harness.fetch(OLD)
+    edited = make_tree(FILES | {f"src/{number}": b"edited" for number in range(0, 100, 20)})
+    assert await harness.fetch(edited) < len(edited) / 3
+
+
+@pytest.mark.parametrize("size", [0, HEAD_BYTES - 1, HEAD_BYTES, HEAD_BYTES + 1])
+@pytest.mark.parametrize("is_old_release", [False, True])
+async def test_each_byte_of_another_blob_is_sent_once(harness: Harness, size: int, is_old_release: bool) -> None:
+    harness.first.is_old_release = is_old_release
+    assert await harness.fetch(FILES["pack"][:size]) == size
+    assert size >= HEAD_BYTES or harness.network.fetches == [FIRST]
+
+
+async def test_damaged_earlier_tree_is_not_used(harness: Harness) -> None:
+    await harness.fetch(OLD)
+    with harness.blobs.get_path(harness.publish(OLD)).open("r+b") as file:
+        file.seek(3 * MIB + 500_000)
+        file.write(b"damage")
+    assert await harness.fetch(NEW) < len(NEW) * 0.6
+
+
+async def test_wrong_chunk_list_is_rejected(harness: Harness) -> None:
+    def reverse_list(request: object, data: bytes) -> bytes:
+        is_list = isinstance(request, ChunkListRequest)
+        return encode_chunk_list(reversed(decode_chunk_list_untrusted(data))) if is_list else data
+
+    await harness.fetch(OLD)
+    harness.first.alter = reverse_list
+    await harness.fetch(NEW)
+    assert harness.second.sent_bytes > 0
+
+
+@pytest.mark.parametrize("data", [NEW, FILES["pack"] * 2], ids=["source tree", "other blob"])
+@pytest.mark.parametrize("is_old_release", [False, True])
+async def test_download_continues_from_another_member(harness: Harness, data: bytes, is_old_release: bool) -> None:
+    harness.first.bytes_max, harness.second.is_old_release = 2 * MIB, is_old_release
+    assert await harness.fetch(data) < len(data) * 1.01
+    assert harness.second.sent_bytes > MIB
+
+
+async def test_download_continues_after_a_restart(harness: Harness) -> None:
+    cid = await harness.interrupt(NEW)
+    harness.restart()
+    missing_bytes = harness.fetcher.estimate_missing_bytes(cid, len(NEW))
+    assert missing_bytes is not None
+    assert missing_bytes <= await harness.fetch(NEW) < len(NEW) - 1.9 * MIB
+
+
+async def test_damaged_partial_file_is_replaced(harness: Harness) -> None:
+    await harness.interrupt(NEW)
+    (partial,) = (harness.directory / "incoming").iterdir()
+    partial.write_bytes(bytes(MIB))
+    await harness.fetch(NEW)
+
+
+async def test_wrong_start_from_one_member_does_not_disqualify_another(harness: Harness) -> None:
+    harness.first.bytes_max, harness.first.alter = MIB, lambda request, data: data[::-1]
+    await harness.fetch(FILES["pack"])
+
+
+async def test_few_partial_files_are_retained(harness: Harness) -> None:
+    cids = [await harness.interrupt(bytes([number]) + NEW) for number in range(RETAINED_FILES_MAX + 1)]
+    assert sum(harness.blobs.get_partial_size(cid) >= RETAINED_BYTES_MIN for cid in cids) == RETAINED_FILES_MAX
+    for path in (harness.directory / "incoming").iterdir():
+        os.utime(path, (0, 0))
+    harness.restart()
+    assert not os.listdir(harness.directory / "incoming")
+
+
+async def test_missing_bytes_exclude_the_stored_chunks(harness: Harness) -> None:
+    await harness.fetch(OLD)
+    cid, estimates = harness.publish(NEW), list[int | None]()
+
+    def observe(request: object, data: bytes) -> bytes:
+        estimates.append(harness.fetcher.estimate_missing_bytes(cid))
+        return data
+
+    harness.first.alter = observe
+    assert harness.fetcher.estimate_missing_bytes(cid, len(NEW)) == len(NEW)
+    sent_bytes = await harness.fetch(NEW)
+    assert estimates[:2] == [None, None]  # during the head and the chunk list
+    assert estimates[2] == pytest.approx(sent_bytes - HEAD_BYTES, abs=len(NEW) / 200)
+    assert harness.fetcher.estimate_missing_bytes(cid) == 0
