@@ -65,7 +65,7 @@ class FinalityChecker:
             yield f"3: {start.task} of {run.id} started without a fencing token"
             return
         holders: dict[str, tuple[str, ...]] = {spec.group.name: (run.id, spec.id)} if spec.group else {}
-        holders |= {op.group.name: (run.id,)} if op.group else {}
+        holders |= dict.fromkeys(run.get_enclosing_groups(spec), (run.id,))
         self._protected[start.claim] = ProtectedStart(start.fencing_token, (op.order, run.id), op.trigger_key, holders)
 
     def check_result(self, machine: str, replica: Replica, run: Run) -> Iterator[str]:

@@ -132,6 +132,7 @@ class Machine:
         """Tasks that run alongside the daemon for the lifetime of its process."""
         self.killed_during: frozenset[Cid] = frozenset()
         self.network: MemoryNetwork | None = None
+        self.blob_fetcher: BlobFetcher | None = None
         self._medium = medium
         self._journal = journal
         self._nursery: trio.Nursery | None = None
@@ -180,6 +181,7 @@ class Machine:
         )
         self.network = network
         copies = BlobFetcher(self.files, network, lambda: tuple(members.members), peer.is_alive, UnlimitedQuotas())
+        self.blob_fetcher = copies
         network.rise()
         failed = False
         try:

@@ -1,6 +1,8 @@
 """Simulates many seeds on all CPUs, and reports each failure with a command to reproduce it.
 
-python tests/simulation/night.py --seeds 10000 [--first N]
+Each seed determines three scenarios: a swarm with all kinds of faults, protected deployments, and lost machines.
+
+python tests/simulation/night.py --seeds 10000 [--first N] [--processes N]
 python tests/simulation/night.py --seed N [--peers 20]
 """
 
@@ -9,7 +11,7 @@ import os
 import sys
 import time
 import traceback
-from collections.abc import Sequence
+from collections.abc import Callable, Sequence
 from concurrent.futures import ProcessPoolExecutor, as_completed
 from dataclasses import dataclass
 from multiprocessing import get_context
@@ -21,6 +23,8 @@ if __name__ == "__main__":
     sys.path.insert(0, str(Path(__file__).resolve().parent.parent))
 
 from simulation.checkers import CheckFailed
+from simulation.deployments import simulate_deployments
+from simulation.machine_loss import simulate_machine_loss
 from simulation.scenario import Outcome, simulate_seed
 from simulation.swarm import innermost
 
@@ -48,23 +52,32 @@ def size_of(seed: int) -> int:
     return Random(f"{seed}/size").choice(SIZES)
 
 
-def try_seed(seed: int, peers: int | None = None) -> Outcome | Failure:
+def simulate_scenarios(seed: int, peers: int) -> Outcome:
+    """Simulate all scenarios of a seed, and return the outcome of its swarm."""
+    simulate_machine_loss(seed)
+    simulate_deployments(seed)
+    return simulate_seed(seed, peers)
+
+
+def try_seed(
+    seed: int, peers: int | None = None, simulate: Callable[[int, int], Outcome] = simulate_scenarios
+) -> Outcome | Failure:
     """Simulate a seed and return its outcome or failure."""
     peers = peers or size_of(seed)
     try:
-        return simulate_seed(seed, peers)
+        return simulate(seed, peers)
     except CheckFailed as failure:
         return Failure(seed, peers, str(failure))
     except Exception as error:  # noqa: BLE001 - report the error and continue with other seeds
         return Failure(seed, peers, "a crash\n" + "".join(traceback.format_exception(innermost(error))).rstrip())
 
 
-def simulate_all(seeds: Sequence[int], peers: int | None) -> int:
-    """Simulate the seeds on all CPUs, print failures and progress, and return the number of failures."""
+def simulate_all(seeds: Sequence[int], peers: int | None, processes: int) -> int:
+    """Simulate the seeds, print failures and progress, and return the number of failures."""
     start = reported_at = time.monotonic()
     failures = 0
-    print(f"{len(seeds):,} seeds on {os.cpu_count()} CPUs; a time estimate follows in a minute", flush=True)
-    with ProcessPoolExecutor(os.cpu_count(), get_context("spawn")) as pool:
+    print(f"{len(seeds):,} seeds on {processes} CPUs; a time estimate follows in a minute", flush=True)
+    with ProcessPoolExecutor(processes, get_context("spawn")) as pool:
         for completed, future in enumerate(
             as_completed([pool.submit(try_seed, seed, peers) for seed in seeds]), start=1
         ):
@@ -88,12 +101,14 @@ def main() -> int:
     parser.add_argument("--first", type=int, default=0, help="first seed (default: 0)")
     parser.add_argument("--seed", type=int, help="simulate only this seed")
     parser.add_argument("--peers", type=int, help="machines per swarm (default: derived from the seed)")
+    parser.add_argument("--processes", type=int, default=os.cpu_count(), help="(default: one per CPU)")
     arguments = parser.parse_args()
     if arguments.seed is not None:
         outcome = try_seed(arguments.seed, arguments.peers)
         print(outcome)
         return isinstance(outcome, Failure)
-    return simulate_all(range(arguments.first, arguments.first + arguments.seeds), arguments.peers) > 0
+    seeds = range(arguments.first, arguments.first + arguments.seeds)
+    return simulate_all(seeds, arguments.peers, arguments.processes) > 0
 
 
 if __name__ == "__main__":

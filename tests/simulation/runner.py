@@ -14,7 +14,7 @@ from coterie_protocols.encoding import Cid
 from coterie_protocols.errors import TryLater
 from coterie_protocols.stimuli import TaskResult
 from simulation.network import Medium
-from simulation.workloads import DEFERRED, MATRIX_JOBS_MAX, make_matrix_jobs
+from simulation.workloads import expand_task
 
 KILL_S_MAX: Final = 0.5
 
@@ -117,8 +117,8 @@ class FakeRunner:
         if rng.random() < work.give_back_share:
             raise TryLater("the machine has no space for the task", "it is tried elsewhere")
         attempt.finished = True
-        if task.task.endswith(DEFERRED):
-            return TaskResult("success", combinations=make_matrix_jobs(task.task, rng.randint(1, MATRIX_JOBS_MAX)))
+        if combinations := expand_task(rng, task):
+            return TaskResult("success", combinations=combinations)
         failed = rng.random() < work.fail_share
         outputs = {"token": f"{task.attempt}/{task.claim}"}
         return TaskResult("failure" if failed else "success", {} if failed else outputs)

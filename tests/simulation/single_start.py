@@ -96,8 +96,10 @@ class SingleStartChecker:
         )
 
     def _has_repeated_ancestor(self, replica: Replica, start: StartTask) -> bool:
-        """Return whether the premise has failed for a dependency, whose other result the job must then use."""
+        """Return whether the premise has failed for a task that determines the job's inputs, so that they may change.
+
+        These are its dependencies, and the deferred tasks whose expansions have replaced them in the run.
+        """
         run = replica.runs.get(start.run)
-        return run is not None and any(
-            self._jobs[start.run, task].was_repeated for task in run.get_ancestor_tasks(start.task)
-        )
+        tasks = () if run is None else (*run.get_ancestor_tasks(start.task), *run.deferred)
+        return any(self._jobs[start.run, task].was_repeated for task in tasks)

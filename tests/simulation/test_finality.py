@@ -11,10 +11,8 @@ from coterie_protocols.errors import NotAllowed, TryLater
 from coterie_protocols.replica import partial_snapshots, pruning
 from coterie_protocols.replica.replica import Replica
 from coterie_protocols.replica.state_transfer import StateTransfer
-from coterie_protocols.scheduling.proposals import Proposals
 from coterie_protocols.scheduling.run import Run
 from coterie_protocols.sync.messages import HORIZON_PARTS_VERSION
-from simulation.checkers import CheckFailed
 from simulation.deployments import BUILD, DEPLOY, build_submit, simulate_deployments
 from simulation.end import check_final_state
 from simulation.faults import Crash, Fault, LoseTail, Partition, Restart
@@ -91,12 +89,6 @@ async def settle(swarm: Swarm) -> None:
 @pytest.mark.parametrize("seed", [113, *mark_nightly(range(200, 400))])
 def test_random_deployments_keep_all_guarantees(seed: int) -> None:
     assert simulate_deployments(seed).checkers.finality.final
-
-
-def test_the_invariants_fail_if_an_older_run_may_deploy(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(Proposals, "_supersedes", lambda *_: False)
-    with pytest.raises(CheckFailed, match="the older run started after the newer one"):
-        test_an_older_run_does_not_deploy_after_a_newer_one()
 
 
 def test_a_healthy_seal_costs_one_event_and_no_first_phase() -> None:

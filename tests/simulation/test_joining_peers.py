@@ -72,7 +72,7 @@ def simulate(seed: int, faults: Sequence[Fault] = ()) -> set[str]:
         swarm.start(rush)
         while swarm.medium.now() < END_S:
             name = rng.choice([name for name, machine in swarm.machines.items() if machine.peer is not None])
-            swarm.submit(name, random_submit(rng, swarm.blob(name), None))
+            swarm.submit(name, random_submit(rng, swarm.blob(name), None, call_share=0.0))
             await swarm.until(swarm.medium.now() + rng.uniform(1, 8))
         await swarm.wait_for_quiescence()
         for name, machine in swarm.machines.items():

@@ -35,13 +35,13 @@ def select_seeds() -> list[int]:
 
 @pytest.mark.parametrize("seed", SEEDS)
 def test_fixed_seeds_pass(seed: int) -> None:
-    outcome = try_seed(seed, PEERS)
+    outcome = try_seed(seed, PEERS, simulate_seed)
     assert isinstance(outcome, Outcome), outcome
 
 
 @pytest.mark.parametrize("seed", select_seeds())
 def test_rotating_seeds_pass(seed: int) -> None:
-    outcome = try_seed(seed)
+    outcome = try_seed(seed, simulate=simulate_seed)
     assert isinstance(outcome, Outcome), outcome
 
 

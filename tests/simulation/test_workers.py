@@ -1,7 +1,6 @@
 """Tests unreliable workers on unreliable machines, and singleton tasks."""
 
 from collections.abc import Awaitable, Callable
-from dataclasses import replace
 from random import Random
 from typing import Final
 
@@ -10,26 +9,17 @@ import trio
 
 from coterie.cluster.singleton_tasks import ClusterSingletonTasks
 from coterie.peer.peer import Peer
-from coterie.peer.worker_tasks import INPUT
-from coterie_protocols.clock.ops import Submit
-from coterie_protocols.scheduling.workers import TASK_EVENT, build_worker_task
 from coterie_protocols.stimuli import TaskResult
 from simulation.end import check_final_state
 from simulation.faults import Crash, Delay, Fault, Partition, Restart
 from simulation.machine import Machine
 from simulation.scenario import random_faults
 from simulation.swarm import Member, Swarm, SwarmSettings
-from simulation.workloads import independent_submit
+from simulation.workers import make_worker_op
 
 NAMES: Final = ("founder", "m1", "m2", "m3", "m4", "m5")
 TAGS: Final = ("images", "texts")
 HEARTBEAT_S: Final = 5.0
-
-
-def make_worker_op(swarm: Swarm, name: str, *tags: str) -> Submit:
-    """Build the submission of a worker task on the given machine."""
-    op = independent_submit(swarm.blob(name), 1)
-    return replace(op, event=TASK_EVENT, inputs={INPUT: "1"}, tasks=(build_worker_task(tags),))
 
 
 def make_flaky_worker(rng: Random, tags: frozenset[str]) -> Callable[[Peer], Awaitable[None]]:
