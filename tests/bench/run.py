@@ -39,6 +39,7 @@ BENCHES: Final = {
     "newcomer": "a machine joins an old coterie",
     "history": "a clock with thousands of runs",
     "start": "submit to first step",
+    "first_step": "submit to first step, compared with 0.2.0",
     "webhook": "a webhook to the first step",
     "steps": "a job's steps compared with their bare shells",
     "alone": "a run without a daemon, compared with act",

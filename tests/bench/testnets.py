@@ -25,7 +25,7 @@ END_TIMEOUT_S: Final = 30.0
 LOG_LINES: Final = 30
 _TIMED_DAEMON: Final = Path(__file__).with_name("timed_daemon.py")
 _STAMPS_FILE: Final = "stamps"
-_SETTINGS: Final = {
+SETTINGS: Final = {
     "isolation": "host",  # some benchmarks read files that their steps write
     "public_network": False,
     "local_discovery": False,
@@ -49,7 +49,7 @@ def testnet(peers: int, **overrides: object) -> Generator[TestnetState]:
     with tempfile.TemporaryDirectory(prefix="coterie-bench-") as folder:
         directory = Path(folder) / "net"
         try:
-            state = lifecycle.start(directory, peers, {**_SETTINGS, **overrides}, _discard_progress)
+            state = lifecycle.start(directory, peers, {**SETTINGS, **overrides}, _discard_progress)
             try:
                 yield state
             except Exception:
