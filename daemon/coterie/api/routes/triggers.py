@@ -53,10 +53,14 @@ def _add_registration_routes(router: APIRouter, registry: views.RegistrationServ
 
 
 def _add_repository_routes(router: APIRouter, service: views.RepositoryOperations) -> None:
+    def build_listing(registered: bool = False) -> Response:
+        listed = (view for view in service.list_repositories() if registered or view.mode != "registered")
+        return build_json_response(views.RepositoriesView(tuple(listed)))
+
     @router.get("/v1/repositories", **describe_response(views.RepositoriesView))
-    async def repositories() -> Response:
-        """List the repositories of the coterie, with their problems."""
-        return build_json_response(views.RepositoriesView(service.list_repositories()))
+    async def repositories(registered: bool = False) -> Response:
+        """List the repositories of the coterie, with their problems. `registered` adds those that nobody polls."""
+        return build_listing(registered)
 
     @router.post("/v1/repositories", **describe_response(views.RepositoryView, 201))
     async def watch(body: bodies.WatchBody) -> Response:
@@ -67,7 +71,7 @@ def _add_repository_routes(router: APIRouter, service: views.RepositoryOperation
     async def unwatch(body: bodies.UnwatchBody) -> Response:
         """Stop watching a git repository, and list the remaining ones."""
         await service.unwatch(body.directory)
-        return build_json_response(views.RepositoriesView(service.list_repositories()))
+        return build_listing()
 
     @router.post("/v1/repositories/add", **describe_response(views.RepositoryView, 201))
     async def add(body: bodies.AddRepositoryBody) -> Response:
@@ -81,7 +85,7 @@ def _add_repository_routes(router: APIRouter, service: views.RepositoryOperation
     async def remove(body: bodies.RemoveRepositoryBody) -> Response:
         """Remove a repository from the coterie, and list the remaining ones."""
         await service.remove(body.repository, is_local=body.local)
-        return build_json_response(views.RepositoriesView(service.list_repositories()))
+        return build_listing()
 
     mark_used(repositories, watch, unwatch, add, remove)
 

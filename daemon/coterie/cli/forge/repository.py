@@ -209,9 +209,10 @@ def unwatch(socket: Path | None, as_json: bool, directory: Path) -> None:
 
 @repository.command("list", epilog="Example:  coterie repository list")
 @daemon_options
-def list_(socket: Path | None, as_json: bool) -> None:
+@click.option("--all", "registered", is_flag=True, help="Include repositories that have only registered workflows.")
+def list_(socket: Path | None, as_json: bool, registered: bool) -> None:
     """List the repositories of the coterie, and their problems."""
-    document = get_client(socket).repositories()
+    document = get_client(socket).repositories(registered=registered)
     if as_json:
         print_json(document)
         return

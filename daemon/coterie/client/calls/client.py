@@ -337,9 +337,9 @@ class Client(ExecutionCalls, TaskCalls):
         """Dispatch an event to all registered workflows."""
         return self._post("/v1/triggers", request, GIT_TIMEOUT_S)
 
-    def repositories(self) -> RepositoriesDocument:
-        """Return the repositories of the coterie."""
-        return self._get("/v1/repositories")
+    def repositories(self, *, registered: bool = False) -> RepositoriesDocument:
+        """Return the repositories of the coterie. `registered` adds those that have only registered workflows."""
+        return self._get("/v1/repositories?registered=true" if registered else "/v1/repositories")
 
     def add_repository(self, request: Mapping[str, object]) -> RepositoryDocument:
         """Add a repository. `request` has the fields of `AddRepositoryBody` in coterie.api.bodies."""
