@@ -148,13 +148,14 @@ def test_a_job_uses_gitea_through_the_member_with_the_credential(tmp_path, gitea
         f"""test $({call}/releases/1 -X PATCH -d '{{"name": "Edited", "prerelease": true}}') = 200""",
         f"""test $({call}/releases/3 -X DELETE) = 204""",
         f"""test $({call}/labels/1 -X PATCH -d '{{"name": "renamed"}}') = 200""",
+        f"""test $({call}/issues/1/assignees -d '{{"assignees": ["{ADMIN}"]}}') = 201""",
         f"""test $({call}/issues/1/comments -d '{{"body": "First"}}') = 201""",
         f"""test $({call}/contents/new -d '{{"content": "eAo="}}') = 201""",
         f"""test $({call}/issues -d '{{"title": "Denied"}}') = 403""",
         f"""test $({call} -X PATCH -d '{{"private": false}}') = 403""",
     )
     permissions = "{contents: write, pull-requests: write}"
-    events = "{push: , create: , release: , pull_request: {types: [opened, edited, labeled, unlabeled]}}"
+    events = "{push: , create: , release: , pull_request: {types: [opened, edited, labeled, unlabeled, assigned]}}"
     workflow = build_workflow(*script, events=events, permissions=permissions)
     monkeypatch.setenv("GITEA_TOKEN", gitea.get_environment()["GITEA_TOKEN"])
     with start_pair(tmp_path, {"slots": 0}, {"isolation": "auto"}) as (one, _):  # only `one` adds the repository
@@ -249,6 +250,7 @@ def test_container_actions_and_gh_reach_the_relay(tmp_path, gitea, monkeypatch, 
     }
     action = f"uses: 'docker://{IMAGE}'"
     shutil.copy(next(Path("/").glob("lib*/ld-linux*")), work.directory / "loader")  # the image has none for gh
+    work.git("add", "loader")
     workflow = f"""
 on: push
 permissions: {{contents: read, issues: write}}

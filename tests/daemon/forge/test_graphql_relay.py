@@ -145,6 +145,7 @@ async def test_graphql_needs_the_same_permissions_as_rest(tmp_path):
         ("pr edit 2 --title T --add-label bot", "updatePullRequest"),
         ("pr review 2 --comment --body B", "addPullRequestReview"),
         ("pr ready 2 --undo", "convertPullRequestToDraft"),
+        ("pr status --repo acme/app", "PullRequestStatus"),
         ("pr close 2", "closePullRequest"),
         ("label list", "labels("),
         ("release list", "releases("),

@@ -71,7 +71,9 @@ def resolve_run_values(
     if provenance is not None and provenance.is_fetched:
         _log_unset_secrets(request, used, access, {record.name for record in shared_secrets}.union(*values.values()))
     readers = (shared.list_readers(record) for record, value in shared_secrets.items() if value is not None)
-    recipients = sorted(set(replica.members.find_with_role("work")).intersection(*readers))
+    workers = replica.members.find_with_role("work")
+    # If no worker is a reader, the run waits like any other run that no policy allows.
+    recipients = sorted(set(workers).intersection(*readers)) or ([replica.me] if workers else [])
     return RunValues(
         used.select_variables(access.filter_variables(variables)),
         seal_for_members(used.select_secrets(values), replica.me, recipients),

@@ -21,6 +21,7 @@ from coterie.runner.service.http import HttpRequest, Response, build_json_respon
 
 BODY_BYTES_MAX: Final = 16 * 1024 * 1024
 _REVISION: Final = re.compile(r"[^\x00-\x20\x7f~^:?*\[\\]+")
+_ASSIGNEES: Final = re.compile(r"/issues/\d+/assignees")
 
 
 @dataclass(frozen=True, slots=True)
@@ -49,6 +50,8 @@ class ApiRelay:
         if fields is None:
             return await self.upstream.forward(request, url, path, authorization)
         forward = partial(self.upstream.forward, request, url, path, authorization, json.dumps(fields).encode())
+        if grant.host.kind != "github" and _ASSIGNEES.fullmatch(path) and isinstance(fields, dict):
+            forward = partial(self._change_assignees, request.method, path.removesuffix("/assignees"), fields)
         response = await self.write(request.method, path, fields if isinstance(fields, dict) else {}, forward)
         if is_adapted and response.status == 409:
             raise RelayError("A pull request already exists for this branch.", 422)
@@ -77,6 +80,17 @@ class ApiRelay:
 
         response = await self.rules.create_api().get(f"/repos/{self.rules.grant.repository.full_name}")
         return build_json_response(remove_token(response.json_object()))
+
+    async def _change_assignees(self, method: str, path: str, fields: dict[str, Any]) -> Response:
+        """Add or remove assignees as GitHub's route does. Gitea can only replace the whole list."""
+        names, api = fields.get("assignees"), self.rules.create_api()
+        if not isinstance(names, list):
+            raise RelayError("`assignees` must be a list", 422)
+        url = f"/repos/{self.rules.grant.repository.full_name}{path}"
+        with (await api.get(url)).read() as issue:
+            kept = [user["login"] for user in issue.get("assignees") or () if user["login"] not in names]
+        response = await api.send("PATCH", url, {"assignees": kept if method == "DELETE" else [*kept, *names]})
+        return build_json_response(response.json_object(), response.status)
 
     async def _find_pull_requests(self, query: Mapping[str, str]) -> Response:
         """Apply the filters `head` and `base`, which Gitea ignores, to pull requests within the repository."""

@@ -55,8 +55,8 @@ _IDENTITY_VALUES: Final = _split(
     "__typename id databaseId login name nameWithOwner slug number url totalCount hasNextPage endCursor "
     "description color"
 )
-_OMITTED: Final = _split("parent projectCards subIssues blockedBy blocking")
-"""Fields that `gh` requests by default, and whose items may belong to other repositories."""
+_OMITTED: Final = _split("branchProtectionRule parent projectCards subIssues blockedBy blocking")
+"""Fields that `gh` requests by default, and that show settings or may belong to other repositories."""
 
 
 @dataclass(slots=True)
@@ -110,6 +110,6 @@ def require_read(permissions: Permissions, *scopes: str) -> None:
 
 def build_unsupported_error(subject: str) -> RelayError:
     return RelayError(
-        f"the job's token cannot use {subject} of the GraphQL API, because Coterie cannot limit it to this repository "
-        "and the job's permissions; configure a GitHub App, or pass a token of your own"
+        f"the job's token cannot use {subject} of the GraphQL API, because the relay forwards only what it can limit "
+        "to this repository and the job's permissions; configure a GitHub App, or pass a token of your own"
     )

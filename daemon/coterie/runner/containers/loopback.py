@@ -9,11 +9,14 @@ import socket
 import sys
 import tarfile
 from collections.abc import Sequence
+from contextlib import suppress
 from typing import Final
 
 import trio
 
+from coterie.runner.containers.engine import EngineFailed
 from coterie.runner.containers.factory import ContainerFactory, has_image
+from coterie.runner.steps.step_use import JobStepFailed
 from coterie.system.locations import shorten_socket_path
 
 HELPER_S_MAX: Final = 60.0
@@ -62,18 +65,39 @@ async def _run_helper(
             *("--volume", f"{path}:/socket", *factory.build_enforced_options()),
             *(EMPTY_IMAGE, python, "-I", "-S", "-c", _HELPER, str(port), mode),
         )
+        container_id = id_file.read_text().strip() if mode == "--detach" else ""
+        if container_id:
+            await _wait_until_connected(factory, container_id, server)
         connection, _ = await server.accept()
         with connection:
             _, [(_, _, descriptor)], _, _ = await connection.recvmsg(1, socket.CMSG_LEN(4), socket.MSG_CMSG_CLOEXEC)
         listener = trio.SocketListener(trio.socket.socket(fileno=int.from_bytes(descriptor, sys.byteorder)))
-        return id_file.read_text().strip() if mode == "--detach" else "", listener
+        return container_id, listener
     raise TimeoutError(f"the helper container did not respond within {HELPER_S_MAX:g} s")
+
+
+async def _wait_until_connected(factory: ContainerFactory, container_id: str, server: trio.socket.SocketType) -> None:
+    """Wait until a detached helper has connected. Raise JobStepFailed if it exits instead."""
+    has_exited = False
+
+    async def cancel_on_connection() -> None:
+        await trio.lowlevel.wait_readable(server)
+        nursery.cancel_scope.cancel()
+
+    async with trio.open_nursery() as nursery:
+        nursery.start_soon(cancel_on_connection)
+        with suppress(EngineFailed):  # the helper is gone either way
+            await factory.client.engine.query("wait", container_id, timeout_s=HELPER_S_MAX)
+        has_exited = True
+        nursery.cancel_scope.cancel()
+    if has_exited:
+        raise JobStepFailed("the helper container cannot run the daemon's Python")
 
 
 def _locate_python() -> tuple[str, list[str]]:
     """Return the interpreter's path, and the paths that it needs."""
     python = os.path.realpath(sys.executable)
-    needed = dict.fromkeys((*_LIBRARY_PATHS, os.path.realpath(sys.base_prefix), python))
+    needed = dict.fromkeys((*_LIBRARY_PATHS, sys.base_prefix, os.path.realpath(sys.base_prefix), python))
     return python, list(filter(os.path.exists, needed))
 
 
