@@ -87,7 +87,6 @@ async def test_graphql_cannot_leave_the_repository(tmp_path):
         f"{{ {OWN} {{ owner {{ ... on User {{ repositories(first: 1) {{ totalCount }} }} }} }} }}",
         f"{{ {OWN} {{ ...f owner {{ ...f }} }} }} fragment f on Repository {{ issues {{ totalCount }} }}",
         f"{{ {OWN} {{ ...f }} }} fragment f on Repository {{ ...f }}",
-        f"{{ {OWN} {{ ... {{ parent {{ id }} }} f }} }} fragment f on Repository {{ tempCloneToken }}",
         f"query a {{ {OWN} {{ id }} }} query b {{ viewer {{ email }} }}",
         f"{{ {OWN} {{ {'nodes {' * 1500} id {'}' * 1500} }} }}",
         *(
@@ -110,6 +109,12 @@ async def test_graphql_cannot_leave_the_repository(tmp_path):
         for query in denied:
             assert await find_denial(job, query), query
     assert received == []
+
+
+async def test_an_omitted_field_leaves_the_rest_of_the_query_intact(tmp_path):
+    async with open_job(tmp_path, {}) as (job, received):
+        assert not await find_denial(job, f"{{ {OWN} {{ ... on Repository {{ parent {{ id }} }} name }} }}")
+    assert " ".join(received[0].split()) == f"{{ {OWN} {{ ... on Repository {{ __typename }} name }} }}"
 
 
 async def test_graphql_needs_the_same_permissions_as_rest(tmp_path):

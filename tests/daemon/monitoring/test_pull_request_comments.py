@@ -40,13 +40,16 @@ class PullRequest:
     mode: CommentMode
     link_url: str
     comments: list[dict[str, Any]] = field(default_factory=list[dict[str, Any]])
+    login: str = "ci"
 
     def handle_request(self, request: httpx.Request) -> httpx.Response:
         match request.method, request.url.path.removeprefix("/repos/acme/app/issues").split("/")[1:]:
             case "GET", ["user"]:
-                return httpx.Response(200, json={"login": "ci"})
+                return httpx.Response(200, json={"login": self.login})
             case "POST", ["7", "comments"]:
-                self.comments.append({"id": len(self.comments), "user": {"login": "ci"}, **json.loads(request.content)})
+                self.comments.append(
+                    {"id": len(self.comments), "user": {"login": self.login}, **json.loads(request.content)}
+                )
             case "PATCH", ["comments", number]:
                 self.comments[int(number)].update(json.loads(request.content))
             case route:
@@ -94,6 +97,17 @@ async def test_one_comment_follows_all_workflows_of_the_newest_commit(tmp_path: 
         await pull_request.report("ci.yml", "b", "success")
         assert pull_request.comments == [foreign, comment]
         assert comment["body"].endswith(f"No job failed for commit {'b' * 12}.")
+
+
+async def test_a_poller_with_another_account_updates_the_same_comment(tmp_path: Path) -> None:
+    async with open_pull_request(tmp_path) as pull_request:
+        await pull_request.report("ci.yml", "a", "failure")
+        [comment] = pull_request.comments
+        copy = {**comment, "user": {"login": "someone"}}
+        pull_request.comments[:], pull_request.login = [dict(copy), {**comment, "id": 1}], "other-poller"
+        await pull_request.report("ci.yml", "b", "success")
+        first, second = pull_request.comments
+        assert (first, "No job failed" in second["body"]) == (copy, True)
 
 
 @pytest.mark.parametrize(

@@ -64,6 +64,8 @@ def test_value_files_alone_do_not_make_a_trial_run(tmp_path: Path) -> None:
 @pytest.mark.parametrize(
     ("step", "warns"),
     [
+        ("run: git -c user.name=bot \\\n  push", True),
+        ("uses: peaceiris/actions-gh-pages@v4", True),
         ("- run: git commit -am Update && git push", True),
         ("  git -c user.name=bot push origin HEAD", True),
         ("- uses: stefanzweifel/git-auto-commit-action@v5", True),

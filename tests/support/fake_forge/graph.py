@@ -63,10 +63,10 @@ def answer(query: str, variables: dict[str, Any]) -> dict[str, Any]:
                 result[key] = values.get(name)
                 continue
             arguments = {arg.name.value: graphql.value_from_ast_untyped(arg.value, variables) for arg in item.arguments}
-            child = arguments.get("id") or _ID_BY_FIELD.get(name, id_ if name in ("nodes", "node") else "")
+            child = arguments.get("id") or _ID_BY_FIELD.get(name, id_ if name in ("nodes", "edges", "node") else "")
             child = "PR" if name == "issueOrPullRequest" and arguments["number"] == 2 else child
             value = select(item.selection_set, "otherR" if id_.startswith("other") else child)
-            result[key] = ([value] if child else []) if name == "nodes" else value
+            result[key] = ([value] if child else []) if name in ("nodes", "edges") else value
         return result
 
     return {"data": select(operation.selection_set, "")}

@@ -13,10 +13,12 @@ from coterie.source.value_files import find_value_files
 PATHS_SHOWN_MAX: Final = 5
 _PUSH: Final = re.compile(
     r"^[^#\n]*?(?:\bgit[ \t][^\n;&|]{0,300}?(?<![\w-])(?<!stash )push\b"
-    r"|/(?:git-auto-commit-action|create-pull-request|add-and-commit|github-push-action)@)",
+    r"|/(?:git-auto-commit-action|create-pull-request|add-and-commit|github-push-action"
+    r"|actions-gh-pages|github-pages-deploy-action)@)",
     re.MULTILINE,
 )
 """A command or a well-known action that pushes the workspace to the remote."""
+_CONTINUATION: Final = re.compile(r"\\\r?\n")
 _LINE_CHARS_MAX: Final = 1000
 
 
@@ -29,7 +31,7 @@ def find_trial_changes(root: Path, value_files: Iterable[Path]) -> list[str]:
 
 def warn_if_workflow_pushes(workflows: Iterable[str], changes: Sequence[str]) -> None:
     """Warn if the source of any workflow pushes, because it could publish the uncommitted `changes`."""
-    lines = (line[:_LINE_CHARS_MAX] for text in workflows for line in text.splitlines())
+    lines = (line[:_LINE_CHARS_MAX] for text in workflows for line in _CONTINUATION.sub(" ", text).splitlines())
     if not changes or not any(map(_PUSH.match, lines)):
         return
     paths = ", ".join(changes[:PATHS_SHOWN_MAX])

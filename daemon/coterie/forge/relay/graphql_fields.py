@@ -9,7 +9,14 @@ from collections.abc import Mapping
 from dataclasses import dataclass, field
 from typing import Final, Literal
 
-from graphql import FieldNode, FragmentDefinitionNode, FragmentSpreadNode, InlineFragmentNode, SelectionSetNode
+from graphql import (
+    FieldNode,
+    FragmentDefinitionNode,
+    FragmentSpreadNode,
+    InlineFragmentNode,
+    NameNode,
+    SelectionSetNode,
+)
 
 from coterie.forge.relay.grant import RelayError, build_permission_error
 from coterie_protocols.workflow.token_permissions import Permissions, has_permission
@@ -71,11 +78,11 @@ class SelectionChecker:
         """Remove the omitted fields, and raise RelayError if any other field is not allowed."""
         if selections is None:
             return
-        selections.selections = tuple(
+        kept = tuple(
             item for item in selections.selections if not (isinstance(item, FieldNode) and item.name.value in _OMITTED)
         )
-        if not selections.selections:  # it would be printed without braces, and so mean something else
-            raise build_unsupported_error(f"the fields {', '.join(sorted(_OMITTED))}")
+        # An empty selection would be printed without braces, and so mean something else.
+        selections.selections = kept or (FieldNode(name=NameNode(value="__typename"), arguments=()),)
         for selection in selections.selections:
             if isinstance(selection, FieldNode):
                 self.check(selection.selection_set, self._enter(selection, scope))

@@ -1,5 +1,6 @@
 """Shows the failures of a pull request in one comment, which is updated in place, for teammates who have no daemon."""
 
+import hmac
 import re
 from collections.abc import Callable, Iterator, Mapping, Sequence
 from dataclasses import dataclass, field
@@ -23,6 +24,7 @@ MARKER: Final = "<!-- coterie: pull request -->"
 COMMENT_BYTES_MAX: Final = 60_000
 """GitHub allows 65,536."""
 CACHED_MAX: Final = 256
+_SIGNATURE_CHARS: Final = 32
 _DENIED: Final = (403, 404)
 
 log = structlog.get_logger(__name__)
@@ -63,7 +65,14 @@ class PullRequestCommenter:
         if self._written.get(key) == text:
             return
         try:
-            await _write_comment(api, repository.full_name, provenance.pull_request, text, may_create=bool(failures))
+            await _write_comment(
+                api,
+                self.replica.coterie.id,
+                repository.full_name,
+                provenance.pull_request,
+                text,
+                may_create=bool(failures),
+            )
         except ApiError as error:
             if error.status not in _DENIED:
                 raise
@@ -135,19 +144,37 @@ def _format_failure(failure: ChangeSummary) -> Iterator[str]:
     yield f"\n{more}Details: {f'<{failure.url}>' if failure.url else f'`{failure.command}`'}\n"
 
 
-async def _write_comment(api: GitHubApi, repository: str, number: int, text: str, *, may_create: bool) -> None:
-    """Update this account's comment, or create it. Anyone can copy the marker, so the author is checked too."""
+async def _write_comment(
+    api: GitHubApi, coterie_id: str, repository: str, number: int, text: str, *, may_create: bool
+) -> None:
+    """Update the coterie's comment, or create it.
+
+    Anyone can copy the marker. A comment therefore counts only if this account wrote it, or if it is signed for its
+    author, which is how pollers with different accounts recognize each other's comment.
+    """
+
+    def sign(login: str) -> str:
+        digest = hmac.digest(coterie_id.encode(), f"coterie comment {number} {login}".encode(), "sha256")
+        return f"{MARKER}<!-- {digest.hex()[:_SIGNATURE_CHARS]} -->"
+
     path = f"/repos/{repository}/issues"
     comments = await api.list_all(f"{path}/{number}/comments", _parse_comment)
     marked = [comment for comment in comments if comment.body.startswith(MARKER)]
-    login = await _fetch_login(api) if marked else ""
+    login = await _fetch_login(api) if marked or may_create else ""
     own = next((comment for comment in marked if comment.login == login or (not login and comment.is_bot)), None)
     if own is None and not login and api.host.kind != "github":  # the token may lack the scope to read its user
         own = next(iter(marked), None)
-    if own is not None and own.body != text:
-        await api.send("PATCH", f"{path}/comments/{own.id}", {"body": text})
-    elif own is None and may_create:
-        await api.send("POST", f"{path}/{number}/comments", {"body": text})
+    if existing := own or next((comment for comment in marked if comment.body.startswith(sign(comment.login))), None):
+        body = text.replace(MARKER, sign(existing.login), 1)
+        try:
+            if existing.body != body:
+                await api.send("PATCH", f"{path}/comments/{existing.id}", {"body": body})
+            return
+        except ApiError as error:
+            if own or error.status not in _DENIED:  # otherwise this account may not edit the other account's comment
+                raise
+    if may_create:
+        await api.send("POST", f"{path}/{number}/comments", {"body": text.replace(MARKER, sign(login), 1)})
 
 
 @dataclass(frozen=True, slots=True)
