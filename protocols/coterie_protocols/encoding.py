@@ -22,7 +22,6 @@ Value = None | bool | int | float | str | bytes | Sequence["Value"] | Mapping[st
 _DAG_CBOR_PREFIX = b"\x01\x71\x12\x20"
 _CID_BYTES = 36
 _EVENT_PREFIX = b"\xaa"  # CBOR header of a map with ten keys
-_Container = dict[str, object] | list[object]
 _CHECKED_TYPES = frozenset((bytes, dict, list))
 
 DEPTH_MAX: Final = 32
@@ -55,21 +54,15 @@ def _check_shape(value: object, remaining_depth: int = DEPTH_MAX) -> None:
     All peers must apply the same limits. The codec's own limits depend on the interpreter's configurable recursion
     limit and on what a library considers a CID.
     """
-    kind = type(value)
-    if kind is bytes:
-        _check_bytes(cast(bytes, value))
-    elif kind is dict or kind is list:
+    if type(value) is bytes:
+        if not value.startswith(_EVENT_PREFIX) and not _is_link(value):
+            raise BadMessage("a byte string or link is neither an event nor a link to an event")
+    elif type(value) is dict or type(value) is list:
         if not remaining_depth:
             raise BadMessage(f"lists and maps are nested more than {DEPTH_MAX} levels deep")
-        container = cast(_Container, value)
-        for item in container.values() if isinstance(container, dict) else container:
+        for item in value.values() if type(value) is dict else value:
             if type(item) in _CHECKED_TYPES:  # avoid a call for each of the many strings and numbers
                 _check_shape(item, remaining_depth - 1)
-
-
-def _check_bytes(value: bytes) -> None:
-    if not _is_link(value) and not value.startswith(_EVENT_PREFIX):
-        raise BadMessage("a byte string or link is neither an event nor a link to an event")
 
 
 def _is_link(value: bytes) -> bool:

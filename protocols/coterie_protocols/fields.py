@@ -16,7 +16,7 @@ class Fields:
     def __init__(self, value: object, context: str) -> None:
         if not isinstance(value, dict):
             raise BadMessage(f"{context}: not a map")
-        self._map = cast(dict[str, object], value)
+        self._map = cast("dict[str, object]", value)
         self.context = context
 
     def _build_error(self, name: str, expected: str) -> BadMessage:
@@ -99,9 +99,9 @@ class Fields:
 
     def _read_list(self, name: str, count_max: int) -> list[object]:
         value = self._map.get(name, [])
-        if not isinstance(value, list) or len(cast(list[object], value)) > count_max:
+        if not isinstance(value, list) or len(value) > count_max:
             raise self._build_error(name, f"a list of at most {count_max} items")
-        return cast(list[object], value)
+        return value
 
     def strings(self, name: str, count_max: int, chars_max: int = 256) -> tuple[str, ...]:
         """Return at most `count_max` strings. An absent field is an empty list."""
@@ -118,9 +118,9 @@ class Fields:
         An absent field is an empty map.
         """
         value = self._map.get(name, {})
-        if not isinstance(value, dict) or len(cast(dict[str, object], value)) > count_max:
+        if not isinstance(value, dict) or len(cast("dict[str, object]", value)) > count_max:
             raise self._build_error(name, f"a map of at most {count_max} entries")
-        return {key: read(item) for key, item in cast(dict[str, object], value).items()}
+        return {key: read(item) for key, item in cast("dict[str, object]", value).items()}
 
     def string_map(self, name: str, count_max: int, chars_max: int) -> Mapping[str, str]:
         """Return a map of strings to strings."""

@@ -32,8 +32,10 @@ from coterie.store.sqlite import SqliteStore
 from coterie_protocols.clock.event import Event, decode_event_untrusted
 from coterie_protocols.errors import UserError
 
-EVENTS = {Effort.QUICK: 5_000, Effort.NORMAL: 100_000, Effort.LONG: 100_000}
+EVENTS = {Effort.QUICK: 2_000, Effort.NORMAL: 100_000, Effort.LONG: 100_000}
 GOAL_PER_S = 5_000
+SHORT_EVENTS = 5_000
+SHORT_GOAL_RATIO = 2.5
 MISSED = 100
 MISSED_GOAL_MS = 100
 OVERHEAD_GOAL_BYTES = 1024
@@ -130,7 +132,8 @@ def _cpu_s(stamps: Sequence[Stamp], since_ns: int, until_ns: int) -> float:
 
 
 def measure(effort: Effort) -> Iterator[Figure]:
-    """Measure a full sync, then a sync of the newest 100 events."""
+    """Measure a short sync, a full sync, and then a sync of the newest 100 events."""
+    yield _measure_short_history()
     count = EVENTS[effort]
     with timed_testnet(2, slots=0, presence_interval_s=PRESENCE_INTERVAL_S, anti_entropy_interval_s=600.0) as state:
         stop_daemons(state.peers)
@@ -152,6 +155,25 @@ def measure(effort: Effort) -> Iterator[Figure]:
         yield from _measure_missed_events(
             CatchUpStats(stamps[lagging.peer], stamps[server.peer], history[count:]), history[count:], count
         )
+
+
+def _measure_short_history() -> Figure:
+    with timed_testnet(2, slots=0, presence_interval_s=PRESENCE_INTERVAL_S, anti_entropy_interval_s=600.0) as state:
+        stop_daemons(state.peers)
+        server, lagging = state.peers
+        history = write_history(server, SHORT_EVENTS)
+        store_events(server, history)
+        _, stamps = catch_up(state)
+    arrival, baseline_s = CatchUpStats(stamps[lagging.peer], stamps[server.peer], history), time_baseline(history)
+    return Figure(
+        what=f"catch up on {SHORT_EVENTS:,} events",
+        value=arrival.taken_s * 1e3,
+        unit="ms",
+        goal=SHORT_GOAL_RATIO * baseline_s * 1e3,
+        floor=baseline_s * 1e3,
+        floor_is="bare checks and commits",
+        note=f"{arrival.cpu_s * 1e3:.0f} ms of CPU time, in both daemons",
+    )
 
 
 def _measure_full_history(arrival: CatchUpStats, events: Sequence[Event]) -> Iterator[Figure]:

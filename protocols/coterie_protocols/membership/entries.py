@@ -51,8 +51,13 @@ class Admissions:
     entries: dict[PeerId, list[Entry]] = field(default_factory=dict[PeerId, list[Entry]])
 
 
+_AUTHORITY_OP_TYPES = Genesis | Join | Rules | SetSuccessor | RecoveryKey | AdminOp
+
+
 def extract_authority_ops(event: Event) -> tuple[AuthorityOp, ...]:
     """Return the ops of `event` that affect authority. A `genesis` or `join` must be the first op of an entry."""
+    if not any(isinstance(op, _AUTHORITY_OP_TYPES) for op in event.ops):
+        return ()
     entry_ops = event.ops[:1] if event.header.prev is None else ()
     ops = [
         *(op for op in entry_ops if isinstance(op, Genesis | Join)),

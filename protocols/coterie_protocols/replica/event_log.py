@@ -13,7 +13,7 @@ from coterie_protocols.clock.event import Event, decode_event_untrusted
 from coterie_protocols.clock.op_limits import batch_ops
 from coterie_protocols.clock.ops import AdminOp, Op, Register, Unregister
 from coterie_protocols.effects import Save, ViewChanged
-from coterie_protocols.encoding import Cid, event_cid_from_digest
+from coterie_protocols.encoding import Cid, compute_event_cid, event_cid_from_digest
 from coterie_protocols.identity import PeerId, SigningKey
 from coterie_protocols.presence.announcer import Announcer
 from coterie_protocols.presence.presence import Presence
@@ -50,8 +50,9 @@ class EventLog:
         Raise BadMessage if an event is invalid.
         """
         for data in events:
-            cid = event_cid_from_digest(hashlib.sha256(data).digest())
-            if from_response or not self._clock.is_recent_or_pending(cid):  # gossip delivers duplicates
+            if from_response or not self._clock.is_recent_or_pending(
+                compute_event_cid(data)
+            ):  # gossip delivers duplicates
                 self.ingest(self.decode(data, reaction), reaction, from_response=from_response)
 
     def decode(self, data: bytes, reaction: Reaction) -> Event:

@@ -22,11 +22,11 @@ DIGEST_BYTES: Final = 32
 RESPONSE_BYTES_MAX: Final = NUMBER_BYTES + DIGEST_BYTES * EVENTS_PER_FRAME_MAX
 EXIT_TIMEOUT_S: Final = 1.0
 RETRY_S: Final = 30.0
-FRAMES_BEFORE_START: Final = 16
+FRAMES_BEFORE_START: Final = 4
 """The number of large frames that must arrive before the verifier is started.
 
 Starting the verifier costs as much as verifying about 30 frames. That would delay a reconnecting peer that missed only
-one or two frames.
+one or two frames. Until it has started, the daemon verifies the frames itself.
 """
 
 log = structlog.get_logger(__name__)
