@@ -78,7 +78,7 @@ class AppendedHistory:
 
 def is_small_and_unpublished(repository: Path) -> bool:
     """Return whether a repository has no remote from which steps could fetch, and is cheap to include completely."""
-    if _get_origin_url(repository):
+    if _get_origin_url(repository) or (repository / ".gitmodules").exists():  # the size excludes submodules
         return False
     counts = dict(line.split(": ", 1) for line in _query_git(repository, "count-objects", "--verbose").splitlines())
     return (int(counts.get("size", 0)) + int(counts.get("size-pack", 0))) * 1024 <= SMALL_REPOSITORY_BYTES
@@ -172,10 +172,9 @@ def _pack_objects(
 ) -> tuple[str, ...]:
     """Pack the tips and `ancestors`, or with `full_history` all ancestors. Return the shallow boundary."""
     revisions = sorted({tree.commit, *tips, *ancestors})
+    missing_parents = {commit for module in _walk_modules(tree) for commit in _read_shallow_commits(module.directory)}
     if full_history:
-        shallow = sorted(
-            {commit for module in _walk_modules(tree) for commit in _read_shallow_commits(module.directory)}
-        )
+        shallow = sorted(missing_parents)
         stdin = "".join(f"{line}\n" for line in (*(f"--shallow {commit}" for commit in shallow), *revisions))
         _run_git(
             tree.directory, "pack-objects", "--revs", "--stdout", "--quiet", stdin=stdin, out=pack, env=environment
@@ -188,7 +187,7 @@ def _pack_objects(
     commits = "".join(f"{commit}\n" for commit in (*ancestors, *(module.commit for module in _walk_modules(tree))))
     parents = _run_git(tree.directory, "rev-list", "--parents", "--no-walk", "--stdin", stdin=commits, env=environment)
     rows = map(str.split, parents.splitlines())
-    return tuple(sorted(commit for commit, *its_parents in rows if not set(its_parents) <= set(ancestors)))
+    return tuple(sorted(id_ for id_, *ids in rows if id_ in missing_parents or not set(ids) <= set(ancestors)))
 
 
 def _walk_modules(tree: WorkTree) -> Iterator[WorkTree]:

@@ -283,6 +283,22 @@ async def test_a_script_in_the_repository_can_fetch(harness: CheckoutHarness, ha
     await harness.assert_succeeds("- uses: actions/checkout@v5\n- run: sh deepen && git describe | grep ^v2-2-g")
 
 
+@pytest.mark.parametrize("unpushed", [0, 1])
+async def test_a_shallow_clone_can_be_deepened(harness: CheckoutHarness, unpushed: int) -> None:
+    run_git(harness.root.parent, "clone", "-q", "--depth=1", harness.remote.as_uri(), "shallow")
+    harness.root = harness.root.with_name("shallow")
+    if unpushed:
+        run_git(harness.root, "commit", "-q", "--allow-empty", "-m", "unpushed")
+    check = f"git fsck && git fetch --unshallow && test $(git rev-list --count HEAD) = {3 + unpushed}"
+    await harness.assert_succeeds(f"- uses: actions/checkout@v5\n- run: {check}")
+
+
+async def test_another_ref_keeps_the_requested_depth(harness: CheckoutHarness) -> None:
+    run_git(harness.root, "checkout", "-q", "v2")
+    steps = "- {uses: actions/checkout@v5, with: {ref: main}}\n- run: test $(git rev-list --count HEAD) = 1"
+    await harness.assert_succeeds(steps)
+
+
 async def test_history_that_was_not_submitted_is_fetched(harness: CheckoutHarness) -> None:
     """Another repository's action or workflow can request history, and neither is known when the tree is packed."""
     run_git(harness.root, "commit", "-q", "--allow-empty", "-m", "unpushed")

@@ -139,7 +139,9 @@ def _check_out_submitted(archive: Path, dest: Path, pack: Path, facts: HistoryFa
         return _finish(git, options)
     ref, commit = _resolve_target(git, facts, options.ref)
     refs = {name.removeprefix(COTERIE_REFS): id_ for name, id_ in facts.refs.items() if name.startswith(COTERIE_REFS)}
-    depth = max(options.depth, compute_depth_to_remote(git, commit, refs)) if options.depth else 0
+    depth = options.depth
+    if depth and commit == facts.commit:
+        depth = max(depth, compute_depth_to_remote(git, commit, refs))
     import_refs(
         git, commit, select_fetched_refs(facts.refs, ref, commit, options.depth, options.tags), facts.shallow, depth
     )
