@@ -36,6 +36,7 @@ BENCHES: Final = {
     "catchup": "catch-up sync",
     "blobs": "a large blob, compared with Kubo",
     "cache": "restoring a large cache, compared with zstd and tar",
+    "source": "a second commit, and an interrupted download",
     "newcomer": "a machine joins an old coterie",
     "history": "a clock with thousands of runs",
     "start": "submit to first step",
