@@ -151,7 +151,7 @@ def _build_job_view(view: TaskView, replica: Replica, run: Run, steps: Mapping[C
         priority_now=replica.capacity.get_current_priority((run.id, view.spec.id), now),
         attempts=attempts,
         is_protected=replica.finality.is_protected(run, view.spec.id),
-        placement_note=explain_placement(view.spec, claim, replica, run) if running and claim else "",
+        placement_note=explain_placement(original_claim, replica) if visible_claim and original_claim else "",
     )
 
 

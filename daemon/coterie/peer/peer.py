@@ -193,7 +193,7 @@ class Peer:
         """Run until cancelled. Store errors propagate, because a peer that cannot save events must stop."""
         async with trio.open_nursery() as nursery:
             self._network, self._copies, self._nursery = network, blob_fetcher, nursery
-            self._blob_watcher = BlobWatcher(lambda cid, size: 0 if self._tasks.blobs.has(cid) else size, self.deliver)
+            self._blob_watcher = BlobWatcher(blob_fetcher.estimate_missing_bytes, self.deliver)
             draining = bool(self._store.get_metadata(DRAIN_KEY))
             self._execute(
                 self.replica.start(self.now(), network.addresses(), self._record_boot_time(), draining=draining)

@@ -15,6 +15,7 @@ from coterie.cluster.views import JobView, ObstacleView, RunView
 from coterie.ports.network import KnownAddress, KnownPeer
 from coterie_protocols.clock.event import Event
 from coterie_protocols.clock.ops import ConcurrencyGroup, Done, JobReport, RunId, Submit
+from coterie_protocols.clock.placement import PlacementRecord
 from coterie_protocols.policy import Policy
 from coterie_protocols.scheduling.approval import Gate
 from coterie_protocols.scheduling.claimer import Claimer
@@ -57,15 +58,16 @@ class RunScenario:
         return next(job for job in self.build_view().jobs if job.id == id)
 
 
-def test_running_job_explains_its_placement() -> None:
-    notes = []
-    for author in (1, 2):
-        scenario = RunScenario(submit(spec("t")))
-        scenario.claim(author=author)
-        notes.append(scenario.build_job_view().placement_note)
-    nearest, other = sorted(note.partition(" ranks ")[2] for note in notes)
-    assert nearest == "1 of 2 by Hamming distance"
-    assert other.startswith("2 of 2 by Hamming distance; ")
+def test_running_and_finished_jobs_explain_their_placement() -> None:
+    scenario = RunScenario(submit(spec("t")))
+    placement = PlacementRecord(2, 2, ((ME, "was paused:\non battery"),))
+    claimed = scenario.history.write(2, replace(claim(scenario.run), placement=placement))
+    running = scenario.build_job_view().placement_note
+    scenario.finish(claimed)
+    assert scenario.build_job_view().placement_note == running
+    summary, passed_over = running.splitlines()
+    assert summary.endswith(" ranked 2 of 2 by Hamming distance")
+    assert passed_over.endswith(" was paused: on battery")
 
 
 def test_an_unclaimed_run_is_queued() -> None:

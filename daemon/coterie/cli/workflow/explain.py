@@ -94,19 +94,19 @@ def _format_reason(job: JobDocument, jobs: Sequence[JobDocument], members: Membe
     attempt_note = (
         f", attempt {job['attempt']} (an earlier one failed or its peer was lost)" if job["attempt"] > 1 else ""
     )
+    placement_note = f"\n{note}" if (note := job.get("placement_note")) else ""
     match job["status"]:
         case "waiting" | "queued":
             return explain_waiting(job, jobs, names)
         case "running":
             since = f" since {format_clock_time(job['started_at'])}" if job["started_at"] else ""
             step_note = f", at step {job['step']!r}" if job["step"] else ""
-            placement_note = f"\n{note}" if (note := job.get("placement_note")) else ""
             return f"running{location}{since}{step_note}{attempt_note}{placement_note}"
         case "skipped":
             return explain_skipped(job, jobs)
         case _:
             reason = f": {job['reason']}" if job["reason"] else ""
-            return f"finished{location}{reason}{attempt_note}"
+            return f"finished{location}{reason}{attempt_note}{placement_note}"
 
 
 def print_explanation(steps: list[ExplainedStepDocument]) -> None:

@@ -13,15 +13,12 @@ from coterie_protocols.policy import TaskFacts
 from coterie_protocols.replica.replica import Replica
 from coterie_protocols.resources import NO_RESOURCES, Resources, parse_resource_label
 from coterie_protocols.scheduling.approval import get_gate
-from coterie_protocols.scheduling.assignment import rank
 from coterie_protocols.scheduling.run import Run
 from coterie_protocols.scheduling.task import ClaimRecord, TaskView
 from coterie_protocols.scheduling.workers import Tags, get_worker_tags, is_for_workers
 from coterie_protocols.sync.messages import DISK, RUNNING, MemberUsage
 
 NOT_ACCEPTING_JOBS: Final = "is not accepting jobs: run `coterie status` on it"
-RANKED_MEMBERS_MAX: Final = 64
-"""The largest coterie in which placements are explained. Each explanation ranks all members."""
 
 
 def find_rejections(spec: TaskSpec, replica: Replica, run: Run) -> tuple[ObstacleView, ...]:
@@ -93,20 +90,14 @@ def find_obstacles(replica: Replica, run: Run, task: str, free: Mapping[PeerId, 
     )
 
 
-def explain_placement(spec: TaskSpec, claim: ClaimRecord, replica: Replica, run: Run) -> str:
-    """Explain why a running job is on its machine, based on the current state of the nearer members."""
-    workers, name_of = replica.members.find_with_role("work"), replica.members.get_name
-    if claim.author not in workers or not 1 < len(workers) <= RANKED_MEMBERS_MAX or is_for_workers(run):
+def explain_placement(claim: ClaimRecord, replica: Replica) -> str:
+    """Explain why a job went to its machine, from what that machine recorded in its claim."""
+    placement, name_of = claim.op.placement, replica.members.get_name
+    if placement is None:
         return ""
-    ranking = rank(run.compute_ranking_hash(spec.id, claim.op.attempt), workers)
-    nearer = ranking[: ranking.index(claim.author)]
-    rejections = dict(_check_workers(spec, replica, run)) if nearer else {}
-    reasons = (
-        f"{name_of(peer)}: {rejections[peer] or _explain_unavailable(replica, peer, 1) or 'was busy or claimed late'}"
-        for peer in nearer[:NAMES_MAX]
-    )
-    summary = f"{name_of(claim.author)} ranks {len(nearer) + 1} of {len(ranking)} by Hamming distance"
-    return "; ".join((summary, *reasons))
+    summary = f"{name_of(claim.author)} ranked {placement.rank} of {placement.member_count} by Hamming distance"
+    reasons = (" ".join((name_of(peer), *reason.split())) for peer, reason in placement.passed_over)
+    return "\n".join((summary, *reasons))
 
 
 def _explain_unavailable(replica: Replica, peer: PeerId, free: int) -> str:
