@@ -18,6 +18,7 @@ from coterie.runner.output.logs import PrefixedJobLog
 from coterie.runner.output.step_records import StepRecords, StepResult
 from coterie.runner.plans import CachedPlan, RunPlanCache, decrypt_run_values
 from coterie.runner.runs.job_task import JobTask
+from coterie.runner.runs.reservation import Reservation
 from coterie.runner.runs.workflow_instance import MatrixJob, RunValues, WorkflowInstance
 from coterie.runner.runs.workflow_run import RunExecutionRequest, WorkflowRun
 from coterie.sandbox.isolation.isolation import Isolation
@@ -207,9 +208,9 @@ class LocalRunner:
     async def _run_workflow(
         self, task: StartTask, workflow: WorkflowInstance, observer: "_TaskObserver", store: ArtifactStore
     ) -> TaskResult:
-        run = await self._execute(
-            RunExecutionRequest(JobAttempt.from_task(task), workflow, self._get_source_path(task), store), observer
-        )
+        request = RunExecutionRequest(JobAttempt.from_task(task), workflow, self._get_source_path(task), store)
+        reservation = Reservation.for_run(workflow.submission, self._jobs.settings.explicit_labels)
+        run = await self._execute(replace(request, reservation=reservation), observer)
         status = run.machine.get_status()
         return TaskResult(status, reason=observer.get_reason(status), jobs=observer.get_reports())
 

@@ -5,6 +5,7 @@ from dataclasses import replace
 from textwrap import dedent, indent
 
 from coterie.runner.jobs.job import JobOutcome
+from coterie.runner.runs.reservation import Reservation
 from coterie.runner.runs.run_machine import RunMachine
 from coterie.runner.runs.workflow_instance import MatrixJob, RunValues, WorkflowInstance
 from coterie_protocols.clock.ops import Status
@@ -68,7 +69,8 @@ class Scenario:
         workflow = make_workflow(jobs)
         for key, group in (groups or {}).items():
             workflow.planned[key] = [replace(job, concurrency=group) for job in workflow.planned[key]]
-        self.machine = RunMachine(workflow, self.driver, jobs_max)
+        reservation = Reservation.for_run(workflow.submission, frozenset({"disk-1tb"}))
+        self.machine = RunMachine(workflow, self.driver, jobs_max, reservation=reservation)
         self.machine.start()
 
     @property
@@ -311,3 +313,19 @@ def test_long_dependency_chain_does_not_recurse() -> None:
     scenario.finish("j0", "failure")
     assert scenario.machine.is_finished
     assert scenario.driver.events[-1] == f"j{count - 1} skipped"
+
+
+def test_parallel_jobs_share_the_reservation_of_the_run() -> None:
+    scenario = Scenario(
+        """
+        large: {runs-on: [cpu-8, disk-1tb], steps: [{run: x}]}
+        half1: {runs-on: cpu-4, steps: [{run: x}]}
+        half2: {runs-on: cpu-4, steps: [{run: x}]}
+        half3: {runs-on: cpu-4, steps: [{run: x}]}
+        gpu: {runs-on: gpu, steps: [{run: x}]}
+        explicit: {runs-on: disk-1tb, steps: [{run: x}]}
+        """
+    )
+    assert scenario.running == ["large", "gpu", "explicit"]
+    assert scenario.finish("large") == ["gpu", "explicit", "half1", "half2"]
+    assert scenario.finish("half1") == ["gpu", "explicit", "half2", "half3"]

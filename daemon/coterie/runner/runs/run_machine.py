@@ -13,6 +13,7 @@ from collections.abc import Callable, Iterable, Sequence
 from typing import Final, Protocol, assert_never
 
 from coterie.runner.jobs.job import JobOutcome
+from coterie.runner.runs.reservation import Reservation
 from coterie.runner.runs.workflow_instance import ConcurrencyGroups, MatrixJob, MatrixJobs, Order, WorkflowInstance
 from coterie_protocols.errors import UserError
 from coterie_protocols.names import Status
@@ -60,7 +61,7 @@ class RunMachine:
     """The state machine of one run.
 
     `preset_outcome` returns the outcome of a job that need not or must not run. `is_selected` selects the jobs to run,
-    and does not apply to jobs in called workflows.
+    and does not apply to jobs in called workflows. The running jobs share `reservation`, if there is one.
     """
 
     def __init__(
@@ -70,6 +71,7 @@ class RunMachine:
         jobs_max: int,
         preset_outcome: Callable[[MatrixJob], JobOutcome | None] = lambda _: None,
         is_selected: Callable[[PlannedJob], bool] = lambda _: True,
+        reservation: Reservation | None = None,
     ) -> None:
         self.top = top
         self.is_finished = False
@@ -77,6 +79,8 @@ class RunMachine:
         self._free_slots = jobs_max
         self._preset_outcome = preset_outcome
         self._is_selected = is_selected
+        self._reservation = reservation
+        self._started: set[MatrixJob] = set()
         self._ready: deque[tuple[WorkflowInstance, str]] = deque()
         self._queue: list[tuple[Order, MatrixJob]] = []
         self._groups = ConcurrencyGroups()
@@ -90,6 +94,7 @@ class RunMachine:
     def finish_job(self, job: MatrixJob, outcome: JobOutcome) -> None:
         """Record the outcome of a started job and continue the run."""
         self._free_slots += 1
+        self._started.remove(job)
         self._complete(job, outcome)
         self._advance()
 
@@ -135,16 +140,21 @@ class RunMachine:
                 self._call(job)
                 continue
             self._free_slots -= 1
+            self._started.add(job)
             job.state = "running"
             self._driver.start(job)
 
     def _pop_next(self) -> MatrixJob | None:
         for index, (_, job) in enumerate(self._queue):
             matrix = job.matrix
-            if not matrix.max_parallel or len(matrix.running) < matrix.max_parallel:
+            if (not matrix.max_parallel or len(matrix.running) < matrix.max_parallel) and self._fits(job):
                 del self._queue[index]
                 return job
         return None
+
+    def _fits(self, job: MatrixJob) -> bool:
+        running = (other.planned for other in self._started)
+        return self._reservation is None or self._reservation.admits(job.planned, running)
 
     def _create_jobs(self, workflow: WorkflowInstance, key: str) -> None:
         planned: Sequence[PlannedJob] = workflow.planned[key]

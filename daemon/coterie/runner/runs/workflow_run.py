@@ -14,6 +14,7 @@ from coterie.runner.jobs.contexts import JobAttempt, JobConfig, build_condition_
 from coterie.runner.jobs.job import JobOutcome
 from coterie.runner.jobs.job_runner import JobRequest, JobRunner, evaluate_job_condition
 from coterie.runner.output.step_records import StepResult
+from coterie.runner.runs.reservation import Reservation
 from coterie.runner.runs.run_machine import NOT_SELECTED, RunMachine
 from coterie.runner.runs.workflow_instance import MatrixJob, WorkflowInstance
 from coterie_protocols.errors import UserError
@@ -56,7 +57,8 @@ class RunExecutionRequest:
     """The inputs of a `WorkflowRun`.
 
     `task` holds the attempt data that all jobs share, and `source` is the tar file of the submitted tree.
-    `preset_outcome` and `is_selected` are passed to `RunMachine`. `adapt` may modify a job before it runs.
+    `preset_outcome`, `is_selected` and `reservation` are passed to `RunMachine`. `adapt` may modify a job before it
+    runs.
     """
 
     task: JobAttempt
@@ -66,6 +68,7 @@ class RunExecutionRequest:
     preset_outcome: Callable[[MatrixJob], JobOutcome | None] = lambda _: None
     is_selected: Callable[[PlannedJob], bool] = lambda _: True
     adapt: Callable[[PlannedJob], PlannedJob] = lambda job: job
+    reservation: Reservation | None = None
 
 
 class WorkflowRun:
@@ -83,6 +86,7 @@ class WorkflowRun:
             jobs.settings.jobs_max,
             lambda job: self.find_exclusion(job.workflow, job.planned) or request.preset_outcome(job),
             request.is_selected,
+            request.reservation,
         )
 
     async def run(self) -> None:
