@@ -121,6 +121,7 @@ class DaemonService:
             slots=replica.local.slots,
             free=replica.local.free_slots,
             draining=replica.local.is_drain_requested,
+            paused=replica.capacity.get_pause_reason(replica.me),
             twin=replica.local.duplicate_identity,
             is_excerpt=replica.log.is_partial,
             addresses=tuple(f"{address}/p2p/{replica.me}" for address in self.network.addresses()),

@@ -77,7 +77,7 @@ class JobView:
     environments: tuple[str, ...] = ()
     """The environments for which the job needs or has received an approval."""
     placement_note: str = ""
-    """Why a running job is on its machine."""
+    """Why a running or finished job went to its machine."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -372,6 +372,8 @@ class StatusView:
     duties: tuple[str, ...] = ()
     dashboard: str = ""
     draining: bool = False
+    paused: str = ""
+    """Why the `pause` setting stops this machine from taking new jobs, if it does."""
     twin: str = ""
     outdated: tuple[str, ...] = ()
     old_runs: str = ""

@@ -658,6 +658,7 @@ class StatusDocument(TypedDict):
     duties: NotRequired[list[str]]
     dashboard: NotRequired[str]
     draining: NotRequired[bool]
+    paused: NotRequired[str]
     twin: NotRequired[str]
     outdated: NotRequired[list[str]]
     old_runs: NotRequired[str]

@@ -141,6 +141,7 @@ async def test_the_snapshot_omits_failures_that_were_fixed_since(history: RunHis
         "machines": 2,
         "free": 0,
         "draining": 0,
+        "paused": 0,
         "away": 1,
         "running": 0,
         "failed": 2,
@@ -153,6 +154,11 @@ async def test_a_trial_run_does_not_fix_a_failure_of_its_branch(history: RunHist
     failed = history.run(op, "failure")
     history.run(replace(op, facts=replace(op.facts, is_trial=True)), "success")
     assert [row.run for row in (await history.overview().get_snapshot()).failed] == [failed]
+
+
+def test_a_paused_machine_is_still_listed() -> None:
+    paused = replace(FakeDaemon().list_members()[0], paused="on battery", slots=0)
+    assert partition_machines([paused], ()) == ([], [], [paused], [])
 
 
 def test_an_idle_draining_machine_is_still_listed() -> None:

@@ -65,6 +65,7 @@ def _print_status(status: StatusDocument, network: str) -> None:
         {
             "coterie": f"{status['coterie_name']}  {colorize(status['coterie'], 'dim')}",
             "draining": "not accepting new work until `coterie peer drain --end`" if status.get("draining") else "",
+            "paused": f"not accepting new jobs: {status['paused']}" if status.get("paused") else "",
             "duplicate key": flatten_line(status.get("twin", "")),
             "peer": status["peer"],
             "roles": ", ".join(status["roles"]),

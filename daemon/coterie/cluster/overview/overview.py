@@ -135,7 +135,8 @@ class OverviewService:
             totals={
                 "machines": len(machines),
                 "free": len(free),
-                "draining": len(draining),
+                "draining": sum(member.draining for member in draining),
+                "paused": sum(not member.draining for member in draining),
                 "away": len(offline),
                 "running": len(running),
                 "failed": len(failed),
@@ -221,13 +222,13 @@ class OverviewService:
 def partition_machines(
     members: Iterable[MemberView], running_on: Container[str | None]
 ) -> tuple[list[MemberView], list[MemberView], list[MemberView], list[MemberView]]:
-    """Split the machines into four lists: busy, free, draining and offline."""
+    """Split the machines into four lists: busy, free, draining or paused, and offline."""
     members = tuple(members)
     idle = [member for member in members if member.peer not in running_on]
     return (
         [member for member in members if member.peer in running_on],
         [member for member in idle if member.state in ONLINE_STATES and member.slots and not member.draining],
-        [member for member in idle if member.state in ONLINE_STATES and member.draining],
+        [member for member in idle if member.state in ONLINE_STATES and (member.draining or member.paused)],
         [member for member in idle if member.state not in ONLINE_STATES],
     )
 

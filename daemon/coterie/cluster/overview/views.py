@@ -156,7 +156,7 @@ class NowView:
     """The current activity of the coterie.
 
     The lists are truncated. `totals` has their full lengths, and the number of idle machines that are `free`,
-    `draining` or offline (`away`).
+    `draining`, `paused` or offline (`away`).
 
     `failed` lists the most recent failed runs, except those whose workflow has since succeeded on the same branch. If
     `again_s` is set, more failure details may be available after that many seconds, without a change event.

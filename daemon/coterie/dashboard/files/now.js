@@ -61,7 +61,7 @@ function Item({ kind, to, name, subtitle, time, children }) {
   </li>`;
 }
 
-/** Busy machines with their jobs, followed by one line each for idle, draining and offline machines. */
+/** Busy machines with their jobs, followed by one line each for idle, draining, paused and offline machines. */
 function Running({ now, executions, counts }) {
   const { machines, running, totals } = now;
   const visible = running.slice(0, VISIBLE_ITEMS_MAX);
@@ -77,8 +77,9 @@ function Running({ now, executions, counts }) {
     </ul>
     <${MoreLink} visible=${visible.length} total=${totals.running} to="/runs?status=running" />
     <ul>${executions.map((execution) => html`<${Execution} key=${execution.id} execution=${execution} />`)}</ul>
-    <${Idle} label="idle" kind="queued" machines=${idle.filter((machine) => isOnline(machine) && !machine.draining)} total=${totals.free} />
+    <${Idle} label="idle" kind="queued" machines=${idle.filter((machine) => isOnline(machine) && !machine.draining && !machine.paused)} total=${totals.free} />
     <${Idle} label="draining" kind="paused" machines=${idle.filter(isDraining)} total=${totals.draining} />
+    <${Idle} label="paused" kind="paused" machines=${idle.filter((machine) => isOnline(machine) && !machine.draining && machine.paused)} total=${totals.paused} />
     <${Idle} label="offline" kind="warn" machines=${idle.filter((machine) => !isOnline(machine))} total=${totals.away} />`;
 }
 
