@@ -96,7 +96,8 @@ class SavedRun:
         """Record a job's result."""
         self.add_result(job)
         causes = [step.cause for step in job.steps]
-        self._append({"job": _encode_job(job), "causes": causes, **self._describe_definition(job.id)})
+        usage = [(step.cpu_ms, step.peak_memory) for step in job.steps]
+        self._append({"job": _encode_job(job), "causes": causes, "usage": usage, **self._describe_definition(job.id)})
 
     def add_result(self, job: SavedJob) -> None:
         """Record a job's result in memory only."""
@@ -163,7 +164,7 @@ def load_run(directory: Path) -> SavedRun:
             elif run is not None and "began" in entry:
                 run.running[entry["began"]["id"]] = StartedJob(**entry["began"])
             elif run is not None and "job" in entry:
-                run.add_result(_parse_job(entry["job"], entry.get("causes", ())))
+                run.add_result(_parse_job(entry["job"], entry.get("causes", ()), entry.get("usage", ())))
             elif run is not None and "status" in entry:
                 run.status = entry["status"]
     except (OSError, ValueError, KeyError, TypeError) as error:
@@ -191,11 +192,13 @@ def _encode_job(job: SavedJob) -> dict[str, Any]:
     return {**asdict(replace(job, steps=[])), "steps": steps}
 
 
-def _parse_job(values: Mapping[str, Any], causes: Sequence[str]) -> SavedJob:
-    steps = zip(values["steps"], chain(causes, repeat("")), strict=False)
-    return replace(SavedJob(**values), steps=[_parse_step(step, cause) for step, cause in steps])
+def _parse_job(values: Mapping[str, Any], causes: Sequence[str], usage: Sequence[Sequence[int]]) -> SavedJob:
+    steps = zip(values["steps"], chain(causes, repeat("")), chain(usage, repeat((0, 0))), strict=False)
+    return replace(SavedJob(**values), steps=[_parse_step(*step) for step in steps])
 
 
-def _parse_step(values: Mapping[str, Any], cause: str) -> StepResult:
+def _parse_step(values: Mapping[str, Any], cause: str, usage: Sequence[int]) -> StepResult:
+    cpu_ms, peak_memory = usage
     annotations = tuple(Annotation(**annotation) for annotation in values.get("annotations", ()))
-    return replace(StepResult(**values), path=tuple(values["path"]), annotations=annotations, cause=cause)
+    step = replace(StepResult(**values), path=tuple(values["path"]), annotations=annotations)
+    return replace(step, cause=cause, cpu_ms=cpu_ms, peak_memory=peak_memory)

@@ -135,6 +135,7 @@ class _ActionContainer:
         env = {name: to_container(value) for name, value in command.env.items()}
         env_options, client_env = build_env_options(env, client.allocate_path("env"))
         id_file = client.allocate_path("id")
+        factory.usage.track_later(id_file)
         network = self.network or (() if factory.rules.network else ("--network", "none"))
         finished = False
         try:

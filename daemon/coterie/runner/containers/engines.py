@@ -145,6 +145,7 @@ class ContainerInfo:
     address: str
     health: str
     health_timeout_s: float
+    pid: int
 
 
 async def inspect(engine: Engine, id_: str) -> ContainerInfo:
@@ -166,6 +167,7 @@ async def inspect(engine: Engine, id_: str) -> ContainerInfo:
         address=next((str(network["IPAddress"]) for network in networks.values()), ""),
         health=str(health.get("Status") or "starting") if has_check else "",
         health_timeout_s=_compute_health_timeout_s(check),
+        pid=int(state.get("Pid") or 0),
     )
 
 

@@ -18,6 +18,7 @@ from coterie.runner.containers.engine import Engine, EngineClient, EngineFailed
 from coterie.runner.containers.engines import OWNER_LABEL, ContainerInfo, inspect
 from coterie.runner.containers.rules import ContainerRules, format_port_option
 from coterie.runner.containers.spec import ContainerSpec
+from coterie.runner.containers.usage import ContainerUsage
 from coterie.runner.steps.step_use import JobStepFailed
 from coterie.sandbox.untrusted_files import remove_tree
 
@@ -47,6 +48,7 @@ class ContainerFactory:
     rules: ContainerRules
     write: Callable[[str], None]
     images: list[str] = field(default_factory=list[str])
+    usage: ContainerUsage = field(default_factory=ContainerUsage)
 
     async def start(
         self, spec: ContainerSpec, options: Sequence[str], env: Mapping[str, str], arguments: Sequence[str] = ()
@@ -71,9 +73,11 @@ class ContainerFactory:
         id_ = id_file.read_text().strip()
         await client.run_checked("start", id_)
         try:
-            return await inspect(client.engine, id_)
+            container = await inspect(client.engine, id_)
         except EngineFailed as error:
             raise JobStepFailed(f"{client.engine}: {error}") from None
+        self.usage.track(container)
+        return container
 
     def build_enforced_options(self, workflow_options: Sequence[str] = ()) -> list[str]:
         """Return the options for every container of the job. Pass them last, so that no option can override them."""

@@ -20,6 +20,7 @@ from coterie.runner.steps.step_use import JobStepFailed
 from coterie.sandbox.gpu_pool import NO_GPU_ACCESS, GpuAccess
 from coterie.sandbox.isolation.isolation import Level, ResourceLimits
 from coterie.sandbox.isolation.job_processes import JobProcesses
+from coterie.sandbox.processes.limits import format_binary_size, suggest_memory_label
 from coterie.sandbox.untrusted_files import open_directory, remove_tree
 from coterie.sandbox.workspace import Workspace
 from coterie_protocols.workflow.model import Json
@@ -78,6 +79,7 @@ class JobContainers:
         self._start = start
         self._open_port = open_port
         self._factory: ContainerFactory | None = None
+        self._sampling = trio.CancelScope()
         self.job: JobContainer | None = None
         self.network = ""
         self.workspace_mover = WorkspaceMover(setup.workspace)
@@ -108,7 +110,25 @@ class JobContainers:
                 engine, generate_owner_id(), setup.workspace, setup.level, setup.limits, setup.network, setup.gpus
             )
             self._factory = ContainerFactory(client, rules, setup.write)
+            self._nursery.start_soon(self._sample_usage, self._factory)
         return self._factory
+
+    async def _sample_usage(self, factory: "ContainerFactory") -> None:
+        with self._sampling:
+            await factory.usage.run(factory.client.engine)
+
+    def take_usage(self) -> tuple[int, int]:
+        """Return the containers' CPU time in milliseconds and their peak memory in bytes since the previous call."""
+        return (0, 0) if self._factory is None else self._factory.usage.take()
+
+    def explain_failure(self) -> str:
+        """Return a message if a container ran out of memory during the current step, or an empty string."""
+        if self._factory is None or not self._factory.usage.has_run_out_of_memory():
+            return ""
+        message, limit = "A container of the job ran out of memory.", self._setup.limits.memory
+        if not limit:
+            return message
+        return f"{message} It may use at most {format_binary_size(limit)} (job_memory). {suggest_memory_label(limit)}"
 
     def build_context(self) -> dict[str, Json]:
         """Return the `container` and `services` entries of the `job` context."""
@@ -155,6 +175,7 @@ class JobContainers:
         factory = self._factory
         if factory is None:
             return
+        self._sampling.cancel()
         client, owner = factory.client, factory.rules.owner
         with trio.CancelScope(shield=True):
             if self._services is not None:

@@ -66,6 +66,8 @@ async def run_process(
     failure: str | None = None
     try:
         exit_ = await (run or job.run)(command, reader.create_listener())
+        if not exit_.ok and (message := job.resources.containers.explain_failure()):
+            raise JobStepFailed(message)
         if not exit_.ok:
             report_exit(f"Process completed with exit code {_to_shell_exit_code(exit_)}.")
     except (CannotStart, LimitExceeded, SupervisorLost) as error:

@@ -78,6 +78,7 @@ def _suggest_skipping(step: StepContext) -> None:
 def _build_result(step: StepContext, state: _StageState, conclusion: Status, seconds: float) -> StepResult:
     mask, output = step.job.masker.mask, step.output
     cpu_ms, peak_memory = step.job.resources.processes.take_usage()
+    container_cpu_ms, container_memory = step.job.resources.containers.take_usage()
     return StepResult(
         path=(*step.scope.path, step.use.step.id),
         stage=step.stage,
@@ -88,8 +89,8 @@ def _build_result(step: StepContext, state: _StageState, conclusion: Status, sec
         reason=mask(state.reason),
         annotations=tuple(mask_annotation(annotation, mask) for annotation in output.annotations.items),
         summary=mask(output.summary),
-        cpu_ms=cpu_ms,
-        peak_memory=peak_memory,
+        cpu_ms=cpu_ms + container_cpu_ms,
+        peak_memory=peak_memory + container_memory,
         cause=summarize_failure(map(mask, output.tail.list_lines())) if conclusion == "failure" else "",
     )
 

@@ -128,12 +128,8 @@ class LimitEnforcer:
 
     def _record_memory_exceeded(self) -> str:
         self._is_memory_full = True
-        doubled_mib = 2 * self._memory // 2**20
-        label = f"memory-{doubled_mib}mb" if doubled_mib < 1024 else f"memory-{-(-doubled_mib // 1024)}gb"
-        return (
-            f"The job exceeded its memory limit of {format_binary_size(self._memory)} (job_memory). "
-            f"To run it on a machine with more memory, add a label such as {label} to `runs-on`."
-        )
+        limit = format_binary_size(self._memory)
+        return f"The job exceeded its memory limit of {limit} (job_memory). {suggest_memory_label(self._memory)}"
 
     def _measure_memory(self, processes: list[int]) -> int:
         """Return the job's memory use.
@@ -224,6 +220,13 @@ def _measure_entry(entry: "os.DirEntry[str]") -> int:
         return max(entry.stat(follow_symlinks=False).st_blocks * _BLOCK_BYTES, _ENTRY_BYTES_MIN)
     except OSError:
         return 0
+
+
+def suggest_memory_label(limit: int) -> str:
+    """Return the advice for a job that needed more than `limit` bytes."""
+    doubled_mib = 2 * limit // 2**20
+    label = f"memory-{doubled_mib}mb" if doubled_mib < 1024 else f"memory-{-(-doubled_mib // 1024)}gb"
+    return f"To run it on a machine with more memory, add a label such as {label} to `runs-on`."
 
 
 def format_binary_size(amount: int) -> str:
