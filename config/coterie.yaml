@@ -175,6 +175,8 @@ job_network: true
 job_env: []
 # Whether steps also get the passwords and tokens of this machine's package mirrors. Every job can then read them.
 job_mirror_credentials: false
+# Whether sandboxed jobs without a `gpu` label can open /dev/dri, for video encoding or rendering. See docs/machines.md.
+job_graphics: true
 # The tool cache, in which setup actions such as ruby/setup-ruby look for TOOL/VERSION/ARCH. Sandboxed jobs cannot
 # modify it. null: $RUNNER_TOOL_CACHE, or else `tools` in the data directory. /opt/hostedtoolcache is also searched.
 job_tool_cache: null

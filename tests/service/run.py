@@ -67,6 +67,19 @@ jobs:
     container: localhost/small
     steps: [{run: test ! -e /etc/passwd}]
 """
+STAND_IN_GPUS = """\
+set -e
+for name in nvidiactl nvidia0 nvidia1; do mknod -m 666 /dev/$name c 1 3; done
+printf '#!/bin/sh\\necho "0, GPU-a, Stand-in, 1024"; echo "1, GPU-b, Stand-in, 1024"\\n' > /usr/local/bin/nvidia-smi
+chmod 755 /usr/local/bin/nvidia-smi
+"""
+GPU_JOB = """\
+on: push
+jobs:
+  compute:
+    runs-on: gpu
+    steps: [{run: 'test "$CUDA_VISIBLE_DEVICES" = GPU-a && cat /dev/nvidiactl /dev/nvidia0 && test ! -e /dev/nvidia1'}]
+"""
 LONG_JOB = """\
 on: push
 jobs:
@@ -146,6 +159,16 @@ def check_jobs(one: Machine) -> None:
     expect(one.run(f"coterie workflow logs {run} look"), r"Isolation: bwrap")
 
 
+def check_gpus(one: Machine) -> None:
+    """Check that a GPU job waits until `--gpus` reveals the devices, and then gets one card."""
+    one.run(STAND_IN_GPUS, "root")
+    one.run("sudo coterie restart")
+    run = submit(one, GPU_JOB)
+    expect(one.run(f"coterie workflow explain {run}"), "does not offer gpu")
+    one.run("sudo coterie service install --gpus")
+    wait_for(one, run, "success")
+
+
 def check_fresh_install(one: Machine) -> None:
     """Run every command of the manual as a new user."""
     pages = read_manual_commands()
@@ -164,6 +187,7 @@ def check_fresh_install(one: Machine) -> None:
     one.start()
     job = wait_for(one, run, "success")
     expect(str(job["attempt"]), "2")
+    check_gpus(one)
     one.run("sudo coterie service install --containers")
     expect(one.run("coterie status"), r"labels .*\bcontainers\b")
     one.run(SMALL_IMAGE, "root")

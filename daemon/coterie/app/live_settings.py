@@ -17,7 +17,7 @@ from coterie_protocols.stimuli import OfferChanged
 OFFER_SETTINGS: Final = ("labels", "stands_in_for", "slots", "policy")
 CAPACITY_SETTINGS: Final = ("machine_cpus", "machine_memory", "pause", "job_cpus", "job_memory", "job_disk")
 JOB_SETTINGS: Final = (
-    *("job_env", "job_mirror_credentials", "job_processes", "job_files", "log_bytes_max"),
+    *("job_env", "job_mirror_credentials", "job_processes", "job_files", "job_graphics", "log_bytes_max"),
     *("action_overrides", "action_mirrors", "action_url", "action_cache", "skip_actions", "skip_other_platforms"),
 )
 

@@ -84,6 +84,7 @@ def build_daemon_runner_settings(
         on_job=audit_log.record,
         explicit_labels=frozenset(label.lower() for label in (*settings.labels, *membership.labels)),
         shares_gpus=False,
+        shares_graphics=settings.job_graphics,
     )
 
 

@@ -8,7 +8,7 @@ from typing import Final
 
 import trio
 
-from coterie.system.gpus import GpuDevice, detect_gpus, find_nvidia_nodes, list_shared_nodes
+from coterie.system.gpus import GpuDevice, detect_gpus, find_nvidia_nodes, list_graphics_nodes, list_shared_nodes
 
 _SELECTION_VARIABLES: Final = {"nvidia": "CUDA_VISIBLE_DEVICES", "amd": "ROCR_VISIBLE_DEVICES"}
 
@@ -20,13 +20,17 @@ class GpuAccess:
     nodes: tuple[str, ...] = ()
     reserved: tuple[GpuDevice, ...] = ()
 
+    def list_sandbox_nodes(self, *, shares_graphics: bool) -> tuple[str, ...]:
+        """Return the nodes for the job's sandbox. With `shares_graphics`, a job without GPUs gets the DRM nodes."""
+        return self.nodes or (list_graphics_nodes() if shares_graphics else ())
+
     def build_environment(self, *, hides_other_nodes: bool) -> dict[str, str]:
         """Return the variable that restricts the vendor's runtime to the reserved GPUs."""
         if not self.reserved:
             return {}
         ids = [gpu.id for gpu in self.reserved]
-        if hides_other_nodes and all(gpu.nodes and gpu.id.isdigit() for gpu in self.reserved):
-            ids = [str(index) for index in range(len(ids))]  # CUDA numbers only the cards that it can open
+        if hides_other_nodes and all(gpu.id.isdigit() for gpu in self.reserved):
+            ids = [str(index) for index in range(len(ids))]  # the runtimes number only the cards that they can open
         return {_SELECTION_VARIABLES[self.reserved[0].vendor]: ",".join(ids)}
 
 
@@ -51,7 +55,8 @@ class GpuPool:
         gpus = await trio.to_thread.run_sync(detect_gpus, self._root) if count else ()
         if not 0 < count <= len(gpus):
             root = self._root
-            yield GpuAccess((*find_nvidia_nodes(root).values(), *list_shared_nodes(root))) if shared else NO_GPU_ACCESS
+            nodes = (*find_nvidia_nodes(root).values(), *list_shared_nodes(root), *list_graphics_nodes(root))
+            yield GpuAccess(nodes) if shared else NO_GPU_ACCESS
             return
         while len(gpus) - len(self._in_use) < count:
             await self._released.wait()
@@ -59,7 +64,9 @@ class GpuPool:
         self._in_use.update(reserved)
         try:
             own_nodes = (node for gpu in reserved for node in gpu.nodes)
-            yield GpuAccess((*own_nodes, *list_shared_nodes(self._root)), reserved)
+            # An AMD card's own node is its DRM node. NVIDIA's DRM nodes are useless without the card's own node.
+            graphics = list_graphics_nodes(self._root) if reserved[0].vendor == "nvidia" else ()
+            yield GpuAccess((*own_nodes, *list_shared_nodes(self._root), *graphics), reserved)
         finally:
             self._in_use.difference_update(reserved)
             self._released.set()

@@ -161,6 +161,7 @@ class Settings(BaseSettings):
     job_network: JobNetwork = True
     job_env: VariablePatterns = ()
     job_mirror_credentials: bool = False
+    job_graphics: bool = True
     job_tool_cache: AbsolutePath | None = None
     job_cpus: Cores = Field(default=0.0, ge=0.0, le=4096.0)
     job_memory: Size = Field(default_factory=compute_default_job_memory, ge=1024**2, le=1024**5)

@@ -12,7 +12,7 @@ from typing import Final, Literal
 from coterie_protocols.resources import GPU_MODEL_CHARS_MAX, GPUS_MAX, MIB, Gpu
 
 NVIDIA_SMI_TIMEOUT_S: Final = 10.0
-_SHARED_NODES: Final = ("nvidiactl", "nvidia-uvm", "nvidia-uvm-tools", "nvidia-modeset", "kfd", "dri")
+_SHARED_NODES: Final = ("nvidiactl", "nvidia-uvm", "nvidia-uvm-tools", "nvidia-modeset", "kfd")
 _NVIDIA_NODE: Final = re.compile(r"nvidia(\d+)", re.ASCII)
 _NVIDIA_SMI_ROW: Final = re.compile(r"^ *(\d+), *(\S+), *(.+), *(?:(\d{1,9})[^,\n]*|\[.*\])$", re.ASCII | re.MULTILINE)
 
@@ -39,6 +39,11 @@ def detect_gpus(root: Path = Path("/")) -> tuple[GpuDevice, ...]:
 def list_shared_nodes(root: Path = Path("/")) -> tuple[str, ...]:
     """Return the existing device nodes that a job needs in order to use any GPU."""
     return tuple(str(path) for name in _SHARED_NODES if (path := root / "dev" / name).exists())
+
+
+def list_graphics_nodes(root: Path = Path("/")) -> tuple[str, ...]:
+    """Return the directory with the DRM nodes of all cards, including integrated graphics, if it exists."""
+    return (str(path),) if (path := root / "dev/dri").exists() else ()
 
 
 def find_nvidia_nodes(root: Path = Path("/")) -> dict[int, str]:
@@ -96,7 +101,9 @@ def _detect_amd_gpus(root: Path) -> list[GpuDevice]:
         if _read_property(node / "properties", "simd_count"):  # the other nodes are CPUs
             model = f"AMD {_read_driver_file(node / 'name').strip() or 'GPU'}"[:GPU_MODEL_CHARS_MAX]
             memory = _read_property(node / "mem_banks/0/properties", "size_in_bytes")
-            devices.append(GpuDevice(Gpu(model, memory), "amd", str(len(devices))))
+            render_node = root / f"dev/dri/renderD{_read_property(node / 'properties', 'drm_render_minor')}"
+            if _may_open(render_node):  # ROCm neither uses nor numbers the other cards
+                devices.append(GpuDevice(Gpu(model, memory), "amd", str(len(devices)), (str(render_node),)))
     return devices
 
 

@@ -47,10 +47,12 @@ def test_image_build_uses_job_memory_and_network_settings() -> None:
 
 @pytest.mark.parametrize("level", ["bwrap", "host"])
 def test_gpus_option_stands_for_the_reserved_gpus(level: Level) -> None:
-    gpus = GpuAccess(("/dev/kfd",), (GpuDevice(Gpu("AMD GPU"), "amd", "1"),))
+    nodes = ("/dev/dri/renderD129", "/dev/kfd")
+    gpus = GpuAccess(nodes, (GpuDevice(Gpu("AMD GPU"), "amd", "1", nodes[:1]),))
     rules = replace(make_rules(level), gpus=gpus)
     assert rules.parse_options("--gpus all --init --gpus=2") == ["--init"]
-    assert rules.build_enforced_options()[-2:] == ["--device=/dev/kfd", "--env=ROCR_VISIBLE_DEVICES=1"]
+    devices = [f"--device={node}" for node in nodes]
+    assert rules.build_enforced_options()[-3:] == [*devices, "--env=ROCR_VISIBLE_DEVICES=0"]
     with pytest.raises(JobStepFailed, match="add the label `gpu`"):
         make_rules().parse_options("--gpus all")
 

@@ -42,11 +42,18 @@ def test_nvidia_cards_are_matched_to_their_nodes(root: Path) -> None:
     ]
 
 
-def test_amd_cards_are_read_from_the_topology(tmp_path: Path) -> None:
-    nodes = "sys/class/kfd/kfd/topology/nodes"
-    files = {"0/properties": "simd_count 0\n", "1/properties": "simd_count 192\n", "1/name": "gfx1100\n"}
-    write_files(tmp_path, {"dev/kfd": "", **{f"{nodes}/{name}": text for name, text in files.items()}})
-    assert [(gpu.id, gpu.description.model) for gpu in detect_gpus(tmp_path)] == [("0", "AMD gfx1100")]
+async def test_amd_job_gets_only_the_render_node_of_its_card(tmp_path: Path) -> None:
+    files = dict.fromkeys(("dev/kfd", "dev/dri/renderD128", "dev/dri/renderD129"), "")
+    for number, (simd_count, minor) in enumerate([(0, 0), (192, 129), (192, 128), (192, 130)]):
+        node = f"sys/class/kfd/kfd/topology/nodes/{number}"
+        files |= {f"{node}/properties": f"simd_count {simd_count}\ndrm_render_minor {minor}\n", f"{node}/name": "gfx11"}
+    write_files(tmp_path, files)
+    assert [(gpu.id, gpu.description.model) for gpu in detect_gpus(tmp_path)] == [(id_, "AMD gfx11") for id_ in "01"]
+    pool = GpuPool(tmp_path)
+    async with pool.acquire(1, shared=False), pool.acquire(1, shared=False) as second:
+        assert [Path(node).name for node in second.list_sandbox_nodes(shares_graphics=True)] == ["renderD128", "kfd"]
+        assert second.build_environment(hides_other_nodes=True) == {"ROCR_VISIBLE_DEVICES": "0"}
+        assert second.build_environment(hides_other_nodes=False) == {"ROCR_VISIBLE_DEVICES": "1"}
 
 
 def test_two_jobs_get_one_gpu_each_and_a_third_waits(root: Path) -> None:

@@ -162,9 +162,7 @@ def _write_units(paths: ServicePaths, command: Path, containers: bool | None, re
 def _configure_gpus(paths: ServicePaths, gpus: bool | None, report: ProgressCallback) -> None:
     if gpus and paths.account:  # a user service can already open the user's devices
         existing_groups = {group.gr_name for group in grp.getgrall()}
-        groups = [
-            name for name in ("render", "video") if name in existing_groups
-        ]  # the owners of /dev/kfd and /dev/dri
+        groups = [name for name in ("render", "video") if name in existing_groups]  # they own /dev/kfd and /dev/dri
         text = (find_units_dir() / "gpus.conf").read_text(encoding="utf-8")
         if _write_unit(paths.gpus, text + "".join(f"SupplementaryGroups={name}\n" for name in groups), report):
             report("allowed the service to open this machine's GPUs")

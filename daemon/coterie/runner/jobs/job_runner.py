@@ -108,6 +108,8 @@ class RunnerSettings:
     """The lowercase labels that the machine's owner set. They reserve no resources."""
     shares_gpus: bool = True
     """Whether jobs without a `gpu` label may open the GPUs too."""
+    shares_graphics: bool = True
+    """Whether jobs that get no GPU may open /dev/dri."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -279,9 +281,8 @@ class JobRunner:
             ExchangeDirectory(request.config.workspace.files) as exchange,
             self._groups.create_for_job(request.config.workspace.root.name, settings.job_limits) as group,
         ):
-            confinement = replace(
-                confinement, groups=group.procs_files, events=group.oom_event_files, devices=gpus.nodes
-            )
+            devices = gpus.list_sandbox_nodes(shares_graphics=settings.shares_graphics)
+            confinement = replace(confinement, groups=group.procs_files, events=group.oom_event_files, devices=devices)
             # The container engine's clients are subject to the job's disk quota, but are otherwise trusted.
             engine_confinement = Confinement(
                 job_dir=confinement.job_dir, limits=ResourceLimits(disk=settings.job_limits.disk)

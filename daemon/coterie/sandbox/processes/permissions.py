@@ -1,6 +1,6 @@
 """The devices and capabilities that remain available to a job in every kind of sandbox."""
 
-DEVICES = ("null", "zero", "full", "random", "urandom", "tty", "fuse", "kvm", "dri", "nvidiactl", "nvidia-uvm")
+DEVICES = ("null", "zero", "full", "random", "urandom", "tty", "fuse", "kvm", "nvidiactl", "nvidia-uvm")
 """The devices that a job can see if they exist. The host's file permissions still apply."""
 
 # The capabilities that root keeps in order to unpack archives and switch users: chown, dac_override, fowner, fsetid,
