@@ -54,12 +54,12 @@ class BlobDownload:
         self, network: Network, cid: Cid, position: int = 0, source_chunks: SourceChunks | None = None
     ) -> None:
         self._network = network
-        self._cid = cid
         self._source_chunks = source_chunks
         self._plans: dict[PeerId, Sequence[_Segment]] = {}
         """The segments according to each peer that was asked. They are empty if the peer sent no chunk list."""
         self._segments: Sequence[_Segment] = ()
         self._received_bytes = 0
+        self.cid = cid
         self.position = position
         self.chunk_list = b""
         self.senders = set[PeerId]()
@@ -91,7 +91,7 @@ class BlobDownload:
                         self.position += len(chunk)
                         yield chunk
             except Unreachable as error:
-                log.debug("blob not fetched", blob=self._cid, peer=peer, position=self.position, reason=str(error))
+                log.debug("blob not fetched", blob=self.cid, peer=peer, position=self.position, reason=str(error))
                 failure = error
                 if self._received_bytes > received_bytes:
                     queue.appendleft((peer, 1))
@@ -106,7 +106,7 @@ class BlobDownload:
         if self._source_chunks is not None:
             is_first_request = not self.position
             if is_first_request:
-                async with self._network.fetch(peer, encode_request(BlobRequest(self._cid, 0, HEAD_BYTES))) as chunks:
+                async with self._network.fetch(peer, encode_request(BlobRequest(self.cid, 0, HEAD_BYTES))) as chunks:
                     async for chunk in chunks:
                         yield self._count(peer, chunk)
                 if self.position != HEAD_BYTES:  # the blob is small, or an older peer has ignored the length
@@ -120,7 +120,7 @@ class BlobDownload:
                         yield chunk
             if self._segments:
                 return
-        async with self._network.fetch(peer, encode_request(BlobRequest(self._cid, self.position))) as chunks:
+        async with self._network.fetch(peer, encode_request(BlobRequest(self.cid, self.position))) as chunks:
             async for chunk in chunks:
                 yield self._count(peer, chunk)
 
@@ -133,18 +133,18 @@ class BlobDownload:
         """Return what to copy and what to download, or nothing if `peer` has no chunk list for the blob."""
         encoded = bytearray()
         try:
-            async with self._network.fetch(peer, encode_request(ChunkListRequest(self._cid))) as parts:
+            async with self._network.fetch(peer, encode_request(ChunkListRequest(self.cid))) as parts:
                 async for part in parts:
                     encoded += part
                     if len(encoded) > CHUNK_LIST_BYTES_MAX:
                         raise BadMessage("the chunk list is too long")
             chunks = await trio.to_thread.run_sync(decode_chunk_list_untrusted, bytes(encoded))
         except (Unreachable, BadMessage) as error:  # usually an older peer, or a blob that is not a source tree
-            log.debug("no chunk list", blob=self._cid, peer=peer, reason=str(error))
+            log.debug("no chunk list", blob=self.cid, peer=peer, reason=str(error))
             return ()
         self.chunk_list = bytes(encoded)
         self.senders.add(peer)
-        return _build_segments(chunks, await source_chunks.find(chunks))
+        return await trio.to_thread.run_sync(_build_segments, chunks, await source_chunks.find(chunks))
 
     def _select_batch(self) -> Iterator[_Segment]:
         """Yield the next segments, as many as one request can cover."""
@@ -160,7 +160,7 @@ class BlobDownload:
     ) -> AsyncGenerator[bytes]:
         """Yield the segments. If a stored one cannot be read, discard the plan and stop."""
         starts = [(max(segment.start, self.position), segment) for segment in batch if not segment.stored]
-        request = RangesRequest(self._cid, tuple((start, segment.end - start) for start, segment in starts))
+        request = RangesRequest(self.cid, tuple((start, segment.end - start) for start, segment in starts))
         fetch = self._network.fetch(peer, encode_request(request)) if request.ranges else aclosing(_read_nothing())
         async with fetch as response:
             unread = b""

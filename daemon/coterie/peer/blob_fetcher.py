@@ -176,39 +176,40 @@ class BlobFetcher:
     async def _fetch_from_peers(self, cid: Cid, peers: Sequence[PeerId], member: PeerId | None) -> bool:
         """Fetch a blob, continuing wherever an earlier download or another peer stopped.
 
-        If the result is wrong, any contributor may be at fault. Each peer is then tried alone, from the start.
+        If the result is wrong, any of its parts may be at fault. Each peer is then asked for the whole blob.
         """
         offset = self._blobs.get_partial_size(cid)
+        download = BlobDownload(self._network, cid, offset, self._source_chunks)
         try:
-            await self._fetch(cid, peers, offset, member)
+            await self._receive(download, peers, member)
         except Unreachable:
             return False
         except BadMessage as error:
-            senders = self._downloads[cid].senders
-            log.debug("blob rejected", blob=cid, peers=sorted(senders), reason=str(error))
+            log.debug("blob rejected", blob=cid, peers=sorted(download.senders), reason=str(error))
         else:
+            if self._source_chunks is not None and download.chunk_list:
+                self._source_chunks.remember(cid, download.chunk_list)
             return True
         for peer in peers:
-            if offset or senders != {peer}:
-                try:
-                    await self._fetch(cid, (peer,), 0, member)
-                except (Unreachable, BadMessage) as error:
-                    log.debug("blob not fetched", blob=cid, peer=peer, reason=str(error))
-                else:
-                    return True
+            if not offset and not download.chunk_list and download.senders == {peer}:
+                continue  # it has just sent the whole blob
+            try:
+                await self._receive(BlobDownload(self._network, cid), (peer,), member)
+            except (Unreachable, BadMessage) as error:
+                log.debug("blob not fetched", blob=cid, peer=peer, reason=str(error))
+            else:
+                return True
         return False
 
-    async def _fetch(self, cid: Cid, peers: Sequence[PeerId], offset: int, member: PeerId | None) -> None:
-        download = self._downloads[cid] = BlobDownload(self._network, cid, offset, self._source_chunks)
+    async def _receive(self, download: BlobDownload, peers: Sequence[PeerId], member: PeerId | None) -> None:
+        self._downloads[download.cid], offset = download, download.position
         with self.quotas.open_reservation(member) as reservation:
             if offset:
                 reservation.add(offset)
             async with aclosing(download.stream(peers)) as chunks:
                 async with aclosing(self._track_progress(chunks, reservation)) as tracked_chunks:
-                    await self._blobs.receive(cid, tracked_chunks, offset)
-            reservation.commit(cid)
-        if self._source_chunks is not None and download.chunk_list:
-            self._source_chunks.remember(cid, download.chunk_list)
+                    await self._blobs.receive(download.cid, tracked_chunks, offset)
+            reservation.commit(download.cid)
 
     async def _track_progress(
         self, chunks: AsyncIterator[bytes], reservation: QuotaReservation

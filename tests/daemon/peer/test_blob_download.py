@@ -164,15 +164,14 @@ async def test_damaged_earlier_tree_is_not_used(harness: Harness) -> None:
     assert await harness.fetch(NEW) < len(NEW) * 0.6
 
 
-async def test_wrong_chunk_list_is_rejected(harness: Harness) -> None:
+async def test_wrong_chunk_list_leads_to_a_whole_download(harness: Harness) -> None:
     def reverse_list(request: object, data: bytes) -> bytes:
         is_list = isinstance(request, ChunkListRequest)
         return encode_chunk_list(reversed(decode_chunk_list_untrusted(data))) if is_list else data
 
     await harness.fetch(OLD)
-    harness.first.alter = reverse_list
-    await harness.fetch(NEW)
-    assert harness.second.sent_bytes > 0
+    harness.first.alter, harness.second.bytes_max = reverse_list, 0
+    assert await harness.fetch(NEW) > len(NEW)
 
 
 @pytest.mark.parametrize("data", [NEW, FILES["pack"] * 2], ids=["source tree", "other blob"])

@@ -4,6 +4,7 @@ import hashlib
 from collections.abc import Iterator, Sequence
 from contextlib import suppress
 from itertools import groupby, islice
+from os import SEEK_END
 from typing import Final
 
 import trio
@@ -16,6 +17,8 @@ from coterie_protocols.bounded_cache import BoundedCache
 from coterie_protocols.encoding import Cid
 from coterie_protocols.formats.chunk_list import CHUNKS_MAX, Chunk, decode_chunk_list_untrusted, encode_chunk_list
 
+TREE_BYTES_MIN: Final = 1024 * 1024
+"""Smaller trees are quicker to download than to search for."""
 CACHED_LISTS_MAX: Final = 16
 CACHED_BYTES_MAX: Final = 32 * 1024 * 1024
 SCANNED_TREES_MAX: Final = 2
@@ -39,8 +42,8 @@ class StoredSourceChunks:
         self._computing = trio.Lock()
 
     async def list_chunks(self, cid: Cid) -> bytes | None:
-        """Return the encoded chunk list of a stored source tree, or None for any other blob."""
-        if cid not in self._computed and not await trio.to_thread.run_sync(self._is_source_tree, cid):
+        """Return the encoded chunk list of a large stored source tree, or None for any other blob."""
+        if not await trio.to_thread.run_sync(self._is_large_tree, cid):
             return None
         if (encoded := self._computed.get(cid)) is not None:
             return encoded
@@ -60,20 +63,20 @@ class StoredSourceChunks:
         wanted, found = {chunk.digest for chunk in chunks}, dict[bytes, StoredChunk]()
         cached = [(cid, self._searchable.peek(cid)) for cid in reversed(self._searchable.list_keys())]
 
-        async def search(cid: Cid, chunk_list: bytes | None) -> None:
+        def search(cid: Cid, chunk_list: bytes | None) -> bool:
+            """Add the tree's chunks to `found`, and return whether that is enough."""
             if chunk_list and self._blobs.has(cid):
-                for chunk in await trio.to_thread.run_sync(decode_chunk_list_untrusted, chunk_list):
+                for chunk in decode_chunk_list_untrusted(chunk_list):
                     if chunk.digest in wanted and chunk.digest not in found:
                         found[chunk.digest] = StoredChunk(cid, chunk)
+            return len(found) >= len(wanted) * ENOUGH_FRACTION
 
         for cid, chunk_list in cached:
-            await search(cid, chunk_list)
-            if len(found) >= len(wanted) * ENOUGH_FRACTION:
+            if await trio.to_thread.run_sync(search, cid, chunk_list):
                 return found
         trees = self._find_similar_trees(chunks[-1].end, {cid for cid, _ in cached})
         for cid in await trio.to_thread.run_sync(list, islice(trees, SCANNED_TREES_MAX)):
-            await search(cid, await self.list_chunks(cid))
-            if len(found) >= len(wanted) * ENOUGH_FRACTION:
+            if await trio.to_thread.run_sync(search, cid, await self.list_chunks(cid)):
                 break
         return found
 
@@ -99,11 +102,11 @@ class StoredSourceChunks:
         """Yield the stored source trees, closest in size first."""
         sizes = self._blobs.list_sizes()
         similar = [cid for cid in sizes.keys() - excluded if 1 / SIZE_RATIO_MAX <= sizes[cid] / size <= SIZE_RATIO_MAX]
-        yield from filter(self._is_source_tree, sorted(similar, key=lambda cid: abs(sizes[cid] - size)))
+        yield from filter(self._is_large_tree, sorted(similar, key=lambda cid: abs(sizes[cid] - size)))
 
-    def _is_source_tree(self, cid: Cid) -> bool:
+    def _is_large_tree(self, cid: Cid) -> bool:
         with suppress(*_READ_ERRORS), self._blobs.open_blob(cid) as file:
-            return is_source_tree(file.read(TAR_HEADER_BYTES))
+            return is_source_tree(file.read(TAR_HEADER_BYTES)) and file.seek(0, SEEK_END) >= TREE_BYTES_MIN
         return False
 
     def _compute_list(self, cid: Cid) -> bytes | None:
