@@ -11,7 +11,7 @@ import subprocess
 import sys
 import tempfile
 import time
-from collections.abc import Iterator, Sequence
+from collections.abc import Callable, Iterator, Sequence
 from pathlib import Path
 from typing import Final
 
@@ -42,20 +42,26 @@ def read_peak_memory(peer: PeerState) -> int:
     return int(status.partition("VmHWM:")[2].split()[0]) * 1024
 
 
-def read_cpu_s(peers: Sequence[PeerState]) -> float:
-    return sum(sum(psutil.Process(peer.pid).cpu_times()[:2]) for peer in peers)
+def time_transfer(transfer: Callable[[], object], daemons: Sequence[psutil.Process]) -> tuple[float, float]:
+    """Return the seconds that a transfer takes, and the CPU seconds that the daemons spend on it."""
+
+    def read_cpu_s() -> float:
+        return sum(sum(daemon.cpu_times()[:2]) for daemon in daemons)
+
+    os.sync()
+    start, start_cpu_s = time.perf_counter(), read_cpu_s()
+    transfer()
+    return time.perf_counter() - start, read_cpu_s() - start_cpu_s
 
 
-def time_kubo(folder: Path, file: Path) -> float:
-    """Return the time that one Kubo node takes to get the file from another."""
+def time_kubo(folder: Path, file: Path) -> tuple[float, float]:
+    """Time one Kubo node getting the file from another."""
     config = {"Routing": {"Type": "none"}}
     with kubo_node(folder / "server", config=config) as server, kubo_node(folder / "client", config=config) as client:
         cid = server.add(file, "--cid-version=1")
         client.connect(server.address)
-        os.sync()
-        start = time.perf_counter()
-        client.run("get", cid, "--output", folder / "from-kubo", timeout_s=600)
-        return time.perf_counter() - start
+        daemons = [child for child in psutil.Process().children() if child.name() == "ipfs"]
+        return time_transfer(lambda: client.run("get", cid, "--output", folder / "from-kubo", timeout_s=600), daemons)
 
 
 def measure(effort: Effort) -> Iterator[Figure]:
@@ -69,13 +75,12 @@ def measure(effort: Effort) -> Iterator[Figure]:
             peaks = [read_peak_memory(peer) for peer in state.peers]
             cid = make_client(server).put_blob(file)["cid"]
             command = [sys.executable, "-m", "coterie.cli", "blob", "get", cid, "-o", copy, "--socket", client.socket]
-            os.sync()
-            start, start_cpu_s = time.perf_counter(), read_cpu_s(state.peers)
-            subprocess.run(command, check=True, capture_output=True)
-            taken_s, cpu_s = time.perf_counter() - start, read_cpu_s(state.peers) - start_cpu_s
+            daemons = [psutil.Process(peer.pid) for peer in state.peers]
+            taken_s, cpu_s = time_transfer(lambda: subprocess.run(command, check=True, capture_output=True), daemons)
             growth = max(read_peak_memory(peer) - peak for peer, peak in zip(state.peers, peaks, strict=True))
         assert filecmp.cmp(file, copy, shallow=False)
-        kubo_speed = size_mib / time_kubo(folder, file) if shutil.which("ipfs") else None
+        kubo_s, kubo_cpu_s = time_kubo(folder, file) if shutil.which("ipfs") else (None, None)
+    kubo_speed = size_mib / kubo_s if kubo_s else None
     yield Figure(
         what=f"a blob of {size_mib} MiB between two daemons",
         value=size_mib / taken_s,
@@ -84,8 +89,9 @@ def measure(effort: Effort) -> Iterator[Figure]:
         goal=kubo_speed,
         floor=kubo_speed,
         floor_is="two Kubo nodes",
-        note=f"{cpu_s:.2f} s of CPU time, in both daemons" + ("" if kubo_speed else "; install Kubo to compare"),
+        note="" if kubo_speed else "install Kubo to compare",
     )
+    yield Figure(what="  CPU time of both daemons", value=cpu_s, unit="s", floor=kubo_cpu_s, floor_is="two Kubo nodes")
     yield Figure(what="  growth of a daemon's peak memory", value=growth / MIB, unit="MiB", goal=MEMORY_GOAL_MIB)
 
 
