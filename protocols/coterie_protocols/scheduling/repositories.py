@@ -18,6 +18,8 @@ DISPATCH_TOPIC: Final = "dispatch"
 """The topic in which any submitter asks a poller to start a workflow."""
 PROBLEMS: Final = "problems"
 """The subject of the topic in which a repository's poller lists its problems."""
+REPORT_PROBLEMS: Final = "report-problems"
+"""The subject of the topic in which each member says why it cannot report statuses, keyed by its peer ID."""
 NOTE_CHARS_MAX: Final = 256
 _ID_CHARS: Final = 16
 

@@ -11,6 +11,7 @@ import pytest
 
 from coterie.cluster.repository_records import EDIT_PENDING, record_job_edit, save_repository
 from coterie.forge.hosts import parse_host
+from coterie.forge.reporting.problems import publish_report_problems
 from coterie.forge.repositories.forge_queries import RECENT_ITEMS
 from coterie.forge.sync.poller import DiscoveryRules
 from coterie.runner.caches import get_cache_scopes
@@ -258,6 +259,21 @@ async def test_a_recorded_url_gets_a_token_only_if_this_machine_allows_its_host(
     github.requests.clear()
     await harness.poll()
     assert (bool(github.requests), await harness.service.find_access(view.id) is not None) == (has_access, has_access)
+
+
+async def test_the_reasons_for_missing_statuses_are_listed(harness: RepositoryHarness, github: FakeForge) -> None:
+    github.state.push("acme/app", {CI: f"on: push\n{JOBS}"}, private=False)
+    harness.environment.pop("GH_ENTERPRISE_TOKEN")
+    harness.restart()
+    assert "has no token" in (await harness.service.add(f"{github.url}/acme/app", "", "", None)).problem
+    github.state.push("acme/app", {"a": "2"})
+    await harness.service.add(f"{github.url}/acme/app", "", "token", None)
+    (run,) = harness.replica.runs.all
+    await publish_report_problems(harness.peer, {run.id: "403 Forbidden"})
+    (problem,) = harness.service.list_repositories()[0].problems
+    assert problem.endswith(": cannot report statuses: 403 Forbidden")
+    await publish_report_problems(harness.peer, {})
+    assert harness.service.list_repositories()[0].problems == ()
 
 
 async def test_a_rewritten_record_does_not_redirect_the_token(harness: RepositoryHarness, github: FakeForge) -> None:

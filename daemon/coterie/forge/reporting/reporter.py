@@ -18,6 +18,7 @@ from coterie.forge.app_key import AppKey
 from coterie.forge.hosts import Owner, parse_owner
 from coterie.forge.reporting.accounts import ReportingAccounts
 from coterie.forge.reporting.commit_runs import Commit, find_commit, list_commit_runs
+from coterie.forge.reporting.problems import publish_report_problems
 from coterie.forge.reporting.reports import build_reports, merge_reports
 from coterie.forge.reporting.senders import CommitReport, ReportSender
 from coterie.forge.repositories.access import RepositoryAccess
@@ -214,6 +215,7 @@ class CommitReportingService:
                 for id_ in added - scopes.keys():
                     scopes[id_], get_sender = trio.CancelScope(), partial(self._get_added_sender, accounts, id_)
                     nursery.start_soon(self._run_reporter, f"reports to repository {id_}", get_sender, scopes[id_])
+                await publish_report_problems(self.peer, self.problems())
                 await trio.sleep(REPOSITORY_CHECK_S)
 
     async def _list_added(self) -> set[str]:
@@ -235,7 +237,7 @@ class CommitReportingService:
             if access is not None and (access.token or self.settings.app):
                 self._added.add(id_)
             elif access is not None:
-                self._retry_at[id_] = trio.current_time() + STEP_DOWN_S
+                self._retry_at[id_] = trio.current_time() + RETRY_S
         return set(self._added)
 
     async def _get_added_sender(self, accounts: ReportingAccounts, id_: str, commit: Commit) -> ReportSender | None:

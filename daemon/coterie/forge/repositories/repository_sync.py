@@ -29,13 +29,16 @@ from coterie.source.git.changes import NULL_SHA
 from coterie.system.wall_clock import unix_ms
 from coterie_protocols.clock.ops import RunId
 from coterie_protocols.errors import TryLater, UserError
-from coterie_protocols.scheduling.repositories import NOTE_CHARS_MAX, PROBLEMS, Repository, build_topic
+from coterie_protocols.scheduling.repositories import NOTE_CHARS_MAX, PROBLEMS, REPORT_PROBLEMS, Repository, build_topic
 from coterie_protocols.workflow.trigger_filters import get_string_at
 
 CONCURRENT_SYNCS_MAX: Final = 4
 FETCH_ATTEMPTS_MAX: Final = 3
 UNSERVED_KEY: Final = "unserved"
 """The key, among a repository's problems, of the triggers in its workflows that are not served."""
+NO_TOKEN_NOTICE: Final = (
+    "its poller has no token, so commits may get no statuses; store one with `coterie repository add --with-token`"
+)
 NO_PUSHERS: Final[Pushers] = {}
 
 log = structlog.get_logger(__name__)
@@ -148,6 +151,8 @@ class RepositorySync:
         except GitReadError as error:
             state.fetch_error = error
             raise
+        if repository.mode == "added" and subscription.api is not None and subscription.api.token is None:
+            progress.notices["token"] = NO_TOKEN_NOTICE
         job_pushes = JobPushes(peer, repository.id)
         finder = PusherFinder(subscription.api, repository.full_name, dict(pushers)) if subscription.api else None
         if state.refs != previous_refs or repository.mode == "discovered":
@@ -263,7 +268,7 @@ class RepositorySync:
         async with state.lock if state else trio.Lock():
             await self.unregister(repository)
             if self._may_publish:
-                await delete_repository(self.starter.peer, repository.id, (PROBLEMS, *subjects))
+                await delete_repository(self.starter.peer, repository.id, (PROBLEMS, REPORT_PROBLEMS, *subjects))
 
 
 async def _handle_ref(

@@ -15,7 +15,7 @@ from coterie.forge.sync.poller import build_cursors
 from coterie.peer.peer import Peer
 from coterie.system.wall_clock import format_rfc3339
 from coterie_protocols.identity import PeerId
-from coterie_protocols.scheduling.repositories import PROBLEMS, Repository, build_topic
+from coterie_protocols.scheduling.repositories import PROBLEMS, REPORT_PROBLEMS, Repository, build_topic
 
 _OPEN_PULL_REQUEST = re.compile(r"pull/([0-9]+)/head")
 """The cursor that exists while a pull request is open."""
@@ -83,3 +83,6 @@ def _list_access_problems(peer: Peer, repository: Repository, poller: PeerId | N
     for member, text in read_pollers(peer, repository).items():
         if text != READY:
             yield f"on {peer.replica.members.get_name(member)}: {text}"
+    for reporter, text in read_notes(peer, build_topic(repository.id, REPORT_PROBLEMS)).items():
+        if peer.replica.members.is_online(PeerId(reporter)):
+            yield f"on {peer.replica.members.get_name(PeerId(reporter))}: cannot report statuses: {text}"

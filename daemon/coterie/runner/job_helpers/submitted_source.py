@@ -145,8 +145,8 @@ def update_submodules(git: Git, names: Iterable[str], depth: int, mode: str) -> 
         git.run("-c", "protocol.version=2", *update)
     except UserError as error:
         raise UserError(
-            "cannot fetch submodules. To include them in the submission, check them out first: git submodule "
-            f"update --init\n{error}"
+            "cannot fetch submodules. A private one needs the input `token` or `ssh-key`. To include them in a "
+            f"submission instead, check them out first: git submodule update --init\n{error}"
         ) from None
 
 
