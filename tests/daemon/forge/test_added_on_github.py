@@ -139,7 +139,8 @@ async def test_a_jobs_edits_of_a_pull_request_start_nothing_but_a_persons_do(
         """Apply an edit, which the fake does not implement, and answer reads with the result."""
         if request.method != "GET":
             pull.update(json.loads(request.content))
-        return httpx.Response(200, stream=httpx.ByteStream(json.dumps(pull).encode()))
+        as_issue = {"pull_request": {"merged_at": None}} if "/issues/" in request.url.path else {}
+        return httpx.Response(200, stream=httpx.ByteStream(json.dumps(pull | as_issue).encode()))
 
     async def poll() -> list[str]:
         github.state.repos["acme/app"].pushed_at += 1

@@ -167,17 +167,17 @@ class GraphQLRelay:
         mutation, inputs = MUTATIONS.get(name), arguments.get("input")
         if mutation is None or not isinstance(inputs, dict):
             raise build_unsupported_error(f"the mutation `{name}`")
-        known = {mutation.id_key, "clientMutationId", *mutation.keys.split()}
-        if unknown := [key for key, value in inputs.items() if key not in known and value not in (None, [], "")]:
+        allowed_keys = {mutation.id_key, "clientMutationId", *mutation.keys.split()}
+        if unknown := [key for key, value in inputs.items() if key not in allowed_keys and value not in (None, [], "")]:
             raise build_unsupported_error(f"the input `{unknown[0]}`")
         node = await self._locate(inputs.get(mutation.id_key))
-        known_parts = {
+        path_parts = {
             "repository": "" if node["__typename"] == "Repository" else None,
             "number": node.get("number"),
             "comment": node.get("fullDatabaseId"),
         }
         try:
-            path = mutation.path.format_map({key: part for key, part in known_parts.items() if part is not None})
+            path = mutation.path.format_map({key: part for key, part in path_parts.items() if part is not None})
         except KeyError:
             raise RelayError(f"`{mutation.id_key}` cannot be the ID of a {node['__typename']}", 422) from None
         return mutation.method, path, {**inputs, "head": inputs.get("headRefName")}

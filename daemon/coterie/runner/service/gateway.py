@@ -114,9 +114,8 @@ async def open_gateway(
         relayed_urls = {**urls, "api_url": url + API_PATH, "graphql_url": urls["graphql_url"] and url + GRAPHQL_PATH}
         if job.container is None:  # a container gets the addresses only if `connect_containers` succeeds
             urls = relayed_urls
-    if (
-        token.has_forge and not token.is_supplied and _is_loopback(remote.hostname)
-    ):  # git-lfs ignores proxies for such a server
+    # git-lfs ignores proxies for a server on loopback.
+    if token.has_forge and not token.is_supplied and _is_loopback(remote.hostname):
         env[LFS_URL_VARIABLE] = f"{url}{remote.path.rstrip('/').removesuffix('.git')}.git/info/lfs"
     config.masker.add(token.value)
     job_config = replace(config, base_env=env, secrets={**config.secrets, TOKEN_NAME: token.value}, host_urls=urls)
