@@ -53,8 +53,9 @@ def test_background_daemon_reloads_and_restarts(create_machine):
     assert "needs no restart" in run("config", "set", "slots", "7").stderr
     assert json.loads(run("status", "--json").stdout)["slots"] == 7
 
+    assert "coterie restart" in run("config", "set", "policy.allow", "acme/app").stderr
     assert "coterie restart" in run("config", "set", "name", "garage").stderr
-    assert "(name), run: coterie restart" in run("status").stderr
+    assert "(name, policy.allow), run: coterie restart" in run("status").stderr
     status = json.loads(run("restart", "--json").stdout)
     assert (status["name"], status["slots"], "gpu" in status["labels"]) == ("garage", 7, True)
     assert run("status").stderr == ""

@@ -10,6 +10,7 @@ from typing import Final
 
 import trio
 
+from coterie.peer.worker_tasks import SINGLETON_RUN_PREFIX
 from coterie.ports.blobs import StoredBlob
 from coterie.retention.blob_references import BlobReference, find_blob_references
 from coterie.retention.collector import BlobCollector
@@ -88,7 +89,7 @@ class DiskService:
             if (reference := references.get(blob.cid)) is not None:
                 sizes[reference.workflow or self._get_workflow_name(reference.run)] += blob.bytes
         for workflow, size in sizes.most_common(WORKFLOWS_SHOWN):
-            if workflow:
+            if workflow and not workflow.startswith(SINGLETON_RUN_PREFIX):
                 yield WorkflowSizeView(workflow, size)
 
     def _get_workflow_name(self, id_: RunId | None) -> str:

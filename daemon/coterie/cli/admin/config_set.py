@@ -51,7 +51,7 @@ def unset(name: str, config: Path | None) -> None:
 
     path, name = find_settings_path(config), _normalize_name(name)
     unset_setting(path, name)
-    print_message(f"{name} is not set in {path}")
+    print_message(f"{name} now has its default in {path}")
     _report_effect(path, name)
 
 
@@ -80,7 +80,7 @@ def _report_effect(path: Path, name: str) -> None:
         print_message(f"warning: the running daemon reads another file, {status['file']}")
     elif status["error"]:
         print_message(f"warning: the daemon cannot use the file: {status['error']}")
-    elif setting in status["restart_needed"]:
+    elif setting in (pending.partition(".")[0] for pending in status["restart_needed"]):
         print_message("to apply the change, run: coterie restart")
     else:
         print_message("the running daemon needs no restart")
