@@ -8,15 +8,16 @@ import difflib
 import os
 import re
 import socket
-from collections.abc import Mapping
+from collections.abc import Iterator, Mapping
 from pathlib import Path
-from typing import Final, Literal
+from typing import Final, Literal, cast, get_args
 
-from pydantic import Field, ValidationError
+from pydantic import BaseModel, Field, ValidationError
 from pydantic_core import ErrorDetails
 from pydantic_settings import BaseSettings, EnvSettingsSource, PydanticBaseSettingsSource, SettingsConfigDict
 
-from coterie.settings.github_setting import GitHubConfig, GitHubSetting, RunnerSettings
+from coterie.formats.humanize import truncate_to_fit
+from coterie.settings.github_setting import GitHubConfig, GitHubSetting
 from coterie.settings.http_settings import (
     DashboardConfig,
     DashboardSetting,
@@ -76,6 +77,7 @@ from coterie_protocols.workflow.tags import TAGS, strip_routing_tags
 SLOTS_MAX: Final = ANNOUNCED_CLAIMS_MAX
 """The maximum number of slots. It is limited because each heartbeat lists the claims that it renews."""
 ENGINE_STEPS_MAX: Final = 4096
+QUOTED_CHARS_MAX: Final = 100
 IPFS_NODES: Final = (
     "/dnsaddr/bootstrap.libp2p.io/p2p/QmNnooDu7bfjPFoTZYxMNLWUQJyrVwtbZg5gBMjTezGAJN",
     "/dnsaddr/bootstrap.libp2p.io/p2p/QmQCU2EcMqAqQPR2i9bChDtGNJchTbq5TbXJJ16u19uLTa",
@@ -317,22 +319,26 @@ def _format_problem(
     else:
         source = file.locate(error["loc"])
     if error["type"] == "extra_forbidden":
-        nested_keys = [f"policy.{field_name}" for field_name in PolicyConfig.model_fields]
-        nested_keys += [f"github.{field_name}" for field_name in GitHubConfig.model_fields]
-        nested_keys += [f"github.runners.{field_name}" for field_name in RunnerSettings.model_fields]
-        nested_keys += [f"keep.{field_name}" for field_name in KeepConfig.model_fields]
-        nested_keys += [f"metrics.{field_name}" for field_name in MetricsConfig.model_fields]
-        nested_keys += [f"pings.{field_name}" for field_name in PingConfig.model_fields]
-        nested_keys += [f"dashboard.{field_name}" for field_name in DashboardConfig.model_fields]
-        nested_keys += [f"run_links.{field_name}" for field_name in RunLinksConfig.model_fields]
-        valid_keys = [*Settings.model_fields, *nested_keys]
+        valid_keys = list(_list_keys(Settings))
         suggestions = difflib.get_close_matches(name.lower().replace("-", "_"), valid_keys, n=1, cutoff=0.5)
         return f"{source}: unknown setting `{name}`" + (f"; did you mean `{suggestions[0]}`?" if suggestions else "")
     return f"{source}: `{name}`: {_format_reason(error)}"
 
 
+def _list_keys(annotation: object, prefix: str = "") -> Iterator[str]:
+    """Yield the dotted names of the fields of the models in a type, at any depth."""
+    if isinstance(annotation, type) and issubclass(annotation, BaseModel):
+        for name, field in annotation.model_fields.items():
+            yield prefix + name
+            yield from _list_keys(field.annotation, f"{prefix}{name}.")
+    else:
+        for argument in get_args(cast("object", annotation)):
+            yield from _list_keys(argument, prefix)
+
+
 def _format_reason(error: ErrorDetails) -> str:
     if error["type"] == "value_error":
         return str(error["msg"]).removeprefix("Value error, ")
-    expectation = str(error["msg"]).replace("Input should", "must").split(", unable to parse")[0]
-    return f"{expectation}; got {error['input']!r}"
+    expectation = re.sub("^(Input|Value|Tuple|String) should", "must", str(error["msg"]))
+    expectation = expectation.replace(" after validation", "").split(", unable to parse")[0]
+    return f"{expectation}; got {truncate_to_fit(repr(error['input']), QUOTED_CHARS_MAX)}"

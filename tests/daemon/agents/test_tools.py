@@ -213,7 +213,7 @@ async def test_errors_include_a_hint(daemon: FakeDaemon, monkeypatch: pytest.Mon
     assert "hint: list them with `coterie workflow list`" in await call_failing_tool("get_run", run="zzz")
     assert "greater than or equal to 1" in await call_failing_tool("get_logs", run=RUN, lines=0)
     monkeypatch.setenv("COTERIE_SOCKET", str(tmp_path / "nobody"))
-    assert "start it with `coterie up`" in await call_failing_tool("get_status")
+    assert "start it with `coterie up -d`" in await call_failing_tool("get_status")
 
 
 @pytest.fixture

@@ -283,6 +283,12 @@ def test_policy_values_are_normalized(tmp_path: Path, monkeypatch: pytest.Monkey
     assert _get_error().startswith("COTERIE_POLICY: `policy`: must be a map like {refs: ")
 
 
+def test_error_shortens_a_long_value() -> None:
+    error = _get_error(labels=[f"label-{number}" for number in range(200)])
+    assert error.startswith("--label: `labels`: must have at most 16 items, not 200; got ['label-0', ")
+    assert len(error) < 200
+
+
 def test_member_limits_accept_human_readable_sizes(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setenv("COTERIE_POLICY", "{limits: {disk: 20GiB, running: 4}}")
     limits = load_settings().policy.limits
@@ -290,7 +296,7 @@ def test_member_limits_accept_human_readable_sizes(monkeypatch: pytest.MonkeyPat
     monkeypatch.setenv("COTERIE_POLICY", "{limits: {disk: lots, runing: 1}}")
     assert _get_error().splitlines() == [
         "COTERIE_POLICY: `policy.limits.disk`: should be a size such as 512MB or 2GiB, not 'lots'",
-        "COTERIE_POLICY: unknown setting `policy.limits.runing`; did you mean `policy.limits`?",
+        "COTERIE_POLICY: unknown setting `policy.limits.runing`; did you mean `policy.limits.running`?",
     ]
 
 

@@ -108,7 +108,9 @@ def down(socket: Path | None, as_json: bool) -> None:
 
     Waits for the daemon to exit. Running tasks are released or finished, depending on its settings.
     """
-    document = get_client(socket).stop()
+    client = get_client(socket)
+    client.on_warning = lambda _: None  # changed settings no longer matter
+    document = client.stop()
     _wait_for_exit(document["pid"])
     if as_json:
         print_json(document)

@@ -1,5 +1,7 @@
 """`coterie status`."""
 
+import re
+from collections import Counter
 from collections.abc import Sequence
 from pathlib import Path
 from typing import Any
@@ -77,7 +79,7 @@ def _print_status(status: StatusDocument, network: str) -> None:
             "history": PARTIAL_HISTORY if status.get("is_excerpt") else "",
             "tasks": _format_counts(status.get("tasks", {})),
             "workers": f"{status['workers']} local" if status.get("workers") else "",
-            "singleton tasks": ", ".join(status.get("duties", ())),
+            "singleton tasks": _format_singleton_tasks(status.get("duties", ())),
             "dashboard": status.get("dashboard", ""),
             **_format_isolation(status.get("isolation")),
             "to approve": ", ".join(f"coterie approve {shorten_run_id(run)}" for run in status.get("approvals", ())),
@@ -91,6 +93,12 @@ def _print_status(status: StatusDocument, network: str) -> None:
             "process": f"{status['pid']}, up {format_duration(status['uptime_s'])}, version {status['version']}",
         }
     )
+
+
+def _format_singleton_tasks(names: Sequence[str]) -> str:
+    """List the tasks. Those whose names differ only in a trailing ID are counted."""
+    counts = Counter(re.sub(" [0-9a-f]{16}$", "", name) for name in names)
+    return ", ".join(name if count == 1 else f"{name} ({count})" for name, count in counts.items())
 
 
 def _format_voters(status: StatusDocument) -> str:

@@ -160,7 +160,7 @@ class Connection:
             )
         paths = " and ".join(str(path) for path in self._tried)
         is_service = SYSTEM_SOCKET in self._tried and (SYSTEM_UNITS / UNIT_NAME).exists()
-        start_command = "sudo coterie service install" if is_service else "coterie up"
+        start_command = "sudo coterie service install" if is_service else "coterie up -d"
         hint = f"start it with `{start_command}`, or specify its socket with --socket PATH"
         return DaemonNotRunning(f"no daemon is listening on {paths}", hint)
 
