@@ -10,7 +10,7 @@ import re
 import socket
 from collections.abc import Iterator, Mapping
 from pathlib import Path
-from typing import Final, Literal, cast, get_args
+from typing import Final, Literal, get_args
 
 from pydantic import BaseModel, Field, ValidationError
 from pydantic_core import ErrorDetails
@@ -332,7 +332,7 @@ def _list_keys(annotation: object, prefix: str = "") -> Iterator[str]:
             yield prefix + name
             yield from _list_keys(field.annotation, f"{prefix}{name}.")
     else:
-        for argument in get_args(cast("object", annotation)):
+        for argument in get_args(annotation):
             yield from _list_keys(argument, prefix)
 
 
