@@ -213,6 +213,13 @@ class FetchBlobs:
 
 
 @dataclass(frozen=True, slots=True)
+class KeepPlan:
+    """Keep an announced plan at hand, so that a `FetchBlobs` or a task that needs it sends no request."""
+
+    compressed: bytes
+
+
+@dataclass(frozen=True, slots=True)
 class WatchBlob:
     """Deliver `BlobAvailable` if little or nothing of a large blob remains to be downloaded, now or soon."""
 
@@ -338,6 +345,7 @@ Effect = (
     | StartWorkflow
     | StopTask
     | FetchBlobs
+    | KeepPlan
     | WatchBlob
     | RememberAddresses
     | Disconnect

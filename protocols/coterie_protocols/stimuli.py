@@ -84,6 +84,8 @@ class RunSubmitted:
 
     request: int
     submit: Submit
+    inline_plan: bytes = b""
+    """The compressed plan, if it is small enough to be announced with the submission."""
 
 
 @dataclass(frozen=True, slots=True)

@@ -9,11 +9,14 @@ import trio
 
 from coterie.peer.blob_download import BlobDownload
 from coterie.peer.disk_quotas import DiskQuotas, QuotaExceeded, QuotaReservation
+from coterie.peer.inline_plans import expand_plan_untrusted
 from coterie.ports.blobs import BlobRemoval, Blobs, SourceChunks
 from coterie.ports.network import Network, Unreachable
 from coterie.system.wall_clock import format_rfc3339
+from coterie_protocols.bounded_cache import BoundedCache
 from coterie_protocols.encoding import Cid
 from coterie_protocols.errors import BadMessage, TryLater, UserError
+from coterie_protocols.formats.unixfs import compute_file_cid
 from coterie_protocols.identity import PeerId
 
 QUEUED_FETCHES_MAX: Final = 4096
@@ -24,6 +27,7 @@ REJOIN_S_MAX: Final = 10.0
 """How long to wait for a source that is online but disconnected, for example because its relay failed."""
 CONNECTION_POLL_S: Final = 0.5
 WARNING_INTERVAL_S: Final = 600.0
+ANNOUNCED_PLANS_MAX: Final = 16
 
 log = structlog.get_logger(__name__)
 
@@ -56,6 +60,7 @@ class BlobFetcher:
         ](QUEUED_FETCHES_MAX)
         self._fetching: dict[Cid, trio.Event] = {}
         self._downloads: dict[Cid, BlobDownload] = {}
+        self._announced_plans = BoundedCache[Cid, bytes](ANNOUNCED_PLANS_MAX)
         self._stall_timeouts: set[trio.CancelScope] = set()
         self._next_warning_at = float("-inf")
 
@@ -70,6 +75,11 @@ class BlobFetcher:
         if download is not None and (missing_bytes := download.count_missing_bytes()) is not None:
             return missing_bytes
         return None if size_bytes is None else max(0, size_bytes - self._blobs.get_partial_size(cid))
+
+    def keep_plan(self, compressed: bytes) -> None:
+        """Keep an announced plan in memory. It is stored, and charged to a quota, only if it is then fetched."""
+        if (content := expand_plan_untrusted(compressed)) is not None:
+            self._announced_plans.put(compute_file_cid(content), content)
 
     def prefetch(self, blobs: Sequence[Cid], sources: Sequence[PeerId], member: PeerId | None = None) -> None:
         """Queue blobs for background fetching. If the queue is full, the new request is dropped.
@@ -163,6 +173,9 @@ class BlobFetcher:
     async def _fetch_from_any(self, cid: Cid, sources: tuple[PeerId, ...], member: PeerId | None) -> bool:
         done = self._fetching[cid] = trio.Event()
         try:
+            if (content := self._announced_plans.peek(cid)) is not None:
+                await self._store(cid, _yield_once(content), 0, member)
+                return True
             connected = self._network.connected()
             connected_peers = [peer for peer in dict.fromkeys((*sources, *self._members())) if peer in connected]
             # In a large coterie, an online peer may need to be dialed first.
@@ -202,14 +215,16 @@ class BlobFetcher:
         return False
 
     async def _receive(self, download: BlobDownload, peers: Sequence[PeerId], member: PeerId | None) -> None:
-        self._downloads[download.cid], offset = download, download.position
+        self._downloads[download.cid] = download
+        await self._store(download.cid, download.stream(peers), download.position, member)
+
+    async def _store(self, cid: Cid, chunks: AsyncGenerator[bytes], offset: int, member: PeerId | None) -> None:
         with self.quotas.open_reservation(member) as reservation:
             if offset:
                 reservation.add(offset)
-            async with aclosing(download.stream(peers)) as chunks:
-                async with aclosing(self._track_progress(chunks, reservation)) as tracked_chunks:
-                    await self._blobs.receive(download.cid, tracked_chunks, offset)
-            reservation.commit(download.cid)
+            async with aclosing(chunks), aclosing(self._track_progress(chunks, reservation)) as tracked_chunks:
+                await self._blobs.receive(cid, tracked_chunks, offset)
+            reservation.commit(cid)
 
     async def _track_progress(
         self, chunks: AsyncIterator[bytes], reservation: QuotaReservation
@@ -220,6 +235,10 @@ class BlobFetcher:
             for stall_timeout in self._stall_timeouts:
                 stall_timeout.deadline = trio.current_time() + STALL_TIMEOUT_S
             yield chunk
+
+
+async def _yield_once(content: bytes) -> AsyncGenerator[bytes]:
+    yield content
 
 
 def format_removal(removal: BlobRemoval) -> str:

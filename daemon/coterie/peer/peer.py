@@ -19,6 +19,7 @@ from coterie.peer.blob_watcher import BlobWatcher
 from coterie.peer.event_streams import EventStreams
 from coterie.peer.history import HistoryRetention
 from coterie.peer.inbox import Inbox, is_bulk
+from coterie.peer.inline_plans import compress_plan
 from coterie.peer.metrics import Metrics
 from coterie.peer.pending_requests import PendingRequests
 from coterie.peer.running_tasks import RunningTasks
@@ -39,6 +40,7 @@ from coterie_protocols.effects import (
     DuplicateIdentityChanged,
     Effect,
     FetchBlobs,
+    KeepPlan,
     LocalPeerRemoved,
     MembershipRejected,
     Prune,
@@ -293,6 +295,8 @@ class Peer:
                 self._nursery.start_soon(self._launch, effect)
             case FetchBlobs():
                 self._copies.prefetch(effect.blobs, effect.sources, effect.member)
+            case KeepPlan():
+                self._copies.keep_plan(effect.compressed)
             case WatchBlob():
                 self._blob_watcher.watch(effect, self._nursery)
             case RememberAddresses():
@@ -378,7 +382,8 @@ class Peer:
 
     async def submit(self, op: Submit) -> RunId:
         """Submit a run and return its ID once it is durable. Raise UserError on failure."""
-        run = await self._requests.request(lambda request_id: RunSubmitted(request_id, op))
+        inline_plan = compress_plan(self._tasks.blobs, op.plan) if len(self.replica.members) > 1 else b""
+        run = await self._requests.request(lambda request_id: RunSubmitted(request_id, op, inline_plan))
         assert run is not None, "a submitted run has an ID"
         return run
 

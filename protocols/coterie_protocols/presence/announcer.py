@@ -72,6 +72,7 @@ class Announcer:
         self._boot_ms = 0
         self._number = 0
         self._inline_events: list[bytes] = []
+        self._inline_plan = b""
         self._is_requested = True
         self._greeting_at = float("inf")
         self._announced_at = float("-inf")
@@ -118,6 +119,10 @@ class Announcer:
         if sum(map(len, (*self._inline_events, *events))) <= INLINE_BYTES_MAX:
             self._inline_events += events
 
+    def attach_plan(self, plan: bytes) -> None:
+        """Include a compressed plan in the next announcement, unless that already has one."""
+        self._inline_plan = self._inline_plan or plan
+
     def get_next_position(self) -> tuple[int, int]:
         """Return the boot time and the number of the next announcement."""
         return self._boot_ms, self._number + 1
@@ -163,7 +168,9 @@ class Announcer:
             # Long labels left no space for the events. Receivers see from the heads that events are missing.
             announcement = replace(announcement, events=())
             size = len(encode_message(announcement))
-        return replace(announcement, envelopes=self._router.take_envelopes(GOSSIP_BYTES_MAX - size))
+        announcement = replace(announcement, envelopes=self._router.take_envelopes(GOSSIP_BYTES_MAX - size))
+        with_plan, self._inline_plan = replace(announcement, plan=self._inline_plan), b""
+        return with_plan if with_plan.plan and len(encode_message(with_plan)) <= GOSSIP_BYTES_MAX else announcement
 
     def _rotate_claims(self, claims: Sequence[Cid]) -> Sequence[Cid]:
         """Return the claims to list in the next announcement: all of them, or the next batch in rotation."""

@@ -34,6 +34,7 @@ from coterie_protocols.effects import (
     Disconnect,
     DuplicateIdentityChanged,
     Effect,
+    KeepPlan,
     MembershipRejected,
     ReplaceLog,
     Send,
@@ -440,6 +441,8 @@ class Replica:
                     self._recovery.extend(reaction.now.monotonic)
                     self._decisions.buffer_events(reaction)
             case Announcement():
+                if message.plan:
+                    reaction.effects.append(KeepPlan(message.plan))
                 self._event_log.ingest_encoded(message.events, reaction)
                 self._pruner.on_announcement(peer, message, reaction.now.wall_ms)
                 self._contacts.on_announcement(peer, message, reaction)

@@ -1,5 +1,6 @@
 """Encoding and decoding of peer-to-peer messages."""
 
+import base64
 from collections.abc import Sequence
 from typing import Final
 
@@ -36,6 +37,7 @@ from coterie_protocols.sync.messages import (
     FRAME_BYTES_MAX,
     GOSSIP_BYTES_MAX,
     GROUP_KEY_BYTES,
+    INLINE_PLAN_BYTES_MAX,
     MACHINE_CHARS_MAX,
     RECORD_BYTES_MAX,
     RECORDS_PER_FRAME_MAX,
@@ -187,6 +189,7 @@ def _announcement_to_value(message: Announcement) -> dict[str, Value]:
         **({"draining": True} if message.draining else {}),
         **({"busy": [list(tags) for tags in message.busy_workers]} if message.busy_workers else {}),
         **({"envelopes": list(map(_envelope_to_value, message.envelopes))} if message.envelopes else {}),
+        **({"plan": base64.b64encode(message.plan).decode()} if message.plan else {}),
     }
 
 
@@ -220,6 +223,7 @@ def _parse_announcement(fields: Fields) -> Announcement:
         draining=fields.has("draining") and fields.flag("draining"),
         machine=parse_machine_untrusted(fields.raw("machine")) if fields.has("machine") else None,
         envelopes=tuple(filter(None, fields.items("envelopes", ANNOUNCED_ENVELOPES_MAX, _parse_envelope))),
+        plan=_parse_plan(fields) if fields.has("plan") else b"",
     )
 
 
@@ -295,6 +299,13 @@ def _parse_event_bytes(value: object) -> bytes:
     if not isinstance(value, bytes) or len(value) > EVENT_BYTES_MAX:
         raise BadMessage("an event is not a byte string, or is too large")
     return value
+
+
+def _parse_plan(announcement: Fields) -> bytes:
+    try:
+        return base64.b64decode(announcement.text("plan", INLINE_PLAN_BYTES_MAX // 3 * 4), validate=True)
+    except ValueError:
+        raise BadMessage("announcement: plan is not Base64") from None
 
 
 def _parse_record_bytes(value: object) -> bytes:

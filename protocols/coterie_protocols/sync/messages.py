@@ -26,6 +26,7 @@ EVENTS_FRAME_BYTES: Final = 48 * 1024
 """The size at which a frame of events is considered full. One more event still fits into FRAME_BYTES_MAX."""
 GOSSIP_BYTES_MAX: Final = 16 * 1024
 INLINE_BYTES_MAX: Final = 8 * 1024
+INLINE_PLAN_BYTES_MAX: Final = 6 * 1024
 EVENTS_PER_FRAME_MAX: Final = 1024
 RECORDS_PER_FRAME_MAX: Final = 256
 RECORD_BYTES_MAX: Final = 4096
@@ -148,6 +149,8 @@ class Announcement:
     machine: MachineStatus | None = None
     """The sender's capacity and condition. Older releases do not report them."""
     envelopes: tuple[Envelope, ...] = ()
+    plan: bytes = b""
+    """The compressed plan of a run that the sender has just submitted, if it is small."""
 
 
 MACHINE_CHARS_MAX: Final = 256

@@ -1,6 +1,7 @@
 """Tests that each blob is fetched once, from a peer that has the correct content."""
 
 import hashlib
+import zlib
 from collections.abc import AsyncGenerator, AsyncIterator, Sequence
 from contextlib import aclosing, asynccontextmanager
 from functools import partial
@@ -97,6 +98,27 @@ async def test_local_blob_is_not_fetched(harness: Harness) -> None:
     await harness.copies.require((CID,), (FIRST,))
     harness.copies.prefetch((CID,), (FIRST,))
     assert not harness.network.fetches
+
+
+async def test_announced_plan_is_stored_only_when_needed_and_without_a_request(harness: Harness) -> None:
+    harness.copies.keep_plan(zlib.compress(DATA))
+    assert not harness.files.has(CID)
+    await harness.copies.require((CID,), (FIRST,), member=FIRST)
+    assert (harness.files.blob(CID), harness.network.fetches) == (DATA, [])
+
+
+async def test_announced_plan_counts_against_the_quota(harness: Harness) -> None:
+    harness.copies.keep_plan(zlib.compress(3 * DATA))
+    with pytest.raises(QuotaExceeded):
+        await harness.copies.require((compute_cid(3 * DATA),), (FIRST,), member=FIRST)
+
+
+@pytest.mark.parametrize("compressed", [DATA, zlib.compress(DATA)[:-1], zlib.compress(bytes(2**20))], ids=len)
+async def test_malformed_or_oversized_announced_plan_is_ignored(harness: Harness, compressed: bytes) -> None:
+    harness.stores.held = {FIRST: {CID: DATA}}
+    harness.copies.keep_plan(compressed)
+    await harness.copies.require((CID,), (FIRST,))
+    assert harness.network.fetches == [FIRST]
 
 
 async def test_named_source_is_tried_before_other_members(harness: Harness) -> None:

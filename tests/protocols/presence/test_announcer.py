@@ -14,7 +14,7 @@ from coterie_protocols.presence.announcer import HEARTBEATS_PER_LEASE, LABELS_BY
 from coterie_protocols.presence.presence import HEARTBEAT_TIMEOUT_INTERVALS, Presence, SuspicionTracker
 from coterie_protocols.presence.router import Router
 from coterie_protocols.scheduling.workers import select_announced_tags
-from coterie_protocols.sync.message_encoding import encode_message
+from coterie_protocols.sync.message_encoding import decode_announcement_untrusted, encode_message
 from coterie_protocols.sync.messages import (
     ADDRESSES_MAX,
     ANNOUNCED_CLAIMS_MAX,
@@ -192,3 +192,14 @@ def test_greetings_are_staggered_in_a_large_coterie() -> None:
         greetings.append(subject.get_due_time(12.0, claims=0))
     assert 50.0 <= min(greetings) < 55.0
     assert 75.0 < max(greetings) <= 80.0
+
+
+def test_plan_is_announced_once_and_only_if_it_fits() -> None:
+    announcer, clock = make_announcer(), make_clock(EventBuilder())
+    announcer.attach_plan(b"plan")
+    assert decode_announcement_untrusted(encode_message(announcer.publish(clock, (), 0.0))).plan == b"plan"
+    assert not announcer.publish(clock, (), 1.0).plan
+    announcer.add_event(b"event")
+    announcer.attach_plan(bytes(GOSSIP_BYTES_MAX))
+    announcement = announcer.publish(clock, (), 2.0)
+    assert (announcement.events, announcement.plan) == ((b"event",), b"")
