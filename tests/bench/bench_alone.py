@@ -29,9 +29,10 @@ _ACT_ARGUMENTS: Final = ("-P", "ubuntu-latest=-self-hosted", "--container-daemon
 COMPARISONS: Final = (
     ("one `echo` with settings", "settings", "echo", 1.1, "without settings"),
     ("one `echo`", "echo", "act echo", 4.0, "act on the host"),
+    ("Python with trio, click and PyYAML, and no Coterie", "libraries", "act echo", None, "one `echo` in act"),
     (f"{JOBS} jobs of {STEPS} steps", "many", "act many", 0.8, "act on the host"),
 )
-"""The title, the measured command, the baseline command, the goal for their ratio, and the baseline's description."""
+"""The title, the measured command, the baseline command, any goal for their ratio, and the baseline's description."""
 
 
 class Duration(NamedTuple):
@@ -69,6 +70,7 @@ def time_commands(home: Path, rounds: int) -> dict[str, list[Duration]]:
     run = [sys.executable, "-m", "coterie.cli", "workflow", "run", "--isolation", "host"]
     commands = {name: ([*run, f"{name}.yml"], env) for name in ("echo", "many")}
     commands["settings"] = ([*run, "echo.yml"], {**env, "COTERIE_CONFIG": str(home / "settings.yaml")})
+    commands["libraries"] = ([sys.executable, "-c", "import click, trio, yaml"], env)
     if act := shutil.which(ACT):
         for name in ("echo", "many"):
             commands[f"act {name}"] = ([act, "push", "-W", f"{name}.yml", *_ACT_ARGUMENTS], env)
@@ -92,7 +94,7 @@ def measure(effort: Effort) -> Iterator[Figure]:
                 what=f"{title}, {clock}",
                 value=medians[measured],
                 unit="s",
-                goal=floor and ratio_max * floor,
+                goal=floor and ratio_max and ratio_max * floor,
                 floor=floor,
                 floor_is=description if floor else "",
                 note="" if floor else "act is not on PATH (install it from conda-forge, or set ACT)",
