@@ -1,7 +1,7 @@
 """Copies the blobs of an automatic run to a second member before the run is recorded.
 
-Members normally fetch the blobs once they see the run. If its submitter failed in between, nobody could start the run,
-and nobody would submit it again because its trigger is taken.
+Members normally fetch the blobs once they see the run. If its submitter failed in between, no member could start the
+run, and none would submit it again, because its trigger already has a run.
 """
 
 from collections.abc import Callable, Collection, Sequence

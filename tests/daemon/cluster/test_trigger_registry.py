@@ -175,7 +175,7 @@ jobs: {a: {runs-on: nowhere, steps: [{run: 'true'}]}}
     registry = make_registry(harness)
     async with harness.peer_harness.start():
         await registry.register(make_register_request())
-        await registry.register(make_register_request(text=report))
+        await registry.register(make_register_request(text=report, git={**NIGHTLY_REQUEST.git, "actor": "bob"}))
         run = await harness.service.submit(replace(NIGHTLY_REQUEST, event="workflow_dispatch"))
         await harness.service.cancel(run.run, "enough")
         await trio.testing.wait_all_tasks_blocked()
@@ -185,6 +185,7 @@ jobs: {a: {runs-on: nowhere, steps: [{run: 'true'}]}}
         assert payload["workflow_run"]["conclusion"] == "cancelled"
         assert payload["workflow_run"]["head_branch"] == "main"
         assert payload["workflow_run"]["id"] == to_numeric_id(run.run)
+        assert read_submission(harness, following.run).git["actor"] == "ada"
 
 
 async def test_invalid_and_call_only_workflows_cannot_be_registered(

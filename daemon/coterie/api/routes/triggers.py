@@ -59,7 +59,7 @@ def _add_repository_routes(router: APIRouter, service: views.RepositoryOperation
 
     @router.get("/v1/repositories", **describe_response(views.RepositoriesView))
     async def repositories(registered: bool = False) -> Response:
-        """List the repositories of the coterie, with their problems. `registered` adds those that nobody polls."""
+        """List the repositories of the coterie, with their problems. `registered` adds those that are not polled."""
         return build_listing(registered)
 
     @router.post("/v1/repositories", **describe_response(views.RepositoryView, 201))

@@ -27,7 +27,7 @@ from coterie_protocols.workflow.registration import RegisteredWorkflow, decode_r
 from coterie_protocols.workflow.repository_scope import may_follow
 from coterie_protocols.workflow.sealed_secrets import open_sealed_untrusted
 from coterie_protocols.workflow.secret_usage import find_secret_usage
-from coterie_protocols.workflow.trigger_filters import decide
+from coterie_protocols.workflow.trigger_filters import decide, get_string_at
 
 SCHEDULE: Final = "schedule"
 
@@ -59,7 +59,9 @@ class WorkflowLauncher:
         if not decision.starts:
             log.info("registered workflow not started", workflow=start.trigger_key.workflow, reason=decision.reason)
             return None
-        workflow = replace(read_registration(self._blobs, start.register.workflow), git=listener.git)
+        actor = get_string_at(payload, "workflow_run", "actor", "login")
+        git = {**listener.git, "actor": actor} if actor else listener.git
+        workflow = replace(read_registration(self._blobs, start.register.workflow), git=git)
         is_fetched = replica.coterie.repositories.is_poller(start.author)
         request = build_request(workflow, start.event, payload, workflow.inputs, is_fetched=is_fetched)
         run_values = reseal_values(workflow, request, start.author, self._key, replica)

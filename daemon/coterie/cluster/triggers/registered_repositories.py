@@ -1,7 +1,7 @@
 """`coterie workflow register` as a front end of the repository model.
 
 A workflow that was registered by hand belongs to the repository that its files came from. If that repository is not
-added, watched or discovered, its registrations are its only record in the clock, and nobody polls it.
+added, watched or discovered, its registrations are its only record in the clock, and it is not polled.
 """
 
 from collections.abc import Iterable, Mapping

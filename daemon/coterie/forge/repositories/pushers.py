@@ -35,7 +35,7 @@ class RefUpdate(NamedTuple):
 
 
 Pushers = Mapping[RefUpdate, str]
-"""The login of whoever made each update."""
+"""The login of the user who made each update."""
 
 
 def read_webhook_pushers(payload: Document) -> Pushers:
@@ -48,25 +48,25 @@ def read_webhook_pushers(payload: Document) -> Pushers:
 
 @dataclass(slots=True)
 class PusherFinder:
-    """Finds pushers in a forge's activity log, during one sync. `known` are those that need no request."""
+    """Finds pushers in a forge's activity log, during one sync. `logins` are those that need no request."""
 
     api: GitHubApi
     full_name: str
-    known: dict[RefUpdate, str]
+    logins: dict[RefUpdate, str]
     _deadline: float = field(default_factory=lambda: trio.current_time() + WAIT_S_MAX)
 
     async def find(self, ref: str, before: str, after: str) -> str:
-        """Return the login of whoever moved a ref, or UNKNOWN_USER. Raise ApiError on a temporary failure."""
+        """Return the login of the user who moved a ref, or UNKNOWN_USER. Raise ApiError on a temporary failure."""
         update = RefUpdate(ref, after)
-        if update not in self.known:
+        if update not in self.logins:
             try:
-                self.known[update] = await self._wait_for_entry(update, before) or UNKNOWN_USER
+                self.logins[update] = await self._wait_for_entry(update, before) or UNKNOWN_USER
             except (RateLimited, ForgeUnreachable):
                 raise
             except ApiError as error:
                 log.info("cannot determine who pushed", repository=self.full_name, ref=ref, reason=error.message)
-                self.known[update] = UNKNOWN_USER
-        return self.known[update]
+                self.logins[update] = UNKNOWN_USER
+        return self.logins[update]
 
     async def _wait_for_entry(self, update: RefUpdate, before: str) -> str:
         is_expected = self.api.host.kind != "github" or not update.ref.startswith(TAG)  # GitHub logs only branches
