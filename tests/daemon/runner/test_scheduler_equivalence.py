@@ -97,6 +97,8 @@ def test_both_schedulers_treat_each_condition_alike_after_a_cancellation(tmp_pat
         "blocks": build_job([], "true", BLOCKING_STEP),
         "unstarted": build_job(["blocks"], "true"),
         "reports-failure": build_job(["fails", "unstarted"], "failure()"),
+        "skipped-first": {"runs-on": "ubuntu-latest", "needs": ["fails"], "steps": [{"run": REPORT}]},
+        "cleans-up": build_job(["skipped-first", "blocks"], "always()"),
         "sees-no-failure": build_job(["blocks"], "failure()"),
         "keeps-reporting": build_job(["fails"], "failure()", BLOCKING_STEP),
         "stops": build_job([], "success() || failure()", BLOCKING_STEP),
@@ -106,8 +108,9 @@ def test_both_schedulers_treat_each_condition_alike_after_a_cancellation(tmp_pat
     case = WorkflowCase(json.dumps({"on": "push", "jobs": workflow_jobs}), is_cancelled=True)
     outcome = run_distributed(case, tmp_path / "distributed")
     assert outcome == run_standalone(case, tmp_path / "standalone")
-    assert outcome.output.keys() == {"reports-failure", "keeps-reporting", "continues-by-context"}
+    assert outcome.output.keys() == {"reports-failure", "cleans-up", "keeps-reporting", "continues-by-context"}
     assert outcome.output["reports-failure"][0].startswith("failure+cancelled")
+    assert outcome.output["cleans-up"][0].startswith("skipped+cancelled")
 
 
 @settings(max_examples=5, phases=[Phase.generate])
