@@ -106,6 +106,7 @@ pause:
 #   events: [push, schedule]                # only runs that these events triggered
 #   tags: [web-scraping]                    # only workflows with one of these tags; see `coterie workflow tags`
 #   network: none                           # only jobs without network access: `runs-on: [self-hosted, offline]`
+#   shells: false                           # no debug runs, whose failed jobs accept a `coterie shell`
 # `limits` restricts how much of this machine each other member can use. When a member reaches a limit, its tasks wait
 # or run on other machines. The defaults guard against a member that floods the coterie; normal use does not reach them.
 #   limits:

@@ -35,7 +35,7 @@ class Policy:
     `submitters` are peer ids. `repositories` have the form host/owner/name and `actions` the form owner/name@ref, both
     lowercase except for the ref. A task satisfies `labels` if it requests at least one of them, and `tags` if it has at
     least one of them. `pinned` allows only actions that are pinned to a full commit hash. If `network` is `none`, only
-    jobs without network access are allowed.
+    jobs without network access are allowed. Without `shells`, the jobs of debug runs are denied.
     """
 
     submitters: Allowlist = None
@@ -47,6 +47,7 @@ class Policy:
     events: Allowlist = None
     network: Literal["any", "none"] = "any"
     tags: Allowlist = None
+    shells: bool = True
 
 
 ALLOW_ALL: Final = Policy()
@@ -80,6 +81,7 @@ class TaskFacts:
     steps: bool = True
     for_worker: bool = False
     tags: tuple[str, ...] = ()
+    is_debug: bool = False
 
 
 @lru_cache(maxsize=8192)  # the scheduler checks every waiting task repeatedly
@@ -203,6 +205,10 @@ def _check_network(policy: Policy, facts: TaskFacts) -> str:
     return f"it does not request the label {OFFLINE_LABEL}, and `network` is none"
 
 
+def _check_shells(policy: Policy, facts: TaskFacts) -> str:
+    return "it belongs to a debug run, and `shells` is false" if facts.is_debug and not policy.shells else ""
+
+
 def _is_denied(allowed: Allowlist, name: str) -> bool:
     return allowed is not None and not any(matches_pattern(pattern, name) for pattern in allowed)
 
@@ -216,6 +222,7 @@ _CHECKS: Final[tuple[Callable[[Policy, TaskFacts], str], ...]] = (
     _check_labels,
     _check_tags,
     _check_network,
+    _check_shells,
 )
 
 
@@ -245,6 +252,7 @@ def parse_policy_untrusted(value: object) -> Policy:
         labels=names("labels"),
         events=names("events"),
         tags=names("tags"),
+        shells=not fields.has("shells") or fields.flag("shells"),
         network=cast(Literal["any", "none"], fields.choice("network", frozenset({"any", "none"})))
         if fields.has("network")
         else "any",

@@ -40,30 +40,30 @@ class HttpConnection:
     """The subset of a trio stream that hypercorn uses, with a timeout on sends."""
 
     def __init__(self, stream: trio.SocketStream) -> None:
-        self._stream = stream
+        self.stream = stream
         self.socket = stream.socket
 
     async def send_all(self, data: bytes) -> None:
         with trio.move_on_after(SEND_TIMEOUT_S) as timeout_scope:
-            await self._stream.send_all(data)
+            await self.stream.send_all(data)
         if timeout_scope.cancelled_caught:
             self.abort()
             raise trio.BrokenResourceError(f"the client did not read any data for {SEND_TIMEOUT_S:g} s")
 
     async def receive_some(self, bytes_max: int) -> bytes:
-        return bytes(await self._stream.receive_some(bytes_max))
+        return bytes(await self.stream.receive_some(bytes_max))
 
     async def send_eof(self) -> None:
-        await self._stream.send_eof()
+        await self.stream.send_eof()
 
     async def aclose(self) -> None:
-        await self._stream.aclose()
+        await self.stream.aclose()
 
     def get_credentials(self) -> tuple[int, int]:
-        return parse_credentials(self._stream.getsockopt(socket.SOL_SOCKET, socket.SO_PEERCRED, CREDENTIALS_BYTES))
+        return parse_credentials(self.stream.getsockopt(socket.SOL_SOCKET, socket.SO_PEERCRED, CREDENTIALS_BYTES))
 
     def abort(self) -> None:
-        self._stream.socket.close()
+        self.stream.socket.close()
 
 
 class HttpServer:

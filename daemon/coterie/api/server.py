@@ -21,7 +21,9 @@ from coterie.api.problems import MEDIA_TYPE, build_problem, encode_problem
 from coterie.api.responses import Stopping, build_json_response
 from coterie.api.routes.application import create_app
 from coterie.api.services import ApiServices
+from coterie.api.tunnels import is_tunnel_request, serve_tunnel
 from coterie.api.uploads import Uploads
+from coterie.cluster.debugging.tunnels import ShellTunnels
 from coterie.cluster.interface import Daemon
 from coterie.sandbox.processes.tracking import find_process_origin
 from coterie_protocols.errors import NotAllowed, UserError
@@ -67,7 +69,7 @@ async def serve(
     async with trio.open_nursery() as nursery:
         if services.dashboard is not None:
             nursery.start_soon(services.dashboard.run, app)
-        await ControlServer(app, has_group).run(_wrap_listener(listener))
+        await ControlServer(app, has_group, services.shells).run(_wrap_listener(listener))
 
 
 async def serve_without_daemon(
@@ -112,8 +114,9 @@ class ControlServer(HttpServer):
     name = "the control socket"
     connections_max = 128
 
-    def __init__(self, app: Application, has_group: bool) -> None:
+    def __init__(self, app: Application, has_group: bool, shells: ShellTunnels | None = None) -> None:
         super().__init__(app)
+        self._shells = shells
         self._has_group = has_group
 
     async def handle_connection(self, connection: HttpConnection) -> None:
@@ -129,7 +132,13 @@ class ControlServer(HttpServer):
                 await connection.receive_some(HEADERS_BYTES_MAX)
             await connection.send_all(_encode_rejection(rejection))
             return
-        await super().handle_connection(connection)
+        if self._shells is None or not await is_tunnel_request(connection.stream):
+            await super().handle_connection(connection)
+            return
+        try:
+            await serve_tunnel(connection.stream, self._shells)
+        except UserError as error:
+            await connection.send_all(_encode_rejection(error))
 
     def _check_access(self, pid: int, uid: int) -> NotAllowed | None:
         if not self._has_group and uid not in (os.geteuid(), 0):
@@ -140,7 +149,7 @@ class ControlServer(HttpServer):
         return _UNKNOWN_ORIGIN_ERROR if origin == "unknown" and uid != 0 else None
 
 
-def _encode_rejection(error: NotAllowed) -> bytes:
+def _encode_rejection(error: UserError) -> bytes:
     """Return a complete HTTP response, so that the request of a rejected client never has to be parsed."""
     problem = build_problem(error)
     body = encode_problem(problem)

@@ -5,6 +5,7 @@ from dataclasses import dataclass
 from coterie.api.routes.dashboard import DashboardService
 from coterie.api.routes.network import NetworkReporter, PeerDiscovery
 from coterie.cluster.audit_log import JobAuditLog
+from coterie.cluster.debugging.tunnels import ShellTunnels
 from coterie.cluster.members.membership import MembershipService
 from coterie.cluster.overview.overview import OverviewQueries
 from coterie.cluster.runs.discovered import DiscoveredRuns
@@ -38,4 +39,5 @@ class ApiServices:
     disk: DiskService | None = None
     settings: SettingsReloader | None = None
     run_links: RunLinks | None = None
+    shells: ShellTunnels | None = None
     shared_values: SharedValueService | None = None

@@ -17,6 +17,8 @@ from coterie.app.peer_settings import build_retention_limits
 from coterie.app.runner_settings import build_isolation_view, build_runner_settings
 from coterie.cluster.audit_log import JobAuditLog
 from coterie.cluster.daemon_service import DaemonService
+from coterie.cluster.debugging.paused_jobs import PausedJobs
+from coterie.cluster.debugging.tunnels import SHELL_SERVICE, ShellTunnels
 from coterie.cluster.members.membership import MembershipService
 from coterie.cluster.members.older_releases import OldReleaseTracker
 from coterie.cluster.members.secret_resealer import SecretResealer
@@ -144,6 +146,10 @@ def build_services(
     job_api = JobApiServer(tasks, lambda: components.submitters.policy)
     components.runner.set_job_api(job_api)
     audit_log = JobAuditLog.in_directory(settings.data_dir, unix_ms)
+    paused_jobs = PausedJobs(peer, audit_log, lambda: components.submitters.policy, unix_ms, stopping)
+    components.runner.create_debugger = paused_jobs.create_debugger
+    shells = ShellTunnels(paused_jobs, network.streams)
+    network.streams.register(SHELL_SERVICE, shells.handle_stream)
     services = ApiServices(
         executions=components.executions,
         triggers=TriggerServices(registered, repositories, repositories),
@@ -160,6 +166,7 @@ def build_services(
         settings=reloader,
         dashboard=dashboard,
         run_links=links,
+        shells=shells,
         shared_values=SharedValueService(peer, shared_store, daemon.values, unix_ms),
     )
     port = _build_metrics_port(settings, daemon)
@@ -168,6 +175,7 @@ def build_services(
         components.checks.run,
         collector.run,
         job_api.run,
+        paused_jobs.run,
         partial(peer.run, network, blob_fetcher),
         partial(components.quotas.report_changes, peer.deliver, peer.replica.members.get_name),
         older_releases.run,

@@ -1,4 +1,4 @@
-"""An audit log of the jobs that ran on this machine. Unlike the clock, it records the names of their secrets."""
+"""An audit log of the jobs that ran on this machine, the names of their secrets, and the shells in them."""
 
 import json
 from collections.abc import Callable, Iterator
@@ -6,7 +6,7 @@ from contextlib import suppress
 from dataclasses import asdict, dataclass
 from itertools import islice
 from pathlib import Path
-from typing import TYPE_CHECKING, Final, Self
+from typing import TYPE_CHECKING, Final, Self, TypeVar
 
 from coterie.system.disk import append_lines, translate_disk_errors, write_file_durably
 from coterie.system.wall_clock import format_rfc3339
@@ -40,8 +40,22 @@ class ServedJob:
     secrets: tuple[str, ...]
 
 
+@dataclass(frozen=True, slots=True)
+class ShellAccess:
+    """A member's use of a paused job. `action` is a shell, a command, a retry or a skip."""
+
+    at: str
+    run: str
+    job: str
+    member: str
+    action: str
+
+
+Record = TypeVar("Record", ServedJob, ShellAccess)
+
+
 class JobAuditLog:
-    """A JSON Lines file with one job per line. The first line holds the time since which the log is complete."""
+    """A JSON Lines file with one record per line. The first line holds the time since which the log is complete."""
 
     def __init__(self, file: Path, wall_ms: Callable[[], int]) -> None:
         """Create the file if it does not exist. May raise DiskFailed."""
@@ -73,27 +87,44 @@ class JobAuditLog:
             ref=git.get("ref", ""),
             secrets=tuple(sorted(name for name, value in context.secrets.items() if value)),
         )
+        self._add(job)
+
+    def record_shell(self, run: str, job: str, member: str, action: str) -> None:
+        """Record the use of a paused job. If this raises DiskFailed, the request must be refused."""
+        self._add(ShellAccess(format_rfc3339(self._wall_ms()), run, job, member, action))
+
+    def _add(self, record: ServedJob | ShellAccess) -> None:
         with translate_disk_errors(self._file):
-            self._append(json.dumps(asdict(job)).encode() + b"\n")
+            self._append(json.dumps(asdict(record)).encode() + b"\n")
             if self._file.stat().st_size > BYTES_MAX:
                 self._drop_older_half()
 
     def list_recent(self, since: str, count_max: int) -> tuple[ServedJob, ...]:
         """Return up to `count_max` jobs that started at or after `since`, newest first."""
+        return self._list_newest(ServedJob, since, count_max)
+
+    def list_shells(self, since: str, count_max: int) -> tuple[ShellAccess, ...]:
+        """Return up to `count_max` uses of paused jobs at or after `since`, newest first."""
+        return self._list_newest(ShellAccess, since, count_max)
+
+    def _list_newest(self, kind: type[Record], since: str, count_max: int) -> tuple[Record, ...]:
         with translate_disk_errors(self._file):
-            jobs = [job for job in self._read_jobs() if job.at >= since]
-        return tuple(islice(reversed(jobs), count_max))
+            records = [record for record in self._read_records() if isinstance(record, kind) and record.at >= since]
+        return tuple(islice(reversed(records), count_max))
 
     def read_start_time(self) -> str:
         """Return the time since which the log is complete."""
         with translate_disk_errors(self._file), self._file.open("rb") as file:
             return str(json.loads(file.readline())["kept_since"])
 
-    def _read_jobs(self) -> Iterator[ServedJob]:
+    def _read_records(self) -> Iterator[ServedJob | ShellAccess]:
         for line in self._file.read_bytes().splitlines()[1:]:
             with suppress(ValueError, TypeError, KeyError):  # Skip truncated lines.
                 record = json.loads(line)
-                yield ServedJob(**{**record, "owners": tuple(record["owners"]), "secrets": tuple(record["secrets"])})
+                if "action" in record:
+                    yield ShellAccess(**record)
+                else:
+                    yield ServedJob(**record | {"owners": tuple(record["owners"]), "secrets": tuple(record["secrets"])})
 
     def _append(self, data: bytes) -> None:
         append_lines(self._file, data)

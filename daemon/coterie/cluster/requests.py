@@ -12,6 +12,7 @@ from pydantic import ConfigDict, Field, JsonValue
 
 from coterie.formats.request_fields import OPTIONAL, Priority, ShortString
 from coterie_protocols.clock.ops import INPUTS_MAX, ExecutionGuarantee, MissedRunPolicy, OverlapPolicy, Placement
+from coterie_protocols.clock.submission import PAUSE_S_MAX
 from coterie_protocols.workflow.calls import CALLED_WORKFLOWS_MAX
 from coterie_protocols.workflow.document_values import TEXT_CHARS_MAX
 
@@ -23,6 +24,7 @@ EVENT_PATTERN: Final = "^[a-z_]+$"
 
 PathText = Annotated[str, Field(min_length=1, max_length=4096)]
 StepId = Annotated[str, Field(min_length=1, max_length=512)]
+PauseSeconds = Annotated[int, Field(ge=0, le=PAUSE_S_MAX)]
 WorkflowText = Annotated[str, Field(max_length=TEXT_CHARS_MAX)]
 
 Payload = Annotated[Mapping[str, JsonValue], OPTIONAL]
@@ -74,13 +76,15 @@ class SubmitRequest:
     """Environment variables for every step. Unlike secrets, they are visible to all members."""
     skip_other_platforms: bool | None = None
     """Whether to skip the Windows and macOS jobs that no member can run. The default is the daemon's setting."""
+    pause_s: PauseSeconds = 0
+    """If not 0, this is a debug run: a failed job pauses for this many seconds, so that a shell can be opened in it."""
 
 
 @dataclass(frozen=True, slots=True)
 class RerunRequest:
     """The jobs to rerun: all (the default), the unsuccessful ones (`failed`), or one `job`, plus their dependents.
 
-    `secrets` override the secrets of the original run.
+    `secrets` override the secrets of the original run. A `pause_s` other than 0 requests a debug run.
     """
 
     __qualname__ = "RepeatBody"
@@ -89,6 +93,7 @@ class RerunRequest:
     failed: bool = False
     job: StepId | None = None
     secrets: ValueOverrides = field(default_factory=dict[str, str], repr=False)
+    pause_s: PauseSeconds = 0
 
 
 @dataclass(frozen=True, slots=True)

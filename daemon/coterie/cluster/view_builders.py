@@ -4,11 +4,22 @@ from collections.abc import Callable, Mapping, Sequence
 from dataclasses import replace
 from typing import Final
 
+from coterie.cluster.debugging.pause_views import describe_pauses, list_task_pauses
 from coterie.cluster.diagnosis.finality import explain_finality
 from coterie.cluster.diagnosis.scheduling import explain_placement, explain_queued, find_rejections, format_limits
 from coterie.cluster.runs.artifacts import find_artifact_conflicts
 from coterie.cluster.runs.attempts import build_attempt_views
-from coterie.cluster.views import AttemptView, CapacityView, ClockView, GpuView, JobStatus, JobView, MemberView, RunView
+from coterie.cluster.views import (
+    RUN_CHARS_SHOWN,
+    AttemptView,
+    CapacityView,
+    ClockView,
+    GpuView,
+    JobStatus,
+    JobView,
+    MemberView,
+    RunView,
+)
 from coterie.formats.short_names import match_jobs
 from coterie.ports.network import KnownPeer
 from coterie.system.wall_clock import format_rfc3339, unix_ms
@@ -27,8 +38,6 @@ from coterie_protocols.sync.messages import DISK
 HEADS_SHOWN_MAX: Final = 64
 _HIDDEN_ROLES: Final = ("open", "lock")
 """The tasks of a call that are not jobs. The calling job reports their failures and delays."""
-RUN_CHARS_SHOWN: Final = 12
-"""The length of the run ID prefix in suggested commands, which is enough to identify a run."""
 
 
 def build_run_view(replica: Replica, run: Run, steps: Mapping[Cid, str], now: float = 0.0) -> RunView:
@@ -70,6 +79,7 @@ def build_run_view(replica: Replica, run: Run, steps: Mapping[Cid, str], now: fl
         missing_voters=replica.finality.get_missing_voters(run),
         warnings=tuple(map(str, find_artifact_conflicts(run, replica.runs))),
         is_trial=run.origin is not None and run.origin.is_trial,
+        is_debug=submission.op.is_debug,
     )
 
 
@@ -124,6 +134,7 @@ def _build_job_view(view: TaskView, replica: Replica, run: Run, steps: Mapping[C
     approvers, approval_reason = _describe_pending_approval(view, replica, run)
     rejections = () if running or view.status is not None else find_rejections(view.spec, replica, run)
     attempts = build_attempt_views(run, view, replica)
+    pauses = list_task_pauses(replica, run, view.spec.id) if running else ()
     return JobView(
         id=view.spec.id,
         job=view.spec.job,
@@ -137,6 +148,7 @@ def _build_job_view(view: TaskView, replica: Replica, run: Run, steps: Mapping[C
         step=steps.get(claim.cid) if running and claim else None,
         reason=concurrency_reason
         or _describe_end_reason(view)
+        or describe_pauses(pauses)
         or approval_reason
         or quorum_reason
         or explain_queued(view, replica, run, is_rejected=bool(rejections))
@@ -150,6 +162,7 @@ def _build_job_view(view: TaskView, replica: Replica, run: Run, steps: Mapping[C
         approval=_describe_approval(view, replica, run),
         priority_now=replica.capacity.get_current_priority((run.id, view.spec.id), now),
         attempts=attempts,
+        pauses=pauses,
         is_protected=replica.finality.is_protected(run, view.spec.id),
         placement_note=explain_placement(original_claim, replica) if visible_claim and original_claim else "",
     )

@@ -5,7 +5,7 @@ Keys are stable: they may be added, but never renamed or removed.
 
 from collections.abc import Mapping
 from dataclasses import dataclass, field
-from typing import Literal
+from typing import Final, Literal
 
 from coterie_protocols.clock.ops import Status
 from coterie_protocols.replica.queries.finality import Finality
@@ -14,6 +14,8 @@ from coterie_protocols.scheduling.step_records import Annotation
 
 JobStatus = Literal["waiting", "queued", "running"] | Status
 AttemptStatus = Literal["running", "released", "lost"] | Status
+RUN_CHARS_SHOWN: Final = 12
+"""The length of the run ID prefix in suggested commands, which is enough to identify a run."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -42,6 +44,18 @@ class AttemptView:
     started_at: str
     ended_at: str | None
     superseded: bool
+
+
+@dataclass(frozen=True, slots=True)
+class PauseView:
+    """A job that is paused at a failed step. `id` identifies this pause, and `command` attaches to it."""
+
+    id: str
+    run: str
+    job: str
+    step: str
+    expires_at: str
+    command: str
 
 
 @dataclass(frozen=True, slots=True)
@@ -76,6 +90,8 @@ class JobView:
     is_protected: bool = False
     environments: tuple[str, ...] = ()
     """The environments for which the job needs or has received an approval."""
+    pauses: tuple[PauseView, ...] = ()
+    """Set while the job is paused. A run that is placed as a whole can have several paused jobs."""
     placement_note: str = ""
     """Why a running or finished job went to its machine."""
 
@@ -86,7 +102,7 @@ class RunView:
 
     `rerun_of` is the original run of a rerun, and `run_attempt` is the initial value of `github.run_attempt`. `limits`
     describes, by machine, the limits that the submitter has reached; those machines do not claim the run's jobs.
-    `is_trial` is true if the source tree has uncommitted changes.
+    `is_trial` is true if the source tree has uncommitted changes, or if the run `is_debug`: its failed jobs pause.
     """
 
     run: str
@@ -104,6 +120,7 @@ class RunView:
     run_attempt: int = 1
     limits: Mapping[str, str] = field(default_factory=dict[str, str])
     is_trial: bool = False
+    is_debug: bool = False
     warnings: tuple[str, ...] = ()
     finality: Finality = "unsupported"
     """`pending` until the run ends, then `provisional`, and `final` once the result can no longer change."""
@@ -382,6 +399,8 @@ class StatusView:
     voters: tuple[str, ...] = ()
     missing_voters: tuple[str, ...] = ()
     """The names of the unreachable voters, if too few are reachable for a quorum."""
+    pauses: tuple[PauseView, ...] = ()
+    """The paused jobs on all machines."""
     to_upgrade: tuple[str, ...] = ()
     """The names of the members that must be upgraded before results can become final."""
     schema: Literal["coterie.status/1"] = "coterie.status/1"

@@ -28,9 +28,18 @@ class ServedJobDocument(TypedDict):
     secrets: list[str]
 
 
+class ShellAccessDocument(TypedDict):
+    at: str
+    run: str
+    job: str
+    member: str
+    action: str
+
+
 class ServedJobsDocument(TypedDict):
     kept_since: str
     jobs: list[ServedJobDocument]
+    shells: NotRequired[list[ShellAccessDocument]]
     schema: Literal["coterie.served-jobs/1"]
 
 
@@ -442,6 +451,15 @@ class AttemptDocument(TypedDict):
     superseded: bool
 
 
+class PauseDocument(TypedDict):
+    id: str
+    run: str
+    job: str
+    step: str
+    expires_at: str
+    command: str
+
+
 class JobDocument(TypedDict):
     id: str
     job: str
@@ -464,6 +482,7 @@ class JobDocument(TypedDict):
     attempts: NotRequired[list[AttemptDocument]]
     is_protected: NotRequired[bool]
     environments: NotRequired[list[str]]
+    pauses: NotRequired[list[PauseDocument]]
     placement_note: NotRequired[str]
 
 
@@ -483,6 +502,7 @@ class RunDocument(TypedDict):
     run_attempt: NotRequired[int]
     limits: NotRequired[dict[str, str]]
     is_trial: NotRequired[bool]
+    is_debug: NotRequired[bool]
     warnings: NotRequired[list[str]]
     finality: NotRequired[Literal["unsupported", "pending", "provisional", "final"]]
     finality_note: NotRequired[str]
@@ -665,6 +685,7 @@ class StatusDocument(TypedDict):
     is_excerpt: NotRequired[bool]
     voters: NotRequired[list[str]]
     missing_voters: NotRequired[list[str]]
+    pauses: NotRequired[list[PauseDocument]]
     to_upgrade: NotRequired[list[str]]
     schema: Literal["coterie.status/1"]
 

@@ -7,6 +7,7 @@ from pathlib import Path
 from typing import assert_never
 
 from coterie.ports.blobs import Blobs
+from coterie.ports.debugger import Debugger
 from coterie.ports.job_api import JobApi
 from coterie.ports.relay import TokenIssuer
 from coterie.ports.tasks import ArtifactStore, LogWriter
@@ -62,6 +63,8 @@ class LocalRunner:
         self._key = key
         self.resolve_shared_values: SharedValueResolver | None = None
         """Applies the shared secrets and environment rules. The daemon sets it once its replica exists."""
+        self.create_debugger: Callable[[StartTask, int], Debugger | None] = lambda _task, _pause_s: None
+        """Returns the debugger of a task, given the pause that its plan asks for. The daemon sets it too."""
         self._running: dict[Cid, WorkflowRun] = {}
         self._single_jobs: set[Cid] = set()
 
@@ -119,11 +122,13 @@ class LocalRunner:
             result = TaskResult("failure", reason=f"cannot read the plan: {error}")
         else:
             observer = _TaskObserver(log, report, self._wall_ms, is_single_job=task.placement == "job")
+            source = self._get_source_path(task)
+            request = RunExecutionRequest(JobAttempt.from_task(task), workflow, source, store)
             match task.placement:
                 case "job":
-                    result = await self._run_job(task, workflow, observer, store)
+                    result = await self._run_job(task, request, observer)
                 case "run":
-                    result = await self._run_workflow(task, workflow, observer, store)
+                    result = await self._run_workflow(request, observer)
                 case _:
                     assert_never(task.placement)
             result = replace(result, steps=self._store_records(observer.records, log))
@@ -162,19 +167,19 @@ class LocalRunner:
             actions,
             steps=False,
             tags=tags,
+            is_debug=plan_facts.pause_s > 0,
         )
         if reason := find_policy_violation(self._jobs.settings.policy, facts):
             raise DeniedByPolicy(reason)
 
-    async def _run_job(
-        self, task: StartTask, workflow: WorkflowInstance, observer: "_TaskObserver", store: ArtifactStore
-    ) -> TaskResult:
+    async def _run_job(self, task: StartTask, request: RunExecutionRequest, observer: "_TaskObserver") -> TaskResult:
         """Run a single job. The task supplies the results of the run's other jobs."""
         needs = {need: resolve_long_outputs(result, self._read_step_records) for need, result in task.needs.items()}
+        workflow = request.workflow
         task = _verify_approver(replace(task, needs=needs), workflow.submission)
         if task.role == "lock":
             return TaskResult("success")
-        request = RunExecutionRequest(JobAttempt.from_task(task), workflow, self._get_source_path(task), store)
+        request = replace(request, task=JobAttempt.from_task(task))
         try:
             job_task = JobTask(task, workflow, WorkflowRun(request, self._jobs, observer))
             result = job_task.evaluate()
@@ -205,11 +210,8 @@ class LocalRunner:
             outcome = JobOutcome("success", f"failure allowed by continue-on-error: {outcome.reason}", outcome.outputs)
         return _build_job_result(task, outcome, observer)
 
-    async def _run_workflow(
-        self, task: StartTask, workflow: WorkflowInstance, observer: "_TaskObserver", store: ArtifactStore
-    ) -> TaskResult:
-        request = RunExecutionRequest(JobAttempt.from_task(task), workflow, self._get_source_path(task), store)
-        reservation = Reservation.for_run(workflow.submission, self._jobs.settings.explicit_labels)
+    async def _run_workflow(self, request: RunExecutionRequest, observer: "_TaskObserver") -> TaskResult:
+        reservation = Reservation.for_run(request.workflow.submission, self._jobs.settings.explicit_labels)
         run = await self._execute(replace(request, reservation=reservation), observer)
         status = run.machine.get_status()
         return TaskResult(status, reason=observer.get_reason(status), jobs=observer.get_reports())

@@ -92,6 +92,7 @@ class PolicyConfig(BaseModel):
     events: Names = Field(default=None, max_length=PATTERNS_MAX)
     tags: Names = Field(default=None, max_length=PATTERNS_MAX)
     network: Annotated[Literal["any", "none"], BeforeValidator(_parse_network)] = "any"
+    shells: bool = True
     allow: Annotated[tuple[Name, ...], BeforeValidator(_coerce_to_list)] = Field(default=(), max_length=ALLOWED_MAX)
     limits: LimitsConfig = LimitsConfig()
 

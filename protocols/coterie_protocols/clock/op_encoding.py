@@ -244,7 +244,8 @@ def _submit_to_value(op: Submit) -> dict[str, Value]:
         "tasks": _tasks_to_value(op.tasks),
         **({"group": _group_to_value(op.group)} if op.group else {}),
         **({"occasion": [op.trigger_key.workflow, op.trigger_key.key]} if op.trigger_key else {}),
-        **({"rerun": _rerun_to_value(op.rerun)} if op.rerun else {}),
+        # An older release would report a `rerun` as the status of the original run's commit.
+        **({"debug_rerun" if op.is_debug else "rerun": _rerun_to_value(op.rerun)} if op.rerun else {}),
         **({"facts": _facts_to_value(op.facts)} if op.facts else {}),
         **({"rules": op.rules} if op.rules != RULES_VERSION else {}),
         **({"epoch": op.epoch} if op.epoch else {}),
@@ -280,6 +281,8 @@ def _facts_to_value(facts: RunFacts) -> dict[str, Value]:
         value["tags"] = {job: list(tags) for job, tags in facts.tags.items()}
     if facts.is_trial:
         value["trial"] = True
+    if facts.pause_s:
+        value["pause"] = facts.pause_s
     if facts.provenance:
         value["provenance"] = {**provenance_to_value(facts.provenance)}
     return value

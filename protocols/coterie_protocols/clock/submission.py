@@ -14,6 +14,8 @@ RULES_VERSION: Final = 2
 """The version of the rules that a `rules` op selects. It also applies to every run that names no version."""
 FINALITY_RULES: Final = 3
 """The first version of the rules under which runs become final. A run selects it in its `submit` op."""
+PAUSE_S_MAX: Final = 6 * 3600
+"""The longest that a failed job of a debug run may stay paused."""
 
 TaskRole = Literal["", "nested", "open", "lock", "close"]
 """The part that a deferred task plays in the call of a reusable workflow.
@@ -129,7 +131,9 @@ class RunFacts:
     workflow: str = ""
     provenance: Provenance | None = None
     is_trial: bool = False
-    """Whether the source tree has uncommitted changes, so that the run is not a result of its ref."""
+    """Whether the run is not a result of its ref, because it has uncommitted changes or is a debug run."""
+    pause_s: int = 0
+    """For a debug run, how long a failed job stays paused. Otherwise 0."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -163,6 +167,11 @@ class Submit:
     It is the time of submission in Unix milliseconds, but always greater than that of any run that the submitter knew.
     """
     large_inputs: tuple[LargeInput, ...] = ()
+
+    @property
+    def is_debug(self) -> bool:
+        """Whether users may open shells in the run's failed jobs."""
+        return self.facts is not None and self.facts.pause_s > 0
 
 
 @dataclass(frozen=True, slots=True)

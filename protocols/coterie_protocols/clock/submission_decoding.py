@@ -30,7 +30,7 @@ from coterie_protocols.clock.ops import (
 )
 from coterie_protocols.clock.placement_encoding import parse_large_inputs_untrusted
 from coterie_protocols.clock.provenance import parse_provenance_untrusted
-from coterie_protocols.clock.submission import TaskRole
+from coterie_protocols.clock.submission import PAUSE_S_MAX, TaskRole
 from coterie_protocols.encoding import blob_cid_from_text_untrusted, event_cid_from_text_untrusted
 from coterie_protocols.errors import BadMessage
 from coterie_protocols.fields import Fields
@@ -63,7 +63,7 @@ def parse_submit_untrusted(fields: Fields) -> Submit:
         tasks=tasks,
         group=_parse_group(fields.raw("group")) if fields.has("group") else None,
         trigger_key=TriggerKey(*parse_pair_untrusted(fields.raw("occasion"))) if fields.has("occasion") else None,
-        rerun=_parse_optional_rerun(fields.raw("rerun")),
+        rerun=_parse_optional_rerun(fields.raw("debug_rerun" if fields.has("debug_rerun") else "rerun")),
         facts=_parse_optional_facts(fields.raw("facts")),
         rules=fields.lenient_integer("rules", RULES_VERSION, MS_MAX),
         epoch=fields.lenient_integer("epoch", 0, MS_MAX),
@@ -174,6 +174,7 @@ def _parse_optional_facts(value: object) -> RunFacts | None:
     """Parse `facts`, or return None if it is absent or malformed, for the same reason as with `rerun`."""
     try:
         fields = Fields(value, "facts")
+        pause_s = fields.lenient_integer("pause", 0, PAUSE_S_MAX)
         return RunFacts(
             repository=fields.optional_text("repository") or "",
             ref=fields.optional_text("ref") or "",
@@ -182,7 +183,8 @@ def _parse_optional_facts(value: object) -> RunFacts | None:
                 "tags", TASKS_MAX, lambda tags: Fields({"tags": tags}, "facts").strings("tags", RUN_TAGS_MAX)
             ),
             workflow=fields.optional_text("workflow") or "",
-            is_trial=fields.has("trial") and fields.flag("trial"),
+            is_trial=pause_s > 0 or (fields.has("trial") and fields.flag("trial")),
+            pause_s=pause_s,
             provenance=parse_provenance_untrusted(fields.raw("provenance")),
         )
     except BadMessage:

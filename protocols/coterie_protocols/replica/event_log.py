@@ -19,7 +19,7 @@ from coterie_protocols.presence.announcer import Announcer
 from coterie_protocols.presence.presence import Presence
 from coterie_protocols.replica.credentials import Credentials
 from coterie_protocols.replica.reaction import Reaction
-from coterie_protocols.scheduling.notes import is_name_note
+from coterie_protocols.scheduling.notes import is_name_note, is_pause_note
 from coterie_protocols.scheduling.repositories import is_repository_note
 from coterie_protocols.scheduling.state import State, Touched
 
@@ -106,7 +106,10 @@ class EventLog:
         reaction.touched |= self._apply(event)
         self._state.unload_ended()
         if any(
-            isinstance(op, Register | Unregister | AdminOp) or is_name_note(op) or is_repository_note(op)
+            isinstance(op, Register | Unregister | AdminOp)
+            or is_name_note(op)
+            or is_repository_note(op)
+            or is_pause_note(op)
             for op in event.ops
         ):
             reaction.effects.append(ViewChanged(None))

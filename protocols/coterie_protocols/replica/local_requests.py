@@ -6,7 +6,7 @@ from typing import Final, assert_never
 
 from coterie_protocols.clock.event import Event
 from coterie_protocols.clock.op_limits import batch_ops, find_op_error, truncate_reason
-from coterie_protocols.clock.ops import Cancel, Claim, Note, Op, Register, RunId, Submit, Unregister
+from coterie_protocols.clock.ops import Cancel, Claim, Note, Op, Register, Role, RunId, Submit, Unregister
 from coterie_protocols.effects import Reply
 from coterie_protocols.errors import NotAllowed, NotFound, TryLater, UserError
 from coterie_protocols.identity import PeerId
@@ -16,6 +16,7 @@ from coterie_protocols.replica.finality.finalizer import Finalizer
 from coterie_protocols.replica.member_requests import MemberRequest, MemberRequests
 from coterie_protocols.replica.reaction import Reaction
 from coterie_protocols.scheduling.approval import format_decision
+from coterie_protocols.scheduling.notes import is_pause_note
 from coterie_protocols.scheduling.permissions import may_change
 from coterie_protocols.scheduling.reruns import get_reused_results
 from coterie_protocols.scheduling.reserved_tasks import reserve_tasks
@@ -218,9 +219,10 @@ def _build_op(request: RunSubmitted | RunCancelled | RegistrationChanged | NoteW
 
 def _check(op: RequestOp, me: PeerId, state: State, get_name: Callable[[PeerId], str]) -> None:
     """Raise UserError if the local peer may not write the op, or if other peers would reject it."""
-    if not state.authority.has_role(me, "submit"):
+    role: Role = "work" if is_pause_note(op) else "submit"
+    if not state.authority.has_role(me, role):
         raise NotAllowed(
-            "this peer does not have the submit role", "ask an admin for an invitation with the submit role"
+            f"this peer does not have the {role} role", f"ask an admin for an invitation with the {role} role"
         )
     if isinstance(op, Cancel) and state.run(op.run) is None:
         raise NotFound(f"no run {op.run}", "see: coterie workflow list")

@@ -32,12 +32,18 @@ LINK_URLS_TOPIC: Final = "run link urls"
 """The topic under which a member that serves run links publishes its URL, keyed by its own peer id."""
 LINK_GENERATIONS_TOPIC: Final = "run link generations"
 """The topic whose notes are part of what a run link signs, keyed by a run's id or ALL_RUNS."""
+PAUSES_TOPIC: Final = "paused jobs"
+"""The topic under which each member lists the jobs that are paused on it, keyed by `SLOT/PEER`."""
 ALL_RUNS: Final = "*"
 LINK_REVOKED: Final = "revoked"
 
 
 def is_name_note(op: Op) -> bool:
     return isinstance(op, Note) and op.topic == NAMES_TOPIC
+
+
+def is_pause_note(op: Op) -> bool:
+    return isinstance(op, Note) and op.topic == PAUSES_TOPIC
 
 
 def is_authorized_poller(header: Header, authority: Authority) -> bool:
@@ -95,6 +101,9 @@ def _is_authorized(header: Header, topic: str, key: str, text: str, authority: A
     """Return whether the author was allowed to write this note. See SPEC.md section 7.7."""
     if topic in (NAMES_TOPIC, VERSIONS_TOPIC):
         return key == header.author and not authority.is_after_removal(header)
+    is_own_key = key.rpartition("/")[2] == header.author
+    if topic == PAUSES_TOPIC:
+        return is_own_key and authority.had_role(header, "work")
     if not authority.had_role(header, "submit"):
         return False
     if topic.startswith(SHARED_TOPIC_PREFIX):
@@ -103,7 +112,6 @@ def _is_authorized(header: Header, topic: str, key: str, text: str, authority: A
         return is_authorized_poller(header, authority)
     if topic == LINK_GENERATIONS_TOPIC:  # any other value could make a revoked link valid again
         return (text == LINK_REVOKED and key != ALL_RUNS) or authority.had_role(header, "admin")
-    is_own_key = key.rpartition("/")[2] == header.author
     if topic == LINK_URLS_TOPIC:
         return is_own_key and is_authorized_poller(header, authority)
     if topic == DISPATCH_TOPIC:

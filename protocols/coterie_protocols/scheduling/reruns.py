@@ -39,12 +39,12 @@ def get_reused_results(run: Run, state: State) -> Mapping[str, TaskResult]:
     """Return the results that a rerun reuses from the previous run, by task. Empty if the run is not a rerun.
 
     A task that was skipped because of its needs is omitted, because it will be skipped again. An approved job that is
-    executed again needs a new approval.
+    executed again needs a new approval. No result of a debug run is reused.
     """
     if run.submission is None or (rerun := run.submission.op.rerun) is None:
         return {}
     previous = state.run(rerun.run)
-    if previous is None or previous.submission is None:
+    if previous is None or previous.submission is None or previous.submission.op.is_debug:
         return {}
     rerun_tasks = select_tasks_to_rerun(previous, rerun, state.authority)
     reused: dict[str, TaskResult] = {}

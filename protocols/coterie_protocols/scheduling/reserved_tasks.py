@@ -1,6 +1,7 @@
 """Keeps members with an older release, which may join at any time, from claiming tasks that they would mishandle.
 
-Such a member would start a protected task without a grant, and run a whole called workflow for one of its tasks.
+Such a member would start a protected task without a grant, run a whole called workflow for one of its tasks, and
+ignore the restrictions of a debug run.
 """
 
 from collections.abc import Iterable
@@ -12,8 +13,15 @@ from coterie_protocols.scheduling.approval import get_gate
 
 
 def reserve_tasks(run: Submit, tasks: Iterable[TaskSpec]) -> tuple[TaskSpec, ...]:
-    """Add RELEASE_LABEL to tasks of `run` if it has protected tasks or calls. Only approvers claim gates anyway."""
-    is_affected = run.guarantee == "at-most-once" or any(task.protected or task.role for task in run.tasks)
+    """Add RELEASE_LABEL to tasks of `run` if it has protected tasks or calls, or is a debug run.
+
+    Only approvers claim gates anyway. A debug run also loses fail-fast, which would cancel its paused jobs.
+    """
+    if run.is_debug:
+        tasks = [replace(task, fail_fast=False) for task in tasks]
+    is_affected = (
+        run.is_debug or run.guarantee == "at-most-once" or any(task.protected or task.role for task in run.tasks)
+    )
     if run.rules < FINALITY_RULES or not is_affected:
         return tuple(tasks)
     return tuple(

@@ -24,6 +24,7 @@ def collect_task_facts(run: Submit, owners: tuple[PeerId, ...], task: TaskSpec) 
         actions=None if run_facts.actions is None else run_facts.actions.get(job, ()),
         steps=not task.deferred,
         tags=get_job_tags(run_facts, job),
+        is_debug=run.is_debug,
     )
 
 

@@ -18,7 +18,7 @@ from coterie_protocols.workflow.expressions.parser import parse_expression
 from coterie_protocols.workflow.expressions.syntax import find_contexts
 from coterie_protocols.workflow.expressions.template import OPEN, split_template
 from coterie_protocols.workflow.filter_pattern import PATTERN_CHARS_MAX, find_including_pattern, validate_pattern
-from coterie_protocols.workflow.model import Call, PlannedJob, Step, Submission
+from coterie_protocols.workflow.model import DEBUG_KEY, Call, PlannedJob, Step, Submission
 from coterie_protocols.workflow.parser import parse_workflow_untrusted
 from coterie_protocols.workflow.run_options import will_run
 from coterie_protocols.workflow.secret_usage import ALL, ScopedValues, find_secret_usage
@@ -201,7 +201,7 @@ def get_denial_reason(submission: Submission, job: PlannedJob, approved: Iterabl
     `approved` lists the environments for which the job has been approved.
     """
     name = _get_environment_name(job)
-    reason = submission.environments.get(name)
+    reason = submission.environments.get(name, submission.environments.get(ALL) if name else None)
     if reason == "" and name not in approved:
         return f"the environment {name} requires approval, and none of its approvers has approved this job"
     return reason or ""
@@ -257,12 +257,15 @@ def _has_unknown_group(submission: Submission, job: PlannedJob) -> bool:
 
 
 def mark_protected_tasks(op: Submit, submission: Submission, rules: Rules) -> Submit:
-    """Mark the tasks whose jobs may use a protected environment. A placeholder passes the mark on to its jobs."""
+    """Mark the tasks whose jobs may use a protected environment. A placeholder passes the mark on to its jobs.
+
+    A debug run is denied those environments. It must not take a turn among the runs that may use them.
+    """
     provenance = read_provenance(submission.git)
     by_default = provenance is not None and provenance.is_added
     marks = {name: rule.protected for name, rule in rules.items() if rule.protected is not None}
     marks[ALL] = by_default or any(marks.values())
-    if not marks[ALL]:
+    if not marks[ALL] or DEBUG_KEY in submission.git:
         return op
     used = _map_environments(submission, op.tasks, op.placement)
 
@@ -273,6 +276,12 @@ def mark_protected_tasks(op: Submit, submission: Submission, rules: Rules) -> Su
         return replace(task, protected=True, unprotected=tuple(unprotected) if task.role else ())
 
     return replace(op, tasks=tuple(map(mark, op.tasks)))
+
+
+def list_protected_environments(op: Submit, submission: Submission) -> set[str]:
+    """Return the environments because of which a run's tasks are protected."""
+    used = _map_environments(submission, op.tasks, op.placement)
+    return {name for task in op.tasks if task.protected for name in used[task.id] if name not in task.unprotected}
 
 
 def mark_called_tasks(tasks: Sequence[TaskSpec], called: Submission) -> tuple[TaskSpec, ...]:

@@ -17,6 +17,13 @@ JOBS_MAX: Final = 10_000
 """The maximum number of jobs in a plan, counting each matrix combination."""
 TRIAL_KEY: Final = "uncommitted"
 """The git metadata key that marks a trial run, whose source tree has uncommitted changes."""
+DEBUG_KEY: Final = "pause_s"
+"""The git metadata key that marks a debug run. Its value is the number of seconds for which a failed job pauses."""
+
+
+def is_trial(git: Mapping[str, str]) -> bool:
+    """Return whether a run is not a result of its commit. Every debug run is a trial run."""
+    return TRIAL_KEY in git or DEBUG_KEY in git
 
 
 class Position(NamedTuple):

@@ -7,7 +7,7 @@ from typing import Final
 
 from coterie_protocols.clock.ops import GROUP_CHARS_MAX, ConcurrencyGroup, TaskSpec
 from coterie_protocols.clock.provenance import read_provenance
-from coterie_protocols.workflow.model import TRIAL_KEY, Submission
+from coterie_protocols.workflow.model import Submission, is_trial
 from coterie_protocols.workflow.static_contexts import DIRECTORY_KEY, ORIGIN_KEY
 
 FORMER_NAMES_KEY: Final = "former_names"
@@ -53,7 +53,7 @@ def scope_group(group: ConcurrencyGroup | None, submission: Submission) -> Concu
     if group is None or not scope or not (submission.options.has_current_rules or (provenance and provenance.is_fork)):
         return group
     scope += f"#{provenance.pull_request}" if provenance and provenance.is_fork else ""
-    scope += "#trial" if TRIAL_KEY in submission.git and group.cancel_in_progress else ""
+    scope += "#trial" if is_trial(submission.git) and group.cancel_in_progress else ""
     suffix = f"@{hashlib.sha256(scope.encode(errors='replace')).hexdigest()[:_SCOPE_CHARS]}"
     return replace(group, name=group.name[: GROUP_CHARS_MAX - len(suffix)] + suffix)
 

@@ -17,6 +17,7 @@ from coterie_protocols.clock.ops import (
     TaskSpec,
 )
 from coterie_protocols.clock.provenance import read_provenance
+from coterie_protocols.clock.submission import PAUSE_S_MAX
 from coterie_protocols.errors import InvalidWorkflow
 from coterie_protocols.names import RELEASE_LABEL
 from coterie_protocols.workflow.action_reference import iter_action_names
@@ -25,8 +26,8 @@ from coterie_protocols.workflow.calls import resolve_call
 from coterie_protocols.workflow.cleanup_jobs import may_run_after_cancellation
 from coterie_protocols.workflow.matrix_jobs import DEFERRED
 from coterie_protocols.workflow.model import (
+    DEBUG_KEY,
     DEFAULT_OPTIONS,
-    TRIAL_KEY,
     Call,
     Concurrency,
     Plan,
@@ -34,6 +35,7 @@ from coterie_protocols.workflow.model import (
     RunOptions,
     Step,
     Submission,
+    is_trial,
 )
 from coterie_protocols.workflow.parser import parse_workflow_untrusted
 from coterie_protocols.workflow.run_options import matches_matrix, will_run
@@ -290,8 +292,13 @@ def build_run_facts(submission: Submission, placement: Placement) -> RunFacts:
         tags=group_tags_by_job(submission.files.get(submission.plan.file, ""), placement),
         workflow=_drop_if_too_long(submission.plan.file),
         provenance=read_provenance(git),
-        is_trial=TRIAL_KEY in git,
+        is_trial=is_trial(git),
+        pause_s=_parse_pause_s(git.get(DEBUG_KEY, "")),
     )
+
+
+def _parse_pause_s(text: str) -> int:
+    return min(int(text), PAUSE_S_MAX) if text.isdecimal() and len(text) <= CHARS_MAX else 0
 
 
 def get_repository_name(git: Mapping[str, str]) -> str:

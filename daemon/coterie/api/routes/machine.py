@@ -8,7 +8,7 @@ from fastapi import APIRouter, Query
 from starlette.responses import Response
 
 from coterie.api.responses import build_json_response, describe_response, mark_used
-from coterie.cluster.audit_log import JobAuditLog, ServedJob
+from coterie.cluster.audit_log import JobAuditLog, ServedJob, ShellAccess
 from coterie.monitoring.health_checks import ChecksView, HealthChecks
 from coterie.monitoring.notifications.views import NotificationsApi, NotificationsView, NotificationTestView
 from coterie.retention.disk import DiskService
@@ -54,6 +54,7 @@ class ServedJobsView:
 
     kept_since: str
     jobs: tuple[ServedJob, ...]
+    shells: tuple[ShellAccess, ...] = ()
     schema: Literal["coterie.served-jobs/1"] = "coterie.served-jobs/1"
 
 
@@ -67,7 +68,8 @@ def build_policy_router(audit_log: JobAuditLog) -> APIRouter:
     ) -> Response:
         """List the jobs that ran on this machine, with owners and secret names. `since` is an RFC 3339 UTC time."""
         jobs = await trio.to_thread.run_sync(audit_log.list_recent, since, limit)
-        return build_json_response(ServedJobsView(audit_log.read_start_time(), jobs))
+        shells = await trio.to_thread.run_sync(audit_log.list_shells, since, limit)
+        return build_json_response(ServedJobsView(audit_log.read_start_time(), jobs, shells))
 
     mark_used(log)
     return router

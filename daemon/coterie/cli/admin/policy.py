@@ -87,7 +87,7 @@ def log(socket: Path | None, as_json: bool, since: str | None) -> None:
     """Show the jobs that ran on this machine, with their submitters, repositories and secrets.
 
     The newest job is listed first. About 10,000 jobs are retained. Jobs that ran before the audit log existed are not
-    included.
+    included. A second table lists the shells, commands and retries in paused jobs.
     """
     client = get_client(socket)
     document = client.served_jobs(since or "")
@@ -110,6 +110,19 @@ def log(socket: Path | None, as_json: bool, since: str | None) -> None:
         print_table(["started", "submitter", "repository", "job", "run", "secrets"], rows)
     else:
         print_message("no jobs have run on this machine")
+    if shells := audit_log.get("shells"):
+        rows = [
+            [
+                _format_local_time(shell["at"]),
+                names.get(shell["member"], shorten_peer_id(shell["member"])),
+                shell["job"],
+                shorten_run_id(shell["run"]),
+                shell["action"],
+            ]
+            for shell in shells
+        ]
+        print_text("")
+        print_table(["attached", "member", "job", "run", "action"], rows)
     if (since or "") < audit_log["kept_since"]:
         print_message(
             f"the audit log starts at {_format_local_time(audit_log['kept_since'])}; earlier jobs are not recorded"

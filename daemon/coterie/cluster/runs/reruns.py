@@ -5,8 +5,9 @@ from contextlib import suppress
 from dataclasses import dataclass, replace
 
 from coterie.cluster.requests import RerunRequest
+from coterie.cluster.runs.debug_reruns import replan_for_debugging, restrict_to_requester
 from coterie.cluster.runs.large_inputs import attach_large_inputs
-from coterie.cluster.runs.submission import Submitter, attach_facts
+from coterie.cluster.runs.submission import Submitter, attach_facts, require_debuggable
 from coterie.cluster.secrets.value_store import ValueStores
 from coterie.cluster.view_builders import find_task_specs
 from coterie.peer.blob_fetcher import BlobFetcher
@@ -20,6 +21,7 @@ from coterie_protocols.replica.queries.runs import RunQueries
 from coterie_protocols.replica.replica import Replica
 from coterie_protocols.scheduling.run import Run
 from coterie_protocols.scheduling.run_numbers import get_first_run
+from coterie_protocols.workflow.debug_runs import mark_debug_run
 from coterie_protocols.workflow.deferred_jobs import expand_job
 from coterie_protocols.workflow.document import decode_submission_untrusted, encode_submission
 from coterie_protocols.workflow.model import PlannedJob, Submission
@@ -65,7 +67,10 @@ class RerunPlanner:
     submitter: Submitter
 
     async def build_op(self, run: Run, request: RerunRequest) -> Submit:
-        """Build the op that reruns `run` with the same plan, source, secrets and variables. May raise UserError."""
+        """Build the op that reruns `run` with the same plan, source, secrets and variables. May raise UserError.
+
+        The results of a debug run are never reused. The run that it repeated is rerun instead, or else all of its jobs.
+        """
         assert run.submission is not None, "lookups return only submitted runs"
         if not self.replica.runs.has_ended(run):
             raise RunNotFinished(
@@ -74,6 +79,13 @@ class RerunPlanner:
                 f"{run.id}`",
             )
         op, author = run.submission.op, run.submission.header.author
+        if op.is_debug:
+            repeated = self.replica.runs.get(op.rerun.run) if op.rerun else None
+            if repeated is not None and repeated.submission is not None:
+                return await self.build_op(repeated, request)
+            request = replace(request, failed=False, job=None)
+        if request.pause_s:
+            require_debuggable(op.guarantee, self.replica)
         submission = await self._fetch_plan(op, author)
         attempt, job = self.replica.runs.get_next_attempt(run), self._resolve_job(run, submission, request.job)
         has_current_rules = self.replica.members.rules_version >= FINALITY_RULES
@@ -85,10 +97,15 @@ class RerunPlanner:
             )
         rerun = Rerun(run.id, attempt, request.failed, job, get_first_run(run) if has_current_rules else None)
         self._require_jobs(run, rerun)
-        secrets = self._reseal_secrets(submission, author, request)
-        plan = op.plan  # Other peers already have this blob, so the rerun does not need this machine to stay online.
-        if secrets != submission.secrets:
-            plan = self.blobs.put(encode_submission(replace(submission, secrets=secrets)))
+        original, submission = submission, replace(submission, git=mark_debug_run(submission.git, request.pause_s))
+        if request.pause_s:
+            submission = restrict_to_requester(submission, op, request, self.submitter)
+            op = replan_for_debugging(op, submission)
+        if not request.pause_s or self._is_own_submission(run):
+            secrets = self._reseal_secrets(original, author, request)
+            submission = replace(submission, secrets=secrets, shared_secrets=original.shared_secrets)
+        # Other peers already have an unchanged plan, so the rerun does not need this machine to stay online.
+        plan = op.plan if submission == original else self.blobs.put(encode_submission(submission))
         rerun_op = replace(
             op,
             plan=plan,
@@ -98,6 +115,12 @@ class RerunPlanner:
         )
         rerun_op = attach_facts(self.submitter.protect_rerun(rerun_op, submission), submission)
         return attach_large_inputs(rerun_op, submission, self.blobs, self.replica)
+
+    def _is_own_submission(self, run: Run) -> bool:
+        """Return whether this machine's user submitted the run by hand, and so has obtained its secrets already."""
+        origins = (run.origin, self.replica.runs.get_original(run).origin)
+        is_own = all(origin and origin.submitter == self.key.peer_id and not origin.trigger_key for origin in origins)
+        return is_own and origins[1] is not None and origins[1].rerun is None
 
     async def _fetch_plan(self, op: Submit, author: PeerId) -> Submission:
         """Fetch the plan and source tree, so that other peers can get them from this machine, and return the plan."""

@@ -19,7 +19,7 @@ from coterie.ports.blobs import Blobs
 from coterie.runner.actions.action_finder import load_called_workflows
 from coterie.runner.actions.action_sources import ActionSources
 from coterie_protocols.clock.op_limits import find_op_error
-from coterie_protocols.clock.ops import FINALITY_RULES, Submit, TaskSpec, TriggerKey
+from coterie_protocols.clock.ops import FINALITY_RULES, ExecutionGuarantee, Submit, TaskSpec, TriggerKey
 from coterie_protocols.clock.provenance import Provenance, read_provenance, replace_provenance
 from coterie_protocols.encoding import Cid
 from coterie_protocols.errors import TryLater, UserError
@@ -28,6 +28,7 @@ from coterie_protocols.replica.replica import Replica
 from coterie_protocols.scheduling.task_facts import collect_task_facts
 from coterie_protocols.sync.messages import DISK, QUEUED
 from coterie_protocols.workflow.calls import WORKFLOWS_DIR
+from coterie_protocols.workflow.debug_runs import mark_debug_run
 from coterie_protocols.workflow.deferred_jobs import add_called_labels
 from coterie_protocols.workflow.document import encode_submission
 from coterie_protocols.workflow.environments import (
@@ -104,7 +105,11 @@ class Submitter:
 
         May raise InvalidWorkflow or UserError.
         """
-        request = await self.resolve_called_workflows(apply_event_context(self.attach_provenance(request, provenance)))
+        if request.pause_s:
+            require_debuggable(request.care, self._replica)
+        request = self.attach_provenance(request, provenance)
+        request = replace(request, git=mark_debug_run(request.git, request.pause_s))
+        request = await self.resolve_called_workflows(apply_event_context(request))
         return plan_submission(
             request,
             source,
@@ -164,12 +169,14 @@ class Submitter:
         Secrets are sealed for the members with the `work` role, and for those with the `submit` role, which may start
         the workflow later.
         """
+        if request.pause_s:
+            raise UserError("a registered workflow cannot pause its failed jobs", "coterie rerun RUN --failed --debug")
         used = find_secret_usage((request.text, *request.files.values()))
         own, readers = self._read_own_values(request, used), self._replica.members.find_with_role("work", "submit")
         return RegisteredWorkflow(
             file=request.file,
             text=request.text,
-            git=request.git,
+            git=mark_debug_run(request.git, 0),
             inputs=request.inputs,
             files=request.files,
             variables=used.select_variables(apply_overrides(own.variables, request.variables)),
@@ -199,6 +206,20 @@ class Submitter:
             stores.variables.get_values(repositories),
             {name: rules[name] for name in rules if used.environments & {name, ALL}},
             precedence,
+        )
+
+
+def require_debuggable(care: ExecutionGuarantee, replica: Replica) -> None:
+    """Raise UserError if a run cannot be a debug run."""
+    if care == "at-most-once":
+        raise UserError(
+            "an at-most-once run cannot be debugged, because steps may be retried", "submit it without --care"
+        )
+    if replica.members.rules_version < FINALITY_RULES:
+        names = ", ".join(map(replica.members.get_name, replica.members.outdated))
+        raise UserError(
+            f"these members have an older release, which would report a debug run as a real result: {names}",
+            "upgrade them, or debug on this machine: coterie run --shell-on-failure",
         )
 
 

@@ -10,6 +10,7 @@ from coterie.cluster.secrets.shared_store import SharedStore
 from coterie.cluster.secrets.value_store import apply_overrides, seal_for_members
 from coterie_protocols.clock.provenance import read_provenance
 from coterie_protocols.replica.replica import Replica
+from coterie_protocols.workflow.debug_runs import find_debug_denials
 from coterie_protocols.workflow.environments import EnvironmentAccess, EnvironmentRules, Rules, evaluate_access
 from coterie_protocols.workflow.registration import BOUND_TO_REPOSITORY, PASSED_EXPLICITLY, build_precedence_key
 from coterie_protocols.workflow.secret_usage import ALL, ScopedValues, SecretUsage
@@ -59,7 +60,8 @@ def resolve_run_values(
     provenance = read_provenance(request.git)
     selection = select_records(shared.records.read_all().values(), used, provenance)
     rules = _merge_rules(own.rules, selection.rules, request)
-    access = evaluate_access(rules, request.event, request.payload, request.git, selection.denied)
+    denied = {**selection.denied, **find_debug_denials(rules, used, request.git)}
+    access = evaluate_access(rules, request.event, request.payload, request.git, denied)
     shared_variables = {record: record.content for record in _filter_outranked(selection.variables, own, own.variables)}
     variables = apply_overrides(_overlay(own.variables, shared_variables), request.variables)
     shared_secrets = {
@@ -78,7 +80,7 @@ def resolve_run_values(
         used.select_variables(access.filter_variables(variables)),
         seal_for_members(used.select_secrets(values), replica.me, recipients),
         rules,
-        selection.denied,
+        denied,
         {
             environment: tuple(sorted(record.name for record in shared_secrets if record.environment == environment))
             for environment in sorted({record.environment for record in shared_secrets})

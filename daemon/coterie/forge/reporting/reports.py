@@ -7,8 +7,7 @@ from datetime import datetime
 from typing import Final, Literal
 from urllib.parse import quote
 
-from coterie.cluster.view_builders import RUN_CHARS_SHOWN
-from coterie.cluster.views import JobStepsView, JobView, RunView
+from coterie.cluster.views import RUN_CHARS_SHOWN, JobStepsView, JobView, RunView
 from coterie.forge.hosts import Host
 from coterie.forge.reporting.commit_runs import Commit
 from coterie.formats.humanize import truncate_to_line

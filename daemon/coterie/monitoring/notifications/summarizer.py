@@ -12,8 +12,7 @@ import trio
 from coterie.cluster.diagnosis.failures import JobFailure, diagnose_failure, extract_step_output, is_timeout
 from coterie.cluster.interface import Daemon
 from coterie.cluster.overview.commits import CommitInfo, read_commit
-from coterie.cluster.view_builders import RUN_CHARS_SHOWN
-from coterie.cluster.views import RunView
+from coterie.cluster.views import RUN_CHARS_SHOWN, RunView
 from coterie.formats.humanize import truncate_to_fit
 from coterie.formats.lines import BIDI_CONTROLS, TERMINAL_CONTROLS
 from coterie.monitoring.notifications.notification import JOBS_MAX, ChangeSummary, FailedJob

@@ -38,10 +38,15 @@ class RepositoryQueries:
         return min(matches, key=lambda repository: (repository.mode != "added", repository.state), default=None)
 
     def get_provenance(self, run: Run) -> Provenance | None:
-        """Return a run's provenance, with `is_fetched` set only if an authorized poller submitted the run."""
+        """Return a run's provenance, with `is_fetched` set only if an authorized poller submitted the run.
+
+        A debug run is never fetched, because its user can change any file.
+        """
         submission = run.submission
         provenance = submission.op.facts.provenance if submission and submission.op.facts else None
-        if submission is None or provenance is None or is_authorized_poller(submission.header, self._state.authority):
+        if submission is None or provenance is None:
+            return None
+        if is_authorized_poller(submission.header, self._state.authority) and not submission.op.is_debug:
             return provenance
         return replace(provenance, is_fetched=False)
 

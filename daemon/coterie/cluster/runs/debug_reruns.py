@@ -1,0 +1,48 @@
+"""Turns a rerun into a debug run, which has only the rights of a run that its requester submits by hand."""
+
+from dataclasses import replace
+
+from coterie.cluster.requests import RerunRequest, SubmitRequest
+from coterie.cluster.runs.submission import Submitter
+from coterie_protocols.clock.ops import Submit
+from coterie_protocols.clock.provenance import read_provenance
+from coterie_protocols.workflow.debug_runs import format_debug_denial
+from coterie_protocols.workflow.environments import evaluate_access, list_protected_environments
+from coterie_protocols.workflow.model import Submission
+from coterie_protocols.workflow.repository_scope import scope_group, scope_tasks
+from coterie_protocols.workflow.task_specs import build_group, build_task_specs, get_repository_name
+
+
+def restrict_to_requester(
+    submission: Submission, original: Submit, request: RerunRequest, submitter: Submitter
+) -> Submission:
+    """Replace the run's secrets with those that this machine would submit, and deny the protected environments.
+
+    `submission` must already be marked as a debug run. The rules of the `original` run's submitter still apply.
+    """
+    git, file = submission.git, submission.plan.file
+    provenance = read_provenance(git)
+    directories = (provenance.url,) if provenance and provenance.host_type == "directory" else ()
+    values = submitter.collect_values(
+        SubmitRequest(
+            file=file,
+            text=submission.files.get(file, ""),
+            event=submission.event,
+            payload=submission.payload,
+            git=git,
+            secrets=request.secrets,
+            files=submission.files,
+            repositories=(get_repository_name(git), *directories),
+        )
+    )
+    protected = {*submission.environments, *list_protected_environments(original, submission)}
+    denied = {**{name: format_debug_denial(name) for name in sorted(protected)}, **values.denied}
+    access = evaluate_access(values.rules, submission.event, submission.payload, git, denied)
+    return access.apply_to(replace(submission, secrets=values.secrets, shared_secrets=values.shared_secrets))
+
+
+def replan_for_debugging(original: Submit, submission: Submission) -> Submit:
+    """Return the op without approval gates, protected tasks or retries, in the concurrency groups of trial runs."""
+    tasks = build_task_specs(submission.plan, original.placement, options=submission.options)
+    group = scope_group(build_group(submission.plan.concurrency), submission)
+    return replace(original, tasks=scope_tasks(tasks, submission), group=group, retries=0)
