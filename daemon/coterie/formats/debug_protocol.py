@@ -17,18 +17,22 @@ The three files are a manifest of the changed paths, a tar archive of their cont
 
 import json
 import struct
-from collections.abc import Callable
+from collections.abc import Callable, Generator
+from contextlib import contextmanager
 from dataclasses import asdict, dataclass, fields
 from typing import IO, Final, TypeVar, cast, get_args
 
 import trio
 
+from coterie.system.exception_groups import flatten_exceptions
 from coterie_protocols.errors import BadMessage, UserError
 
 DATA_BYTES_MAX: Final = 32 * 1024
 FRAME_BYTES_MAX: Final = 1024 * 1024
 CHOICES: Final = ("retry", "skip", "fail")
 """The ways to resume a job. At a breakpoint, `retry` runs the step for the first time."""
+LOG_PREFIX: Final = "[debug session] "
+"""The start of the lines that record a pause in the job's log."""
 _HEADER: Final = struct.Struct(">cI")
 _MESSAGE, _DATA, _ERROR_DATA = b"m", b"d", b"e"
 
@@ -220,6 +224,15 @@ class DebugChannel:
             if not (data := await self._stream.receive_some()):
                 raise trio.BrokenResourceError("the connection was closed")
             self._buffer += data
+
+
+@contextmanager
+def unwrap_errors() -> Generator[None]:
+    """Replace an exception group by its first exception. Both directions of a stream usually fail for one reason."""
+    try:
+        yield
+    except ExceptionGroup as group:
+        raise next(flatten_exceptions(group)) from group
 
 
 def build_unexpected_error(frame: Frame) -> BadMessage:

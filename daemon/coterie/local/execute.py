@@ -11,7 +11,7 @@ from dataclasses import replace
 from itertools import count
 from pathlib import Path
 from tempfile import mkdtemp
-from typing import Final, NamedTuple
+from typing import TYPE_CHECKING, Final, NamedTuple
 
 import trio
 
@@ -38,6 +38,9 @@ from coterie_protocols.names import Cid, RunId, Status
 from coterie_protocols.workflow.model import PlannedJob, Position, Step
 from coterie_protocols.workflow.run_options import matches_matrix
 
+if TYPE_CHECKING:
+    from coterie.ports.debugger import TerminalDebugger
+
 GRACE: Final = Grace(interrupt_s=7.5, terminate_s=2.5)
 """The grace periods of GitHub's runner. They delay only the user, who can cut them short with Ctrl-C."""
 _CLEANUP_SCRIPT: Final = """
@@ -58,7 +61,12 @@ class RunExit(NamedTuple):
 
 
 def execute_local_run(
-    prepared: PreparedRun, run: SavedRun, reporter: RunReporter, jobs_max: int | None, on_warning: Callable[[str], None]
+    prepared: PreparedRun,
+    run: SavedRun,
+    reporter: RunReporter,
+    jobs_max: int | None,
+    on_warning: Callable[[str], None],
+    debugger: "TerminalDebugger | None" = None,
 ) -> RunExit:
     """Run all jobs that have not succeeded yet. By default, one job runs per CPU at a time.
 
@@ -70,7 +78,7 @@ def execute_local_run(
     probe_cache = ProbeCache(prepared.state_dir / "isolation-trial")
     with lock_work_dir(prepared.state_dir / "local-work") as work:
         jobs = JobRunner(work, settings, defer_large_removals=True, probe_cache=probe_cache)
-        machine = trio.run(_execute, prepared, run, reporter, jobs, labels, on_warning)
+        machine = trio.run(_execute, prepared, run, reporter, jobs, labels, on_warning, debugger)
     status = _compute_status(machine, labels)
     run.record_status(status)
     if not machine.is_finished:
@@ -92,11 +100,14 @@ async def _execute(
     jobs: JobRunner,
     labels: LocalLabels,
     on_warning: Callable[[str], None],
+    debugger: "TerminalDebugger | None",
 ) -> RunMachine:
     work = build_run_work(prepared, run, _pack_source(prepared, run, on_warning), labels)
-    running = WorkflowRun(work, jobs, LocalRunRecorder(run, reporter, unix_ms))
+    running = WorkflowRun(replace(work, debugger=debugger), jobs, LocalRunRecorder(run, reporter, unix_ms))
     async with trio.open_nursery() as nursery, jobs.supervisors.hold():
         nursery.start_soon(_handle_signals, running, nursery.cancel_scope)
+        if debugger is not None:
+            nursery.start_soon(debugger.offer_jobs)
         labels.sandbox_labels = (await jobs.find_isolation()).labels
         await running.run()
         nursery.cancel_scope.cancel()

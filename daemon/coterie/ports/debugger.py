@@ -62,3 +62,11 @@ class Debugger(Protocol):
     def on_resumed(self, job: PausedJob) -> None:
         """Handle the end of a pause, whether by a user's choice, expiry or cancellation."""
         ...
+
+
+class TerminalDebugger(Debugger, Protocol):
+    """A debugger whose user is at this process's terminal."""
+
+    async def offer_jobs(self) -> None:
+        """Open a shell in each job that pauses, until cancelled."""
+        ...

@@ -134,7 +134,7 @@ def _read_entries(file: BinaryIO) -> Iterator[_Entry]:
             continue
         extended = {}
         if entry.name not in HISTORY_ENTRIES or entry.kind != "0":
-            _check_name(entry.name)
+            check_name(entry.name)
         yield entry
 
 
@@ -177,7 +177,8 @@ def _read_pax_header(file: BinaryIO, size: int) -> dict[str, str]:
     return records
 
 
-def _check_name(name: str) -> None:
+def check_name(name: str) -> None:
+    """Raise BadMessage unless `name` is a normalized path inside a source tree and outside `.git`."""
     parts = name.split("/")
     if len(os.fsencode(name)) > PATH_BYTES_MAX or "\0" in name or not set(parts).isdisjoint(("", ".", "..", ".git")):
         raise BadMessage(f"source tree: invalid path {name[:200]!r}")

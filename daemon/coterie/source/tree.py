@@ -108,6 +108,13 @@ def pack_directory(
     return _pack(root, _list_all_files(root), out, files_max, bytes_max, mode)
 
 
+def pack_files(root: Path, names: Collection[str], out: Path) -> tuple[frozenset[str], tuple[str, ...]]:
+    """Pack the named files under `root`. Return the names that were packed, and the skipped paths."""
+    skipped = _pack(root, iter(names), out, FILES_MAX, BYTES_MAX, "w", _read_index_modes(root)).skipped
+    with tarfile.open(out) as tar:
+        return frozenset(tar.getnames()), skipped
+
+
 def _pack(
     root: Path,
     unsorted: Iterator[str],

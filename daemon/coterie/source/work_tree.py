@@ -70,7 +70,7 @@ class WorkTreeRecorder:
         self._indexes += 1
         index = self._staging_dir / f"index-{self._indexes}"
         if os.path.exists(real_index := _resolve_git_path(directory, "index")):
-            shutil.copyfile(real_index, index)
+            shutil.copy2(real_index, index)  # git needs the original time to notice edits made in the same second
         environment = {**self.environment, "GIT_INDEX_FILE": str(index)}
         names = "".join(f"{name}\0" for name in self._list_changed(directory, environment, prefix))
         # A job reads these objects only once, so use the fastest compression.

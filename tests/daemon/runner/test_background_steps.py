@@ -5,7 +5,7 @@ from pathlib import Path
 import pytest
 import trio
 
-from coterie.runner.jobs.cancellation import Cancellation
+from coterie.runner.jobs.cancellation import Cancellation, Timeouts
 from support.runner_harness import RunnerHarness, make_single_job_workflow
 
 
@@ -102,9 +102,14 @@ async def test_cancellation_interrupts_only_the_interruptible_block(autojump_clo
     assert trio.current_time() < 50
 
 
-async def test_deadline_interrupts_the_block(autojump_clock: trio.testing.MockClock) -> None:
-    cancellation = Cancellation()
-    with cancellation.interruptible(trio.current_time() + 3) as scope:
+async def test_timeout_does_not_count_suspended_time(autojump_clock: trio.testing.MockClock) -> None:
+    timeouts = Timeouts()
+    with timeouts.limit(3) as scope:
+        await trio.sleep(1)
+        with timeouts.suspend():
+            with timeouts.suspend():
+                await trio.sleep(20)
+            await trio.sleep(30)
         await trio.sleep(100)
     assert scope.cancelled_caught
-    assert cancellation.reason is None
+    assert trio.current_time() == 53

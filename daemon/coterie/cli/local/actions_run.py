@@ -53,7 +53,7 @@ SECRETS_FILE, VARIABLES_FILE = ".secrets", ".vars"
 RUN_NUMBER_KEY: Final = "run_number"
 RESUME_OPTIONS: Final = frozenset(
     {"secret", "secret_file", "labels", "jobs_max", "quiet", "verbose", "artifacts", "dry_run", "skip_other_platforms"}
-)
+) | {"shell_on_failure", "break_before"}
 
 
 def run_actions_files(path: Path, as_json: bool, options: Mapping[str, Any]) -> int:
@@ -79,7 +79,7 @@ def resume_actions_run(
     if file is not None and str(file.resolve()) != run.request.file:
         raise UserError(f"that run is for a different workflow: {run.request.file}", "omit FILE")
     reject_options(explicit_options - RESUME_OPTIONS, "a new run; a resumed run keeps its original options")
-    if run.status == "success":
+    if run.status == "success" and not run.is_debugged:
         print_message("the run has already succeeded")
         _unpack_artifacts(run, options["artifacts"])
         if as_json:
@@ -96,8 +96,9 @@ def resume_actions_run(
     run.request = replace(run.request, labels=(*run.request.labels, *options["labels"]), value_files=value_files)
     if options["skip_other_platforms"] is not None:
         run.request = replace(run.request, skips_other_platforms=options["skip_other_platforms"])
-    run.attempt += 1
-    run.status = None
+    if run.is_debugged:
+        print_message("the run was debugged, so none of its results are reused")
+    run.begin_next_attempt()
     return run_request(run.request, values, as_json, options, run)
 
 
@@ -193,6 +194,11 @@ def run_request(
 
         show_dry_run(prepared, run, request, as_json)
         return 0
+    rules = None
+    if options.get("shell_on_failure") or options.get("break_before"):
+        from coterie.cli.debug.local_debugger import build_pause_rules
+
+        rules = build_pause_rules(options["shell_on_failure"], options["break_before"], prepared.workflow.submission)
     if changes and not request.as_act:
         print_message("trial run: the work tree has uncommitted changes")
     warn_if_workflow_pushes(prepared.workflow.submission.files.values(), changes)
@@ -206,7 +212,13 @@ def run_request(
             run.record_attempt()
             if run.attempt == 1 and RUN_NUMBER_KEY in request.git:
                 save_run_number(request.file, int(request.git[RUN_NUMBER_KEY]))
-            status, interrupted = execute_local_run(prepared, run, reporter, options["jobs_max"], print_message)
+            if rules is None:
+                status, interrupted = execute_local_run(prepared, run, reporter, options["jobs_max"], print_message)
+            else:
+                from coterie.cli.debug.local_debugger import debug_local_run
+
+                is_quiet = as_json or options["quiet"]
+                status, interrupted = debug_local_run(prepared, run, reporter, options["jobs_max"], rules, is_quiet)
     except KeyboardInterrupt:
         print_message(f"killed; completed jobs are saved; to resume: coterie workflow run --resume {run.id}")
         return EXIT_INTERRUPTED
@@ -223,7 +235,9 @@ def run_request(
         if len(run.jobs) > 1 and not only_failures:
             print_failures(reporter.failed)
         print_summary(run.jobs, run.attempt, status, time.monotonic() - started_at, only_failures)
-        if status != "success":
+        if run.is_debugged:
+            print_message(f"the run was debugged; to run all jobs again: coterie workflow run --resume {run.id}")
+        elif status != "success":
             print_message(f"to rerun the unsuccessful jobs: coterie workflow run --resume {run.id}")
     return EXIT_INTERRUPTED if interrupted else 0 if status == "success" else EXIT_FAILED
 

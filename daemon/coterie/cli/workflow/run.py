@@ -50,6 +50,13 @@ Example:   coterie workflow run .github/workflows/ci.yml
     "-e", "--payload", type=click.Path(path_type=Path), metavar="FILE", help="JSON file with the event payload."
 )
 @click.option("-a", "--actor", help="User who triggered the event  [default: git's user.name]")
+@click.option("--shell-on-failure", is_flag=True, help="Open a shell in a job when a step fails, then retry the step.")
+@click.option(
+    "--break-before",
+    multiple=True,
+    metavar="STEP",
+    help="Open a shell before the step with this ID or name (repeatable).",
+)
 @click.option("-q", "--quiet", is_flag=True, help="Show only failures and the result.")
 @click.option("-v", "--verbose", is_flag=True, help="Also show step inputs and skipped steps.")
 @json_option

@@ -80,6 +80,19 @@ class SavedRun:
     results: dict[tuple[str, int], SavedJob] = field(default_factory=dict[tuple[str, int], SavedJob])
     running: dict[str, StartedJob] = field(default_factory=dict[str, StartedJob])
     definitions: dict[str, JobDefinition] = field(default_factory=dict[str, JobDefinition])
+    is_debugged: bool = False
+    """Whether a user has interacted with a paused job of the latest attempt."""
+
+    def begin_next_attempt(self) -> None:
+        """Prepare to resume the run. The results of a debugged run are dropped, so that all of its jobs run again."""
+        self.attempt, self.status, self.running = self.attempt + 1, None, {}
+        if self.is_debugged:
+            self.jobs, self.is_debugged = {}, False
+
+    def record_debugging(self) -> None:
+        """Mark the current attempt as debugged."""
+        self.is_debugged = True
+        self._append({"debugged": True})
 
     def record_attempt(self) -> None:
         """Record the start of an attempt."""
@@ -134,6 +147,7 @@ class SavedRun:
             "file": self.request.file,
             "folder": str(self.directory),
             "is_trial": self.is_trial,
+            "is_debugged": self.is_debugged,
             "jobs": [_encode_job(job) for job in self.jobs.values()],
         }
 
@@ -160,7 +174,10 @@ def load_run(directory: Path) -> SavedRun:
                 require_known_format(directory / RUN_FILE, entry.get("schema"), SCHEMA)
                 request = request_from_json(entry["request"])
                 run = run or SavedRun(directory, entry["run"], request)
-                run = replace(run, request=request, attempt=entry["attempt"], status=None, running={})
+                run.begin_next_attempt()
+                run = replace(run, request=request, attempt=entry["attempt"])
+            elif run is not None and "debugged" in entry:
+                run.is_debugged = True
             elif run is not None and "began" in entry:
                 run.running[entry["began"]["id"]] = StartedJob(**entry["began"])
             elif run is not None and "job" in entry:

@@ -142,6 +142,7 @@ async def run_built_in(step: StepContext, action: BuiltInAction, inputs: Mapping
         find_mirror=job.resources.actions.sources.find_mirror,
         runner_dir=job.resources.actions.sources.runner_dir,
         attempt=job.config.task.attempt,
+        on_checkout=step.debugger.record_checkout if step.debugger else None,
         job_status=job.progress,
         outputs=effects.outputs,
         state=step.use.state,

@@ -47,6 +47,8 @@ class ActionCall:
     find_mirror: Callable[[str, str], Path | None] = _find_no_mirror
     runner_dir: Path | None = None
     attempt: int = 1
+    on_checkout: "Callable[[ActionCall, str], Awaitable[None]] | None" = None
+    """Called with the directory in which the run's source tree has been checked out."""
     job_status: Literal["success", "failure", "cancelled"] = "success"
     outputs: dict[str, str] = field(default_factory=dict[str, str])
     state: dict[str, str] = field(default_factory=dict[str, str])

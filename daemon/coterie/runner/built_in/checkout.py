@@ -59,6 +59,9 @@ async def _check_out(call: ActionCall) -> None:
         inputs=options,
     )
     call.outputs["commit"] = str(response.get("commit") or "")
+    is_source_tree = is_run_repository and (not options["ref"] or call.outputs["commit"] == call.github.get("sha"))
+    if is_source_tree and call.on_checkout is not None:
+        await call.on_checkout(call, directory)
     call.outputs["ref"] = ref or (str(call.github.get("ref") or "") if is_run_repository else "")
 
 

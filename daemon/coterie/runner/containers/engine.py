@@ -20,8 +20,14 @@ from typing import Any, Final, Literal
 import trio
 
 from coterie.runner.steps.step_use import JobStepFailed
-from coterie.sandbox.isolation.job_processes import CannotStart, Exit, JobCommand, JobProcesses, SupervisorLost
-from coterie.sandbox.output_reader import OutputListener
+from coterie.sandbox.isolation.job_processes import (
+    CannotStart,
+    CommandOutput,
+    Exit,
+    JobCommand,
+    JobProcesses,
+    SupervisorLost,
+)
 
 EngineChoice = Literal["auto", "podman", "docker", "none"]
 """The values of the `container_engine` setting."""
@@ -177,7 +183,7 @@ class EngineClient:
         self,
         *arguments: str,
         env: Mapping[str, str] = NO_VARIABLES,
-        listener: LineWriter | OutputListener,
+        listener: CommandOutput,
         send_signal: Callable[[signal.Signals], Awaitable[None]] | None = None,
     ) -> Exit:
         """Run a command to completion. `env` holds variables for the engine to pass on to the container.

@@ -6,7 +6,7 @@ Source: actions/runner, ContainerOperationProvider.cs and StepHost.cs.
 import os
 import shutil
 import signal
-from collections.abc import Callable, Mapping, Sequence
+from collections.abc import Mapping, Sequence
 from dataclasses import dataclass
 from functools import partial
 from typing import Final
@@ -16,8 +16,7 @@ from coterie.runner.containers.factory import ContainerFactory, build_env_option
 from coterie.runner.containers.spec import ContainerSpec
 from coterie.runner.files.exchange import ExchangeDirectory
 from coterie.runner.steps.step_use import JobStepFailed
-from coterie.sandbox.isolation.job_processes import Exit, JobCommand, LimitExceeded
-from coterie.sandbox.output_reader import OutputListener
+from coterie.sandbox.isolation.job_processes import CommandOutput, Exit, JobCommand, LimitExceeded, StandardStreams
 from coterie.sandbox.workspace import Workspace, translate_path
 
 GITHUB_DIR = "/github"
@@ -105,7 +104,7 @@ class JobContainer:
     id: str
     variables: Mapping[str, str]
 
-    async def run(self, command: JobCommand, listener: Callable[[str], None] | OutputListener) -> Exit:
+    async def run(self, command: JobCommand, listener: CommandOutput) -> Exit:
         """Run a step's command in the container, as `JobProcesses.run` does on the host."""
         pid_file = self.client.allocate_path("process").name
         self.exchange.create(pid_file)
@@ -114,7 +113,14 @@ class JobContainer:
         env_options, client_env = build_env_options(env, self.client.allocate_path("env"))
         try:
             return await self.client.run(
-                *("exec", "--workdir", to_container(str(command.cwd)), *env_options, self.id),
+                *(
+                    "exec",
+                    *_build_stream_options(listener),
+                    "--workdir",
+                    to_container(str(command.cwd)),
+                    *env_options,
+                    self.id,
+                ),
                 *(
                     "sh",
                     "-c",
@@ -170,6 +176,13 @@ class JobContainer:
             "cannot run a JavaScript action: the container's image has no node, and the host's node is missing "
             "or does not run in the container"
         )
+
+
+def _build_stream_options(output: CommandOutput) -> tuple[str, ...]:
+    if not isinstance(output, StandardStreams):
+        return ()
+    # By default, the engine's client would intercept Ctrl-P.
+    return ("--interactive", "--detach-keys=", *(("--tty",) if output.is_terminal else ()))
 
 
 async def start_job_container(

@@ -1,4 +1,4 @@
-"""Graceful cancellation: interrupts a job but lets its `always()` steps run."""
+"""Graceful cancellation, which interrupts a job but lets its `always()` steps run, and the job's timeouts."""
 
 import math
 from collections.abc import Generator
@@ -30,9 +30,9 @@ class Cancellation:
             child.request(reason)
 
     @contextmanager
-    def interruptible(self, deadline: float = math.inf) -> Generator[trio.CancelScope]:
-        """Interrupt the block when cancellation is requested, or at `deadline` (on trio's clock)."""
-        with trio.CancelScope(deadline=deadline) as scope:
+    def interruptible(self) -> Generator[trio.CancelScope]:
+        """Interrupt the block when cancellation is requested."""
+        with trio.CancelScope() as scope:
             if self.reason is not None:
                 scope.cancel()
             self._scopes.add(scope)
@@ -52,3 +52,35 @@ class Cancellation:
             yield child
         finally:
             self._children.discard(child)
+
+
+class Timeouts:
+    """The timeouts of a job and its running steps. They stand still while the job is paused."""
+
+    def __init__(self) -> None:
+        self._remaining_s: dict[trio.CancelScope, float] = {}
+        self._suspensions = 0
+
+    @contextmanager
+    def limit(self, seconds: float) -> Generator[trio.CancelScope]:
+        """Interrupt the block once the job has run for `seconds`."""
+        with trio.move_on_after(math.inf if self._suspensions else seconds) as scope:
+            self._remaining_s[scope] = seconds
+            try:
+                yield scope
+            finally:
+                del self._remaining_s[scope]
+
+    @contextmanager
+    def suspend(self) -> Generator[None]:
+        if not self._suspensions:
+            for scope in self._remaining_s:
+                self._remaining_s[scope], scope.deadline = scope.deadline - trio.current_time(), math.inf
+        self._suspensions += 1
+        try:
+            yield
+        finally:
+            self._suspensions -= 1
+            if not self._suspensions:
+                for scope, remaining_s in self._remaining_s.items():
+                    scope.deadline = trio.current_time() + remaining_s

@@ -15,7 +15,7 @@ from coterie.runner.jobs.contexts import JobConfig, build_github_context
 from coterie.runner.jobs.job_state import JobResources, JobRuntimeState
 from coterie.runner.output.step_records import StepOutput, StepResult
 from coterie.runner.steps.background_steps import BackgroundSteps
-from coterie.runner.steps.step_context import StepContext, format_raw_title
+from coterie.runner.steps.step_context import StepContext, StepDebugger, format_raw_title
 from coterie.runner.steps.step_run import evaluate_boolean, evaluate_timeout_minutes, run_step
 from coterie.runner.steps.step_use import JobStepFailed, Stage, StepInstance, StepScope
 from coterie_protocols.errors import UserError
@@ -52,6 +52,7 @@ class JobRun:
     def __init__(self, config: JobConfig, job: PlannedJob, tools: JobResources, limits: JobLimits) -> None:
         self._job = job
         self._limits = limits
+        self._debugger: StepDebugger | None = None
         self._state = JobRuntimeState(config, job, tools)
         self._scope = StepScope(build_github_context(config, job.job), dict(config.submission.inputs))
 
@@ -66,6 +67,10 @@ class JobRun:
             uses = await state.resources.actions.prepare(self._job.steps)
         except (ExpressionError, JobStepFailed) as error:
             return self._fail(str(error))
+        if state.resources.debugger is not None:
+            from coterie.runner.debug.job_debugger import JobDebugger  # lazy: few runs are debugged
+
+            self._debugger = JobDebugger(state, self._job.job, uses, state.resources.debugger)
         async with trio.open_nursery() as nursery:
             steps = trio.CancelScope()
             nursery.start_soon(self._watch_for_cancellation, minutes, steps)
@@ -123,7 +128,7 @@ class JobRun:
 
     async def _run_stage(self, stage: Stage, uses: Sequence[StepInstance]) -> None:
         for use in uses:
-            run = partial(run_step, self._state, self._scope, use, stage)
+            run = partial(run_step, self._state, self._scope, use, stage, self._debugger)
             if use.step.background and stage == "main":
                 self._state.background.start(use, run)
             else:
@@ -138,7 +143,7 @@ class JobRun:
     async def _watch_for_cancellation(self, minutes: float, steps: trio.CancelScope) -> None:
         """Cancel the job on request or timeout, then stop any steps that outlast the grace period."""
         state, cancellation = self._state, self._state.resources.cancellation
-        with cancellation.interruptible(trio.current_time() + minutes * 60):
+        with state.timeouts.limit(minutes * 60), cancellation.interruptible():
             await trio.sleep_forever()
         if cancellation.reason is None:
             state.error(f"The job has exceeded the maximum execution time of {minutes:g} minutes.")

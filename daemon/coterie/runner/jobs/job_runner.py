@@ -69,6 +69,7 @@ from coterie_protocols.workflow.model import PlannedJob, Submission
 from coterie_protocols.workflow.secret_validation import TOKEN_NAME
 
 if TYPE_CHECKING:
+    from coterie.ports.debugger import Debugger
     from coterie.ports.job_api import JobApi
     from coterie.ports.relay import PermissionResolver, TokenIssuer
     from coterie.runner.service import ToolkitService
@@ -126,6 +127,7 @@ class JobRequest:
     cancellation: Cancellation = field(default_factory=Cancellation)
     get_permissions: "PermissionResolver" = dict[str, str]
     cache_access: CacheAccess = FULL_CACHE_ACCESS
+    debugger: "Debugger | None" = None
 
 
 _STATUS_PHRASES: Final[Mapping[Status, str]] = {
@@ -272,7 +274,7 @@ class JobRunner:
             env = {**env, **gpus.build_environment(hides_other_nodes=isolation.level != "host")}
         installations = link_tool_caches(workspace, settings.isolation.tool_caches)
         link_repository_name(request.config.workspace, repository)
-        store = GuardedArtifactStore(request.store, request.config.masker, request.cache_access)
+        store = GuardedArtifactStore(request.store, request.config.masker, request.cache_access, request.debugger)
         request = replace(request, config=replace(request.config, base_env=env), store=store)
         online = settings.policy.network == "any" and OFFLINE_LABEL not in map(str.lower, request.job.labels)
         confinement = isolation.build_job_confinement(request.config.workspace, settings.job_limits, network=online)
@@ -326,6 +328,7 @@ class JobRunner:
                     cancellation=request.cancellation,
                     failure_hints=build_failure_hints(confinement),
                     gateway=gateway,
+                    debugger=request.debugger,
                 )
                 outcome = await JobRun(config, request.job, tools, settings.limits).run()
         if self._probe_cache is not None and self._isolation is not None and not self._isolation.rejected:

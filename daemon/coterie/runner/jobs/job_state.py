@@ -13,7 +13,7 @@ from coterie.runner.actions.action_finder import ActionFinder
 from coterie.runner.containers.job_containers import JobContainers
 from coterie.runner.files.exchange import ExchangeDirectory
 from coterie.runner.files.hash_files import FileHashes
-from coterie.runner.jobs.cancellation import Cancellation
+from coterie.runner.jobs.cancellation import Cancellation, Timeouts
 from coterie.runner.jobs.contexts import (
     HOST_ONLY_VARIABLES,
     JobConfig,
@@ -28,8 +28,7 @@ from coterie.runner.steps.background_steps import BackgroundSteps
 from coterie.runner.steps.conditions import Progress, build_status_functions
 from coterie.runner.steps.environment_files import prepend_paths
 from coterie.runner.steps.step_use import JobStepFailed, StepEffects, StepInstance
-from coterie.sandbox.isolation.job_processes import Exit, JobCommand, JobProcesses
-from coterie.sandbox.output_reader import OutputListener
+from coterie.sandbox.isolation.job_processes import CommandOutput, Exit, JobCommand, JobProcesses
 from coterie_protocols.clock.job_files import Artifact, Cache
 from coterie_protocols.errors import UserError
 from coterie_protocols.names import Cid
@@ -38,6 +37,7 @@ from coterie_protocols.workflow.job_access import FULL_CACHE_ACCESS, CacheAccess
 from coterie_protocols.workflow.model import PlannedJob
 
 if TYPE_CHECKING:
+    from coterie.ports.debugger import Debugger
     from coterie.runner.service import ToolkitService
     from coterie.runner.service.gateway import Gateway
 
@@ -64,6 +64,7 @@ class JobResources:
     cancellation: Cancellation = field(default_factory=Cancellation)
     failure_hints: Mapping[str, str] = field(default_factory=dict[str, str])
     gateway: "Gateway | None" = None
+    debugger: "Debugger | None" = None
 
 
 class JobRuntimeState:
@@ -88,6 +89,7 @@ class JobRuntimeState:
         """The job's top-level action steps in start order. Their `post` stages run in reverse order."""
         self.background: BackgroundSteps
         """The job's background steps. Set only while steps are running."""
+        self.timeouts = Timeouts()
         self._path: list[str] = []
         self._defaults = _sanitize_variables(build_default_variables(config))
         self._fixed = _sanitize_variables(build_fixed_variables(config, job.job))
@@ -150,7 +152,7 @@ class JobRuntimeState:
         gh = self.resources.gateway.gh if self.resources.gateway else None
         return env if gh is None else env | gh.build_variables(env, is_container=is_container)
 
-    async def run(self, command: JobCommand, listener: OutputListener) -> Exit:
+    async def run(self, command: JobCommand, listener: CommandOutput) -> Exit:
         """Run a step's command, in the job container if there is one."""
         container = self.resources.containers.job
         return await (self.resources.processes if container is None else container).run(command, listener)
@@ -224,7 +226,14 @@ class GuardedArtifactStore:
     Artifact names and cache keys are visible to the whole coterie. The wrapper also enforces `cache-mode`.
     """
 
-    def __init__(self, store: ArtifactStore, masker: Masker, cache_access: CacheAccess = FULL_CACHE_ACCESS) -> None:
+    def __init__(
+        self,
+        store: ArtifactStore,
+        masker: Masker,
+        cache_access: CacheAccess = FULL_CACHE_ACCESS,
+        debugger: "Debugger | None" = None,
+    ) -> None:
+        self._debugger = debugger
         self._store = store
         self._cache_access = cache_access
         self._masker = masker
@@ -263,6 +272,8 @@ class GuardedArtifactStore:
         """Store a cache. Raise UserError if its key contains a secret, or if the job may not save caches."""
         if "save" not in self._cache_access:
             raise UserError("the job's cache-mode does not allow saving caches")
+        if self._debugger is not None and self._debugger.is_touched:
+            raise UserError("a debugged run saves no caches")
         self._reject_secret("the cache key", cache.key)
         self._store.add_cache(cache)
 

@@ -72,6 +72,7 @@ class RunMachine:
         preset_outcome: Callable[[MatrixJob], JobOutcome | None] = lambda _: None,
         is_selected: Callable[[PlannedJob], bool] = lambda _: True,
         reservation: Reservation | None = None,
+        allows_fail_fast: bool = True,
     ) -> None:
         self.top = top
         self.is_finished = False
@@ -79,6 +80,7 @@ class RunMachine:
         self._free_slots = jobs_max
         self._preset_outcome = preset_outcome
         self._is_selected = is_selected
+        self._allows_fail_fast = allows_fail_fast
         self._reservation = reservation
         self._started: set[MatrixJob] = set()
         self._ready: deque[tuple[WorkflowInstance, str]] = deque()
@@ -271,7 +273,7 @@ class RunMachine:
             next_job = self._groups.leave(job, concurrency)
             if next_job is not None:
                 self._on_group_acquired(next_job)
-        if outcome.status == "failure" and not outcome.tolerated and matrix.fail_fast:
+        if outcome.status == "failure" and not outcome.tolerated and matrix.fail_fast and self._allows_fail_fast:
             for other in [other for other in matrix.jobs if other.state != "ended"]:
                 self._cancel(other, f"{job.id} failed (fail-fast)")
         matrix.unfinished -= 1

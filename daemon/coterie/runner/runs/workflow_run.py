@@ -4,7 +4,7 @@ from collections.abc import Callable, Sequence
 from dataclasses import dataclass, replace
 from functools import partial
 from pathlib import Path
-from typing import Protocol, cast
+from typing import TYPE_CHECKING, Protocol, cast
 
 import trio
 
@@ -26,6 +26,9 @@ from coterie_protocols.workflow.expressions import ExpressionError, interpolate
 from coterie_protocols.workflow.model import Json, PlannedJob
 from coterie_protocols.workflow.run_options import add_environment, lacks_platform, matches_matrix
 from coterie_protocols.workflow.static_contexts import build_strategy_context
+
+if TYPE_CHECKING:
+    from coterie.ports.debugger import Debugger
 
 
 class RunObserver(Protocol):
@@ -58,7 +61,7 @@ class RunExecutionRequest:
 
     `task` holds the attempt data that all jobs share, and `source` is the tar file of the submitted tree.
     `preset_outcome`, `is_selected` and `reservation` are passed to `RunMachine`. `adapt` may modify a job before it
-    runs.
+    runs. With a `debugger`, jobs can pause, and a failed job does not cancel the rest of its matrix.
     """
 
     task: JobAttempt
@@ -68,6 +71,7 @@ class RunExecutionRequest:
     preset_outcome: Callable[[MatrixJob], JobOutcome | None] = lambda _: None
     is_selected: Callable[[PlannedJob], bool] = lambda _: True
     adapt: Callable[[PlannedJob], PlannedJob] = lambda job: job
+    debugger: "Debugger | None" = None
     reservation: Reservation | None = None
 
 
@@ -87,6 +91,7 @@ class WorkflowRun:
             lambda job: self.find_exclusion(job.workflow, job.planned) or request.preset_outcome(job),
             request.is_selected,
             request.reservation,
+            allows_fail_fast=request.debugger is None,
         )
 
     async def run(self) -> None:
@@ -147,6 +152,7 @@ class WorkflowRun:
             cancellation=self._cancellations[job],
             get_permissions=partial(job.workflow.get_permissions, job.planned),
             cache_access=job.workflow.get_cache_access(job.planned),
+            debugger=self._request.debugger,
         )
 
     def interrupt(self, job: MatrixJob, reason: str) -> None:

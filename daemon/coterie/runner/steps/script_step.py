@@ -8,6 +8,7 @@ import shlex
 from collections.abc import Callable
 from dataclasses import dataclass, replace
 from functools import lru_cache
+from pathlib import Path
 from typing import Final
 
 import trio
@@ -54,14 +55,17 @@ async def run_script(step: StepContext) -> None:
     text, shell, directory = await step.evaluate_with_hashes(
         lambda: (step.render(definition.run), step.render(definition.shell), step.render(definition.working_directory))
     )
-    env, workspace = step.build_variables(), step.job.config.workspace
+    env = step.build_variables()
     command = await _prepare_command(step, text, shell or defaults.shell or None, env.get("PATH", ""))
     await step.log_start((*text.strip().splitlines(), f"shell: {command.display}", *format_section("env", step.env)))
-    # The step's working-directory overrides the default even if it evaluates to an empty string.
-    cwd = workspace.job_source / (
-        directory if definition.working_directory is not None else defaults.working_directory or ""
-    )
+    cwd = resolve_working_directory(step, directory)
     await run_process(step, files, JobCommand(command.argv, env, cwd), step.output.error)
+
+
+def resolve_working_directory(step: StepContext, evaluated: str) -> Path:
+    """Return a script's directory. The step's own `working-directory` overrides the default even if it is empty."""
+    is_set = step.use.step.working_directory is not None
+    return step.job.config.workspace.job_source / (evaluated if is_set else step.scope.defaults.working_directory or "")
 
 
 async def _prepare_command(step: StepContext, text: str, shell: str | None, search_path: str) -> ShellCommand:

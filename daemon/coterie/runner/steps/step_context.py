@@ -1,8 +1,9 @@
 """The context in which one stage of a step executes: template evaluation, environment and output."""
 
 from collections.abc import Callable, Iterable, Mapping
-from typing import TypeVar, cast
+from typing import Protocol, TypeVar, cast
 
+from coterie.runner.built_in.action import ActionCall
 from coterie.runner.jobs.contexts import build_job_context, build_step_variables
 from coterie.runner.jobs.job_state import JobRuntimeState
 from coterie.runner.output.step_records import StepOutput
@@ -22,14 +23,30 @@ T = TypeVar("T")
 _UNTITLED = "run"
 
 
+class StepDebugger(Protocol):
+    """The hooks through which a job pauses. `debug.job_debugger.JobDebugger` implements and documents them."""
+
+    def enter_step(self, step: "StepContext") -> bool: ...
+    async def pause(self, step: "StepContext", failure: str | None) -> str: ...
+    async def record_checkout(self, call: ActionCall, directory: str) -> None: ...
+
+
 class StepContext:
     """The context of one stage of a step.
 
     `step_env` is the `env` of the step itself, and `github` is the step's private copy of the `github` context.
     """
 
-    def __init__(self, job: JobRuntimeState, scope: StepScope, use: StepInstance, stage: Stage) -> None:
+    def __init__(
+        self,
+        job: JobRuntimeState,
+        scope: StepScope,
+        use: StepInstance,
+        stage: Stage,
+        debugger: StepDebugger | None = None,
+    ) -> None:
         self.job = job
+        self.debugger = debugger
         self.scope = scope
         self.use = use
         self.stage: Stage = stage

@@ -69,7 +69,7 @@ async def run_process(
         if not exit_.ok and (message := job.resources.containers.explain_failure()):
             raise JobStepFailed(message)
         if not exit_.ok:
-            report_exit(f"Process completed with exit code {_to_shell_exit_code(exit_)}.")
+            report_exit(f"Process completed with exit code {to_shell_exit_code(exit_)}.")
     except (CannotStart, LimitExceeded, SupervisorLost) as error:
         raise JobStepFailed(str(error)) from None
     finally:
@@ -85,9 +85,9 @@ async def run_process(
         raise JobStepFailed(failure, already_logged=True)
 
 
-def _to_shell_exit_code(exit_: Exit) -> int | None:
+def to_shell_exit_code(exit_: Exit) -> int:
     """Return the exit code as shells report it: 128 plus the signal number for a process that was killed."""
-    return exit_.code if exit_.signal is None else 128 + exit_.signal
+    return exit_.returncode if exit_.signal is None else 128 + exit_.signal
 
 
 def _describe_exit(exit_: Exit) -> str:

@@ -18,7 +18,7 @@ from coterie.runner.jobs.job_state import JobRuntimeState
 from coterie.runner.output.step_records import StepResult, mask_annotation
 from coterie.runner.steps.conditions import Decision, decide_step
 from coterie.runner.steps.script_step import run_script
-from coterie.runner.steps.step_context import StepContext, evaluate_title, format_raw_title
+from coterie.runner.steps.step_context import StepContext, StepDebugger, evaluate_title, format_raw_title
 from coterie.runner.steps.step_use import JobStepFailed, ResolvedAction, Stage, StepInstance, StepScope, StepStopped
 from coterie_protocols.names import Status
 from coterie_protocols.workflow.action_reference import RepositoryAction, read_reference
@@ -39,14 +39,46 @@ class _StageState:
     outcome: Status = "cancelled"
     reason: str = ""
     has_started: bool = False
+    is_at_breakpoint: bool = False
+    seconds: float = 0.0
 
 
-async def run_step(job: JobRuntimeState, scope: StepScope, use: StepInstance, stage: Stage) -> None:
-    """Run one stage of a step if its condition holds. Failures are logged and recorded in `scope` or the job."""
+async def run_step(
+    job: JobRuntimeState, scope: StepScope, use: StepInstance, stage: Stage, debugger: StepDebugger | None = None
+) -> None:
+    """Run one stage of a step if its condition holds. Failures are logged and recorded in `scope` or the job.
+
+    If a debugger retries the stage, only the last attempt has a result.
+    """
+    step, state = StepContext(job, scope, use, stage, debugger), _StageState()
+    try:
+        await _run_attempt(step, state)
+        while await _consult_debugger(step, state):
+            step, state = StepContext(job, scope, use, stage, debugger), _StageState()
+            await _run_attempt(step, state)
+    finally:
+        conclusion = _conclude(step, state)
+        job.resources.on_step(_build_result(step, state, conclusion))
+
+
+async def _consult_debugger(step: StepContext, state: _StageState) -> bool:
+    """Let the job pause at a breakpoint or a failure, apply the user's choice, and return whether to retry."""
+    debugger = step.debugger
+    if debugger is None or not (state.is_at_breakpoint or state.outcome == "failure"):
+        return False
+    choice = await debugger.pause(step, None if state.is_at_breakpoint else state.reason)
+    if choice != "fail":
+        step.scope.is_broken = False
+    if choice == "skip":
+        state.outcome, state.reason = "skipped", "skipped while debugging"
+    elif choice == "fail" and state.is_at_breakpoint and step.job.progress != "cancelled":
+        state.outcome, state.reason = "failure", "stopped at a breakpoint"
+    return choice == "retry"
+
+
+async def _run_attempt(step: StepContext, state: _StageState) -> None:
     started_at = trio.current_time()
-    step = StepContext(job, scope, use, stage)
-    step.title = format_raw_title(use, stage)
-    state = _StageState()
+    step.title = format_raw_title(step.use, step.stage)
     try:
         await _decide_and_run(step, state)
     except StepStopped as stopped:
@@ -61,8 +93,7 @@ async def run_step(job: JobRuntimeState, scope: StepScope, use: StepInstance, st
             step.output.error(str(error))
         _suggest_skipping(step)
     finally:
-        conclusion = _conclude(step, state)
-        job.resources.on_step(_build_result(step, state, conclusion, trio.current_time() - started_at))
+        state.seconds = trio.current_time() - started_at
 
 
 def _suggest_skipping(step: StepContext) -> None:
@@ -75,7 +106,7 @@ def _suggest_skipping(step: StepContext) -> None:
         )
 
 
-def _build_result(step: StepContext, state: _StageState, conclusion: Status, seconds: float) -> StepResult:
+def _build_result(step: StepContext, state: _StageState, conclusion: Status) -> StepResult:
     mask, output = step.job.masker.mask, step.output
     cpu_ms, peak_memory = step.job.resources.processes.take_usage()
     container_cpu_ms, container_memory = step.job.resources.containers.take_usage()
@@ -85,7 +116,7 @@ def _build_result(step: StepContext, state: _StageState, conclusion: Status, sec
         title=mask(step.title),
         outcome=state.outcome,
         conclusion=conclusion,
-        seconds=seconds,
+        seconds=state.seconds,
         reason=mask(state.reason),
         annotations=tuple(mask_annotation(annotation, mask) for annotation in output.annotations.items),
         summary=mask(output.summary),
@@ -113,11 +144,14 @@ async def _decide_and_run(step: StepContext, state: _StageState) -> None:
         state.outcome, state.reason = "skipped", step.use.skip_reason
         step.output.warning(f"Skipped {step.title}: {state.reason}")
         return
+    if step.debugger is not None and step.debugger.enter_step(step):
+        state.is_at_breakpoint = True
+        return
     step.job.resources.report(step.job.masker.mask(step.title), len(step.scope.path))
     state.has_started = True
     minutes = await _evaluate_step_timeout(step)
     tolerance = step.job.resources.store.tolerate_conflicts() if definition.continue_on_error else nullcontext()
-    with tolerance, trio.move_on_after(minutes * 60 if minutes else math.inf) as limit:
+    with tolerance, step.job.timeouts.limit(minutes * 60 if minutes else math.inf) as limit:
         await _execute(step)
         state.outcome = "success"
     if limit.cancelled_caught:
@@ -170,7 +204,7 @@ async def _execute(step: StepContext) -> None:
 async def _run_action(step: StepContext, action: ResolvedAction) -> None:
     from coterie.runner.actions.action_step import run_action  # lazy: script-only jobs do not need it
 
-    await run_action(step, action, run_step)
+    await run_action(step, action, partial(run_step, debugger=step.debugger))
 
 
 def _conclude(step: StepContext, state: _StageState) -> Status:

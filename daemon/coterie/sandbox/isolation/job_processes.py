@@ -6,6 +6,7 @@ from collections.abc import AsyncGenerator, Awaitable, Callable, Mapping
 from contextlib import asynccontextmanager
 from dataclasses import dataclass
 from pathlib import Path
+from typing import Final
 
 import trio
 
@@ -30,9 +31,13 @@ __all__ = [
     "JobCommand",
     "JobProcesses",
     "LimitExceeded",
+    "StandardStreams",
     "SupervisorLost",
     "job_processes",
 ]
+
+HANGUP_GRACE_S: Final = 1.0
+"""How long a user's command has to exit after SIGHUP. It is short, because the job is waiting to continue."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -59,6 +64,25 @@ class JobCommand:
     env: Mapping[str, str]
     cwd: Path
     send_signal: Callable[[signal.Signals], Awaitable[None]] | None = None
+
+
+@dataclass(frozen=True, slots=True)
+class StandardStreams:
+    """The descriptors of a command that a user interacts with. `supervisor.py` defines the letters of `roles`."""
+
+    roles: str
+    descriptors: list[int]
+
+    @property
+    def is_terminal(self) -> bool:
+        return self.roles == "t"
+
+    def close(self) -> None:
+        while self.descriptors:
+            os.close(self.descriptors.pop())
+
+
+CommandOutput = Callable[[str], None] | OutputListener | StandardStreams
 
 
 @asynccontextmanager
@@ -91,13 +115,40 @@ class JobProcesses:
         self._grace = grace
         self.orphans_killed = 0
 
-    async def run(self, command: JobCommand, listener: Callable[[str], None] | OutputListener) -> Exit:
+    async def run(self, command: JobCommand, listener: CommandOutput) -> Exit:
         """Run a command to completion, passing each line of its interleaved stdout and stderr to `listener`.
 
         On cancellation, send SIGINT and then SIGTERM to its process group, and finally SIGKILL to its whole process
         tree, with the grace periods in between. Output from background processes is still delivered after the command
         exits. Raise CannotStart, NotConfined or SupervisorLost.
+
+        A command that gets StandardStreams instead is stopped with SIGHUP and then SIGKILL.
         """
+        if isinstance(listener, StandardStreams):
+            state = await self._run_with_streams(command, listener)
+        else:
+            state = await self._run_with_listener(command, listener)
+        if state.exceeded_limit is not None:
+            await self._client.wait_for_limit_kills()  # otherwise the next command would be killed too
+            raise LimitExceeded(state.exceeded_limit)
+        if self._client.sandbox_error is not None:
+            raise NotConfined(self._client.sandbox_error)
+        return state.get_exit()
+
+    async def _run_with_streams(self, command: JobCommand, streams: StandardStreams) -> Command:
+        state = await self._client.spawn(streams.roles, streams.descriptors, command.argv, command.env, command.cwd)
+        streams.close()
+        try:
+            await self._client.wait(state)
+        finally:
+            if not state.has_ended:
+                with trio.CancelScope(shield=True):
+                    await self._terminate(state, command, {signal.SIGHUP: HANGUP_GRACE_S})
+        return state
+
+    async def _run_with_listener(
+        self, command: JobCommand, listener: Callable[[str], None] | OutputListener
+    ) -> Command:
         read_end, write_end = os.pipe2(os.O_CLOEXEC)
         output = OutputReader(read_end, listener if isinstance(listener, OutputListener) else OutputListener(listener))
         state: Command | None = None
@@ -115,12 +166,7 @@ class JobProcesses:
                     await self._stop(state, command, output)
             if not output.is_closed:
                 self._readers.start_soon(_drain_background_output, output)
-        if state.exceeded_limit is not None:
-            await self._client.wait_for_limit_kills()  # otherwise the next command would be killed too
-            raise LimitExceeded(state.exceeded_limit)
-        if self._client.sandbox_error is not None:
-            raise NotConfined(self._client.sandbox_error)
-        return state.get_exit()
+        return state
 
     async def open_port(self, port: int, job_port: int = 0) -> None:
         """Make a port on the host's 127.0.0.1 reachable from the job's private network.
@@ -146,13 +192,14 @@ class JobProcesses:
 
     async def _stop(self, state: Command, command: JobCommand, output: OutputReader) -> None:
         """Terminate the running command and read its remaining output."""
+        waits_s = {signal.SIGINT: self._grace.interrupt_s, signal.SIGTERM: self._grace.terminate_s}
         async with output.read_in_background():
-            await self._terminate(state, command)
+            await self._terminate(state, command, waits_s)
         with trio.move_on_after(KILLED_DRAIN_S):
             await output.read()
 
-    async def _terminate(self, state: Command, command: JobCommand) -> None:
-        for number, wait_s in ((signal.SIGINT, self._grace.interrupt_s), (signal.SIGTERM, self._grace.terminate_s)):
+    async def _terminate(self, state: Command, command: JobCommand, waits_s: Mapping[signal.Signals, float]) -> None:
+        for number, wait_s in waits_s.items():
             if command.send_signal is None:
                 await self._client.send_signal(state, number)
             else:

@@ -10,6 +10,8 @@ IDs. Requests:
 
 - ("spawn", id, roles, argv, env, cwd): start a command. One descriptor is attached per letter of `roles`: i, o, e and c
   become the child's descriptors 0, 1, 2 and 3, and m becomes both 1 and 2. Missing standard streams are /dev/null.
+  The role t is a socket that holds a `struct winsize`. The command then runs on a new pseudo-terminal of that size,
+  whose master side is sent back through the socket.
 - ("spec", roles): like "spawn", for a request that is too large. The other fields are in the last descriptor's file.
 - ("signal", id, number): signal a command's process group.
 - ("kill", id): kill all of a command's processes, or those of every command if `id` is ALL.
@@ -32,6 +34,7 @@ import _signal as signal
 import _socket as socket
 import array
 import errno
+import fcntl
 import gc
 import marshal
 import math
@@ -64,6 +67,7 @@ CHANNEL_FD = 3  # the channel's descriptor number in the child
 ALL = -1
 KILL_S_MAX = 2.0
 KILL_POLL_MS = 5
+_TIOCSWINSZ, _WINSIZE_BYTES = 0x5414, 8  # see ioctl_tty(2)
 _DESCRIPTOR_ROLES = {0: "i", 1: "om", 2: "em", CHANNEL_FD: "c"}  # the roles that can supply each descriptor
 TEXT_BYTES_MAX = 128 * 1024  # per argument or variable: MAX_ARG_STRLEN in execve(2)
 _IGNORED_SIGNALS = (signal.SIGINT, signal.SIGTERM, signal.SIGHUP, signal.SIGPIPE)
@@ -190,7 +194,10 @@ class Supervisor:
             self._reply(("failed", id_, text))
             return
         try:
-            pid = spawn_session(argv, env, actions, _RESET_SIGNALS)
+            if "t" in descriptors:
+                pid = _spawn_on_terminal(argv, env, descriptors["t"])
+            else:
+                pid = spawn_session(argv, env, actions, _RESET_SIGNALS)
         except (OSError, ValueError) as error:  # ValueError: a NUL in a string, or `=` in a variable name
             too_long = isinstance(error, OSError) and error.errno == errno.E2BIG
             self._reply(("failed", id_, _explain_e2big(argv, env) if too_long else str(error)))
@@ -324,6 +331,23 @@ class Supervisor:
             self._engine.send(marshal.dumps(message))
         except (BrokenPipeError, ConnectionResetError):
             return  # serve() detects the disconnect
+
+
+def _spawn_on_terminal(argv: list[str], env: dict[str, str], client_fd: int) -> int:
+    """Start a command on a new pseudo-terminal, send the master side to `client_fd`, and return the command's PID."""
+    master, slave = os.openpty()
+    client = socket.socket(fileno=client_fd)
+    try:
+        fcntl.ioctl(master, _TIOCSWINSZ, client.recv(_WINSIZE_BYTES))
+        # A session leader acquires a controlling terminal by opening it. Inheriting a descriptor is not enough.
+        open_terminal = (os.POSIX_SPAWN_OPEN, 0, os.ttyname(slave), os.O_RDWR, 0)
+        actions = [open_terminal, (os.POSIX_SPAWN_DUP2, 0, 1), (os.POSIX_SPAWN_DUP2, 0, 2)]
+        client.sendmsg([b"t"], [(socket.SOL_SOCKET, socket.SCM_RIGHTS, array.array("i", [master]))])
+        return spawn_session(argv, env, actions, _RESET_SIGNALS)
+    finally:
+        client.detach()
+        os.close(master)
+        os.close(slave)
 
 
 def _explain_e2big(argv: list[str], env: dict[str, str]) -> str:
