@@ -4,7 +4,6 @@ This includes the verification of the blob and the checks of all members. The fi
 library, so they compress like source code.
 """
 
-import os
 import random
 import statistics
 import subprocess
@@ -60,7 +59,6 @@ def write_archive(folder: Path, count: int) -> Path:
 def time_bare_extraction(archive: Path) -> float:
     # The files stay, because ext4 creates files slowly for a while after many have been deleted.
     folder = tempfile.mkdtemp(dir=archive.parent)
-    os.sync()
     start = time.perf_counter()
     subprocess.run(["sh", "-c", 'zstd -d <"$0" | tar -x', archive], cwd=folder, check=True)
     return time.perf_counter() - start
@@ -71,7 +69,6 @@ async def time_restore(archive: Path, count: int) -> float:
     harness = RunnerHarness(folder)
     blob, version = harness.blobs.put_file(archive), compute_cache_version(["deps"], "zstd")
     harness.store.add_cache(Cache("k", version, "/me/it@refs/heads/main", blob, harness.blobs.get_size(blob)))
-    os.sync()
     workflow = make_single_job_workflow(f"{_STEPS}- run: mv deps {folder}")
     await harness.run(harness.make_task(workflow), seconds=120)
     start, end, files = next(line for line in harness.log.lines if line.startswith("restored ")).split()[1:]
