@@ -22,7 +22,7 @@ HEAVY_LOAD_PERCENT: Final = 150
 
 _NUMBER: Final = r"(\d{1,9}(?:\.\d{1,3})?)"
 _CPU_LABEL: Final = re.compile(rf"cpu-{_NUMBER}", re.ASCII)
-_SIZE_LABEL: Final = re.compile(rf"(memory|disk)-{_NUMBER}([mgt])i?b", re.ASCII)
+_SIZE_LABEL: Final = re.compile(rf"(memory|disk)-{_NUMBER}([mgt])i?b?", re.ASCII)
 _GPU_LABEL: Final = re.compile(r"gpu(?:-([1-9]\d?))?", re.ASCII)
 _UNITS: Final = {"m": MIB, "g": GIB, "t": 1024 * GIB}
 

@@ -20,6 +20,7 @@ from coterie_protocols.resources import (
     [
         (["self-hosted", "GPU", "cpu-8", "Memory-16GB"], Resources(8000, 16 * GIB, 0, 1)),
         (["cpu-0.5", "memory-400mib", "disk-1.5gb", "gpu-2"], Resources(500, 400 * MIB, 1536 * MIB, 2)),
+        (["memory-16G", "disk-512Mi"], Resources(0, 16 * GIB, 512 * MIB)),
         (["cpu-2", "cpu-4"], Resources(4000)),
         (["cpu-large", "memory-16", "gpu-a100", "gpu-4090", "cpu-" + "9" * 200], Resources()),
     ],

@@ -228,6 +228,7 @@ def _build_reported_job_view(report: JobReport, task_job: JobView) -> JobView:
         step=None,
         reason="",
         log=task_job.log,
+        placement_note=task_job.placement_note,
         outputs={},
     )
 

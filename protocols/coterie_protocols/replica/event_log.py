@@ -95,6 +95,10 @@ class EventLog:
         self._accept(event, reaction)
         return event
 
+    def announce_plan(self, plan: bytes) -> None:
+        """Announce a compressed plan together with the submission that has just been written."""
+        self._announcer.attach_plan(plan)
+
     def announce_together(self, events: Iterable[Event]) -> None:
         """Add all of these events to the next announcement, or none of them if they do not all fit."""
         self._announcer.add_events([event.data for event in events])

@@ -131,6 +131,8 @@ class LocalRequests:
                 return
             ops += tuple(self._starter.cancel_superseded(op))
         event = self._write(ops, reaction)
+        if isinstance(request, RunSubmitted):
+            self._event_log.announce_plan(request.inline_plan)
         run = compute_run_id(event.cid, 0) if isinstance(op, Submit) else op.run if isinstance(op, Cancel) else None
         reaction.effects.append(Reply(request.request, run))
 

@@ -17,8 +17,9 @@ from coterie.cli.cluster.top_document import (
 )
 from coterie.cli.options import daemon_options, get_client
 from coterie.cli.render.output import colorize, print_json, print_table, print_text
+from coterie.formats.capacity import format_capacity
 
-MACHINE_HEADINGS = ("machine", "state", "free", "runs")
+MACHINE_HEADINGS = ("machine", "state", "free", "runs", "reserved")
 RUNNING_HEADINGS = ("running", "job", "run", "machine", "time", "step")
 QUEUE_HEADINGS = ("queue", "job", "run", "submitted", "reason")
 
@@ -52,6 +53,7 @@ def _print_overview(document: TopDocument) -> None:
             colorize(format_member_state(machine), MEMBER_STATE_COLORS.get(machine["state"], "dim")),
             f"{machine['free']}/{machine['slots']}",
             str(machine["running"]),
+            format_capacity(capacity, brief=True) if (capacity := machine["capacity"]) else "",
         ]
         for machine in document["machines"]
     ]
