@@ -97,6 +97,9 @@ class EnvironmentFiles:
         """Return the number of bytes that the step wrote to a file."""
         return self._exchange.get_size_bytes(self._names[kind])
 
+    def are_empty(self) -> bool:
+        return not any(map(self.get_size_bytes, self._names))
+
     def remove(self) -> None:
         """Remove the files. Each later step gets new ones."""
         for name in self._names.values():

@@ -117,6 +117,8 @@ async def process_files(files: EnvironmentFiles, effects: StepEffects, output: S
 
     The files may be large, so they are read in a thread. They are read completely even if the step was cancelled.
     """
+    if files.are_empty():  # true for most steps, which then need no thread
+        return None
     results = _FileResults(effects)
     with trio.CancelScope(shield=True):
         await trio.to_thread.run_sync(_read_all, files, results)
