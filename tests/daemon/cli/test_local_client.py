@@ -80,6 +80,13 @@ def test_local_run_shows_its_commit_and_the_cause_of_its_failure(local_cli: Cli,
     assert "no runs match" in local_cli("list", "-b", "main").err
 
 
+def test_output_of_a_later_step_does_not_explain_a_silent_failure(local_cli: Cli, tmp_path: Path) -> None:
+    steps = 'exit 3\n      - {if: "always()", name: Clean, run: "echo unrelated; exit 1"}'
+    assert local_cli("run", write_file(tmp_path, "ci.yml", CI.replace("exit 3", steps)), "-q").code == 1
+    reason = "step 'Run exit 3': Process completed with exit code 3."
+    assert (reason in local_cli("list").out, reason in local_cli("status", "last").out) == (True, True)
+
+
 def test_inspects_a_stored_run_without_a_daemon(local_cli: Cli, tmp_path: Path) -> None:
     assert local_cli("run", write_file(tmp_path, "ci.yml", CI), "-q").code == 1
     listed = local_cli("list")

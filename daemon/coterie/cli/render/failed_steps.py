@@ -31,7 +31,10 @@ class FailedStep:
 
 def explain_failures(run: "RunDocument", jobs: "Sequence[JobStepsDocument]") -> "RunDocument":
     """Return the run with the output that explains each failure instead of the exit code, for display."""
-    causes = {job["id"]: next(filter(None, (step.get("cause") for step in job["steps"])), "") for job in jobs}
+    causes = {
+        job["id"]: next((step.get("cause", "") for step in job["steps"] if step["conclusion"] == "failure"), "")
+        for job in jobs
+    }
     return {
         **run,
         "jobs": [{**job, "reason": explain_exit_code(job["reason"], causes.get(job["id"], ""))} for job in run["jobs"]],

@@ -126,7 +126,10 @@ def _fetch_own_rows(
 
 def _is_from_working_directory(document: RunOrExecutionDocument) -> bool:
     source = get_local_source(document)
-    return source is not None and Path.cwd().is_relative_to(source["directory"])
+    try:
+        return source is not None and Path.cwd().is_relative_to(source["directory"])
+    except FileNotFoundError:  # the working directory was deleted
+        return False
 
 
 def _describe(document: RunOrExecutionDocument) -> ListedRun:

@@ -60,7 +60,12 @@ class SavedJob:
 
     def explain(self) -> str:
         """Return the first line of the reason, with the output that explains a failure instead of the exit code."""
-        return explain_exit_code(self.reason.partition("\n")[0], next(filter(None, (s.cause for s in self.steps)), ""))
+        failed = (step for step in self.steps if len(step.path) == 1 and step.conclusion == "failure")
+        return explain_exit_code(self.reason.partition("\n")[0], next(map(self.get_cause, failed), ""))
+
+    def get_cause(self, step: StepResult) -> str:
+        """Return the cause of a failed top-level step. In a composite action, it comes from a nested step."""
+        return next((nested.cause for nested in self.steps if nested.cause and nested.path[0] == step.path[0]), "")
 
 
 @dataclass(slots=True)

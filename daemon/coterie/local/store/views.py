@@ -139,7 +139,6 @@ def _describe_steps(run: LocalRun, job: SavedJob, summaries: bool) -> Iterator[S
     for number, step in enumerate((step for step in job.steps if len(step.path) == 1), 1):
         ended_at = _add_seconds(started_at, step.seconds) if started_at else ""
         parts = [part for part in job.steps if part.path[0] == step.path[0]]  # the step and its nested steps
-        cause = next((part.cause for part in parts if part.cause), "")
         measured = [part for part in parts if part.peak_memory and part.stage == step.stage]
         yield {
             "number": number,
@@ -149,7 +148,7 @@ def _describe_steps(run: LocalRun, job: SavedJob, summaries: bool) -> Iterator[S
             "started_at": started_at,
             "ended_at": ended_at,
             "reason": step.reason,
-            "cause": cause if step.conclusion == "failure" else "",
+            "cause": job.get_cause(step) if step.conclusion == "failure" else "",
             "annotations": [cast("AnnotationDocument", asdict(annotation)) for annotation in step.annotations],
             "summary": step.summary if summaries or not step.summary else None,
             "cpu_s": sum(part.cpu_ms for part in measured) / 1000 if measured else None,
