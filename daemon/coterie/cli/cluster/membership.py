@@ -65,7 +65,7 @@ def replace(socket: Path | None, as_json: bool, since: str, reason: str, yes: bo
     print(document["token"])
     removal = document["removal"]
     print_message(f"removed {removal['name']}")
-    print_message(f"on the new machine, before {document['expires_at']}: coterie join TOKEN && coterie up")
+    print_message(f"on the new machine, before {document['expires_at']}: coterie join -d TOKEN")
     _warn_outdated_members(removal)
     _print_exposed_secrets(removal, print_message)
 

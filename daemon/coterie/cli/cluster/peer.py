@@ -165,7 +165,7 @@ def invite(
         return
     print((long and document.get("long_token")) or document["token"])  # older daemons have only the long token
     machines, allowed = format_count(document["uses"], "machine"), ", ".join(document["roles"])
-    print_message("on the new machine: coterie join TOKEN && coterie up")
+    print_message("on the new machine: coterie join -d TOKEN")
     print_message(f"the token admits {machines} with the roles {allowed}, and expires at {document['expires_at']}")
     if client.network()["verdict"]["reach"] in ("nearby", "nobody"):
         print_message(
