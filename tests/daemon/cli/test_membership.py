@@ -45,7 +45,7 @@ def test_remove_lists_the_secrets_to_rotate(cli: Cli, membership: FakeMembership
 def test_replace_prints_a_token_and_the_secrets_to_rotate(cli: Cli, membership: FakeMembership) -> None:
     result = cli("peer", "replace", "laptop", "--yes")
     assert result.out == "coterie2Word\n"
-    assert ("coterie join TOKEN" in result.err, "DEPLOY_KEY (environment prod)" in result.err) == (True, True)
+    assert ("coterie join -d TOKEN" in result.err, "DEPLOY_KEY (environment prod)" in result.err) == (True, True)
     assert membership.calls == [("remove", "laptop", "", "")]
 
 
