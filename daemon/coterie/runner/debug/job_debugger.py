@@ -75,10 +75,12 @@ class JobDebugger:
 
     def _is_tolerated(self, step: StepContext) -> bool:
         """Return whether `continue-on-error` covers the step, or a composite action that contains it."""
-        path = step.scope.path
-        enclosing = (self._steps[path[:depth]] for depth in range(1, len(path) + 1))
+        path = (*step.scope.path, step.use.step.id)
+        # `continue-on-error` has no effect on a step that failed before it could start.
+        depth_max = len(path) if self._steps.get(path) is step else len(path) - 1
+        started = (self._steps[path[: depth + 1]] for depth in range(depth_max))
         try:
-            return any(evaluate_boolean(each, each.use.step.continue_on_error) for each in (step, *enclosing))
+            return any(evaluate_boolean(each, each.use.step.continue_on_error) for each in started)
         except ExpressionError:
             return False  # the step reports this error when it concludes
 

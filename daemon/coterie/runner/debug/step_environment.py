@@ -1,5 +1,6 @@
 """Runs a user's commands where a step would run, with the step's working directory and environment."""
 
+import re
 import shlex
 from collections.abc import Mapping, Sequence
 from contextlib import suppress
@@ -40,6 +41,7 @@ fail() {{ _coterie_choose fail; }}
 """
 """The shell's startup file. It leaves with `exec`, because `exit` does nothing while there are stopped jobs."""
 _CHOICE_BYTES_MAX: Final = 16
+_TERMINAL_NAME: Final = re.compile(r"[\w.+-]{1,64}", re.ASCII)
 
 
 class StepEnvironment:
@@ -82,7 +84,7 @@ class StepEnvironment:
             job.exchange.create(startup_file, text.encode())
             job.exchange.create(choice_file)
             argv = ("/bin/sh", "-c", _SHELL_SCRIPT, job.exchange.get_path(startup_file))
-            code = await self.run(argv, streams, {"TERM": term})
+            code = await self.run(argv, streams, {"TERM": term if _TERMINAL_NAME.fullmatch(term) else "dumb"})
             choice = job.exchange.read(choice_file, _CHOICE_BYTES_MAX).decode("ascii", "replace")
         except (UnexpectedFile, OSError) as error:
             raise UserError(f"cannot start a shell in the job: {error}") from None
