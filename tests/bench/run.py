@@ -44,6 +44,7 @@ BENCHES: Final = {
     "webhook": "a webhook to the first step",
     "steps": "a job's steps compared with their bare shells",
     "alone": "a run without a daemon, compared with act",
+    "debug": "a shell in a failed job, and a retry",
     "logs": "step output",
     "convergence": "ten peers",
     "failover": "the holder is killed",
