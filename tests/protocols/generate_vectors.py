@@ -285,7 +285,7 @@ def messages() -> Json:
             "vouch": acknowledgement.data.hex(),
             "drain": encode_message(DrainCommand(on=True, persistent=False)).hex(),
             "claim-query": encode_message(ClaimQuery(pen.events[-1].cid)).hex(),
-            "claim-ack": encode_message(ClaimAck(pen.events[-1].cid)).hex(),
+            "claim-ack": encode_message(ClaimAck(pen.events[-1].cid, 7)).hex(),
             "offer-query": encode_message(OfferQuery(1_700_000_000_000, 3)).hex(),
             "offer-ack": encode_message(OfferAck(1_700_000_000_000, 3, 7)).hex(),
             "forgotten": encode_message(EventsPruned((pen.events[0].data,))).hex(),

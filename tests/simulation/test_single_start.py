@@ -1,15 +1,22 @@
 """Tests that no job starts twice, and that the invariant fails without each of the rules that prevent it."""
 
 from collections.abc import Sequence
+from dataclasses import replace
+from functools import partial
 
 import pytest
 
+from coterie_protocols.clock.ops import TaskSpec
 from coterie_protocols.presence.router import Router
 from coterie_protocols.replica.offer_acks import OfferAcks
 from coterie_protocols.scheduling.candidates import Candidates
 from coterie_protocols.scheduling.claim_acks import AwaitedAcks
+from coterie_protocols.scheduling.held_claims import HeldClaims
+from coterie_protocols.scheduling.run import Run
 from simulation.checkers import CheckFailed
+from simulation.deployments import CLEANUP, build_submit
 from simulation.faults import Fault, Partition, Slow
+from simulation.runner import Work
 from simulation.swarm import Member, Swarm, SwarmSettings
 from simulation.workloads import independent_submit
 
@@ -57,3 +64,48 @@ def test_new_member_needs_offer_acknowledgements(monkeypatch: pytest.MonkeyPatch
     monkeypatch.setattr(OfferAcks, "update", lambda *_: [])
     with pytest.raises(CheckFailed, match="started more than once"):
         count_starts(SLOW_LINK, joins_at_s=SUBMITTED_AT_S + 0.5)
+
+
+def cancel_while_delayed(*tasks: TaskSpec, work: Work, cancelled_after_s: float) -> list[str]:
+    """Cancel a run while the messages of the member `remote` are delayed. Return the tasks in the order of starts."""
+
+    async def scenario(swarm: Swarm) -> None:
+        plan, _ = swarm.blob("founder"), swarm.blob("remote")
+        await swarm.until(SUBMITTED_AT_S)
+        swarm.submit("founder", build_submit(plan, *tasks))
+        await swarm.until(SUBMITTED_AT_S + cancelled_after_s)
+        swarm.cancel("founder", swarm.acknowledged[0])
+        await swarm.until(SUBMITTED_AT_S + 20)
+        await swarm.wait_for_quiescence()
+
+    members = [Member("founder", labels=frozenset({"near"}), slots=2), Member("remote", labels=frozenset({"far"}))]
+    swarm = Swarm(SwarmSettings(seed=1, work=work), members, [Slow("remote", 2.0, 39, 60)])
+    swarm.run(scenario)
+    return [attempt.task for attempt in swarm.journal.attempts]
+
+
+def test_cleanup_waits_for_a_dependency_that_started_before_the_cancel_arrived(monkeypatch) -> None:
+    tasks = (
+        TaskSpec("lint", "lint", (), ("near",)),
+        TaskSpec("deploy", "deploy", (), ("far",)),
+        replace(CLEANUP, labels=("near",)),
+    )
+    run = partial(cancel_while_delayed, *tasks, work=Work(median_s=0.5, sigma=0.0), cancelled_after_s=3.8)
+    assert run() == ["lint", "deploy", "cleanup"]
+    monkeypatch.setattr(HeldClaims, "_presumes_unstarted_need", lambda *_: False)
+    with pytest.raises(CheckFailed, match="started more than once"):
+        run()
+
+
+def test_late_cancel_does_not_change_the_skipped_dependency_of_a_cleanup(monkeypatch) -> None:
+    tasks = (
+        TaskSpec("build", "build", (), ("far",)),
+        TaskSpec("deploy", "deploy", ("build",), ("far",)),
+        replace(CLEANUP, labels=("far",)),
+    )
+    work = Work(median_s=0.5, sigma=0.0, fail_share=1.0)
+    run = partial(cancel_while_delayed, *tasks, work=work, cancelled_after_s=4.2)
+    assert run() == ["build", "cleanup"]
+    monkeypatch.setattr(Run, "_stays_skipped", lambda *_: False)
+    with pytest.raises(CheckFailed, match="started more than once"):
+        run()

@@ -163,6 +163,11 @@ class Clock:
             name: value for name, value in vars(self).items() if not any(value is dependency for dependency in injected)
         }
 
+    def get_log_length(self, author: PeerId) -> int:
+        """Return the `seq` of an author's last known event, even if it was pruned."""
+        tip = self.frontier.get(author)
+        return max(tip.seq if tip else 0, self.horizon.seqs.get(author, 0))
+
     def has_event(self, cid: Cid) -> bool:
         """Return whether the event has been inserted."""
         return self.header(cid) is not None

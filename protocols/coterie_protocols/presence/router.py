@@ -14,7 +14,7 @@ from coterie_protocols.presence.presence import Presence
 from coterie_protocols.sync.message_encoding import encode_message
 from coterie_protocols.sync.messages import ANNOUNCED_ENVELOPES_MAX, Envelope, RoutedMessage
 
-ENVELOPE_BYTES_MAX: Final = 128
+ENVELOPE_BYTES_MAX: Final = 136
 QUEUED_ENVELOPES_MAX: Final = 8 * ANNOUNCED_ENVELOPES_MAX
 """Further messages are dropped. A query is repeated until it is answered."""
 QUERY_INTERVAL_S: Final = 0.5

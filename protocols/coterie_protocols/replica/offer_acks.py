@@ -83,7 +83,7 @@ class OfferAcks:
         is_outdated = announcement is not None and announcement.version < FINALITY_VERSION
         if is_outdated or not self.candidates.state.authority.has_role(peer, "work"):
             return False
-        if wait.seq is not None and self._get_log_length(peer) >= wait.seq:
+        if wait.seq is not None and self.clock.get_log_length(peer) >= wait.seq:
             return False
         is_alive = presence.is_alive(peer)
         limit_s = ACK_WAIT_S_MAX if wait.seq is not None else ANSWER_S_MAX if is_alive else FIRST_CONTACT_S_MAX
@@ -94,10 +94,6 @@ class OfferAcks:
         if not is_alive:  # a member that sends heartbeats but cannot hear us must not block us again and again
             self._offline.add(peer)
         return False
-
-    def _get_log_length(self, peer: PeerId) -> int:
-        tip = self.clock.frontier.get(peer)
-        return max(tip.seq if tip else 0, self.clock.horizon.seqs.get(peer, 0))
 
     def _ask(self, peer: PeerId, wait: _AwaitedMember, now: float) -> list[Send]:
         assert self._query is not None, "members are awaited only after the first update"
@@ -114,7 +110,7 @@ class OfferAcks:
             return False
         if wait.seq is None:
             wait.seq = ack.seq
-        return self._get_log_length(peer) < wait.seq
+        return self.clock.get_log_length(peer) < wait.seq
 
     def answer(self, peer: PeerId, query: OfferQuery, *, by_gossip: bool) -> list[Send]:
         """Acknowledge a member's offer if it is known here. Otherwise the member repeats its query."""
@@ -123,7 +119,7 @@ class OfferAcks:
             return []
         if not self.candidates.state.authority.has_role(peer, "work"):
             return []
-        ack = OfferAck(query.boot_ms, query.number, self._get_log_length(self.candidates.me))
+        ack = OfferAck(query.boot_ms, query.number, self.clock.get_log_length(self.candidates.me))
         return self.router.send(peer, ack, gossip=by_gossip)
 
     def deadline(self) -> float:

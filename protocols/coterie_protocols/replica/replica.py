@@ -494,7 +494,8 @@ class Replica:
                 if self.scheduler.acknowledger.add_query(peer, message.claim, now, by_gossip=by_gossip):
                     self._event_exchange.request_missing_heads((message.claim,), peer, reaction)
             case ClaimAck():
-                self.scheduler.held.record_ack(message.claim, peer)
+                if self.scheduler.held.record_ack(peer, message):
+                    self._event_exchange.request_events_of(peer, reaction)
             case OfferQuery():
                 reaction.effects += self._offer_acks.answer(peer, message, by_gossip=by_gossip)
             case OfferAck():

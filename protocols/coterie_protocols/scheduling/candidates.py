@@ -102,7 +102,7 @@ class Candidates:
             if not authority.has_role(peer, "work") or compute_claim_order(combined, peer) >= claim.order:
                 return False
             announcement = self.presence.get_status(peer).announcement
-            if announcement is None or announcement.version < FINALITY_VERSION:
+            if announcement is None or not self._acknowledges_claims(peer):
                 return False
             if self.get_policy_rejection(peer, facts):
                 return False
@@ -112,6 +112,19 @@ class Candidates:
             return runs_jobs and self.offers(peer, labels)
 
         return {peer for peer in authority.members.keys() - lost if self.presence.is_alive(peer) and is_rival(peer)}
+
+    def find_other_runners(self) -> set[PeerId]:
+        """Return the other online members that may be running jobs and that acknowledge claims."""
+        authority = self.state.authority
+        return {
+            peer
+            for peer in authority.members.keys() - {self.me}
+            if authority.has_role(peer, "work") and self.presence.is_alive(peer) and self._acknowledges_claims(peer)
+        }
+
+    def _acknowledges_claims(self, peer: PeerId) -> bool:
+        announcement = self.presence.get_status(peer).announcement
+        return announcement is not None and announcement.version >= FINALITY_VERSION
 
     def can_execute(self, open_task: OpenTask) -> bool:
         """Return whether this peer's role, labels and policy allow it to execute the task."""

@@ -25,7 +25,17 @@ class AwaitedAcks:
     claim: Cid
     peers: set[PeerId]
     claimed_at: float
+    needs_events: bool = False
+    """Whether an acknowledgement counts only once the events that its sender wrote before it have arrived."""
     query_at: float = float("-inf")
+    _acked_seqs: dict[PeerId, int] = field(default_factory=dict[PeerId, int])
+
+    def record(self, peer: PeerId, ack: ClaimAck, log_length: int) -> bool:
+        """Record an acknowledgement. Return whether the query has to be repeated, because events are missing."""
+        if self.needs_events and peer in self.peers and log_length < self._acked_seqs.setdefault(peer, ack.seq):
+            return True
+        self.peers.discard(peer)
+        return False
 
     def poll(self, router: Router, now: float) -> list[Send]:
         """Stop waiting for offline members, and return the queries that are due."""
@@ -69,13 +79,13 @@ class ClaimAcknowledger:
             queries[claim] = _UnansweredQuery(now + 2 * QUERY_INTERVAL_S, by_gossip)
         return is_repeated
 
-    def answer(self, now: float) -> list[Send]:
+    def answer(self, own_seq: int, now: float) -> list[Send]:
         """Acknowledge the queried claims that hold their attempts, and drop expired queries."""
         acks: list[Send] = []
         for peer, queries in list(self._queries.items()):
             for claim, query in list(queries.items()):
                 if is_holder := self.leases.has_claim(claim):
-                    acks += self.router.send(peer, ClaimAck(claim), gossip=query.by_gossip)
+                    acks += self.router.send(peer, ClaimAck(claim, own_seq), gossip=query.by_gossip)
                 if is_holder or query.expires_at <= now:
                     del queries[claim]
             if not queries:

@@ -20,6 +20,7 @@ from coterie_protocols.scheduling.task_inputs import InputHasher
 from coterie_protocols.scheduling.task_results import PredeterminedResults, abandon_claim, build_result_ops
 from coterie_protocols.scheduling.workers import is_for_workers
 from coterie_protocols.stimuli import TaskEnded, TaskResult
+from coterie_protocols.sync.messages import ClaimAck
 
 
 @dataclass(slots=True)
@@ -87,14 +88,25 @@ class HeldClaims(Mapping[Cid, HeldClaim]):
         delay = settings.careful_settle_s if is_careful else 0.0 if settled else settings.settle_s
         if has_competitors and self._acquires_group(run, key[1], claim):
             delay = max(delay, settings.group_settle_s)
-        rivals = self._candidates.find_nearer_rivals(run, claim) if self._results.get(key) is None else set[PeerId]()
-        acks = AwaitedAcks(claim.cid, rivals, now)
+        if self._results.get(key) is not None:
+            acks = AwaitedAcks(claim.cid, set(), now)
+        elif self._presumes_unstarted_need(run, key[1]):
+            acks = AwaitedAcks(claim.cid, self._candidates.find_other_runners(), now, needs_events=True)
+        else:
+            acks = AwaitedAcks(claim.cid, self._candidates.find_nearer_rivals(run, claim), now)
         self._held[claim.cid] = HeldClaim(key, claim, now + delay, now + settings.lease_s, acks, worker=worker)
 
-    def record_ack(self, claim: Cid, peer: PeerId) -> None:
-        """Record that a member has acknowledged a claim."""
-        if claim in self._held:
-            self._held[claim].acks.peers.discard(peer)
+    def _presumes_unstarted_need(self, run: Run, task: str) -> bool:
+        """Return whether a dependency was cancelled without a result. Another member may have started it meanwhile."""
+        if not run.specs[task].conditional or run.sequence is None:
+            return False
+        views = (run.get_view(ancestor, self._state.authority) for ancestor in run.get_ancestor_tasks(task))
+        return any(view.status == "cancelled" and view.done is None for view in views)
+
+    def record_ack(self, peer: PeerId, ack: ClaimAck) -> bool:
+        """Record that a member has acknowledged a claim. Return whether its events have to be requested."""
+        held = self._held.get(ack.claim)
+        return held is not None and held.acks.record(peer, ack, self._state.get_log_length(peer))
 
     def _acquires_group(self, run: Run, task: str, claim: ClaimRecord) -> bool:
         """Return whether this claim acquires a concurrency group."""
@@ -131,12 +143,20 @@ class HeldClaims(Mapping[Cid, HeldClaim]):
                     del self._held[cid]
                     held.reason = "no worker is waiting on this machine anymore"
                     ops.append(held.build_release())
+                elif held.acks.needs_events and not self._has_settled_needs(held):
+                    del self._held[cid]
+                    held.reason = "a cancelled job that this job needs is still stopping"
+                    ops.append(held.build_release())
                 elif not held.is_protected or held.lease_until > now:
                     held.start_at, held.inputs = None, self._hash_inputs(held)
                     if held.worker is not None:
                         self._candidates.workers.mark_working(held.worker)
                     effects.append(self._build_start_effect(cid, held))
         return ops
+
+    def _has_settled_needs(self, held: HeldClaim) -> bool:
+        run = self._state.run(held.key[0])
+        return run is None or run.has_settled_needs(held.key[1], self._state.authority)
 
     def _hash_inputs(self, held: HeldClaim) -> str:
         run = self._state.run(held.key[0])

@@ -200,7 +200,7 @@ class Run(RunRecords):
             cancel = self.get_cancel_op(authority, spec.id) if self.cancels else None
         if cancel is None and (call := self._graph.opened_calls.get(spec.id)) is not None:
             cancel = self._get_call_cancel(self.specs[call], (*spec.callers, call), authority)
-        if cancel is not None and not self._was_skipped_first(spec, task_state, authority):
+        if cancel is not None and not self._stays_skipped(spec, task_state, authority):
             return TaskView(spec, task_state, False, "cancelled", None, cancel.reason or "the run was cancelled")
         if task_state.lost:
             attempts = task_state.attempt - 1
@@ -244,13 +244,13 @@ class Run(RunRecords):
             return False
         return any(self.get_task_state(task, authority).claim is not None for task in (*self.specs, *self.deferred))
 
-    def _was_skipped_first(self, spec: TaskSpec, task_state: TaskAttemptState, authority: Authority) -> bool:
-        """Return whether a task was skipped before its run was cancelled, which `always` tasks must still see."""
+    def _stays_skipped(self, spec: TaskSpec, task_state: TaskAttemptState, authority: Authority) -> bool:
+        """Return whether a cancelled task is skipped anyway. `always` tasks may have seen that before the cancel."""
         cancellation = self.get_cancellation(authority)
-        if cancellation is None or self._derive_from_needs(spec, task_state, authority).status != "skipped":
+        if self._derive_from_needs(spec, task_state, authority).status != "skipped":
             return False
-        return any(other.always for other in self.specs.values()) and all(
-            view.status == "skipped" if view.done is None else view.done.header.lamport < cancellation[0].lamport
+        return any(other.always for other in self.specs.values()) and not any(
+            view.status == "cancelled" or (cancellation is not None and _cleaned_up_after(view, cancellation[0]))
             for view in self._iter_ancestor_views(spec)
         )
 
@@ -475,6 +475,10 @@ def may_cancel(peer: PeerId, task: str, authority: Authority) -> bool:
 
 def _get_matrix_inputs(view: TaskView) -> tuple[bool, bool]:
     return has_failed(view.spec, view.state), bool(view.spec.max_parallel) and is_finished(view.state)
+
+
+def _cleaned_up_after(view: TaskView, cancel: Header) -> bool:
+    return view.spec.always and view.done is not None and view.done.header.lamport > cancel.lamport
 
 
 def _is_met(need: TaskView) -> bool:

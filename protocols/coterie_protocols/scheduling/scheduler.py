@@ -243,7 +243,7 @@ class Scheduler:
                 self.claimer.local_attempts.get((start.run, start.task), set()).discard(start.attempt)
         self.held.expire(now, effects)
         self._expire_remote_leases(now)
-        effects += self.acknowledger.answer(now)
+        effects += self.acknowledger.answer(self.state.get_log_length(self.me), now)
         effects += self.claimer.take_blob_watches()
         return [*ops, *self.held.release_unstarted(), *self.claimer.claim_due(now)], effects
 

@@ -419,6 +419,10 @@ class State:
         """The members by peer id."""
         return self.authority.members
 
+    def get_log_length(self, peer: PeerId) -> int:
+        """Return the `seq` of a peer's last known event."""
+        return self._clock.get_log_length(peer)
+
     def get_member_record(self, peer: PeerId) -> Member | None:
         """Return the record of a current or former member."""
         return self.authority.find_current_or_former(peer)

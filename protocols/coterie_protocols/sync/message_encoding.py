@@ -137,7 +137,7 @@ def _routed_message_to_value(message: RoutedMessage) -> dict[str, Value]:
         case ClaimQuery():
             return {"kind": "claim-query", "claim": encode_link(message.claim)}
         case ClaimAck():
-            return {"kind": "claim-ack", "claim": encode_link(message.claim)}
+            return {"kind": "claim-ack", "claim": encode_link(message.claim), "seq": message.seq}
         case OfferQuery():
             return {"kind": "offer-query", "boot": message.boot_ms, "n": message.number}
         case OfferAck():
@@ -148,7 +148,7 @@ def _parse_routed_message(fields: Fields) -> RoutedMessage:
     kind = fields.choice("kind", ROUTED_KINDS)
     if kind in ("claim-query", "claim-ack"):
         claim = event_cid_from_link_untrusted(fields.raw("claim"))
-        return ClaimQuery(claim) if kind == "claim-query" else ClaimAck(claim)
+        return ClaimQuery(claim) if kind == "claim-query" else ClaimAck(claim, fields.integer("seq", 0, SEQ_MAX))
     offer = fields.integer("boot", 0, MS_MAX), fields.integer("n", 0, SEQ_MAX)
     return OfferQuery(*offer) if kind == "offer-query" else OfferAck(*offer, fields.integer("seq", 0, SEQ_MAX))
 

@@ -77,9 +77,10 @@ class ClaimQuery:
 
 @dataclass(frozen=True, slots=True)
 class ClaimAck:
-    """The sender has stored the claim, and knows no competing claim that beats it."""
+    """The sender has stored the claim, and knows no competing claim that beats it. Its last event has `seq`."""
 
     claim: Cid
+    seq: int = 0
 
 
 @dataclass(frozen=True, slots=True)

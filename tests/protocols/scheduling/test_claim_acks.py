@@ -35,6 +35,10 @@ def test_nearest_candidate_starts_without_asking() -> None:
     assert not any(isinstance(message, ClaimQuery) for _, message in sends(effects))
 
 
+def list_acknowledged(effects):
+    return [message.claim for _, message in sends(effects) if isinstance(message, ClaimAck)]
+
+
 def test_claimant_starts_once_every_nearer_candidate_has_acknowledged() -> None:
     scenario = make_scenario(2)
     effects = scenario.begin() + wait(scenario, 3.0)
@@ -68,9 +72,9 @@ def test_query_is_answered_when_its_claim_arrives() -> None:
     scenario = make_scenario(0)
     claim = scenario.claim_of(scenario.others[0])
     effects = scenario.stage.deliver_message(scenario.others[0], ClaimQuery(claim.cid))
-    assert ClaimAck(claim.cid) not in [message for _, message in sends(effects)]
+    assert not list_acknowledged(effects)
     effects = scenario.stage.deliver_events(scenario.submission, claim)
-    assert ClaimAck(claim.cid) in [message for _, message in sends(effects)]
+    assert list_acknowledged(effects) == [claim.cid]
     assert not has_start(effects + wait(scenario, 2.0))
 
 
@@ -80,7 +84,7 @@ def test_candidate_that_has_claimed_does_not_acknowledge_a_rival() -> None:
     claim = scenario.claim_of(scenario.others[0])
     effects = scenario.stage.deliver_events(claim)
     effects += scenario.stage.deliver_message(scenario.others[0], ClaimQuery(claim.cid))
-    assert ClaimAck(claim.cid) not in [message for _, message in sends(effects)]
+    assert not list_acknowledged(effects)
 
 
 def test_release_of_an_unstarted_claim_waits_for_the_acknowledgements() -> None:
