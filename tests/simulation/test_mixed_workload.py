@@ -6,7 +6,8 @@ memory. The baselines use the same scheduler without announced capacities and re
 
 from collections.abc import Callable
 from dataclasses import dataclass, replace
-from typing import Final, Literal
+from statistics import mean
+from typing import Final, Literal, get_args
 
 import pytest
 import trio
@@ -21,6 +22,7 @@ from simulation.swarm import Member, Swarm, SwarmSettings
 from simulation.workloads import independent_submit
 
 Rules = Literal["resources", "slots", "manual labels"]
+SEEDS: Final = range(1, 6)
 START_S: Final = 20.0
 TICK_S: Final = 1.0
 MACHINES: Final = {
@@ -123,12 +125,13 @@ def simulate(rules: Rules, seed: int) -> tuple[float, int]:
 
 
 @pytest.mark.nightly
-@pytest.mark.parametrize("seed", range(1, 6))
-def test_resources_avoid_overloads_and_shorten_the_total_time(seed: int) -> None:
-    total_s, overloads = simulate("resources", seed)
-    assert overloads == 0
+def test_resources_avoid_overloads_and_shorten_the_mean_total_time() -> None:
+    """Compare means, because the order of the jobs is pseudorandom and a baseline can be lucky for one seed."""
+    totals_s, overloads = dict[Rules, tuple[float, ...]](), dict[Rules, tuple[int, ...]]()
+    for rules in get_args(Rules):
+        totals_s[rules], overloads[rules] = zip(*(simulate(rules, seed) for seed in SEEDS), strict=True)
+        print(f"{rules}: {[round(total_s) for total_s in totals_s[rules]]} s, overloads {overloads[rules]}")
+    assert not any(overloads["resources"])
     for rules in ("slots", "manual labels"):
-        baseline_s, baseline_overloads = simulate(rules, seed)
-        print(f"{total_s:.0f} s with resources; {baseline_s:.0f} s and {baseline_overloads} overloads with {rules}")
-        assert baseline_overloads > 0
-        assert total_s < baseline_s
+        assert all(overloads[rules])
+        assert mean(totals_s["resources"]) < 0.9 * mean(totals_s[rules])
