@@ -9,6 +9,8 @@ from coterie.client.calls.client import Client
 from coterie.client.calls.connection import RequestRejected
 
 STALL_S_MAX: Final = 10.0
+SCAN_BYTES_PER_S_MIN: Final = 10e6
+"""Once a transfer has begun, it may pause while both machines search a source tree for the parts that they share."""
 PROGRESS_INTERVAL_S: Final = 5.0
 STAY_ONLINE: Final = "this machine has the only copy of the run's files, and must stay on until they are copied"
 
@@ -27,7 +29,8 @@ def wait_for_copy(client: Client, run: str) -> None:
             return
         if copies["sent_bytes"] > sent_bytes:
             sent_bytes, progress_at = copies["sent_bytes"], monotonic()
-        if not copies["online"] or monotonic() - progress_at > STALL_S_MAX:
+        scan_s = copies["size_bytes"] / SCAN_BYTES_PER_S_MIN if sent_bytes else 0.0
+        if not copies["online"] or monotonic() - progress_at > STALL_S_MAX + scan_s:
             cause = "no other machine is fetching them" if copies["online"] else "no other machine is online"
             print_message(f"{colorize('note:', 'yellow', sys.stderr)} {STAY_ONLINE}: {cause}")
             return
