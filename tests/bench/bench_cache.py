@@ -52,25 +52,22 @@ def write_source_files(folder: Path, count: int) -> list[Path]:
 
 def write_archive(folder: Path, count: int) -> Path:
     write_source_files(folder / "deps", count)
-    subprocess.run(["tar", "--posix", "--zstd", "-cf", "cache.tzst", "deps"], cwd=folder, check=True)
+    subprocess.run(["tar", "--posix", "--zstd", "-cf", "cache.tzst", "--remove-files", "deps"], cwd=folder, check=True)
     return folder / "cache.tzst"
 
 
 def time_bare_extraction(archive: Path) -> float:
-    # The files stay, because ext4 creates files slowly for a while after many have been deleted.
-    folder = tempfile.mkdtemp(dir=archive.parent)
-    start = time.perf_counter()
-    subprocess.run(["sh", "-c", 'zstd -d <"$0" | tar -x', archive], cwd=folder, check=True)
-    return time.perf_counter() - start
+    with tempfile.TemporaryDirectory(dir=archive.parent) as folder:
+        start = time.perf_counter()
+        subprocess.run(["sh", "-c", 'zstd -d <"$0" | tar -x', archive], cwd=folder, check=True)
+        return time.perf_counter() - start
 
 
 async def time_restore(archive: Path, count: int) -> float:
-    folder = Path(tempfile.mkdtemp(dir=archive.parent))
-    harness = RunnerHarness(folder)
+    harness = RunnerHarness(Path(tempfile.mkdtemp(dir=archive.parent)))
     blob, version = harness.blobs.put_file(archive), compute_cache_version(["deps"], "zstd")
     harness.store.add_cache(Cache("k", version, "/me/it@refs/heads/main", blob, harness.blobs.get_size(blob)))
-    workflow = make_single_job_workflow(f"{_STEPS}- run: mv deps {folder}")
-    await harness.run(harness.make_task(workflow), seconds=120)
+    await harness.run(harness.make_task(make_single_job_workflow(_STEPS)), seconds=120)
     start, end, files = next(line for line in harness.log.lines if line.startswith("restored ")).split()[1:]
     assert int(files) == count, harness.log.text
     return float(end) - float(start)
