@@ -17,6 +17,7 @@ from coterie.cli.render.formatting import (
     seconds_between,
     shorten_run_id,
 )
+from coterie.cli.workflow.paused_jobs import list_pauses
 from coterie.cli.workflow.status import format_rerun_command
 from coterie.client.calls.client import Client
 from coterie.cluster.diagnosis.failures import find_errors
@@ -62,6 +63,12 @@ def suggest_next_call(run: RunDocument) -> str:
     failed = [job["id"] for job in run["jobs"] if job["status"] == "failure"]
     if run["status"] not in FINISHED_STATUSES and is_waiting_for_approval(run):
         return f"a person must approve the run: coterie workflow approve {name}"
+    if pauses := list_pauses(run):
+        job = pauses[0]["job"]
+        return (
+            f"{format_call('get_logs', run=name, job=job)} shows the failure; "
+            f"{format_call('run_in_job', run=name, job=job, command='ls')} inspects the paused job"
+        )
     if any(job["status"] == "running" for job in run["jobs"]):
         return format_call("wait_for_run", run=name)
     if run["status"] not in FINISHED_STATUSES:
@@ -89,7 +96,8 @@ def _format_jobs(run: RunDocument, names: Mapping[str, str]) -> Iterator[str]:
         elapsed = f" after {format_run_time(job)}" if job["ended_at"] and job["started_at"] else ""
         where = f" on {quote_name(names.get(job['peer'], job['peer']))}" if job["peer"] else ""
         yield f"- job {quote_name(job['id'])}: {job['status']}{elapsed}{where}"
-        if job["reason"] and job["status"] != "success":
+        yield from (f"  paused at the failed step {quote_name(pause['step'])}" for pause in job.get("pauses", ()))
+        if job["reason"] and job["status"] != "success" and not job.get("pauses"):
             yield from quote_text(job["reason"])[:3]
     if len(jobs) > JOBS_SHOWN:
         yield f"- and {format_count(len(jobs) - JOBS_SHOWN, 'more job')}; worst status: {jobs[JOBS_SHOWN]['status']}"

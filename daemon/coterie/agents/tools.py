@@ -11,12 +11,15 @@ from typing import Annotated, Final
 from pydantic import Field
 
 from coterie.agents.artifacts import list_artifacts, read_artifact
+from coterie.agents.debugging import resume_job, run_in_job
 from coterie.agents.logs import read_log_excerpt
 from coterie.agents.quoting import format_call, quote_name, quote_text
 from coterie.agents.reports import FINISHED_STATUSES, format_coterie_report, format_run_line, format_run_report
 from coterie.agents.submission import InputValue, submit_workflow
 from coterie.cli.render.formatting import shorten_run_id
 from coterie.cli.workflow.explain import explain_run as explain_jobs
+from coterie.cli.workflow.pause_options import build_pause_field
+from coterie.cli.workflow.paused_jobs import list_pauses
 from coterie.cli.workflow.targets import find_run_with, find_target, is_execution
 from coterie.client.calls.client import Client, find_client
 from coterie.cluster.diagnosis.waiting import is_waiting_for_approval
@@ -31,6 +34,7 @@ RUNS_SCANNED_MAX: Final = 1000
 JOBS_LISTED_MAX: Final = 20
 
 RunArgument = Annotated[str, Field(description="Run ID, ID prefix, or `last`")]
+DebugArgument = Annotated[bool, Field(description="Pause failed jobs, for run_in_job")]
 JobArgument = Annotated[str, Field(description="Job ID")]
 
 
@@ -38,17 +42,18 @@ def run_workflow(
     workflow: Annotated[str, Field(description="Workflow file path, or YAML text")],
     inputs: dict[str, InputValue] | None = None,
     event: Annotated[str, Field(description="Default: push, else workflow_dispatch")] = "",
+    debug: DebugArgument = False,
 ) -> str:
     """Start a GitHub Actions workflow on the coterie, using the file's working tree including uncommitted changes.
     Returns immediately.
     """
-    run = submit_workflow(find_client(None), workflow, inputs or {}, event)
+    run = submit_workflow(find_client(None), workflow, inputs or {}, event, debug)
     jobs = ", ".join(quote_name(job["id"]) for job in run["jobs"][:JOBS_LISTED_MAX])
     return f"{format_run_line(run)}\njobs: {jobs}\nnext: {format_call('wait_for_run', run=shorten_run_id(run['run']))}"
 
 
 def wait_for_run(run: RunArgument, seconds: Annotated[int, Field(ge=0, le=WAIT_S_MAX)] = WAIT_S) -> str:
-    """Wait up to `seconds` for a run to finish or need approval, then report as get_run does."""
+    """Wait up to `seconds` for a run to finish, pause or need approval, then report as get_run does."""
     client, run_document = _resolve_run(run)
     deadline = monotonic() + seconds
     with suppress(TimeoutError):
@@ -58,6 +63,7 @@ def wait_for_run(run: RunArgument, seconds: Annotated[int, Field(ge=0, le=WAIT_S
                 if (
                     run_document["status"] in FINISHED_STATUSES
                     or is_waiting_for_approval(run_document)
+                    or list_pauses(run_document)
                     or monotonic() > deadline
                 ):
                     break
@@ -127,12 +133,14 @@ def rerun(
     run: RunArgument,
     job: Annotated[str, Field(description="Only this job and its dependents")] = "",
     everything: Annotated[bool, Field(description="Also rerun successful jobs")] = False,
+    debug: DebugArgument = False,
 ) -> str:
     """Rerun the failed jobs of a finished run with the same files. If files changed, use run_workflow."""
     client = find_client(None)
     run_document = _require_run(find_target(client, run))
     failed = not job and not everything and run_document["placement"] == "job"
-    new_run = client.rerun(run_document["run"], {"failed": failed, "job": job or None, "secrets": {}})
+    request: dict[str, object] = {"failed": failed, "job": job or None, "secrets": {}, **build_pause_field(debug, None)}
+    new_run = client.rerun(run_document["run"], request)
     return f"{format_run_line(new_run)}\nnext: {format_call('wait_for_run', run=shorten_run_id(new_run['run']))}"
 
 
@@ -167,7 +175,7 @@ READ_ONLY_TOOLS: Final[tuple[Callable[..., str], ...]] = (
     get_artifact,
     get_status,
 )
-MUTATING_TOOLS: Final[tuple[Callable[..., str], ...]] = (run_workflow, rerun, cancel_run)
+MUTATING_TOOLS: Final[tuple[Callable[..., str], ...]] = (run_workflow, rerun, cancel_run, run_in_job, resume_job)
 
 
 def _resolve_run(name: str) -> tuple[Client, RunDocument]:

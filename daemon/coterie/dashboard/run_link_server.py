@@ -102,7 +102,8 @@ def _format_page(run: RunView, summary: ChangeSummary, token: str) -> Iterator[s
     if run.ended_at is None:
         yield f'<meta http-equiv="refresh" content="{REFRESH_S}">'
     yield f"<title>{title}</title><style>{_STYLE}</style><h1>{title}</h1>"
-    details = (summary.context, summary.branch, "trial run with uncommitted changes" if run.is_trial else "")
+    kind = "debug run" if run.is_debug else "trial run with uncommitted changes" if run.is_trial else ""
+    details = (summary.context, summary.branch, kind)
     yield f"<p>{escape(', '.join(filter(None, details)))}</p>"
     yield "<table><tr><th>Job<th>Result<th>Reason"
     for index, job in enumerate(run.jobs):

@@ -123,7 +123,8 @@ class LocalRunner:
         else:
             observer = _TaskObserver(log, report, self._wall_ms, is_single_job=task.placement == "job")
             source = self._get_source_path(task)
-            request = RunExecutionRequest(JobAttempt.from_task(task), workflow, source, store)
+            debugger = self.create_debugger(task, plan.get_facts(task.placement).pause_s)
+            request = RunExecutionRequest(JobAttempt.from_task(task), workflow, source, store, debugger=debugger)
             match task.placement:
                 case "job":
                     result = await self._run_job(task, request, observer)

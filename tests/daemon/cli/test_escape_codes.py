@@ -177,6 +177,7 @@ COTERIE_COMMANDS = frozenset(
         "variable share",
         "environment share",
         "workflow link",
+        "workflow shell",
         "voters list",
         "voters set",
         "voters reset",

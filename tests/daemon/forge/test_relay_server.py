@@ -37,14 +37,16 @@ FETCHED = Provenance("id", "github", is_added=True, is_fetched=True)
 REPOSITORY = Repository("id", "forge.test/acme/app", "added", "github", "acme/app")
 
 
-async def request_token(tmp_path, provenance=FETCHED, *, asker=2, has_ended=False, is_enabled=True, app=None):
+async def request_token(
+    tmp_path, provenance=FETCHED, *, asker=2, has_ended=False, is_enabled=True, app=None, pause_s=0
+):
     """Return the reply to member `asker`, which wants all permissions for a task that member 2 has claimed."""
     submission = Submission(plan_workflow("ci.yml", WORKFLOW), "push", {}, {}, {}, {"ci.yml": WORKFLOW})
     history, blobs = EventBuilder(), BlobStore(tmp_path / "blobs", 10_000_000)
     plan = blobs.put(encode_submission(submission))
     blobs.close()
     members = {number: history.join(number).header.author for number in (2, 3)}
-    run = run_of(history.write(1, replace(submit(), plan=plan, facts=RunFacts(provenance=provenance))))
+    run = run_of(history.write(1, replace(submit(), plan=plan, facts=RunFacts(provenance=provenance, pause_s=pause_s))))
     claimed = history.write(2, claim(run))
     if has_ended:
         history.write(2, done(run, claimed))
@@ -70,6 +72,11 @@ async def request_token(tmp_path, provenance=FETCHED, *, asker=2, has_ended=Fals
 async def test_permissions_are_bounded_by_the_plan_and_the_provenance(tmp_path, provenance, level):
     reply = await request_token(tmp_path, provenance)
     assert reply.permissions == dict.fromkeys(("contents", "issues", "pages"), level)
+
+
+async def test_a_debug_run_has_no_write_token_even_if_it_claims_to_be_fetched(tmp_path):
+    reply = await request_token(tmp_path, FETCHED, pause_s=60)
+    assert set(reply.permissions.values()) == {"read"}
 
 
 @pytest.mark.parametrize("change", [{"asker": 3}, {"has_ended": True}, {"is_enabled": False}])

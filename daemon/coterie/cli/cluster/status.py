@@ -83,6 +83,7 @@ def _print_status(status: StatusDocument, network: str) -> None:
             "dashboard": status.get("dashboard", ""),
             **_format_isolation(status.get("isolation")),
             "to approve": ", ".join(f"coterie approve {shorten_run_id(run)}" for run in status.get("approvals", ())),
+            "paused jobs": flatten_line(", ".join(pause["command"] for pause in status.get("pauses", ()))),
             "running": ", ".join(_format_task(task) for task in status["running"]),
             "stored for": _format_member_usage(status.get("kept_for", ()), status.get("kept_bytes_max", 0)),
             "old files": _format_old_files(status.get("found_bytes", 0)),

@@ -153,7 +153,7 @@ def format_running_rows(document: TopDocument) -> list[list[str]]:
             shorten_run_id(job["run"]),
             job["machine"],
             format_run_time(job),
-            job["step"] or "",
+            job["reason"] or job["step"] or "",
         ]
         for job in document["running"]
     ]

@@ -38,6 +38,7 @@ COMMANDS = {
             "coterie.cli.workflow.rerun:rerun",
             "Rerun a finished RUN as a new run.",
         ),
+        "shell": ("coterie.cli.workflow.shell:shell", "Open a shell in a paused job of RUN, on any machine."),
         "keep": (
             "coterie.cli.workflow.control:keep",
             "Pin RUN so that its files never expire on any machine.",

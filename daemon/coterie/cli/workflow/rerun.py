@@ -8,7 +8,9 @@ from coterie.cli.options import daemon_options, get_client, run_argument, text_a
 from coterie.cli.render.formatting import shorten_run_id
 from coterie.cli.render.output import print_json, print_message, print_raw
 from coterie.cli.workflow.control import print_command_result
+from coterie.cli.workflow.pause_options import build_pause_field, pause_for_option
 from coterie.cli.workflow.secret_options import read_value_options, secret_options
+from coterie.cli.workflow.submit import print_debug_hint, watch
 from coterie.cli.workflow.targets import find_target, get_target_id, is_execution
 from coterie.client.calls.client import Client
 from coterie.formats.documents import RunOrExecutionDocument
@@ -27,6 +29,8 @@ Example:   coterie workflow rerun 3fk2                      all jobs
 @text_argument("step", required=False)
 @click.option("--failed", is_flag=True, help="Rerun only unsuccessful jobs and their dependents.")
 @click.option("-j", "--job", metavar="JOB", help="Rerun only this job (name or ID) and its dependents; same as STEP.")
+@click.option("--debug", is_flag=True, help="Pause a job when a step fails, for `coterie shell`.")
+@pause_for_option
 @secret_options
 @click.option(
     "--watch", "watching", is_flag=True, help="Watch the new run until it finishes, and exit with its result."
@@ -41,6 +45,8 @@ def rerun(
     step: str | None,
     failed: bool,
     job: str | None,
+    debug: bool,
+    pause_for: float | None,
     secret: tuple[str, ...],
     secret_file: tuple[Path, ...],
     watching: bool,
@@ -50,6 +56,8 @@ def rerun(
     Prints the new run's ID. It uses the same source tree, inputs, event, variables and secrets, so submit again to pick
     up code changes. Any member can rerun a run. If this machine cannot decrypt the secrets, pass them with --secret.
 
+    With --debug, the run gets only the secrets that you would get by submitting it, and reports no result.
+
     RUN can also be an execution. With STEP, only that step and its dependents run.
     """
     if step is not None and job is not None:
@@ -57,16 +65,19 @@ def rerun(
     part = step if job is None else job
     if failed and part is not None:
         raise UserError("--failed cannot be combined with a job or step", "pass only one of them")
+    pause = build_pause_field(debug, pause_for)
     client = get_client(socket)
     target = find_target(client, run)
     document: RunOrExecutionDocument
     if is_execution(target):
         if secret or secret_file:
             raise UserError("executions do not use secrets", "omit --secret and --secret-file")
+        if pause:
+            raise UserError("an execution cannot be debugged", "omit --debug")
         document = client.command(target["id"], "rerun", {"failed": failed} if part is None else {"step": part})
     else:
         secrets = read_value_options(secret, secret_file, (), ()).secrets
-        document = client.rerun(target["run"], {"failed": failed, "job": part, "secrets": dict(secrets)})
+        document = client.rerun(target["run"], {"failed": failed, "job": part, "secrets": dict(secrets), **pause})
     if watching:
         context.exit(_watch(client, document, as_json))
     elif is_execution(document):
@@ -78,9 +89,8 @@ def rerun(
         print_message(
             f"attempt {document['run_attempt']}; to watch it: coterie workflow watch {shorten_run_id(document['run'])}"
         )
+        print_debug_hint(document)
 
 
 def _watch(client: Client, document: RunOrExecutionDocument, as_json: bool) -> int:
-    from coterie.cli.workflow.submit import watch
-
     return watch(client, get_target_id(document), as_json)

@@ -144,7 +144,9 @@ def print_run(run: RunDocument, names: Mapping[str, str], source: str = "") -> N
         print_text(f"  {wrap_to_terminal(source, 2)}")
     if note := run.get("finality_note"):
         print_text(f"  {colorize(wrap_to_terminal(note, 2), 'yellow')}")
-    if run.get("is_trial"):
+    if run.get("is_debug"):
+        print_text(colorize("  debug run; it is not a result of the branch", "dim"))
+    elif run.get("is_trial"):
         print_text(colorize("  trial run with uncommitted changes; it is not a result of the branch", "dim"))
     if original := run.get("rerun_of"):
         print_text(colorize(f"  attempt {run['run_attempt']}: rerun of {shorten_run_id(original)}", "dim"))
@@ -158,6 +160,10 @@ def print_run(run: RunDocument, names: Mapping[str, str], source: str = "") -> N
         print_text(f"\n{colorize(job['id'], 'bold')}")
         for line in format_attempts(job, names):
             print_text(f"  {wrap_to_terminal(line, 4)}")
+    for pause in (pause for job in run["jobs"] for pause in job.get("pauses", ())):
+        until = format_clock_time(pause["expires_at"])
+        print_text(f"\n{colorize(pause['job'], 'bold')} is paused at the step '{pause['step']}' until {until}")
+        print_text(f"  to attach: {pause['command']}")
     for warning in run.get("warnings", ()):
         print_text(f"\n{colorize('warning:', 'yellow')} {wrap_to_terminal(warning, 2)}")
 

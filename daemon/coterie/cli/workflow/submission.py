@@ -6,6 +6,7 @@ from typing import TYPE_CHECKING, Any, cast
 
 from coterie.cli.render.output import print_message
 from coterie.cli.workflow.job_options import parse_matrix_values, read_environment
+from coterie.cli.workflow.pause_options import build_pause_field
 from coterie.cli.workflow.secret_options import read_payload, read_value_options
 from coterie.cli.workflow.typed_values import parse_pairs
 from coterie.client.calls.client import Client
@@ -47,6 +48,8 @@ def build_submission(
     env: Sequence[str] = (),
     env_file: Sequence[Path] = (),
     skip_other_platforms: bool | None = None,
+    pause_on_failure: bool = False,
+    pause_for: float | None = None,
 ) -> dict[str, object]:
     """Plan a workflow file and build its run request, uploading the source tree if a step needs it.
 
@@ -104,6 +107,7 @@ def build_submission(
     selection = {"jobs": list(jobs), "matrix": matrix_values, "env": read_environment(env, env_file)}
     request |= {name: value for name, value in selection.items() if value}
     request |= {} if skip_other_platforms is None else {"skip_other_platforms": skip_other_platforms}
+    request |= build_pause_field(pause_on_failure, pause_for)
     if needs_source(workflow.plan, called.values()) and not no_source:
         warn_if_workflow_pushes((workflow.text, *called.values()), changes)
         request["source"] = upload_tree(client, root, print_message, workflow.text, value_files)

@@ -12,6 +12,7 @@ from coterie.cli.options import AdvisedCommand, Command, WorkflowPath, daemon_op
 from coterie.cli.render.formatting import shorten_run_id
 from coterie.cli.render.output import colorize, print_json, print_message, print_raw
 from coterie.cli.workflow.job_options import JOB_OPTIONS, job_options
+from coterie.cli.workflow.pause_options import pause_for_option
 from coterie.cli.workflow.secret_options import value_options
 from coterie.cli.workflow.submission import PRIORITIES, submit_file
 from coterie.cli.workflow.targets import get_target_id, is_execution, is_execution_name
@@ -20,7 +21,10 @@ from coterie.client.calls.client import Client, Document
 from coterie.formats.documents import RunDocument, RunOrExecutionDocument
 from coterie_protocols.errors import UserError
 
-ACTIONS_OPTIONS = JOB_OPTIONS.union({"event", "payload", "retries", "care", "secret", "secret_file", "var", "var_file"})
+ACTIONS_OPTIONS = JOB_OPTIONS.union(
+    {"event", "payload", "retries", "care", "secret", "secret_file", "var", "var_file"},
+    {"pause_on_failure", "pause_for"},
+)
 ENGINE_OPTIONS = frozenset({"key", "retry"})
 
 
@@ -90,6 +94,8 @@ def task_options(command: Command) -> Command:
     help="Execution guarantee. careful makes duplicate runs very rare; at-most-once jobs never start twice.",
 )
 @value_options
+@click.option("--pause-on-failure", is_flag=True, help="Pause a job when a step fails, for `coterie shell`.")
+@pause_for_option
 @click.option("--key", help="Idempotency key: reusing it returns the same execution.")
 @click.option("--retry", is_flag=True, help="With --key, resume a failed execution using the current workflow.")
 @click.option("--no-source", is_flag=True, help="Do not upload the source tree, even if a step checks it out.")
@@ -178,7 +184,14 @@ def _submit(
     else:
         print_raw(name)
         print_message(f"to watch it: coterie workflow watch {shorten_run_id(name)}")
+        print_debug_hint(document)
     return name
+
+
+def print_debug_hint(document: RunOrExecutionDocument) -> None:
+    """Print the command that attaches to a debug run."""
+    if not is_execution(document) and document.get("is_debug"):
+        print_message(f"to open a shell when a step fails: coterie shell {shorten_run_id(document['run'])}")
 
 
 def _warn_rejections(client: Client, run: RunDocument) -> None:

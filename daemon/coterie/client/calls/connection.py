@@ -105,6 +105,12 @@ class Connection:
         token = os.environ.get(JOB_TOKEN_VARIABLE, "") if self.is_job_socket else ""
         self._credentials = {"Authorization": f"Bearer {token}"} if token else {}
 
+    def open_tunnel(self, target: str) -> socket.socket:
+        """Send a CONNECT request, and return a socket that leads to its target. The caller closes it."""
+        with self._request("CONNECT", target) as response:
+            assert response.channel is not None
+            return response.channel.dup()
+
     def _get(self, target: str, **query: object) -> Any:
         return self._call("GET", add_query(target, query))
 

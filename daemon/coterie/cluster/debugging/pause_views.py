@@ -41,7 +41,7 @@ def list_task_pauses(replica: Replica, run: Run, task: str) -> tuple[PauseView, 
 
 
 def describe_pauses(pauses: Sequence[PauseView]) -> str:
-    return f"paused at the failed step '{pauses[0].step}'; to attach: {pauses[0].command}" if pauses else ""
+    return f"paused; to attach: {pauses[0].command}" if pauses else ""
 
 
 def _build_view(note: PauseNote, run: Run, job: str) -> PauseView:

@@ -216,6 +216,7 @@ class OverviewService:
             repository=entry.repository,
             commit=self._rows.get_commit(entry).head,
             environments=job.environments,
+            pauses=job.pauses,
         )
 
 

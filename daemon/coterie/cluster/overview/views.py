@@ -4,7 +4,7 @@ from collections.abc import Mapping
 from dataclasses import dataclass
 from typing import Literal
 
-from coterie.cluster.views import JobStatus, MemberView, ObstacleView
+from coterie.cluster.views import JobStatus, MemberView, ObstacleView, PauseView
 from coterie_protocols.scheduling.run import RunStatus
 
 
@@ -149,6 +149,7 @@ class JobRow:
     repository: str = ""
     commit: str = ""
     environments: tuple[str, ...] = ()
+    pauses: tuple[PauseView, ...] = ()
 
 
 @dataclass(frozen=True, slots=True)

@@ -3,7 +3,7 @@
 import { useLiveQuery } from "./api.js";
 import { ACTIVE_STATUSES, formatStepProgress } from "./executions.js";
 import {
-  RelativeTime, Button, Duration, EmptyState, Failure, Machine, ErrorMessage, StatusIcon, html, formatCount, isDraining, isOnline, getJobName, buildJobPath, getDuplicateKeyError, shortenRepository, useMaySubmit, useStableRows,
+  RelativeTime, Button, Command, Duration, EmptyState, Failure, Machine, ErrorMessage, StatusIcon, html, formatCount, isDraining, isOnline, getJobName, buildJobPath, getDuplicateKeyError, shortenRepository, useMaySubmit, useStableRows,
 } from "./components.js";
 import { Approval, rerunFailed } from "./actions.js";
 
@@ -88,9 +88,10 @@ const NothingRunning = ({ isNew }) =>
     ? html`<${EmptyState} command="coterie submit .github/workflows/ci.yml">Nothing is running. Submit a workflow:<//>`
     : html`<${EmptyState}>Nothing is running.<//>`;
 
-const RunningJob = ({ row }) => html`<${Item} kind="running" to=${buildJobPath(row.run, row.job)} name=${row.job} subtitle=${joinNames(row.workflow, shortenRepository(row.repository))}
+const RunningJob = ({ row }) => html`<${Item} kind=${row.pauses.length ? "paused" : "running"} to=${buildJobPath(row.run, row.job)} name=${row.job} subtitle=${joinNames(row.workflow, shortenRepository(row.repository))}
   time=${html`<${Duration} from=${row.started_at} />`}>
   ${row.step ? html`<p class="quiet-text inset">${row.step}</p>` : null}
+  ${row.pauses.map((pause) => html`<p key=${pause.id} class="inset">Paused: <${Command} text=${pause.command} /></p>`)}
 <//>`;
 
 /** An execution on this machine's workflow engine. */

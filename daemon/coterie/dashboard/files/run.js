@@ -15,7 +15,7 @@ import { countByStatus } from "./run/layout.js";
 import { useSteps } from "./run/steps.js";
 import { Summaries } from "./run/summaries.js";
 import { Timeline } from "./run/timeline.js";
-import { Approvals, Waiting, getBlockedJobs } from "./run/waiting.js";
+import { Approvals, Paused, Waiting, getBlockedJobs } from "./run/waiting.js";
 import { cancel, rerun, rerunFailed } from "./actions.js";
 
 const NARROW = matchMedia("(width < 48rem)");
@@ -48,6 +48,7 @@ function Overview({ run, row, getPeerName, steps, localPeer }) {
   const reportedIds = new Set(failed.slice(0, VISIBLE_FAILURES_MAX).map((job) => job.id));
   return html`
     <${RunHeader} run=${run} row=${row} getPeerName=${getPeerName} />
+    <${Paused} jobs=${run.jobs} />
     <${Failures} run=${run} failed=${failed} steps=${steps} />
     ${run.ended_at ? null : html`<${Waiting} run=${run} commit=${row?.head} jobs=${getBlockedJobs(run)} getPeerName=${getPeerName} localPeer=${localPeer} />`}
     <${Approvals} run=${run} commit=${row?.head} />
@@ -70,7 +71,7 @@ function RunHeader({ run, row, getPeerName }) {
       ${row?.repository ? html`<li><a href=${withQuery("/runs", { repository: row.repository })}>${row.repository}</a></li>` : null}
       ${run.finality === "final" ? html`<li title="This result can no longer change">final</li>` : null}
       ${row?.workflow && row.workflow !== name ? html`<li><a href=${withQuery("/runs", { workflow: row.workflow })}>${row.workflow}</a></li>` : null}
-      <li>${run.is_trial ? `trial ${run.event} with uncommitted changes` : run.event}</li>
+      <li>${run.is_debug ? `debug run of ${run.event}` : run.is_trial ? `trial ${run.event} with uncommitted changes` : run.event}</li>
       ${ref ? html`<li><a href=${withQuery("/runs", { [row.branch ? "branch" : "tag"]: ref })}>${ref}</a></li>` : null}
       ${row?.pull_request ? html`<li>${row.head_branch} #${row.pull_request}</li>` : null}
       ${row?.commit ? html`<li><code title=${row.commit}>${(row.head || row.commit).slice(0, 7)}</code></li>` : null}

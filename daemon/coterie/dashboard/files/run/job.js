@@ -5,7 +5,7 @@ import { Button, Duration, Machine, StatusIcon, Status, html, buildJobPath, form
 import { Annotations } from "./annotations.js";
 import { isUnexpanded, buildShortNames } from "./jobnames.js";
 import { sortByUrgency } from "./layout.js";
-import { Waiting } from "./waiting.js";
+import { Paused, Waiting } from "./waiting.js";
 import { Log } from "../log/log.js";
 import { rerun } from "../actions.js";
 
@@ -30,6 +30,7 @@ export function JobPage({ run, row, job, getPeerName, steps, localPeer }) {
       ${run.jobs.length > 1 ? html`<${JobSidebar} run=${run} job=${job} />` : null}
       <div class="content">
         ${job.ended_at || job.status === "running" ? null : html`<${WaitExplanation} run=${run} commit=${row?.head} job=${job} getPeerName=${getPeerName} localPeer=${localPeer} />`}
+        <${Paused} jobs=${[job]} />
         <${Annotations} run=${run} jobs=${[[job.id, records]]} />
         <${Log} key=${job.id} run=${run.run} job=${job} steps=${records} />
       </div>

@@ -32,7 +32,7 @@ function Row({ run, job, steps, label, getPeerName }) {
 
 function getJobNote(job, steps) {
   if (job.kept_from) return "reused from the original run";
-  if (job.status === "running") return job.step;
-  if (job.status === "failure") return explainExitCode(job.reason, steps?.find((step) => step.cause)?.cause);
+  if (job.status === "running") return job.reason || job.step;
+  if (job.status === "failure") return explainExitCode(job.reason, steps?.find((step) => step.conclusion === "failure")?.cause);
   return job.status === "success" ? job.approval : job.reason || job.approval;
 }

@@ -1,6 +1,6 @@
-// Explains why a run's jobs have not started, and shows pending approvals.
+// Explains why a run's jobs have not started, and shows pending approvals and paused jobs.
 
-import { StatusIcon, formatCount, html, buildJobPath, useMemo } from "../components.js";
+import { Command, StatusIcon, formatCount, html, buildJobPath, useMemo } from "../components.js";
 import { Approval } from "../actions.js";
 import { buildShortNames } from "./jobnames.js";
 
@@ -23,6 +23,19 @@ export function Waiting({ run, commit, jobs, explanation = null, getPeerName, lo
     ${reasons.slice(0, VISIBLE_REASONS_MAX).map(([key, group]) => html`<${Reason} key=${key} run=${run.run} commit=${commit} jobs=${group}
       name=${names.get(group[0].id)} explanation=${explanation} getPeerName=${getPeerName} canApprove=${group[0].approvers.includes(localPeer)} />`)}
     ${reasons.length > VISIBLE_REASONS_MAX ? html`<p class="quiet-text">More jobs are waiting for other reasons; see the job list.</p>` : null}
+  </section>`;
+}
+
+/** The jobs that are paused at a failed step, each with the command that attaches to it. */
+export function Paused({ jobs }) {
+  const pauses = jobs.flatMap((job) => job.pauses ?? []);
+  if (!pauses.length) return null;
+  return html`<section aria-labelledby="paused">
+    <h2 id="paused">Paused for debugging</h2>
+    ${pauses.map((pause) => html`<div key=${pause.id}>
+      <p><b>${pause.job}</b> is paused at the failed step <b>${pause.step}</b> until ${new Date(pause.expires_at).toLocaleTimeString()}.</p>
+      <p><${Command} text=${pause.command} /></p>
+    </div>`)}
   </section>`;
 }
 
