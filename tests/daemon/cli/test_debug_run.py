@@ -59,7 +59,7 @@ jobs:
     (tmp_path / "ci.yml").write_text(workflow.replace("ech ", "echo ").replace("cat ", "exit; "))
     resumed = json.loads(run_without_terminal(tmp_path, "--resume", "last", "--json").stdout)
     assert [(job["attempt"], job["status"]) for job in resumed["jobs"]] == [(2, "success")] * 2
-    assert not resumed["is_debugged"]
+    assert not resumed["is_debug"]
 
 
 @pytest.mark.nightly

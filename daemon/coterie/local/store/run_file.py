@@ -152,7 +152,7 @@ class SavedRun:
             "file": self.request.file,
             "folder": str(self.directory),
             "is_trial": self.is_trial,
-            "is_debugged": self.is_debugged,
+            "is_debug": self.is_debugged,
             "jobs": [_encode_job(job) for job in self.jobs.values()],
         }
 

@@ -58,6 +58,7 @@ def describe_run(run: LocalRun) -> LocalRunDocument:
         **document,
         "status": status,
         "is_trial": stored.is_trial,
+        "is_debug": stored.is_debugged,
         "source": {**document["source"], "directory": stored.request.tree},
         "failure": next((f"{job.id}: {job.explain()}" for job in failed if not job.tolerated), ""),
         "workflow": document["workflow"] or Path(stored.request.file).name,
