@@ -41,8 +41,8 @@ from coterie.system.input_files import read_workflow_in_tree, read_workflow_text
 from coterie_protocols.errors import BadMessage, TryLater, UserError
 
 Connector = Callable[[], AbstractAsyncContextManager[trio.abc.Stream]]
-UNCHECKED_DELETIONS_MAX: Final = 20
-"""Beyond this number, deleting most of a job's files suggests that the user is in the wrong directory."""
+SMALL_CHANGE_FILES: Final = 20
+"""How many files may always be added or deleted, however small the source tree is."""
 _JOBS_KEY: Final = re.compile(r"""^[\s{]*["']?jobs["']?\s*:""", re.MULTILINE)
 
 
@@ -122,9 +122,13 @@ class DebugClient:
         for name in (*DEFAULT_VALUE_FILES, *find_value_files(tree, self._value_files)):
             changes.pop(name, None)
         written = [name for name, version in changes.items() if version != DELETED]
-        if len(changes) - len(written) > max(UNCHECKED_DELETIONS_MAX, len(theirs) // 2):
+        added, deleted = len(changes.keys() - theirs.keys()), len(changes) - len(written)
+        shared = len(theirs) - deleted
+        # The wrong directory would otherwise replace the job's files, and disclose another project to the job.
+        if changes and (not shared or max(added, deleted) > max(SMALL_CHANGE_FILES, shared)):
             raise UserError(
-                f"{tree} lacks most of the job's files", "run this command in the work tree of the run's repository"
+                f"{tree} does not look like the job's source tree (new files: {added}, missing files: {deleted})",
+                "use the work tree of the run's repository, or start a new run",
             )
         packed, skipped = pack_files(tree, written, archive)
         return {name: version for name, version in changes.items() if version == DELETED or name in packed}, skipped

@@ -50,8 +50,12 @@ async def test_changes_are_not_written_through_a_symlink(tmp_path: Path) -> None
     files = {"dir/old": "", "link": "", **{f"many/{number}": "" for number in range(30)}}
     async with debug_workflow(tmp_path, make_single_job_workflow(steps), files) as harness:
         client = await harness.wait_for_pause()
-        with pytest.raises(UserError, match="lacks most of the job's files"):
+        with pytest.raises(UserError, match="new files: 1, missing files: 33"):
             await client.resume("retry", outside)
+        other_project = WorkTree.create(tmp_path / "other")
+        other_project.write({**files, **{f"private/{number}": "" for number in range(40)}})
+        with pytest.raises(UserError, match="does not look like the job's source tree"):
+            await client.resume("retry", other_project.directory)
         (harness.tree / "dir/old").rename(harness.tree / "dir/new")
         (harness.tree / "link").write_text("replaced")
         with pytest.raises(UserError, match=r"cannot write dir/new: .* is a symbolic link"):
