@@ -33,12 +33,12 @@ class _Cgroup:
     def read(self) -> _Counters:
         """Raise OSError once the container has exited. Like the supervisor, this does not count cached files."""
         memory = _read_values(self.memory / "memory.stat")
-        if self.cpu == self.memory:
+        if "anon" in memory:  # cgroup v2
             cpu_ms = _read_values(self.cpu / "cpu.stat")["usage_usec"] // 1000
-            used, events = memory["anon"] + memory["shmem"], "memory.events"
+            used, events = memory["anon"] + memory.get("shmem", 0), "memory.events"
         else:
             cpu_ms = int((self.cpu / "cpuacct.usage").read_text(encoding="ascii")) // 1_000_000
-            used, events = memory["total_rss"] + memory.get("total_shmem", 0), "memory.oom_control"
+            used, events = memory.get("total_rss", 0) + memory.get("total_shmem", 0), "memory.oom_control"
         return _Counters(cpu_ms, used, _read_values(self.memory / events).get("oom_kill", 0))
 
 
