@@ -116,4 +116,4 @@ def test_commands_and_options_that_the_manual_names_exist():
     for line in commands:
         command, arguments = command_of(line.split())
         known = {option for parameter in command.params for option in parameter.opts} | {"-", "--help", "--version"}
-        assert {word for word in arguments if word.startswith("-")} <= known, line
+        assert {word for word in arguments if word.startswith("-")} <= {*known, "--"}, line

@@ -28,6 +28,15 @@ jobs:
         env: {TOKEN: "${{ secrets.TOKEN }}"}
       - run: test "$(cat "$RUNNER_TEMP/installed")" = once
 """
+CACHING_WORKFLOW = """
+on: push
+jobs:
+  build:
+    runs-on: ubuntu-latest
+    steps:
+      - {id: cache, uses: actions/cache@v4, with: {path: built, key: built}}
+      - run: echo hit=${{ steps.cache.outputs.cache-hit }} | tee built
+"""
 
 
 @dataclass
@@ -111,6 +120,17 @@ def test_a_member_cannot_attach_to_the_debug_run_of_another(team: Team) -> None:
     team.shell(run, "--", "true").assert_error(4, "only an admin or the member")
     team.shell(run, "--fail").assert_error(4, "only an admin or the member")
     assert team.admin.run_command("shell", run, "test", "--fail").code == 1
+
+
+@pytest.mark.nightly
+def test_a_debug_run_saves_no_caches(team: Team) -> None:
+    (file := team.tree.parent / "cache.yml").write_text(CACHING_WORKFLOW)
+    logs: list[str] = []
+    for options in (("--pause-on-failure",), (), ()):
+        run = team.laptop.run_command("submit", file, "--no-wait", *options).stdout.strip()
+        assert team.laptop.wait_until_finished(run)["status"] == "success"
+        logs.append(team.laptop.run_command("logs", run).stdout)
+    assert ["hit=true" in log for log in logs] == [False, False, True]
 
 
 @pytest.mark.nightly
