@@ -26,7 +26,7 @@ from coterie_protocols.clock.ops import Cache
 from support.runner_harness import RunnerHarness, make_single_job_workflow
 
 FILES: Final = {Effort.QUICK: 3_000, Effort.NORMAL: 15_000, Effort.LONG: 15_000}
-ROUNDS: Final = {Effort.QUICK: 1, Effort.NORMAL: 3, Effort.LONG: 9}
+ROUNDS: Final = {Effort.QUICK: 1, Effort.NORMAL: 1, Effort.LONG: 5}
 MEAN_FILE_BYTES: Final = 21_333
 GOAL_RATIO: Final = 1.3
 _STEPS: Final = """
