@@ -188,11 +188,11 @@ async def _read_more(peer: PeerId, response: AsyncIterator[bytes]) -> bytes:
     raise Unreachable(f"{peer} sent less than was requested")
 
 
-def _build_segments(chunks: Sequence[Chunk], found: dict[bytes, StoredChunk]) -> list[_Segment]:
+def _build_segments(chunks: Sequence[Chunk], locations: dict[bytes, StoredChunk]) -> list[_Segment]:
     """Merge adjacent chunks that are all missing or all stored."""
     segments = list[_Segment]()
     for chunk in chunks:
-        stored, last = found.get(chunk.digest), segments[-1] if segments else None
+        stored, last = locations.get(chunk.digest), segments[-1] if segments else None
         if last is None or bool(last.stored) != bool(stored) or (stored and chunk.end - last.start > COPY_BYTES_MAX):
             last = _Segment(chunk.start, chunk.end, [])
             segments.append(last)

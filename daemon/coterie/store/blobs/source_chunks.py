@@ -60,25 +60,25 @@ class StoredSourceChunks:
 
     async def find(self, chunks: Sequence[Chunk]) -> dict[bytes, StoredChunk]:
         """Return the locations of those chunks that the most promising stored trees have, by digest."""
-        wanted, found = {chunk.digest for chunk in chunks}, dict[bytes, StoredChunk]()
+        digests, locations = {chunk.digest for chunk in chunks}, dict[bytes, StoredChunk]()
         cached = [(cid, self._searchable.peek(cid)) for cid in reversed(self._searchable.list_keys())]
 
         def search(cid: Cid, chunk_list: bytes | None) -> bool:
-            """Add the tree's chunks to `found`, and return whether that is enough."""
+            """Add the tree's chunks to `locations`, and return whether that is enough."""
             if chunk_list and self._blobs.has(cid):
                 for chunk in decode_chunk_list_untrusted(chunk_list):
-                    if chunk.digest in wanted and chunk.digest not in found:
-                        found[chunk.digest] = StoredChunk(cid, chunk)
-            return len(found) >= len(wanted) * ENOUGH_FRACTION
+                    if chunk.digest in digests and chunk.digest not in locations:
+                        locations[chunk.digest] = StoredChunk(cid, chunk)
+            return len(locations) >= len(digests) * ENOUGH_FRACTION
 
         for cid, chunk_list in cached:
             if await trio.to_thread.run_sync(search, cid, chunk_list):
-                return found
+                return locations
         trees = self._find_similar_trees(chunks[-1].end, {cid for cid, _ in cached})
         for cid in await trio.to_thread.run_sync(list, islice(trees, SCANNED_TREES_MAX)):
             if await trio.to_thread.run_sync(search, cid, await self.list_chunks(cid)):
                 break
-        return found
+        return locations
 
     async def read(self, chunks: Sequence[StoredChunk]) -> bytes | None:
         """Return the concatenated chunks, or None if one is no longer stored or does not match its digest."""
