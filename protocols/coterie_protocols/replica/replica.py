@@ -6,6 +6,7 @@ it executes any other effect.
 
 The main components are:
 
+- `message_dispatch`: passes the messages of other peers to the components below
 - `event_log`: ingests and writes events
 - `join_checker`: admits joining peers
 - `contacts`: introductions and announcements
@@ -29,19 +30,14 @@ from typing import Final, assert_never
 from coterie_protocols.clock.clock import Clock, EmptyEventReader, EventReader
 from coterie_protocols.clock.event import Event
 from coterie_protocols.clock.ops import RunId
-from coterie_protocols.clock.partial_snapshot import PartialSnapshot
 from coterie_protocols.effects import (
-    Disconnect,
     DuplicateIdentityChanged,
     Effect,
-    KeepPlan,
-    MembershipRejected,
     ReplaceLog,
     Send,
     ViewChanged,
 )
 from coterie_protocols.encoding import Cid
-from coterie_protocols.errors import BadMessage, UnknownKind
 from coterie_protocols.identity import PeerId, SigningKey
 from coterie_protocols.presence.announcer import Announcer
 from coterie_protocols.presence.presence import HEARTBEAT_TIMEOUT_INTERVALS, Presence, SuspicionTracker
@@ -59,6 +55,7 @@ from coterie_protocols.replica.join_checker import JoinChecker
 from coterie_protocols.replica.local_requests import LocalRequests
 from coterie_protocols.replica.log_replacement import LogReplacement
 from coterie_protocols.replica.member_requests import MemberRequests
+from coterie_protocols.replica.message_dispatch import MessageDispatcher
 from coterie_protocols.replica.name_publisher import NamePublisher
 from coterie_protocols.replica.offer_acks import OfferAcks
 from coterie_protocols.replica.partial_snapshots import PartialSnapshotBuilder
@@ -118,35 +115,13 @@ from coterie_protocols.stimuli import (
     WorkerWaiting,
 )
 from coterie_protocols.sync.message_encoding import (
-    decode_announcement_untrusted,
-    decode_frame_untrusted,
     encode_message,
 )
 from coterie_protocols.sync.messages import (
-    Announcement,
-    ClaimAck,
-    ClaimQuery,
-    ClockChunk,
-    ClockChunkRequest,
-    DrainCommand,
-    Events,
-    EventsPruned,
-    GroupKey,
-    JoinRejected,
-    Message,
-    OfferAck,
-    OfferQuery,
-    PeerRecords,
-    Probe,
-    ProbeAck,
-    RoutedMessage,
-    SyncDone,
-    SyncRequest,
     hash_connected_members,
 )
 from coterie_protocols.sync.peer_exchange import PeerExchange
 from coterie_protocols.sync.sync import RandomSource, StartupRecovery, SyncScheduler
-from coterie_protocols.sync.votes import LeaseAck, LeaseRequest, Vote, VoteRequest
 
 SUSPICION_LEASE_FRACTIONS: Final = (1 / 12, 1 / 2)
 """The minimum and maximum suspicion timeout, as fractions of the lease period.
@@ -197,7 +172,6 @@ class Replica:
         self.announcer.get_interval_factor = lambda: self.presence.compute_interval_factor(self.state.members)
         self.peer_exchange = PeerExchange(key)
         self._due = float("inf")
-        self._last_rejection = ""
         self._recovery = StartupRecovery(settings.recover_timeout_s)
         self._idle_runs = IdleRunCanceller(self.scheduler)
         self._credentials = Credentials(self.me, self.state)
@@ -266,6 +240,29 @@ class Replica:
             recovery=self._recovery,
             duplicate_detector=self.duplicate_detector,
             group_keys=self.group_keys,
+        )
+        self._messages = MessageDispatcher(
+            me=self.me,
+            state=self.state,
+            presence=self.presence,
+            scheduler=self.scheduler,
+            sync=self.sync,
+            contacts=self._contacts,
+            decisions=self._decisions,
+            drain=self._drain,
+            duplicate_detector=self.duplicate_detector,
+            event_exchange=self._event_exchange,
+            event_log=self._event_log,
+            finalizer=self._finalizer,
+            group_keys=self.group_keys,
+            join_checker=self._join_checker,
+            member_addresses=self._member_addresses,
+            offer_acks=self._offer_acks,
+            prober=self._prober,
+            pruner=self._pruner,
+            recovery=self._recovery,
+            removal_notices=self._removal_notices,
+            state_transfer=self._state_transfer,
         )
         self.runs = RunQueries(self.state)
         self.members = MemberQueries(
@@ -348,9 +345,9 @@ class Replica:
                 self._contacts.on_handshake(stimulus.peer, reaction)
             case FrameReceived():
                 reaction.signed = stimulus.verified
-                self._on_message(stimulus, reaction)
+                self._messages.dispatch(stimulus, reaction)
             case GossipReceived():
-                self._on_message(stimulus, reaction)
+                self._messages.dispatch(stimulus, reaction)
             case AddressesChanged():
                 self.announcer.set_addresses(stimulus.addresses)
                 self._member_addresses.update_addresses(stimulus.addresses, reaction)
@@ -408,99 +405,6 @@ class Replica:
             self._reconsider_all_runs(now)
             return reaction.effects  # the new clock is readable only after these effects are executed
         return self._finish_reaction(reaction)
-
-    def _on_message(self, stimulus: FrameReceived | GossipReceived, reaction: Reaction) -> None:
-        peer = stimulus.peer
-        if self.me in self.state.authority.former:
-            return  # a removed peer ignores all messages
-        try:
-            gossip = isinstance(stimulus, GossipReceived)
-            message = (decode_announcement_untrusted if gossip else decode_frame_untrusted)(stimulus.data)
-            if peer in self.state.members:
-                self._on_member_message(peer, message, reaction)
-            else:
-                self._on_non_member_message(peer, message, reaction)
-        except UnknownKind:
-            pass  # later releases may add kinds of frames
-        except BadMessage as error:
-            reaction.effects.append(Disconnect(peer, str(error)))
-
-    def _on_non_member_message(self, peer: PeerId, message: Message, reaction: Reaction) -> None:
-        """Accept only events from a non-member: a joining peer sends the events that make it a member."""
-        if isinstance(message, Events):
-            self._join_checker.on_events(peer, message.events, reaction)
-
-    def _on_member_message(self, peer: PeerId, message: Message, reaction: Reaction) -> None:
-        match message:
-            case Events() | SyncDone() if self._state_transfer.is_in_progress(peer):
-                self._state_transfer.on_response(peer, message, reaction)
-            case Events():
-                self._event_log.ingest_encoded(message.events, reaction, from_response=self.sync.has_open_request(peer))
-                self._removal_notices.on_events(message.events, reaction)
-                if self.sync.record_progress(peer, reaction.now.monotonic):
-                    self._recovery.extend(reaction.now.monotonic)
-                    self._decisions.buffer_events(reaction)
-            case Announcement():
-                if message.plan:
-                    reaction.effects.append(KeepPlan(message.plan))
-                self._event_log.ingest_encoded(message.events, reaction)
-                self._pruner.on_announcement(peer, message, reaction.now.wall_ms)
-                self._contacts.on_announcement(peer, message, reaction)
-                for envelope in message.envelopes:
-                    if envelope.recipient == self.me:
-                        self._on_routed_message(peer, envelope.message, reaction, by_gossip=True)
-            case SyncRequest():
-                self._event_exchange.respond(peer, message, reaction)
-                self.group_keys.send_key(peer, reaction)
-            case SyncDone():
-                self._event_exchange.on_response_complete(peer, message, reaction)
-            case PeerRecords():  # sent only to members, so the sender knows us
-                self.presence.get_status(peer).accepts_local_peer = True
-                self._member_addresses.on_records(peer, message, reaction)
-            case Probe() if message.about == message.by == self.me:
-                reaction.effects += self.duplicate_detector.on_probe(peer, message)
-            case ProbeAck() if message.about == message.by == self.me:
-                self.duplicate_detector.on_acknowledgement(message, reaction.now.monotonic)
-            case Probe():
-                reaction.effects += self._prober.on_probe(peer, message)
-            case ProbeAck():
-                reaction.effects += self._prober.on_acknowledgement(peer, message, reaction.now)
-            case ClaimQuery() | ClaimAck() | OfferQuery() | OfferAck():
-                self._on_routed_message(peer, message, reaction, by_gossip=False)
-            case VoteRequest() | Vote() | LeaseRequest() | LeaseAck():
-                if not self._recovery.is_in_progress(reaction.now.monotonic):
-                    self._finalizer.on_message(peer, message, reaction)
-            case DrainCommand():
-                self._drain.on_remote_request(peer, message, reaction)
-            case GroupKey():
-                self.group_keys.on_key(peer, message)
-            case JoinRejected():
-                if message.reason != self._last_rejection:  # repeated on every connection
-                    self._last_rejection = message.reason
-                    reaction.effects.append(MembershipRejected(peer, message.reason))
-            case EventsPruned() | PartialSnapshot():
-                self._state_transfer.start(peer, message, reaction)
-            case ClockChunk():
-                self._state_transfer.on_chunk(peer, message, reaction)
-            case ClockChunkRequest():
-                self._event_exchange.send_clock_chunk(peer, message, reaction)
-            case _:
-                assert_never(message)
-
-    def _on_routed_message(self, peer: PeerId, message: RoutedMessage, reaction: Reaction, *, by_gossip: bool) -> None:
-        match message:
-            case ClaimQuery():
-                now = reaction.now.monotonic
-                if self.scheduler.acknowledger.add_query(peer, message.claim, now, by_gossip=by_gossip):
-                    self._event_exchange.request_missing_heads((message.claim,), peer, reaction)
-            case ClaimAck():
-                if self.scheduler.held.record_ack(peer, message):
-                    self._event_exchange.request_events_of(peer, reaction)
-            case OfferQuery():
-                reaction.effects += self._offer_acks.answer(peer, message, by_gossip=by_gossip)
-            case OfferAck():
-                if self._offer_acks.record_ack(peer, message):
-                    self._event_exchange.request_events_of(peer, reaction)
 
     def _describe(self) -> str:
         """Return a human-readable description of this machine."""
