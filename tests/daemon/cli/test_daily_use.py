@@ -46,7 +46,7 @@ class ScriptedClient:
         return {"rows": next(self._polls, self._last) if commit else []}
 
     def repositories(self) -> dict[str, Any]:
-        return {"repositories": [{"repository": "example.org/acme/app"}]}
+        return {"repositories": [{"repository": "example.org/acme/app"}, {"repository": "example.org/fork/app"}]}
 
 
 def make_row(run: str, **changes: object) -> dict[str, Any]:
@@ -67,6 +67,11 @@ def test_watch_waits_for_head_although_another_run_is_active(clone: Clone) -> No
 def test_watch_ignores_an_earlier_run_of_the_commit_on_another_branch(clone: Clone) -> None:
     earlier = make_row("earlier", branch="main", ended_at=LONG_AGO)
     assert watch(clone, [earlier], [earlier], [make_row("mine"), earlier]) == ["mine"]
+
+
+def test_watch_ignores_a_run_of_the_commit_in_another_repository(clone: Clone) -> None:
+    theirs = make_row("theirs", repository="example.org/fork/app")
+    assert watch(clone, [theirs], [make_row("mine"), theirs]) == ["mine"]
 
 
 def test_watch_follows_every_workflow_of_the_push(clone: Clone) -> None:

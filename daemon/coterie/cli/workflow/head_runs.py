@@ -28,6 +28,17 @@ class HeadRuns:
         self._client = client
         self._clone = clone
         self._branches, self._tags = clone.list_head_names()
+        self._repositories = client.repositories()["repositories"]
+        self._clone_names = find_repository_names(clone.directory)
+        self._foreign_names = self._find_foreign_names()
+
+    def _find_foreign_names(self) -> set[str]:
+        """Return the names of other repositories, such as forks, that may have runs of the same commit.
+
+        The set is empty if the clone's remote names no known repository, because it may be an alias for any of them.
+        """
+        own = [item for item in self._repositories if not _collect_names([item]).isdisjoint(self._clone_names)]
+        return _collect_names(self._repositories) - _collect_names(own) if own else set()
 
     def find(self, active: Collection[str], wait_s: float | None) -> list[RunRowDocument]:
         """Return the runs, or an empty list if the user more likely means one of the `active` runs.
@@ -43,20 +54,18 @@ class HeadRuns:
         if pushed and self._tags <= {row["tag"] for row in rows}:
             is_recent = any(seconds_between(row["ended_at"], None) < RECENT_S for row in pushed)
             return pushed if is_recent or not active else []
-        repositories = self._client.repositories()["repositories"]
+        repositories = self._repositories
         known = self._clone.identify(self._client.run_rows(ROWS_MAX)["rows"])
-        if not (repositories or known) or (active and not self._expects_run(known, repositories)):
+        if not (repositories or known) or (active and not self._expects_run(known)):
             return []
         if wait_s is None:
             wait_s = DISCOVERY_WAIT_S if any(item.get("mode") == "discovered" for item in repositories) else WAIT_S
         return self._wait(pushed, wait_s)
 
-    def _expects_run(self, known: Collection[str], repositories: Sequence[RepositoryDocument]) -> bool:
+    def _expects_run(self, known: Collection[str]) -> bool:
         """Return whether HEAD seems to have been pushed to a repository whose pushes start runs."""
-        names = {name for item in repositories for name in (item["repository"].lower(), *item.get("bound_names", ()))}
-        return not names.isdisjoint((*known, *find_repository_names(self._clone.directory))) and (
-            self._clone.may_be_pushed()
-        )
+        is_known = not _collect_names(self._repositories).isdisjoint((*known, *self._clone_names))
+        return is_known and self._clone.may_be_pushed()
 
     def _wait(self, earlier: Sequence[RunRowDocument], wait_s: float) -> list[RunRowDocument]:
         commit, deadline = self._clone.commit[:7], monotonic() + wait_s
@@ -87,7 +96,8 @@ class HeadRuns:
             rows = [row for row in self._select(self._fetch()) if row["run"] not in seen]
 
     def _fetch(self) -> list[RunRowDocument]:
-        return self._client.run_rows(ROWS_MAX, commit=self._clone.commit)["rows"]
+        rows = self._client.run_rows(ROWS_MAX, commit=self._clone.commit)["rows"]
+        return [row for row in rows if row["repository"].lower() not in self._foreign_names]
 
     def _select(self, rows: Sequence[RunRowDocument]) -> list[RunRowDocument]:
         """Return the runs for HEAD's branch and tags. The same commit may have run earlier on another branch."""
@@ -96,3 +106,7 @@ class HeadRuns:
             for row in select_pushed_runs(rows)
             if not self._branches or (row["branch"] or row["head_branch"]) in self._branches or row["tag"] in self._tags
         ]
+
+
+def _collect_names(repositories: Sequence[RepositoryDocument]) -> set[str]:
+    return {name for item in repositories for name in (item["repository"].lower(), *item.get("bound_names", ()))}
