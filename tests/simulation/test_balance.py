@@ -38,12 +38,12 @@ def simulate_runs(seed: int, runs: int, tasks: int, every_s: float = 0.0) -> lis
     return swarm.journal.attempts
 
 
-def compute_makespan_ratio(attempts: Sequence[Attempt]) -> float:
-    """Return the makespan relative to an ideal scheduler that knows all durations and has no latency."""
+def compute_utilization(attempts: Sequence[Attempt]) -> float:
+    """Return the fraction of all slots that did useful work while tasks were still waiting."""
+    last_start_s = max(attempt.started_s for attempt in attempts)
     finished = [attempt for attempt in attempts if attempt.finished]
-    lengths = [(attempt.ended_s or 0.0) - attempt.started_s for attempt in finished]
-    perfect = max(sum(lengths) / (MACHINES * SLOTS), *lengths)
-    return (max(attempt.ended_s or 0.0 for attempt in finished) - SUBMITTED_AT_S) / perfect
+    busy_s = sum(min(attempt.ended_s or 0.0, last_start_s) - attempt.started_s for attempt in finished)
+    return busy_s / (MACHINES * SLOTS * (last_start_s - SUBMITTED_AT_S))
 
 
 def count_duplicates(attempts: Sequence[Attempt]) -> int:
@@ -55,7 +55,7 @@ def count_duplicates(attempts: Sequence[Attempt]) -> int:
 @pytest.mark.parametrize("tasks", [100, *mark_nightly([500])])
 def test_burst_of_tasks_is_distributed_evenly(tasks: int) -> None:
     attempts = simulate_runs(seed=1, runs=2, tasks=tasks)
-    assert compute_makespan_ratio(attempts) < 1.35  # 1.07 to 1.31 for the first few seeds, depending on task placement
+    assert compute_utilization(attempts) > 0.98
     assert count_duplicates(attempts) <= 0.01 * len(attempts)
 
 
