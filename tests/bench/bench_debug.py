@@ -89,23 +89,26 @@ def measure(effort: Effort) -> Iterator[Figure]:
             terminal.wait()
         status_s = statistics.median(time_call(lambda: tree.git("status", "--short")) for _ in range(rounds))
         bare_prompt_s, bare_echo_ms = time_bare_shell(tree.directory, env)
-    yield Figure(
-        what="failure to prompt, slowest",
-        value=max(prompts),
-        unit="s",
-        goal=1.0,
-        floor=bare_prompt_s,
-        floor_is="starting bash",
-    )
-    yield Figure(what="echo of a key, p95", value=echo_ms, unit="ms", goal=20.0, floor=bare_echo_ms, floor_is="bash")
-    yield Figure(
-        what=f"retry to step start, {FILES:,} files",
-        value=statistics.median(retries),
-        unit="s",
-        goal=1.0,
-        floor=status_s,
-        floor_is="git status",
-    )
+        # Report before the cleanup, which can take longer than the measurements.
+        yield Figure(
+            what="failure to prompt, slowest",
+            value=max(prompts),
+            unit="s",
+            goal=1.0,
+            floor=bare_prompt_s,
+            floor_is="starting bash",
+        )
+        yield Figure(
+            what="echo of a key, p95", value=echo_ms, unit="ms", goal=20.0, floor=bare_echo_ms, floor_is="bash"
+        )
+        yield Figure(
+            what=f"retry to step start, {FILES:,} files",
+            value=statistics.median(retries),
+            unit="s",
+            goal=1.0,
+            floor=status_s,
+            floor_is="git status",
+        )
 
 
 if __name__ == "__main__":
