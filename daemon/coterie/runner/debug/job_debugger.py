@@ -61,7 +61,7 @@ class JobDebugger:
     async def pause(self, step: StepContext, failure: str | None) -> str:
         """Pause after a `failure`, or at a breakpoint if that is None. Return "retry", "skip" or "fail".
 
-        Return "fail" at once for a failure that does not call for a pause, and as soon as the job is cancelled.
+        Return "fail" immediately for a failure that does not call for a pause, and as soon as the job is cancelled.
         """
         if failure is not None and (not self._debugger.rules.on_failure or self._is_tolerated(step)):
             return "fail"
@@ -92,7 +92,8 @@ class JobDebugger:
             job.write(f"##[warning]cannot pause the job: {error}")
             return "fail"
         path = (*step.scope.path, step.use.step.id)
-        edit = partial(self._edits.apply, current_id=path[0], is_inside_action=len(path) > 1)
+        current_id = "" if step.stage == "post" else path[0]  # no step is left to edit in the `post` stage
+        edit = partial(self._edits.apply, current_id=current_id, is_inside_action=len(path) > 1)
         job.write(f"{LOG_PREFIX}paused {'before' if failure is None else 'after'} the step '{step.title}'.")
         async with trio.open_nursery() as nursery:
             paused = PausedStep(job, self._describe(step, failure), environment, self._checkouts, edit, nursery)

@@ -82,8 +82,8 @@ class ShellSession:
             self._client.cancel()
         with trio.CancelScope() as client:
             self._client = client
-            wanted = request.offset if request.session == self.id else self._end - REPLAY_BYTES_MAX
-            self._sent = min(max(wanted, self._end - len(self._history)), self._end)
+            offset = request.offset if request.session == self.id else self._end - REPLAY_BYTES_MAX
+            self._sent = min(max(offset, self._end - len(self._history)), self._end)
             self._notify()
             try:
                 await channel.send(ShellOpened(self.id, self._sent))
