@@ -252,6 +252,7 @@ class RunRowDocument(TypedDict):
     failure: FailureDocument | None
     why: str | None
     is_trial: NotRequired[bool]
+    is_debug: NotRequired[bool]
     is_provisional: NotRequired[bool]
     repository: NotRequired[str]
     file: NotRequired[str]

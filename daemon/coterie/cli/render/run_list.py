@@ -49,7 +49,7 @@ def describe_row(row: RunRowDocument) -> ListedRun:
     branch = f"{row['head_branch']} #{row['pull_request']}".strip() if row.get("pull_request") else row["branch"]
     return ListedRun(
         shorten_run_id(row["run"]),
-        "trial" if row.get("is_trial") else "run",
+        "debug" if row.get("is_debug") else "trial" if row.get("is_trial") else "run",
         format_status("waiting for approval" if row.get("awaits_approval") else row["status"])
         + (" (provisional)" if row.get("is_provisional") else ""),
         f"{row['workflow']} (attempt {attempt})" if attempt > 1 else row["workflow"],

@@ -87,7 +87,13 @@ def shell(
         tree = _find_tree(client, document, is_required=bool(chosen))
     if chosen:
         context.exit(_report(client, *_resume(client, document, job, chosen[0], tree), as_json))
-    context.exit(_attach(client, document, job, tree))
+    from coterie.formats.debug_protocol import SessionEnded
+
+    try:
+        context.exit(_attach(client, document, job, tree))
+    except SessionEnded as ended:
+        print_message(flatten_line(f"the session has ended: {ended.message}"))
+        context.exit(EXIT_FAILED)
 
 
 def _wait_for_first_pause(client: Client, name: str, job: str | None) -> RunDocument:

@@ -326,6 +326,8 @@ def print_hints(run: RunDocument, jobs: Sequence[JobStepsDocument]) -> None:
         hints.append(f"summary: coterie workflow summary {name}")
     if run["status"] in ("failure", "cancelled"):
         hints.append(f"rerun: {format_rerun_command(run)}")
+    if failed and run["ended_at"] and "folder" not in run:
+        hints.append(f"debug: {format_rerun_command(run)} --debug")
     if hints:
         print()
         for hint in hints:

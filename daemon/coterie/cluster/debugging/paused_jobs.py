@@ -156,11 +156,11 @@ class PausedJobs:
         replica = self.peer.replica
         notes = replica.coterie.get_notes(PAUSES_TOPIC)
         published = {key: note.text for key, note in notes.items() if key.endswith(replica.me)}
-        wanted = dict.fromkeys(published, "")
-        wanted |= {
+        current = dict.fromkeys(published, "")
+        current |= {
             format_pause_key(entry.slot, replica.me): encode_pause(entry.note) for entry in self._entries.values()
         }
-        changed = {key: text for key, text in wanted.items() if published.get(key) != text}
+        changed = {key: text for key, text in current.items() if published.get(key) != text}
         if changed and replica.local.may("work"):
             try:
                 await self.peer.write_notes(PAUSES_TOPIC, changed)

@@ -87,6 +87,7 @@ class RunRowBuilder:
             failure=self._failures.get(run),
             why=next((job.reason for job in waiting if job.reason), None),
             is_trial=run.is_trial,
+            is_debug=run.is_debug,
             repository=entry.repository,
             file=entry.file,
             actor=commit.actor,

@@ -45,6 +45,7 @@ class RunRow:
     failure: FailureView | None
     why: str | None
     is_trial: bool = False
+    is_debug: bool = False
     is_provisional: bool = False
     repository: str = ""
     file: str = ""
