@@ -249,6 +249,25 @@ async def test_a_job_does_not_pause_if_only_its_plan_is_marked(tmp_path: Path, a
         assert machine.paused_jobs.create_debugger(machine.task, 60) is None
 
 
+async def test_a_job_that_pauses_while_another_is_being_listed_is_listed_too(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch, autojump_clock: MockClock
+) -> None:
+    async with pause_job(tmp_path) as machine:
+        peer, late_jobs = machine.paused_jobs.peer, [FakeJob()]
+        write_notes = peer.write_notes
+
+        async def write_then_pause(topic: str, notes: dict[str, str]) -> None:
+            await write_notes(topic, notes)
+            if late_jobs:
+                machine.paused_jobs.add(machine.task, late_jobs.pop())
+
+        monkeypatch.setattr(peer, "write_notes", write_then_pause)
+        machine.paused_jobs.add(machine.task, FakeJob())
+        await trio.testing.wait_all_tasks_blocked()
+        await trio.sleep(0.01)
+        assert len(machine.harness.service.get_status().pauses) == 3
+
+
 async def test_a_drain_ends_a_pause(tmp_path: Path, autojump_clock: MockClock) -> None:
     async with pause_job(tmp_path) as machine:
         await trio.sleep(600)

@@ -127,13 +127,13 @@ class PausedJobs:
             with self.peer.changes.watch() as changes:
                 known = set[PauseNote]()
                 while True:
+                    changes.pending.clear()  # only the wakeup matters, not which runs have changed
                     self._abandon_if_unavailable()
                     await self._publish()
                     current = {note for _, note in read_pauses(self.peer.replica.coterie.get_notes(PAUSES_TOPIC))}
                     if changed := {RunId(note.run) for note in known ^ current}:
                         self.peer.changes.notify(*changed)
                     known = current
-                    changes.pending.clear()
                     await changes.wait()
 
     async def _report_stop(self) -> None:
