@@ -11,7 +11,7 @@ import trio
 import trio._core._run as trio_run  # the only way to seed trio's scheduler; its own tests do the same
 import trio.testing
 
-from coterie_protocols.clock.event import Event
+from coterie_protocols.clock.event import Event, decode_event_untrusted
 from coterie_protocols.clock.genesis_and_join import build_join_op, create_entry, create_genesis, issue_certificate
 from coterie_protocols.clock.ops import Role, RunId, Submit
 from coterie_protocols.encoding import Cid
@@ -260,11 +260,16 @@ class Swarm:
             fallen.fall()
 
     def _restore_backup(self, machine: Machine, events_max: int) -> None:
-        """Remove the newest events, but only those that other machines also hold."""
+        """Remove the newest events, but only those that other machines also hold.
+
+        The backup names a second member. A machine that believes it is alone cannot know that it must ask anyone.
+        """
         stored = list(machine.store.replay())
         elsewhere = {data for other in self.machines.values() if other is not machine for data in other.store.replay()}
+        authors = [decode_event_untrusted(data, verify=False).header.author for data in stored]
+        second_member = next((index for index, author in enumerate(authors) if author != authors[0]), 1)
         kept = len(stored)
-        while kept > max(2, len(stored) - events_max) and stored[kept - 1] in elsewhere:
+        while kept > max(second_member + 1, len(stored) - events_max) and stored[kept - 1] in elsewhere:
             kept -= 1
         machine.restore(stored[:kept])
         self.checkers.forget(machine.name)
