@@ -6,8 +6,10 @@ from pathlib import Path
 
 import pytest
 
+from coterie.cli.workflow.pause_options import require_ignored_value_files
 from coterie.cli.workflow.trial_runs import find_trial_changes, warn_if_workflow_pushes
 from coterie.source.tree import pack_for_run
+from coterie_protocols.errors import UserError
 
 
 def git(root: Path, *arguments: str) -> None:
@@ -53,6 +55,15 @@ def test_value_files_and_their_link_targets_are_excluded_outside_git(tmp_path: P
     (root / ".secrets").rename(root / "actual")
     (root / ".secrets").symlink_to("actual")
     assert pack(root).keys() == {".gitattributes"}
+
+
+def test_debug_run_refuses_a_value_file_that_a_retry_would_copy(tmp_path: Path) -> None:
+    root = create_tree(tmp_path / "app")
+    files = [root / "prod [1].env", root / ".secrets"]
+    with pytest.raises(UserError, match=r"would copy prod \[1\].env"):
+        require_ignored_value_files(root, files)
+    (root / ".gitignore").write_text("prod*\n")
+    require_ignored_value_files(root, files)
 
 
 def test_value_files_alone_do_not_make_a_trial_run(tmp_path: Path) -> None:

@@ -1,10 +1,13 @@
 """The options that make a submission or a rerun a debug run."""
 
+from collections.abc import Collection
+from pathlib import Path
 from typing import Final
 
 import click
 
 from coterie.cli.options import Seconds
+from coterie_protocols.errors import UserError
 
 DEFAULT_PAUSE_S: Final = 30 * 60
 
@@ -25,3 +28,23 @@ def build_pause_field(is_debug: bool, pause_for: float | None) -> dict[str, int]
     if not pause_for <= PAUSE_S_MAX:
         raise click.UsageError(f"--pause-for must be at most {PAUSE_S_MAX // 3600}h")
     return {"pause_s": round(pause_for)}
+
+
+def require_ignored_value_files(directory: Path, value_files: Collection[Path]) -> None:
+    """Raise UserError if a retry would copy a file of secrets or variables, which `coterie shell` cannot recognize."""
+    if not value_files:
+        return
+    from coterie.source.git.changes import find_uncommitted_paths
+    from coterie.source.git.git_command import query_git
+    from coterie.source.value_files import find_value_files
+
+    top = query_git(directory, "rev-parse", "--show-toplevel")
+    root = Path(top) if top else directory
+    exposed = find_value_files(root, value_files) - find_value_files(root)
+    if top:
+        exposed &= {*find_uncommitted_paths(root)}
+    if exposed:
+        raise UserError(
+            f"a retry would copy {min(exposed)}, a file of secrets or variables, into the paused job",
+            "add it to .gitignore, or move it out of the work tree",
+        )

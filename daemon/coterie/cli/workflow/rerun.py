@@ -8,7 +8,7 @@ from coterie.cli.options import daemon_options, get_client, run_argument, text_a
 from coterie.cli.render.formatting import shorten_run_id
 from coterie.cli.render.output import print_json, print_message, print_raw
 from coterie.cli.workflow.control import print_command_result
-from coterie.cli.workflow.pause_options import build_pause_field, pause_for_option
+from coterie.cli.workflow.pause_options import build_pause_field, pause_for_option, require_ignored_value_files
 from coterie.cli.workflow.secret_options import read_value_options, secret_options
 from coterie.cli.workflow.submit import print_debug_hint, watch
 from coterie.cli.workflow.targets import find_target, get_target_id, is_execution
@@ -76,6 +76,8 @@ def rerun(
             raise UserError("an execution cannot be debugged", "omit --debug")
         document = client.command(target["id"], "rerun", {"failed": failed} if part is None else {"step": part})
     else:
+        if pause:
+            require_ignored_value_files(Path(), secret_file)
         secrets = read_value_options(secret, secret_file, (), ()).secrets
         document = client.rerun(target["run"], {"failed": failed, "job": part, "secrets": dict(secrets), **pause})
     if watching:

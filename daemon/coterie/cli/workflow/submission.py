@@ -6,7 +6,7 @@ from typing import TYPE_CHECKING, Any, cast
 
 from coterie.cli.render.output import print_message
 from coterie.cli.workflow.job_options import parse_matrix_values, read_environment
-from coterie.cli.workflow.pause_options import build_pause_field
+from coterie.cli.workflow.pause_options import build_pause_field, require_ignored_value_files
 from coterie.cli.workflow.secret_options import read_payload, read_value_options
 from coterie.cli.workflow.typed_values import parse_pairs
 from coterie.client.calls.client import Client
@@ -80,6 +80,8 @@ def build_submission(
     called = read_called_workflows(root, workflow.text)
     event_payload = _build_payload(workflow, root, git, payload or {})
     value_files = (*secret_file, *var_file, *env_file)
+    if pause := build_pause_field(pause_on_failure, pause_for):
+        require_ignored_value_files(root, value_files)
     changes = find_trial_changes(root, value_files) if "sha" in git else []
     if changes and not for_registration:
         git[TRIAL_KEY] = "true"
@@ -107,7 +109,7 @@ def build_submission(
     selection = {"jobs": list(jobs), "matrix": matrix_values, "env": read_environment(env, env_file)}
     request |= {name: value for name, value in selection.items() if value}
     request |= {} if skip_other_platforms is None else {"skip_other_platforms": skip_other_platforms}
-    request |= build_pause_field(pause_on_failure, pause_for)
+    request |= pause
     if needs_source(workflow.plan, called.values()) and not no_source:
         warn_if_workflow_pushes((workflow.text, *called.values()), changes)
         request["source"] = upload_tree(client, root, print_message, workflow.text, value_files)
