@@ -157,6 +157,9 @@ class Scheduler:
             self._handle_finished(key, run, claim, now, ops)
         elif claim is not None:
             self._handle_claimed(key, run, claim, now, ops)
+            held = self.held.get(claim.cid)
+            if held is not None and held.is_protected != (task in run.protected_tasks):
+                wait_reason = "a different expansion of the job won, which changed whether it is protected"
             self._release_if_blocked(claim.cid, wait_reason, effects)
         elif view.ready and not wait_reason:
             self.leases.drop(key)
@@ -200,7 +203,7 @@ class Scheduler:
                 ops.append(Release(key[0], key[1], claim.op.attempt, claim.cid, "the task is no longer running"))
 
     def _release_if_blocked(self, claim: Cid, wait_reason: str, effects: list[Effect]) -> None:
-        """Release a claim whose task has not started if another run or task holds its concurrency group."""
+        """Release a claim whose task has not started if it has to wait, for example for its concurrency group."""
         held = self.held.get(claim)
         if wait_reason and held is not None and held.start_at is not None and held.stop is None:
             self.held.stop(claim, "released", wait_reason, effects)
