@@ -37,7 +37,14 @@ class FakeOverview:
         failed = tuple(_make_run_row(run) for run in runs if run.status == "failure")
         lists = {"machines": machines, "running": running, "failed": failed, "waiting": waiting}
         return NowView(
-            **lists, totals={"free": 1, "draining": 0, "away": 0, **{name: len(items) for name, items in lists.items()}}
+            **lists,
+            totals={
+                "free": 1,
+                "draining": 0,
+                "paused": 0,
+                "away": 0,
+                **{name: len(items) for name, items in lists.items()},
+            },
         )
 
     async def list_rows(self, run_filter: RunFilter, before: str, limit: int) -> RunRowsView:

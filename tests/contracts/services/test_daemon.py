@@ -152,5 +152,5 @@ async def test_overview_reports_queued_jobs(subject: Subject) -> None:
     snapshot = await subject.overview.get_snapshot()
     assert (snapshot.running, snapshot.failed) == ((), ())
     assert {row.run for row in snapshot.waiting} == {subject.older, subject.newer}
-    assert set(snapshot.totals) == {"machines", "free", "draining", "away", "running", "failed", "waiting"}
+    assert set(snapshot.totals) == {"machines", "free", "draining", "away", "running", "failed", "waiting", "paused"}
     assert subject.overview.explain(subject.older[:8]).run == subject.older

@@ -2,6 +2,7 @@
 
 import errno
 import os
+import re
 import tempfile
 from collections.abc import Callable
 from pathlib import Path
@@ -78,7 +79,8 @@ def test_inaccessible_directory_is_reported_in_one_line(
 
 def test_overlong_name_is_a_user_error(capsys: pytest.CaptureFixture[str]) -> None:
     result = run_command(capsys, "workflow", "run", "x" * 300)
-    assert f"{'x' * 300}: the name is too long" in result.err
+    # From Python 3.14, checking whether the file exists raises no error, so the error comes from reading it.
+    assert re.search("x{300}: (the name is|File name) too long", result.err)
     assert "Traceback" not in result.err
 
 
