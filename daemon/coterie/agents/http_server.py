@@ -39,6 +39,7 @@ def serve_http(server: MCPServer[Any], port: int, token_file: Path | None) -> No
         listener.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, 1)
         try:
             listener.bind((HOST, port))
+            listener.listen()  # a client may connect as soon as the URL is printed
         except OSError as error:
             raise UserError(
                 f"cannot listen on port {port}: {error.strerror}", "choose another, or 0 for any port"
