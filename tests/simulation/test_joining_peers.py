@@ -94,7 +94,7 @@ def test_joining_peers_work_before_they_have_the_full_clock(seed: int) -> None:
     assert simulate(seed) == {"late", "later"}
 
 
-@pytest.mark.parametrize("seed", [0, 1, *mark_nightly(range(2, 12))])
+@pytest.mark.parametrize("seed", [0, *mark_nightly(range(1, 12))])
 def test_peers_converge_despite_crashes_during_the_transfer(seed: int) -> None:
     rng = Random(f"{seed}/deaths")
     victims = rng.sample([member.name for member in MEMBERS], 3)
