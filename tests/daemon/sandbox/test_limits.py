@@ -14,6 +14,7 @@ import trio
 from coterie.runner.jobs.job_runner import RunnerSettings, filter_environment
 from coterie.sandbox.isolation.control_groups import ControlGroup, ControlGroups
 from coterie.sandbox.isolation.isolation import IsolationSettings, ResourceLimits
+from coterie.sandbox.processes.process_calls import open_memfd
 from coterie.sandbox.processes.shared_memory import (
     HostMemoryTracker,
     SharedMemory,
@@ -82,7 +83,7 @@ PERSISTENT_FILE = f"""head -c 80000000 /dev/zero >/dev/shm/x
 PRIVATE_SHM_LEVELS = ["bwrap", "landlock"] if os.geteuid() == 0 else ["bwrap"]
 SHARED = {
     "a mapping": "import mmap; handle = mmap.mmap(-1, SIZE); handle[:] = bytes(SIZE)",
-    "a memfd": "import os; os.write(os.memfd_create('x'), bytes(SIZE))",
+    "a memfd": "import ctypes, os; os.write(ctypes.CDLL(None).memfd_create(b'x', 0), bytes(SIZE))",
     "an unlinked file": """
 import tempfile; handle = tempfile.TemporaryFile(dir='/dev/shm'); handle.write(bytes(80_000_000))
 more = bytearray(SIZE // 2)""",
@@ -207,7 +208,7 @@ def test_shared_memory_that_is_mapped_and_open_counts_once() -> None:
     processes = [os.getpid()]
     shared = SharedMemory(get_shm_identity())
     before = shared.measure_files(processes)
-    file = os.memfd_create("x")
+    file = open_memfd()
     os.truncate(file, 8 * MIB)
     with mmap.mmap(file, 8 * MIB) as mapping:
         mapping[:] = bytes(8 * MIB)

@@ -85,10 +85,10 @@ def test_clone_is_named_by_its_origin_and_its_path(tmp_path: Path):
     assert list_repository_names(directory, "") == list_repository_names(directory, "https://") == (directory,)
 
 
-@pytest.mark.parametrize("setting", [repository_names._EXPLICIT_BARE_ONLY, ()], ids=["git", "git before 2.38"])
+@pytest.mark.parametrize("setting", [repository_names.EXPLICIT_BARE_ONLY, ()], ids=["git", "git before 2.38"])
 @pytest.mark.parametrize("tree", [".", ".."])
 def test_embedded_repository_cannot_spoof_another_origin(tmp_path: Path, monkeypatch, setting, tree):
-    monkeypatch.setattr(repository_names, "_EXPLICIT_BARE_ONLY", setting)
+    monkeypatch.setattr(repository_names, "EXPLICIT_BARE_ONLY", setting)
     work = WorkTree.create(tmp_path / "app")
     work.git("remote", "add", "origin", "git@github.com:acme/app.git")
     trap = tmp_path / "app" / "trap"

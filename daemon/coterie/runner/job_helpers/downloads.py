@@ -8,6 +8,7 @@ from collections.abc import Iterator
 from http.client import HTTPException
 from pathlib import Path
 from typing import Any, Final
+from urllib.error import HTTPError
 from urllib.parse import unquote, urlsplit
 from urllib.request import Request, urlopen
 
@@ -68,6 +69,8 @@ def _iter_chunks(url: str, authorization: str, bytes_max: int) -> Iterator[bytes
                     raise UserError(f"{public_url} is larger than {bytes_max} bytes")
                 yield chunk
     except (OSError, ValueError, HTTPException) as error:
+        if isinstance(error, HTTPError):
+            error.close()  # it holds the connection
         raise UserError(f"{public_url}: {getattr(error, 'reason', error)}") from None
 
 
