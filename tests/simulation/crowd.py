@@ -20,7 +20,7 @@ from coterie_protocols.clock.ops import Submit
 from coterie_protocols.effects import Aliases, Broadcast, Effect, Save, Send, SendEvents, UseAliases
 from coterie_protocols.identity import PeerId, SigningKey
 from coterie_protocols.merkle_clock import MerkleClock
-from coterie_protocols.replica import event_log, replica
+from coterie_protocols.replica import event_log, message_dispatch
 from coterie_protocols.replica.replica import Replica
 from coterie_protocols.replica.settings import ReplicaSettings
 from coterie_protocols.scheduling.settings import SchedulerSettings
@@ -54,7 +54,7 @@ def cache_message_decoding() -> Iterator[None]:
     with ExitStack() as stack:
         for module, name in (
             (event_log, "decode_event_untrusted"),
-            (replica, "decode_announcement_untrusted"),
+            (message_dispatch, "decode_announcement_untrusted"),
             (peer_exchange, "decode_peer_record_untrusted"),
         ):
             stack.enter_context(patch.object(module, name, lru_cache(DECODED_MAX)(getattr(module, name))))
