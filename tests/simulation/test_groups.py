@@ -5,12 +5,13 @@ from random import Random
 
 import pytest
 
-from coterie_protocols.clock.ops import ConcurrencyGroup, TaskSpec, TriggerKey
+from coterie_protocols.clock.ops import Cancel, ConcurrencyGroup, TaskSpec, TriggerKey
+from coterie_protocols.workflow.call_tasks import split_call
 from simulation.end import check_final_state
 from simulation.faults import Crash, Fault, Partition
 from simulation.runner import Work
 from simulation.swarm import Member, Swarm, SwarmSettings
-from simulation.workloads import DEFERRED, grouped_submit
+from simulation.workloads import DEFERRED, LABELS, grouped_submit
 from support.nightly import mark_nightly
 
 NAMES = ("founder", "m1", "m2", "m3", "m4")
@@ -50,6 +51,30 @@ def test_group_is_exclusive_without_partitions(seed: int) -> None:
 def test_group_is_exclusive_again_after_a_partition_and_crashes(seed: int) -> None:
     cut = Partition(frozenset(NAMES[:2]), frozenset(NAMES[2:]), 14, 30)
     simulate(seed, [cut, Crash("m1", 16.5, 60), Crash("m3", 20, 60)])
+
+
+@pytest.mark.parametrize("seed", [0, 1, *mark_nightly(range(2, 24))])
+def test_runs_that_need_each_others_groups_finish(seed: int) -> None:
+    rng = Random(f"{seed}/deadlocks")
+    faults: list[Fault] = [Partition(frozenset(NAMES[:1]), frozenset(NAMES[1:3]), 14, 30)] if seed % 2 else []
+    work = Work(median_s=1.0, fail_share=0.2)
+    members = [Member(name, labels=frozenset(LABELS)) for name in NAMES[:3]]
+    swarm = Swarm(SwarmSettings(seed=seed, work=work), members, faults)
+
+    async def scenario(swarm: Swarm) -> None:
+        for index in range(12):
+            await swarm.until(15 + index)
+            outer, *inner = (ConcurrencyGroup(name, pending_max=100) for name in rng.sample("abc", 3))
+            jobs = (TaskSpec(f"in {group.name}", group.name, ("build",), (), group=group) for group in inner)
+            tasks = (TaskSpec("build", "build", (), ()), *jobs, *split_call(TaskSpec("call", "call", (), ())))
+            name = rng.choice(NAMES[:3])
+            swarm.submit(name, replace(grouped_submit(swarm.blob(name), outer, *tasks), retries=1))
+        await swarm.wait_for_quiescence()
+        check_final_state(swarm, calm_from_s=80 if faults else 0)
+
+    swarm.run(scenario)
+    ops = (op for event in swarm.checkers.events.values() for op in event.ops)
+    assert any(isinstance(op, Cancel) and op.reason.startswith("deadlock") for op in ops)
 
 
 def test_only_one_of_two_partitioned_runs_with_a_trigger_key_counts() -> None:

@@ -25,7 +25,7 @@ DEFERRED: Final = " (...)"
 """The ID suffix of a task that expands into matrix jobs."""
 GROUPS: Final = ("deploy", "test")
 CALL_GROUP: Final = "call"
-"""The group of called workflows. Their jobs name no other group, so that the workloads cannot deadlock."""
+"""The group of called workflows. Their jobs name no other group, so that deadlocks stay rare."""
 CALL_DEPTH_MAX: Final = 2
 TICKS: Final = tuple(TriggerKey("nightly", f"0 5 * * */{tick}") for tick in range(3))
 

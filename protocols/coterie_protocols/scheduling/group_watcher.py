@@ -1,11 +1,12 @@
 """Watches the concurrency groups to find the runs that may proceed, and to cancel preempted runs and tasks."""
 
-from collections.abc import Iterable
+from collections.abc import Iterable, Sequence
 from dataclasses import dataclass, field
 
 from coterie_protocols.clock.ops import Cancel, RunId
 from coterie_protocols.identity import PeerId
 from coterie_protocols.presence.presence import Presence
+from coterie_protocols.scheduling.deadlocks import break_deadlock
 from coterie_protocols.scheduling.groups import Preemption
 from coterie_protocols.scheduling.run import Run, may_cancel
 from coterie_protocols.scheduling.state import State
@@ -34,14 +35,13 @@ class GroupWatcher:
                 self._holders[name] = key
         return list(runs.values())
 
-    def build_cancels(self, names: Iterable[str]) -> list[Cancel]:
-        """Return the cancels of preempted runs and tasks that this peer is responsible for writing."""
-        preemptions = [
-            preemption
-            for name in names
-            for preemption in self.state.groups.find_preemptions(name, self.state.authority)
-        ]
-        return [preemption.cancel for preemption in preemptions if self._choose_author(preemption) == self.me]
+    def build_cancels(self, names: Sequence[str]) -> list[Cancel]:
+        """Return the cancels of preempted or deadlocked runs and tasks that this peer is responsible for writing."""
+        groups, authority = self.state.groups, self.state.authority
+        preemptions = [preemption for name in names for preemption in groups.find_preemptions(name, authority)]
+        if not preemptions:  # a preemption may end the deadlock
+            preemptions = [preemption for name in names if (preemption := break_deadlock(groups, name, authority))]
+        return list(dict.fromkeys(item.cancel for item in preemptions if self._choose_author(item) == self.me))
 
     def _choose_author(self, preemption: Preemption) -> PeerId:
         """Choose the member that writes the cancel.
@@ -55,4 +55,6 @@ class GroupWatcher:
         if submitter == self.me or self.presence.is_alive(submitter):
             return submitter
         online = [peer for peer in authority.members if peer == self.me or self.presence.is_alive(peer)]
+        if preemption.needs_owner:
+            online = [peer for peer in online if authority.has_role(peer, "admin")]
         return min((peer for peer in online if may_cancel(peer, preemption.cancel.task, authority)), default=submitter)

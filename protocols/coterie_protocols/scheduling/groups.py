@@ -44,10 +44,11 @@ class Participant:
 
 @dataclass(frozen=True, slots=True)
 class Preemption:
-    """The cancel of a participant that is preempted by the newer participant `by`."""
+    """A cancel that the submitter of `by` has to write. Unless `needs_owner` is set, another member may do so too."""
 
     by: Participant
     cancel: Cancel
+    needs_owner: bool = False
 
 
 class ConcurrencyGroups:
@@ -78,28 +79,33 @@ class ConcurrencyGroups:
             contenders = [*runs, *(task for task in tasks if task.first_claim)]
             first = min(contenders, key=_get_precedence, default=None)
             if first is None:  # a task whose run is waiting for another group must not block this group
-                waiting = [task for task in tasks if not self._get_run_wait_reason(task.run, authority)]
+                waiting = [task for task in tasks if self._find_run_blocker(task.run, authority) is None]
                 first = min(waiting, key=_get_precedence, default=None)
             self._holders[name] = first
         return self._holders[name]
 
     def get_wait_reason(self, run: Run, spec: TaskSpec, authority: Authority) -> str:
         """Return why a ready task, or a claimed task that has not started, must wait. Return "" if it may proceed."""
-        if reason := self._get_run_wait_reason(run, authority):
-            return reason
+        blocker = self.find_blocker(run, spec, authority)
+        return "" if blocker is None else f"waiting for {blocker} in concurrency group {blocker.group.name}"
+
+    def find_blocker(self, run: Run, spec: TaskSpec, authority: Authority) -> Participant | None:
+        """Return the holder for which a task must wait, in the group of its run or else in its own."""
+        if (blocker := self._find_run_blocker(run, authority)) is not None:
+            return blocker
         if spec.group is None or spec.group.name == _get_group_name(run):
-            return ""
+            return None
         if has_unevaluated_condition(run.get_view(spec.id, authority)):
-            return ""
-        return self._format_wait_reason((run.id, spec.id), spec.group.name, authority)
+            return None
+        return self._find_other_holder((run.id, spec.id), spec.group.name, authority)
 
-    def _get_run_wait_reason(self, run: Run, authority: Authority) -> str:
+    def _find_run_blocker(self, run: Run, authority: Authority) -> Participant | None:
         name = _get_group_name(run)
-        return "" if name is None else self._format_wait_reason((run.id, ""), name, authority)
+        return None if name is None else self._find_other_holder((run.id, ""), name, authority)
 
-    def _format_wait_reason(self, key: tuple[RunId, str], name: str, authority: Authority) -> str:
+    def _find_other_holder(self, key: tuple[RunId, str], name: str, authority: Authority) -> Participant | None:
         holder = self.get_holder(name, authority)
-        return "" if holder is None or holder.key == key else f"waiting for {holder} in concurrency group {name}"
+        return None if holder is None or holder.key == key else holder
 
     def get_runs(self, name: str) -> tuple[Run, ...]:
         """Return the runs that may hold or wait for the group."""
@@ -110,7 +116,7 @@ class ConcurrencyGroups:
         tasks = [
             task
             for task in self._get_task_participants(name, authority)
-            if task.first_claim or not self._get_run_wait_reason(task.run, authority)
+            if task.first_claim or self._find_run_blocker(task.run, authority) is None
         ]
         participants = sorted([*self._get_run_participants(name, authority), *tasks], key=lambda item: item.arrival)
         cutoff = max((index for index, item in enumerate(participants) if item.group.cancel_in_progress), default=0)

@@ -136,7 +136,9 @@ class RunMachine:
                 self._create_jobs(*self._ready.popleft())
             job = self._pop_next() if self._free_slots > 0 else None
             if job is None:
-                return
+                if self._started or not self._break_deadlock():
+                    return
+                continue
             job.matrix.running.add(job)
             if job.planned.call is not None:
                 self._call(job)
@@ -145,6 +147,14 @@ class RunMachine:
             self._started.add(job)
             job.state = "running"
             self._driver.start(job)
+
+    def _break_deadlock(self) -> bool:
+        """Cancel a job if calls are waiting for each other's concurrency groups. Return whether one was cancelled."""
+        deadlock = self._groups.find_deadlocked_job()
+        if deadlock is not None:
+            job, holder = deadlock
+            self._cancel(job, f"deadlock: its concurrency group is held by {holder.id}, which is waiting for this job")
+        return deadlock is not None
 
     def _pop_next(self) -> MatrixJob | None:
         for index, (_, job) in enumerate(self._queue):

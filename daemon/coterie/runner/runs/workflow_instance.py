@@ -271,6 +271,15 @@ class ConcurrencyGroups:
         group = self._groups.get(concurrency.group.lower())
         return None if group is None else group.holder
 
+    def find_deadlocked_job(self) -> tuple[MatrixJob, MatrixJob] | None:
+        """Return a waiting job that is part of a cycle, and the holder of its group. No job may be running."""
+        holders = {job: group.holder for group in self._groups.values() for job in group.pending}
+        job, visited = min(holders, key=lambda item: item.order, default=None), set[MatrixJob]()
+        while job is not None and job not in visited:
+            visited.add(job)
+            job = next((other for other in holders if holders[job] in (other, *other.list_callers())), job)
+        return None if job is None else (job, holders[job])
+
     def leave(self, job: MatrixJob, concurrency: Concurrency) -> MatrixJob | None:
         """Release the group or leave its queue. Return the job that acquires the group as a result, if any."""
         name = concurrency.group.lower()
