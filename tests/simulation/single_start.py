@@ -23,7 +23,8 @@ class JobHistory:
 
     claimants: set[PeerId] = field(default_factory=set[PeerId])
     starts: dict[Cid, StartTask] = field(default_factory=dict[Cid, StartTask])
-    """The starts that rule out another one: all except those that failed or that the runner declined."""
+    """The starts that rule out another one: all except those that the runner declined, or whose failure is retried."""
+    failures: int = 0
     stopped: set[Cid] = field(default_factory=set[Cid])
     has_expired_lease: bool = False
     was_repeated: bool = False
@@ -47,9 +48,7 @@ class SingleStartChecker:
         self._record_presence(replica, stimulus, now)
         self._record_leases(replica, now)
         if isinstance(stimulus, TaskEnded):
-            job = self._jobs[stimulus.run, stimulus.task]
-            if stimulus.claim not in job.stopped and (stimulus.result is None or stimulus.result.status == "failure"):
-                job.starts.pop(stimulus.claim, None)
+            self._record_end(replica, stimulus)
         for effect in effects:
             if isinstance(effect, Save) and effect.event.header.author == replica.me:
                 for op in (op for op in effect.event.ops if isinstance(op, Claim)):
@@ -61,6 +60,15 @@ class SingleStartChecker:
                 job.has_expired_lease |= effect.reason.startswith("the lease expired")
             elif isinstance(effect, StartTask) and effect.worker is None and not effect.gate:
                 yield from self._check_start(replica, effect)
+
+    def _record_end(self, replica: Replica, end: TaskEnded) -> None:
+        job, run = self._jobs[end.run, end.task], replica.runs.get(end.run)
+        if end.claim in job.stopped or run is None or run.submission is None:
+            return
+        has_failed = end.result is not None and end.result.status == "failure"
+        job.failures += has_failed
+        if end.result is None or (has_failed and job.failures <= run.submission.op.retries):
+            job.starts.pop(end.claim, None)
 
     def _record_presence(self, replica: Replica, stimulus: Stimulus | None, now: float) -> None:
         me = replica.me
@@ -81,7 +89,7 @@ class SingleStartChecker:
         job = self._jobs[start.run, start.task]
         if job.starts:
             job.was_repeated = True
-            if self._holds_premise(job, start.run) and not self._has_repeated_ancestor(replica, start):
+            if self._holds_premise(job, start.run) and not self._has_changed_ancestor(replica, start):
                 attempts = [earlier.attempt for earlier in (*job.starts.values(), start)]
                 yield f"4: {start.task} of {start.run} started more than once (attempts {attempts})"
         job.starts[start.claim] = start
@@ -95,11 +103,16 @@ class SingleStartChecker:
             for peer in job.claimants
         )
 
-    def _has_repeated_ancestor(self, replica: Replica, start: StartTask) -> bool:
+    def _has_changed_ancestor(self, replica: Replica, start: StartTask) -> bool:
         """Return whether the premise has failed for a task that determines the job's inputs, so that they may change.
 
-        These are its dependencies, and the deferred tasks whose expansions have replaced them in the run.
+        These are its dependencies, and the deferred tasks whose expansions have replaced them in the run. A
+        protected task is not repeated when its lease expires, but the voters may replace its result with a failure.
         """
         run = replica.runs.get(start.run)
-        tasks = () if run is None else (*run.get_ancestor_tasks(start.task), *run.deferred)
-        return any(self._jobs[start.run, task].was_repeated for task in tasks)
+        if run is None:
+            return False
+        jobs = {task: self._jobs[start.run, task] for task in (*run.get_ancestor_tasks(start.task), *run.deferred)}
+        return any(
+            job.was_repeated or (job.has_expired_lease and task in run.protected_tasks) for task, job in jobs.items()
+        )

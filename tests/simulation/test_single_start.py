@@ -66,6 +66,11 @@ def test_new_member_needs_offer_acknowledgements(monkeypatch: pytest.MonkeyPatch
         count_starts(SLOW_LINK, joins_at_s=SUBMITTED_AT_S + 0.5)
 
 
+def test_new_member_asks_the_members_that_it_discovers_after_a_timeout() -> None:
+    cut_off = Partition(frozenset({"c"}), frozenset({"founder", "b"}), 0, SUBMITTED_AT_S + 2)
+    assert count_starts([cut_off, Slow("b", 2.0, 39, 60)], joins_at_s=SUBMITTED_AT_S - 4) == JOBS
+
+
 def cancel_while_delayed(*tasks: TaskSpec, work: Work, cancelled_after_s: float) -> list[str]:
     """Cancel a run while the messages of the member `remote` are delayed. Return the tasks in the order of starts."""
 
@@ -106,5 +111,6 @@ def test_late_cancel_does_not_change_the_skipped_dependency_of_a_cleanup(monkeyp
     work = Work(median_s=3.0, sigma=0.0, fail_share=1.0)
     run = partial(cancel_while_delayed, *tasks, work=work, cancelled_after_s=4.2)
     assert run() == ["build", "cleanup"]
-    monkeypatch.setattr(Run, "_stays_skipped", lambda *_: False)
-    assert run() == ["build", "cleanup", "cleanup"]
+    monkeypatch.setattr(Run, "_ended_before_cancel", lambda *_: False)
+    with pytest.raises(CheckFailed, match="started more than once"):
+        run()

@@ -39,6 +39,13 @@ def test_fixed_seeds_pass(seed: int) -> None:
     assert isinstance(outcome, Outcome), outcome
 
 
+@pytest.mark.nightly
+@pytest.mark.parametrize("seed", [222, 442, 467, 656, 662, 683])
+def test_seeds_with_deadlocks_and_late_changes_pass(seed: int) -> None:
+    outcome = try_seed(seed, 3, simulate_seed)
+    assert isinstance(outcome, Outcome), outcome
+
+
 @pytest.mark.parametrize("seed", select_seeds())
 def test_rotating_seeds_pass(seed: int) -> None:
     outcome = try_seed(seed, simulate=simulate_seed)

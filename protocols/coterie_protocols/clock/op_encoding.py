@@ -319,4 +319,5 @@ def _done_to_value(op: Done) -> dict[str, Value]:
         **({"caches": caches} if caches else {}),
         **({"steps": op.steps} if op.steps else {}),
         **({"inputs": op.inputs} if op.inputs else {}),
+        **({"after_cancel": True} if op.after_cancel else {}),
     }

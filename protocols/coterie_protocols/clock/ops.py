@@ -208,7 +208,7 @@ class Done:
     """The result of one attempt. `claim` is the fencing token. Times are in Unix milliseconds.
 
     `steps` is a blob with the result of each step (see `step_records`). `inputs` is a hash of what the task received
-    from its needs (see `task_inputs`).
+    from its needs (see `task_inputs`). `after_cancel` is set if the author knew that the workflow was cancelled.
     """
 
     run: RunId
@@ -226,6 +226,7 @@ class Done:
     caches: tuple[Cache, ...] = ()
     steps: Cid | None = None
     inputs: str = ""
+    after_cancel: bool = False
 
 
 @dataclass(frozen=True, slots=True)

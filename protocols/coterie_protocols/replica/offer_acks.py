@@ -45,7 +45,10 @@ class OfferAcks:
     _query: OfferQuery | None = None
     _asked: set[PeerId] = field(default_factory=set[PeerId])
     _is_asking: bool = False
-    """Whether newly discovered members are asked too. A member that joins later presents its own offer instead."""
+    """Whether newly discovered members are asked too, because a member that has not answered may know of others.
+
+    A member that joins after all have answered presents its own offer instead.
+    """
     _awaited: dict[PeerId, _AwaitedMember] = field(default_factory=dict[PeerId, _AwaitedMember])
     _offline: set[PeerId] = field(default_factory=set[PeerId])
     """The members that are asked again when they come online."""
@@ -65,7 +68,7 @@ class OfferAcks:
         self._offline -= unasked
         self._awaited |= {peer: _AwaitedMember(now) for peer in sorted(unasked)}
         self._awaited = {peer: wait for peer, wait in self._awaited.items() if self._keep_waiting(peer, wait, now)}
-        self._is_asking &= bool(self._awaited)
+        self._is_asking &= bool(self._awaited or self._offline)
         self.candidates.is_offer_known = not self._awaited
         return [send for peer, wait in self._awaited.items() for send in self._ask(peer, wait, now)]
 

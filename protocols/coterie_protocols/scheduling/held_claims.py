@@ -274,17 +274,27 @@ class HeldClaims(Mapping[Cid, HeldClaim]):
             case "lost":  # the release has no effect on the task, but shows in its history that the attempt started
                 return [] if self._state.run(held.key[0]) is None else [held.build_release()]
             case "released" if result is not None and result.status != "cancelled":
-                return build_result_ops(held.claim, result, held.inputs)  # it finished before it could be stopped
+                return self._build_result_ops(held, result)  # it finished before it could be stopped
             case "released":
                 return self._abandon(held, result)
             case "cancelled":
-                return build_result_ops(held.claim, result or TaskResult("cancelled", reason=held.reason), held.inputs)
+                return self._build_result_ops(held, result or TaskResult("cancelled", reason=held.reason))
             case None:
                 if result is not None:
-                    return build_result_ops(held.claim, result, held.inputs)
+                    return self._build_result_ops(held, result)
                 held.reason = stimulus.reason[:REASON_CHARS_MAX]
                 is_returned = held.is_protected and stimulus.unstarted
                 return [held.build_release(unstarted=True)] if is_returned else self._abandon(held, None)
+
+    def _build_result_ops(self, held: HeldClaim, result: TaskResult) -> list[Op]:
+        run = self._state.run(held.key[0])
+        after_cancel = (
+            run is not None
+            and run.sequence is not None
+            and held.key[1] in run.specs
+            and run.get_workflow_cancel(run.specs[held.key[1]], self._state.authority) is not None
+        )
+        return build_result_ops(held.claim, result, held.inputs, after_cancel=after_cancel)
 
     def _abandon(self, held: HeldClaim, partial: TaskResult | None) -> list[Op]:
         run = self._state.run(held.key[0])

@@ -7,6 +7,7 @@ from functools import lru_cache
 
 from coterie_protocols.clock.decisions import compute_task_key, get_event_prefix
 from coterie_protocols.clock.event import Header
+from coterie_protocols.clock.op_limits import truncate_reason
 from coterie_protocols.clock.ops import Artifact, Cancel, RunId, Status, TaskSpec
 from coterie_protocols.consensus.sequence import CoterieSequence
 from coterie_protocols.encoding import Cid
@@ -189,19 +190,38 @@ class Run(RunRecords):
         task_state = self.get_task_state(spec.id, authority)
         if spec.id in self._expansion_errors:
             return TaskView(spec, task_state, False, "failure", task_state.done, self._expansion_errors[spec.id])
-        if task_state.done is not None:
-            return TaskView(
-                spec, task_state, False, task_state.done.op.status, task_state.done, task_state.done.op.reason
-            )
-        if task_state.ending is not None:
-            return TaskView(spec, task_state, False, task_state.ending.status, None, task_state.ending.reason)
+        if (done := task_state.done) is not None:
+            return TaskView(spec, task_state, False, done.op.status, done, done.op.reason, done.op.after_cancel)
+        if (ending := task_state.ending) is None:
+            return self._derive_without_result(spec, task_state, authority)
+        view = TaskView(spec, task_state, False, ending.status, None, ending.reason)
+        if ending.status == "cancelled" and self.get_decisions(authority).seal is None:
+            # A decision records the reason, which shows whether the workflow's cancellation ended the task.
+            derived = self._derive_without_result(spec, task_state, authority)
+            return replace(view, after_cancel=derived.after_cancel and ending.reason == truncate_reason(derived.reason))
+        return view
+
+    def _derive_without_result(self, spec: TaskSpec, task_state: TaskAttemptState, authority: Authority) -> TaskView:
+        own_cancel = self.get_cancel_op(authority, spec.id) if self.cancels else None
         cancel = self.get_workflow_cancel(spec, authority)
         if cancel is None or self._survives(spec, cancel, authority):
-            cancel = self.get_cancel_op(authority, spec.id) if self.cancels else None
+            cancel = own_cancel
         if cancel is None and (call := self._graph.opened_calls.get(spec.id)) is not None:
             cancel = self._get_call_cancel(self.specs[call], (*spec.callers, call), authority)
-        if cancel is not None and not self._stays_skipped(spec, task_state, authority):
-            return TaskView(spec, task_state, False, "cancelled", None, cancel.reason or "the run was cancelled")
+        view = self._derive_uncancelled(spec, task_state, authority)
+        if cancel is None or self._ended_before_cancel(view):
+            return view
+        reason = cancel.reason or "the run was cancelled"
+        return TaskView(spec, task_state, False, "cancelled", None, reason, after_cancel=own_cancel is None)
+
+    def _ended_before_cancel(self, view: TaskView) -> bool:
+        """Return whether a status owes nothing to a cancel. It must then stay, because dependents may have used it."""
+        if view.status is None or self.sequence is None:
+            return False
+        needs = (self._derived.views[need] for need in self._graph.needs[view.spec.id])
+        return not any(need.after_cancel and need.spec.callers == view.spec.callers for need in needs)
+
+    def _derive_uncancelled(self, spec: TaskSpec, task_state: TaskAttemptState, authority: Authority) -> TaskView:
         if task_state.lost:
             attempts = task_state.attempt - 1
             reason = (
@@ -243,16 +263,6 @@ class Run(RunRecords):
         ):
             return False
         return any(self.get_task_state(task, authority).claim is not None for task in (*self.specs, *self.deferred))
-
-    def _stays_skipped(self, spec: TaskSpec, task_state: TaskAttemptState, authority: Authority) -> bool:
-        """Return whether a cancelled task is skipped anyway. `always` tasks may have seen that before the cancel."""
-        cancellation = self.get_cancellation(authority)
-        if self._derive_from_needs(spec, task_state, authority).status != "skipped":
-            return False
-        return any(other.always for other in self.specs.values()) and not any(
-            view.status == "cancelled" or (cancellation is not None and _cleaned_up_after(view, cancellation[0]))
-            for view in self._iter_ancestor_views(spec)
-        )
 
     def _is_force_cancelled(self, authority: Authority) -> bool:
         return any(
@@ -331,7 +341,8 @@ class Run(RunRecords):
         needs = self._graph.needs[spec.id]
         # Wait for the last unfinished need. Needs finish roughly in order, so this rarely has to be recomputed.
         awaited = next((need for need in reversed(needs) if blocks_dependents(self._derived.views[need])), None)
-        if awaited is None and (spec.always or spec.role == "close") and (self.cancels or self._graph.has_calls):
+        reads_results = spec.always or spec.role == "close" or (spec.conditional and self.sequence is not None)
+        if awaited is None and reads_results and (self.cancels or self._graph.has_calls):
             awaited = self._find_stopping_ancestor(spec)
         if awaited is not None:
             self._derived.awaited[spec.id] = awaited
@@ -475,10 +486,6 @@ def may_cancel(peer: PeerId, task: str, authority: Authority) -> bool:
 
 def _get_matrix_inputs(view: TaskView) -> tuple[bool, bool]:
     return has_failed(view.spec, view.state), bool(view.spec.max_parallel) and is_finished(view.state)
-
-
-def _cleaned_up_after(view: TaskView, cancel: Header) -> bool:
-    return view.spec.always and view.done is not None and view.done.header.lamport > cancel.lamport
 
 
 def _is_met(need: TaskView) -> bool:

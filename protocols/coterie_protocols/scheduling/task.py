@@ -193,7 +193,8 @@ class TaskView:
     """A task in the context of its run. All peers that have the same events derive the same view.
 
     `ready` means that an attempt is open and the task's needs are met. `status` is set once the task has ended. If it
-    ended because of its run or its needs rather than with its own result, `done` is None.
+    ended because of its run or its needs rather than with its own result, `done` is None. `after_cancel` means that
+    the task was still unfinished when its workflow was cancelled.
     """
 
     spec: TaskSpec
@@ -202,6 +203,7 @@ class TaskView:
     status: Status | None
     done: DoneRecord | None
     reason: str = ""
+    after_cancel: bool = False
 
 
 @dataclass(frozen=True, slots=True)

@@ -51,13 +51,15 @@ def build_kill_failure(
     return TaskResult("failure", started_ms=at_ms, ended_ms=at_ms, reason=reason)
 
 
-def build_result_ops(claim: ClaimRecord, result: TaskResult, inputs: str = "") -> list[Op]:
+def build_result_ops(
+    claim: ClaimRecord, result: TaskResult, inputs: str = "", *, after_cancel: bool = False
+) -> list[Op]:
     """Return the ops that record the result of an attempt.
 
     The `expand` of a deferred task comes first, so that no peer sees the result without its matrix combinations.
     """
     if not result.combinations:
-        return [_build_done(claim, result, inputs)]
+        return [replace(_build_done(claim, result, inputs), after_cancel=after_cancel)]
     op = claim.op
     expand = Expand(op.run, op.task, op.attempt, claim.cid, result.combinations)
     if problem := find_op_error(expand):

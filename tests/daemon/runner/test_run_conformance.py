@@ -121,6 +121,30 @@ on: workflow_call
 concurrency: {group: "${{ github.workflow }}", cancel-in-progress: true}
 jobs: {i: {runs-on: ubuntu-latest, steps: [{run: echo SAID i}]}}
 """
+CROSSED = """
+on: push
+jobs:
+  x: {uses: ./.github/workflows/it.yml, with: {held: a, needed: b}}
+  y: {uses: ./.github/workflows/it.yml, with: {held: b, needed: a}}
+"""
+NESTED_GROUPS = """
+on: {workflow_call: {inputs: {held: {type: string}, needed: {type: string}}}}
+concurrency: ${{ inputs.held }}
+jobs:
+  i: {runs-on: ubuntu-latest, steps: [{run: "true"}]}
+  j: {needs: i, concurrency: "${{ inputs.needed }}", runs-on: ubuntu-latest, steps: [{run: "true"}]}
+"""
+FAILING_CALLS = """
+on: push
+jobs:
+  call: {strategy: {matrix: {v: [1, 2]}, max-parallel: 1}, uses: ./.github/workflows/it.yml}
+"""
+FAILS_FIRST = """
+on: workflow_call
+jobs:
+  i: {runs-on: ubuntu-latest, steps: [{run: exit 1}]}
+  j: {needs: i, runs-on: ubuntu-latest, steps: [{run: "true"}]}
+"""
 MAIN = "me/it/.github/workflows/main.yml@refs/heads/main .github/workflows/it.yml"
 
 Jobs = Mapping[str, str]
@@ -173,6 +197,11 @@ CASES: Mapping[str, tuple[WorkflowCase, Jobs, JobOutput]] = {
         {"a": "cancelled", "b": "success"},
         {"b": ["b"]},
     ),
+    "a failing call keeps its skipped jobs": (
+        WorkflowCase(FAILING_CALLS, files={"it.yml": FAILS_FIRST}),
+        {"call (1)": "failure", "call (1) / i": "failure", "call (1) / j": "skipped", "call (2)": "cancelled"},
+        {},
+    ),
 }
 
 
@@ -182,3 +211,8 @@ def test_standalone_and_distributed_runs_match_github(name: str, tmp_path: Path)
     standalone = run_standalone(case, tmp_path / "standalone")
     assert (dict(standalone.jobs), dict(standalone.output)) == (jobs, output)
     assert run_distributed(case, tmp_path / "distributed") == standalone
+
+
+def test_calls_that_need_each_others_groups_do_not_hang(tmp_path: Path) -> None:
+    jobs = run_standalone(WorkflowCase(CROSSED, files={"it.yml": NESTED_GROUPS}), tmp_path).jobs
+    assert sorted([jobs["x / j"], jobs["y / j"]]) == ["cancelled", "success"]
