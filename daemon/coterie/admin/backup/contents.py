@@ -48,6 +48,7 @@ EXCLUDED_NAMES: Final = frozenset(
         "unfinished",
         "local",  # runs of `coterie workflow run`
         "local-settings.json",
+        "generated-code.bin",
         "local-work",
         "blobs/incoming",
         "executions/sources",

@@ -11,7 +11,7 @@ from pathlib import Path
 from typing import Final
 
 from coterie.sandbox.isolation.isolation import NAMESPACE_SYSCTLS, Confinement
-from coterie.sandbox.processes import namespaces as walls
+from coterie.sandbox.processes import namespaces as sandbox_module
 
 _BOOT_ID_FILE: Final = "/proc/sys/kernel/random/boot_id"
 _LSM_PROFILE_FILE: Final = "/proc/self/attr/current"
@@ -25,9 +25,11 @@ class ProbeCache:
 
     def __init__(self, path: Path) -> None:
         self._path = path
+        self._saved: Confinement | None = None
 
     def take(self, confinement: Confinement) -> bool:
         """Remove the cache entry, and return whether it matches `confinement` and the current system state."""
+        self._saved = None
         try:
             fingerprint = self._path.read_text(encoding="utf-8")
             self._path.unlink()
@@ -37,6 +39,9 @@ class ProbeCache:
 
     def save(self, confinement: Confinement) -> None:
         """Record that a job has run with `confinement`."""
+        if confinement == self._saved:
+            return
+        self._saved = confinement
         with suppress(OSError):
             self._path.write_text(_build_fingerprint(confinement), encoding="utf-8")
 
@@ -45,7 +50,7 @@ def _build_fingerprint(confinement: Confinement) -> str:
     files = (_BOOT_ID_FILE, _LSM_PROFILE_FILE, *(f"/proc/sys/{sysctl}" for sysctl in NAMESPACE_SYSCTLS))
     status = [line for line in _read("/proc/self/status").splitlines() if line.startswith(_STATUS_FIELDS)]
     namespaces = [os.readlink(f"/proc/self/ns/{name}") for name in _NAMESPACES]
-    program = (sys.version, os.stat(walls.__file__).st_ctime_ns)
+    program = (sys.version, os.stat(sandbox_module.__file__).st_ctime_ns)
     return ascii((confinement, program, namespaces, status, [_read(file) for file in files]))
 
 

@@ -58,6 +58,7 @@ def main() -> None:
     close_descriptors(ENGINE_FD + 1)
     prepare_supervision()
     ForkServer(socket.socket(fileno=ENGINE_FD)).serve()
+    os._exit(0)  # the runner is waiting, and there is nothing to flush
 
 
 class ForkServer:
