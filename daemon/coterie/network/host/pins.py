@@ -27,7 +27,7 @@ _NAMES: Final[tuple[tuple[object, tuple[str, ...]], ...]] = (
     (Swarm, ("notify_opened_stream", "notify_closed_stream")),
     (AutoConnector, ("maybe_connect", "record_disconnect")),
     (TCP, ("create_listener",)),
-    (TrioTCPStream, ("get_remote_address",)),
+    (TrioTCPStream, ("get_remote_address", "read")),
     (TransportManager, ("get_transports", "add_transport")),
     (TransportUpgrader, ("upgrade_security", "upgrade_connection")),
     (SecureSession, ("read", "close", "get_remote_address")),

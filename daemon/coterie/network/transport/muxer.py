@@ -1,4 +1,4 @@
-"""Patches for yamux: atomic writes, bounded buffers, batched window updates, fast writes, pings and immediate abort."""
+"""Patches for yamux: atomic writes, bounded buffers, batched reads and window updates, pings and immediate abort."""
 
 import struct
 from collections.abc import Awaitable, Callable
@@ -27,6 +27,8 @@ BUFFERED_BYTES_MAX: Final = 32 * 1024 * 1024
 NON_MEMBER_BUFFERED_BYTES_MAX: Final = 4 * 1024 * 1024
 """The limit on unread bytes across all streams of a non-member's connection."""
 WINDOW_UPDATE_DIVISOR: Final = 4
+READ_AHEAD_BYTES: Final = 256 * 1024
+"""The size of a read from a member's socket. Other peers are throttled, so their data stays in the kernel."""
 WRITE_STALL_S: Final = 10.0
 """How long writing one muxer frame (64 KiB) may take before the connection is considered dead."""
 CLOSE_TIMEOUT_S: Final = 1.0
@@ -99,6 +101,7 @@ class YamuxConnection:
         for layer in iter_layers(muxed):
             if isinstance(layer, TrioTCPStream):  # the muxer has one reader, and serializes its writes
                 cast(Any, layer).read_lock = cast(Any, layer).write_lock = nullcontext()
+                cast(Any, layer).read = _ReadAhead(layer.read, lambda: self._is_unthrottled).read
 
     def abort(self) -> None:
         """Stop all reads and writes. py-libp2p then tears down the layers above."""
@@ -178,6 +181,28 @@ class YamuxConnection:
         """Close with a timeout. Closing a circuit writes to the relay's connection, which may also be stalled."""
         with trio.CancelScope(deadline=trio.current_time() + CLOSE_TIMEOUT_S, shield=True):
             await self._close_session()
+
+
+class _ReadAhead:
+    """Reads several records from a socket at once. Otherwise each record and its length take one `recv` each."""
+
+    def __init__(self, read: Callable[[int | None], Awaitable[bytes]], is_enabled: Callable[[], bool]) -> None:
+        self._read = read
+        self._is_enabled = is_enabled
+        self._data = b""
+        self._position = 0
+
+    async def read(self, n: int | None = None) -> bytes:
+        """Return up to `n` bytes, or no bytes at EOF."""
+        if self._position == len(self._data):
+            if not n or not self._is_enabled():
+                return await self._read(n)
+            self._data, self._position = await self._read(READ_AHEAD_BYTES), 0
+        data = self._data[self._position : None if n is None else self._position + n]
+        self._position += len(data)
+        if self._position == len(self._data):
+            self._data, self._position = b"", 0  # an idle connection holds no memory
+        return data
 
 
 BufferCheck = Callable[[int, int], bool]
