@@ -5,6 +5,7 @@ import sys
 import time
 from collections.abc import Generator
 from dataclasses import dataclass
+from importlib.util import find_spec
 from pathlib import Path
 
 import pytest
@@ -15,7 +16,9 @@ from namespaces.lab import Lab, Machine, require_lab
 from namespaces.mapping_router import INTERNET, mapping_router, require_miniupnpd
 from support.real_daemon import DaemonProcess, kill_on_exit, until
 
-needs_miniupnpc = pytest.mark.skipif(sys.version_info >= (3, 14), reason="miniupnpc has no wheel for Python 3.14")
+needs_miniupnpc = pytest.mark.skipif(
+    sys.version_info >= (3, 14) and not find_spec("miniupnpc"), reason="miniupnpc has no wheel for Python 3.14"
+)
 
 MAP = """
 import structlog, sys, trio

@@ -3,6 +3,7 @@
 import threading
 from dataclasses import replace
 from datetime import UTC, datetime
+from pathlib import Path
 from time import sleep
 
 import click
@@ -110,7 +111,10 @@ def test_watch_defaults_to_the_only_active_run(cli: Cli, fake_daemon: FakeDaemon
     assert (result.code, f"{RUN_2}: failure" in result.out) == (1, True)
 
 
-def test_watch_lists_the_active_runs_without_a_terminal(cli: Cli, fake_daemon: FakeDaemon) -> None:
+def test_watch_lists_the_active_runs_without_a_terminal(
+    cli: Cli, fake_daemon: FakeDaemon, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.chdir(tmp_path)  # inside a clone, the command would wait for the run of its HEAD
     assert cli("watch").code == 5
     fake_daemon.run_views = {name: make_run_view(name, "running", RUNNING) for name in (RUN, RUN_2)}
     result = cli("watch")

@@ -9,7 +9,7 @@ from typing import Any, cast
 import pytest
 
 if sys.version_info >= (3, 14):
-    pytest.skip("miniupnpc has no wheel for Python 3.14", allow_module_level=True)
+    pytest.importorskip("miniupnpc", reason="miniupnpc has no wheel for Python 3.14")
 
 from coterie.network.reachability.port_mapping.gateways import PortMapping, PortMappingError
 from coterie.network.reachability.port_mapping.upnp import OTHER_PORTS_TRIED, UpnpMapper
