@@ -84,7 +84,8 @@ def test_rejects_invalid_ranges(range_: str) -> None:
         is_in_range(Version((3, 11, 7)), range_)
 
 
-async def test_job_gets_its_own_python_installation(tmp_path: Path) -> None:
+async def test_job_gets_its_own_python_installation(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setenv("PATH", f"/usr/bin:/bin:{sys.base_prefix}/bin")
     harness = RunnerHarness(tmp_path)
     local_version = f"{sys.version_info[0]}.{sys.version_info[1]}"
     steps = f"""

@@ -154,7 +154,7 @@ async def test_a_version_file_outside_the_workspace_is_not_read(tmp_path: Path, 
 
 async def test_uv_finds_local_pythons(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     uv = install(tmp_path, "here", "uv", "0.5.11", "uvx")
-    monkeypatch.setenv("PATH", f"{uv}:/usr/bin:/bin")
+    monkeypatch.setenv("PATH", f"{uv}:/usr/bin:/bin:{sys.base_prefix}/bin")
     harness = RunnerHarness(tmp_path / "harness")
     steps = f"""
 - id: uv
@@ -175,7 +175,7 @@ async def test_uv_sees_pythons_at_their_real_location(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch, has_setup_python: bool
 ) -> None:
     uv = install(tmp_path, "here", "uv", "0.5.11", "uvx")
-    monkeypatch.setenv("PATH", f"{uv}:/usr/bin:/bin")
+    monkeypatch.setenv("PATH", f"{uv}:/usr/bin:/bin:{sys.base_prefix}/bin")
     harness, minor = RunnerHarness(tmp_path / "harness"), "{}.{}".format(*sys.version_info)
     steps = f"""
 - uses: actions/setup-python@v5
