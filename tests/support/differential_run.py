@@ -20,7 +20,7 @@ from coterie.local.request import RunRequest
 from coterie.local.store.directories import LOGS
 from coterie.local.store.run_file import SavedJob, SavedRun
 from coterie_protocols.clock.ops import RunId
-from coterie_protocols.scheduling.run import get_effective_status
+from coterie_protocols.scheduling.run_tasks import get_effective_status
 from coterie_protocols.sync.messages import VERSION
 from support.service_harness import ServiceHarness
 

@@ -17,7 +17,8 @@ from coterie_protocols.clock.ops import Cancel, ConcurrencyGroup, RunId, TaskSpe
 from coterie_protocols.encoding import Cid
 from coterie_protocols.membership.authority import Authority
 from coterie_protocols.scheduling.approval import has_unevaluated_condition
-from coterie_protocols.scheduling.run import Run, blocks_dependents
+from coterie_protocols.scheduling.run import Run
+from coterie_protocols.scheduling.run_tasks import blocks_dependents
 from coterie_protocols.scheduling.task import TaskView
 
 ArrivalOrder = tuple[int, RunId, int]
