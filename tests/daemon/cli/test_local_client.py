@@ -87,6 +87,15 @@ def test_output_of_a_later_step_does_not_explain_a_silent_failure(local_cli: Cli
     assert (reason in local_cli("list").out, reason in local_cli("status", "last").out) == (True, True)
 
 
+def test_status_suggests_the_log_of_a_called_job(local_cli: Cli, tmp_path: Path) -> None:
+    (tmp_path / ".github/workflows").mkdir(parents=True)
+    called = "on: workflow_call\njobs: {test: {runs-on: ubuntu-latest, steps: [{run: exit 1}]}}"
+    write_file(tmp_path / ".github/workflows", "called.yml", called)
+    file = write_file(tmp_path, "ci.yml", "on: push\njobs: {call: {uses: ./.github/workflows/called.yml}}")
+    assert local_cli("run", file, "-q", "--source", str(tmp_path)).code == 1
+    assert " 'call / test'\nrerun: " in local_cli("status", "last").out
+
+
 def test_inspects_a_stored_run_without_a_daemon(local_cli: Cli, tmp_path: Path) -> None:
     assert local_cli("run", write_file(tmp_path, "ci.yml", CI), "-q").code == 1
     listed = local_cli("list")

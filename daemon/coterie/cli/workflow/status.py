@@ -41,6 +41,7 @@ from coterie.cluster.diagnosis.waiting import describe_rejections
 from coterie.formats.documents import AnnotationDocument, ExecutionDocument, JobDocument, JobStepsDocument, RunDocument
 from coterie.formats.humanize import format_names
 from coterie.formats.log_lines import ARTIFACT_UNAVAILABLE
+from coterie_protocols.names import CALL_SEPARATOR
 
 STEPS_SHOWN = 50
 ANNOTATIONS_SHOWN = 20
@@ -321,7 +322,8 @@ def print_hints(run: RunDocument, jobs: Sequence[JobStepsDocument]) -> None:
     name = shorten_run_id(run["run"])
     hints: list[str] = []
     if failed := [job["id"] for job in run["jobs"] if job["status"] == "failure"]:
-        hints.append(f"logs: coterie workflow logs {name} {quote(min(failed))}")
+        callers = {job.rpartition(CALL_SEPARATOR)[0] for job in failed}  # their logs only list the called jobs
+        hints.append(f"logs: coterie workflow logs {name} {quote(min(set(failed) - callers))}")
     if any(step["summary"] is None for job in jobs for step in job["steps"]):
         hints.append(f"summary: coterie workflow summary {name}")
     if run["status"] in ("failure", "cancelled"):
