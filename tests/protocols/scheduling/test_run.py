@@ -1,9 +1,11 @@
 """Tests for the tasks of a run as a whole: needs, matrices, cancellation and the run's status."""
 
+from dataclasses import replace
+
 import pytest
 
-from coterie_protocols.clock.event import Event
-from coterie_protocols.clock.ops import TASKS_MAX, Status, TaskSpec
+from coterie_protocols.clock.event import Event, decode_event_untrusted
+from coterie_protocols.clock.ops import FINALITY_RULES, TASKS_MAX, Status, TaskSpec
 from coterie_protocols.scheduling.run import Run
 from coterie_protocols.scheduling.run_records import compute_run_id
 from coterie_protocols.scheduling.task import ATTEMPTS_LOST_MAX, TaskView
@@ -176,6 +178,25 @@ def test_cancel_ends_tasks_without_a_result() -> None:
     case.cancel()
     assert case.statuses() == {"a": "success", "b": "cancelled", "c": "cancelled"}
     assert (case.status(), case.view("b").reason) == ("cancelled", "enough")
+
+
+@pytest.mark.parametrize(
+    ("rules", "after_cancel", "expected"),
+    [(FINALITY_RULES, True, "cancelled"), (FINALITY_RULES, False, "skipped"), (FINALITY_RULES - 1, False, "cancelled")],
+)
+def test_dependents_stay_skipped_unless_the_failure_followed_the_cancel(
+    rules: int, after_cancel: bool, expected: Status
+) -> None:
+    pen = EventBuilder()
+    id = run_of(pen.write(1, replace(submit(spec("a"), spec("b", "a"), spec("c", "b")), rules=rules)))
+    claimed = pen.write(1, claim(id, "a"))
+    pen.write(1, cancel(id))
+    pen.write(1, replace(done(id, claimed, "failure", task="a"), after_cancel=after_cancel))
+    observer = Observer(pen.coterie)
+    for event in pen.events:
+        observer.receive(decode_event_untrusted(event.data))
+    state = observer.state
+    assert [state.runs[0].get_view(task, state.authority).status for task in "bc"] == [expected] * 2
 
 
 def test_cancel_without_the_submit_role_is_ignored() -> None:

@@ -184,7 +184,7 @@ class YamuxConnection:
 
 
 class _ReadAhead:
-    """Reads several records from a socket at once. Otherwise each record and its length take one `recv` each."""
+    """Reads several records with one `recv`. Otherwise each record and its length take one each."""
 
     def __init__(self, read: Callable[[int | None], Awaitable[bytes]], is_enabled: Callable[[], bool]) -> None:
         self._read = read
