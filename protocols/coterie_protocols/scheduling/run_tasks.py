@@ -292,9 +292,14 @@ class RunTasks(RunRecords):
             reason = f"needs {unmet[0].spec.id}, which did not succeed"
             return TaskView(spec, task_state, False, "skipped", None, reason)
         limited = self.specs[self._graph.opened_calls.get(spec.id, spec.id)]
-        if limited.max_parallel and limited.id not in self._get_matrix(limited.job, authority).runnable:
+        if limited.max_parallel and not self._has_parallel_slot(limited, authority):
             return TaskView(spec, task_state, False, None, None, f"max-parallel is {limited.max_parallel}")
         return TaskView(spec, task_state, task_state.phase == "open", None, None)
+
+    def _has_parallel_slot(self, spec: TaskSpec, authority: Authority) -> bool:
+        """Return whether `max_parallel` lets a task or call run. A finished call reopens if its jobs are discarded."""
+        is_runnable = spec.id in self._get_matrix(spec.job, authority).runnable
+        return is_runnable or is_finished(self.get_task_state(spec.id, authority))
 
     def _find_stopping_ancestor(self, spec: TaskSpec) -> str | None:
         """Return an indirect dependency that is still running although the tasks between them were cancelled."""

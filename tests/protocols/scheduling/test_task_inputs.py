@@ -4,6 +4,7 @@ from dataclasses import replace
 
 import pytest
 
+from coterie_protocols.clock.decisions import Discard
 from coterie_protocols.clock.ops import TaskSpec
 from coterie_protocols.scheduling.task_inputs import InputHasher, find_stale_results
 from coterie_protocols.workflow.call_tasks import split_call
@@ -36,3 +37,15 @@ def test_outer_placeholder_of_nested_expansions_is_checked(
     state = observe(author).state
     discards = find_stale_results(state.runs[0], state.runs[0].specs, state.authority)
     assert [discard.task for discard in discards] == ([outer] if is_stale else [])
+
+
+def test_finished_call_of_a_limited_matrix_reopens_after_a_discard() -> None:
+    author, (opening, closing) = EventBuilder(), split_call(spec("call (1)", job="call", max_parallel=1))
+    run = run_of(author.write(1, submit(opening, closing)))
+    claimed = author.write(1, claim(run, opening.id))
+    author.write(1, expand(run, claimed, spec("build"), task=opening.id), done(run, claimed, task=opening.id))
+    for task in ("build", closing.id):
+        author.write(1, done(run, author.write(1, claim(run, task)), task=task))
+    author.write(1, Discard(run, opening.id, claimed.cid))
+    state = observe(author).state
+    assert state.runs[0].get_view(opening.id, state.authority).ready
