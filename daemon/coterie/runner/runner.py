@@ -300,9 +300,11 @@ class _TaskObserver:
             self._report(job.id)
 
     def on_step_started(self, job: MatrixJob, title: str, depth: int) -> None:
-        """Report the top-level steps of a single-job task."""
-        if self._is_task(job) and not depth:
-            self._report(title)
+        """Record the start of a top-level step, and report it if the task is a single job."""
+        if not depth:
+            self.records.record_start(job.id, title)
+            if self._is_task(job):
+                self._report(title)
 
     def on_step_finished(self, job: MatrixJob, result: StepResult) -> None:
         self.records.record(job.id, result)

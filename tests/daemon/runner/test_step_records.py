@@ -88,3 +88,23 @@ async def test_task_result_references_the_step_records(tmp_path: Path, placement
     assert any(line.endswith("A is 1") for line in harness.log.lines), (
         "an invalid environment file must not discard the others"
     )
+
+
+@pytest.mark.parametrize("step", ["- run: exit 1", "- {run: 'true', if: \"fromJSON('{')\"}"])
+async def test_failed_step_starts_before_its_heading(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch, step: str
+) -> None:
+    """Readers select a step's lines by time, so a delay after its end must not shift its start."""
+    now_ms = 1_000_000
+
+    def summarize_slowly(_: object) -> str:
+        nonlocal now_ms
+        now_ms += 60_000
+        return ""
+
+    monkeypatch.setattr("support.runner_harness.get_wall_ms", lambda: now_ms)
+    monkeypatch.setattr("coterie.runner.steps.step_run.summarize_failure", summarize_slowly)
+    harness = RunnerHarness(tmp_path)
+    result = await harness.run(harness.make_task(make_single_job_workflow(step)))
+    (job,) = decode_steps_untrusted(harness.blobs.get_path(result.steps).read_bytes())
+    assert [(record.conclusion, record.started_ms) for record in job.steps] == [("failure", 1_000_000)]

@@ -191,8 +191,13 @@ class StepRecords:
         self._wall_ms = wall_ms
         self._jobs: dict[str, list[StepRecord]] = {}
         self._pending: dict[str, _PendingRecord] = {}
+        self._started_ms: dict[tuple[str, str], int] = {}
         self._remaining_chars = SUMMARIES_CHARS_MAX
         self._remaining_steps = STEPS_MAX
+
+    def record_start(self, job: str, title: str) -> None:
+        """Record when a top-level step starts. Readers find its log lines by time, so this must precede the first."""
+        self._started_ms[job, title] = self._wall_ms()
 
     def record(self, job: str, result: StepResult) -> None:
         """Record a step's result. Nested steps are attributed to the composite step, which finishes later."""
@@ -211,18 +216,20 @@ class StepRecords:
             self._add(job, result, pending)
 
     def _add(self, job: str, result: StepResult, pending: _PendingRecord) -> None:
+        ended_ms = self._wall_ms()
+        estimated_ms = max(0, ended_ms - round(result.seconds * 1000))
+        started_ms = min(self._started_ms.pop((job, result.title), estimated_ms), estimated_ms)
         if not self._remaining_steps:
             return
         self._remaining_steps -= 1
         records = self._jobs.setdefault(job, [])
-        ended_ms = self._wall_ms()
         records.append(
             StepRecord(
                 number=len(records) + 1,
                 name=result.title[:NAME_CHARS_MAX],
                 outcome=result.outcome,
                 conclusion=result.conclusion,
-                started_ms=max(0, ended_ms - round(result.seconds * 1000)),
+                started_ms=started_ms,
                 ended_ms=ended_ms,
                 reason=result.reason[:MESSAGE_CHARS_MAX],
                 annotations=tuple(pending.annotations.items),

@@ -87,6 +87,8 @@ async def _run_attempt(step: StepContext, state: _StageState) -> None:
             step.output.error("The operation was canceled.")
     except (ExpressionError, JobStepFailed) as error:
         state.outcome, state.reason = "failure", str(error)
+        if not state.has_started:
+            _report_start(step)
         if not step.has_started:
             await step.log_start()
         if not (isinstance(error, JobStepFailed) and error.already_logged):
@@ -94,6 +96,10 @@ async def _run_attempt(step: StepContext, state: _StageState) -> None:
         _suggest_skipping(step)
     finally:
         state.seconds = trio.current_time() - started_at
+
+
+def _report_start(step: StepContext) -> None:
+    step.job.resources.report(step.job.masker.mask(step.title), len(step.scope.path))
 
 
 def _suggest_skipping(step: StepContext) -> None:
@@ -147,7 +153,7 @@ async def _decide_and_run(step: StepContext, state: _StageState) -> None:
     if step.debugger is not None and step.debugger.enter_step(step):
         state.is_at_breakpoint = True
         return
-    step.job.resources.report(step.job.masker.mask(step.title), len(step.scope.path))
+    _report_start(step)
     state.has_started = True
     minutes = await _evaluate_step_timeout(step)
     tolerance = step.job.resources.store.tolerate_conflicts() if definition.continue_on_error else nullcontext()
