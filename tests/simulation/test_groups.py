@@ -77,6 +77,24 @@ def test_runs_that_need_each_others_groups_finish(seed: int) -> None:
     assert any(isinstance(op, Cancel) and op.reason.startswith("deadlock") for op in ops)
 
 
+def test_deadlock_ends_although_the_member_that_should_cancel_has_just_failed() -> None:
+    members = [Member("founder", slots=2), Member("m1", slots=0), Member("m2", slots=0)]
+    work = Work(median_s=3.0, sigma=0.0)
+    swarm = Swarm(SwarmSettings(seed=1, work=work), members, [Crash("m1", 23.65, 500, notice_s=15.0)])
+
+    async def scenario(swarm: Swarm) -> None:
+        for at_s, name, (held, needed) in ((20.0, "founder", "ab"), (20.2, "m1", "ba")):
+            await swarm.until(at_s)
+            second = TaskSpec("second", "second", ("first",), (), group=ConcurrencyGroup(needed))
+            tasks = (TaskSpec("first", "first", (), ()), second)
+            swarm.submit(name, grouped_submit(swarm.blob(name), ConcurrencyGroup(held), *tasks))
+        await swarm.until(100)
+        state = swarm.machines["founder"].replica.state
+        assert [state.run(id).get_status(state.authority) for id in swarm.acknowledged] == ["cancelled", "success"]
+
+    swarm.run(scenario)
+
+
 def test_only_one_of_two_partitioned_runs_with_a_trigger_key_counts() -> None:
     swarm = Swarm(
         SwarmSettings(seed=1, work=Work(median_s=20.0, sigma=0.0)),

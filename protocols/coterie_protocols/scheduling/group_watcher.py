@@ -20,6 +20,8 @@ class GroupWatcher:
     state: State
     presence: Presence
     _holders: dict[str, tuple[RunId, str] | None] = field(default_factory=dict[str, tuple[RunId, str] | None])
+    _delegated: dict[str, PeerId] = field(default_factory=dict[str, PeerId])
+    """The groups that are waiting for a cancel, each with the other online member that has to write it."""
 
     def find_affected_runs(self, names: Iterable[str]) -> list[Run]:
         """Return the runs in the named groups whose holder has changed since the last call."""
@@ -38,10 +40,22 @@ class GroupWatcher:
     def build_cancels(self, names: Sequence[str]) -> list[Cancel]:
         """Return the cancels of preempted or deadlocked runs and tasks that this peer is responsible for writing."""
         groups, authority = self.state.groups, self.state.authority
-        preemptions = [preemption for name in names for preemption in groups.find_preemptions(name, authority)]
+        preemptions = [(name, item) for name in names for item in groups.find_preemptions(name, authority)]
         if not preemptions:  # a preemption may end the deadlock
-            preemptions = [preemption for name in names if (preemption := break_deadlock(groups, name, authority))]
-        return list(dict.fromkeys(item.cancel for item in preemptions if self._choose_author(item) == self.me))
+            preemptions = [(name, item) for name in names if (item := break_deadlock(groups, name, authority))]
+        for name in names:
+            self._delegated.pop(name, None)
+        cancels: dict[Cancel, None] = {}
+        for name, preemption in preemptions:
+            if (author := self._choose_author(preemption)) == self.me:
+                cancels[preemption.cancel] = None
+            elif self.presence.is_alive(author):
+                self._delegated[name] = author
+        return list(cancels)
+
+    def build_overdue_cancels(self) -> list[Cancel]:
+        """Return the cancels that this peer has to write because their previous author has gone offline."""
+        return self.build_cancels([name for name, peer in self._delegated.items() if not self.presence.is_alive(peer)])
 
     def _choose_author(self, preemption: Preemption) -> PeerId:
         """Choose the member that writes the cancel.

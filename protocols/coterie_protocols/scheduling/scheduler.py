@@ -244,6 +244,7 @@ class Scheduler:
         for start in effects:
             if isinstance(start, StartTask) and start.fencing_token is not None:  # never hold that claim again
                 self.claimer.local_attempts.get((start.run, start.task), set()).discard(start.attempt)
+        ops += self.group_watcher.build_overdue_cancels()
         self.held.expire(now, effects)
         self._expire_remote_leases(now)
         effects += self.acknowledger.answer(self.state.get_log_length(self.me), now)
