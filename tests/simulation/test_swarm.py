@@ -40,9 +40,9 @@ def test_fixed_seeds_pass(seed: int) -> None:
 
 
 @pytest.mark.nightly
-@pytest.mark.parametrize("seed", [222, 442, 467, 656, 662, 683, 962])
-def test_seeds_with_deadlocks_and_late_changes_pass(seed: int) -> None:
-    outcome = try_seed(seed, 3, simulate_seed)
+@pytest.mark.parametrize(("seed", "peers"), [*((seed, 3) for seed in (222, 442, 467, 656, 662, 683, 962)), (341, 12)])
+def test_seeds_with_deadlocks_and_late_changes_pass(seed: int, peers: int) -> None:
+    outcome = try_seed(seed, peers, simulate_seed)
     assert isinstance(outcome, Outcome), outcome
 
 

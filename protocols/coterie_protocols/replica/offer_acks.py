@@ -50,14 +50,16 @@ class OfferAcks:
     A member that joins after all have answered presents its own offer instead.
     """
     _awaited: dict[PeerId, _AwaitedMember] = field(default_factory=dict[PeerId, _AwaitedMember])
+    _unanswered: set[PeerId] = field(default_factory=set[PeerId])
+    """The members that were declared offline instead of acknowledging the offer."""
     _offline: set[PeerId] = field(default_factory=set[PeerId])
-    """The members that are asked again when they come online."""
+    """Those of them that are asked again when they come online."""
 
     def update(self, now: float) -> list[Send]:
         """Decide whether this peer may claim jobs, and return the queries that are due."""
         if (offer := self._describe_offer()) != self._offer:
             self._offer, self._is_asking = offer, offer is not None
-            self._asked, self._awaited, self._offline = {self.candidates.me}, {}, set()
+            self._asked, self._awaited, self._offline, self._unanswered = {self.candidates.me}, {}, set(), set()
             self._query = OfferQuery(*self.announcer.get_next_position())
             self.announcer.request_announcement()
         members, presence = self.candidates.state.members, self.router.presence
@@ -66,9 +68,10 @@ class OfferAcks:
             unasked |= members.keys() - self._asked
         self._asked |= unasked
         self._offline -= unasked
+        self._unanswered -= unasked
         self._awaited |= {peer: _AwaitedMember(now) for peer in sorted(unasked)}
         self._awaited = {peer: wait for peer, wait in self._awaited.items() if self._keep_waiting(peer, wait, now)}
-        self._is_asking &= bool(self._awaited or self._offline)
+        self._is_asking &= bool(self._awaited or self._unanswered)
         self.candidates.is_offer_known = not self._awaited
         return [send for peer, wait in self._awaited.items() for send in self._ask(peer, wait, now)]
 
@@ -94,6 +97,7 @@ class OfferAcks:
             presence.declare_offline(peer, now)
         if not presence.is_offline(peer):
             return True
+        self._unanswered.add(peer)
         if not is_alive:  # a member that sends heartbeats but cannot hear us must not block us again and again
             self._offline.add(peer)
         return False

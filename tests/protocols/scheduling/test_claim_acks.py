@@ -118,3 +118,15 @@ def test_member_that_ignores_an_offer_blocks_claims_for_a_limited_time() -> None
     scenario.stage.handle(PolicyChanged(ALLOW_ALL))
     assert not has_start(scenario.begin() + wait(scenario, ANSWER_S_MAX - 1))
     assert has_start(wait(scenario, 2.0))
+
+
+def test_members_are_still_asked_when_discovered_after_an_unanswered_offer() -> None:
+    scenario = make_scenario(0)
+    scenario.stage.handle(PolicyChanged(Policy(repositories=("*",))))
+    for _ in range(int(ANSWER_S_MAX) + 2):
+        for other in {1, *scenario.others}:
+            scenario.stage.announce(other, version=FINALITY_VERSION)
+        wait(scenario, 1.0)
+    assert scenario.stage.replica.scheduler.candidates.is_offer_known
+    scenario.stage.deliver_events(scenario.submission, scenario.pen.join(20))
+    assert not scenario.stage.replica.scheduler.candidates.is_offer_known
