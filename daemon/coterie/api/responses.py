@@ -91,7 +91,3 @@ def defer_response_schemas(create: Callable[_Params, FastAPI]) -> Callable[_Para
         return app
 
     return create_without_schemas
-
-
-def mark_used(*_: object) -> None:
-    """Mark route functions as used for type checkers, which cannot see that their decorators register them."""

@@ -25,7 +25,6 @@ from coterie.api.responses import (
     build_json_response,
     defer_response_schemas,
     describe_response,
-    mark_used,
 )
 from coterie.api.routes.blobs import BLOBS_PATH, build_blob_router
 from coterie.api.routes.dashboard import build_dashboard_router
@@ -177,7 +176,6 @@ def _build_query_router(daemon: Daemon) -> APIRouter:
         """Return counters and gauges in the Prometheus text format."""
         return Response(daemon.render_metrics(), media_type=CONTENT_TYPE_LATEST)
 
-    mark_used(status, members, clock, runs, run, steps, artifacts, copies, health, metrics)
     return router
 
 
@@ -234,7 +232,6 @@ def _build_action_router(daemon: Daemon, uploads: Uploads) -> APIRouter:
         response.background = BackgroundTask(_stop, daemon)
         return response
 
-    mark_used(upload, submit, rerun, cancel, approve, keep, invite, verify, stop)
     return router
 
 
@@ -281,7 +278,6 @@ def _build_stream_router(daemon: Daemon) -> APIRouter:
         """Download an artifact as a zip file, fetching it from another peer if necessary."""
         return StreamResponse(lambda: daemon.open_artifact(run, name), "application/zip")
 
-    mark_used(events, logs, artifact)
     return router
 
 

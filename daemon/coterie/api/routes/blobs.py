@@ -9,7 +9,7 @@ from fastapi import APIRouter, Request
 from pydantic import Field
 from starlette.responses import Response
 
-from coterie.api.responses import build_json_response, describe_response, mark_used
+from coterie.api.responses import build_json_response, describe_response
 from coterie.api.streams import StreamResponse
 from coterie.api.uploads import read_with_timeout
 from coterie.client.calls.client import SIZE_HEADER
@@ -71,5 +71,4 @@ def build_blob_router(blobs: SharedBlobs) -> APIRouter:
         response = StreamResponse(download, "application/octet-stream")
         return response
 
-    mark_used(put, remove, get)
     return router

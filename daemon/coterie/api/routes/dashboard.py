@@ -8,7 +8,7 @@ from pydantic import BaseModel, ConfigDict, Field
 from starlette.responses import Response
 
 from coterie.api.guard import Application
-from coterie.api.responses import build_json_response, describe_response, mark_used
+from coterie.api.responses import build_json_response, describe_response
 
 
 @dataclass(frozen=True, slots=True)
@@ -67,5 +67,4 @@ def build_dashboard_router(dashboard: DashboardService) -> APIRouter:
         """Wait until a browser has signed in with the URL, or for a few seconds at most."""
         return build_json_response(EnteredView(await dashboard.wait_for_sign_in(body.url)))
 
-    mark_used(open_, entered)
     return router

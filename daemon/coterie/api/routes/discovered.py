@@ -3,7 +3,7 @@
 from fastapi import APIRouter
 from starlette.responses import Response
 
-from coterie.api.responses import build_json_response, describe_response, mark_used
+from coterie.api.responses import build_json_response, describe_response
 from coterie.api.uploads import Uploads
 from coterie.cluster.runs.discovered import DiscoveredRunRequest, DiscoveredRuns, DiscoveredRunView
 
@@ -18,5 +18,4 @@ def build_discovered_router(discovered: DiscoveredRuns, uploads: Uploads) -> API
         with uploads.consume(body.submit.source if body.submit else None) as source:
             return build_json_response(await discovered.start(body, source))
 
-    mark_used(start)
     return router

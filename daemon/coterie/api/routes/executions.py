@@ -18,7 +18,7 @@ from coterie.api import bodies
 from coterie.api.events import open_execution_stream
 from coterie.api.peer_credentials import describe_peer_user
 from coterie.api.problems import RequestRejected, format_validation_errors
-from coterie.api.responses import build_json_response, describe_response, mark_used
+from coterie.api.responses import build_json_response, describe_response
 from coterie.api.streams import EVENT_STREAM, StreamResponse
 from coterie.api.uploads import Uploads
 from coterie.cluster.interface import Daemon
@@ -76,8 +76,6 @@ def _add_collection_routes(router: APIRouter, executions: ExecutionService, uplo
         """List executions, newest first, optionally only those of one workflow."""
         return build_json_response(executions.queries.list_views(limit, workflow))
 
-    mark_used(submit, newest)
-
 
 def _add_detail_routes(router: APIRouter, executions: ExecutionService) -> None:
     queries = executions.queries
@@ -120,8 +118,6 @@ def _add_detail_routes(router: APIRouter, executions: ExecutionService) -> None:
         diagram = await executions.timelines.render(execution, format, columns)
         return Response(diagram, media_type=TIMELINE_MEDIA_TYPES[format])
 
-    mark_used(one, steps, result, explain, metrics, timeline)
-
 
 def _add_stream_routes(router: APIRouter, executions: ExecutionService) -> None:
     @router.get(
@@ -159,8 +155,6 @@ def _add_stream_routes(router: APIRouter, executions: ExecutionService) -> None:
                 yield chunks
 
         return StreamResponse(source, "text/plain; charset=utf-8")
-
-    mark_used(events, logs)
 
 
 def _add_command_routes(router: APIRouter, executions: ExecutionService) -> None:
@@ -206,8 +200,6 @@ def _add_command_routes(router: APIRouter, executions: ExecutionService) -> None
         """Provide the answer to an `input` step."""
         return build_json_response(await executions.answer(execution, body.step, body.value))
 
-    mark_used(cancel, pause, resume, retry, rerun, skip, signal, answer)
-
 
 def _add_plan_routes(router: APIRouter, daemon: Daemon, executions: ExecutionService) -> None:
     plans = executions.plans
@@ -230,8 +222,6 @@ def _add_plan_routes(router: APIRouter, daemon: Daemon, executions: ExecutionSer
         except UserError as error:
             return build_json_response(_build_valid_result(build_run_plan(_find_run(daemon, workflow, error))))
         return build_json_response(await validate(partial(_return_spec, spec)))
-
-    mark_used(execution_plan, validate_dependencies)
 
 
 def _find_run(daemon: Daemon, run: str, original_error: UserError) -> RunView:

@@ -7,7 +7,7 @@ import trio
 from fastapi import APIRouter, Query
 from starlette.responses import Response
 
-from coterie.api.responses import build_json_response, describe_response, mark_used
+from coterie.api.responses import build_json_response, describe_response
 from coterie.cluster.audit_log import JobAuditLog, ServedJob, ShellAccess
 from coterie.monitoring.health_checks import ChecksView, HealthChecks
 from coterie.monitoring.notifications.views import NotificationsApi, NotificationsView, NotificationTestView
@@ -26,7 +26,6 @@ def build_check_router(checks: HealthChecks) -> APIRouter:
         """Run health checks on the daemon and its coterie, and suggest a fix for each problem."""
         return build_json_response(checks.run_checks())
 
-    mark_used(look)
     return router
 
 
@@ -44,7 +43,6 @@ def build_disk_router(disk: DiskService) -> APIRouter:
         """Delete the files that exceed the retention limits, then more files until `bytes` bytes have been freed."""
         return build_json_response(await disk.free(body.bytes, body.try_only))
 
-    mark_used(usage, free)
     return router
 
 
@@ -71,7 +69,6 @@ def build_policy_router(audit_log: JobAuditLog) -> APIRouter:
         shells = await trio.to_thread.run_sync(audit_log.list_shells, since, limit)
         return build_json_response(ServedJobsView(audit_log.read_start_time(), jobs, shells))
 
-    mark_used(log)
     return router
 
 
@@ -89,5 +86,4 @@ def build_notification_router(notifier: NotificationsApi) -> APIRouter:
         """Send a test message to every target. Responds once each delivery has succeeded or failed."""
         return build_json_response(await notifier.test())
 
-    mark_used(notifications, test)
     return router

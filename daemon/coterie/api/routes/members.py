@@ -8,7 +8,7 @@ from starlette.background import BackgroundTask
 from starlette.responses import Response
 
 from coterie.api import bodies
-from coterie.api.responses import build_json_response, describe_response, mark_used
+from coterie.api.responses import build_json_response, describe_response
 from coterie.cluster.members import views
 from coterie.cluster.members.membership import MembershipService
 from coterie.cluster.members.voters import VotersView
@@ -116,5 +116,4 @@ def build_member_router(membership: MembershipService) -> APIRouter:
         response.background = BackgroundTask(membership.shut_down)
         return response
 
-    mark_used(remove, replace, set_roles, name_heir, list_voters, set_voters, drain, held_by, make_recovery_key, leave)
     return router

@@ -7,7 +7,7 @@ from typing import Literal, Protocol
 from fastapi import APIRouter
 from starlette.responses import Response
 
-from coterie.api.responses import build_json_response, describe_response, mark_used
+from coterie.api.responses import build_json_response, describe_response
 from coterie.cluster.interface import Daemon
 from coterie.network.bootstrap.search import BootstrapAttempt, Outcome
 from coterie.network.report import NetworkReport
@@ -43,7 +43,6 @@ def build_network_router(daemon: Daemon, reporter: NetworkReporter) -> APIRouter
         report, others = reporter.report(), len(daemon.list_members()) - 1
         return build_json_response(NetworkView(build_verdict(report, others), report, others))
 
-    mark_used(network)
     return router
 
 
@@ -94,7 +93,6 @@ def build_bootstrap_router(discovery: PeerDiscovery) -> APIRouter:
         """Search for missing peers for up to 30 seconds, and return the attempts."""
         return build_json_response(_build_attempts_view(await discovery.discover_peers()))
 
-    mark_used(history, run)
     return router
 
 

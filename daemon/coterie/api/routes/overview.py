@@ -6,7 +6,7 @@ from fastapi import APIRouter, Query
 from starlette.responses import Response
 
 from coterie.api.feed import open_feed
-from coterie.api.responses import build_json_response, describe_response, mark_used
+from coterie.api.responses import build_json_response, describe_response
 from coterie.api.streams import EVENT_STREAM, StreamResponse
 from coterie.cluster.interface import Daemon
 from coterie.cluster.overview import views
@@ -46,7 +46,6 @@ def build_overview_router(
         recorded = triggers.repositories.list_repositories() if triggers else ()
         return build_json_response(await overview.summarize_repositories(recorded))
 
-    mark_used(changes, repository_summaries)
     return router
 
 
@@ -89,8 +88,6 @@ def _add_list_routes(router: APIRouter, overview: OverviewQueries) -> None:
         """Explain why the jobs of a run are waiting, and what prevents each machine from running them."""
         return build_json_response(overview.explain(run))
 
-    mark_used(now, rows, row, explain)
-
 
 def _add_log_routes(router: APIRouter, overview: OverviewQueries) -> None:
     @router.get("/v1/workflows/{run}/lines/{job:path}", **describe_response(views.LogLinesView))
@@ -114,5 +111,3 @@ def _add_log_routes(router: APIRouter, overview: OverviewQueries) -> None:
     ) -> Response:
         """Return the numbers of the lines in a job's log that contain `text`, ignoring case."""
         return build_json_response(await overview.logs.search(run, job, attempt, text, after))
-
-    mark_used(lines, search)

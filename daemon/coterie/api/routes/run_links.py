@@ -3,7 +3,7 @@
 from fastapi import APIRouter
 from starlette.responses import Response
 
-from coterie.api.responses import build_json_response, describe_response, mark_used
+from coterie.api.responses import build_json_response, describe_response
 from coterie.cluster.interface import Daemon
 from coterie.cluster.runs.links import RunLinks, RunLinkView
 from coterie_protocols.scheduling.notes import ALL_RUNS
@@ -28,5 +28,4 @@ def build_run_link_router(daemon: Daemon, links: RunLinks) -> APIRouter:
         """Revoke all links that have been issued."""
         return build_json_response(await links.revoke(ALL_RUNS))
 
-    mark_used(issue_run_link, revoke_run_link, revoke_run_links)
     return router

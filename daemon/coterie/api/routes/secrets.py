@@ -10,7 +10,7 @@ from fastapi import APIRouter
 from starlette.responses import Response
 
 from coterie.api.bodies import EnvironmentBody, ValueBody
-from coterie.api.responses import build_json_response, describe_response, mark_used
+from coterie.api.responses import build_json_response, describe_response
 from coterie.cluster.interface import Daemon
 from coterie.cluster.secrets.shared_service import SharedValueService
 from coterie.cluster.secrets.value_file import ValueKind
@@ -91,7 +91,6 @@ def build_environment_router(daemon: Daemon, sharing: SharedValueService | None)
             daemon.environments.remove(name, repository)
         return await environments()
 
-    mark_used(environments, set_environment, share_environment, remove_environment)
     return router
 
 

@@ -6,7 +6,7 @@ from fastapi import APIRouter
 from starlette.background import BackgroundTask
 from starlette.responses import Response
 
-from coterie.api.responses import Stopping, build_json_response, describe_response, mark_used
+from coterie.api.responses import Stopping, build_json_response, describe_response
 from coterie.cluster.interface import Daemon
 from coterie.settings.reloader import SettingsReloader, SettingsStatusView
 
@@ -31,5 +31,4 @@ def build_settings_router(daemon: Daemon, reloader: SettingsReloader) -> APIRout
         response.background = BackgroundTask(stop)
         return response
 
-    mark_used(settings_status, restart)
     return router

@@ -11,7 +11,7 @@ from starlette.responses import Response
 
 from coterie.api import bodies
 from coterie.api.peer_credentials import PEER_PID
-from coterie.api.responses import build_json_response, describe_response, mark_used
+from coterie.api.responses import build_json_response, describe_response
 from coterie.api.streams import StreamResponse
 from coterie.cluster.tasks import views
 from coterie.cluster.tasks.fencing import Caller
@@ -51,16 +51,12 @@ def add_submitter_routes(router: APIRouter, get_tasks: Callable[[], TaskService 
         """Return a task by ID, unique ID prefix or key, waiting up to `wait_s` seconds for it to finish."""
         return build_json_response(await get_tasks().show(task, wait_s))
 
-    mark_used(submit, newest, show)
-
 
 def _add_cancel_route(router: APIRouter, tasks: TaskService) -> None:
     @router.post("/v1/tasks/{task}/cancel", **describe_response(views.TaskView))
     async def cancel(task: str, body: bodies.CancelBody) -> Response:
         """Cancel a task. Has no effect on a finished task."""
         return build_json_response(await tasks.cancel(task, body.reason))
-
-    mark_used(cancel)
 
 
 def _add_worker_routes(router: APIRouter, tasks: TaskService) -> None:
@@ -91,8 +87,6 @@ def _add_worker_routes(router: APIRouter, tasks: TaskService) -> None:
     async def fail(task: str, body: bodies.FailBody, attempt: Attempt = None) -> Response:
         """Report that the task failed. With `retry`, another worker may attempt it."""
         return build_json_response(await tasks.fail(task, body.reason, body.retry, _identify_caller(attempt)))
-
-    mark_used(take, heartbeat, complete, fail)
 
 
 def _identify_caller(attempt: int | None) -> Caller:

@@ -4,7 +4,7 @@ from fastapi import APIRouter
 from starlette.responses import Response
 
 from coterie.api import bodies
-from coterie.api.responses import build_json_response, describe_response, mark_used
+from coterie.api.responses import build_json_response, describe_response
 from coterie.api.uploads import Uploads
 from coterie.cluster.requests import RegisterRequest, TriggerRequest
 from coterie.cluster.triggers import views
@@ -49,8 +49,6 @@ def _add_registration_routes(router: APIRouter, registry: views.RegistrationServ
         """Send an event to one or all registered workflows, and start those whose triggers and filters match."""
         return build_json_response(views.OutcomesView(await registry.trigger(body)), 201)
 
-    mark_used(registrations, inputs, register, unregister, trigger)
-
 
 def _add_repository_routes(router: APIRouter, service: views.RepositoryOperations) -> None:
     def build_listing(registered: bool = False) -> Response:
@@ -87,13 +85,9 @@ def _add_repository_routes(router: APIRouter, service: views.RepositoryOperation
         await service.remove(body.repository, is_local=body.local)
         return build_listing()
 
-    mark_used(repositories, watch, unwatch, add, remove)
-
 
 def _add_forge_routes(router: APIRouter, forge_status: ForgeStatusProvider) -> None:
     @router.get("/v1/github", **describe_response(DiscoveryView))
     async def github() -> Response:
         """Report which members poll GitHub, Gitea and Forgejo repositories, the next poll times, and any problems."""
         return build_json_response(forge_status.status())
-
-    mark_used(github)
