@@ -24,7 +24,7 @@ from coterie_protocols.clock.decisions import (
     get_event_prefix,
 )
 from coterie_protocols.clock.event import Event
-from coterie_protocols.clock.ops import FINALITY_RULES, Cancel, Remove, Status, TaskSpec
+from coterie_protocols.clock.ops import RULES_V3, Cancel, Remove, Status, TaskSpec
 from coterie_protocols.consensus.certificates import build_vote_message
 from coterie_protocols.sync.message_encoding import encode_message
 from coterie_protocols.sync.votes import LeaseAck, LeaseRequest, Vote, VoteRequest
@@ -50,7 +50,7 @@ class History:
         voters = VoterChange(tuple(key(voter).peer_id for voter in VOTERS))
         self.pen.write(1, self.certify(Slot(COTERIE_SEQUENCE, 1), voters, (1,), epoch=0, voters=(1,)))
         is_ordered = any(task.protected for task in tasks)
-        op = replace(submit(*tasks), rules=FINALITY_RULES, epoch=1, order=int(is_ordered))
+        op = replace(submit(*tasks), rules=RULES_V3, epoch=1, order=int(is_ordered))
         self.submission = self.pen.write(1, op)
         self.run = run_of(self.submission)
         self.slot = Slot(COTERIE_SEQUENCE, 2) if is_ordered else Slot(self.run, 1)

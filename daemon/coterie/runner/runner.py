@@ -236,7 +236,7 @@ class LocalRunner:
         if run is not None:
             run.cancel(reason)
             # Under the current rules, the scheduler has already spared the jobs whose `if` lets them continue.
-            if run.machine.top.submission.options.has_current_rules and claim in self._single_jobs:
+            if run.machine.top.submission.options.has_rules_v3 and claim in self._single_jobs:
                 run.interrupt_jobs(reason)
         return run is not None
 

@@ -29,7 +29,7 @@ from coterie_protocols.clock.ops import (
     RETAINED_ENTRIES_MAX,
     RETAINED_RUNS_MAX,
     ROLES,
-    RULES_VERSION,
+    RULES_V2,
     RUN_COUNTS_MAX,
     SCHEDULES_MAX,
     STATUSES,
@@ -134,7 +134,7 @@ def _parse_join(fields: Fields) -> Join:
 
 def _parse_rules(fields: Fields) -> Rules:
     return Rules(
-        version=fields.integer("version", RULES_VERSION, MS_MAX),
+        version=fields.integer("version", RULES_V2, MS_MAX),
         invalidated_entries=fields.items("void", INVALIDATED_ENTRIES_MAX, event_cid_from_text_untrusted),
     )
 

@@ -5,7 +5,7 @@ from collections.abc import Iterable, Mapping
 from coterie_protocols.clock.decision_encoding import decision_op_to_value
 from coterie_protocols.clock.decisions import Decision, Discard, SetVoters
 from coterie_protocols.clock.ops import (
-    RULES_VERSION,
+    RULES_V2,
     Cancel,
     Certificate,
     Checkpoint,
@@ -247,7 +247,7 @@ def _submit_to_value(op: Submit) -> dict[str, Value]:
         # An older release would report a `rerun` as the status of the original run's commit.
         **({"debug_rerun" if op.is_debug else "rerun": _rerun_to_value(op.rerun)} if op.rerun else {}),
         **({"facts": _facts_to_value(op.facts)} if op.facts else {}),
-        **({"rules": op.rules} if op.rules != RULES_VERSION else {}),
+        **({"rules": op.rules} if op.rules != RULES_V2 else {}),
         **({"epoch": op.epoch} if op.epoch else {}),
         **({"order": op.order} if op.order else {}),
         **({"large": large_inputs_to_value(op.large_inputs)} if op.large_inputs else {}),

@@ -12,8 +12,8 @@ from coterie_protocols.clock.job_files import Artifact as Artifact
 from coterie_protocols.clock.job_files import Cache as Cache
 from coterie_protocols.clock.placement import PlacementRecord
 from coterie_protocols.clock.submission import EXECUTION_GUARANTEES as EXECUTION_GUARANTEES
-from coterie_protocols.clock.submission import FINALITY_RULES as FINALITY_RULES
-from coterie_protocols.clock.submission import RULES_VERSION as RULES_VERSION
+from coterie_protocols.clock.submission import RULES_V2 as RULES_V2
+from coterie_protocols.clock.submission import RULES_V3 as RULES_V3
 from coterie_protocols.clock.submission import ConcurrencyGroup as ConcurrencyGroup
 from coterie_protocols.clock.submission import ExecutionGuarantee as ExecutionGuarantee
 from coterie_protocols.clock.submission import Expand as Expand
@@ -106,7 +106,7 @@ class Rules:
     `invalidated_entries` lists the entries that the old rules excluded when the op was written. They stay excluded.
     """
 
-    version: int = RULES_VERSION
+    version: int = RULES_V2
     invalidated_entries: tuple[Cid, ...] = ()
 
 

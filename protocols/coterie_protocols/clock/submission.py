@@ -10,9 +10,9 @@ from coterie_protocols.names import RELEASE_LABEL, Cid, Placement, RunId
 
 ExecutionGuarantee = Literal["normal", "careful", "at-most-once"]
 EXECUTION_GUARANTEES: Final[frozenset[str]] = frozenset({"normal", "careful", "at-most-once"})
-RULES_VERSION: Final = 2
+RULES_V2: Final = 2
 """The version of the rules that a `rules` op selects. It also applies to every run that names no version."""
-FINALITY_RULES: Final = 3
+RULES_V3: Final = 3
 """The first version of the rules under which runs become final. A run selects it in its `submit` op."""
 PAUSE_S_MAX: Final = 6 * 3600
 """The longest that a failed job of a debug run may stay paused."""
@@ -157,7 +157,7 @@ class Submit:
     trigger_key: TriggerKey | None = None
     rerun: Rerun | None = None
     facts: RunFacts | None = None
-    rules: int = RULES_VERSION
+    rules: int = RULES_V2
     """The version of the rules that the run follows. The replica sets it when it records the submission."""
     epoch: int = 0
     """The position at which the voters of the run were appointed."""

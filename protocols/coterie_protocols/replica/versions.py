@@ -6,7 +6,7 @@ member is offline. A run keeps the rules under which it was submitted.
 
 from dataclasses import dataclass
 
-from coterie_protocols.clock.ops import FINALITY_RULES, RULES_VERSION, Note
+from coterie_protocols.clock.ops import RULES_V2, RULES_V3, Note
 from coterie_protocols.identity import PeerId
 from coterie_protocols.presence.presence import Presence
 from coterie_protocols.scheduling.notes import VERSIONS_TOPIC
@@ -41,7 +41,7 @@ class MemberVersions:
 
     def get_rules_version(self) -> int:
         """Return the version of the rules for a run that is submitted now."""
-        return RULES_VERSION if self.find_outdated() else FINALITY_RULES
+        return RULES_V2 if self.find_outdated() else RULES_V3
 
     def _get_version(self, peer: PeerId) -> int:
         if peer == self.me:

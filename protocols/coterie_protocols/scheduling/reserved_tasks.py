@@ -7,7 +7,7 @@ ignore the restrictions of a debug run.
 from collections.abc import Iterable
 from dataclasses import replace
 
-from coterie_protocols.clock.ops import FINALITY_RULES, Submit, TaskSpec
+from coterie_protocols.clock.ops import RULES_V3, Submit, TaskSpec
 from coterie_protocols.names import RELEASE_LABEL
 from coterie_protocols.scheduling.approval import get_gate
 
@@ -22,7 +22,7 @@ def reserve_tasks(run: Submit, tasks: Iterable[TaskSpec]) -> tuple[TaskSpec, ...
     is_affected = (
         run.is_debug or run.guarantee == "at-most-once" or any(task.protected or task.role for task in run.tasks)
     )
-    if run.rules < FINALITY_RULES or not is_affected:
+    if run.rules < RULES_V3 or not is_affected:
         return tuple(tasks)
     return tuple(
         task if RELEASE_LABEL in task.labels or get_gate(task) else replace(task, labels=(*task.labels, RELEASE_LABEL))

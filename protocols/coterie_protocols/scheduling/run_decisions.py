@@ -19,7 +19,7 @@ from coterie_protocols.clock.decisions import (
     get_event_prefix,
 )
 from coterie_protocols.clock.event import Header
-from coterie_protocols.clock.ops import FINALITY_RULES, RunId, Submit, TaskSpec
+from coterie_protocols.clock.ops import RULES_V3, RunId, Submit, TaskSpec
 from coterie_protocols.consensus.certificates import DecisionRecord
 from coterie_protocols.encoding import Cid
 from coterie_protocols.membership.authority import Authority
@@ -35,7 +35,7 @@ def find_sequence(id: RunId, op: Submit) -> str | None:
     Runs with protected jobs share the coterie's sequence, because they compete for concurrency groups. Worker tasks
     have no groups, and there can be thousands of them.
     """
-    if op.rules < FINALITY_RULES:
+    if op.rules < RULES_V3:
         return None
     is_protected = op.guarantee == "at-most-once" or any(task.protected for task in op.tasks)
     return COTERIE_SEQUENCE if is_protected and op.event != "task" else id

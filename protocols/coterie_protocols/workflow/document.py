@@ -124,7 +124,7 @@ def _parse_options(value: object) -> RunOptions:
         env=values.parse_string_map(fields, "env"),
         skips_other_platforms=fields.flag("skip_other_platforms"),
         offered_labels=fields.strings("offered_labels", ENTRIES_MAX),
-        has_current_rules=fields.flag("current_rules"),
+        has_rules_v3=fields.flag("current_rules"),
     )
 
 

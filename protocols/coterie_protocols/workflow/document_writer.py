@@ -57,7 +57,7 @@ def _serialize_options(options: RunOptions) -> JsonObject:
         "env": _serialize_string_map(options.env),
         "skip_other_platforms": options.skips_other_platforms,
         "offered_labels": list(options.offered_labels),
-        "current_rules": options.has_current_rules,
+        "current_rules": options.has_rules_v3,
     }
 
 

@@ -244,14 +244,14 @@ class RunOptions:
 
     `matrix` has the values to run for each matrix key, and `env` overrides the environment variables of every job. With
     `skips_other_platforms`, a job is skipped if it has a Windows or macOS label that is not in `offered_labels`.
-    `has_current_rules` is false if a member with an older release may take part in the run.
+    `has_rules_v3` is false if a member that predates version 3 of the rules may take part in the run.
     """
 
     matrix: Mapping[str, tuple[str, ...]] = field(default_factory=dict[str, tuple[str, ...]])
     env: Mapping[str, str] = field(default_factory=dict[str, str])
     skips_other_platforms: bool = False
     offered_labels: tuple[str, ...] = ()
-    has_current_rules: bool = False
+    has_rules_v3: bool = False
 
 
 DEFAULT_OPTIONS: Final = RunOptions()

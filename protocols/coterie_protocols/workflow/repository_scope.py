@@ -50,7 +50,7 @@ def scope_group(group: ConcurrencyGroup | None, submission: Submission) -> Concu
     While a member runs an older release, which names groups without a scope, only a fork's groups are confined.
     """
     scope, provenance = get_repository_scope(submission.git), read_provenance(submission.git)
-    if group is None or not scope or not (submission.options.has_current_rules or (provenance and provenance.is_fork)):
+    if group is None or not scope or not (submission.options.has_rules_v3 or (provenance and provenance.is_fork)):
         return group
     scope += f"#{provenance.pull_request}" if provenance and provenance.is_fork else ""
     scope += "#trial" if is_trial(submission.git) and group.cancel_in_progress else ""

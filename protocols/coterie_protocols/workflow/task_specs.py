@@ -79,7 +79,7 @@ def build_task_specs(
                 )
             jobs = tuple(job for job in plan.jobs if will_run(job, options))
             task = _build_whole_run_task(replace(plan, jobs=jobs))
-            needs_current_release = not options.has_current_rules and _find_affected_jobs(plan, options)
+            needs_current_release = not options.has_rules_v3 and _find_affected_jobs(plan, options)
             return (_require_current_release(task) if needs_current_release else task,)
         case _:
             assert_never(placement)
@@ -119,9 +119,7 @@ def build_matrix_tasks(
     for job in _select_combinations(combinations, options):
         is_affected = is_incomplete or _depends_on_options(job, options)
         job_tasks = _build_gate_or_tasks(job, gates, options, job.id + GATE_SUFFIX)
-        tasks += (
-            map(_require_current_release, job_tasks) if is_affected and not options.has_current_rules else job_tasks
-        )
+        tasks += map(_require_current_release, job_tasks) if is_affected and not options.has_rules_v3 else job_tasks
     return tuple(tasks)
 
 
@@ -150,12 +148,12 @@ def _build_tasks(job: PlannedJob, options: RunOptions) -> tuple[TaskSpec, ...]:
 
 
 def _is_split(job: PlannedJob, options: RunOptions) -> bool:
-    return job.call is not None and options.has_current_rules
+    return job.call is not None and options.has_rules_v3
 
 
 def _mark_cleanup(task: TaskSpec, job: PlannedJob, options: RunOptions) -> TaskSpec:
     """Mark the task of a job whose `if` may hold after a cancellation."""
-    if not options.has_current_rules or not may_run_after_cancellation(job.if_, has_failure=True):
+    if not options.has_rules_v3 or not may_run_after_cancellation(job.if_, has_failure=True):
         return task
     return replace(task, always=True, after_failure=not may_run_after_cancellation(job.if_))
 
@@ -165,7 +163,7 @@ def _exclude_older_releases(tasks: tuple[TaskSpec, ...], plan: Plan, options: Ru
 
     Older members skip the dependents of any skipped job, unless the dependents are conditional.
     """
-    affected = set[str]() if options.has_current_rules else _find_affected_jobs(plan, options)
+    affected = set[str]() if options.has_rules_v3 else _find_affected_jobs(plan, options)
     return tuple(
         replace(_require_current_release(task), conditional=task.conditional or not affected.isdisjoint(task.needs))
         if task.job in affected
@@ -201,7 +199,7 @@ def _build_approval_placeholder(job: PlannedJob, gate: "Gate", options: RunOptio
     task = build_task_spec(job)
     # The condition is evaluated before approval is requested, and so is whether the job is withheld.
     may_be_skipped = task.conditional or options.skips_other_platforms
-    group = build_group(job.concurrency) if options.has_current_rules or not may_be_skipped else None
+    group = build_group(job.concurrency) if options.has_rules_v3 or not may_be_skipped else None
     task = _mark_cleanup(replace(task, conditional=may_be_skipped), job, options)
     return replace(task, labels=gate.to_labels(), max_parallel=0, deferred=True, group=group)
 

@@ -20,7 +20,7 @@ from coterie.forge.reporting.commit_runs import find_commit, list_commit_runs
 from coterie.formats.debug_protocol import Data, DebugChannel, Describe, OpenShell, Pause, Request, RunCommand
 from coterie.store.blobs import BlobStore
 from coterie_protocols.clock.op_encoding import op_to_value
-from coterie_protocols.clock.ops import FINALITY_RULES, Note, Rerun, RunFacts, RunId, Submit, TriggerKey
+from coterie_protocols.clock.ops import RULES_V3, Note, Rerun, RunFacts, RunId, Submit, TriggerKey
 from coterie_protocols.clock.provenance import read_provenance
 from coterie_protocols.effects import StartTask
 from coterie_protocols.errors import NotAllowed, UserError
@@ -36,7 +36,7 @@ from daemon.cluster.test_shared_values import ADMIN, APP, FETCHED, PUSH, SUBMITT
 from protocols.builders import EventBuilder, claim, done, key, run_of, submit
 from support.service_harness import REQUEST, ServiceHarness
 
-DEBUG = replace(submit(), facts=RunFacts(pause_s=60), rules=FINALITY_RULES)
+DEBUG = replace(submit(), facts=RunFacts(pause_s=60), rules=RULES_V3)
 SHA = "1" * 40
 PLAIN = replace(PUSH, text=PUSH.text.replace("    environment: prod\n", ""), git={**PUSH.git, "sha": SHA})
 

@@ -15,7 +15,7 @@ from coterie_protocols.clock.decisions import (
     compute_task_key,
 )
 from coterie_protocols.clock.op_limits import find_op_error
-from coterie_protocols.clock.ops import FINALITY_RULES, TASKS_MAX, RunId
+from coterie_protocols.clock.ops import RULES_V3, TASKS_MAX, RunId
 from coterie_protocols.consensus.certificates import build_vote_message
 from coterie_protocols.consensus.paxos import Acceptor
 from coterie_protocols.replica.finality.promises import Promises
@@ -54,7 +54,7 @@ def test_a_seal_needs_a_quorum_of_the_runs_voters(
     change = sign(pen, Decision(Slot("", 1), 0, BALLOT, VoterChange(VOTERS), ()), 1)
     if not voters_arrive_last:
         pen.write(1, change)
-    id = run_of(pen.write(3, replace(submit(), rules=FINALITY_RULES, epoch=1)))
+    id = run_of(pen.write(3, replace(submit(), rules=RULES_V3, epoch=1)))
     pen.write(OBSERVER, sign(pen, Decision(Slot(id, 1), epoch, BALLOT, Seal(id, "cancelled", 5, {}), ()), *signers))
     if voters_arrive_last:
         pen.write(1, change)

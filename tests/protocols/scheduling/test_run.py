@@ -5,7 +5,7 @@ from dataclasses import replace
 import pytest
 
 from coterie_protocols.clock.event import Event, decode_event_untrusted
-from coterie_protocols.clock.ops import FINALITY_RULES, TASKS_MAX, Status, TaskSpec
+from coterie_protocols.clock.ops import RULES_V2, RULES_V3, TASKS_MAX, Status, TaskSpec
 from coterie_protocols.scheduling.run import Run
 from coterie_protocols.scheduling.run_records import compute_run_id
 from coterie_protocols.scheduling.task import ATTEMPTS_LOST_MAX, TaskView
@@ -182,7 +182,7 @@ def test_cancel_ends_tasks_without_a_result() -> None:
 
 @pytest.mark.parametrize(
     ("rules", "after_cancel", "expected"),
-    [(FINALITY_RULES, True, "cancelled"), (FINALITY_RULES, False, "skipped"), (FINALITY_RULES - 1, False, "cancelled")],
+    [(RULES_V3, True, "cancelled"), (RULES_V3, False, "skipped"), (RULES_V2, False, "cancelled")],
 )
 def test_dependents_stay_skipped_unless_the_failure_followed_the_cancel(
     rules: int, after_cancel: bool, expected: Status

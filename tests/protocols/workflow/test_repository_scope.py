@@ -13,8 +13,8 @@ SHOP, BLOG = ({"sha": "1", "origin": f"example.org/acme/{name}"} for name in ("s
 PLAN = plan_workflow("ci.yml", "on: push\njobs: {a: {runs-on: x, steps: [{run: make}]}}", event="push")
 
 
-def scope(git: dict[str, str], name: str = "deploy", has_current_rules: bool = True) -> str:
-    submission = Submission(PLAN, "push", {}, {}, git, options=RunOptions(has_current_rules=has_current_rules))
+def scope(git: dict[str, str], name: str = "deploy", has_rules_v3: bool = True) -> str:
+    submission = Submission(PLAN, "push", {}, {}, git, options=RunOptions(has_rules_v3=has_rules_v3))
     return scope_group(ConcurrencyGroup(name), submission).name
 
 
@@ -29,7 +29,7 @@ def test_groups_are_confined_to_their_repository_or_fork():
 
 
 def test_groups_keep_their_names_while_a_member_runs_an_older_release():
-    assert scope(SHOP, has_current_rules=False) == "deploy"
+    assert scope(SHOP, has_rules_v3=False) == "deploy"
 
 
 @pytest.mark.parametrize(

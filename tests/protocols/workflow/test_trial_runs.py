@@ -9,7 +9,7 @@ from coterie_protocols.workflow.task_specs import build_run_facts
 PLAN = plan_workflow("ci.yml", "on: push\njobs: {a: {runs-on: x, steps: [{run: y}]}}", event="push")
 GIT = {"sha": "a" * 40, "origin": "github.com/acme/app"}
 COMMIT, TRIAL = (
-    Submission(PLAN, "push", {}, {}, git, options=RunOptions(has_current_rules=True))
+    Submission(PLAN, "push", {}, {}, git, options=RunOptions(has_rules_v3=True))
     for git in (GIT, {**GIT, TRIAL_KEY: "true"})
 )
 

@@ -19,7 +19,7 @@ from coterie.cluster.audit_log import JobAuditLog
 from coterie.formats.debug_protocol import OpenShell, Request, Resume, RunCommand, touches_job
 from coterie.peer.peer import Peer
 from coterie.ports.debugger import Debugger, PausedJob, PauseRules
-from coterie_protocols.clock.ops import FINALITY_RULES, RunId
+from coterie_protocols.clock.ops import RULES_V3, RunId
 from coterie_protocols.effects import StartTask
 from coterie_protocols.errors import NotAllowed, NotFound, UserError
 from coterie_protocols.identity import PeerId
@@ -60,7 +60,7 @@ class PausedJobs:
         """
         run = self.peer.replica.runs.get(task.run)
         op = run.submission.op if run and run.submission else None
-        if not pause_s or op is None or not op.is_debug or op.rules < FINALITY_RULES:
+        if not pause_s or op is None or not op.is_debug or op.rules < RULES_V3:
             return None
         is_protected = task.approved or task.fencing_token is not None or op.guarantee == "at-most-once"
         return None if is_protected else _TaskDebugger(self, task, PauseRules(pause_s))

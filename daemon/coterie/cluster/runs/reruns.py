@@ -13,7 +13,7 @@ from coterie.cluster.view_builders import find_task_specs
 from coterie.peer.blob_fetcher import BlobFetcher
 from coterie.ports.blobs import Blobs
 from coterie.runner.jobs.contexts import build_needs_context
-from coterie_protocols.clock.ops import FINALITY_RULES, Rerun, Submit, get_referenced_blobs
+from coterie_protocols.clock.ops import RULES_V3, Rerun, Submit, get_referenced_blobs
 from coterie_protocols.encoding import Cid
 from coterie_protocols.errors import BadMessage, NotFound, TryLater, UserError
 from coterie_protocols.identity import PeerId, SigningKey
@@ -88,14 +88,14 @@ class RerunPlanner:
             require_debuggable(op.guarantee, self.replica)
         submission = await self._fetch_plan(op, author)
         attempt, job = self.replica.runs.get_next_attempt(run), self._resolve_job(run, submission, request.job)
-        has_current_rules = self.replica.members.rules_version >= FINALITY_RULES
-        if not has_current_rules and any(task.role or task.always for task in op.tasks):
+        has_rules_v3 = self.replica.members.rules_version >= RULES_V3
+        if not has_rules_v3 and any(task.role or task.always for task in op.tasks):
             names = ", ".join(map(self.replica.members.get_name, self.replica.members.outdated))
             raise UserError(
                 f"run {run.id} cannot be rerun while these members have an older release: {names}",
                 "upgrade them, or submit the workflow again",
             )
-        rerun = Rerun(run.id, attempt, request.failed, job, get_first_run(run) if has_current_rules else None)
+        rerun = Rerun(run.id, attempt, request.failed, job, get_first_run(run) if has_rules_v3 else None)
         self._require_jobs(run, rerun)
         original, submission = submission, replace(submission, git=mark_debug_run(submission.git, request.pause_s))
         if request.pause_s:

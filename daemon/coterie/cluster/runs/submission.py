@@ -19,7 +19,7 @@ from coterie.ports.blobs import Blobs
 from coterie.runner.actions.action_finder import load_called_workflows
 from coterie.runner.actions.action_sources import ActionSources
 from coterie_protocols.clock.op_limits import find_op_error
-from coterie_protocols.clock.ops import FINALITY_RULES, ExecutionGuarantee, Submit, TaskSpec, TriggerKey
+from coterie_protocols.clock.ops import RULES_V3, ExecutionGuarantee, Submit, TaskSpec, TriggerKey
 from coterie_protocols.clock.provenance import Provenance, read_provenance, replace_provenance
 from coterie_protocols.encoding import Cid
 from coterie_protocols.errors import TryLater, UserError
@@ -215,7 +215,7 @@ def require_debuggable(care: ExecutionGuarantee, replica: Replica) -> None:
         raise UserError(
             "an at-most-once run cannot be debugged, because steps may be retried", "submit it without --care"
         )
-    if replica.members.rules_version < FINALITY_RULES:
+    if replica.members.rules_version < RULES_V3:
         names = ", ".join(map(replica.members.get_name, replica.members.outdated))
         raise UserError(
             f"these members have an older release, which would report a debug run as a real result: {names}",
@@ -250,7 +250,7 @@ def plan_submission(
         options = _build_options(request, replica, skips_other_platforms)
         submission = _build_submission(request, run_values, options, allow_inputs=trigger_key is not None)
         submission = access.apply_to(submission)
-        gates = build_gates(submission, access.approvers, options.has_current_rules and request.placement == "job")
+        gates = build_gates(submission, access.approvers, options.has_rules_v3 and request.placement == "job")
     plan = submission.plan
     op = Submit(
         workflow=(plan.run_name or plan.name)[:TITLE_CHARS_MAX],
@@ -276,8 +276,8 @@ def _build_options(request: SubmitRequest, replica: Replica, skips_by_default: b
     skips = next(choice for choice in choices if choice is not None)
     workers = replica.members.find_with_role("work") if skips else ()
     offered = {label for peer in workers for label in replica.capacity.get_labels(peer) if is_other_platform(label)}
-    has_current_rules = replica.members.rules_version >= FINALITY_RULES
-    return RunOptions(request.matrix, request.env, skips, tuple(sorted(offered)), has_current_rules)
+    has_rules_v3 = replica.members.rules_version >= RULES_V3
+    return RunOptions(request.matrix, request.env, skips, tuple(sorted(offered)), has_rules_v3)
 
 
 def attach_facts(op: Submit, submission: Submission) -> Submit:
@@ -324,7 +324,7 @@ def _build_submission(
     )
     submission = select_jobs(submission, request.jobs)
     check_matrix(options.matrix, submission.plan.jobs)
-    if options.has_current_rules and request.placement == "job":
+    if options.has_rules_v3 and request.placement == "job":
         return submission
     jobs = tuple(add_called_labels(submission, job) for job in submission.plan.jobs)
     return replace(submission, plan=replace(plan, jobs=jobs))

@@ -6,7 +6,7 @@ from typing import assert_never
 
 from coterie_protocols.clock.clock import Clock
 from coterie_protocols.clock.decisions import COTERIE_SEQUENCE
-from coterie_protocols.clock.ops import FINALITY_RULES, MS_MAX, RunId, Submit
+from coterie_protocols.clock.ops import MS_MAX, RULES_V3, RunId, Submit
 from coterie_protocols.effects import Prune, Reply, Save, Send, ViewChanged
 from coterie_protocols.errors import UserError
 from coterie_protocols.identity import PeerId, SigningKey
@@ -72,7 +72,7 @@ class Finalizer:
     def apply_rules(self, op: Submit, wall_ms: int) -> Submit:
         """Return a submission with the newest rules that all members support, and the fields that they require."""
         op = replace(op, rules=self._versions.get_rules_version(), epoch=0, order=0)
-        if op.rules < FINALITY_RULES:
+        if op.rules < RULES_V3:
             return op
         is_ordered = find_sequence(RunId("new"), op) == COTERIE_SEQUENCE
         order = min(MS_MAX, max(wall_ms, self._state.greatest_order + 1)) if is_ordered else 0
