@@ -6,12 +6,9 @@ API use.
 
 import hashlib
 import json
-from collections import deque
-from collections.abc import Callable, Mapping, Sequence
+from collections.abc import Mapping
 from dataclasses import MISSING, dataclass, field, fields
-from functools import lru_cache
-from itertools import repeat
-from typing import Any, Final, Literal, SupportsIndex, cast
+from typing import Any, Final, Literal
 
 from coterie.engine.retry import NO_RETRY, RetryConfig
 from coterie_protocols.errors import UserError
@@ -53,8 +50,6 @@ _TYPES: Final[dict[str, tuple[type, ...]]] = {
     "object": (dict,),
     "array": (list,),
 }
-SPARSE_CLASSES_MAX: Final = 64
-"""The number of cached sparse step classes. There is one per distinct set of fields in a document."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -187,84 +182,11 @@ def _check_input_value(declared: InputSpec, value: Json) -> list[str]:
     return []
 
 
-FIELDS: Final = frozenset(field.name for field in fields(StepSpec))
-
-Column = Sequence[object]
-SetSlot = Callable[[StepSpec, object], None]
-
-
-def build_steps_from_columns(columns: Mapping[str, Column], count: int) -> tuple[StepSpec, ...]:
-    """Build `count` steps from one column of values per field. `id` and `type` are required.
-
-    The values must already be valid, because these steps are not checked again (see `FieldsInUse.prevalidated`).
-    """
-    steps = list(map(object.__new__, repeat(_build_sparse_class(frozenset(columns)), count)))
-    for name, values in columns.items():
-        deque(map(_SLOTS[name], steps, values), maxlen=0)
-    return tuple(steps)
-
-
-@dataclass(frozen=True, slots=True)
-class FieldsInUse:
-    """A summary of steps that is available without reading their fields.
-
-    `fields` are those that may differ from their defaults. `prevalidated` is true if all steps came from
-    `build_steps_from_columns`, whose callers validate each field individually.
-    """
-
-    fields: frozenset[str]
-    prevalidated: bool
-
-
-def get_fields_in_use(steps: Sequence[StepSpec]) -> FieldsInUse:
-    """Summarize the steps without populating the defaults of sparse ones."""
-    kinds = set(map(type, steps))
-    in_use = [getattr(kind, "_in_use", FIELDS) for kind in kinds]
-    return FieldsInUse(frozenset[str]().union(*in_use), all(hasattr(kind, "_in_use") for kind in kinds))
-
-
 def get_field_default(name: str) -> object:
     """Return the default of a StepSpec field. Default mappings are shared and must not be modified."""
     return _DEFAULTS[name]
 
 
-@lru_cache(maxsize=SPARSE_CLASSES_MAX)
-def _build_sparse_class(in_use: frozenset[str]) -> type[StepSpec]:
-    unset_slots = tuple((_SLOTS[name], value) for name, value in _DEFAULTS.items() if name not in in_use)
-
-    def fill(step: StepSpec) -> None:
-        for set_slot, value in unset_slots:
-            set_slot(step, value)
-        object.__setattr__(step, "__class__", StepSpec)
-
-    class SparseStep(StepSpec):
-        """A StepSpec with only the `_in_use` fields set. Reading any other field fills in the defaults."""
-
-        __slots__ = ()
-        _in_use = in_use
-
-        def __getattr__(self, name: str) -> Any:
-            fill(self)
-            return object.__getattribute__(self, name)
-
-        def __eq__(self, other: object) -> bool:
-            fill(self)
-            return self == other
-
-        __hash__ = StepSpec.__hash__
-
-        def __repr__(self) -> str:
-            fill(self)
-            return repr(self)
-
-        def __reduce_ex__(self, protocol: SupportsIndex) -> str | tuple[Any, ...]:
-            fill(self)
-            return self.__reduce_ex__(protocol)
-
-    return SparseStep
-
-
-_SLOTS: Final = {name: cast(SetSlot, StepSpec.__dict__[name].__set__) for name in FIELDS}
 _DEFAULTS: Final[dict[str, object]] = {
     field.name: field.default if field.default_factory is MISSING else field.default_factory()
     for field in fields(StepSpec)

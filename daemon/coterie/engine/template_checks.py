@@ -4,7 +4,7 @@ from collections.abc import Iterable, Iterator, Mapping
 from operator import attrgetter
 from typing import Any, Final, cast
 
-from coterie.engine.model import StepSpec, WorkflowSpec, get_fields_in_use
+from coterie.engine.model import StepSpec, WorkflowSpec
 from coterie.engine.planning.spec_values import SpecProblem, build_step_problem, format_suggestion, quote_name
 from coterie.engine.templates import NO_REFERENCES, References, find_condition_references, find_template_references
 
@@ -67,16 +67,12 @@ class _ReferenceChecker:
 
     def _iter_referencing_steps(self) -> Iterator[tuple[StepSpec, References, tuple[str, ...]]]:
         """Yield each step that has references, with its implicit dependencies. A compensation depends on its step."""
-        steps, in_use = self._spec.steps, get_fields_in_use(self._spec.steps).fields
-        if not in_use & {"config", "if_", "compensate"}:
-            return
-        conditions: Iterable[str] = map(attrgetter("if_"), steps) if "if_" in in_use else ("" for _ in steps)
-        for step, condition in zip(steps, conditions, strict=True):
-            refs = _collect_references(step, condition)
+        for step in self._spec.steps:
+            refs = _collect_references(step)
             if refs is not NO_REFERENCES:
                 yield step, refs, ()
-            undo = step.compensate if "compensate" in in_use else None
-            if undo is not None and (refs := _collect_references(undo, undo.if_)) is not NO_REFERENCES:
+            undo = step.compensate
+            if undo is not None and (refs := _collect_references(undo)) is not NO_REFERENCES:
                 yield undo, refs, (step.id, *step.needs)
 
     def _check_step_references(
@@ -121,11 +117,11 @@ def _describe_missing(kind: str, name: str, candidates: Iterable[str]) -> str:
     return f"the {kind} {quote_name(name)}, which does not exist{format_suggestion(name, candidates)}"
 
 
-def _collect_references(step: StepSpec, condition: str) -> References:
+def _collect_references(step: StepSpec) -> References:
     config = step.config
     refs = find_template_references(config) if config else NO_REFERENCES
-    if condition:
-        refs |= find_condition_references(condition)
+    if step.if_:
+        refs |= find_condition_references(step.if_)
     for expression in _iter_bare_expressions(step.type, config):
         refs |= find_condition_references(expression)
     return refs

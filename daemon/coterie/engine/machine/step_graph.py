@@ -10,7 +10,7 @@ from dataclasses import dataclass, replace
 from operator import attrgetter
 from typing import Final, cast, get_args
 
-from coterie.engine.model import Json, Merge, StepSpec, WorkflowSpec, get_fields_in_use
+from coterie.engine.model import Json, Merge, StepSpec, WorkflowSpec
 from coterie.engine.planning.spec_document import parse_nested_step
 from coterie.formats.humanize import format_names
 
@@ -100,14 +100,12 @@ class StepGraph:
     def from_spec(cls, spec: WorkflowSpec) -> "StepGraph":
         """Build the graph of a workflow. Raise InvalidStepGraph if it is invalid; a planned workflow never is."""
         steps = spec.steps
-        in_use = get_fields_in_use(steps).fields  # reading an unset field of a sparse step would dominate the cost here
-        arms = enumerate(map(attrgetter("arms"), steps)) if "arms" in in_use else ()
         maps = [index for index, type_ in enumerate(map(attrgetter("type"), steps)) if type_ == "map"]
         return cls(
             map(attrgetter("id"), steps),
-            map(attrgetter("needs"), steps) if "needs" in in_use else [()] * len(steps),
-            list(map(attrgetter("merge"), steps)) if "merge" in in_use else None,
-            {index: named for index, named in arms if named},
+            map(attrgetter("needs"), steps),
+            list(map(attrgetter("merge"), steps)),
+            {index: step.arms for index, step in enumerate(steps) if step.arms},
             children={
                 index: _parse_child_settings(steps[index].config, spec.fail_fast and not steps[index].tolerated)
                 for index in maps

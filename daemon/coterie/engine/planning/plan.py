@@ -8,7 +8,7 @@ from itertools import chain
 from operator import attrgetter
 from typing import Any, Final
 
-from coterie.engine.model import Json, StepSpec, WorkflowSpec, get_fields_in_use
+from coterie.engine.model import Json, StepSpec, WorkflowSpec
 from coterie.engine.planning import plan_checks as checks
 from coterie.engine.planning.spec_document import spec_to_bytes
 from coterie.engine.planning.spec_values import InvalidSpec, SpecProblem, are_identifiers
@@ -247,16 +247,14 @@ def _validate_and_batch(
     steps = spec.steps
     ids: list[str] = list(map(attrgetter("id"), steps))
     needs: Sequence[Collection[str]] = list(map(attrgetter("needs"), steps))
-    in_use = get_fields_in_use(steps)
     edges = _build_checked_edges(steps, ids, needs, problems)
-    if len(edges.dependents) < len(ids) or not (in_use.prevalidated or are_identifiers(ids)):
+    if len(edges.dependents) < len(ids) or not are_identifiers(ids):
         problems += checks.check_ids(steps, ids)
         edges = _assign_edges_to_first(ids, edges)
-    problems += checks.check_fields(steps, in_use, known_types)
-    if "arms" in in_use.fields:
+    problems += checks.check_fields(steps, known_types)
+    if any(step.arms for step in steps):
         problems += checks.check_branches(steps, _index_ids(ids))
-    if "compensate" in in_use.fields:
-        problems += checks.check_compensations(steps, known_types)
+    problems += checks.check_compensations(steps, known_types)
     batches = compute_batches(edges)
     if sum(map(len, batches)) < len(ids):
         stuck = sorted(set(range(len(ids))).difference(*batches))

@@ -4,7 +4,7 @@ from collections.abc import Callable, Collection, Iterable, Mapping, Sequence
 from operator import attrgetter
 from typing import Any, Final, cast
 
-from coterie.engine.model import FieldsInUse, StepSpec, WorkflowSpec, get_fields_in_use
+from coterie.engine.model import StepSpec, WorkflowSpec
 from coterie.engine.planning import spec_values as values
 from coterie.engine.planning.cycles import find_cycles
 from coterie.engine.planning.spec_steps import MERGES, PRIORITY_MAX, STEPS_MAX
@@ -101,12 +101,8 @@ def _describe_cycle(steps: Sequence[StepSpec], cycle: tuple[int, ...]) -> SpecPr
     return build_step_problem(steps[cycle[0]], f"dependency cycle: {' -> '.join(names)}")
 
 
-def check_fields(
-    steps: Sequence[StepSpec], in_use: FieldsInUse, known_types: Collection[str] | None
-) -> list[SpecProblem]:
+def check_fields(steps: Sequence[StepSpec], known_types: Collection[str] | None) -> list[SpecProblem]:
     """Return the problems in field values that are invalid regardless of other steps."""
-    if in_use.prevalidated:
-        return [] if known_types is None else _check_types(steps, known_types)
     problems = _check_types(steps, known_types)
     for name in TIMEOUT_FIELDS:
         if not all(map(_is_time, _get_distinct_values(steps, name))):
@@ -237,8 +233,6 @@ def get_branch_names(step: StepSpec) -> tuple[str, ...]:
 
 def get_compensations(steps: Sequence[StepSpec]) -> list[StepSpec]:
     """Return the compensations of all steps that have one."""
-    if "compensate" not in get_fields_in_use(steps).fields:
-        return []
     return [step.compensate for step in steps if step.compensate is not None]
 
 
@@ -252,7 +246,7 @@ def check_compensations(steps: Sequence[StepSpec], known_types: Collection[str] 
         build_step_problem(step, f"step {quote_name(step.id)} is a compensation and cannot have a compensation itself")
         for step in nested
     ]
-    return problems + check_fields(compensation_steps, get_fields_in_use(compensation_steps), known_types)
+    return problems + check_fields(compensation_steps, known_types)
 
 
 def check_steps(steps: Iterable[StepSpec], check: CheckStep) -> list[SpecProblem]:

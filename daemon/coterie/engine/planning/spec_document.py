@@ -9,15 +9,7 @@ from dataclasses import fields
 from operator import attrgetter
 from typing import Any, Final, cast
 
-from coterie.engine.model import (
-    InputSpec,
-    Json,
-    StepSpec,
-    WorkflowSpec,
-    canonical_json,
-    get_field_default,
-    get_fields_in_use,
-)
+from coterie.engine.model import InputSpec, Json, StepSpec, WorkflowSpec, canonical_json, get_field_default
 from coterie.engine.planning import spec_values as values
 from coterie.engine.planning.spec_steps import KEYS, NAME_CHARS_MAX, PRIORITY_MAX, read_steps
 from coterie.engine.planning.spec_values import (
@@ -91,12 +83,9 @@ def parse_nested_step(document: Mapping[str, Json]) -> StepSpec:
 
 
 def _dump_steps(steps: tuple[StepSpec, ...]) -> list[Json]:
-    """Serialize steps column by column, skipping fields that no step uses."""
+    """Serialize steps column by column, omitting default values."""
     documents: list[Json] = [{} for _ in steps]
-    in_use = get_fields_in_use(steps).fields
     for key, name in KEYS.items():
-        if name not in in_use:
-            continue
         default, write = (
             (None, None) if name in ("id", "type") else (get_field_default(name), _WRITERS.get(name, _normalize_number))
         )

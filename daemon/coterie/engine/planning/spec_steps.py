@@ -3,14 +3,14 @@
 Each column is validated in bulk. Only if that fails are its values checked individually.
 """
 
-from collections.abc import Callable, Mapping, Sequence
+from collections.abc import Callable, Iterator, Mapping, Sequence
 from dataclasses import fields
 from functools import partial
 from itertools import chain
 from operator import itemgetter
 from typing import Any, Final, cast, get_args
 
-from coterie.engine.model import Merge, StepSpec, build_steps_from_columns, get_field_default
+from coterie.engine.model import Merge, StepSpec, get_field_default
 from coterie.engine.planning import spec_values as values
 from coterie.engine.planning.spec_values import SpecProblem, UnexpectedValue, format_suggestion, quote_name
 from coterie.engine.retry import BadRetryConfig, RetryConfig
@@ -68,7 +68,10 @@ class _StepsParser:
         if not in_use <= KEYS.keys():
             self._report_unknown_keys()
         columns = {KEYS[key]: self._read_column(key) for key in KEYS if key in in_use}
-        return build_steps_from_columns(columns, len(self._rows)) if self._valid else ()
+        if not self._valid:
+            return ()
+        rows: Iterator[tuple[Any, ...]] = zip(*columns.values(), strict=True)
+        return tuple(StepSpec(**dict(zip(columns, row, strict=True))) for row in rows)
 
     def _read_column(self, key: str) -> Sequence[object]:
         try:
