@@ -48,7 +48,7 @@ EXCLUDED_NAMES: Final = frozenset(
         "unfinished",
         "local",  # runs of `coterie workflow run`
         "local-settings.json",
-        "generated-code.bin",
+        "generated-code.bin",  # written by 0.3.0, and no longer read
         "local-work",
         "blobs/incoming",
         "executions/sources",

@@ -16,7 +16,6 @@ from coterie.cli.act.options import (
     normalize_arguments,
     read_rc_options,
 )
-from coterie.system.generated_code import cache_generated_code
 from coterie_protocols.errors import UserError
 
 EXIT_FAILED: Final = 1
@@ -94,7 +93,6 @@ def act(context: click.Context, /, event: str | None, **options: Any) -> None:
     """
     if _print_info(context, options):
         return
-    context.with_resource(cache_generated_code())
     context.exit(EXIT_FAILED if _run_act(event, Path(options["directory"]).resolve(), options) else 0)
 
 

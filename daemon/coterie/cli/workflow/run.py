@@ -17,7 +17,6 @@ from coterie.cli.options import (
 )
 from coterie.cli.workflow.job_options import job_options
 from coterie.cli.workflow.secret_options import value_options
-from coterie.system.generated_code import cache_generated_code
 from coterie_protocols.errors import UserError
 
 ENGINE_OPTIONS = frozenset({"answers", "store"})
@@ -126,7 +125,6 @@ def run(context: click.Context, /, file: Path | None, resume: str | None, as_jso
         raise UserError(
             "--input cannot be used with --resume: a resumed run keeps its original inputs", "omit the option"
         )
-    context.with_resource(cache_generated_code())
     if _is_for_engine(file, resume, options["store"]):
         reject_options(explicit_options - ENGINE_OPTIONS - COMMON_OPTIONS, "GitHub Actions workflows")
         context.exit(_run_engine(file, resume, options["store"], options["inputs"], options["answers"], as_json))
