@@ -52,12 +52,12 @@ from coterie.ports.blobs import Blobs
 from coterie.ports.events import Store
 from coterie.ports.network import KnownPeer, Network
 from coterie.ports.tasks import Logs
-from coterie.retention.gc_roots import PINNED_RUNS
 from coterie.retention.views import KeptRunView
 from coterie.system.wall_clock import format_rfc3339, unix_ms
 from coterie_protocols.clock.ops import LABELS_MAX, ROLES, Artifact, Role, RunId
 from coterie_protocols.errors import NotAllowed, NotFound, TryLater, UserError, suggest_names
 from coterie_protocols.identity import PeerId, SigningKey
+from coterie_protocols.replica.pruning import PINNED_RUNS_TOPIC
 from coterie_protocols.replica.replica import Replica
 from coterie_protocols.resources import NO_RESOURCES
 from coterie_protocols.scheduling.run import Run, RunStatus
@@ -315,7 +315,7 @@ class DaemonService:
         """Pin or unpin a run on all members. May raise NotFound or NotAllowed."""
         run = self._find_run(prefix)
         self._require_submitter()
-        await self.peer.write_notes(PINNED_RUNS, {run.id: "kept" if keep else ""})
+        await self.peer.write_notes(PINNED_RUNS_TOPIC, {run.id: "kept" if keep else ""})
         return KeptRunView(run.id, keep)
 
     async def approve(self, prefix: str, job: str | None, reject: bool, comment: str) -> RunView:

@@ -1,4 +1,4 @@
-"""Human-readable formatting of numbers, durations and lists of names."""
+"""Human-readable formatting of numbers, sizes, durations and lists of names."""
 
 from collections.abc import Sequence
 from typing import Final
@@ -25,6 +25,14 @@ def truncate(text: str, max_chars: int) -> str:
 def format_count(number: int, noun: str) -> str:
     """Format a count with its noun: `1 peer`, `2 peers`, `1,204 events`."""
     return f"{number:,} {noun}" if number == 1 else f"{number:,} {noun}s"
+
+
+def format_binary_size(amount: int) -> str:
+    """Format a number of bytes with binary units."""
+    for unit, name in ((2**30, "GiB"), (2**20, "MiB"), (2**10, "KiB")):
+        if amount >= unit:
+            return f"{amount / unit:.4g} {name}"
+    return f"{amount} bytes"
 
 
 def format_duration(seconds: float) -> str:

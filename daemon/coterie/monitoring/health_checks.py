@@ -10,12 +10,11 @@ from coterie.cluster.secrets.shared_service import SharedValueService
 from coterie.cluster.triggers.polling_views import DiscoveryView
 from coterie.cluster.triggers.views import TriggerServices
 from coterie.cluster.views import ClockView, IsolationView, MemberView, StatusView
-from coterie.formats.humanize import format_count, format_duration, format_names
+from coterie.formats.humanize import format_binary_size, format_count, format_duration, format_names
 from coterie.monitoring.notifications.views import NotificationsApi, NotificationsView, PingView, TargetView
 from coterie.network.report import NetworkReport
 from coterie.network.verdict import Verdict, build_verdict
 from coterie.peer.peer import DUPLICATE_IDENTITY_HINT
-from coterie.sandbox.processes.limits import format_binary_size
 
 CLOCK_SKEW_WARN_S: Final = 60.0
 """The clock skew that causes a warning. The measured skew includes the transit time of an announcement."""

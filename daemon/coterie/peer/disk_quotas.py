@@ -12,8 +12,8 @@ from typing import Final
 import structlog
 import trio
 
+from coterie.formats.humanize import format_binary_size
 from coterie.ports.blobs import Blobs, StoredBlob
-from coterie.sandbox.processes.limits import format_binary_size
 from coterie.system.disk import DiskFailed
 from coterie_protocols.encoding import Cid
 from coterie_protocols.errors import UserError

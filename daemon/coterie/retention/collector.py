@@ -8,6 +8,7 @@ from typing import Final, Protocol
 import structlog
 import trio
 
+from coterie.formats.humanize import format_binary_size
 from coterie.peer.disk_quotas import DiskQuotas
 from coterie.ports.blobs import BlobRemoval, StoredBlob
 from coterie.retention.eviction import (
@@ -22,7 +23,6 @@ from coterie.retention.eviction import (
     select_least_recently_used,
 )
 from coterie.retention.inventory import BlobListing, Inventory
-from coterie.sandbox.processes.limits import format_binary_size
 from coterie.system.changes import ChangeNotifier
 from coterie_protocols.clock.ops import RunId
 from coterie_protocols.encoding import Cid

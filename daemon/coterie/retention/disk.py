@@ -10,6 +10,7 @@ from typing import Final
 
 import trio
 
+from coterie.formats.humanize import format_binary_size
 from coterie.peer.worker_tasks import SINGLETON_RUN_PREFIX
 from coterie.ports.blobs import StoredBlob
 from coterie.retention.blob_references import BlobReference, find_blob_references
@@ -18,7 +19,7 @@ from coterie.retention.eviction import RetentionLimits
 from coterie.retention.gc_roots import list_pinned_runs
 from coterie.retention.inventory import Inventory
 from coterie.retention.views import DiskView, FreedView, GoneView, PartView, WorkflowSizeView
-from coterie.sandbox.processes.limits import format_binary_size, measure_tree
+from coterie.sandbox.processes.limits import measure_tree
 from coterie_protocols.clock.ops import RunId
 from coterie_protocols.encoding import Cid
 

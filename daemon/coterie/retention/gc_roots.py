@@ -7,11 +7,10 @@ import trio
 
 from coterie_protocols.clock.ops import RunId, get_referenced_blobs
 from coterie_protocols.encoding import Cid
+from coterie_protocols.replica.pruning import PINNED_RUNS_TOPIC
 from coterie_protocols.replica.replica import Replica
 from coterie_protocols.scheduling.run import Run
 
-PINNED_RUNS: Final = "kept-runs"
-"""The topic of the notes (replicated key-value entries) that pin runs. The keys are run IDs."""
 RUNS_PER_CHECKPOINT: Final = 200
 """The number of runs to inspect (in a few milliseconds) before yielding to other tasks."""
 
@@ -23,7 +22,7 @@ async def find_required_blobs(replica: Replica) -> set[Cid]:
         for registration in replica.coterie.registrations.values()
         for blob in get_referenced_blobs(registration.op)
     }
-    pinned = replica.coterie.get_notes(PINNED_RUNS)
+    pinned = replica.coterie.get_notes(PINNED_RUNS_TOPIC)
     for number, run in enumerate(replica.runs.all):
         if run.id in pinned or not replica.runs.has_ended(run):
             required.update(iter_run_blobs(run, replica))
@@ -34,7 +33,7 @@ async def find_required_blobs(replica: Replica) -> set[Cid]:
 
 def list_pinned_runs(replica: Replica) -> list[Run]:
     """Return the pinned runs that are known to this peer."""
-    runs = [replica.runs.get(RunId(id_)) for id_ in replica.coterie.get_notes(PINNED_RUNS)]
+    runs = [replica.runs.get(RunId(id_)) for id_ in replica.coterie.get_notes(PINNED_RUNS_TOPIC)]
     return [run for run in runs if run is not None]
 
 

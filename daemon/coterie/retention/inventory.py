@@ -7,11 +7,11 @@ from typing import Final, NamedTuple, Protocol
 import structlog
 import trio
 
+from coterie.formats.humanize import format_binary_size
 from coterie.ports.blobs import StoredBlob
 from coterie.ports.events import Store
 from coterie.retention.eviction import RetentionLimits
 from coterie.retention.gc_roots import find_required_blobs
-from coterie.sandbox.processes.limits import format_binary_size
 from coterie.system.wall_clock import unix_ms
 from coterie_protocols.encoding import Cid
 from coterie_protocols.replica.replica import Replica

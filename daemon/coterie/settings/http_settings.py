@@ -1,15 +1,14 @@
 """The `metrics`, `dashboard` and `run_links` settings, which configure this machine's HTTP listeners."""
 
 import re
-from ipaddress import ip_address
 from typing import Annotated, Final
 
 from pydantic import AfterValidator, BaseModel, BeforeValidator, ConfigDict, Field, model_validator
 from pydantic_settings import NoDecode
 
+from coterie.formats.hosts import is_loopback_host
 from coterie.settings.settings_fields import AbsolutePath, HostPort, build_map_parser
 
-LOCAL_NAME: Final = "localhost"
 HOSTS_MAX: Final = 16
 URL_CHARS_MAX: Final = 256
 _BASE_URL: Final = re.compile(r"https?://[\w.:\[\]-]+(?:/[\w.~%/-]*)?", re.ASCII | re.IGNORECASE)
@@ -18,8 +17,7 @@ HostName = Annotated[str, Field(pattern=r"^[A-Za-z0-9.-]{1,253}$")]
 
 def is_loopback(address: str) -> bool:
     """Return whether HOST:PORT is a loopback address."""
-    host = address.rpartition(":")[0].strip("[]")
-    return host == LOCAL_NAME or ip_address(host).is_loopback
+    return is_loopback_host(address.rpartition(":")[0].strip("[]"))
 
 
 class MetricsConfig(BaseModel):

@@ -39,7 +39,7 @@ from coterie_protocols.stimuli import RetentionUpdated
 from coterie_protocols.sync.messages import CHECKPOINTS_VERSION, HORIZON_PARTS_VERSION, Announcement
 
 PINNED_RUNS_TOPIC: Final = "kept-runs"
-"""The topic of the notes that pin runs."""
+"""The topic of the notes that pin runs. The keys are run IDs."""
 PRUNED_EVENTS_MIN: Final = 2_000
 """The minimum number of events that a checkpoint must prune (about 1.5 MB)."""
 PRUNED_FRACTION_DIVISOR: Final = 50

@@ -306,8 +306,8 @@ def test_dense_graphs_render_quickly_with_straight_edges() -> None:
 @pytest.mark.parametrize(
     ("ms", "text"),
     [
-        (0, "0 ms"), (999, "999 ms"), (999.6, "1.0 s"), (2_540, "2.5 s"), (59_949, "59.9 s"), (59_960, "1m 00s"),
-        (80_000, "1m 20s"), (3_600_000, "1h 00m"), (11_100_000, "3h 05m"),
+        (0, "0 ms"), (999, "999 ms"), (999.6, "1.0 s"), (2_540, "2.5 s"), (59_949, "59.9 s"), (59_960, "1 min"),
+        (80_000, "1 min 20 s"), (3_600_000, "1 h"), (11_100_000, "3 h 5 min"),
     ],
 )  # fmt: skip
 def test_format_duration(ms: float, text: str) -> None:

@@ -12,8 +12,8 @@ from coterie.cli.render.formatting import format_count, shorten_run_id
 from coterie.cli.render.output import colorize, print_json, print_message, print_table, print_text
 from coterie.cli.render.terminal_text import sanitize_document
 from coterie.formats.documents import DiskDocument, WorkflowSizeDocument
+from coterie.formats.humanize import format_binary_size
 from coterie.formats.quantities import parse_size_bytes
-from coterie.sandbox.processes.limits import format_binary_size
 
 
 class Size(click.ParamType[int, str]):

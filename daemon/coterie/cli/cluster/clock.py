@@ -10,7 +10,7 @@ from coterie.cli.render.formatting import PARTIAL_HISTORY, format_count, map_pee
 from coterie.cli.render.output import colorize, print_fields, print_json, print_message, print_table, print_text
 from coterie.cli.render.terminal_text import flatten_line
 from coterie.formats.documents import ClockDocument
-from coterie.sandbox.processes.limits import format_binary_size
+from coterie.formats.humanize import format_binary_size
 
 EXIT_DAMAGED = 1
 

@@ -20,7 +20,7 @@ from coterie.cli.render.formatting import PARTIAL_HISTORY, format_count, format_
 from coterie.cli.render.output import colorize, print_fields, print_json, print_text, wrap_to_terminal
 from coterie.cli.render.terminal_text import flatten_line
 from coterie.formats.documents import IsolationDocument, KeptDocument, StatusDocument
-from coterie.formats.humanize import format_names
+from coterie.formats.humanize import format_binary_size, format_names
 
 MEMBERS_SHOWN_MAX = 5
 STATUS_ORDER = ("running", "queued", "success", "failure", "cancelled")
@@ -123,8 +123,6 @@ def _format_member_usage(members: Sequence[KeptDocument], bytes_max: int) -> str
     """Format the disk space that each other member uses on this machine, and the quota."""
     if not members:
         return ""
-    from coterie.sandbox.processes.limits import format_binary_size
-
     shown = [
         f"{flatten_line(member['name'])} {format_binary_size(member['size_bytes'])}"
         for member in members[:MEMBERS_SHOWN_MAX]
@@ -137,8 +135,6 @@ def _format_old_files(size: int) -> str:
     """Describe the files left by an earlier version, and how to let them expire."""
     if not size:
         return ""
-    from coterie.sandbox.processes.limits import format_binary_size
-
     return f"{format_binary_size(size)} from earlier runs is not subject to retention yet: coterie disk free"
 
 

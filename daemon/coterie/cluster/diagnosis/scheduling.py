@@ -5,8 +5,7 @@ from dataclasses import replace
 from typing import Final
 
 from coterie.cluster.views import ObstacleView
-from coterie.formats.humanize import NAMES_MAX, format_names
-from coterie.sandbox.processes.limits import format_binary_size
+from coterie.formats.humanize import NAMES_MAX, format_binary_size, format_names
 from coterie_protocols.clock.ops import TaskSpec
 from coterie_protocols.identity import PeerId
 from coterie_protocols.policy import TaskFacts

@@ -4,6 +4,8 @@ import unicodedata
 from dataclasses import dataclass
 from typing import Final
 
+from coterie.formats import humanize
+
 LABEL_CHARS_MAX: Final = 1000
 
 
@@ -79,14 +81,12 @@ def pad_to_width(text: str, width: int) -> str:
 
 
 def format_duration(ms: float) -> str:
-    """Format a duration, for example `340 ms`, `2.5 s`, `1m 20s` or `3h 05m`."""
+    """Format a duration, with more precision below a minute: `340 ms`, `12.5 s`, `1 min 20 s`."""
     if ms < 999.5:
         return f"{ms:.0f} ms"
     if ms < 59_950:
         return f"{ms / 1000:.1f} s"
-    minutes, seconds = divmod(round(ms / 1000), 60)
-    hours, minutes = divmod(minutes, 60)
-    return f"{hours}h {minutes:02}m" if hours else f"{minutes}m {seconds:02}s"
+    return humanize.format_duration(ms / 1000)
 
 
 _LIGHT: Final = (

@@ -10,7 +10,7 @@ from urllib.parse import quote
 from coterie.cluster.views import RUN_CHARS_SHOWN, JobStepsView, JobView, RunView
 from coterie.forge.hosts import Host
 from coterie.forge.reporting.commit_runs import Commit
-from coterie.formats.humanize import truncate_to_line
+from coterie.formats.humanize import format_duration, truncate_to_line
 from coterie_protocols.scheduling.step_records import Annotation
 from coterie_protocols.workflow.task_specs import GATE_SUFFIX, format_placeholder_id
 
@@ -147,7 +147,7 @@ def _format_duration(job: JobView) -> str:
     if not job.started_at or not job.ended_at:
         return ""
     seconds = round((datetime.fromisoformat(job.ended_at) - datetime.fromisoformat(job.started_at)).total_seconds())
-    return f" after {seconds // 60} min {seconds % 60} s" if seconds >= 60 else f" after {seconds} s"
+    return f" after {format_duration(seconds)}" if seconds >= 60 else f" after {seconds} s"
 
 
 def collect_annotations(steps: Iterable[JobStepsView]) -> tuple[Annotation, ...]:

@@ -4,7 +4,6 @@ The record in the clock says only that a repository exists. This machine contact
 listed it in `policy.allow`, so a URL that another member recorded cannot collect tokens.
 """
 
-import ipaddress
 from collections.abc import Mapping, Sequence
 from dataclasses import dataclass, field, replace
 from functools import partial
@@ -27,6 +26,7 @@ from coterie.forge.sync.added_list import AddedEntry, AddedList
 from coterie.forge.sync.locations import STORED_TOKEN, describe_on_forge, format_access_hint
 from coterie.forge.sync.mirrors import Mirrors, find_remote_default_branch
 from coterie.forge.tokens import Token
+from coterie.formats.hosts import is_loopback_host
 from coterie.peer.peer import Peer
 from coterie_protocols.errors import NotAllowed, NotFound, UserError
 from coterie_protocols.policy import matches_pattern
@@ -81,7 +81,8 @@ class AddedRepositories:
         is_listed = any(name == host.name and matches_pattern(path, full_name.lower()) for name, _, path in patterns)
         is_configured = any(owner.host.web == host.web for owner in self.owners)
         is_plain_name = full_name.count("/") == 1 and ".." not in full_name.split("/") and "%" not in full_name
-        return is_listed and is_plain_name and (is_configured or host.web.startswith("https:") or _is_loopback(host))
+        is_secure = host.web.startswith("https:") or is_loopback_host(urlsplit(host.web).hostname)
+        return is_listed and is_plain_name and (is_configured or is_secure)
 
     async def get_api(self, entry: AddedEntry) -> GitHubApi:
         """Return the client for a repository on a forge. Raise UserError on failure."""
@@ -167,11 +168,3 @@ async def _open_directory(path: str) -> GitRepository:
 
 async def _return_directory(git: GitRepository, _refspecs: Sequence[str]) -> GitRepository:
     return git
-
-
-def _is_loopback(host: Host) -> bool:
-    name = urlsplit(host.web).hostname or ""
-    try:
-        return ipaddress.ip_address(name).is_loopback
-    except ValueError:
-        return name == "localhost"

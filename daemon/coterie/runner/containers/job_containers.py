@@ -12,6 +12,7 @@ from typing import TYPE_CHECKING, Final
 
 import trio
 
+from coterie.formats.humanize import format_binary_size
 from coterie.runner.containers.engine import EngineClient, EngineFailed, NoEngine
 from coterie.runner.containers.engines import INSTALL_HINT, EngineProvider, generate_owner_id, remove_owned
 from coterie.runner.containers.workspace_mover import WorkspaceMover
@@ -20,7 +21,7 @@ from coterie.runner.steps.step_use import JobStepFailed
 from coterie.sandbox.gpu_pool import NO_GPU_ACCESS, GpuAccess
 from coterie.sandbox.isolation.isolation import Level, ResourceLimits
 from coterie.sandbox.isolation.job_processes import JobProcesses
-from coterie.sandbox.processes.limits import format_binary_size, suggest_memory_label
+from coterie.sandbox.processes.limits import suggest_memory_label
 from coterie.sandbox.untrusted_files import open_directory, remove_tree
 from coterie.sandbox.workspace import Workspace
 from coterie_protocols.workflow.model import Json

@@ -21,6 +21,7 @@ from urllib.request import proxy_bypass_environment  # type: ignore[attr-defined
 
 import trio
 
+from coterie.formats.hosts import is_loopback_host
 from coterie.ports.relay import API_PATH, GRAPHQL_PATH, REPOSITORY_PATH, TOKEN_PREFIX, JobToken
 from coterie.runner.job_helpers.git_program import LFS_URL_VARIABLE
 from coterie.runner.jobs.contexts import NODE_HOOK_VARIABLE, REMOTE_VARIABLE, JobConfig
@@ -115,7 +116,7 @@ async def open_gateway(
         if job.container is None:  # a container gets the addresses only if `connect_containers` succeeds
             urls = relayed_urls
     # git-lfs ignores proxies for a server on loopback.
-    if token.has_forge and not token.is_supplied and _is_loopback(remote.hostname):
+    if token.has_forge and not token.is_supplied and is_loopback_host(remote.hostname):
         env[LFS_URL_VARIABLE] = f"{url}{remote.path.rstrip('/').removesuffix('.git')}.git/info/lfs"
     config.masker.add(token.value)
     job_config = replace(config, base_env=env, secrets={**config.secrets, TOKEN_NAME: token.value}, host_urls=urls)
@@ -132,13 +133,6 @@ async def open_gateway(
                 serve(gh.listener)
             yield Gateway(port, job_config, relayed_urls, git_config, serve, gh)
             nursery.cancel_scope.cancel()
-
-
-def _is_loopback(hostname: str | None) -> bool:
-    try:
-        return ip_address(hostname or "").is_loopback
-    except ValueError:
-        return hostname == "localhost"
 
 
 async def _forward(

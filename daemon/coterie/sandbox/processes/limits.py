@@ -4,6 +4,7 @@ import os
 import resource
 import time
 
+from coterie.formats.humanize import format_binary_size
 from coterie.sandbox.processes.process_table import list_descendants, measure_process_memory, stat_open_files
 from coterie.sandbox.processes.shared_memory import SharedMemory, get_shm_identity
 
@@ -227,11 +228,3 @@ def suggest_memory_label(limit: int) -> str:
     doubled_mib = 2 * limit // 2**20
     label = f"memory-{doubled_mib}mb" if doubled_mib < 1024 else f"memory-{-(-doubled_mib // 1024)}gb"
     return f"To run it on a machine with more memory, add a label such as {label} to `runs-on`."
-
-
-def format_binary_size(amount: int) -> str:
-    """Format a number of bytes with binary units."""
-    for unit, name in ((2**30, "GiB"), (2**20, "MiB"), (2**10, "KiB")):
-        if amount >= unit:
-            return f"{amount / unit:.4g} {name}"
-    return f"{amount} bytes"
