@@ -1,4 +1,36 @@
-"""Event synchronization: sends sync requests, responds to those of other peers, and handles completed responses."""
+"""Event synchronization: sends sync requests, responds to those of other peers, and handles completed responses.
+
+Theory of operation
+-------------------
+
+Gossip can lose events, so peers also pull them. The requester sends its frontier in a `SyncRequest`. The responder
+sends the events beyond that frontier, followed by `SyncDone`. If the request shows that the responder lacks events too,
+`SyncDone` asks for a reply, so one exchange synchronizes both clocks. The request to each peer is in one of two states,
+which `SyncScheduler` tracks:
+
+    idle --(request sent, or reply requested)--> open --(SyncDone, timeout or disconnect)--> idle
+
+Normally only one request is open, because a second would return the same events. Anti-entropy rounds, retries after a
+timeout and lease renewals are *concurrent*: they ignore open requests to other peers, so that a peer that stalls cannot
+block them. No request starts while a sync response is replacing the clock (see `state_transfer`).
+
+Three mechanisms build on the exchange, each with its own fields:
+
+Following up (`_unknown_heads`, `_missing_parents`). If a peer announces unknown heads while a request is open, the
+heads are remembered. When a response completes and they are still unknown, or when a parent is missing that was not
+missing after the previous response, another request is sent, preferably to a different member. Each cause is consumed
+once, so fabricated heads or parents cannot keep the requests going.
+
+Renewing leases (`_announced_at`, `_unconfirmed_heartbeats`). Sending a heartbeat does not prove that anyone received
+it, but a response to a later request shows that a member was reachable after it. Each request therefore records the
+time of the preceding heartbeat, and `SyncDone` renews the local leases from that time. The oldest unconfirmed time is
+kept for each peer, because a late response may belong to an earlier request. This errs toward early expiry.
+
+Joining (`_is_new`, `_snapshot_source`). `_is_new` is None until the first request. It then becomes True if the clock
+has no history yet, and False for good with the first complete response. A new peer asks one admin at a time for a
+partial snapshot, and accepts one only from that admin while that request is open. An established peer therefore never
+trades its clock for a snapshot.
+"""
 
 from typing import Final
 
@@ -66,9 +98,8 @@ class EventExchange:
         self._missing_parents: frozenset[Cid] = frozenset()
         self._unknown_heads: tuple[Cid, ...] = ()
         self._announced_at = float("-inf")
-        self._unconfirmed_heartbeats: dict[
-            PeerId, float
-        ] = {}  # queried peer -> time of our last heartbeat before the request
+        self._unconfirmed_heartbeats: dict[PeerId, float] = {}
+        """For each queried peer, the time of our last heartbeat before the request."""
         self._is_new: bool | None = None
         """Whether this peer had no history at its first request and has not received a complete response since."""
         self._snapshot_source: PeerId | None = None
@@ -80,7 +111,7 @@ class EventExchange:
         reaches even if other requests are open, because it accepts a partial snapshot only from an admin.
         """
         if self._is_new is None:
-            self._is_new = self._knows_only_entries()
+            self._is_new = self._has_only_join_events()
         wants_snapshot = (
             self._is_new and not self._is_awaiting_snapshot() and self._state.authority.has_role(peer, "admin")
         )
@@ -94,8 +125,8 @@ class EventExchange:
             reaction.effects.append(Send(peer, encode_message(request)))
         return started
 
-    def _knows_only_entries(self) -> bool:
-        """Return whether this peer has only the entries of other peers, and few events of its own."""
+    def _has_only_join_events(self) -> bool:
+        """Return whether this peer has only the first event of each other peer, and few events of its own."""
         return all(
             tip.seq <= (OWN_EVENTS_MAX if author == self._me else 1) for author, tip in self._clock.frontier.items()
         )
@@ -133,9 +164,9 @@ class EventExchange:
     def request_when_due(self, reaction: Reaction) -> None:
         """Retry requests that timed out, and send periodic anti-entropy requests because gossip can lose events."""
         now = reaction.now.monotonic
-        if any(
-            [self._sync.expire_requests(now), self._sync.start_round_if_due(now)]
-        ):  # evaluate both: after a suspend, both are due
+        # Both calls change state, and after a suspend both are due.
+        timed_out, is_round_due = self._sync.expire_requests(now), self._sync.start_round_if_due(now)
+        if timed_out or is_round_due:
             self.request_from_any_member(reaction, concurrent=True)
 
     def request_missing_heads(self, heads: tuple[Cid, ...], peer: PeerId, reaction: Reaction) -> None:
@@ -235,9 +266,8 @@ class EventExchange:
         if message.reply_requested:
             self._send_events(peer, message.have, message.fingerprint, reaction, reply_wanted=False)
         missing = frozenset(self._clock.get_missing_parents())
-        if (
-            missing - self._missing_parents
-        ):  # only newly missing parents: fabricated ones must not cause endless requests
+        # Only newly missing parents count, so that fabricated ones cannot cause endless requests.
+        if missing - self._missing_parents:
             self.request_from_any_member(reaction, avoid=peer)
         self._missing_parents = missing
         unknown_heads, self._unknown_heads = self._unknown_heads, ()

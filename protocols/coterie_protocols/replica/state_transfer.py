@@ -1,8 +1,35 @@
 """State transfer: receives a clock or a partial snapshot from another member.
 
-In response to a `SyncRequest`, a member may send its whole clock if it has pruned events that this peer lacks, or a
-partial snapshot if this peer is joining. A peer with a partial snapshot starts working and downloads the full clock in
-chunks in the background.
+Theory of operation
+-------------------
+
+An ordinary sync response adds events to the local clock. That is impossible if the responder has pruned events that
+this peer lacks, and slow if this peer is joining. In these cases the local clock is *replaced*. `LogReplacement`
+collects the events in a staging clock, and this module decides whose messages go there. There are three states:
+
+    idle ---(EventsPruned or PartialSnapshot, in response to an open request)---> receiving a response
+    idle ---(the local clock is a partial snapshot, and an attempt is due)------> downloading chunks
+
+*Receiving a response* ends with the source's `SyncDone`, which replaces the local clock, or is aborted when the request
+times out or the source disconnects. In this state no other sync request starts, and the responses of other members are
+ignored.
+
+*Downloading chunks* (`_chunk_source` is set) fetches the full clock in the background. The peer works and synchronizes
+as usual, and requests each chunk after the previous one has arrived. An empty chunk ends the download. An invalid
+chunk, a disconnect or a timeout aborts it, and the next attempt starts from the beginning. Attempts alternate between
+the sender of the snapshot and the other members, so neither can block the download.
+
+A joining peer passes through both states, and so replaces its clock twice.
+
+Invariants:
+
+- There is one source at a time, and only a member that this peer has queried can become the source.
+- The local clock is replaced atomically, and only after the staging clock has been validated. An abort or a crash
+  leaves the old clock intact.
+- Events that the local clock accepts during a transfer are added to the staging clock before the replacement, unless
+  they lie below its horizon or descend from an event that it rejects.
+- A downloaded clock replaces a snapshot only if it extends at least as far for every author. After
+  `COMPLETE_CLOCK_TIMEOUT_S`, a shorter one is accepted, because the snapshot may name events that no member has.
 """
 
 from typing import Final

@@ -148,9 +148,8 @@ class Claimer:
         """Leave all tasks of a run to other peers."""
         self.ineligible[run] = reason
         for open_task in [open_task for open_task in self.open_tasks if open_task.key[0] == run]:
-            self.open_tasks.add(
-                replace(open_task, counts_toward_limit=False)
-            )  # back to the waiting state, now indefinitely
+            # The task returns to the waiting state, now indefinitely.
+            self.open_tasks.add(replace(open_task, counts_toward_limit=False))
 
     def reevaluate_open_tasks(self) -> None:
         """Determine again which open tasks this peer can execute. Due tasks return to the waiting state."""

@@ -1,4 +1,36 @@
-"""Manages this peer's own claims: starts their tasks once they are uncontested, stops them, and records the results."""
+"""Manages this peer's own claims: starts their tasks once they are uncontested, stops them, and records the results.
+
+Theory of operation
+-------------------
+
+Writing a claim does not give a peer the task: another member may have claimed the same attempt concurrently, and the
+nearest claimant wins. A `HeldClaim` covers the time from writing the claim until the peer has recorded an outcome.
+`start_at` and `stop` encode its state:
+
+    waiting ---(settled)---> running ---(TaskEnded)---> dropped, with a result or a release
+       |                        |                          ^
+     (stop)                   (stop)                       |
+       v                        v                          |
+    withdrawn                stopping ----(TaskEnded)------+
+       |
+       +--(no acknowledgement is outstanding)--> dropped, usually with a release
+
+An ordinary claim has *settled* when its delay has passed and every nearer candidate that is alive has acknowledged it
+(see `claim_acks`). A protected claim needs neither, because the voters grant the task to one claim. It starts once a
+quorum has given it a lease. A settled claim is dropped without starting if its result is predetermined, if its worker
+has gone, or if a cancelled dependency turns out to be still running.
+
+The cause of a stop determines what is recorded. After "lost", the attempt belongs to another claim, so no result is
+recorded. After "released", the attempt is abandoned, unless the task finished before it could be stopped. After
+"cancelled", a task that had started always records a result.
+
+Invariants:
+
+- A claim emits `StartTask` at most once, and never after a stop. It emits `StopTask` only if it has started.
+- A claim occupies its slot or worker until it is dropped, which includes the time in which its task is stopping.
+- `lease_until` is counted from a time before the other members saw the claim or its heartbeat, so it passes here first.
+  Only protected tasks and tasks that require connectivity are stopped then. Others continue, and may run twice.
+"""
 
 from collections.abc import Iterator, Mapping
 from dataclasses import dataclass, replace

@@ -1,4 +1,38 @@
-"""Derives the status of each task of a run from its records, its needs, its matrix and any cancellation."""
+"""Derives the status of each task of a run from its records, its needs, its matrix and any cancellation.
+
+Theory of operation
+-------------------
+
+No transition is stored. A task's `TaskView` is a function of the run's records and of the members' roles, so peers with
+the same events agree on it, whatever the order of delivery. A late event can therefore change a status until a decision
+fixes it. `_derive` applies the first rule that matches:
+
+1. The job could not be expanded: failure.
+2. The task has a valid result, or has ended permanently without one (an `Ending`): that status.
+3. A cancel applies to the task: cancelled. A task with `always` may survive the cancellation of its workflow. In a run
+   with a decision sequence, a status from the rules below stays if it owes nothing to the cancel.
+4. Its attempts are used up: failure.
+5. Another task of its `fail-fast` matrix has failed: cancelled.
+6. Its needs decide. It waits while one of them is unfinished, and is skipped if one did not succeed and the task is not
+   conditional. Otherwise it can be claimed, subject to `max-parallel`.
+
+`get_view` finally reports the unfinished tasks of an invalidated run as cancelled. That rule is not cached.
+
+Deriving every view after every event would take quadratic time, so `DerivedTasks` caches the views. Each is absent,
+current or stale. A new record marks its task as stale. `_refresh` derives the stale views again, and marks further
+tasks only if a value that they read has changed: the other tasks of the matrix, and the dependents. A waiting dependent
+is marked only by the one need that it awaits, so a job that needs a large matrix is not derived once per combination.
+
+Some rules are not local: cancels, called workflows and contested artifact names can affect tasks that do not depend on
+the changed one. A record that may involve them discards the whole cache, as does a change of the submission or the
+roles.
+
+Invariants:
+
+- After `_refresh`, every cached view equals the view that an empty cache would produce.
+- Absent views are derived in topological order, so `_derive` finds the views of a task's needs without recursion.
+- `pop_changes` may report a task whose view is unchanged, but never omits one whose cached view has changed.
+"""
 
 import math
 from collections.abc import Callable, Iterable

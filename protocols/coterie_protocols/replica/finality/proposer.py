@@ -1,4 +1,38 @@
-"""Decides when this peer proposes. Only voters propose, and each waits for the more senior voters that it can reach."""
+"""Decides when this peer proposes. Only voters propose, and each waits for the more senior voters that it can reach.
+
+Theory of operation
+-------------------
+
+Decisions form sequences, and each slot of a sequence is one instance of Paxos. A run either has its own sequence or
+shares the coterie's sequence, which also holds the changes of voters. `Proposals` determines what to propose, `Rounds`
+runs Paxos, and `Voter` is the acceptor. This module only determines when to start a round. Paxos tolerates competing
+proposers, so the waiting here is not what keeps a slot from being decided twice: it saves messages and avoids livelock.
+
+A *subject* is a run, or `VOTERS`. A change of a run makes it *ready*. Examining a ready subject has one of these
+outcomes:
+
+    outcome    when                                              ready again when
+    idle       it needs no decision                              the run changes
+    stalled    this peer is not a voter or reaches no quorum     the voters or their reachability change
+    timed      there is nothing to propose yet, or a more        its timer is due
+               senior voter has the turn
+    proposing  it is this peer's turn                            the round ends, with or without a decision
+
+A subject of the coterie's sequence is also *queued*, because it competes with others for the same slot. Queued subjects
+become ready when a round of that sequence ends or one of its runs changes. If the proposal is to discard results, no
+round is needed: the ops are written directly.
+
+A voter's turn comes after `TAKEOVER_S` for each more senior voter that is reachable and not suspected. The wait
+restarts whenever another proposer requests a vote, which shows that it is making progress, but ends after
+`TAKEOVER_S_MAX`.
+
+Invariants:
+
+- At most one round per sequence and `ROUNDS_MAX` in total are in progress.
+- If the local voter has accepted a value for the slot, that value is proposed. A vote that its proposer abandoned is
+  thereby completed, which matters because an accepted abort or change of voters blocks lease renewals (see `voter`).
+- A peer that has just regained a quorum waits one lease period before it treats a holder's lease as expired.
+"""
 
 import heapq
 from collections.abc import Iterable

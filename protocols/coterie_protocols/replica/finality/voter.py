@@ -1,4 +1,27 @@
-"""Responds to the requests of proposers and of lease holders."""
+"""Responds to the requests of proposers and of lease holders.
+
+Theory of operation
+-------------------
+
+The voter is a Paxos acceptor for the first undecided slot of each sequence. Its votes on a slot only move forward:
+
+    none --(prepare)--> promised --(accept)--> accepted --(the decision is in the clock)--> dropped
+
+An accept request may also skip the first step, and a higher ballot may replace a promise or an accepted value. A
+request with a lower ballot receives the promised ballot in response, so that its proposer can choose a higher one.
+
+A request for an earlier slot receives the latest decision instead of a vote. A request is deferred if the voter cannot
+evaluate it yet, usually because it lacks earlier decisions or the events that the value names. Dropping a deferred
+request is harmless, because proposers retry.
+
+Invariants:
+
+- A vote is stored before it is sent (`Promises.build_save_effect`). A voter that may have lost votes, for example after
+  a restore, marks its responses as `restored`. They then count only if all voters respond.
+- A value is accepted only if the events that it names are stored here, so every voter that signed a decision has them.
+- A voter that has accepted an abort of a task or a change of voters refuses to renew the affected leases. Any two
+  quorums share a voter, so the holder cannot renew its lease after such a value has been chosen.
+"""
 
 from collections.abc import Callable
 from typing import Final
