@@ -33,13 +33,15 @@ ALIASES: Final[Mapping[str, str]] = {
 """Maps the first one or two arguments to the equivalent command."""
 
 ADVICE: Final[Mapping[str, str]] = {
-    "exec": "commands cannot be run inside a job; to follow its output: coterie logs RUN JOB --follow",
+    "exec": (
+        "to run a command in a paused job: coterie shell RUN JOB -- COMMAND; "
+        "to make a failed job pause: coterie rerun RUN --debug; to follow a job's output: coterie logs RUN JOB --follow"
+    ),
     "job": "to run on the coterie: coterie submit FILE; to run locally: coterie run FILE",
     "dispatch": "to run on the coterie: coterie submit FILE; to run locally: coterie run FILE",
     "deploy": "to run on the coterie: coterie submit FILE; to run locally: coterie run FILE",
     "login": "machines join with a token: run `coterie invite` here, then `coterie join TOKEN` on the new machine",
     "auth": "machines join with a token: run `coterie invite` here, then `coterie join TOKEN` on the new machine",
-    "restart": "to restart the daemon: coterie stop, then coterie start; to repeat a run: coterie rerun RUN",
     "rm": "old runs are deleted automatically; to stop a run: coterie cancel RUN",
     "node": "to list machines: coterie peer list",
 }

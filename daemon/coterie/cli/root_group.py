@@ -10,6 +10,8 @@ from coterie_protocols.errors import UserError
 
 EVERYDAY: Final = ("run", "submit", "watch", "list", "logs", "rerun", "dashboard", "status", "repository", "up")
 """The commands and aliases that the help lists first."""
+RARE: Final = ("blob", "bootstrap", "clock", "p2p", "p2p-workflow", "store", "testnet")
+"""The commands that the help lists last, by name only."""
 
 
 class RootGroup(LazyGroup):
@@ -71,14 +73,18 @@ class RootGroup(LazyGroup):
         return [*super().list_summaries(), *((word, summaries[ALIASES[word]]) for word in words)]
 
     def format_commands(self, ctx: click.Context, formatter: click.HelpFormatter) -> None:
-        """List the everyday commands, then the others by topic, and then the shortcuts."""
+        """List the everyday commands, the others by topic, the shortcuts, and the names of the rare commands."""
         summaries = dict(self.list_summaries())
         others = {
-            heading: [name for name in commands if name not in EVERYDAY] for heading, commands in self.sections.items()
+            heading: names
+            for heading, commands in self.sections.items()
+            if (names := [name for name in commands if name not in EVERYDAY + RARE])
         }
-        width = max(map(len, self.entries))
+        width = max(len(name) for name in self.entries if name not in RARE)
         for heading, names in {"Everyday commands": EVERYDAY, **others}.items():
             with formatter.section(heading):
                 formatter.write_dl([(name.ljust(width), summaries[name]) for name in names])
         with formatter.section("Shortcuts"):
             formatter.write_dl(list(self.shortcuts.items()), col_max=max(map(len, self.shortcuts)))
+        with formatter.section("Rarely needed (see `coterie COMMAND --help`)"):
+            formatter.write_text(", ".join(RARE))

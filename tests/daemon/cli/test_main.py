@@ -2,6 +2,7 @@
 
 import json
 import os
+import re
 import subprocess
 import sys
 from pathlib import Path
@@ -9,9 +10,10 @@ from pathlib import Path
 import click
 import pytest
 
-from coterie.cli.command_aliases import resolve_alias
+from coterie.cli.command_aliases import ADVICE, ADVICE_WITH_ARGUMENT, ALIASES, resolve_alias
 from coterie.cli.lazy import LazyGroup
 from coterie.cli.main import coterie, main, run_command
+from coterie.cli.root_group import RARE
 from coterie.cli.workflow.group import workflow
 from support.fake_daemon import FakeDaemon, serve_fake_daemon
 
@@ -71,7 +73,7 @@ def test_aliases_accept_every_option_of_the_full_command() -> None:
 @pytest.mark.parametrize(
     ("typed", "advice"),
     [
-        (["exec", "abc", "sh"], "coterie logs RUN JOB"),
+        (["exec", "abc", "sh"], "coterie shell RUN JOB -- COMMAND"),
         (["job", "run", "ci.yml"], "coterie submit FILE"),
         (["stop", "abc"], "coterie cancel RUN"),
         (["start", "ci.yml"], "coterie run FILE"),
@@ -84,6 +86,32 @@ def test_unsupported_commands_suggest_an_alternative(
         main(typed)
     assert exit_.value.code == 2
     assert advice in capsys.readouterr().err
+
+
+def test_no_hint_is_for_a_command_that_exists() -> None:
+    assert ADVICE.keys() & {*coterie.entries, *ALIASES} == set()
+
+
+@pytest.mark.parametrize("hint", sorted({*ADVICE.values(), *ADVICE_WITH_ARGUMENT.values()}))
+def test_hints_name_only_valid_command_lines(hint: str) -> None:
+    lines = re.findall(r"coterie ([a-z][^;`]*)", hint)
+    assert lines
+    for line in lines:
+        command, context, words = coterie, click.Context(coterie), line.partition(" -- ")[0].split()
+        while isinstance(command, click.Group):
+            name, command, words = command.resolve_command(context, words)
+            context = click.Context(command, info_name=name, parent=context)
+        _, unexpected, _ = command.make_parser(context).parse_args(words)
+        assert unexpected == [], line
+
+
+def test_rare_commands_are_listed_last_and_completed(capsys: pytest.CaptureFixture[str]) -> None:
+    with pytest.raises(SystemExit):
+        main(["--help"])
+    described, _, rest = capsys.readouterr().out.partition("Rarely needed")
+    assert coterie.entries.keys() - set(re.findall(r"^  (\S+)", described, re.MULTILINE)) == set(RARE)
+    assert set(RARE) <= set(re.findall(r"[\w-]+", rest))
+    assert set(RARE) <= {item.value for item in coterie.shell_complete(click.Context(coterie), "")}
 
 
 def test_directory_named_list_can_be_run(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:

@@ -149,7 +149,9 @@ def remove(socket: Path | None, as_json: bool, name: str, local: bool) -> None:
 )
 @click.option("--name", default="", help="OWNER/NAME of the repository  [default: from its origin or directory name]")
 def watch(socket: Path | None, as_json: bool, directory: Path, branches: tuple[str, ...], name: str) -> None:
-    """Watch the git repository in DIRECTORY on the daemon's machine.
+    """Watch the git repository in DIRECTORY on the daemon's machine (superseded by `repository add`).
+
+    Prefer `coterie repository add`, which also accepts a directory and lets other machines take over the polling.
 
     The repository can be bare or have a working tree. Only new commits start runs; existing commits and uncommitted
     changes are ignored.
