@@ -22,12 +22,12 @@ PRINTED = {
 RUN_S_MAX = 120.0
 
 
-def test_all_examples_are_known_here() -> None:
+def test_every_example_has_an_expected_output() -> None:
     assert set(EXAMPLES) == set(PRINTED)
 
 
 @pytest.mark.parametrize("name", PRINTED)
-def test_an_example_does_what_it_says_also_the_second_time(name: str, tmp_path: Path) -> None:
+def test_example_prints_the_documented_output_on_every_run(name: str, tmp_path: Path) -> None:
     (tmp_path / name).write_text(EXAMPLES[name])
     for _ in range(2):
         ran = subprocess.run(
@@ -52,7 +52,7 @@ def test_the_examples_are_typed(tmp_path: Path) -> None:
     assert checked.stdout.splitlines()[-1].startswith("Success"), checked.stdout + checked.stderr
 
 
-def test_links_between_pages_lead_somewhere():
+def test_links_between_pages_resolve():
     pages = [ROOT / "README.md", *(ROOT / "docs").glob("*.md")]
     links = [(page, link) for page in pages for link in re.findall(r"\]\((?!https?:)([^)#]+)", page.read_text())]
     assert links
@@ -71,8 +71,8 @@ def test_each_promise_of_the_security_page_has_its_test():
     assert [name for name in promised if f"def {name}(" not in tests] == []
 
 
-def test_files_and_folders_that_the_manual_names_exist():
-    """Pages begin a path at the root or at any folder on the way, such as `app.py` in the row of `app/`."""
+def test_paths_in_the_manual_exist():
+    """A path may be relative to the root or to any of its parent directories, such as `app.py` in `app/`."""
     tops = ("config", "daemon", "docs", "protocols", "systemd", "tests")
     paths = [path.relative_to(ROOT).parts for top in tops for path in (ROOT / top, *(ROOT / top).rglob("*"))]
     known = {"/".join(parts[start:]) for parts in paths for start in range(len(parts))}

@@ -146,7 +146,7 @@ class DaemonProcess:
         return ProcessResult(code, "", self._stderr.read_text(errors="replace"))
 
     def run_command(self, *arguments: str | Path) -> ProcessResult:
-        """Run a `run_command` command against this daemon."""
+        """Run a `coterie` command against this daemon."""
         return run_coterie(*arguments, socket=self.socket)
 
     def submit(self, file: Path) -> str:

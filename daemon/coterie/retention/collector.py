@@ -51,7 +51,7 @@ class CollectableBlobs(Protocol):
         """Delete the blobs that have not been used since they were listed, and return them."""
         ...
 
-    def give_back(self) -> None:
+    def vacuum(self) -> None:
         """Return the space of deleted blobs to the file system."""
         ...
 
@@ -209,7 +209,7 @@ class BlobCollector:
         removal = BlobRemoval(self.wall_ms(), eviction.reason)
         evicted = await trio.to_thread.run_sync(self.blobs.evict, eviction.blobs, removal)
         self.quotas.refund(blob.cid for blob in evicted)
-        await trio.to_thread.run_sync(self.blobs.give_back)
+        await trio.to_thread.run_sync(self.blobs.vacuum)
         if evicted:
             size = format_binary_size(sum(blob.bytes for blob in evicted))
             log.info("deleted files of old runs", files=len(evicted), size=size, why=eviction.reason)

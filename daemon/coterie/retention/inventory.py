@@ -22,7 +22,8 @@ REMEDY: Final = (
 LEGACY_RUNS_KEY: Final = "found-runs"
 """The metadata key that records how to treat runs from before an upgrade.
 
-Its value is RETAIN until the owner opts in to retention, and PRUNE afterward.
+Its value is RETAIN until the owner opts in to retention, and PRUNE afterward. `store/blobs/blob_store.py` lists the
+stored names.
 """
 RETAIN: Final = "stay"
 PRUNE: Final = "go"

@@ -40,5 +40,10 @@ def _evaluate(node: Node | None, results: Mapping[str, bool]) -> bool | None:
 
 
 def _combine(operands: Iterable[bool | None], decisive: bool) -> bool | None:
+    """Combine operands in three-valued logic, where None is unknown. `decisive` is True for `||` and False for `&&`."""
     values = set(operands)
-    return decisive if decisive in values else None if None in values else not decisive
+    if decisive in values:
+        return decisive
+    if None in values:
+        return None
+    return not decisive

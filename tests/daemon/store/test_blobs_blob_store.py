@@ -93,12 +93,12 @@ def test_shared_chunks_are_stored_once(blobs: BlobStore) -> None:
         assert blobs.compress(find_blob(blobs, cid))
     assert sum(blob.bytes for blob in blobs.list_blobs()) < 2.5 * len(tree)
     blobs.evict([find_blob(blobs, cids[0])], REMOVAL)
-    blobs.give_back()
+    blobs.vacuum()
     for cid, version in list(zip(cids, versions, strict=True))[1:]:
         with blobs.open_blob(cid) as file:
             assert file.read() == version
     blobs.evict(blobs.list_blobs(), REMOVAL)
-    blobs.give_back()
+    blobs.vacuum()
     assert sum(path.stat().st_size for path in blobs.get_path(blobs.put(b"x")).parents[1].glob("packed.db")) < 100_000
 
 

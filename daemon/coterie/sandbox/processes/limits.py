@@ -1,5 +1,6 @@
 """Enforces a job's resource limits, through the kernel where possible and by polling otherwise."""
 
+import math
 import os
 import resource
 import time
@@ -68,7 +69,7 @@ class LimitEnforcer:
             _lower_rlimit(resource.RLIMIT_NPROC, self._processes and self._processes + SPARE_PROCESSES)
         if self._cpus:
             allowed_cpus = sorted(os.sched_getaffinity(0))
-            count = max(1, -int(-self._cpus // 1))
+            count = max(1, math.ceil(self._cpus))
             first = os.getpid() % len(allowed_cpus)  # otherwise all jobs would share the first CPUs
             os.sched_setaffinity(0, (allowed_cpus + allowed_cpus)[first : first + count])
 

@@ -1,4 +1,16 @@
-"""The daemon's blob store: plain files, compressed copies of idle blobs, and a record of evictions."""
+"""The daemon's blob store: plain files, compressed copies of idle blobs, and a record of evictions.
+
+Stored names cannot change, so some differ from the terms in the code:
+
+    stored name                      term in the code
+    table `piece`                    chunk
+    table `packed`                   compressed blob
+    table `removed`, column `why`    eviction record, and its reason
+    table `given`                    pinned blobs
+    table `found`                    legacy cutoff
+    metadata key `found-runs`        `LEGACY_RUNS_KEY` in `retention/inventory.py` (stored with the events)
+    its values `stay` and `go`       `RETAIN` and `PRUNE`
+"""
 
 import os
 import threading
@@ -218,7 +230,7 @@ class BlobStore(FileBlobs):
         super().remove(cid)
         self._compressed.remove(cid)
 
-    def give_back(self) -> None:
+    def vacuum(self) -> None:
         """Release the disk space of removed blobs to the file system."""
         while self._database.vacuum_step():
             pass
