@@ -12,6 +12,7 @@ from tempfile import TemporaryFile
 from typing import Any, Final
 
 from coterie.runner.job_helpers import log_line
+from coterie.runner.job_helpers.git_configuration import ignore_machine_configuration
 from coterie.runner.job_helpers.git_program import (
     LFS_URL_VARIABLE,
     TOKEN_VARIABLE,
@@ -72,11 +73,12 @@ def run(directory: str, archive: str, url: str, inputs: dict[str, Any]) -> dict[
     `archive` holds the submitted tree or a locally mirrored repository. If it is empty, `url` is fetched instead.
     """
     options, dest = _CheckoutOptions(**inputs), Path(directory)
-    if archive:
-        return {"commit": _check_out_archive(Path(archive), dest, options)}
-    if shutil.which("git") is None:
-        raise UserError("git is not installed")
-    return {"commit": _check_out_remote(dest, url, options)}
+    with ignore_machine_configuration():
+        if archive:
+            return {"commit": _check_out_archive(Path(archive), dest, options)}
+        if shutil.which("git") is None:
+            raise UserError("git is not installed")
+        return {"commit": _check_out_remote(dest, url, options)}
 
 
 def _check_out_archive(archive: Path, dest: Path, options: _CheckoutOptions) -> str:
@@ -280,8 +282,6 @@ def _point_head(git: Git, ref: str, commit: str) -> None:
 
 def _switch(git: Git, ref: str, commit: str, options: _CheckoutOptions) -> None:
     """Check out the files of `commit`."""
-    if options.lfs:
-        git.run("lfs", "install", "--local")
     _point_head(git, ref, commit)
     if options.sparse:
         _make_sparse(git, options)
@@ -335,10 +335,16 @@ def _finish(git: Git, options: _CheckoutOptions) -> str:
         for url in (git.query("ls-remote", "--get-url", "origin"), os.environ.get(LFS_URL_VARIABLE, "")):
             remove_token(git, url)
     if options.lfs:
-        _fetch_large_files(git)
+        for repository in (git, *(_list_submodules(git) if options.submodules else ())):
+            _fetch_large_files(repository)
     commit = git.run("rev-parse", "HEAD").strip()
     log_line(f"HEAD is now at {git.run('log', '-1', '--format=%h %s').strip()}")
     return commit
+
+
+def _list_submodules(git: Git) -> list[Git]:
+    paths = git.run("submodule", "foreach", "--quiet", "--recursive", 'printf "%s\\0" "$displaypath"')
+    return [Git(git.directory / path) for path in paths.split("\0")[:-1]]
 
 
 def _fetch_large_files(git: Git) -> None:

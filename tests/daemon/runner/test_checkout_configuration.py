@@ -1,0 +1,105 @@
+"""Tests that the machine's Git configuration does not change a checkout, while the job's own configuration does."""
+
+from pathlib import Path
+
+import pytest
+
+from coterie.sandbox.isolation.isolation import IsolationSettings
+from support.checkout_harness import CheckoutHarness, run_git
+
+CHECKOUT = "- uses: actions/checkout@v5\n"
+IS_UNCHANGED = "- run: printf '3\\n' | cmp - file && test -L link && test ! -e $RUNNER_TEMP/hooked\n"
+
+
+def configure_machine(*commands: str) -> str:
+    """Return a step that gives the job a system configuration of its own, and runs the commands to fill it."""
+    lines = (
+        "export GIT_CONFIG_SYSTEM=$RUNNER_TEMP/gitconfig",
+        "echo GIT_CONFIG_SYSTEM=$GIT_CONFIG_SYSTEM >>$GITHUB_ENV",
+        *commands,
+    )
+    return "- run: |\n" + "".join(f"    {line}\n" for line in lines)
+
+
+@pytest.fixture
+def harness(tmp_path: Path) -> CheckoutHarness:
+    harness = CheckoutHarness(tmp_path)
+    (harness.root / ".gitattributes").write_text("file filter=other\n")
+    (harness.root / "link").symlink_to("file")
+    run_git(harness.root, "add", ".")
+    run_git(harness.root, "commit", "-qm", "attributes")
+    return harness
+
+
+def commit_large_file(repository: Path) -> None:
+    run_git(repository, "lfs", "install", "--local")
+    run_git(repository, "lfs", "track", "*.bin")
+    (repository / "model.bin").write_text("weights")
+    run_git(repository, "add", ".")
+    run_git(repository, "commit", "-qm", "large")
+
+
+@pytest.mark.parametrize(
+    "commands",
+    [
+        ("git config --system core.autocrlf true", "git config --system core.symlinks false"),
+        ("git config --system filter.other.smudge 'tr 3 4'",),
+        (
+            "echo '* text eol=crlf' >$RUNNER_TEMP/attributes",
+            "git config --file $RUNNER_TEMP/included core.attributesFile $RUNNER_TEMP/attributes",
+            "git config --system include.path included",
+        ),
+        (
+            "mkdir $RUNNER_TEMP/hooks && cd $RUNNER_TEMP/hooks",
+            "printf '#!/bin/sh\\ntouch $RUNNER_TEMP/hooked' >post-index-change && chmod +x post-index-change",
+            "git config --system core.hooksPath $PWD && git config --system init.templateDir $RUNNER_TEMP",
+        ),
+    ],
+    ids=["conversions", "filter", "attributes", "hooks"],
+)
+async def test_system_configuration_does_not_change_the_files(
+    harness: CheckoutHarness, commands: tuple[str, ...]
+) -> None:
+    await harness.assert_succeeds(configure_machine(*commands) + CHECKOUT + IS_UNCHANGED)
+
+
+async def test_system_configuration_still_selects_the_route_to_a_remote(harness: CheckoutHarness) -> None:
+    steps = configure_machine(
+        'export TOOL="$RUNNER_TEMP/a \\"b\\".c/tool" && git init -q -b main "$TOOL" && cd "$TOOL"',
+        "echo tool >name && git add name && git -c user.name=a -c user.email=a@example.org commit -qm tool",
+        'git config --system "url.file://$TOOL.insteadOf" http://127.0.0.1:1/its/tool',
+        "git config --system core.autocrlf true",
+    )
+    steps += CHECKOUT + "  with: {repository: its/tool, github-server-url: 'http://127.0.0.1:1'}\n"
+    await harness.assert_succeeds(steps + "- run: echo tool | cmp - name")
+
+
+async def test_configuration_from_an_earlier_step_applies(harness: CheckoutHarness) -> None:
+    steps = "- run: git config --global core.autocrlf true\n" + CHECKOUT
+    await harness.assert_succeeds(steps + "- run: printf '3\\r\\n' | cmp - file")
+
+
+@pytest.mark.needs_tool("git-lfs")
+@pytest.mark.parametrize("scope", ["--system", ""], ids=["system", "job"])
+async def test_installed_lfs_filters_download_nothing(harness: CheckoutHarness, scope: str) -> None:
+    """The file was never pushed, so a download would fail."""
+    commit_large_file(harness.root)
+    await harness.assert_succeeds(
+        configure_machine(f"git lfs install {scope} --skip-repo")
+        + (CHECKOUT + "- run: grep '^oid sha256:' model.bin\n")
+        + (CHECKOUT + "  with: {lfs: true}\n- run: test $(cat model.bin) = weights")
+    )
+
+
+@pytest.mark.needs_tool("git-lfs")
+async def test_lfs_files_of_submodules_need_no_system_filters(tmp_path: Path) -> None:
+    harness = CheckoutHarness(tmp_path, IsolationSettings("host"))
+    module = tmp_path / "module"
+    run_git(tmp_path, "init", "-q", "-b", "main", str(module))
+    commit_large_file(module)
+    run_git(harness.root, "-c", "protocol.file.allow=always", "submodule", "add", "-q", f"file://{module}", "a module")
+    run_git(harness.root, "commit", "-qm", "module")
+    await harness.assert_succeeds(
+        configure_machine()
+        + (CHECKOUT + "  with: {lfs: true, submodules: true}\n- run: test $(cat 'a module/model.bin') = weights")
+    )
