@@ -20,7 +20,7 @@ MACHINES: Final = 20
 
 
 def select_seeds() -> list[int]:
-    """Select a few of the nightly seeds based on the Git tree hash.
+    """Select a few seeds based on the Git tree hash.
 
     Every change gets new seeds, while the same tree always gets the same ones, so failures are reproducible.
     """
@@ -39,7 +39,6 @@ def test_fixed_seeds_pass(seed: int) -> None:
     assert isinstance(outcome, Outcome), outcome
 
 
-@pytest.mark.nightly
 @pytest.mark.parametrize(("seed", "peers"), [*((seed, 3) for seed in (222, 442, 467, 656, 662, 683, 962)), (341, 12)])
 def test_seeds_with_deadlocks_and_late_changes_pass(seed: int, peers: int) -> None:
     outcome = try_seed(seed, peers, simulate_seed)

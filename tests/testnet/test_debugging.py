@@ -99,7 +99,6 @@ def test_a_job_on_another_machine_is_inspected_fixed_and_retried(team: Team) -> 
     team.shell(run, "--", "true").assert_error(5, "has ended")
 
 
-@pytest.mark.nightly
 def test_an_agent_debugs_a_rerun_without_seeing_its_secrets(team: Team, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setenv("COTERIE_SOCKET", str(team.laptop.socket))
     monkeypatch.chdir(team.tree)
@@ -113,7 +112,6 @@ def test_an_agent_debugs_a_rerun_without_seeing_its_secrets(team: Team, monkeypa
     assert ": success" in tools.wait_for_run("last")
 
 
-@pytest.mark.nightly
 def test_a_member_cannot_attach_to_the_debug_run_of_another(team: Team) -> None:
     run = team.submit("--pause-on-failure", "--placement", "run", member=team.admin)
     until(team.laptop.client.status, lambda status: status["pauses"], START_S_MAX)
@@ -122,7 +120,6 @@ def test_a_member_cannot_attach_to_the_debug_run_of_another(team: Team) -> None:
     assert team.admin.run_command("shell", run, "test", "--fail").code == 1
 
 
-@pytest.mark.nightly
 def test_a_debug_run_saves_no_caches(team: Team) -> None:
     (file := team.tree.parent / "cache.yml").write_text(CACHING_WORKFLOW)
     logs: list[str] = []

@@ -348,7 +348,6 @@ def _find_run(daemon: DaemonProcess, run: str) -> Document | None:
         return None
 
 
-@pytest.mark.nightly
 def test_another_daemon_takes_over_the_job_of_a_stopped_daemon(cluster: Cluster, tmp_path: Path) -> None:
     """On SIGTERM during a step, the task is released immediately instead of when its lease expires."""
     founder = cluster.founder

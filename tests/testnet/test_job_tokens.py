@@ -14,6 +14,8 @@ from support.gitea import ADMIN, serve_gitea
 from support.real_daemon import DaemonProcess, kill_on_exit, until
 from support.tools import require_tool
 
+pytestmark = pytest.mark.daemons
+
 DEADLINE_S = 120.0
 FILE = ".github/workflows/ci.yml"
 HEAD = """
@@ -84,7 +86,6 @@ def test_a_job_pushes_to_a_bare_repository_on_another_member(tmp_path):
         assert len(list_runs(one)) == 2, "the job's push started no run"
 
 
-@pytest.mark.nightly
 def test_a_job_without_permissions_pushes_only_if_the_repository_allows_it(tmp_path):
     work = WorkTree.create(tmp_path / "work")
     work.commit({"README": ""})
@@ -114,7 +115,6 @@ def gitea():
         yield server
 
 
-@pytest.mark.nightly
 @pytest.mark.needs_tool("gitea")
 def test_a_job_uses_gitea_through_the_member_with_the_credential(tmp_path, gitea, monkeypatch):
     library = gitea.create_repository("library", tmp_path / "library", private=False)
@@ -169,7 +169,6 @@ def test_a_job_uses_gitea_through_the_member_with_the_credential(tmp_path, gitea
         assert events == ["push", "push"], "the job's changes started no runs"
 
 
-@pytest.mark.nightly
 @pytest.mark.needs_tool("gitea")
 @pytest.mark.needs_tool("git-lfs")
 @pytest.mark.parametrize("is_directory", [False, True])
@@ -192,7 +191,6 @@ def test_jobs_push_and_fetch_large_files(tmp_path, gitea, monkeypatch, is_direct
         push_and_succeed(one, work, {FILE: reader.replace("ref: main, submodules", "lfs")})
 
 
-@pytest.mark.nightly
 @pytest.mark.needs_tool("gitea")
 @pytest.mark.needs_tool("node")
 def test_a_job_container_pushes_and_edits_a_pull_request_without_looping(tmp_path, gitea, monkeypatch):
@@ -235,7 +233,6 @@ def test_a_job_container_pushes_and_edits_a_pull_request_without_looping(tmp_pat
         assert len(list_runs(one)) == 2, "the job's edits started no runs"
 
 
-@pytest.mark.nightly
 @pytest.mark.needs_tool("gitea")
 @pytest.mark.needs_tool("gh")
 @pytest.mark.parametrize("has_container", [False, True])

@@ -8,7 +8,7 @@ import pytest
 
 from support.real_daemon import ThreeDaemonCluster, until
 
-pytestmark = [pytest.mark.daemons, pytest.mark.nightly]
+pytestmark = pytest.mark.daemons
 
 RUN_S_MAX = 120.0
 FLOW = """

@@ -11,7 +11,7 @@ from coterie.client.calls.client import Document
 from support.gitea import ORGANIZATION, serve_gitea
 from support.real_daemon import DaemonProcess, kill_on_exit, until
 
-pytestmark = [pytest.mark.daemons, pytest.mark.nightly, pytest.mark.needs_tool("gitea")]
+pytestmark = [pytest.mark.daemons, pytest.mark.needs_tool("gitea")]
 
 WAIT_S_MAX = 180.0
 REPOSITORY = f"{ORGANIZATION}/app"

@@ -44,7 +44,6 @@ def wait_for_runs(daemon: DaemonProcess, count: int) -> list[Document]:
     return finished
 
 
-@pytest.mark.nightly
 def test_push_runs_once_and_registration_survives_a_killed_daemon(cluster: ThreeDaemonCluster, tmp_path: Path) -> None:
     work = WorkTree.create(tmp_path / "app")
     work.commit({".github/workflows/ci.yml": CI, "what": "first\n"})

@@ -27,7 +27,6 @@ def wait_for_voters(daemon: DaemonProcess, *reachable: bool) -> None:
 
 
 @pytest.mark.daemons
-@pytest.mark.nightly
 def test_fencing_tokens_increase_across_a_restore_and_a_forced_change(tmp_path: Path) -> None:
     file, archive = tmp_path / "ship.yml", tmp_path / "one.tar.gz"
     file.write_text(PRINT_TOKEN)

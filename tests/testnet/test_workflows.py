@@ -87,7 +87,6 @@ def test_deferred_matrix_downloads_the_artifact_of_a_killed_peer(cluster: ThreeD
     survivor.assert_store_valid()
 
 
-@pytest.mark.nightly
 def test_concurrency_group_spans_peers_and_survives_a_killed_holder(
     cluster: ThreeDaemonCluster, tmp_path: Path
 ) -> None:
