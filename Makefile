@@ -13,11 +13,13 @@ DEVELOPMENT := $(VENV)/.installed-dev
 # Tests in one file run on the same worker so that they share fixtures. There is one more worker than CPUs, because
 # one of them is usually waiting for a daemon.
 PYTEST := $(BIN)/python -m pytest -q -rfEs -n $$(($$(nproc) + 1)) --dist loadfile --no-loadscope-reorder
+# tests/packaging/test_manual.py runs mypy with the same cache, and takes the same lock.
+MYPY := flock --no-fork pyproject.toml $(BIN)/mypy
 PIP := $(BIN)/python -m pip --disable-pip-version-check -qq
 LOCK := $(BIN)/uv pip compile pyproject.toml --all-extras --universal --python-version 3.11 --generate-hashes \
     --no-annotate --no-emit-index-url --custom-compile-command 'make lock' --quiet
 
-.PHONY: help install demo test lint format types check coverage bench simulate nightly soak package package-test service-test lock clean
+.PHONY: help install demo quick test lint format types check coverage bench simulate nightly soak package package-test service-test lock clean
 
 help: ## Show this list
 	@grep -hE '^[a-z-]+:.*##' $(MAKEFILE_LIST) | sed -E 's/:.*## /\t/' | expand -t 14
@@ -28,11 +30,25 @@ install: $(INSTALLED) ## Install Coterie into .venv, without the development too
 demo: $(INSTALLED) ## Run a workflow on three peers and kill one of them during the run
 	@$(BIN)/python tests/testnet/demo.py
 
-# mypy uses only one CPU. Compile the tests to bytecode in parallel with it, so that the workers do not each do so.
-test: lint ## Run the linters, the type checker and the tests
-	@PYTHONDONTWRITEBYTECODE= $(BIN)/python -m pytest -q --collect-only >/dev/null 2>&1 & \
-	echo "$(BIN)/mypy"; $(BIN)/mypy; wait
-	$(PYTEST)
+# Runs mypy in the background and pytest with the options $(1), and fails if either fails. mypy's output appears only if
+# it fails, so that the last line is otherwise pytest's summary. In a fresh clone, one process first compiles the tests
+# to bytecode, so that the workers do not each do so. The real run reports any error of that process.
+define check_types_and_test
+@report=$$(mktemp); $(MYPY) >"$$report" 2>&1 & mypy=$$!; \
+trap 'rm -f "$$report"; jobs -pr | xargs -r kill' EXIT; \
+export PYTHONDONTWRITEBYTECODE=; \
+[ -d tests/__pycache__ ] || $(BIN)/python -m pytest -q --collect-only $(1) >/dev/null 2>&1 || true; \
+echo "Running mypy and pytest"; \
+status=0; $(PYTEST) $(1) || status=$$?; \
+wait $$mypy || { echo "mypy failed:"; cat "$$report"; status=1; }; \
+exit $$status
+endef
+
+quick: lint ## Run the linters, the type checker and the fast tests
+	$(call check_types_and_test,--quick)
+
+test: lint ## Run the linters, the type checker and all required tests
+	$(call check_types_and_test,--durations 25)
 
 lint: $(DEVELOPMENT) ## Run ruff and check the import contracts
 	$(BIN)/ruff check .
@@ -44,7 +60,7 @@ format: $(DEVELOPMENT) ## Format the code and apply ruff's fixes
 	$(BIN)/ruff check --fix .
 
 types: $(DEVELOPMENT) ## Type-check the source with mypy in strict mode
-	$(BIN)/mypy
+	$(MYPY)
 
 check: $(DEVELOPMENT) ## Run the tests on all CPUs
 	$(PYTEST)
@@ -60,16 +76,10 @@ simulate: SEEDS ?= 1000
 simulate: $(DEVELOPMENT) ## Simulate clusters with a virtual clock: make simulate SEEDS=1000
 	$(BIN)/python tests/simulation/night.py --seeds $(SEEDS)
 
-nightly: SEEDS ?= 10000
+nightly: MINUTES ?= 240
 nightly: PYTHONS ?= python3.11 python3.14
-nightly: $(DEVELOPMENT) ## Run the slow tests, 10,000 cluster simulations, and the suite on the oldest and newest Python
-	@failed=0; \
-	$(PYTEST) -m nightly || failed=1; \
-	$(BIN)/python tests/simulation/night.py --seeds $(SEEDS) || failed=1; \
-	for python in $(PYTHONS); do \
-	    PYTHON=$$python $(MAKE) --no-print-directory check VENV=.venv-$$(basename $$python) || failed=1; \
-	done; \
-	exit $$failed
+nightly: $(DEVELOPMENT) ## Run long tests with fresh seeds for a given time: make nightly MINUTES=240
+	@$(BIN)/python tests/nightly/run.py --minutes $(MINUTES) $(if $(SEED),--seed $(SEED)) --pythons $(PYTHONS)
 
 soak: $(DEVELOPMENT) ## Check for resource leaks over a simulated week, or on ten real daemons with HOURS=1
 	$(BIN)/python tests/soak/$(if $(HOURS),hours.py --hours $(HOURS),week.py)

@@ -1,16 +1,21 @@
 """Fixtures and hooks for all tests. They make tests independent of how pytest was started and of system load."""
 
+import gc
 import os
 import signal
 import subprocess
 from collections.abc import Iterator
 from pathlib import Path
+from tempfile import TemporaryDirectory
 
 import pytest
 from hypothesis import HealthCheck, settings
 
 import coterie.network  # noqa: F401 - must be imported before libp2p, parts of which it replaces
+from nightly.plugin import ProgressPlugin
 from support.browser import Browser, get_browser
+from support.environment import isolate_environment
+from support.selection import is_quick_path, is_quick_test, order_tests
 from support.tools import require_tool
 
 signal.signal(signal.SIGINT, signal.default_int_handler)  # even if the parent process ignores SIGINT
@@ -22,19 +27,40 @@ settings.register_profile(
 settings.register_profile("explore", deadline=None, suppress_health_check=[HealthCheck.too_slow])
 settings.load_profile(os.environ.get("HYPOTHESIS_PROFILE", "the same each time"))
 
-TESTS = Path(__file__).parent
+QUICK_EXAMPLES = 20
 
 
-SLOW_TEST_DIRS = ("compat", "interop", "namespaces", "packaging", "simulation", "testnet")
-"""The directories that contain the slowest tests."""
+def pytest_addoption(parser: pytest.Parser) -> None:
+    parser.addoption("--quick", action="store_true", help="run only the fast tests; see support/selection.py")
+    parser.addoption("--shuffle", type=int, metavar="SEED", help="run the test files in a random order")
 
 
-def pytest_collection_modifyitems(items: list[pytest.Item]) -> None:
-    """Start slow tests first. A slow test that starts last keeps one CPU busy while the others are idle."""
-    items.sort(key=lambda item: item.path.relative_to(TESTS).parts[0] not in SLOW_TEST_DIRS)
+def pytest_ignore_collect(collection_path: Path, config: pytest.Config) -> bool | None:
+    return (config.getoption("quick") and not is_quick_path(collection_path)) or None
+
+
+@pytest.hookimpl(trylast=True)
+def pytest_collection_modifyitems(config: pytest.Config, items: list[pytest.Item]) -> None:
+    if config.getoption("quick"):
+        config.hook.pytest_deselected(items=[item for item in items if not is_quick_test(item)])
+        items[:] = filter(is_quick_test, items)
+    order_tests(items, config.getoption("shuffle"))
+
+
+def pytest_collection_finish() -> None:
+    """Spare the garbage collector the collected tests and their modules, which it would otherwise scan repeatedly."""
+    gc.collect()
+    gc.freeze()
 
 
 def pytest_configure(config: pytest.Config) -> None:
+    directory = TemporaryDirectory(prefix="coterie-tests-")
+    config.add_cleanup(directory.cleanup)
+    isolate_environment(Path(directory.name))
+    if config.getoption("quick"):
+        settings.register_profile("quick", settings(), max_examples=QUICK_EXAMPLES)
+        settings.load_profile("quick")
+    config.pluginmanager.register(ProgressPlugin())
     config.addinivalue_line("markers", "needs_tool(*alternatives): needs one of these programs; see support/tools.py")
 
 

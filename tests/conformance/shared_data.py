@@ -1,6 +1,7 @@
-"""Locates the conformance data. It is third-party data, so it is stored next to the checkout rather than in it."""
+"""Locates the conformance data. It is third-party data, so it is stored outside the checkout."""
 
 import json
+import os
 from pathlib import Path
 
 import pytest
@@ -8,14 +9,23 @@ import pytest
 from coterie_protocols.workflow.model import Json
 
 CHECKOUT = Path(__file__).resolve().parents[2]
-CONFORMANCE_DIR = next(
-    (path for parent in CHECKOUT.parents if (path := parent / "shared" / "conformance").is_dir()),
-    CHECKOUT.parent / "shared" / "conformance",
-)
+
+
+def find_data() -> Path:
+    """Return the directory that CONFORMANCE_DIR names, or else the nearest `shared/conformance` above the checkout."""
+    if configured := os.environ.get("CONFORMANCE_DIR"):
+        if not Path(configured, "expressions").is_dir():
+            raise FileNotFoundError(f"CONFORMANCE_DIR={configured} has no conformance data; see docs/contributing.md")
+        return Path(configured).resolve()
+    candidates = [parent / "shared" / "conformance" for parent in CHECKOUT.parents]
+    return next(filter(Path.is_dir, candidates), candidates[0])
+
+
+CONFORMANCE_DIR = find_data()
 
 needs_shared_data = pytest.mark.skipif(
     not CONFORMANCE_DIR.is_dir(),
-    reason="the conformance data was not found next to the checkout (../shared/conformance)",
+    reason="the conformance data was not found: set CONFORMANCE_DIR (see docs/contributing.md)",
 )
 
 

@@ -41,9 +41,8 @@ def test_the_examples_are_typed(tmp_path: Path) -> None:
     for name, text in EXAMPLES.items():
         (tmp_path / name).write_text(text)
     checked = subprocess.run(
-        [sys.executable, "-m", "mypy", "--strict", "--config-file", str(ROOT / "pyproject.toml"), *EXAMPLES],
-        cwd=tmp_path,
-        env={"MYPYPATH": f"{ROOT}/.typings:{ROOT}/daemon:{ROOT}/protocols", "PATH": "/usr/bin:/bin"},
+        ["flock", "pyproject.toml", sys.executable, "-m", "mypy", *(tmp_path / name for name in EXAMPLES)],
+        cwd=ROOT,  # shares the cache, and its lock, with the mypy run of `make test`
         capture_output=True,
         text=True,
         timeout=RUN_S_MAX * 3,

@@ -8,13 +8,14 @@ python tests/simulation/night.py --seed N [--peers 20]
 
 import argparse
 import os
+import signal
 import sys
 import time
 import traceback
 from collections.abc import Callable, Sequence
 from concurrent.futures import ProcessPoolExecutor, as_completed
 from dataclasses import dataclass
-from multiprocessing import get_context
+from multiprocessing import active_children, get_context
 from pathlib import Path
 from random import Random
 from typing import Final
@@ -22,6 +23,7 @@ from typing import Final
 if __name__ == "__main__":
     sys.path.insert(0, str(Path(__file__).resolve().parent.parent))
 
+from nightly.progress import Recorder
 from simulation.checkers import CheckFailed
 from simulation.deployments import simulate_deployments
 from simulation.machine_loss import simulate_machine_loss
@@ -73,15 +75,19 @@ def try_seed(
 
 
 def simulate_all(seeds: Sequence[int], peers: int | None, processes: int) -> int:
-    """Simulate the seeds, print failures and progress, and return the number of failures."""
+    """Simulate the seeds until they end or Ctrl-C is pressed. Print progress and return the number of failures."""
     start = reported_at = time.monotonic()
-    failures = 0
-    print(f"{len(seeds):,} seeds on {processes} CPUs; a time estimate follows in a minute", flush=True)
-    with ProcessPoolExecutor(processes, get_context("spawn")) as pool:
-        for completed, future in enumerate(
-            as_completed([pool.submit(try_seed, seed, peers) for seed in seeds]), start=1
-        ):
+    completed = failures = 0
+    recorder = Recorder()
+    recorder.record("planned", (f"seeds::{seed}" for seed in seeds))
+    print(f"{len(seeds):,} seeds from {seeds[0]} on {processes} CPUs; a time estimate follows in a minute", flush=True)
+    pool = ProcessPoolExecutor(processes, get_context("spawn"), signal.signal, (signal.SIGINT, signal.SIG_IGN))
+    try:
+        futures = {pool.submit(try_seed, seed, peers): seed for seed in seeds}
+        for future in as_completed(futures):
             outcome = future.result()
+            completed += 1
+            recorder.record("failed" if isinstance(outcome, Failure) else "passed", [f"seeds::{futures[future]}"])
             if isinstance(outcome, Failure):
                 failures += 1
                 print(outcome, flush=True)
@@ -90,7 +96,12 @@ def simulate_all(seeds: Sequence[int], peers: int | None, processes: int) -> int
                 reported_at = now
                 left_min = (now - start) / completed * (len(seeds) - completed) / 60
                 print(f"{completed:,} done, {failures} failed, about {left_min:,.0f} min left", flush=True)
-    print(f"{len(seeds):,} seeds, {failures} failed, {time.monotonic() - start:,.0f} s")
+    except KeyboardInterrupt:
+        for worker in active_children():
+            worker.kill()
+    finally:
+        pool.shutdown(cancel_futures=True)
+    print(f"{completed:,} of {len(seeds):,} seeds, {failures} failed, {time.monotonic() - start:,.0f} s")
     return failures
 
 

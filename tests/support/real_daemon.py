@@ -58,7 +58,8 @@ class ProcessResult:
 def make_isolated_env(home: Path) -> dict[str, str]:
     """Return an environment for test processes that is isolated from the user's own daemon."""
     inherited = {name: value for name, value in os.environ.items() if not name.startswith(("COTERIE_", "XDG_"))}
-    return {**inherited, "HOME": str(home)}
+    engine = os.environ.get("COTERIE_CONTAINER_ENGINE", "auto")  # see support/environment.py
+    return {**inherited, "HOME": str(home), "COTERIE_CONTAINER_ENGINE": engine}
 
 
 def run_coterie(*arguments: str | Path, socket: Path | None = None, home: Path = Path("/nonexistent")) -> ProcessResult:

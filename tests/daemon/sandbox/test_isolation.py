@@ -10,6 +10,7 @@ from collections.abc import Generator, Iterator
 from contextlib import contextmanager, nullcontext
 from pathlib import Path
 from tempfile import TemporaryDirectory
+from uuid import uuid4
 
 import pytest
 
@@ -156,15 +157,16 @@ def running_sleep() -> Generator[int]:
 
 async def test_tmp_and_pid_namespace_are_private(tmp_path: Path) -> None:
     harness = make_harness(tmp_path, "bwrap")
+    left = f"/tmp/{uuid4()}"
     with running_sleep() as sleeper:
         script = f"""
         if kill -0 {sleeper}; then exit 1; fi
-        test ! -e /tmp/left; echo x >/tmp/left; mktemp --tmpdir=/dev/shm
+        test ! -e {left}; echo x >{left}; mktemp --tmpdir=/dev/shm
         ls -d /proc/[0-9]* | wc -l
         """
         log = await run_script(harness, script)
         await run_script(harness, script)
-    assert not filter_existing(["/tmp/left"])
+    assert not filter_existing([left])
     assert int(next(line for line in log.splitlines() if line.isdigit())) < 6
 
 
@@ -429,7 +431,8 @@ def test_signals_reach_no_process_outside_landlock(tmp_path: Path) -> None:
 
 def test_tools_under_tmp_are_visible(tmp_path: Path) -> None:
     """Coterie itself may be installed there for evaluation."""
-    assert "/tmp/tools/bin" in build_confinement(IsolationSettings(), tmp_path, "/tmp/tools/bin:/usr/bin").shown
+    with TemporaryDirectory(dir="/tmp") as tools:
+        assert f"{tools}/bin" in build_confinement(IsolationSettings(), tmp_path, f"{tools}/bin:/usr/bin").shown
 
 
 def test_home_is_hidden_for_a_user_without_a_passwd_entry(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
