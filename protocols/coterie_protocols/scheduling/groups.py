@@ -17,6 +17,7 @@ from coterie_protocols.clock.ops import Cancel, ConcurrencyGroup, RunId, TaskSpe
 from coterie_protocols.encoding import Cid
 from coterie_protocols.membership.authority import Authority
 from coterie_protocols.scheduling.approval import has_unevaluated_condition
+from coterie_protocols.scheduling.group_rules import explain_preemption, explain_wait
 from coterie_protocols.scheduling.run import Run
 from coterie_protocols.scheduling.run_tasks import blocks_dependents
 from coterie_protocols.scheduling.task import TaskView
@@ -39,8 +40,20 @@ class Participant:
     def key(self) -> tuple[RunId, str]:
         return self.run.id, self.task
 
+    def __hash__(self) -> int:
+        return hash(self.key)
+
     def __str__(self) -> str:
-        return f"{self.task} of run {self.run.id}" if self.task else f"run {self.run.id}"
+        return f"{self._get_job_id()} of run {self.run.id}" if self.task else f"run {self.run.id}"
+
+    def describe(self, viewer: Run) -> str:
+        """Return the participant's name in a message about `viewer`."""
+        return self._get_job_id() if self.task and self.run is viewer else str(self)
+
+    def _get_job_id(self) -> str:
+        """Return the task's ID. Users do not see locks, so a lock has the ID of its calling job."""
+        spec = self.run.specs.get(self.task)
+        return spec.callers[-1] if spec is not None and spec.role == "lock" and spec.callers else self.task
 
 
 @dataclass(frozen=True, slots=True)
@@ -88,7 +101,7 @@ class ConcurrencyGroups:
     def get_wait_reason(self, run: Run, spec: TaskSpec, authority: Authority) -> str:
         """Return why a ready task, or a claimed task that has not started, must wait. Return "" if it may proceed."""
         blocker = self.find_blocker(run, spec, authority)
-        return "" if blocker is None else f"waiting for {blocker} in concurrency group {blocker.group.name}"
+        return "" if blocker is None else explain_wait(blocker.group.name, blocker.describe(run))
 
     def find_blocker(self, run: Run, spec: TaskSpec, authority: Authority) -> Participant | None:
         """Return the holder for which a task must wait, in the group of its run or else in its own."""
@@ -186,7 +199,7 @@ def _get_precedence(participant: Participant) -> tuple[bool, tuple[int, Cid] | A
 
 
 def _build_preemption(participant: Participant, by: Participant, *, waiting: bool) -> Preemption:
-    reason = f"superseded by {by} in concurrency group {by.group.name}"
+    reason = explain_preemption(by.group.name, by.describe(participant.run))
     return Preemption(by, Cancel(participant.run.id, reason, participant.task, waiting))
 
 

@@ -53,11 +53,9 @@ class JobTask:
         return self._qualify(job.id) == self._id
 
     def find_deadlock(self, job: MatrixJob) -> JobOutcome | None:
-        """Return the outcome of a called job that would wait for a concurrency group of its own callers."""
+        """Return the outcome of a job that would wait for a concurrency group of its own run or callers."""
         concurrency = job.planned.concurrency
-        if not self._task.callers or concurrency is None:
-            return None
-        return _find_deadlock(concurrency.group, self.workflow.list_held_groups())
+        return None if concurrency is None else self.workflow.find_own_deadlock(concurrency.group)
 
     def evaluate(self) -> JobOutcome | Expansion | None:
         """Return the outcome or the replacements of a task without steps, or None if the task has to run its job."""
@@ -133,8 +131,8 @@ class JobTask:
         called = self._open_call(job)
         submission = called.submission
         groups = {group.name: group for key in (submission.plan, job) if (group := build_group(key.concurrency))}
-        for name in groups:
-            if outcome := _find_deadlock(name, self.workflow.list_held_groups()):
+        for name in reversed(groups):
+            if outcome := self.workflow.find_own_deadlock(name):
                 return outcome
         gates = build_gates(submission, submission.approvers, split_calls=True)
         tasks = mark_called_tasks(build_job_tasks(submission.plan.jobs, gates, submission.options), submission)
@@ -161,9 +159,3 @@ def _drop_held_groups(workflow: WorkflowInstance, tasks: Expansion) -> Expansion
     """Let a task start that would wait forever for its own callers, so that it can report the deadlock."""
     held = workflow.list_held_groups() if workflow.parent is not None else ()
     return tuple(replace(task, group=None) if task.group and task.group.name in held else task for task in tasks)
-
-
-def _find_deadlock(group: str, held: Sequence[str]) -> JobOutcome | None:
-    if group.lower() not in held:
-        return None
-    return JobOutcome("cancelled", f"deadlock: the concurrency group {group} is held by the job's own run or caller")

@@ -1,8 +1,36 @@
 """A synchronous state machine that schedules the jobs of a run by GitHub's rules. A `JobDriver` does the work.
 
-A job starts when its needs have finished. Its `if` is evaluated once, before its matrix is expanded. All jobs,
-including those of called workflows, share one concurrency limit and start in the order in which they became ready, then
-in file order.
+Theory of operation
+-------------------
+
+There are three inputs: `start`, `finish_job` and `cancel`. Each updates the state and then calls `_advance`, which
+makes every transition that has become possible. The machine never waits, so no input can see a half-made transition.
+
+When the needs of a job definition have finished, its `if` is evaluated once and its matrix is expanded. Each
+combination is a `MatrixJob` with these states:
+
+    pending --+--> queued --> running --+--> ended
+              +--> calling -------------+
+
+- `pending`: waits for a place within `max-parallel`, then for its concurrency group, and then for the group of the
+  workflow that it calls. In this order, the combinations that `max-parallel` holds back do not supersede each other.
+- `queued`: waits for a slot. Jobs get slots in the order in which they were created, and the jobs of a called workflow
+  take the place of their caller.
+- `running`: the driver executes the job. Only `finish_job` ends it, even after a cancellation, because its `always()`
+  steps still need the slot and the group.
+- `calling`: the jobs of the called workflow run in this same machine. The job ends with the last of them. It takes no
+  slot, since callers could otherwise take all slots from the jobs that they wait for.
+- `ended`: the outcome is set. A job that is skipped or cancelled before it starts comes here directly.
+
+These invariants hold between inputs:
+
+1. Every job ends exactly once, in `_complete`, which releases its groups and its place in the matrix.
+2. At most `jobs_max` jobs are running, and each concurrency group has at most one holder.
+3. No jobs wait for each other in a cycle, so an unfinished run always has a running job.
+4. A workflow is cancelled at most once. Its jobs whose `if` still holds continue, so that they can clean up.
+
+A coterie schedules jobs from its event log instead, and uses this machine to execute each task. The two must give the
+same results: they share `group_rules`, and test_scheduler_equivalence.py compares them.
 
 Source: docs.github.com, "Workflow syntax", "Reuse workflows" and "Workflow cancellation reference".
 """
@@ -13,11 +41,13 @@ from collections.abc import Callable, Iterable, Sequence
 from typing import Final, Protocol, assert_never
 
 from coterie.runner.jobs.job import JobOutcome
+from coterie.runner.runs.job_groups import JobGroups
 from coterie.runner.runs.reservation import Reservation
-from coterie.runner.runs.workflow_instance import ConcurrencyGroups, MatrixJob, MatrixJobs, Order, WorkflowInstance
+from coterie.runner.runs.workflow_instance import MatrixJob, MatrixJobs, Order, WorkflowInstance
 from coterie_protocols.errors import UserError
 from coterie_protocols.names import Status
 from coterie_protocols.results import combine_statuses, find_omission, is_all_omitted
+from coterie_protocols.scheduling.group_rules import explain_cycle, explain_preemption
 from coterie_protocols.workflow.model import JOBS_MAX, Concurrency, PlannedJob
 
 NOT_SELECTED: Final = "no matrix combination was selected"
@@ -85,7 +115,8 @@ class RunMachine:
         self._started: set[MatrixJob] = set()
         self._ready: deque[tuple[WorkflowInstance, str]] = deque()
         self._queue: list[tuple[Order, MatrixJob]] = []
-        self._groups = ConcurrencyGroups()
+        self._vacancies: deque[MatrixJobs] = deque()
+        self._groups = JobGroups()
         self._count = 0
 
     def start(self) -> None:
@@ -132,34 +163,23 @@ class RunMachine:
 
     def _advance(self) -> None:
         while True:
-            while self._ready:
+            if self._vacancies:
+                self._fill_matrix(self._vacancies.popleft())
+            elif self._ready:
                 self._create_jobs(*self._ready.popleft())
-            job = self._pop_next() if self._free_slots > 0 else None
-            if job is None:
-                if self._started or not self._break_deadlock():
-                    return
-                continue
-            job.matrix.running.add(job)
-            if job.planned.call is not None:
-                self._call(job)
-                continue
-            self._free_slots -= 1
-            self._started.add(job)
-            job.state = "running"
-            self._driver.start(job)
-
-    def _break_deadlock(self) -> bool:
-        """Cancel a job if calls are waiting for each other's concurrency groups. Return whether one was cancelled."""
-        deadlock = self._groups.find_deadlocked_job()
-        if deadlock is not None:
-            job, holder = deadlock
-            self._cancel(job, f"deadlock: its concurrency group is held by {holder.id}, which is waiting for this job")
-        return deadlock is not None
+            elif (wait := self._groups.find_deadlock()) is not None:
+                self._cancel(wait.job, explain_cycle(wait.group, wait.blocker.id, wait.holder.id))
+            elif self._free_slots > 0 and (job := self._pop_next()) is not None:
+                self._free_slots -= 1
+                self._started.add(job)
+                job.state = "running"
+                self._driver.start(job)
+            else:
+                return
 
     def _pop_next(self) -> MatrixJob | None:
         for index, (_, job) in enumerate(self._queue):
-            matrix = job.matrix
-            if (not matrix.max_parallel or len(matrix.running) < matrix.max_parallel) and self._fits(job):
+            if self._fits(job):
                 del self._queue[index]
                 return job
         return None
@@ -185,10 +205,13 @@ class RunMachine:
         )
         jobs = [self._add_job(matrix, job) for job in selected]
         for job in jobs:
-            if early_outcome is not None:
-                self._complete(job, early_outcome)
-            elif job.state == "pending":  # fail-fast may already have cancelled it
-                self._enter(job)
+            if job.state == "ended":
+                continue  # fail-fast has cancelled it
+            if (outcome := early_outcome or self._preset_outcome(job)) is not None:
+                self._complete(job, outcome)
+            else:
+                matrix.backlog.append(job)
+        self._fill_matrix(matrix)
 
     def _expand(
         self, workflow: WorkflowInstance, placeholders: Sequence[PlannedJob]
@@ -210,51 +233,38 @@ class RunMachine:
         workflow.jobs.append(job)
         return job
 
-    def _enter(self, job: MatrixJob) -> None:
-        """Queue a job, or make it wait for its concurrency group."""
-        preset = self._preset_outcome(job)
-        if preset is not None:
-            self._complete(job, preset)
-        elif job.planned.concurrency is None:
-            self._admit(job)
-        else:
-            self._join_group(job, job.planned.concurrency)
+    def _fill_matrix(self, matrix: MatrixJobs) -> None:
+        """Let as many combinations proceed as `max-parallel` allows."""
+        while matrix.backlog and (not matrix.max_parallel or len(matrix.active) < matrix.max_parallel):
+            job = matrix.backlog.popleft()
+            if job.state != "ended":
+                matrix.active.add(job)
+                self._join_group(job, job.planned.concurrency)
 
-    def _join_group(self, job: MatrixJob, concurrency: Concurrency) -> None:
-        name = concurrency.group
-        run_concurrency = self.top.submission.plan.concurrency
-        if run_concurrency is not None and run_concurrency.group.lower() == name.lower():
-            self._complete(
-                job, JobOutcome("cancelled", f"deadlock: the concurrency group {name} is held by the job's own run")
-            )
-            return
-        if self._groups.get_holder(concurrency) in job.list_callers():
-            self._complete(
-                job, JobOutcome("cancelled", f"deadlock: the concurrency group {name} is held by the job's caller")
-            )
-            return
-        acquired, cancelled = self._groups.enter(job, concurrency)
-        for other in cancelled:
-            self._cancel(other, f"superseded by {job.id}, a newer job in the concurrency group {name}")
-        if acquired:
+    def _join_group(self, job: MatrixJob, concurrency: Concurrency | None) -> None:
+        if concurrency is None:
             self._on_group_acquired(job)
+        elif (outcome := job.workflow.find_own_deadlock(concurrency.group)) is not None:
+            self._complete(job, outcome)
+        else:
+            acquired, superseded = self._groups.enter(job, concurrency)
+            for other in superseded:
+                self._cancel(other, explain_preemption(concurrency.group, job.id))
+            if acquired:
+                self._on_group_acquired(job)
 
     def _on_group_acquired(self, job: MatrixJob) -> None:
         """Continue a job after it, or the workflow that it calls, has acquired its concurrency group."""
-        if job.called is None:
-            self._admit(job)
+        if job.called is not None:
+            job.state = "calling"
+            self._open(job.called)
+        elif job.planned.call is not None:
+            self._call(job)
         else:
-            self._open_called(job, job.called)
-
-    def _admit(self, job: MatrixJob) -> None:
-        if job.planned.call is None or job.matrix.max_parallel:
             job.state = "queued"
             insort(self._queue, (job.order, job), key=lambda entry: entry[0])
-        else:
-            self._call(job)
 
     def _call(self, job: MatrixJob) -> None:
-        job.state = "pending"
         try:
             if len(job.list_callers()) + 2 > CALL_DEPTH_MAX:
                 raise UserError(f"reusable workflows are nested more than {CALL_DEPTH_MAX} levels deep")
@@ -262,20 +272,14 @@ class RunMachine:
         except UserError as error:
             self._complete(job, JobOutcome("failure", error.message))
             return
-        concurrency = job.called.submission.plan.concurrency
-        if concurrency is None or self._groups.get_holder(concurrency) is job:
-            self._open_called(job, job.called)
-        else:
-            self._join_group(job, concurrency)
-
-    def _open_called(self, job: MatrixJob, called: WorkflowInstance) -> None:
-        job.state = "calling"
-        self._open(called)
+        self._join_group(job, job.called.submission.plan.concurrency)
 
     def _complete(self, job: MatrixJob, outcome: JobOutcome) -> None:
         job.state, job.outcome = "ended", outcome
         matrix = job.matrix
-        matrix.running.discard(job)
+        matrix.active.discard(job)
+        if matrix.backlog:
+            self._vacancies.append(matrix)
         matrix.jobs.remove(job)
         matrix.jobs.append(job)  # the outputs of the last job to finish win
         self._driver.on_job_finished(job)

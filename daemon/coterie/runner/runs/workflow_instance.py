@@ -1,5 +1,6 @@
-"""The state of a run in progress: its workflows (top-level and called), their jobs, and concurrency groups."""
+"""The state of a run in progress: its workflows (top-level and called) and their jobs."""
 
+from collections import deque
 from collections.abc import Mapping
 from dataclasses import dataclass, field, replace
 from typing import Literal
@@ -9,6 +10,7 @@ from coterie.runner.jobs.job import JobOutcome
 from coterie.runner.output.masks import Masker
 from coterie_protocols.names import CALL_SEPARATOR, Status
 from coterie_protocols.results import NO_MACHINE, WITHHELD, NeedResult, merge_matrix_results
+from coterie_protocols.scheduling.group_rules import explain_own_deadlock
 from coterie_protocols.workflow.job_access import (
     FULL_CACHE_ACCESS,
     CacheAccess,
@@ -185,12 +187,18 @@ class WorkflowInstance:
         own = (self.submission.plan.concurrency, None if call is None else call.concurrency)
         return [*outer, *(concurrency.group.lower() for concurrency in own if concurrency is not None)]
 
+    def find_own_deadlock(self, group: str) -> JobOutcome | None:
+        """Return the outcome of a job of this workflow that needs `group`, if the workflow or a caller holds it."""
+        reason = explain_own_deadlock(group, self.list_held_groups())
+        return JobOutcome("cancelled", reason) if reason else None
+
 
 @dataclass(slots=True, eq=False)
 class MatrixJobs:
     """The jobs that one job definition expands to. They finish as a unit and share `max_parallel` and `fail_fast`.
 
-    A job without a matrix forms a group of one.
+    A job without a matrix forms a group of one. `active` has the jobs that count against `max_parallel`, and `backlog`
+    those that it has held back so far.
     """
 
     workflow: WorkflowInstance
@@ -198,7 +206,8 @@ class MatrixJobs:
     unfinished: int
     max_parallel: int
     fail_fast: bool
-    running: set["MatrixJob"] = field(default_factory=set["MatrixJob"])
+    active: set["MatrixJob"] = field(default_factory=set["MatrixJob"])
+    backlog: deque["MatrixJob"] = field(default_factory=deque["MatrixJob"])
     jobs: list["MatrixJob"] = field(default_factory=list["MatrixJob"])
 
     def combine_results(self) -> NeedResult:
@@ -241,57 +250,3 @@ class MatrixJob:
             chain.append(caller)
             caller = caller.workflow.caller
         return chain
-
-
-@dataclass(slots=True)
-class _Group:
-    holder: MatrixJob
-    pending: list[MatrixJob] = field(default_factory=list[MatrixJob])
-
-
-class ConcurrencyGroups:
-    """The holder and the waiting jobs of each concurrency group in a run."""
-
-    def __init__(self) -> None:
-        self._groups: dict[str, _Group] = {}
-
-    def enter(self, job: MatrixJob, concurrency: Concurrency) -> tuple[bool, list[MatrixJob]]:
-        """Request the group. Return whether `job` acquired it, and the superseded jobs that must be cancelled."""
-        group = self._groups.get(concurrency.group.lower())
-        if group is None:
-            self._groups[concurrency.group.lower()] = _Group(job)
-            return True, []
-        group.pending.append(job)
-        if concurrency.cancel_in_progress is True:
-            return False, [group.holder, *group.pending[:-1]]
-        return False, group.pending[: -concurrency.pending_max]
-
-    def get_holder(self, concurrency: Concurrency) -> MatrixJob | None:
-        """Return the job that holds the group, if any."""
-        group = self._groups.get(concurrency.group.lower())
-        return None if group is None else group.holder
-
-    def find_deadlocked_job(self) -> tuple[MatrixJob, MatrixJob] | None:
-        """Return a waiting job that is part of a cycle, and the holder of its group. No job may be running."""
-        holders = {job: group.holder for group in self._groups.values() for job in group.pending}
-        job, visited = min(holders, key=lambda item: item.order, default=None), set[MatrixJob]()
-        while job is not None and job not in visited:
-            visited.add(job)
-            job = next((other for other in holders if holders[job] in (other, *other.list_callers())), job)
-        return None if job is None else (job, holders[job])
-
-    def leave(self, job: MatrixJob, concurrency: Concurrency) -> MatrixJob | None:
-        """Release the group or leave its queue. Return the job that acquires the group as a result, if any."""
-        name = concurrency.group.lower()
-        group = self._groups.get(name)
-        if group is None:
-            return None
-        if group.holder is not job:
-            if job in group.pending:
-                group.pending.remove(job)
-            return None
-        if not group.pending:
-            del self._groups[name]
-            return None
-        group.holder = group.pending.pop(0)
-        return group.holder
