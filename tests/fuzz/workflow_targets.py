@@ -12,6 +12,7 @@ from coterie_protocols.workflow.document import decode_submission_untrusted, enc
 from coterie_protocols.workflow.expressions import ExpressionError, evaluate, evaluate_template
 from coterie_protocols.workflow.model import Json, PlannedJob, Submission
 from coterie_protocols.workflow.plan import plan_workflow
+from coterie_protocols.workflow.run_metadata import RunMetadata
 
 WORKFLOW: Final = """
 on:
@@ -72,7 +73,7 @@ def called(data: bytes) -> None:
 
 def _plan(text: str, files: dict[str, str]) -> None:
     plan = plan_workflow("ci.yml", text, event=None, files=files, require_inputs=False)
-    submission = Submission(plan, "push", {}, {}, {"ref": "main"}, files={**files, "ci.yml": text})
+    submission = Submission(plan, "push", {}, {}, RunMetadata(ref="main"), files={**files, "ci.yml": text})
     assert decode_submission_untrusted(encode_submission(submission)) == submission
     for job in plan.jobs[:20]:
         _expand_planned_job(submission, job)
@@ -109,7 +110,7 @@ TARGETS: Final[tuple[Callable[[bytes], None], ...]] = (file, called, action, exp
 def corpus() -> list[bytes]:
     """Return one seed per target, covering most of the syntax."""
     plan = plan_workflow("ci.yml", WORKFLOW, event="push")
-    encoded = encode_submission(Submission(plan, "push", {"a": [1]}, {"b": True}, {"sha": "1"}, {"x": "y"}))
+    encoded = encode_submission(Submission(plan, "push", {"a": [1]}, {"b": True}, RunMetadata(sha="1"), {"x": "y"}))
     return [WORKFLOW.encode(), CALLED.encode(), ACTION.encode(), EXPRESSION.encode(), encoded]
 
 

@@ -7,6 +7,7 @@ from coterie_protocols.clock.ops import ConcurrencyGroup, Placement, TaskSpec
 from coterie_protocols.workflow.document import encode_submission
 from coterie_protocols.workflow.model import Json, Submission
 from coterie_protocols.workflow.plan import plan_workflow
+from coterie_protocols.workflow.run_metadata import RunMetadata
 from coterie_protocols.workflow.static_contexts import build_static_github_context
 from coterie_protocols.workflow.task_specs import build_task_specs
 
@@ -46,7 +47,7 @@ jobs:
 
 def submission_vector() -> dict[str, object]:
     """Build a submission with every field, as JSON."""
-    git = {"sha": "0" * 40, "ref": "refs/heads/main", "ref_name": "main", "ref_type": "branch"}
+    git = RunMetadata(sha="0" * 40, ref="refs/heads/main", ref_name="main", ref_type="branch")
     payload: dict[str, Json] = {"ref": "refs/heads/main"}
     plan = plan_workflow(FILE, WORKFLOW, event="push", github=build_static_github_context("push", payload, git))
     submission = Submission(plan, "push", payload, {}, git, {FILE: WORKFLOW}, {"": {"REGION": "eu"}})

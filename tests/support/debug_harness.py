@@ -23,6 +23,7 @@ from coterie.sandbox.isolation.isolation import IsolationSettings, Level
 from coterie.source.tree import pack_for_run
 from coterie_protocols.workflow.model import Submission
 from coterie_protocols.workflow.plan import plan_workflow
+from coterie_protocols.workflow.run_metadata import RunMetadata
 from support.runner_harness import CLAIM, RUN, SHORT_GRACE, WAIT_S_MAX, MemoryLog
 
 SECRET = "hunter2-secret"
@@ -100,7 +101,7 @@ async def debug_workflow(
     pack_for_run(harness.tree, directory / "source.tar", [workflow], for_others=False)
     plan = plan_workflow("ci.yml", workflow, event="push")
     submission = Submission(
-        plan, "push", {}, {}, {"repository": "me/it", "ref": "refs/heads/main"}, {"ci.yml": workflow}
+        plan, "push", {}, {}, RunMetadata(repository="me/it", ref="refs/heads/main"), {"ci.yml": workflow}
     )
     instance = WorkflowInstance(submission, RunValues({"": {"TOKEN": SECRET}}))
     request = RunExecutionRequest(

@@ -22,6 +22,7 @@ from coterie.local.store.run_file import SavedJob, SavedRun
 from coterie_protocols.clock.ops import RunId
 from coterie_protocols.scheduling.run_tasks import get_effective_status
 from coterie_protocols.sync.messages import VERSION
+from coterie_protocols.workflow.run_metadata import RunMetadata
 from support.service_harness import ServiceHarness
 
 FILE = ".github/workflows/main.yml"
@@ -36,15 +37,15 @@ A run is cancelled when all of its running jobs have reached this step, so the r
 SLOTS = 64
 """Enough slots that blocked jobs never keep others from starting."""
 _MARKED_LINE = re.compile(rf"^\S+Z (?:(.+?) \| )?{OUTPUT_MARKER}(.*)$", re.MULTILINE)
-GIT = {
-    "sha": "a" * 40,
-    "ref": "refs/heads/main",
-    "ref_name": "main",
-    "ref_type": "branch",
-    "repository": "me/it",
-    "default_branch": "main",
-    "actor": "me",
-}
+GIT = RunMetadata(
+    sha="a" * 40,
+    ref="refs/heads/main",
+    ref_name="main",
+    ref_type="branch",
+    repository="me/it",
+    default_branch="main",
+    actor="me",
+)
 
 
 @dataclass(frozen=True)
@@ -64,7 +65,7 @@ class WorkflowCase:
     @property
     def payload(self) -> Mapping[str, str]:
         """The event payload. It is explicit, so that it is not derived from a repository."""
-        return {"ref": GIT["ref"], "after": GIT["sha"]} if self.event == "push" else {}
+        return {"ref": GIT.ref, "after": GIT.sha} if self.event == "push" else {}
 
 
 @dataclass(frozen=True)

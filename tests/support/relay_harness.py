@@ -24,6 +24,7 @@ from coterie.sandbox.workspace import Workspace, make_workspace
 from coterie_protocols.scheduling.repositories import Repository
 from coterie_protocols.workflow.model import Submission
 from coterie_protocols.workflow.plan import plan_workflow
+from coterie_protocols.workflow.run_metadata import RunMetadata
 from support.git_repository import ENVIRON
 
 TOKEN = "cjt_only_for_tests"
@@ -97,7 +98,7 @@ async def open_relayed_job(
     grant = Grant(
         repository, url, git_dir, host, token, permissions, TOKEN, job.record_push, record_edit or job.record_edit
     )
-    git = {"repository": full_name, **({"server_url": host.web, "api_url": host.api} if host else {})}
+    git = RunMetadata(repository=full_name, server_url=host.web if host else "", api_url=host.api if host else "")
     submission = Submission(plan_workflow("ci.yml", WORKFLOW, event="push"), "push", {}, {}, git)
     base_env = {"PATH": os.environ["PATH"], "HOME": str(workspace.home), "TOKEN": TOKEN, **ENVIRON, **(env or {})}
     config = JobConfig(JobAttempt("run", "job", 1, "claim"), submission, workspace, "test", base_env)

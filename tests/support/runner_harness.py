@@ -23,6 +23,7 @@ from coterie_protocols.stimuli import TaskResult
 from coterie_protocols.workflow.document import encode_submission
 from coterie_protocols.workflow.model import Json, Submission
 from coterie_protocols.workflow.plan import plan_workflow
+from coterie_protocols.workflow.run_metadata import RunMetadata
 
 RUN = RunId("bafyreirun")
 CLAIM = Cid("bafyreiclaim")
@@ -93,7 +94,7 @@ class RunnerHarness:
     ) -> StartTask:
         """Build a task of the workflow, by default for its first job."""
         plan = plan_workflow("test.yml", workflow, event="push")
-        git = {"sha": "a" * 40, "ref": "refs/heads/main", "ref_name": "main", "repository": "me/it", "actor": "me"}
+        git = RunMetadata(sha="a" * 40, ref="refs/heads/main", ref_name="main", repository="me/it", actor="me")
         submission = Submission(plan, "push", payload or {}, inputs or {}, git, files or {})
         id = task or ("run" if placement == "run" else plan.jobs[0].id)
         return StartTask(

@@ -10,7 +10,6 @@ from typing import TYPE_CHECKING, Final, Self, TypeVar
 
 from coterie.system.disk import append_lines, translate_disk_errors, write_file_durably
 from coterie.system.wall_clock import format_rfc3339
-from coterie_protocols.workflow.static_contexts import ORIGIN_KEY
 
 if TYPE_CHECKING:
     from coterie.runner.jobs.job_runner import JobRequest
@@ -83,8 +82,8 @@ class JobAuditLog:
             owners=context.task.owners,
             workflow=context.submission.plan.name,
             event=context.submission.event,
-            repository=git.get(ORIGIN_KEY) or git.get("repository", ""),
-            ref=git.get("ref", ""),
+            repository=git.repository_name,
+            ref=git.ref,
             secrets=tuple(sorted(name for name, value in context.secrets.items() if value)),
         )
         self._add(job)

@@ -8,13 +8,14 @@ from collections.abc import Mapping
 from dataclasses import dataclass, field
 from typing import Annotated, ClassVar, Final
 
-from pydantic import ConfigDict, Field, JsonValue
+from pydantic import AfterValidator, ConfigDict, Field, GetPydanticSchema, JsonValue
 
 from coterie.formats.request_fields import OPTIONAL, Priority, ShortString
 from coterie_protocols.clock.ops import INPUTS_MAX, ExecutionGuarantee, MissedRunPolicy, OverlapPolicy, Placement
 from coterie_protocols.clock.submission import PAUSE_S_MAX
 from coterie_protocols.workflow.calls import CALLED_WORKFLOWS_MAX
 from coterie_protocols.workflow.document_values import TEXT_CHARS_MAX
+from coterie_protocols.workflow.run_metadata import RunMetadata
 
 GIT_FACTS_MAX: Final = 16
 VALUES_MAX: Final = 200
@@ -30,6 +31,12 @@ WorkflowText = Annotated[str, Field(max_length=TEXT_CHARS_MAX)]
 Payload = Annotated[Mapping[str, JsonValue], OPTIONAL]
 Inputs = Annotated[Mapping[ShortString, str], Field(max_length=INPUTS_MAX), OPTIONAL]
 ValueOverrides = Annotated[Mapping[ShortString, str], Field(max_length=VALUES_MAX), OPTIONAL]
+_GitMap = Annotated[Mapping[ShortString, Annotated[str, Field(max_length=4096)]], Field(max_length=GIT_FACTS_MAX)]
+GitMetadata = Annotated[
+    RunMetadata,
+    GetPydanticSchema(lambda _, build: build(Annotated[_GitMap, AfterValidator(RunMetadata.from_map)])),
+    OPTIONAL,
+]
 
 
 @dataclass(frozen=True, slots=True)
@@ -53,9 +60,7 @@ class SubmitRequest:
     care: ExecutionGuarantee = "normal"
     retries: Annotated[int, Field(ge=0, le=100)] = 0
     source: ShortString | None = None
-    git: Annotated[
-        Mapping[ShortString, Annotated[str, Field(max_length=4096)]], Field(max_length=GIT_FACTS_MAX), OPTIONAL
-    ] = field(default_factory=dict[str, str])
+    git: GitMetadata = field(default_factory=RunMetadata)
     """Git metadata supplied by the client: sha, ref, ref_name, repository, actor."""
     secrets: ValueOverrides = field(default_factory=dict[str, str], repr=False)
     """Secrets for this run only. Like `variables`, they override the stored values."""

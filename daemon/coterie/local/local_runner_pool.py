@@ -21,6 +21,7 @@ from coterie_protocols.clock.ops import RunId, Status
 from coterie_protocols.encoding import Cid
 from coterie_protocols.workflow.model import Submission
 from coterie_protocols.workflow.plan import plan_workflow
+from coterie_protocols.workflow.run_metadata import RunMetadata
 
 LINES_SHOWN: Final = 12
 """The number of log lines shown for a failed runner."""
@@ -69,7 +70,7 @@ class LocalRunnerPool:
         """Start a runner immediately."""
         plan = plan_workflow(FILE, build_runner_workflow(name, "here", start))
         values = RunValues({"": {SECRET: start.secret}})
-        instance = WorkflowInstance(Submission(plan, "workflow_dispatch", {}, {}, {}, {}), values)
+        instance = WorkflowInstance(Submission(plan, "workflow_dispatch", {}, {}, RunMetadata(), {}), values)
         task = JobAttempt(RunId(name), "run", 1, Cid(name))
         work = RunExecutionRequest(
             task, instance, None, LocalArtifactStore(self._work_dir / name, self._work_dir / "caches")

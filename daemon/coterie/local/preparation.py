@@ -26,6 +26,7 @@ from coterie_protocols.workflow.model import Json, RunOptions, Submission
 from coterie_protocols.workflow.parser import WorkflowFile, parse_workflow_untrusted
 from coterie_protocols.workflow.plan import choose_default_event, plan_jobs, read_workflow
 from coterie_protocols.workflow.pull_requests import build_pull_request_payload
+from coterie_protocols.workflow.run_metadata import RunMetadata
 from coterie_protocols.workflow.run_options import NotInWorkflow, check_matrix, select_jobs
 from coterie_protocols.workflow.static_contexts import build_static_github_context, complete_payload, merge_git_metadata
 from coterie_protocols.workflow.trigger_filters import DEFAULT_TYPES, match_trigger
@@ -52,7 +53,7 @@ class PreparedRun:
 
 def prepare_local_run(
     request: RunRequest,
-    git: Mapping[str, str],
+    git: RunMetadata,
     secrets: Mapping[str, str],
     state_dir: Path,
     on_progress: Callable[[str], None],
@@ -88,7 +89,7 @@ def _find_filter_reason(submission: Submission, request: RunRequest) -> str:
 def _list_changed_paths(submission: Submission, request: RunRequest) -> list[str] | None:
     """Return the paths that the event changes. Without an explicit payload, include uncommitted changes."""
     tree = Path(request.tree)
-    committed = find_changed_paths(tree, submission.event, submission.payload) if submission.git.get("sha") else None
+    committed = find_changed_paths(tree, submission.event, submission.payload) if submission.git.sha else None
     if committed is None or request.payload:
         return committed
     return [*committed, *find_uncommitted_paths(tree)]
@@ -96,7 +97,7 @@ def _list_changed_paths(submission: Submission, request: RunRequest) -> list[str
 
 async def _build_workflow(
     request: RunRequest,
-    git: Mapping[str, str],
+    git: RunMetadata,
     secrets: Mapping[str, str],
     sources: ActionSources,
     temp_dir: Path,
@@ -118,10 +119,10 @@ async def _build_workflow(
         [trigger.event for trigger in workflow.triggers], bool(request.inputs)
     )
     payload = {**_build_schedule_payload(event, workflow), **cast(Mapping[str, Json], request.payload)}
-    if event == "push" and not payload and git.get("sha"):
+    if event == "push" and not payload and git.sha:
         payload = build_push_payload(tree)
     payload = build_pull_request_payload(event, payload, git, workflow.triggers)
-    facts = merge_git_metadata(event, payload, {**git, **({"actor": request.actor} if request.actor else {})})
+    facts = merge_git_metadata(event, payload, git | RunMetadata(actor=request.actor) if request.actor else git)
     contexts: dict[str, Json] = {
         "github": build_static_github_context(event, payload, facts),
         "vars": dict(request.variables),

@@ -4,6 +4,8 @@ from collections.abc import Mapping
 from dataclasses import asdict, dataclass, field, fields
 from typing import Any, Literal, cast
 
+from coterie_protocols.workflow.run_metadata import RunMetadata
+
 
 @dataclass(frozen=True, slots=True)
 class RunRequest:
@@ -37,14 +39,14 @@ class RunRequest:
     actor: str | None = None
     checked_out: bool = False
     isolation: Literal["auto", "walled", "bwrap", "landlock", "host"] | None = None
-    git: Mapping[str, str] = field(default_factory=dict[str, str])
+    git: RunMetadata = field(default_factory=RunMetadata)
     as_act: bool = False
     skips_other_platforms: bool = False
     value_files: tuple[str, ...] = ()
 
 
 def request_to_json(request: RunRequest) -> dict[str, Any]:
-    return asdict(request)
+    return {**asdict(request), "git": request.git.to_map()}
 
 
 def request_from_json(document: Mapping[str, Any]) -> RunRequest:
@@ -54,6 +56,7 @@ def request_from_json(document: Mapping[str, Any]) -> RunRequest:
     for name in ("jobs", "secrets", "labels"):
         values[name] = tuple(values[name])
     values["value_files"] = tuple(values.get("value_files", ()))
+    values["git"] = RunMetadata.from_map(values.get("git", {}))
     matrix = cast(dict[str, list[str]], values["matrix"])
     values["matrix"] = {key: tuple(allowed) for key, allowed in matrix.items()}
     return RunRequest(**values)

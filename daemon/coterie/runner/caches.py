@@ -5,18 +5,18 @@ Source: docs.github.com, "Dependency caching reference", "Cache key matching"; a
 
 import hashlib
 import os
-from collections.abc import Iterable, Iterator, Mapping, Sequence
+from collections.abc import Iterable, Iterator, Sequence
 from pathlib import Path
 from typing import TYPE_CHECKING, Final
 
 from coterie.ports.tasks import ArtifactStore
 from coterie.runner.built_in.action import ActionFailed
 from coterie_protocols.clock.job_files import Cache
-from coterie_protocols.clock.provenance import read_provenance
 from coterie_protocols.errors import UserError
 from coterie_protocols.names import Cid
-from coterie_protocols.workflow.model import TRIAL_KEY, Submission
-from coterie_protocols.workflow.static_contexts import DIRECTORY_KEY, ORIGIN_KEY, merge_git_metadata
+from coterie_protocols.workflow.model import Submission
+from coterie_protocols.workflow.run_metadata import RunMetadata
+from coterie_protocols.workflow.static_contexts import merge_git_metadata
 
 if TYPE_CHECKING:
     from coterie.ports.blobs import Blobs
@@ -79,25 +79,26 @@ def get_cache_scopes(submission: Submission) -> tuple[str, ...]:
     branch. A trial run has a scope of its own before these, so that uncommitted changes never reach a commit's run.
     """
     git = merge_git_metadata(submission.event, submission.payload, submission.git)
-    if (provenance := read_provenance(git)) is not None and provenance.pull_request:
-        git["ref"] = f"refs/pull/{provenance.pull_request}/merge"  # also for events that run on the base branch
+    ref = git.ref
+    if (provenance := git.provenance) is not None and provenance.pull_request:
+        ref = f"refs/pull/{provenance.pull_request}/merge"  # also for events that run on the base branch
         # Its `pull_request_target` and post-merge runs have secrets, so they must not restore a fork's files.
-        git["ref"] += ":fork" if provenance.is_fork else ""
-    branches = [git.get(name, "") for name in ("base_ref", "default_branch")]
-    refs = (git.get("ref", ""), *(f"refs/heads/{branch.removeprefix('refs/heads/')}" for branch in branches if branch))
-    if TRIAL_KEY in submission.git:
+        ref += ":fork" if provenance.is_fork else ""
+    branches = git.base_ref, git.default_branch
+    refs = (ref, *(f"refs/heads/{branch.removeprefix('refs/heads/')}" for branch in branches if branch))
+    if submission.git.has_uncommitted_changes:
         refs = (f"{refs[0]}:trial", *refs)  # no ref contains a colon
     return tuple(dict.fromkeys(_format_scope(_identify_repository(git), ref) for ref in refs))
 
 
-def _identify_repository(git: Mapping[str, str]) -> str:
+def _identify_repository(git: RunMetadata) -> str:
     """Return the repository that the run belongs to. The source tree may come from a fork on the same host."""
-    if (provenance := read_provenance(git)) is not None and provenance.is_added and provenance.is_fetched:
+    if (provenance := git.provenance) is not None and provenance.is_added and provenance.is_fetched:
         return provenance.repository_id
-    origin, name = git.get(ORIGIN_KEY, ""), git.get("repository", "").lower()
+    origin, name = git.origin, git.repository.lower()
     if origin.endswith(f"/{name}"):
         return origin
-    return f"{origin.partition('/')[0] or git.get(DIRECTORY_KEY, '')}/{name}"
+    return f"{origin.partition('/')[0] or git.folder}/{name}"
 
 
 def _format_scope(repository: str, ref: str) -> str:

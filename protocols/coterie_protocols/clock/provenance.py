@@ -1,11 +1,9 @@
 """The provenance of a run: which recorded repository its files come from, and who vouches for that.
 
 The submitting daemon writes the provenance, never its client. It is stored twice: in the `submit` op for decisions that
-all peers make, and in the plan's git metadata for code that has only the plan.
+all peers make, and in the plan's `RunMetadata` for code that has only the plan.
 """
 
-import json
-from collections.abc import Mapping
 from dataclasses import asdict, dataclass
 from typing import Final, Literal, cast
 
@@ -15,8 +13,6 @@ from coterie_protocols.fields import Fields
 HostType = Literal["github", "gitea", "forgejo", "git", "directory"]
 """`git` is a Git server without a known API, and `directory` is a repository on a member's disk."""
 HOST_TYPES: Final = frozenset({"github", "gitea", "forgejo", "git", "directory"})
-PROVENANCE_KEY: Final = "provenance"
-"""The key in the git metadata."""
 PULL_REQUEST_MAX: Final = 2**53 - 1
 
 
@@ -65,19 +61,3 @@ def parse_provenance_untrusted(value: object) -> Provenance | None:
         )
     except BadMessage:
         return None
-
-
-def read_provenance(git: Mapping[str, str]) -> Provenance | None:
-    """Return the provenance in git metadata, or None if the run belongs to no recorded repository."""
-    try:
-        return parse_provenance_untrusted(json.loads(git.get(PROVENANCE_KEY, "null")))
-    except (ValueError, RecursionError):
-        return None
-
-
-def replace_provenance(git: Mapping[str, str], provenance: Provenance | None) -> dict[str, str]:
-    """Return a copy of git metadata that has `provenance` instead of its own."""
-    metadata = {name: value for name, value in git.items() if name != PROVENANCE_KEY}
-    if provenance is not None:
-        metadata[PROVENANCE_KEY] = json.dumps(provenance_to_value(provenance), sort_keys=True, separators=(",", ":"))
-    return metadata

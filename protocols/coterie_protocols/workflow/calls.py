@@ -76,9 +76,9 @@ def format_workflow_ref(submission: Submission) -> str:
     """Return the workflow's reference as `owner/repository/path@ref`."""
     file, git = submission.plan.file, submission.git
     # A workflow from another repository already has this format.
-    if "workflow_ref" in git and not file.startswith("./"):
+    if git.workflow_ref and not file.startswith("./"):
         return file
-    return f"{git.get('repository', '')}/{file.removeprefix('./')}@{git.get('ref', '')}"
+    return f"{git.repository}/{file.removeprefix('./')}@{git.ref}"
 
 
 def get_declared_outputs(submission: Submission, job: PlannedJob) -> tuple[str, ...]:

@@ -13,6 +13,7 @@ from coterie_protocols.workflow.inputs import resolve_call_inputs
 from coterie_protocols.workflow.matrix_jobs import Dependencies, plan_matrix_jobs
 from coterie_protocols.workflow.model import Call, Json, PlannedJob, Submission
 from coterie_protocols.workflow.plan import plan_jobs, read_workflow
+from coterie_protocols.workflow.run_metadata import RunMetadata
 from coterie_protocols.workflow.run_options import lacks_platform
 from coterie_protocols.workflow.static_contexts import build_static_contexts, build_strategy_context
 
@@ -61,8 +62,8 @@ def plan_call(submission: Submission, job: PlannedJob, arguments: Mapping[str, J
     contexts = build_static_contexts(submission)
     inputs = resolve_call_inputs(workflow.interface.inputs, arguments, contexts)
     plan = plan_jobs(name, workflow, diagnostics, needs, {**contexts, "inputs": cast(Json, inputs)})
-    caller_metadata = {"workflow": submission.plan.name, "workflow_ref": format_workflow_ref(submission)}
-    return replace(submission, plan=plan, inputs=inputs, git={**caller_metadata, **submission.git})
+    caller_metadata = RunMetadata(workflow=submission.plan.name, workflow_ref=format_workflow_ref(submission))
+    return replace(submission, plan=plan, inputs=inputs, git=caller_metadata | submission.git)
 
 
 def add_called_labels(submission: Submission, job: PlannedJob) -> PlannedJob:

@@ -34,6 +34,7 @@ from coterie_protocols.workflow.model import (
     Submission,
     Trigger,
 )
+from coterie_protocols.workflow.run_metadata import RunMetadata
 from coterie_protocols.workflow.sealed_secrets import SEALED_CHARS_MAX
 from coterie_protocols.workflow.steps import STEPS_MAX
 from coterie_protocols.workflow.triggers import INPUT_TYPES, InputType
@@ -69,13 +70,13 @@ def decode_submission_untrusted(data: bytes) -> Submission:
     return parse_submission_untrusted(_load_json(data))
 
 
-def decode_trigger_data_untrusted(data: bytes) -> tuple[Mapping[str, str], Mapping[str, Json]]:
+def decode_trigger_data_untrusted(data: bytes) -> tuple[RunMetadata, Mapping[str, Json]]:
     """Decode only `git` and `payload`, which is five times faster than decoding the whole submission.
 
     Raise BadMessage if the data is invalid.
     """
     fields = Fields(_load_json(data), "submission")
-    return values.parse_string_map(fields, "git"), values.parse_json_object(fields, "payload")
+    return RunMetadata.from_map(values.parse_string_map(fields, "git")), values.parse_json_object(fields, "payload")
 
 
 def _load_json(data: bytes) -> object:
@@ -102,7 +103,7 @@ def parse_submission_untrusted(value: object) -> Submission:
         event=fields.text("event"),
         payload=values.parse_json_object(fields, "payload"),
         inputs=values.parse_json_object(fields, "inputs"),
-        git=values.parse_string_map(fields, "git"),
+        git=RunMetadata.from_map(values.parse_string_map(fields, "git")),
         files=fields.string_map("files", FILES_MAX, TEXT_CHARS_MAX),
         variables=fields.mapping("variables", ENTRIES_MAX, _parse_variables),
         secrets=fields.text("secrets", SEALED_CHARS_MAX),

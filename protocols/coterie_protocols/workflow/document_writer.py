@@ -40,7 +40,7 @@ def serialize_submission(submission: Submission) -> JsonObject:
         "event": submission.event,
         "payload": dict(submission.payload),
         "inputs": dict(submission.inputs),
-        "git": _serialize_string_map(submission.git),
+        "git": _serialize_string_map(submission.git.to_map()),
         "files": dict(submission.files),
         "variables": {environment: dict(variables) for environment, variables in submission.variables.items()},
         "secrets": submission.secrets,

@@ -8,7 +8,6 @@ from dataclasses import dataclass, field, replace
 from typing import Final, cast
 
 from coterie_protocols.clock.ops import Submit, TaskSpec
-from coterie_protocols.clock.provenance import read_provenance
 from coterie_protocols.errors import BadMessage, InvalidWorkflow, UserError
 from coterie_protocols.fields import Fields
 from coterie_protocols.names import PeerId, Placement
@@ -18,8 +17,9 @@ from coterie_protocols.workflow.expressions.parser import parse_expression
 from coterie_protocols.workflow.expressions.syntax import find_contexts
 from coterie_protocols.workflow.expressions.template import OPEN, split_template
 from coterie_protocols.workflow.filter_pattern import PATTERN_CHARS_MAX, find_including_pattern, validate_pattern
-from coterie_protocols.workflow.model import DEBUG_KEY, Call, PlannedJob, Step, Submission
+from coterie_protocols.workflow.model import Call, PlannedJob, Step, Submission
 from coterie_protocols.workflow.parser import parse_workflow_untrusted
+from coterie_protocols.workflow.run_metadata import RunMetadata
 from coterie_protocols.workflow.run_options import will_run
 from coterie_protocols.workflow.secret_usage import ALL, ScopedValues, find_secret_usage
 from coterie_protocols.workflow.static_contexts import build_static_contexts, build_strategy_context
@@ -151,11 +151,11 @@ def evaluate_access(
     rules: Rules,
     event: str,
     payload: Mapping[str, object],
-    git: Mapping[str, str],
+    git: RunMetadata,
     withheld: Mapping[str, str] | None = None,
 ) -> EnvironmentAccess:
     """Evaluate the environment rules for a run. `withheld` has the reasons for environments that are denied anyway."""
-    provenance, ref = read_provenance(git), _get_effective_ref(event, git)
+    provenance, ref = git.provenance, _get_effective_ref(event, git)
     from_fork = is_from_fork(event, payload) or (event in FORK_EVENTS and provenance is not None and provenance.is_fork)
     denied = dict(withheld or {})
     for name, rule in rules.items():
@@ -170,10 +170,10 @@ def evaluate_access(
     return EnvironmentAccess(from_fork, denied, approvers)
 
 
-def _get_effective_ref(event: str, git: Mapping[str, str]) -> str:
+def _get_effective_ref(event: str, git: RunMetadata) -> str:
     """Return the ref whose code runs. For `pull_request_target`, this is the base branch."""
-    base = git.get("base_ref", "") if event == "pull_request_target" else ""
-    return BRANCH_PREFIX + base if base else git.get("ref", "")
+    base = git.base_ref if event == "pull_request_target" else ""
+    return BRANCH_PREFIX + base if base else git.ref
 
 
 def _format_allowed_refs(rule: EnvironmentRules) -> str:
@@ -261,11 +261,11 @@ def mark_protected_tasks(op: Submit, submission: Submission, rules: Rules) -> Su
 
     A debug run is denied those environments. It must not take a turn among the runs that may use them.
     """
-    provenance = read_provenance(submission.git)
+    provenance = submission.git.provenance
     by_default = provenance is not None and provenance.is_added
     marks = {name: rule.protected for name, rule in rules.items() if rule.protected is not None}
     marks[ALL] = by_default or any(marks.values())
-    if not marks[ALL] or DEBUG_KEY in submission.git:
+    if not marks[ALL] or submission.git.is_debug:
         return op
     used = _map_environments(submission, op.tasks, op.placement)
 

@@ -9,21 +9,13 @@ from dataclasses import dataclass, field
 from typing import Final, Literal, NamedTuple
 
 from coterie_protocols.names import PeerId
+from coterie_protocols.workflow.run_metadata import RunMetadata
 
 Json = None | bool | int | float | str | list["Json"] | dict[str, "Json"]
 Severity = Literal["error", "warning"]
 
 JOBS_MAX: Final = 10_000
 """The maximum number of jobs in a plan, counting each matrix combination."""
-TRIAL_KEY: Final = "uncommitted"
-"""The git metadata key that marks a trial run, whose source tree has uncommitted changes."""
-DEBUG_KEY: Final = "pause_s"
-"""The git metadata key that marks a debug run. Its value is the number of seconds for which a failed job pauses."""
-
-
-def is_trial(git: Mapping[str, str]) -> bool:
-    """Return whether a run is not a result of its commit. Every debug run is a trial run."""
-    return TRIAL_KEY in git or DEBUG_KEY in git
 
 
 class Position(NamedTuple):
@@ -261,8 +253,6 @@ DEFAULT_OPTIONS: Final = RunOptions()
 class Submission:
     """The content of the plan blob: everything that a worker needs for a run, except for the source tree.
 
-    - `git` holds sha, ref, ref_name, ref_type, repository and actor, where available. In a called workflow, it also
-      holds the `workflow` and `workflow_ref` of the top-level workflow.
     - `inputs` have the types that the workflow declares, so they can be booleans and numbers.
     - `files` holds the workflow's source under `plan.file`, and the source of each reusable workflow that it calls,
       directly or indirectly, under its `uses`.
@@ -277,7 +267,7 @@ class Submission:
     event: str
     payload: Mapping[str, Json]
     inputs: Mapping[str, Json]
-    git: Mapping[str, str]
+    git: RunMetadata
     files: Mapping[str, str] = field(default_factory=dict[str, str])
     variables: Mapping[str, Mapping[str, str]] = field(default_factory=dict[str, Mapping[str, str]])
     secrets: str = ""

@@ -10,6 +10,7 @@ from collections.abc import Iterable, Mapping
 from typing import Final
 
 from coterie_protocols.workflow.model import Json, Trigger
+from coterie_protocols.workflow.run_metadata import RunMetadata
 from coterie_protocols.workflow.static_contexts import (
     build_repository_payload,
     build_repository_url,
@@ -28,37 +29,37 @@ _DIGEST_CHARS: Final = 12
 
 
 def build_pull_request_payload(
-    event: str, overrides: Mapping[str, Json], git: Mapping[str, str], triggers: Iterable[Trigger] = ()
+    event: str, overrides: Mapping[str, Json], git: RunMetadata, triggers: Iterable[Trigger] = ()
 ) -> dict[str, Json]:
     """Build a pull request payload from the source tree's git metadata. Values in `overrides` take precedence.
 
     The `action` is chosen to match the workflow's triggers. For other events, and for source trees that are not git
     repositories, return a copy of `overrides`.
     """
-    if event not in EVENTS or not git.get("sha"):
+    if event not in EVENTS or not git.sha:
         return dict(overrides)
-    name = get_string_at(overrides, "repository", "full_name") or git.get("repository", "")
-    repository, number = build_repository_payload({**git, "repository": name}), _choose_number(overrides, git)
-    branch, base = git.get("ref_name", "") or "HEAD", git.get("default_branch", "") or git.get("ref_name", "")
+    name = get_string_at(overrides, "repository", "full_name") or git.repository
+    repository, number = build_repository_payload(git | RunMetadata(repository=name)), _choose_number(overrides, git)
+    branch, base = git.ref_name or "HEAD", git.default_branch or git.ref_name
     pull_request: dict[str, Json] = {
         "number": number,
         "state": "open",
-        "title": git.get("title", "") or branch,
+        "title": git.title or branch,
         "body": None,
         "draft": False,
         "merged": False,
         "labels": [],
         "html_url": f"{build_repository_url(git)}/pull/{number}",
-        "user": build_user_payload(git.get("actor", "")),
+        "user": build_user_payload(git.actor),
         "merge_commit_sha": None,
-        "head": _build_branch_payload(branch, git["sha"], repository),
-        "base": _build_branch_payload(base, git.get("base_sha", ""), repository),
+        "head": _build_branch_payload(branch, git.sha, repository),
+        "base": _build_branch_payload(base, git.base_sha, repository),
     }
     types = next((trigger.types for trigger in triggers if trigger.event == event and trigger.types), ("opened",))
     return _deep_merge({"action": types[0], "number": number, "pull_request": pull_request}, overrides)
 
 
-def _choose_number(overrides: Mapping[str, Json], git: Mapping[str, str]) -> int:
+def _choose_number(overrides: Mapping[str, Json], git: RunMetadata) -> int:
     """Return the supplied pull request number, or else a generated one.
 
     The generated number is stable per branch, because caches are scoped by pull request.
@@ -67,7 +68,7 @@ def _choose_number(overrides: Mapping[str, Json], git: Mapping[str, str]) -> int
     number = overrides.get("number") or (pull_request.get("number") if isinstance(pull_request, dict) else None)
     if isinstance(number, int):
         return number
-    digest = hashlib.sha256(git.get("ref", "").encode()).hexdigest()
+    digest = hashlib.sha256(git.ref.encode()).hexdigest()
     return SYNTHETIC_NUMBER_MIN + int(digest[:_DIGEST_CHARS], 16) % _SYNTHETIC_NUMBER_RANGE
 
 

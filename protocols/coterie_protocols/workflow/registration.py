@@ -9,6 +9,7 @@ from coterie_protocols.clock.ops import EXECUTION_GUARANTEES, INPUTS_MAX, PLACEM
 from coterie_protocols.errors import BadMessage, UserError
 from coterie_protocols.fields import Fields
 from coterie_protocols.workflow.environments import EnvironmentRules, Rules, parse_rules_untrusted, serialize_rules
+from coterie_protocols.workflow.run_metadata import RunMetadata
 
 FORMAT: Final = "coterie.registration/1"
 FORMAT_WITH_RULES: Final = "coterie.registration/2"
@@ -42,7 +43,7 @@ class RegisteredWorkflow:
 
     file: str
     text: str
-    git: Mapping[str, str] = field(default_factory=dict[str, str])
+    git: RunMetadata = field(default_factory=RunMetadata)
     inputs: Mapping[str, str] = field(default_factory=dict[str, str])
     files: Mapping[str, str] = field(default_factory=dict[str, str])
     variables: Mapping[str, Mapping[str, str]] = field(default_factory=dict[str, Mapping[str, str]])
@@ -69,7 +70,7 @@ def encode_registration(workflow: RegisteredWorkflow) -> bytes:
         "format": FORMAT_WITH_RULES if workflow.environments else FORMAT,
         "file": workflow.file,
         "text": workflow.text,
-        "git": dict(workflow.git),
+        "git": workflow.git.to_map(),
         "inputs": dict(workflow.inputs),
         "files": dict(workflow.files),
         "variables": {name: dict(values) for name, values in workflow.variables.items()},
@@ -108,7 +109,7 @@ def decode_registration_untrusted(data: bytes) -> RegisteredWorkflow:
     return RegisteredWorkflow(
         file=fields.text("file", TEXT_CHARS_MAX),
         text=fields.text("text", TEXT_CHARS_MAX),
-        git=fields.string_map("git", GIT_METADATA_MAX, TEXT_CHARS_MAX),
+        git=RunMetadata.from_map(fields.string_map("git", GIT_METADATA_MAX, TEXT_CHARS_MAX)),
         inputs=fields.string_map("inputs", INPUTS_MAX, TEXT_CHARS_MAX),
         files=fields.string_map("files", FILES_MAX, TEXT_CHARS_MAX),
         variables=fields.mapping("variables", ENVIRONMENTS_MAX, _parse_variables),

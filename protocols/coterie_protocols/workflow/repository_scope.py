@@ -1,42 +1,36 @@
 """The repository that a run belongs to, for everything that must not leak from one repository into another."""
 
 import hashlib
-from collections.abc import Mapping
 from dataclasses import replace
 from typing import Final
 
 from coterie_protocols.clock.ops import GROUP_CHARS_MAX, ConcurrencyGroup, TaskSpec
-from coterie_protocols.clock.provenance import read_provenance
-from coterie_protocols.workflow.model import Submission, is_trial
-from coterie_protocols.workflow.static_contexts import DIRECTORY_KEY, ORIGIN_KEY
+from coterie_protocols.workflow.model import Submission
+from coterie_protocols.workflow.run_metadata import RunMetadata
 
-FORMER_NAMES_KEY: Final = "former_names"
-"""The git metadata key for the names that a repository had before it was renamed, separated by spaces."""
-ROOT_COMMIT_KEY: Final = "root_commit"
-"""The git metadata key for the first commit, which identifies a registered workflow's repository if it has no host."""
 _SCOPE_CHARS: Final = 8
 
 
-def get_repository_scope(git: Mapping[str, str]) -> str:
+def get_repository_scope(git: RunMetadata) -> str:
     """Return what identifies a run's repository, or an empty string for a run outside any repository."""
-    provenance = read_provenance(git)
+    provenance = git.provenance
     if provenance is not None and provenance.is_added:
         return provenance.repository_id
     return get_source_name(git)
 
 
-def get_source_name(git: Mapping[str, str]) -> str:
+def get_source_name(git: RunMetadata) -> str:
     """Return the hosted name or the directory hash of a source tree's repository, or an empty string outside Git."""
-    return (git.get(ORIGIN_KEY) or git.get(DIRECTORY_KEY) or git.get("repository", "")) if git.get("sha") else ""
+    return (git.origin or git.folder or git.repository) if git.sha else ""
 
 
-def may_follow(listener: Mapping[str, str], upstream: Mapping[str, str], *, is_upstream_fetched: bool) -> bool:
+def may_follow(listener: RunMetadata, upstream: RunMetadata, *, is_upstream_fetched: bool) -> bool:
     """Return whether a run may trigger a `workflow_run` workflow, given the git metadata of both.
 
     In an added repository, a run that someone submitted by hand does not count: it could hand any artifact to a
     deployment. A workflow that was registered outside any repository follows all runs.
     """
-    scope, provenance = get_repository_scope(listener), read_provenance(listener)
+    scope, provenance = get_repository_scope(listener), listener.provenance
     if provenance is None or not provenance.is_fetched:
         return not scope or get_repository_scope(upstream) in ("", scope)
     return get_repository_scope(upstream) == scope and (is_upstream_fetched or not provenance.is_added)
@@ -49,11 +43,11 @@ def scope_group(group: ConcurrencyGroup | None, submission: Submission) -> Concu
 
     While a member runs an older release, which names groups without a scope, only a fork's groups are confined.
     """
-    scope, provenance = get_repository_scope(submission.git), read_provenance(submission.git)
+    scope, provenance = get_repository_scope(submission.git), submission.git.provenance
     if group is None or not scope or not (submission.options.has_rules_v3 or (provenance and provenance.is_fork)):
         return group
     scope += f"#{provenance.pull_request}" if provenance and provenance.is_fork else ""
-    scope += "#trial" if is_trial(submission.git) and group.cancel_in_progress else ""
+    scope += "#trial" if submission.git.is_trial and group.cancel_in_progress else ""
     suffix = f"@{hashlib.sha256(scope.encode(errors='replace')).hexdigest()[:_SCOPE_CHARS]}"
     return replace(group, name=group.name[: GROUP_CHARS_MAX - len(suffix)] + suffix)
 

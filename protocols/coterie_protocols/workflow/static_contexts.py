@@ -6,47 +6,43 @@ Source: docs.github.com, "Webhook events and payloads". Fields that only GitHub'
 from collections.abc import Mapping
 from typing import Final
 
-from coterie_protocols.clock.provenance import read_provenance
 from coterie_protocols.workflow.expressions.values import to_text
 from coterie_protocols.workflow.inputs import DISPATCH, stringify_inputs
 from coterie_protocols.workflow.model import Json, Strategy, Submission
+from coterie_protocols.workflow.run_metadata import RunMetadata
 from coterie_protocols.workflow.trigger_filters import get_string_at
 
 SERVER_URL: Final = "https://github.com"
-ORIGIN_KEY: Final = "origin"
-"""The git metadata key for the repository including its host, as in github.com/acme/app."""
-DIRECTORY_KEY: Final = "folder"
-"""The git metadata key for the hash of a repository's directory, used if the repository has no host."""
 PLACEHOLDER_RUN_NUMBERS: Final[Mapping[str, Json]] = {"run_id": "1", "run_number": "1", "run_attempt": "1"}
 """Placeholder run numbers for planning, since concurrency groups and names often use them before the run exists."""
 
 
-def get_host_urls(git: Mapping[str, str]) -> dict[str, str]:
+def get_host_urls(git: RunMetadata) -> dict[str, str]:
     """Return the `server_url`, `api_url` and `graphql_url` of the repository's host, which defaults to github.com.
 
     If only the server is known, assume the URL layout of GitHub's products, as GitHub's own tools do.
     """
-    server = git.get("server_url") or SERVER_URL
-    if api := git.get("api_url"):
-        return {"server_url": server, "api_url": api, "graphql_url": git.get("graphql_url", "")}
+    server = git.server_url or SERVER_URL
+    if api := git.api_url:
+        return {"server_url": server, "api_url": api, "graphql_url": git.graphql_url}
     if server == SERVER_URL or server.endswith(".ghe.com"):
         api = server.replace("://", "://api.", 1)
         return {"server_url": server, "api_url": api, "graphql_url": f"{api}/graphql"}
     return {"server_url": server, "api_url": f"{server}/api/v3", "graphql_url": f"{server}/api/graphql"}
 
 
-def build_repository_url(git: Mapping[str, str]) -> str:
-    return f"{get_host_urls(git)['server_url']}/{git.get('repository', '')}"
+def build_repository_url(git: RunMetadata) -> str:
+    return f"{get_host_urls(git)['server_url']}/{git.repository}"
 
 
-def build_static_github_context(event: str, payload: Mapping[str, Json], git: Mapping[str, str]) -> dict[str, Json]:
-    """Return the part of the `github` context that is available at planning time. `git` is `Submission.git`."""
+def build_static_github_context(event: str, payload: Mapping[str, Json], git: RunMetadata) -> dict[str, Json]:
+    """Return the part of the `github` context that is available at planning time."""
     return {
         **PLACEHOLDER_RUN_NUMBERS,
-        **git,
+        **git.to_map(),
         **get_host_urls(git),
-        "repository_owner": git.get("repository", "").partition("/")[0],
-        "triggering_actor": git.get("actor", ""),
+        "repository_owner": git.repository.partition("/")[0],
+        "triggering_actor": git.actor,
         "event_name": event,
         "event": dict(payload),
     }
@@ -73,33 +69,33 @@ def build_strategy_context(strategy: Strategy) -> dict[str, Json]:
 
 
 def complete_payload(
-    event: str, overrides: Mapping[str, Json], git: Mapping[str, str], workflow: str, inputs: Mapping[str, Json]
+    event: str, overrides: Mapping[str, Json], git: RunMetadata, workflow: str, inputs: Mapping[str, Json]
 ) -> dict[str, Json]:
     """Build the event payload for the file `workflow`. Values in `overrides` take precedence; `inputs` are typed."""
     defaults: dict[str, Json] = {
         "repository": build_repository_payload(git),
-        "sender": build_user_payload(git.get("actor", "")),
+        "sender": build_user_payload(git.actor),
     }
     if event in (DISPATCH, "schedule"):
         defaults["workflow"] = workflow
     if event == DISPATCH:
-        defaults["ref"] = git.get("ref", "")
+        defaults["ref"] = git.ref
         defaults["inputs"] = stringify_inputs(inputs)
     elif event == "push":
-        defaults |= {"ref": git.get("ref", ""), "after": git.get("sha", ""), "created": False, "deleted": False}
-        defaults |= {"forced": False, "pusher": {"name": git.get("actor", "")}}
+        defaults |= {"ref": git.ref, "after": git.sha, "created": False, "deleted": False}
+        defaults |= {"forced": False, "pusher": {"name": git.actor}}
     return {**defaults, **overrides}
 
 
-def build_repository_payload(git: Mapping[str, str]) -> dict[str, Json]:
+def build_repository_payload(git: RunMetadata) -> dict[str, Json]:
     """Build the `repository` object of a payload from a submission's git metadata."""
-    full_name = git.get("repository", "")
+    full_name = git.repository
     owner, _, name = full_name.rpartition("/")
     return {
         "name": name,
         "full_name": full_name,
         "owner": {"login": owner, "name": owner},
-        "default_branch": git.get("default_branch", "") or git.get("ref_name", ""),
+        "default_branch": git.default_branch or git.ref_name,
         "html_url": build_repository_url(git),
         "clone_url": f"{build_repository_url(git)}.git",
     }
@@ -110,38 +106,34 @@ def build_user_payload(name: str) -> dict[str, Json]:
     return {"login": name, "type": "User"}
 
 
-def merge_git_metadata(event: str, payload: Mapping[str, Json], git: Mapping[str, str]) -> dict[str, str]:
+def merge_git_metadata(event: str, payload: Mapping[str, Json], git: RunMetadata) -> RunMetadata:
     """Return the git metadata of the source tree, overridden by the values in the event payload.
 
     A poller's metadata is already complete.
     """
-    if (provenance := read_provenance(git)) is not None and provenance.is_fetched:
-        return dict(git)
-    overrides: dict[str, str] = {}
+    if (provenance := git.provenance) is not None and provenance.is_fetched:
+        return git
+    overrides = RunMetadata()
     if event == "push":
-        overrides = {"ref": get_string_at(payload, "ref"), "sha": get_string_at(payload, "after")}
+        overrides = RunMetadata(ref=get_string_at(payload, "ref"), sha=get_string_at(payload, "after"))
     elif event in ("pull_request", "pull_request_target"):
-        number = payload.get("number")
-        side_paths = ("pull_request", "head"), ("pull_request", "base")
-        overrides = {
-            "head_ref": get_string_at(payload, *side_paths[0], "ref"),
-            "base_ref": get_string_at(payload, *side_paths[1], "ref"),
-        }
-        overrides["sha"] = get_string_at(payload, "pull_request", "merge_commit_sha") or get_string_at(
-            payload, *side_paths[0], "sha"
+        number, merge = payload.get("number"), get_string_at(payload, "pull_request", "merge_commit_sha")
+        overrides = RunMetadata(
+            head_ref=get_string_at(payload, "pull_request", "head", "ref"),
+            base_ref=get_string_at(payload, "pull_request", "base", "ref"),
+            sha=merge or get_string_at(payload, "pull_request", "head", "sha"),
+            ref=f"refs/pull/{to_text(number)}/merge" if isinstance(number, int) else "",
         )
-        overrides["ref"] = f"refs/pull/{to_text(number)}/merge" if isinstance(number, int) else ""
-    overrides |= {
-        "actor": get_string_at(payload, "sender", "login"),
-        "repository": get_string_at(payload, "repository", "full_name"),
-    }
-    metadata = {**git, **{name: value for name, value in overrides.items() if value}}
-    return {**metadata, **parse_ref_metadata(metadata.get("ref", ""))}
+    overrides |= RunMetadata(
+        actor=get_string_at(payload, "sender", "login"), repository=get_string_at(payload, "repository", "full_name")
+    )
+    git |= overrides.drop_empty()
+    return git | parse_ref_metadata(git.ref)
 
 
-def parse_ref_metadata(ref: str) -> dict[str, str]:
-    """Return `ref_name` and `ref_type` for a full ref, or an empty dict for any other string."""
+def parse_ref_metadata(ref: str) -> RunMetadata:
+    """Return `ref_name` and `ref_type` for a full ref, or neither for any other string."""
     for prefix, kind in (("refs/heads/", "branch"), ("refs/tags/", "tag"), ("refs/pull/", "branch")):
         if ref.startswith(prefix):
-            return {"ref_name": ref.removeprefix(prefix), "ref_type": kind}
-    return {}
+            return RunMetadata(ref_name=ref.removeprefix(prefix), ref_type=kind)
+    return RunMetadata()

@@ -16,8 +16,6 @@ from coterie_protocols.clock.ops import (
     RunFacts,
     TaskSpec,
 )
-from coterie_protocols.clock.provenance import read_provenance
-from coterie_protocols.clock.submission import PAUSE_S_MAX
 from coterie_protocols.errors import InvalidWorkflow
 from coterie_protocols.names import RELEASE_LABEL
 from coterie_protocols.workflow.action_reference import iter_action_names
@@ -26,7 +24,6 @@ from coterie_protocols.workflow.calls import resolve_call
 from coterie_protocols.workflow.cleanup_jobs import may_run_after_cancellation
 from coterie_protocols.workflow.matrix_jobs import DEFERRED
 from coterie_protocols.workflow.model import (
-    DEBUG_KEY,
     DEFAULT_OPTIONS,
     Call,
     Concurrency,
@@ -35,11 +32,10 @@ from coterie_protocols.workflow.model import (
     RunOptions,
     Step,
     Submission,
-    is_trial,
 )
 from coterie_protocols.workflow.parser import parse_workflow_untrusted
+from coterie_protocols.workflow.run_metadata import RunMetadata
 from coterie_protocols.workflow.run_options import matches_matrix, will_run
-from coterie_protocols.workflow.static_contexts import ORIGIN_KEY
 from coterie_protocols.workflow.tags import group_tags_by_job
 
 if TYPE_CHECKING:
@@ -285,23 +281,19 @@ def build_run_facts(submission: Submission, placement: Placement) -> RunFacts:
         actions = {WHOLE_RUN: frozenset().union(*actions.values())}
     return RunFacts(
         repository=get_repository_name(git),
-        ref=_drop_if_too_long(git.get("ref", "")),
+        ref=_drop_if_too_long(git.ref),
         actions={job: tuple(sorted(used)) for job, used in actions.items() if used},
         tags=group_tags_by_job(submission.files.get(submission.plan.file, ""), placement),
         workflow=_drop_if_too_long(submission.plan.file),
-        provenance=read_provenance(git),
-        is_trial=is_trial(git),
-        pause_s=_parse_pause_s(git.get(DEBUG_KEY, "")),
+        provenance=git.provenance,
+        is_trial=git.is_trial,
+        pause_s=git.pause_s,
     )
 
 
-def _parse_pause_s(text: str) -> int:
-    return min(int(text), PAUSE_S_MAX) if text.isdecimal() and len(text) <= CHARS_MAX else 0
-
-
-def get_repository_name(git: Mapping[str, str]) -> str:
+def get_repository_name(git: RunMetadata) -> str:
     """Return the repository name in the format of `RunFacts`."""
-    return _drop_if_too_long(git.get(ORIGIN_KEY) or git.get("repository", "").lower())
+    return _drop_if_too_long(git.origin or git.repository.lower())
 
 
 def limit_run_facts(facts: RunFacts) -> RunFacts:

@@ -7,6 +7,7 @@ from pathlib import Path
 
 import pytest
 
+from coterie_protocols.workflow.run_metadata import RunMetadata
 from support.cli_runner import Cli
 from support.fake_daemon import OTHER, PEER, RUN, RUN_2, FakeDaemon, make_job_view, make_run_view
 
@@ -227,17 +228,17 @@ def test_submit_includes_git_metadata(cli: Cli, fake_daemon: FakeDaemon, workflo
     git("add", ".")
     git("commit", "-qm", "first")
     cli("workflow", "submit", str(workflow))
-    assert fake_daemon.submitted[0].git == {
-        "sha": git("rev-parse", "HEAD"),
-        "ref": "refs/heads/trunk",
-        "ref_name": "trunk",
-        "ref_type": "branch",
-        "repository": "office/tools",
-        "origin": "example.org/office/tools",
-        "server_url": "https://example.org",
-        "actor": "Ada",
-        "title": "first",
-    }
+    assert fake_daemon.submitted[0].git == RunMetadata(
+        sha=git("rev-parse", "HEAD"),
+        ref="refs/heads/trunk",
+        ref_name="trunk",
+        ref_type="branch",
+        repository="office/tools",
+        origin="example.org/office/tools",
+        server_url="https://example.org",
+        actor="Ada",
+        title="first",
+    )
 
 
 @pytest.mark.parametrize(

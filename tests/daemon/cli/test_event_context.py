@@ -124,8 +124,8 @@ def test_run_and_submit_choose_the_same_default_event(
 def test_a_submitted_pull_request_has_its_own_ref(tree: Path, cli: Cli, fake_daemon: FakeDaemon) -> None:
     cli("workflow", "submit", str(tree / "pr.yml"))
     [request] = fake_daemon.submitted
-    assert (request.git["head_ref"], request.git["base_ref"]) == ("topic", "main")
-    assert request.git["ref"] == f"refs/pull/{request.payload['number']}/merge"
+    assert (request.git.head_ref, request.git.base_ref) == ("topic", "main")
+    assert request.git.ref == f"refs/pull/{request.payload['number']}/merge"
 
 
 def test_run_numbers_increase_per_workflow(tree: Path, cli: Cli) -> None:

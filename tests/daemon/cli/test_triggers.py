@@ -52,7 +52,7 @@ def test_a_workflow_is_registered_with_its_rules(cli: Cli, triggers: FakeTrigger
     (request,) = triggers.requests
     assert (request.name, request.missed, request.overlap) == ("mine", "all", "skip")
     assert (request.submit.file, request.submit.text, request.submit.retries) == (".github/workflows/ci.yml", CI, 2)
-    assert request.submit.git["repository"] == "app"
+    assert request.submit.git.repository == "app"
 
 
 def test_engine_file_is_registered_with_cron_schedules(cli: Cli, triggers: FakeTriggers, tmp_path: Path) -> None:

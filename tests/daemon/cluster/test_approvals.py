@@ -17,6 +17,7 @@ from coterie_protocols.identity import PeerId
 from coterie_protocols.workflow.document import decode_submission_untrusted
 from coterie_protocols.workflow.environments import EnvironmentRules
 from coterie_protocols.workflow.model import Submission
+from coterie_protocols.workflow.run_metadata import RunMetadata
 from coterie_protocols.workflow.sealed_secrets import open_sealed_untrusted
 from coterie_protocols.workflow.secret_validation import BadValue
 from protocols.builders import EventBuilder, key
@@ -30,7 +31,7 @@ jobs:
     environment: prod
     steps: [{run: 'echo "${{ secrets.KEY }} ${{ secrets.TOKEN }} ${{ vars.WHERE }}"'}]
 """
-PUSH = SubmitRequest("ci.yml", DEPLOYS, "push", git={"ref": "refs/heads/main", "ref_name": "main"})
+PUSH = SubmitRequest("ci.yml", DEPLOYS, "push", git=RunMetadata(ref="refs/heads/main", ref_name="main"))
 REQUEST = {"head": {"repo": {"full_name": "eve/app"}}, "base": {"repo": {"full_name": "acme/app"}}}
 FORK = {"action": "opened", "pull_request": REQUEST}
 MAIN = EnvironmentRules(("main",))
@@ -85,7 +86,7 @@ def test_invalid_rules_are_rejected(tmp_path: Path, name: str, rules: Environmen
 async def test_environment_secrets_are_withheld_when_the_rules_deny_the_run(tmp_path: Path) -> None:
     harness = ServiceHarness(tmp_path, slots=0)
     populate_stores(harness).environments.set("prod", "", MAIN)
-    side = {"ref": "refs/heads/side", "ref_name": "side"}
+    side = RunMetadata(ref="refs/heads/side", ref_name="side")
     async with harness.peer_harness.start():
         for request, secrets, variables, denial in (
             (PUSH, {"": {"TOKEN": "2"}, "prod": {"KEY": "1"}}, {"prod": {"WHERE": "here"}}, ""),

@@ -12,6 +12,7 @@ from coterie_protocols.clock.ops import RunId
 from coterie_protocols.errors import InvalidWorkflow, NotAllowed, NotFound, UserError
 from coterie_protocols.scheduling.run_numbers import to_numeric_id
 from coterie_protocols.workflow.document import decode_submission_untrusted
+from coterie_protocols.workflow.run_metadata import RunMetadata
 from protocols.builders import EventBuilder, claim, key, run_of, submit
 from support.growth import has_linear_line_count
 from support.service_harness import INVALID_WORKFLOW_TEXT, OTHER, REQUEST, ServiceHarness, make_two_member_harness
@@ -111,12 +112,12 @@ def test_stop_sets_the_stopping_event(harness: ServiceHarness) -> None:
 
 async def test_a_submission_is_planned_and_stored(harness: ServiceHarness, autojump_clock: MockClock) -> None:
     async with harness.peer_harness.start():
-        view = await harness.service.submit(replace(REQUEST, payload={"ref": "main"}, git={"sha": "1" * 40}))
+        view = await harness.service.submit(replace(REQUEST, payload={"ref": "main"}, git=RunMetadata(sha="1" * 40)))
     assert [job.id for job in view.jobs] == ["build", "test (a)", "test (b)"]
     (run,) = harness.peer_harness.replica.state.runs
     assert run.submission is not None
     submission = decode_submission_untrusted(harness.blobs.get_path(run.submission.op.plan).read_bytes())
-    assert (submission.event, submission.payload["ref"], submission.git["sha"]) == ("push", "main", "1" * 40)
+    assert (submission.event, submission.payload["ref"], submission.git.sha) == ("push", "main", "1" * 40)
     assert submission.payload["after"] == "1" * 40  # Missing payload fields get defaults.
 
 

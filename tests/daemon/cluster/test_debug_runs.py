@@ -21,7 +21,6 @@ from coterie.formats.debug_protocol import Data, DebugChannel, Describe, OpenShe
 from coterie.store.blobs import BlobStore
 from coterie_protocols.clock.op_encoding import op_to_value
 from coterie_protocols.clock.ops import RULES_V3, Note, Rerun, RunFacts, RunId, Submit, TriggerKey
-from coterie_protocols.clock.provenance import read_provenance
 from coterie_protocols.effects import StartTask
 from coterie_protocols.errors import NotAllowed, UserError
 from coterie_protocols.names import RELEASE_LABEL
@@ -32,13 +31,14 @@ from coterie_protocols.scheduling.reruns import get_reused_results
 from coterie_protocols.scheduling.task_facts import collect_task_facts
 from coterie_protocols.sync.messages import FINALITY_VERSION
 from coterie_protocols.workflow.environments import get_denial_reason
+from coterie_protocols.workflow.run_metadata import RunMetadata
 from daemon.cluster.test_shared_values import ADMIN, APP, FETCHED, PUSH, SUBMITTER, WORKER, Member, Team
 from protocols.builders import EventBuilder, claim, done, key, run_of, submit
 from support.service_harness import REQUEST, ServiceHarness
 
 DEBUG = replace(submit(), facts=RunFacts(pause_s=60), rules=RULES_V3)
 SHA = "1" * 40
-PLAIN = replace(PUSH, text=PUSH.text.replace("    environment: prod\n", ""), git={**PUSH.git, "sha": SHA})
+PLAIN = replace(PUSH, text=PUSH.text.replace("    environment: prod\n", ""), git=PUSH.git | RunMetadata(sha=SHA))
 
 
 @pytest.fixture
@@ -77,7 +77,7 @@ async def test_a_debug_rerun_has_its_requesters_secrets_and_reports_nothing(
         assert admin.start_job(first)[1].keys() == {"KEY", "TOKEN"}
         run = (await admin.harness.service.rerun(first, RerunRequest(failed=True, pause_s=60))).run
         assert admin.start_job(run)[1] == {"TOKEN": "shared"}
-        assert read_provenance(admin.read_plan(run).git) == replace(FETCHED, is_fetched=False)
+        assert admin.read_plan(run).git.provenance == replace(FETCHED, is_fetched=False)
         replica = admin.harness.peer_harness.replica
         queries = replica.runs, replica.coterie.repositories
         commit = find_commit(replica.runs.get(first), *queries)

@@ -21,6 +21,7 @@ from coterie_protocols.encoding import blob_cid_from_digest
 from coterie_protocols.errors import NotFound
 from coterie_protocols.identity import PeerId
 from coterie_protocols.scheduling.step_records import Annotation, JobSteps, StepRecord, encode_steps
+from coterie_protocols.workflow.run_metadata import RunMetadata
 from protocols.builders import EventBuilder, claim, done, run_of, spec, submit
 from support.fake_daemon import RUN, T0, FakeDaemon
 from support.service_harness import OTHER, REQUEST, ServiceHarness, make_two_member_harness
@@ -122,7 +123,9 @@ async def test_a_run_is_found_by_its_commit(tmp_path: Path) -> None:
     _, harness = make_two_member_harness(tmp_path)
     async with harness.peer_harness.start():
         payload = {"head_commit": {"message": "Fix the parser\n\nIt crashed."}}
-        run = (await harness.service.submit(replace(REQUEST, payload=payload, git={"sha": "c0ffee" * 6 + "beef"}))).run
+        run = (
+            await harness.service.submit(replace(REQUEST, payload=payload, git=RunMetadata(sha="c0ffee" * 6 + "beef")))
+        ).run
         await harness.service.submit(REQUEST)
         overview = OverviewService(harness.service)
         assert await list_run_ids(overview, text="fix THE") == await list_run_ids(overview, text="c0ffeec0") == [run]

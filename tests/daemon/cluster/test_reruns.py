@@ -18,6 +18,7 @@ from coterie_protocols.stimuli import TaskResult
 from coterie_protocols.workflow.document import decode_submission_untrusted
 from coterie_protocols.workflow.environments import EnvironmentRules
 from coterie_protocols.workflow.model import Submission
+from coterie_protocols.workflow.run_metadata import RunMetadata
 from coterie_protocols.workflow.sealed_secrets import open_sealed_untrusted
 from protocols.builders import EventBuilder, key
 from support.peer_helpers import decode_stored_event
@@ -53,7 +54,7 @@ def read_submission(harness: ServiceHarness, run: str) -> Submission:
 
 async def test_only_failed_jobs_rerun_with_the_same_plan(harness: ServiceHarness, autojump_clock: MockClock) -> None:
     async with harness.peer_harness.start():
-        first = await run_to_completion(harness, replace(REQUEST, git={"sha": "1" * 40}, variables={"V": "1"}))
+        first = await run_to_completion(harness, replace(REQUEST, git=RunMetadata(sha="1" * 40), variables={"V": "1"}))
         harness.peer_harness.runner.finish("test (b)", TaskResult("success"))
         second = await harness.service.rerun(first.run[:9], RerunRequest(failed=True))
         assert (second.rerun_of, second.run_attempt, second.status) == (first.run, 2, "running")

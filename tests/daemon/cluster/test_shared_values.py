@@ -35,6 +35,7 @@ from coterie_protocols.sync.message_encoding import encode_message
 from coterie_protocols.sync.messages import FINALITY_VERSION, HORIZON_PARTS_VERSION, Announcement
 from coterie_protocols.workflow.document import decode_submission_untrusted
 from coterie_protocols.workflow.model import Submission
+from coterie_protocols.workflow.run_metadata import RunMetadata
 from coterie_protocols.workflow.sealed_secrets import (
     NotARecipient,
     open_sealed_untrusted,
@@ -60,7 +61,7 @@ jobs:
 """
 ONLY_DOCS = Policy(repositories=("git.example.org/acme/docs",))
 _NUMBERS = count(1)
-PUSH = SubmitRequest("ci.yml", DEPLOY, "push", git={"ref": "refs/heads/main"}, repositories=(APP.name,))
+PUSH = SubmitRequest("ci.yml", DEPLOY, "push", git=RunMetadata(ref="refs/heads/main"), repositories=(APP.name,))
 
 
 @dataclass
@@ -288,7 +289,10 @@ async def test_protected_secrets_require_a_commit_that_a_poller_fetched(team: Te
         assert admin.start_job(await admin.submit(provenance=FETCHED)) == ("", {"TOKEN": "first", "KEY": "protected"})
         for run, reason in (
             (await admin.submit(), "that Coterie fetched"),
-            (await admin.submit(replace(PUSH, git={"ref": "refs/heads/side"}), FETCHED), "restricted to the branch"),
+            (
+                await admin.submit(replace(PUSH, git=RunMetadata(ref="refs/heads/side")), FETCHED),
+                "restricted to the branch",
+            ),
         ):
             denial, secrets = admin.start_job(run)
             assert (reason in denial, secrets) == (True, {"TOKEN": "first"})

@@ -17,6 +17,7 @@ from coterie_protocols.scheduling.run_numbers import to_numeric_id
 from coterie_protocols.stimuli import DeadlineReached
 from coterie_protocols.workflow.document import decode_submission_untrusted
 from coterie_protocols.workflow.model import Submission
+from coterie_protocols.workflow.run_metadata import RunMetadata
 from protocols.builders import register
 from protocols.right_vectors import ANNA, BEN, build_coterie
 from support.service_harness import ServiceHarness
@@ -34,7 +35,7 @@ NIGHTLY_REQUEST = SubmitRequest(
     ".github/workflows/nightly.yml",
     NIGHTLY,
     "",
-    git={"sha": "1" * 40, "ref": "refs/heads/main", "ref_name": "main", "repository": "acme/app", "actor": "ada"},
+    git=RunMetadata(sha="1" * 40, ref="refs/heads/main", ref_name="main", repository="acme/app", actor="ada"),
     secrets={"TOKEN": "hush"},
     variables={"PLACE": "here"},
 )
@@ -91,7 +92,7 @@ async def test_a_registered_workflow_runs_on_its_schedule(
         assert submission.payload["schedule"] == "*/5 * * * *"
         assert submission.payload["workflow"] == ".github/workflows/nightly.yml"
         assert submission.inputs == {}
-        assert submission.git["sha"] == "1" * 40
+        assert submission.git.sha == "1" * 40
         assert submission.variables == {"": {"PLACE": "here"}}
         assert submission.secrets
         assert "hush" not in submission.secrets
@@ -126,7 +127,7 @@ async def test_events_trigger_matching_workflows_and_report_the_reason(
         assert not started
         assert reason.startswith("it is not triggered by issues; its triggers are ")
         (run,) = list_runs(harness)
-        assert read_submission(harness, run.run).git["sha"] == "2" * 40
+        assert read_submission(harness, run.run).git.sha == "2" * 40
 
 
 async def test_a_dispatch_has_typed_inputs_and_string_inputs_in_its_payload(
@@ -175,7 +176,7 @@ jobs: {a: {runs-on: nowhere, steps: [{run: 'true'}]}}
     registry = make_registry(harness)
     async with harness.peer_harness.start():
         await registry.register(make_register_request())
-        await registry.register(make_register_request(text=report, git={**NIGHTLY_REQUEST.git, "actor": "bob"}))
+        await registry.register(make_register_request(text=report, git=NIGHTLY_REQUEST.git | RunMetadata(actor="bob")))
         run = await harness.service.submit(replace(NIGHTLY_REQUEST, event="workflow_dispatch"))
         await harness.service.cancel(run.run, "enough")
         await trio.testing.wait_all_tasks_blocked()
@@ -185,7 +186,7 @@ jobs: {a: {runs-on: nowhere, steps: [{run: 'true'}]}}
         assert payload["workflow_run"]["conclusion"] == "cancelled"
         assert payload["workflow_run"]["head_branch"] == "main"
         assert payload["workflow_run"]["id"] == to_numeric_id(run.run)
-        assert read_submission(harness, following.run).git["actor"] == "ada"
+        assert read_submission(harness, following.run).git.actor == "ada"
 
 
 async def test_invalid_and_call_only_workflows_cannot_be_registered(

@@ -15,6 +15,7 @@ from coterie_protocols.clock.ops import Note
 from coterie_protocols.errors import NotAllowed, UserError
 from coterie_protocols.scheduling.notes import ALL_RUNS, LINK_URLS_TOPIC
 from coterie_protocols.stimuli import TaskResult
+from coterie_protocols.workflow.run_metadata import RunMetadata
 from protocols.builders import EventBuilder, key
 from support.service_harness import REQUEST, WORKFLOW_TEXT, ServiceHarness, make_two_member_harness
 
@@ -42,7 +43,7 @@ async def test_a_run_link_shows_the_failure_and_log_as_text(tmp_path: Path) -> N
     harness = ServiceHarness(tmp_path)
     peer = harness.peer_harness
     async with peer.start():
-        git = {"sha": "a" * 40, "actor": "<b>bert", "origin": "git.example.org/acme/app"}
+        git = RunMetadata(sha="a" * 40, actor="<b>bert", origin="git.example.org/acme/app")
         run = (await harness.service.submit(replace(REQUEST, text=f"run-name: <i>\n{WORKFLOW_TEXT}", git=git))).run
         peer.runner.finish("build", TaskResult("failure", reason="<script>"))
         await harness.wait_for_status(run, "failure")

@@ -8,7 +8,6 @@ import pytest
 
 from coterie.forge.clients import ForgeClients
 from coterie.forge.sync.locations import locate
-from coterie_protocols.clock.provenance import read_provenance
 from coterie_protocols.errors import UserError
 from support.fake_forge.forge import FakeForge
 from support.fake_forge.server import serve_forge
@@ -48,9 +47,9 @@ async def test_a_pull_request_on_forgejo_runs_and_one_from_a_fork_waits(
         repo.pulls.append({"number": number, "state": "open", "head": head, "base": {"ref": "main"}})
     await harness.poll()
     own, approval = harness.list_plans()
-    assert (own.plan.file, own.git["ref"]) == (".forgejo/workflows/ci.yml", "refs/pull/1/merge")
-    assert (own.payload["action"], own.git["api_url"]) == ("opened", f"{forgejo.url}/api/v1")
-    assert (approval.plan.file, read_provenance(approval.git).pull_request) == ("fork-approval", 2)
+    assert (own.plan.file, own.git.ref) == (".forgejo/workflows/ci.yml", "refs/pull/1/merge")
+    assert (own.payload["action"], own.git.api_url) == ("opened", f"{forgejo.url}/api/v1")
+    assert (approval.plan.file, approval.git.provenance.pull_request) == ("fork-approval", 2)
 
 
 @pytest.mark.parametrize("url", ["git@forge.test:Acme/app.git", "ssh://git@forge.test:2222/Acme/app"])
@@ -82,4 +81,4 @@ async def test_a_server_without_a_forge_is_polled_over_ssh(
     commit = work.commit({f"{WORKFLOWS_DIR}/ci.yml": f"on: push\n{JOBS}"})
     await harness.poll()
     assert (view.repository, view.host_type) == ("server.test/team/app", "git")
-    assert [plan.git["sha"] for plan in harness.list_plans()] == [commit]
+    assert [plan.git.sha for plan in harness.list_plans()] == [commit]

@@ -82,8 +82,8 @@ async def test_a_pull_request_runs_its_merge_commit_until_it_conflicts(
     await harness.poll()
     (plan,) = harness.list_plans()
     mirror = WorkTree((await harness.service.find_access(view.id)).git_dir)
-    assert mirror.git("rev-parse", f"{plan.git['sha']}^@").split() == [base, pull["head"]["sha"]]
-    assert (plan.payload["action"], plan.git["ref"], plan.git["head_ref"]) == ("opened", "refs/pull/1/merge", "fix")
+    assert mirror.git("rev-parse", f"{plan.git.sha}^@").split() == [base, pull["head"]["sha"]]
+    assert (plan.payload["action"], plan.git.ref, plan.git.head_ref) == ("opened", "refs/pull/1/merge", "fix")
     pull["head"]["sha"] = push(github, "refs/pull/1/head", {"a": "3\n"})
     await harness.poll()
     assert harness.service.list_repositories()[0].problems == ("pull request #1 does not run: it has merge conflicts",)
@@ -91,7 +91,7 @@ async def test_a_pull_request_runs_its_merge_commit_until_it_conflicts(
     await harness.poll()
     _, closed = harness.list_plans()
     assert (closed.payload["action"], closed.payload["pull_request"]["merged"]) == ("closed", True)
-    assert (closed.git["ref"], closed.git["sha"], closed.git["actor"]) == ("refs/heads/main", base, "bob")
+    assert (closed.git.ref, closed.git.sha, closed.git.actor) == ("refs/heads/main", base, "bob")
 
 
 async def test_a_fork_waits_for_approval_and_pull_request_target_is_opt_in(
@@ -110,7 +110,7 @@ async def test_a_fork_waits_for_approval_and_pull_request_target_is_opt_in(
     open_pull_request(github, {CI: f"on: issues\n{JOBS}"})
     await harness.poll()
     _, target = harness.list_plans()
-    assert (target.event, target.git["sha"]) == ("pull_request_target", github.state.repos["acme/app"].commit)
+    assert (target.event, target.git.sha) == ("pull_request_target", github.state.repos["acme/app"].commit)
     assert get_cache_scopes(target)[0].endswith("@refs/pull/2/merge")
 
 
@@ -210,7 +210,7 @@ async def test_merge_queues_and_new_releases_run(harness: RepositoryHarness, git
     repo.releases.append({"id": 2, "tag_name": "v2"})
     await harness.poll()
     await harness.poll()
-    events = [(plan.event, plan.git["sha"]) for plan in harness.list_plans()]
+    events = [(plan.event, plan.git.sha) for plan in harness.list_plans()]
     assert events == [("merge_group", queued), ("release", released)]
 
 
@@ -296,7 +296,7 @@ async def test_the_first_push_to_a_newly_discovered_repository_runs(
     open_pull_request(github, {"b": "1"})  # pull requests need a setting
     created = github.state.push("acme/new", {CI: f"# P2P: p2p-only\non: push\n{JOBS}"})
     await harness.poll()
-    assert [(plan.git["sha"], plan.git["actor"]) for plan in harness.list_plans()] == [(created.commit, "ada")]
+    assert [(plan.git.sha, plan.git.actor) for plan in harness.list_plans()] == [(created.commit, "ada")]
 
 
 async def test_settings_that_use_a_former_name_are_listed_as_problems(

@@ -130,7 +130,7 @@ async def test_a_renamed_repository_keeps_its_cursors_and_run_numbers(harness: P
         commit = work.commit({".github/workflows/a.yml": workflow, "a": text})
         harness.lists["acme"] = [harness.make_summary(name, commit, host_id="7")]
         await harness.poll()
-    runs = [(plan.git["repository"], plan.git["run_number"]) for plan in harness.list_plans()]
+    runs = [(plan.git.repository, plan.git.run_number) for plan in harness.list_plans()]
     assert runs == [("acme/app", "1"), ("acme/shop", "2")]
     assert list(harness.list_registered()) == ["acme/shop:.github/workflows/a.yml"]
 

@@ -23,6 +23,7 @@ from coterie_protocols.scheduling.repositories import Repository
 from coterie_protocols.workflow.document import encode_submission
 from coterie_protocols.workflow.model import Submission
 from coterie_protocols.workflow.plan import plan_workflow
+from coterie_protocols.workflow.run_metadata import RunMetadata
 from coterie_protocols.workflow.token_permissions import WRITE_ALL
 from protocols.builders import EventBuilder, claim, done, run_of, submit
 from support.service_harness import ServiceHarness
@@ -41,7 +42,7 @@ async def request_token(
     tmp_path, provenance=FETCHED, *, asker=2, has_ended=False, is_enabled=True, app=None, pause_s=0
 ):
     """Return the reply to member `asker`, which wants all permissions for a task that member 2 has claimed."""
-    submission = Submission(plan_workflow("ci.yml", WORKFLOW), "push", {}, {}, {}, {"ci.yml": WORKFLOW})
+    submission = Submission(plan_workflow("ci.yml", WORKFLOW), "push", {}, {}, RunMetadata(), {"ci.yml": WORKFLOW})
     history, blobs = EventBuilder(), BlobStore(tmp_path / "blobs", 10_000_000)
     plan = blobs.put(encode_submission(submission))
     blobs.close()

@@ -7,7 +7,6 @@ import pytest
 
 from coterie.cluster.repository_records import EDIT_PENDING, build_job_push_key, record_job_edit, record_job_push
 from coterie.cluster.requests import SubmitRequest, TriggerRequest
-from coterie_protocols.clock.provenance import read_provenance
 from coterie_protocols.errors import UserError
 from support.git_repository import WorkTree
 from support.repository_harness import JOBS, WORKFLOWS_DIR, RepositoryHarness
@@ -31,7 +30,7 @@ async def add(harness: RepositoryHarness, workflow: str, name: str = "app") -> W
 
 
 def list_events(harness: RepositoryHarness) -> list[tuple[str, str, str]]:
-    return [(plan.event, plan.git["ref_name"], plan.git["sha"]) for plan in harness.list_plans()]
+    return [(plan.event, plan.git.ref_name, plan.git.sha) for plan in harness.list_plans()]
 
 
 async def test_the_first_push_a_rollback_and_a_recreated_tag_all_run(harness: RepositoryHarness) -> None:
@@ -70,7 +69,7 @@ async def test_creating_and_deleting_a_branch_are_events(harness: RepositoryHarn
     for options in ((), ("-D",)):
         work.git("branch", *options, "preview")
         await harness.poll()
-    assert [(plan.event, plan.git["ref_name"], plan.payload["ref"]) for plan in harness.list_plans()] == [
+    assert [(plan.event, plan.git.ref_name, plan.payload["ref"]) for plan in harness.list_plans()] == [
         ("create", "preview", "preview"),
         ("delete", "main", "preview"),
     ]
@@ -118,7 +117,7 @@ async def test_a_dispatch_runs_the_requested_ref(harness: RepositoryHarness) -> 
         (outcome,) = await harness.registry.trigger(TriggerRequest("workflow_dispatch", payload, workflow="ci.yml"))
     assert "has no branch or tag missing" in outcome.reason
     assert list_events(harness) == [("workflow_dispatch", "v1", tagged), ("workflow_dispatch", "main", head)]
-    assert all(read_provenance(plan.git).is_fetched for plan in harness.list_plans())
+    assert all(plan.git.provenance.is_fetched for plan in harness.list_plans())
 
 
 async def test_a_schedule_fetches_the_newest_commit_first(harness: RepositoryHarness) -> None:

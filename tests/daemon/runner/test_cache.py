@@ -11,10 +11,11 @@ import pytest
 
 from coterie.runner.caches import SCOPE_CHARS_MAX, compute_cache_version, find_matching_caches, get_cache_scopes
 from coterie_protocols.clock.ops import Cache
-from coterie_protocols.clock.provenance import Provenance, replace_provenance
+from coterie_protocols.clock.provenance import Provenance
 from coterie_protocols.encoding import Cid
-from coterie_protocols.workflow.model import TRIAL_KEY, Submission
+from coterie_protocols.workflow.model import Submission
 from coterie_protocols.workflow.plan import plan_workflow
+from coterie_protocols.workflow.run_metadata import RunMetadata
 from support.runner_harness import RunnerHarness
 
 BLOB = Cid("bafkrei" + 52 * "a")
@@ -144,7 +145,7 @@ GIT_CONTEXT = {
 
 def scopes(event: str = "push", payload: dict[str, object] | None = None, **git: str) -> tuple[str, ...]:
     plan = plan_workflow("ci.yml", "on: push\njobs: {a: {runs-on: x, steps: [{run: y}]}}", event="push")
-    return get_cache_scopes(Submission(plan, event, payload or {}, {}, {**GIT_CONTEXT, **git}))
+    return get_cache_scopes(Submission(plan, event, payload or {}, {}, RunMetadata.from_map(GIT_CONTEXT | git)))
 
 
 def test_a_pull_request_reads_the_caches_of_its_base_and_writes_its_own() -> None:
@@ -160,14 +161,14 @@ def test_a_pull_request_reads_the_caches_of_its_base_and_writes_its_own() -> Non
 
 def test_no_run_with_secrets_reads_the_caches_of_a_fork() -> None:
     target = Provenance("a1", "gitea", is_added=True, is_fetched=True, pull_request=7)
-    written, *readable = scopes("pull_request", **replace_provenance({}, replace(target, is_fork=True)))
+    written, *readable = scopes("pull_request", **RunMetadata().with_provenance(replace(target, is_fork=True)).to_map())
     assert readable == ["a1@refs/heads/main"]
     for event in ("pull_request_target", "pull_request"):
-        assert written not in scopes(event, **replace_provenance({}, target))
+        assert written not in scopes(event, **RunMetadata().with_provenance(target).to_map())
 
 
 def test_a_trial_run_reads_the_caches_of_its_branch_but_never_writes_them() -> None:
-    written, *readable = scopes(ref="refs/heads/topic", **{TRIAL_KEY: "true"})
+    written, *readable = scopes(ref="refs/heads/topic", uncommitted="true")
     assert tuple(readable) == scopes(ref="refs/heads/topic")
     assert written not in readable
 

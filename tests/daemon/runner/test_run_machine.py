@@ -12,6 +12,7 @@ from coterie_protocols.clock.ops import Status
 from coterie_protocols.errors import UserError
 from coterie_protocols.workflow.model import Call, Concurrency, PlannedJob, Submission
 from coterie_protocols.workflow.plan import plan_workflow
+from coterie_protocols.workflow.run_metadata import RunMetadata
 from coterie_protocols.workflow.run_options import select_jobs
 
 CALL = Call("./called.yml")
@@ -20,7 +21,7 @@ CALL = Call("./called.yml")
 def make_workflow(jobs: str, caller: MatrixJob | None = None) -> WorkflowInstance:
     plan = plan_workflow("t.yml", "on: push\njobs:\n" + indent(dedent(jobs).strip(), "  "), event="push")
     return WorkflowInstance(
-        Submission(plan=plan, event="push", payload={}, inputs={}, git={}),
+        Submission(plan=plan, event="push", payload={}, inputs={}, git=RunMetadata()),
         RunValues(),
         prefix=f"{caller.id} / " if caller else "",
         caller=caller,

@@ -13,6 +13,7 @@ from coterie_protocols.identity import SigningKey
 from coterie_protocols.workflow.document import encode_submission
 from coterie_protocols.workflow.model import Submission
 from coterie_protocols.workflow.plan import plan_workflow
+from coterie_protocols.workflow.run_metadata import RunMetadata
 from coterie_protocols.workflow.sealed_secrets import RANDOM_BYTES, NotARecipient, ScopedValues, seal
 from support.runner_harness import SHORT_GRACE, RunnerHarness, get_wall_ms, make_single_job_workflow
 
@@ -32,7 +33,7 @@ def make_sealed_task(
     plan = plan_workflow("test.yml", workflow, event="push")
     plan = replace(plan, jobs=tuple(replace(job, environment=environment) for job in plan.jobs))
     sealed = seal(secrets, SUBMITTER.peer_id, [WORKER.peer_id], bytes(RANDOM_BYTES)) if secrets else ""
-    submission = Submission(plan, "push", {}, {}, {}, variables=VARIABLES, secrets=sealed)
+    submission = Submission(plan, "push", {}, {}, RunMetadata(), variables=VARIABLES, secrets=sealed)
     base_task = harness.make_task(workflow)
     return replace(base_task, plan=harness.blobs.put(encode_submission(submission)), submitter=submitter.peer_id)
 

@@ -7,6 +7,7 @@ from coterie_protocols.workflow.calls import find_called_workflows, resolve_call
 from coterie_protocols.workflow.deferred_jobs import add_called_labels, evaluate_call_arguments, expand_job, plan_call
 from coterie_protocols.workflow.model import Json, PlannedJob, Submission
 from coterie_protocols.workflow.plan import UnplannableWorkflow, plan_workflow
+from coterie_protocols.workflow.run_metadata import RunMetadata
 from coterie_protocols.workflow.static_contexts import build_static_github_context
 
 MAIN = """
@@ -39,7 +40,7 @@ jobs:
 """
 MORE = "on: workflow_call\njobs: {a: {runs-on: x, steps: [{run: a}]}}"
 FILES = {"./.github/workflows/ship.yml": SHIP, "./.github/workflows/more.yml": MORE}
-GIT = {"repository": "o/r", "actor": "ann"}
+GIT = RunMetadata(repository="o/r", actor="ann")
 
 
 def submitted(main: str = MAIN, files: dict[str, str] = FILES) -> Submission:

@@ -34,6 +34,7 @@ from coterie_protocols.workflow.model import (
 )
 from coterie_protocols.workflow.plan import plan_workflow
 from coterie_protocols.workflow.plan_report import plan_to_json
+from coterie_protocols.workflow.run_metadata import RunMetadata
 
 TEXT = """
 on: {workflow_dispatch: {inputs: {n: {type: number, default: 1}}}}
@@ -52,7 +53,7 @@ jobs:
 
 def submission() -> Submission:
     payload: dict[str, Json] = {"x": [1, {"y": None}]}
-    return Submission(plan_workflow("ci.yml", TEXT), "workflow_dispatch", payload, {"n": 1}, {"sha": "s"})
+    return Submission(plan_workflow("ci.yml", TEXT), "workflow_dispatch", payload, {"n": 1}, RunMetadata(sha="s"))
 
 
 def test_planned_submission_round_trips() -> None:
@@ -73,7 +74,7 @@ def test_matrix_jobs_share_their_steps() -> None:
     script = "x" * 10_000
     strategy = f"strategy: {{matrix: {{v: {list(range(200))}}}}}"
     text = f"on: push\njobs: {{a: {{runs-on: x, {strategy}, steps: [{{run: {script}}}]}}}}"
-    data = encode_submission(Submission(plan_workflow("ci.yml", text, event="push"), "push", {}, {}, {}))
+    data = encode_submission(Submission(plan_workflow("ci.yml", text, event="push"), "push", {}, {}, RunMetadata()))
     assert len(data) < 60_000
     jobs = decode_submission_untrusted(data).plan.jobs
     assert len({id(job.steps) for job in jobs}) == 1
@@ -161,7 +162,7 @@ OBJECTS = st.dictionaries(NAMES, JSON, max_size=2)
 @given(
     st.builds(
         Submission,
-        *(PLANS, NAMES, OBJECTS, OBJECTS, TEXTS),
+        *(PLANS, NAMES, OBJECTS, OBJECTS, TEXTS.map(RunMetadata.from_map)),
         files=TEXTS,
         variables=st.dictionaries(NAMES, TEXTS, max_size=2),
         secrets=NAMES,
@@ -245,7 +246,7 @@ def test_garbage_is_a_bad_message(data: bytes) -> None:
 @pytest.mark.parametrize("payload", [{"x": float("nan")}, {"x": "\ud800"}, {"x": "y" * SUBMISSION_BYTES_MAX}])
 def test_value_that_json_cannot_encode_is_a_user_error(payload: Any) -> None:
     with pytest.raises(UserError):
-        encode_submission(Submission(submission().plan, "push", payload, {}, {}))
+        encode_submission(Submission(submission().plan, "push", payload, {}, RunMetadata()))
 
 
 def test_a_plan_as_json_has_stable_keys() -> None:

@@ -18,10 +18,11 @@ from coterie_protocols.workflow.environments import (
 )
 from coterie_protocols.workflow.model import Submission
 from coterie_protocols.workflow.plan import plan_workflow
+from coterie_protocols.workflow.run_metadata import RunMetadata
 from coterie_protocols.workflow.task_specs import build_task_specs
 
 ANNA, BERT = PeerId("anna"), PeerId("bert")
-MAIN = {"ref": "refs/heads/main"}
+MAIN = RunMetadata(ref="refs/heads/main")
 
 
 @pytest.mark.parametrize(
@@ -70,7 +71,7 @@ def test_fork_pull_request_is_detected_from_its_payload(event: str, payload: dic
 def test_run_cannot_read_a_restricted_environment() -> None:
     rules = {"prod": EnvironmentRules(("main",), ("v*", "w*")), "test": EnvironmentRules(approvers=(ANNA,))}
     stored_values = {"": {"A": "1"}, "prod": {"A": "2"}, "test": {"A": "3"}, "free": {"A": "4"}}
-    side = evaluate_access(rules, "push", {}, {"ref": "refs/heads/side"})
+    side = evaluate_access(rules, "push", {}, RunMetadata(ref="refs/heads/side"))
     assert (
         side.filter_secrets(stored_values)
         == side.filter_variables(stored_values)

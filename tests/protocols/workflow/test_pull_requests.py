@@ -5,19 +5,20 @@ import pytest
 from coterie_protocols.workflow.environments import is_from_fork
 from coterie_protocols.workflow.model import Json, Trigger
 from coterie_protocols.workflow.pull_requests import SYNTHETIC_NUMBER_MIN, build_pull_request_payload
+from coterie_protocols.workflow.run_metadata import RunMetadata
 from coterie_protocols.workflow.static_contexts import merge_git_metadata
 
-GIT = {
-    "sha": "b" * 40,
-    "ref": "refs/heads/topic",
-    "ref_name": "topic",
-    "ref_type": "branch",
-    "repository": "acme/app",
-    "default_branch": "trunk",
-    "base_sha": "a" * 40,
-    "title": "Count sheep",
-    "actor": "ann",
-}
+GIT = RunMetadata(
+    sha="b" * 40,
+    ref="refs/heads/topic",
+    ref_name="topic",
+    ref_type="branch",
+    repository="acme/app",
+    default_branch="trunk",
+    base_sha="a" * 40,
+    title="Count sheep",
+    actor="ann",
+)
 
 
 def request_in(payload: dict[str, Json]) -> dict[str, Json]:
@@ -35,14 +36,14 @@ def test_base_defaults_to_the_default_branch() -> None:
         ("trunk", "a"),
     ]
     assert not is_from_fork("pull_request", payload)
-    assert (facts["head_ref"], facts["base_ref"], facts["sha"]) == ("topic", "trunk", GIT["sha"])
-    assert facts["ref"] == f"refs/pull/{payload['number']}/merge"
+    assert (facts.head_ref, facts.base_ref, facts.sha) == ("topic", "trunk", GIT.sha)
+    assert facts.ref == f"refs/pull/{payload['number']}/merge"
     assert build_pull_request_payload("pull_request", payload, facts) == payload, "the daemon may complete it again"
 
 
 def test_synthetic_number_depends_on_the_branch_and_avoids_real_numbers() -> None:
     first, again, other = (
-        build_pull_request_payload("pull_request", {}, {**GIT, "ref": ref})["number"]
+        build_pull_request_payload("pull_request", {}, GIT | RunMetadata(ref=ref))["number"]
         for ref in ("refs/heads/topic", "refs/heads/topic", "refs/heads/other")
     )
     assert first == again != other
@@ -56,15 +57,15 @@ def test_given_payload_takes_precedence(event_fields: dict[str, Json]) -> None:
         "pull_request", supplied_payload, GIT, [Trigger("pull_request", types=("closed",))]
     )
     assert (payload["number"], request_in(payload)["number"], payload["action"]) == (7, 7, "closed")
-    assert merge_git_metadata("pull_request", payload, GIT)["ref"] == "refs/pull/7/merge"
+    assert merge_git_metadata("pull_request", payload, GIT).ref == "refs/pull/7/merge"
     fork = {"pull_request": {"head": {"ref": "trunk", "repo": {"full_name": "eve/app"}}}}
     payload = build_pull_request_payload("pull_request", fork, GIT)
     assert is_from_fork("pull_request", payload)
-    assert merge_git_metadata("pull_request", payload, GIT)["ref"].startswith("refs/pull/"), (
+    assert merge_git_metadata("pull_request", payload, GIT).ref.startswith("refs/pull/"), (
         "and not the branch's own name"
     )
 
 
 def test_other_events_and_directories_keep_the_given_payload() -> None:
     assert build_pull_request_payload("push", {"ref": "refs/heads/x"}, GIT) == {"ref": "refs/heads/x"}
-    assert build_pull_request_payload("pull_request", {"number": 3}, {}) == {"number": 3}
+    assert build_pull_request_payload("pull_request", {"number": 3}, RunMetadata()) == {"number": 3}

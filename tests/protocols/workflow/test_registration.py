@@ -10,11 +10,12 @@ from coterie_protocols.workflow.registration import (
     decode_registration_untrusted,
     encode_registration,
 )
+from coterie_protocols.workflow.run_metadata import RunMetadata
 
 FULL = RegisteredWorkflow(
     file=".github/workflows/nightly.yml",
     text="on: push\n",
-    git={"sha": "1" * 40},
+    git=RunMetadata(sha="1" * 40),
     inputs={"target": "prod"},
     files={"./.github/workflows/called.yml": "on: workflow_call\n"},
     variables={"": {"A": "1"}, "prod": {"A": "2"}},

@@ -10,6 +10,7 @@ from coterie_protocols.workflow.call_tasks import qualify_name
 from coterie_protocols.workflow.cleanup_jobs import may_run_after_cancellation
 from coterie_protocols.workflow.model import Submission
 from coterie_protocols.workflow.plan import plan_workflow
+from coterie_protocols.workflow.run_metadata import RunMetadata
 from coterie_protocols.workflow.run_options import is_other_platform
 from coterie_protocols.workflow.task_specs import build_run_facts, build_task_specs, limit_run_facts
 
@@ -44,7 +45,7 @@ FILES = {
     "acme/flows/.github/workflows/deploy.yml@v2": CALLED % "acme/deploy@main",
     "./.github/workflows/own.yml": CALLED % "acme/own@main",
 }
-GIT = {"repository": "Acme/App", "ref": "refs/heads/main"}
+GIT = RunMetadata(repository="Acme/App", ref="refs/heads/main")
 SUBMISSION = Submission(plan_workflow("ci.yml", PLANNED, event="push", files=FILES), "push", {}, {}, GIT, FILES)
 ACTIONS = {
     "build": ("actions/cache@V4", "actions/checkout@v4"),
@@ -132,9 +133,9 @@ def test_tags_are_listed_by_job() -> None:
 
 
 def test_repository_name_includes_its_host() -> None:
-    with_origin = replace(SUBMISSION, git={**GIT, "origin": "github.com/acme/app"})
+    with_origin = replace(SUBMISSION, git=GIT | RunMetadata(origin="github.com/acme/app"))
     assert build_run_facts(with_origin, "job").repository == "github.com/acme/app"
-    assert build_run_facts(replace(SUBMISSION, git={}), "job").repository == ""
+    assert build_run_facts(replace(SUBMISSION, git=RunMetadata()), "job").repository == ""
 
 
 def test_too_many_actions_are_omitted() -> None:

@@ -2,6 +2,7 @@ import pytest
 
 from coterie_protocols.workflow.model import Submission
 from coterie_protocols.workflow.plan import plan_workflow
+from coterie_protocols.workflow.run_metadata import RunMetadata
 from coterie_protocols.workflow.token_permissions import (
     DEFAULT_PERMISSIONS,
     WRITE_ALL,
@@ -23,7 +24,7 @@ from coterie_protocols.workflow.token_permissions import (
 )
 def test_a_job_overrides_its_workflow_and_never_exceeds_its_caller(workflow, job, caller, expected):
     text = f"on: workflow_dispatch\n{workflow}\njobs:\n  a:\n    {job}\n    runs-on: x\n    steps: [{{run: 'true'}}]\n"
-    submission = Submission(plan_workflow("ci.yml", text), "push", {}, {}, {}, {"ci.yml": text})
+    submission = Submission(plan_workflow("ci.yml", text), "push", {}, {}, RunMetadata(), {"ci.yml": text})
     assert resolve_permissions(submission, "a", caller) == expected
 
 
@@ -33,6 +34,6 @@ def test_a_job_overrides_its_workflow_and_never_exceeds_its_caller(workflow, job
 )
 def test_the_default_of_the_repository_applies_only_without_permissions(level, workflow, expected):
     text = f"on: workflow_dispatch\n{workflow}\njobs: {{a: {{runs-on: x, steps: [{{run: 'true'}}]}}}}"
-    submission = Submission(plan_workflow("ci.yml", text), "push", {}, {}, {}, {"ci.yml": text})
+    submission = Submission(plan_workflow("ci.yml", text), "push", {}, {}, RunMetadata(), {"ci.yml": text})
     permissions = resolve_permissions(submission, "a", default=get_default_permissions(level))
     assert (permissions["contents"], permissions.get("id-token") == "write") == (expected, False)

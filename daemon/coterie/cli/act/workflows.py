@@ -18,6 +18,7 @@ from coterie_protocols.errors import UserError
 from coterie_protocols.workflow.expressions.values import fold_case
 from coterie_protocols.workflow.parser import WorkflowFile
 from coterie_protocols.workflow.plan import compute_stages, read_workflow
+from coterie_protocols.workflow.run_metadata import RunMetadata
 from coterie_protocols.workflow.secret_validation import TOKEN_NAME, validate_value
 
 DEFAULT_EVENT: Final = "push"
@@ -192,18 +193,17 @@ def read_act_payload(options: Mapping[str, Any], directory: Path) -> dict[str, o
     return read_payload(directory / Path(path).expanduser(), "--eventpath") if path else {}
 
 
-def read_git_overrides(options: Mapping[str, Any], directory: Path, env: Mapping[str, str]) -> dict[str, str]:
+def read_git_overrides(options: Mapping[str, Any], directory: Path, env: Mapping[str, str]) -> RunMetadata:
     """Return the user's overrides for the repository fields of the `github` context."""
-    overrides = {fact: env[name] for name, fact in _CONTEXT_VARIABLES.items() if env.get(name)}
+    overrides = RunMetadata(**{fact: env[name] for name, fact in _CONTEXT_VARIABLES.items() if env.get(name)})
     if options["defaultbranch"]:
-        overrides["default_branch"] = options["defaultbranch"]
-    if options["remote_name"] != DEFAULT_REMOTE and "repository" not in overrides:
+        overrides |= RunMetadata(default_branch=options["defaultbranch"])
+    if options["remote_name"] != DEFAULT_REMOTE and not overrides.repository:
         from coterie.cli.workflow.file import derive_repository_name
         from coterie.source.git.git_command import query_git
 
-        overrides["repository"] = derive_repository_name(
-            query_git(directory, "remote", "get-url", options["remote_name"]), str(directory)
-        )
+        url = query_git(directory, "remote", "get-url", options["remote_name"])
+        overrides |= RunMetadata(repository=derive_repository_name(url, str(directory)))
     return overrides
 
 

@@ -20,6 +20,7 @@ from coterie_protocols.errors import UserError
 from coterie_protocols.resources import Resources, parse_resource_label
 from coterie_protocols.workflow.model import PlannedJob, Submission
 from coterie_protocols.workflow.plan import plan_workflow
+from coterie_protocols.workflow.run_metadata import RunMetadata
 from coterie_protocols.workflow.secret_usage import ALL, find_secret_usage
 from coterie_protocols.workflow.secret_validation import TOKEN_NAME
 
@@ -53,7 +54,7 @@ def check_workflows(settings: Settings, client: Client | None) -> Iterator[Check
 
 def _list_jobs(file: Path, text: str) -> list[InspectedJob]:
     plan = plan_workflow(file.name, text, event=None, require_inputs=False)
-    submission = Submission(plan, plan.events[0], {}, {}, {}, {file.name: text})
+    submission = Submission(plan, plan.events[0], {}, {}, RunMetadata(), {file.name: text})
     return [InspectedJob(f"{file.name}/{job.job}", job, submission) for job in plan.jobs]
 
 

@@ -1,6 +1,5 @@
 """Evaluate a workflow file against this machine's policy, for `coterie policy check`."""
 
-from collections.abc import Mapping
 from contextlib import suppress
 from dataclasses import dataclass, replace
 from pathlib import Path
@@ -15,7 +14,7 @@ from coterie_protocols.identity import PeerId
 from coterie_protocols.policy import TaskFacts, allows_discovered_workflows, find_policy_violation
 from coterie_protocols.scheduling.task_facts import get_job_tags
 from coterie_protocols.workflow.model import Submission
-from coterie_protocols.workflow.static_contexts import ORIGIN_KEY
+from coterie_protocols.workflow.run_metadata import RunMetadata
 from coterie_protocols.workflow.tags import read_tags_untrusted
 from coterie_protocols.workflow.task_specs import build_run_facts
 
@@ -59,19 +58,19 @@ def check_workflow_file(
         )
         for job in workflow.plan.jobs
     }
-    origin, branch = git.get(ORIGIN_KEY, ""), git.get("ref", "")
+    origin, branch = git.origin, git.ref
     is_tagged = read_tags_untrusted(workflow.text).route != "github"
-    allowed = allows_discovered_workflows(settings.policy.allow, origin, branch, git.get("default_branch", ""))
+    allowed = allows_discovered_workflows(settings.policy.allow, origin, branch, git.default_branch)
     location = f"{origin}@{branch.removeprefix('refs/heads/')}"
     return PolicyCheckResult(jobs, allowed if is_tagged and origin and branch else None, location)
 
 
-def _read_git_facts(file: Path, repository: str | None, ref: str | None) -> Mapping[str, str]:
+def _read_git_facts(file: Path, repository: str | None, ref: str | None) -> RunMetadata:
     git = read_git_facts(file.absolute().parent)
     if repository is not None:
-        git = {**git, ORIGIN_KEY: normalize_repository_name(repository) if "/" in repository else repository.lower()}
+        git |= RunMetadata(origin=normalize_repository_name(repository) if "/" in repository else repository.lower())
     if ref is not None:
-        git = {**git, "ref": ref if ref.startswith("refs/") else f"refs/heads/{ref}"}
+        git |= RunMetadata(ref=ref if ref.startswith("refs/") else f"refs/heads/{ref}")
     return git
 
 

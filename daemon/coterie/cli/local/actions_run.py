@@ -42,15 +42,14 @@ from coterie.source.git.git_command import find_source_root
 from coterie.system.wall_clock import unix_ms
 from coterie_protocols.errors import UserError
 from coterie_protocols.workflow.diagnostics import format_problem
-from coterie_protocols.workflow.model import TRIAL_KEY, Submission
+from coterie_protocols.workflow.model import Submission
+from coterie_protocols.workflow.run_metadata import RunMetadata
 from coterie_protocols.workflow.secret_validation import TOKEN_NAME
-from coterie_protocols.workflow.static_contexts import ORIGIN_KEY
 
 EXIT_FAILED = 1
 EXIT_INTERRUPTED = 130
 SECRETS_FILE, VARIABLES_FILE = ".secrets", ".vars"
 """The files in the source tree from which secrets and variables are read by default, as in act."""
-RUN_NUMBER_KEY: Final = "run_number"
 RESUME_OPTIONS: Final = frozenset(
     {"secret", "secret_file", "labels", "jobs_max", "quiet", "verbose", "artifacts", "dry_run", "skip_other_platforms"}
 ) | {"shell_on_failure", "break_before"}
@@ -173,11 +172,11 @@ def run_request(
     and `artifacts` options. Raise UserError if the workflow or request is invalid.
     """
     if run is None and not request.as_act:
-        request = replace(request, git={RUN_NUMBER_KEY: str(get_next_run_number(request.file)), **request.git})
-    git = {**read_git_facts(Path(request.tree)), **request.git}
-    changes = find_trial_changes(Path(request.tree), map(Path, request.value_files)) if "sha" in git else []
+        request = replace(request, git=RunMetadata(run_number=str(get_next_run_number(request.file))) | request.git)
+    git = read_git_facts(Path(request.tree)) | request.git
+    changes = find_trial_changes(Path(request.tree), map(Path, request.value_files)) if git.sha else []
     if changes:
-        request = replace(request, git={**request.git, TRIAL_KEY: "true"})
+        request = replace(request, git=request.git.with_uncommitted_changes())
     prepared = prepare_local_run(request, git, values.secrets, get_runs_dir().parent, print_message)
     if prepared.filter_reason:
         if options.get("only_triggered"):
@@ -210,8 +209,8 @@ def run_request(
         with lock_run(run.directory, run.id), prune_in_background():
             write_run_metadata(run.directory, run.id, ended=False, summary=_summarize(prepared.workflow.submission))
             run.record_attempt()
-            if run.attempt == 1 and RUN_NUMBER_KEY in request.git:
-                save_run_number(request.file, int(request.git[RUN_NUMBER_KEY]))
+            if run.attempt == 1 and request.git.run_number:
+                save_run_number(request.file, int(request.git.run_number))
             if rules is None:
                 status, interrupted = execute_local_run(prepared, run, reporter, options["jobs_max"], print_message)
             else:
@@ -248,11 +247,11 @@ def _summarize(submission: Submission) -> dict[str, str]:
     return {
         "workflow": submission.plan.name,
         "event": submission.event,
-        "repository": git.get(ORIGIN_KEY) or git.get("repository", ""),
-        "branch": git.get("ref_name", ""),
-        "commit": git.get("sha", ""),
-        "title": git.get("title", ""),
-        "actor": git.get("actor", ""),
+        "repository": git.repository_name,
+        "branch": git.ref_name,
+        "commit": git.sha,
+        "title": git.title,
+        "actor": git.actor,
     }
 
 

@@ -12,6 +12,7 @@ from coterie.system.input_files import read_workflow_bytes
 from coterie_protocols.errors import UserError, suggest_names
 from coterie_protocols.workflow.expressions.values import fold_case
 from coterie_protocols.workflow.parser import parse_workflow_untrusted
+from coterie_protocols.workflow.run_metadata import RunMetadata
 from coterie_protocols.workflow.run_options import NotInWorkflow
 from coterie_protocols.workflow.trigger_filters import decide
 
@@ -98,13 +99,13 @@ def _read_job_keys(file: Path) -> list[str] | None:
     return None if workflow is None else [job.key for job in workflow.jobs]
 
 
-def _require_trigger(file: Path, event: str, payload: Mapping[str, Any], git: Mapping[str, str]) -> None:
+def _require_trigger(file: Path, event: str, payload: Mapping[str, Any], git: RunMetadata) -> None:
     """Raise NotTriggered if the event does not trigger the workflow. Parse errors are reported elsewhere."""
     workflow, _ = parse_workflow_untrusted(read_workflow_bytes(file))
     if workflow is None:
         return
-    if event == PUSH and "ref" in git:
-        payload = {"ref": git["ref"], **payload}
+    if event == PUSH and git.ref:
+        payload = {"ref": git.ref, **payload}
     if not payload and event in [trigger.event for trigger in workflow.triggers]:
         return  # without a payload, there is nothing to filter on
     decision = decide(workflow.triggers, event, payload, None)

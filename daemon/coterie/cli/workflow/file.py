@@ -26,6 +26,7 @@ from coterie_protocols.workflow.model import Plan
 from coterie_protocols.workflow.parser import parse_workflow_untrusted
 from coterie_protocols.workflow.plan import choose_default_event, plan_workflow
 from coterie_protocols.workflow.pull_requests import build_pull_request_payload
+from coterie_protocols.workflow.run_metadata import RunMetadata
 from coterie_protocols.workflow.static_contexts import build_static_github_context, merge_git_metadata
 
 _NO_VARIABLES: Mapping[str, str] = {}
@@ -59,22 +60,22 @@ def read_workflow(
     event: str | None,
     inputs: Mapping[str, str],
     require_inputs: bool,
-    github: Mapping[str, str],
+    git: RunMetadata,
     variables: Mapping[str, str] = _NO_VARIABLES,
 ) -> LocalWorkflow:
-    """Read and plan a workflow file, and print its warnings. `github` holds the git metadata.
+    """Read and plan a workflow file, and print its warnings.
 
     Raise UserError if the file is unreadable, and InvalidWorkflow with all validation errors.
     """
     content = read_workflow_bytes(path)
     event = event or _choose_default_event(content, bool(inputs))
-    payload = build_pull_request_payload(event, {}, github)
+    payload = build_pull_request_payload(event, {}, git)
     plan = plan_workflow(
         str(path),
         content,
         event=event,
         inputs=inputs,
-        github=build_static_github_context(event, payload, merge_git_metadata(event, payload, github)),
+        github=build_static_github_context(event, payload, merge_git_metadata(event, payload, git)),
         variables=variables,
         require_inputs=require_inputs,
     )
@@ -118,7 +119,7 @@ def read_called_workflows(root: Path, text: str) -> dict[str, str]:
     return called.sources
 
 
-def read_git_facts(directory: Path) -> dict[str, str]:
+def read_git_facts(directory: Path) -> RunMetadata:
     """Query git for sha, ref, ref_name, ref_type, repository, origin (or `folder`), default_branch and actor.
 
     Also return the title and base_sha that a pull request for the commit would have. Outside a working tree, only
@@ -136,24 +137,25 @@ def read_git_facts(directory: Path) -> dict[str, str]:
     url = config.get("remote.origin.url", "") if os.path.exists(os.path.join(root, ".git")) else ""
     names = build_repository_facts(list_repository_names(root, url)) | build_host_facts(url)
     if not results["commit"]:
-        return {name: value for name, value in names.items() if value}
+        return names.drop_empty()
     sha, parents, title = (*results["commit"].split("\n"), "", "")[:3]
     default, base = _find_default_branch(results["branches"])
     ref = results["ref"]
     tag = "" if ref else query_git(directory, *_TAG_QUERY)
-    facts = {
-        "sha": sha,
-        "ref": ref or (f"refs/tags/{tag}" if tag else ""),
-        "ref_name": ref.removeprefix("refs/heads/") or tag,
-        "ref_type": "branch" if ref else "tag" if tag else "",
-        "repository": derive_repository_name(url, root),
-        **names,
-        "default_branch": default,
-        "base_sha": base if base != sha else parents.partition(" ")[0],  # ensures a non-empty diff
-        "title": title[:TITLE_CHARS_MAX],
-        "actor": "-".join(re.findall(r"[^\W_]+", config.get("user.name", ""))),  # GitHub logins contain no spaces
-    }
-    return {name: value for name, value in facts.items() if value}
+    facts = RunMetadata(
+        sha=sha,
+        ref=ref or (f"refs/tags/{tag}" if tag else ""),
+        ref_name=ref.removeprefix("refs/heads/") or tag,
+        ref_type="branch" if ref else "tag" if tag else "",
+        repository=derive_repository_name(url, root),
+    )
+    details = RunMetadata(
+        default_branch=default,
+        base_sha=base if base != sha else parents.partition(" ")[0],  # ensures a non-empty diff
+        title=title[:TITLE_CHARS_MAX],
+        actor="-".join(re.findall(r"[^\W_]+", config.get("user.name", ""))),  # GitHub logins contain no spaces
+    )
+    return (facts | names | details).drop_empty()
 
 
 def _find_default_branch(ref_listing: str) -> tuple[str, str]:

@@ -15,6 +15,7 @@ from coterie.formats.documents import RunDocument
 if TYPE_CHECKING:
     from coterie.cli.workflow.file import LocalWorkflow
     from coterie_protocols.workflow.model import Json
+    from coterie_protocols.workflow.run_metadata import RunMetadata
 
 PRIORITIES = {"critical": 1.0, "high": 2.0, "normal": 3.0, "low": 4.0, "background": 6.0}
 
@@ -62,8 +63,7 @@ def build_submission(
     from coterie.client.request import upload_tree
     from coterie.source.git.git_command import find_source_root, query_git
     from coterie.system.input_files import read_workflow_text
-    from coterie_protocols.workflow.model import TRIAL_KEY
-    from coterie_protocols.workflow.repository_scope import ROOT_COMMIT_KEY
+    from coterie_protocols.workflow.run_metadata import RunMetadata
     from coterie_protocols.workflow.run_options import check_matrix
     from coterie_protocols.workflow.static_contexts import merge_git_metadata
 
@@ -82,11 +82,11 @@ def build_submission(
     value_files = (*secret_file, *var_file, *env_file)
     if pause := build_pause_field(pause_on_failure, pause_for):
         require_ignored_value_files(root, value_files)
-    changes = find_trial_changes(root, value_files) if "sha" in git else []
+    changes = find_trial_changes(root, value_files) if git.sha else []
     if changes and not for_registration:
-        git[TRIAL_KEY] = "true"
-    if for_registration and "sha" in git:
-        git[ROOT_COMMIT_KEY] = query_git(root, "rev-list", "--first-parent", "--max-parents=0", "HEAD")
+        git = git.with_uncommitted_changes()
+    if for_registration and git.sha:
+        git |= RunMetadata(root_commit=query_git(root, "rev-list", "--first-parent", "--max-parents=0", "HEAD"))
     request: dict[str, object] = {
         "file": path.relative_to(root).as_posix() if path.is_relative_to(root) else path.name,
         "text": workflow.text,
@@ -97,7 +97,7 @@ def build_submission(
         "placement": placement,
         "care": care,
         "retries": retries,
-        "git": merge_git_metadata(workflow.event, event_payload, git),
+        "git": merge_git_metadata(workflow.event, event_payload, git).to_map(),
         "secrets": dict(values.secrets),
         "variables": dict(values.variables),
         "files": called,
@@ -119,7 +119,7 @@ def build_submission(
 def _build_payload(
     workflow: "LocalWorkflow",
     root: Path,
-    git: Mapping[str, str],
+    git: "RunMetadata",
     supplied: Mapping[str, object],
 ) -> dict[str, "Json"]:
     """Return the event payload: the supplied one, or else one derived from git."""
@@ -127,6 +127,6 @@ def _build_payload(
     from coterie_protocols.workflow.pull_requests import build_pull_request_payload
 
     payload = cast("dict[str, Json]", dict(supplied))
-    if workflow.event == "push" and not payload and git.get("sha"):
+    if workflow.event == "push" and not payload and git.sha:
         payload = build_push_payload(root)
     return build_pull_request_payload(workflow.event, payload, git, workflow.plan.triggers)

@@ -96,7 +96,7 @@ def _trigger_directory(
     git = read_git_facts(directory.absolute())
     event_payload = cast("dict[str, Any]", dict(payload))
     if event == "push":
-        event_payload = {"ref": git.get("ref", ""), "after": git.get("sha", ""), **event_payload}
+        event_payload = {"ref": git.ref, "after": git.sha, **event_payload}
     event_payload = build_pull_request_payload(event, event_payload, git)
     changed = find_changed_paths(directory, event, event_payload)
     return [_trigger_file(client, file, event, event_payload, changed, inputs) for file in files]

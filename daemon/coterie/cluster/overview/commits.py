@@ -37,12 +37,12 @@ def read_commit(blobs: Blobs, plan: Cid) -> CommitInfo:
     author = get_string_at(payload, "pull_request", "user", "login") or get_string_at(
         payload, "head_commit", "author", "name"
     )
-    sha = git.get("sha", "")
+    sha = git.sha
     return CommitInfo(
         sha,
-        (title or git.get("title", "")).strip().partition("\n")[0][:TITLE_CHARS_MAX],
+        (title or git.title).strip().partition("\n")[0][:TITLE_CHARS_MAX],
         get_string_at(payload, "pull_request", "head", "sha") or sha,
-        author or git.get("actor", ""),
-        git.get("actor", ""),
+        author or git.actor,
+        git.actor,
         get_string_at(payload, "pull_request", "head", "ref"),
     )

@@ -5,7 +5,6 @@ from dataclasses import replace
 from coterie.cluster.requests import RerunRequest, SubmitRequest
 from coterie.cluster.runs.submission import Submitter
 from coterie_protocols.clock.ops import Submit
-from coterie_protocols.clock.provenance import read_provenance
 from coterie_protocols.workflow.debug_runs import format_debug_denial
 from coterie_protocols.workflow.environments import evaluate_access, list_protected_environments
 from coterie_protocols.workflow.model import Submission
@@ -21,7 +20,7 @@ def restrict_to_requester(
     `submission` must already be marked as a debug run. The rules of the `original` run's submitter still apply.
     """
     git, file = submission.git, submission.plan.file
-    provenance = read_provenance(git)
+    provenance = git.provenance
     directories = (provenance.url,) if provenance and provenance.host_type == "directory" else ()
     values = submitter.collect_values(
         SubmitRequest(

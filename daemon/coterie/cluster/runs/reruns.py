@@ -21,7 +21,6 @@ from coterie_protocols.replica.queries.runs import RunQueries
 from coterie_protocols.replica.replica import Replica
 from coterie_protocols.scheduling.run import Run
 from coterie_protocols.scheduling.run_numbers import get_first_run
-from coterie_protocols.workflow.debug_runs import mark_debug_run
 from coterie_protocols.workflow.deferred_jobs import expand_job
 from coterie_protocols.workflow.document import decode_submission_untrusted, encode_submission
 from coterie_protocols.workflow.model import PlannedJob, Submission
@@ -97,7 +96,7 @@ class RerunPlanner:
             )
         rerun = Rerun(run.id, attempt, request.failed, job, get_first_run(run) if has_rules_v3 else None)
         self._require_jobs(run, rerun)
-        original, submission = submission, replace(submission, git=mark_debug_run(submission.git, request.pause_s))
+        original, submission = submission, replace(submission, git=submission.git.with_pause(request.pause_s))
         if request.pause_s:
             submission = restrict_to_requester(submission, op, request, self.submitter)
             op = replan_for_debugging(op, submission)

@@ -20,7 +20,7 @@ from coterie.runner.actions.action_finder import load_called_workflows
 from coterie.runner.actions.action_sources import ActionSources
 from coterie_protocols.clock.op_limits import find_op_error
 from coterie_protocols.clock.ops import RULES_V3, ExecutionGuarantee, Submit, TaskSpec, TriggerKey
-from coterie_protocols.clock.provenance import Provenance, read_provenance, replace_provenance
+from coterie_protocols.clock.provenance import Provenance
 from coterie_protocols.encoding import Cid
 from coterie_protocols.errors import TryLater, UserError
 from coterie_protocols.identity import PeerId, SigningKey
@@ -28,7 +28,6 @@ from coterie_protocols.replica.replica import Replica
 from coterie_protocols.scheduling.task_facts import collect_task_facts
 from coterie_protocols.sync.messages import DISK, QUEUED
 from coterie_protocols.workflow.calls import WORKFLOWS_DIR
-from coterie_protocols.workflow.debug_runs import mark_debug_run
 from coterie_protocols.workflow.deferred_jobs import add_called_labels
 from coterie_protocols.workflow.document import encode_submission
 from coterie_protocols.workflow.environments import (
@@ -47,7 +46,8 @@ from coterie_protocols.workflow.registration import (
     RegisteredWorkflow,
     build_precedence_key,
 )
-from coterie_protocols.workflow.repository_scope import FORMER_NAMES_KEY, scope_group, scope_tasks
+from coterie_protocols.workflow.repository_scope import scope_group, scope_tasks
+from coterie_protocols.workflow.run_metadata import RunMetadata
 from coterie_protocols.workflow.run_options import check_matrix, is_other_platform, select_jobs
 from coterie_protocols.workflow.secret_usage import ALL, SecretUsage, find_secret_usage, resolve_for_environment
 from coterie_protocols.workflow.shared_values import select_records
@@ -108,7 +108,7 @@ class Submitter:
         if request.pause_s:
             require_debuggable(request.care, self._replica)
         request = self.attach_provenance(request, provenance)
-        request = replace(request, git=mark_debug_run(request.git, request.pause_s))
+        request = replace(request, git=request.git.with_pause(request.pause_s))
         request = await self.resolve_called_workflows(apply_event_context(request))
         return plan_submission(
             request,
@@ -124,10 +124,10 @@ class Submitter:
         """Replace any provenance that a client supplied, by default with that of the repository that it names."""
         if provenance is None:
             repositories, me = self._replica.coterie.repositories, self._replica.me
-            git = replace_provenance(request.git, None)
+            git = request.git.with_provenance(None)
             repository = repositories.find(request.repositories, me) or find_repository(repositories, git, me)
             provenance = repository.build_provenance() if repository else None
-        return replace(request, git=replace_provenance(request.git, provenance))
+        return replace(request, git=request.git.with_provenance(provenance))
 
     async def resolve_called_workflows(self, request: SubmitRequest) -> SubmitRequest:
         """Add all called reusable workflows to the request, including remote ones. May raise UserError."""
@@ -158,7 +158,7 @@ class Submitter:
     def protect_rerun(self, op: Submit, submission: Submission) -> Submit:
         """Mark the tasks of a rerun whose environments have become protected since the original run."""
         used, names = find_secret_usage(submission.files.values()), (get_repository_name(submission.git),)
-        shared = select_records(self._shared.records.read_all().values(), used, read_provenance(submission.git)).rules
+        shared = select_records(self._shared.records.read_all().values(), used, submission.git.provenance).rules
         own = self._values.environments.get_rules(names)
         rules = {**own, **shared, **{name: rule for name, rule in own.items() if rule.protected}}
         return mark_protected_tasks(op, submission, rules)
@@ -176,7 +176,7 @@ class Submitter:
         return RegisteredWorkflow(
             file=request.file,
             text=request.text,
-            git=mark_debug_run(request.git, 0),
+            git=request.git.with_pause(0),
             inputs=request.inputs,
             files=request.files,
             variables=used.select_variables(apply_overrides(own.variables, request.variables)),
@@ -243,9 +243,9 @@ def plan_submission(
     Inputs normally require `workflow_dispatch`, but a registered workflow gets its registered inputs on every event.
     """
     access = evaluate_access(run_values.rules, request.event, request.payload, request.git, run_values.denied)
-    names = get_repository_name(request.git), *request.git.get(FORMER_NAMES_KEY, "").split()
+    names = get_repository_name(request.git), *request.git.former_names.split()
     number = 1 + sum(replica.runs.get_next_number(name, request.file) - 1 for name in names)
-    request = replace(request, git={"run_number": str(number), **request.git})
+    request = replace(request, git=RunMetadata(run_number=str(number)) | request.git)
     with pause_gc():
         options = _build_options(request, replica, skips_other_platforms)
         submission = _build_submission(request, run_values, options, allow_inputs=trigger_key is not None)
@@ -271,7 +271,7 @@ def plan_submission(
 
 
 def _build_options(request: SubmitRequest, replica: Replica, skips_by_default: bool | None) -> RunOptions:
-    provenance = read_provenance(request.git)
+    provenance = request.git.provenance
     choices = (request.skip_other_platforms, skips_by_default, provenance is not None and provenance.is_added)
     skips = next(choice for choice in choices if choice is not None)
     workers = replica.members.find_with_role("work") if skips else ()
@@ -302,7 +302,7 @@ def _build_submission(
     if request.inputs and event != DISPATCH and not allow_inputs:
         raise UserError(f"the event {event} does not accept inputs", f"inputs require the {DISPATCH} event")
     inputs = resolve_inputs(workflow.inputs, request.inputs) if event == DISPATCH or request.inputs else {}
-    git = {"run_id": _generate_placeholder_run_id(), **request.git}
+    git = RunMetadata(run_id=_generate_placeholder_run_id()) | request.git
     payload = complete_payload(event, request.payload, git, request.file, inputs)
     contexts: dict[str, Json] = {
         "github": {"workflow": workflow.name or request.file, **build_static_github_context(event, payload, git)},

@@ -12,12 +12,11 @@ import trio
 
 from coterie.cluster.secrets.shared_store import SharedStore
 from coterie.peer.peer import Peer
-from coterie_protocols.clock.provenance import replace_provenance
 from coterie_protocols.effects import StartTask
 from coterie_protocols.identity import PeerId
 from coterie_protocols.workflow.debug_runs import find_debug_denials
 from coterie_protocols.workflow.environments import evaluate_access
-from coterie_protocols.workflow.model import DEBUG_KEY, Submission
+from coterie_protocols.workflow.model import Submission
 from coterie_protocols.workflow.sealed_secrets import NotARecipient
 from coterie_protocols.workflow.secret_usage import ScopedValues, find_secret_usage
 from coterie_protocols.workflow.shared_values import SharedRecord, select_records
@@ -51,12 +50,12 @@ class JobValueResolver:
         `sealed` are the secrets that the submitter sent. Raise NotARecipient if another machine must run the task.
         """
         records, run = self.shared.records.read_all().values(), self.peer.replica.runs.get(task.run)
-        if run is None or not (records or submission.shared_secrets or DEBUG_KEY in submission.git):
+        if run is None or not (records or submission.shared_secrets or submission.git.is_debug):
             return submission, sealed
         provenance = self.peer.replica.coterie.repositories.get_provenance(run)
         used = find_secret_usage(submission.files.values())
         selection = select_records(records, used, provenance)
-        debug_denials = find_debug_denials(selection.rules, used, replace_provenance(submission.git, provenance))
+        debug_denials = find_debug_denials(selection.rules, used, submission.git.with_provenance(provenance))
         denied = {**selection.denied, **debug_denials}
         access = evaluate_access(selection.rules, submission.event, submission.payload, submission.git, denied)
         approval = self.peer.replica.runs.get_approval(run, task.task)

@@ -8,7 +8,6 @@ import structlog
 from coterie.cluster.requests import SubmitRequest
 from coterie.cluster.secrets.shared_store import SharedStore
 from coterie.cluster.secrets.value_store import apply_overrides, seal_for_members
-from coterie_protocols.clock.provenance import read_provenance
 from coterie_protocols.replica.replica import Replica
 from coterie_protocols.workflow.debug_runs import find_debug_denials
 from coterie_protocols.workflow.environments import EnvironmentAccess, EnvironmentRules, Rules, evaluate_access
@@ -57,7 +56,7 @@ def resolve_run_values(
     Shared secrets are left to the machine that runs the job. Members of older releases cannot resolve them, so while
     there are any, the run carries copies and is sealed only for the readers of those secrets. May raise UserError.
     """
-    provenance = read_provenance(request.git)
+    provenance = request.git.provenance
     selection = select_records(shared.records.read_all().values(), used, provenance)
     rules = _merge_rules(own.rules, selection.rules, request)
     denied = {**selection.denied, **find_debug_denials(rules, used, request.git)}

@@ -15,7 +15,6 @@ from coterie.cluster.triggers.listeners import Listener, ListenerCache
 from coterie.cluster.triggers.workflow_runs import build_workflow_run_event
 from coterie.ports.blobs import Blobs
 from coterie_protocols.clock.ops import RunId, Submit
-from coterie_protocols.clock.provenance import read_provenance, replace_provenance
 from coterie_protocols.effects import StartWorkflow
 from coterie_protocols.encoding import Cid
 from coterie_protocols.errors import NotFound
@@ -25,6 +24,7 @@ from coterie_protocols.workflow.document import decode_submission_untrusted
 from coterie_protocols.workflow.model import Json, Submission
 from coterie_protocols.workflow.registration import RegisteredWorkflow, decode_registration_untrusted
 from coterie_protocols.workflow.repository_scope import may_follow
+from coterie_protocols.workflow.run_metadata import RunMetadata
 from coterie_protocols.workflow.sealed_secrets import open_sealed_untrusted
 from coterie_protocols.workflow.secret_usage import find_secret_usage
 from coterie_protocols.workflow.trigger_filters import decide, get_string_at
@@ -60,7 +60,7 @@ class WorkflowLauncher:
             log.info("registered workflow not started", workflow=start.trigger_key.workflow, reason=decision.reason)
             return None
         actor = get_string_at(payload, "workflow_run", "actor", "login")
-        git = {**listener.git, "actor": actor} if actor else listener.git
+        git = listener.git | RunMetadata(actor=actor) if actor else listener.git
         workflow = replace(read_registration(self._blobs, start.register.workflow), git=git)
         is_fetched = replica.coterie.repositories.is_poller(start.author)
         request = build_request(workflow, start.event, payload, workflow.inputs, is_fetched=is_fetched)
@@ -121,7 +121,7 @@ def build_request(
 
     Unless `is_fetched` is true, the run does not inherit the poller's word for the commit and the event.
     """
-    provenance = read_provenance(workflow.git)
+    provenance = workflow.git.provenance
     if provenance is not None and not is_fetched:
         provenance = replace(provenance, is_fetched=False)
     request = SubmitRequest(
@@ -134,7 +134,7 @@ def build_request(
         placement=workflow.placement,
         care=workflow.care,
         retries=workflow.retries,
-        git=replace_provenance(workflow.git, provenance),
+        git=workflow.git.with_provenance(provenance),
         files=workflow.files,
     )
     return apply_event_context(request)

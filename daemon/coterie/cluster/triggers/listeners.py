@@ -10,6 +10,7 @@ from coterie_protocols.encoding import Cid
 from coterie_protocols.workflow.model import Json, Trigger
 from coterie_protocols.workflow.plan import parse_triggers
 from coterie_protocols.workflow.registration import decode_registration_untrusted
+from coterie_protocols.workflow.run_metadata import RunMetadata
 from coterie_protocols.workflow.static_contexts import complete_payload
 from coterie_protocols.workflow.trigger_filters import TriggerDecision, decide
 
@@ -22,7 +23,7 @@ class Listener:
     """The part of a registered workflow that decides whether an event starts it."""
 
     file: str
-    git: Mapping[str, str]
+    git: RunMetadata
     triggers: tuple[Trigger, ...]
 
     def decide(self, event: str, partial_payload: Mapping[str, Json], changed: Sequence[str] | None) -> TriggerDecision:

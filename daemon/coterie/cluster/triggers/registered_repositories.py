@@ -4,18 +4,17 @@ A workflow that was registered by hand belongs to the repository that its files 
 added, watched or discovered, its registrations are its only record in the clock, and it is not polled.
 """
 
-from collections.abc import Iterable, Mapping
+from collections.abc import Iterable
 from dataclasses import dataclass
 from typing import Final
 
 from coterie.cluster.repository_lookup import find_repository
 from coterie.cluster.triggers.listeners import Listener
-from coterie_protocols.clock.provenance import read_provenance
 from coterie_protocols.replica.queries.repositories import RepositoryQueries
 from coterie_protocols.scheduling.registrations import Registration
 from coterie_protocols.scheduling.repositories import Repository, derive_repository_id
-from coterie_protocols.workflow.repository_scope import ROOT_COMMIT_KEY, get_source_name
-from coterie_protocols.workflow.static_contexts import ORIGIN_KEY
+from coterie_protocols.workflow.repository_scope import get_source_name
+from coterie_protocols.workflow.run_metadata import RunMetadata
 
 NAME_CHARS_MAX: Final = 200
 
@@ -39,7 +38,7 @@ def list_registered_files(
     polled: dict[str, tuple[Repository | None, set[str]]] = {}
     by_hand: list[tuple[Registration, Listener]] = []
     for registration, listener in registrations:
-        source, provenance = get_source_name(listener.git), read_provenance(listener.git)
+        source, provenance = get_source_name(listener.git), listener.git.provenance
         # Earlier releases stored no provenance, but their pollers also named workflows REPOSITORY:FILE.
         is_polled = registration.op.shared or registration.op.name.endswith(f":{listener.file}")
         if is_polled or (provenance and provenance.is_fetched):
@@ -56,30 +55,30 @@ def list_registered_files(
     return files
 
 
-def _describe(git: Mapping[str, str]) -> Repository:
-    origin, full_name = git.get(ORIGIN_KEY, ""), git.get("repository", "")
+def _describe(git: RunMetadata) -> Repository:
     return Repository(
         derive_repository_id("registered", get_source_name(git)),
-        origin or full_name,
+        git.repository_name,
         "registered",
-        "git" if origin else "directory",
-        full_name=full_name,
-        default_branch=git.get("default_branch", ""),
+        "git" if git.origin else "directory",
+        full_name=git.repository,
+        default_branch=git.default_branch,
     )
 
 
-def qualify_name(name: str, git: Mapping[str, str]) -> str:
+def qualify_name(name: str, git: RunMetadata) -> str:
     """Return the name for a workflow whose own name is in use by another repository."""
-    directory = f"{git.get('repository', '')} {git.get(ROOT_COMMIT_KEY, '')[:7]}"
-    suffix = f" ({git.get(ORIGIN_KEY) or directory})"
+    directory = f"{git.repository} {git.root_commit[:7]}"
+    suffix = f" ({git.origin or directory})"
     return (name[: max(NAME_CHARS_MAX - len(suffix), 1)] + suffix)[:NAME_CHARS_MAX]
 
 
-def are_unrelated(git: Mapping[str, str], other: Mapping[str, str]) -> bool:
+def are_unrelated(git: RunMetadata, other: RunMetadata) -> bool:
     """Return whether two source trees certainly come from different repositories.
 
     A different directory proves nothing, because it may hold a clone or a moved copy.
     """
     if get_source_name(git) == get_source_name(other):
         return False
-    return any(git.get(key) and other.get(key) and git[key] != other[key] for key in (ORIGIN_KEY, ROOT_COMMIT_KEY))
+    pairs = (git.origin, other.origin), (git.root_commit, other.root_commit)
+    return any(first and second and first != second for first, second in pairs)

@@ -27,7 +27,7 @@ from coterie.peer.peer import Peer
 from coterie.ports.blobs import Blobs
 from coterie.system.wall_clock import format_rfc3339, unix_ms
 from coterie_protocols.clock.ops import MissedRunPolicy, OverlapPolicy, Register, RunId, TriggerKey, Unregister
-from coterie_protocols.clock.provenance import Provenance, read_provenance
+from coterie_protocols.clock.provenance import Provenance
 from coterie_protocols.encoding import Cid
 from coterie_protocols.errors import BadMessage, NotFound, UserError, format_truncated_list
 from coterie_protocols.identity import SigningKey
@@ -38,6 +38,7 @@ from coterie_protocols.workflow.inputs import DISPATCH, resolve_inputs
 from coterie_protocols.workflow.model import InputSpec, Plan
 from coterie_protocols.workflow.plan import plan_workflow, read_workflow
 from coterie_protocols.workflow.registration import RegisteredWorkflow, encode_registration
+from coterie_protocols.workflow.run_metadata import RunMetadata
 from coterie_protocols.workflow.trigger_filters import format_missing_trigger, get_string_at
 
 CRON_CHARS_MAX: Final = 200
@@ -133,7 +134,7 @@ class WorkflowRegistry:
             await self._peer.register(op)
         return name
 
-    def _choose_name(self, name: str, git: Mapping[str, str]) -> str:
+    def _choose_name(self, name: str, git: RunMetadata) -> str:
         """Return a workflow's own name, unless it would replace a workflow of another repository."""
         registrations, qualified = self._peer.replica.coterie.registrations, qualify_name(name, git)
         if qualified in registrations:
@@ -236,7 +237,7 @@ class WorkflowRegistry:
         """
         replica, author = self._peer.replica, registration.header.author
         ref, listener = get_string_at(request.payload, "ref"), await self._fetch_listener(registration)
-        provenance = read_provenance(listener.git)
+        provenance = listener.git.provenance
         is_polled = provenance is not None and provenance.is_fetched and request.payload.keys() <= {"ref"}
         if (
             provenance
@@ -245,8 +246,8 @@ class WorkflowRegistry:
             and (registration.op.shared or replica.members.is_online(author))
         ):
             return await self.dispatcher.dispatch(provenance.repository_id, listener.file, ref, request.inputs)
-        registered_ref = listener.git.get("ref", "")
-        if ref and registered_ref and ref not in (registered_ref, listener.git.get("ref_name")):
+        registered_ref = listener.git.ref
+        if ref and registered_ref and ref not in (registered_ref, listener.git.ref_name):
             raise UserError(f"only {registered_ref} is available, not {ref}")
         return None
 

@@ -18,15 +18,15 @@ def build_workflow_run_event(action: str, run: Run, submission: Submission, runs
     """Build `github.event` for an activity of `run`, whose plan is `submission`."""
     assert run.origin is not None, "only submitted runs have activities"
     git, payload, plan, origin = submission.git, submission.payload, submission.plan, run.origin
-    repository, actor = build_repository_payload(git), build_user_payload(git.get("actor", ""))
+    repository, actor = build_repository_payload(git), build_user_payload(git.actor)
     pull_request = payload.get("pull_request")
     head = pull_request.get("head") if isinstance(pull_request, dict) else None
     head_repository = head.get("repo", repository) if isinstance(head, dict) else repository
     is_own_branch = get_string_at({"head": head_repository}, "head", "full_name") == repository["full_name"]
-    head_sha = get_string_at(payload, "pull_request", "head", "sha") or git.get("sha", "")
+    head_sha = get_string_at(payload, "pull_request", "head", "sha") or git.sha
     title = get_string_at(payload, "pull_request", "title") or get_string_at(payload, "head_commit", "message")
-    id_, number = to_numeric_id(runs.get_original(run).id), git.get("run_number", "")
-    workflow_id = to_numeric_id(f"{git.get('repository', '')}:{plan.file}")
+    id_, number = to_numeric_id(runs.get_original(run).id), git.run_number
+    workflow_id = to_numeric_id(f"{git.repository}:{plan.file}")
     workflow_run: dict[str, Json] = {
         "id": id_,
         "name": plan.name,
@@ -38,9 +38,9 @@ def build_workflow_run_event(action: str, run: Run, submission: Submission, runs
         "event": submission.event,
         "status": RUN_STATUSES[action],
         "conclusion": runs.get_status(run) if action == "completed" else None,
-        "head_branch": git.get("head_ref") or git.get("ref_name", ""),
+        "head_branch": git.head_ref or git.ref_name,
         "head_sha": head_sha,
-        "head_commit": payload.get("head_commit") or {"id": head_sha, "message": git.get("title", "")},
+        "head_commit": payload.get("head_commit") or {"id": head_sha, "message": git.title},
         "repository": repository,
         "head_repository": head_repository,
         # GitHub lists only pull requests from the repository's own branches.

@@ -30,7 +30,7 @@ from coterie_protocols.errors import NotAllowed, TryLater, UserError
 from coterie_protocols.scheduling.repositories import Repository
 from coterie_protocols.workflow.model import Json, Trigger
 from coterie_protocols.workflow.plan import parse_triggers
-from coterie_protocols.workflow.repository_scope import FORMER_NAMES_KEY
+from coterie_protocols.workflow.run_metadata import RunMetadata
 from coterie_protocols.workflow.static_contexts import build_repository_payload, parse_ref_metadata
 from coterie_protocols.workflow.tags import read_tags_untrusted
 from coterie_protocols.workflow.trigger_filters import decide, get_string_at
@@ -233,27 +233,25 @@ class CommitWorkflows:
             repositories=self.subscription.bound_names,
         )
 
-    def _build_git_metadata(self, event: RepositoryEvent) -> dict[str, str]:
+    def _build_git_metadata(self, event: RepositoryEvent) -> RunMetadata:
         repository, api = self.repository, self.subscription.api
-        optional = {
-            "server_url": repository.server_url,
-            "api_url": repository.api_url,
-            "graphql_url": api.host.graphql if api else "",
-            "repository_id": repository.host_id if api else "",
-            "head_ref": get_string_at(event.payload, "pull_request", "head", "ref"),
-            "base_ref": get_string_at(event.payload, "pull_request", "base", "ref"),
-            FORMER_NAMES_KEY: repository.former_names,
-        }
-        return {
-            "sha": event.commit,
-            "ref": event.ref,
-            **parse_ref_metadata(event.ref),
-            "repository": repository.full_name,
-            **build_repository_facts(self.subscription.bound_names),
-            "default_branch": repository.default_branch,
-            "actor": event.actor,
-            **{name: value for name, value in optional.items() if value},
-        }
+        optional = RunMetadata(
+            server_url=repository.server_url,
+            api_url=repository.api_url,
+            graphql_url=api.host.graphql if api else "",
+            repository_id=repository.host_id if api else "",
+            head_ref=get_string_at(event.payload, "pull_request", "head", "ref"),
+            base_ref=get_string_at(event.payload, "pull_request", "base", "ref"),
+            former_names=repository.former_names,
+        )
+        return (
+            RunMetadata(sha=event.commit, ref=event.ref)
+            | parse_ref_metadata(event.ref)
+            | RunMetadata(repository=repository.full_name)
+            | build_repository_facts(self.subscription.bound_names)
+            | RunMetadata(default_branch=repository.default_branch, actor=event.actor)
+            | optional.drop_empty()
+        )
 
     async def _archive_commit(self, commit: str, ref: str) -> Cid:
         """Return the CID of a blob that contains the commit's files."""

@@ -68,4 +68,4 @@ def build_delete_event(ref: str, before: str, default_ref: str, head: str) -> Re
 
 def _describe_ref(ref: str) -> dict[str, Json]:
     metadata = parse_ref_metadata(ref)
-    return {"ref": metadata["ref_name"], "ref_type": metadata["ref_type"], "pusher_type": "user"}
+    return {"ref": metadata.ref_name, "ref_type": metadata.ref_type, "pusher_type": "user"}

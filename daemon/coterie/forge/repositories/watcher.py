@@ -121,8 +121,8 @@ class RepositoryWatcher:
             repository = replace(
                 repository,
                 host_id=await find_root_commit(git, repository.default_branch),
-                server_url=host.get("server_url", ""),
-                api_url=host.get("api_url", ""),
+                server_url=host.server_url,
+                api_url=host.api_url,
             )
         cursors = _ListCursors(self._list, self._save_lock, entry.directory)
         return Subscription(repository, entry.bound_names, fetch, cursors, branches=entry.branches)

@@ -102,7 +102,7 @@ async def _locate_on_forge(url: str, token: str, clients: ForgeClients) -> Locat
     full_name = "/".join(normalize_repository_name(url).split("/")[1:][-2:])
     if url.startswith("git://") or "/" not in full_name:
         return None
-    host = parse_host(build_host_facts(url).get("server_url", "github.com"), clients.environment)
+    host = parse_host(build_host_facts(url).server_url or "github.com", clients.environment)
     clients.discard(host)
     api = await clients.get(host, parse_token(token, STORED_TOKEN) if token else None)
     is_guess = host.is_assumed and api.host.kind == "github"
@@ -140,7 +140,7 @@ async def _locate_on_git_server(url: str) -> Location:
     except GitReadError as error:
         raise UserError(error.message, "check the URL, and that the daemon's user can clone it") from None
     name = normalize_repository_name(url)
-    id_, server_url = derive_repository_id("git", name), build_host_facts(url).get("server_url", "")
+    id_, server_url = derive_repository_id("git", name), build_host_facts(url).server_url
     full_name = "/".join(name.split("/")[1:][-2:])
     repository = Repository(id_, name, "added", "git", full_name=full_name, url=url, server_url=server_url)
     return Location(repository, AddedEntry(id_, "git", url))

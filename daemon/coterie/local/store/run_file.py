@@ -19,7 +19,6 @@ from coterie.system.disk import append_lines, require_known_format, translate_di
 from coterie_protocols.errors import NotFound, UserError
 from coterie_protocols.names import Status
 from coterie_protocols.scheduling.step_records import Annotation
-from coterie_protocols.workflow.model import TRIAL_KEY
 
 SCHEMA: Final = "coterie.local-run/1"
 _STEP_KEYS: Final = ("path", "stage", "title", "outcome", "conclusion", "seconds", "reason", "annotations", "summary")
@@ -140,7 +139,7 @@ class SavedRun:
     @property
     def is_trial(self) -> bool:
         """Whether the work tree had uncommitted changes when the run started."""
-        return TRIAL_KEY in self.request.git
+        return self.request.git.has_uncommitted_changes
 
     def to_document(self) -> dict[str, Any]:
         """Return the run as a JSON document with stable keys."""

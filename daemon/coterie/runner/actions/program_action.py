@@ -183,7 +183,7 @@ async def _prepare_image(step: StepContext, factory: ContainerFactory, action: D
 async def _build_image(step: StepContext, factory: ContainerFactory, dockerfile: Path) -> str:
     client, root = factory.client, factory.rules.workspace.root.resolve()
     context, id_file = client.allocate_path("context"), client.allocate_path("image")
-    repository = step.job.config.submission.git.get("repository", "")
+    repository = step.job.config.submission.git.repository
     name = hashlib.sha256(f"{repository} {step.use.step.uses} {dockerfile.name}".encode()).hexdigest()[:16]
     factory.write(f"##[group]Building the image of {step.use.step.uses} ({client.engine})")
     try:

@@ -24,7 +24,6 @@ from coterie.runner.job_helpers.git_program import KEY_VARIABLE, TOKEN_VARIABLE
 from coterie.runner.jobs.contexts import REMOTE_VARIABLE
 from coterie.source.git.git_view import git_view
 from coterie.source.history import append_history, find_ref
-from coterie_protocols.clock.provenance import read_provenance
 from coterie_protocols.errors import UserError
 from coterie_protocols.workflow.model import Json
 from coterie_protocols.workflow.static_contexts import get_host_urls
@@ -43,7 +42,7 @@ async def _check_out(call: ActionCall) -> None:
         archive = await copy_to_job(call, call.source, "source")
     else:
         archive = await _export_mirror(call, mirror, url, ref) if mirror is not None else ""
-    provenance = read_provenance(call.submission.git)
+    provenance = call.submission.git.provenance
     is_fetched = provenance is not None and provenance.is_fetched
     options = _build_options(call, "" if is_run_repository and _is_submitted(call, ref, is_fetched) else ref)
     if is_run_repository:

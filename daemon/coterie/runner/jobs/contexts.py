@@ -108,40 +108,40 @@ def build_github_context(config: JobConfig, job: str) -> dict[str, Json]:
     """Return the `github` context without the step-specific keys."""
     submission, task = config.submission, config.task
     git = submission.git
-    repository, ref = git.get("repository", ""), git.get("ref", "")
+    repository, ref = git.repository, git.ref
     urls = config.host_urls or get_host_urls(git)
     return {
-        "actor": git.get("actor", ""),
-        "actor_id": git.get("actor_id", ""),
+        "actor": git.actor,
+        "actor_id": git.actor_id,
         "api_url": urls["api_url"],
-        "base_ref": git.get("base_ref", ""),
+        "base_ref": git.base_ref,
         "event": cast(Json, submission.payload),
         "event_name": submission.event,
         "event_path": str(config.workspace.files / "event.json"),
         "graphql_url": urls["graphql_url"],
-        "head_ref": git.get("head_ref", ""),
+        "head_ref": git.head_ref,
         "job": job,
         "ref": ref,
-        "ref_name": git.get("ref_name", ""),
+        "ref_name": git.ref_name,
         "ref_protected": False,
-        "ref_type": git.get("ref_type", ""),
+        "ref_type": git.ref_type,
         "repository": repository,
-        "repository_id": git.get("repository_id", ""),
+        "repository_id": git.repository_id,
         "repository_owner": repository.partition("/")[0],
-        "repository_owner_id": git.get("repository_owner_id", ""),
+        "repository_owner_id": git.repository_owner_id,
         "repositoryUrl": f"git://{urls['server_url'].partition('://')[2]}/{repository}.git" if repository else "",
         "retention_days": "0",
         "run_attempt": str(task.run_attempt + task.attempt - 1),
         "run_id": str(to_numeric_id(task.first_run or task.run)),
-        "run_number": git.get("run_number", "1"),
+        "run_number": git.run_number or "1",
         "secret_source": "Actions" if config.secrets else "None",
         "server_url": urls["server_url"],
-        "sha": git.get("sha", ""),
+        "sha": git.sha,
         "token": config.secrets.get(TOKEN_NAME, ""),
-        "triggering_actor": git.get("actor", ""),
-        "workflow": git.get("workflow", submission.plan.name),
-        "workflow_ref": git.get("workflow_ref") or format_workflow_ref(submission),
-        "workflow_sha": git.get("sha", ""),
+        "triggering_actor": git.actor,
+        "workflow": git.workflow or submission.plan.name,
+        "workflow_ref": git.workflow_ref or format_workflow_ref(submission),
+        "workflow_sha": git.sha,
         "workspace": str(config.workspace.job_source),
     }
 
@@ -170,12 +170,12 @@ def build_job_context(config: JobConfig, status: str) -> dict[str, Json]:
     It describes the workflow that defines the job. For a reusable workflow, `github` describes the caller instead.
     """
     ref, git = format_workflow_ref(config.submission), config.submission.git
-    run_repository = git.get("repository", "")
+    run_repository = git.repository
     repository = run_repository if ref.startswith(f"{run_repository}/") else "/".join(ref.split("/")[:2])
     return {
         "status": status,
         "workflow_ref": ref,
-        "workflow_sha": git.get("sha", "") if repository == run_repository else "",
+        "workflow_sha": git.sha if repository == run_repository else "",
         "workflow_repository": repository,
         "workflow_file_path": ref.removeprefix(f"{repository}/").partition("@")[0],
     }

@@ -220,7 +220,7 @@ class JobRunner:
         isolation = await self.find_isolation()
         with self._workspaces.allocate() as workspace:
             if isolation.level == "bwrap" and request.job.container is None:  # a container has its own fixed paths
-                workspace = workspace.with_fixed_paths(request.config.submission.git.get("repository", ""))
+                workspace = workspace.with_fixed_paths(request.config.submission.git.repository)
             return await self._run_in_workspace(replace(request, config=replace(request.config, workspace=workspace)))
 
     async def _run_in_workspace(self, request: JobRequest) -> JobOutcome:
@@ -261,7 +261,7 @@ class JobRunner:
             log.handle_line(
                 f"Not isolated: steps have all the privileges of the user who runs coterie. Fix: {isolation.remedy}"
             )
-        repository = request.config.submission.git.get("repository", "")
+        repository = request.config.submission.git.repository
         workspace, mirrors = request.config.workspace, settings.mirrors
         if request.job.container is not None:  # it shares HOME, while built-in actions still run on the host
             mirrors = replace(mirrors, files=mirrors.select_for_containers().files)

@@ -9,8 +9,8 @@ from typing import Final
 from urllib.parse import unquote, urlsplit
 
 from coterie.source.git.git_command import query_git
+from coterie_protocols.workflow.run_metadata import RunMetadata
 from coterie_protocols.workflow.secret_validation import BadValue
-from coterie_protocols.workflow.static_contexts import DIRECTORY_KEY, ORIGIN_KEY
 
 NAME_CHARS_MAX: Final = 4096
 _DIRECTORY_HASH_CHARS: Final = 16
@@ -88,17 +88,17 @@ def find_hosted_name(names: Iterable[str]) -> str:
     return next((name for name in names if not name.startswith("/")), "")
 
 
-def build_repository_facts(names: Iterable[str]) -> dict[str, str]:
+def build_repository_facts(names: Iterable[str]) -> RunMetadata:
     """Return the facts that identify a repository in a submission. A local path is hashed so that it stays private."""
     names = tuple(names)
     hosted = find_hosted_name(names)
     directory_hash = (
         "" if hosted or not names else hashlib.sha256(os.fsencode(names[0])).hexdigest()[:_DIRECTORY_HASH_CHARS]
     )
-    return {ORIGIN_KEY: hosted, DIRECTORY_KEY: directory_hash}
+    return RunMetadata(origin=hosted, folder=directory_hash)
 
 
-def build_host_facts(origin: str) -> dict[str, str]:
+def build_host_facts(origin: str) -> RunMetadata:
     """Return the URLs of the server in a clone URL, or nothing for a local path or github.com, which is the default.
 
     An SSH URL implies HTTPS on the default port.
@@ -112,9 +112,9 @@ def build_host_facts(origin: str) -> dict[str, str]:
         server = f"https://{re.sub(r':[0-9]+$', '', host.lower())}"
     # SSH aliases such as `github-work` and `github.com-work` select a key for github.com.
     if not host or _GITHUB_ALIAS.fullmatch(server.partition("://")[2]):
-        return {}
+        return RunMetadata()
     is_gitea = host.lower() in ("codeberg.org", "gitea.com")
-    return {"server_url": server, **({"api_url": f"{server}/api/v1"} if is_gitea else {})}
+    return RunMetadata(server_url=server, api_url=f"{server}/api/v1" if is_gitea else "").drop_empty()
 
 
 def _is_valid_name(text: str) -> bool:

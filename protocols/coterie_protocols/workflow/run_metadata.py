@@ -1,0 +1,176 @@
+"""The metadata of a run: its Git facts, its repository, and the marks of trial runs and debug runs.
+
+Plans, registrations, requests and saved local runs store it under `git`, as an ordered map of strings.
+"""
+
+import json
+from collections.abc import Mapping
+from dataclasses import replace
+from typing import Any, Final, Self, dataclass_transform
+
+from coterie_protocols.clock.provenance import Provenance, parse_provenance_untrusted, provenance_to_value
+from coterie_protocols.clock.submission import PAUSE_S_MAX
+
+_PROVENANCE_KEY: Final = "provenance"
+_UNCOMMITTED_KEY: Final = "uncommitted"
+_PAUSE_KEY: Final = "pause_s"
+_PAUSE_CHARS_MAX: Final = 256
+
+
+class _Entry:
+    """A read-only attribute for the entry of the same name. An absent entry reads as an empty string."""
+
+    def __set_name__(self, owner: type, name: str) -> None:
+        self._key = name
+
+    def __get__(self, instance: "_StringMap | None", owner: type) -> "str | Self":
+        return self if instance is None else instance._entries.get(self._key, "")
+
+
+def _entry() -> Any:
+    return _Entry()
+
+
+@dataclass_transform(frozen_default=True, kw_only_default=True)
+class _StringMap:
+    """An immutable map of strings, whose subclass declares the known keys as attributes.
+
+    A dataclass would lose the order of the entries, their unknown keys, and the difference between an empty entry and
+    an absent one. All three determine the CID of a plan, which any release may decode and encode again.
+    """
+
+    __slots__ = ("_entries",)
+
+    def __init__(self, **entries: str) -> None:
+        if unknown := [key for key in entries if not isinstance(getattr(type(self), key, None), _Entry)]:
+            raise TypeError(f"{type(self).__name__} has no field {unknown[0]!r}")
+        self._entries = entries
+
+    @classmethod
+    def from_map(cls, entries: Mapping[str, str]) -> Self:
+        """Wrap the stored form, which may have any keys."""
+        instance = cls()
+        instance._entries.update(entries)
+        return instance
+
+    def to_map(self) -> dict[str, str]:
+        """Return the stored form."""
+        return dict(self._entries)
+
+    def drop_empty(self) -> Self:
+        """Return a copy without the empty entries, which would otherwise override others in a union."""
+        return self.from_map({key: value for key, value in self._entries.items() if value})
+
+    def _replace(self, key: str, value: str | None) -> Self:
+        """Return a copy that ends with the given entry, or lacks it if `value` is None."""
+        others = {name: text for name, text in self._entries.items() if name != key}
+        return self.from_map(others if value is None else {**others, key: value})
+
+    def __or__(self, overrides: Self) -> Self:
+        return self.from_map(self._entries | overrides._entries)
+
+    def __eq__(self, other: object) -> bool:
+        return isinstance(other, type(self)) and self._entries == other._entries
+
+    def __hash__(self) -> int:
+        return hash(frozenset(self._entries.items()))
+
+    def __repr__(self) -> str:
+        return f"{type(self).__name__}.from_map({self._entries!r})"
+
+
+class RunMetadata(_StringMap):
+    """What is known about a run's commit and repository. An empty string means unknown.
+
+    The attributes without a description are the fields of the `github` context that have the same name. To change
+    some, form a union: `git | RunMetadata(ref="refs/heads/main")`.
+    """
+
+    __slots__ = ()
+
+    sha: str = _entry()
+    ref: str = _entry()
+    ref_name: str = _entry()
+    ref_type: str = _entry()
+    head_ref: str = _entry()
+    base_ref: str = _entry()
+    actor: str = _entry()
+    actor_id: str = _entry()
+    repository: str = _entry()
+    repository_id: str = _entry()
+    repository_owner_id: str = _entry()
+    server_url: str = _entry()
+    api_url: str = _entry()
+    graphql_url: str = _entry()
+    run_id: str = _entry()
+    """A placeholder for planning, which precedes the run's real ID."""
+    run_number: str = _entry()
+    workflow: str = _entry()
+    """The name of the top-level workflow. Like `workflow_ref`, it is set only in a called workflow."""
+    workflow_ref: str = _entry()
+    title: str = _entry()
+    """The subject of the commit."""
+    default_branch: str = _entry()
+    base_sha: str = _entry()
+    """The base of a pull request for the commit."""
+    origin: str = _entry()
+    """The repository including its host, as in github.com/acme/app."""
+    folder: str = _entry()
+    """The hash of the repository's directory, if the repository has no host."""
+    root_commit: str = _entry()
+    """The first commit, which identifies a registered workflow's repository if it has no host."""
+    former_names: str = _entry()
+    """The names that the repository had before it was renamed, separated by spaces."""
+
+    @property
+    def repository_name(self) -> str:
+        """The name under which the run is listed and matched against policies."""
+        return self.origin or self.repository
+
+    @property
+    def provenance(self) -> Provenance | None:
+        """The provenance, or None if the run belongs to no recorded repository."""
+        try:
+            return parse_provenance_untrusted(json.loads(self._entries[_PROVENANCE_KEY]))
+        except (KeyError, ValueError, RecursionError):
+            return None
+
+    def with_provenance(self, provenance: Provenance | None) -> Self:
+        if provenance is None:
+            return self._replace(_PROVENANCE_KEY, None)
+        text = json.dumps(provenance_to_value(provenance), sort_keys=True, separators=(",", ":"))
+        return self._replace(_PROVENANCE_KEY, text)
+
+    @property
+    def has_uncommitted_changes(self) -> bool:
+        return _UNCOMMITTED_KEY in self._entries
+
+    def with_uncommitted_changes(self) -> Self:
+        return self._replace(_UNCOMMITTED_KEY, "true")
+
+    @property
+    def is_debug(self) -> bool:
+        """Whether the restrictions of a debug run apply. They do even if the length of the pause is malformed."""
+        return _PAUSE_KEY in self._entries
+
+    @property
+    def pause_s(self) -> int:
+        """For a debug run, how long a failed job stays paused. Otherwise 0."""
+        text = self._entries.get(_PAUSE_KEY, "")
+        return min(int(text), PAUSE_S_MAX) if text.isdecimal() and len(text) <= _PAUSE_CHARS_MAX else 0
+
+    def with_pause(self, pause_s: int) -> Self:
+        """Return the metadata of a run whose failed jobs pause for `pause_s` seconds, or of a normal run if it is 0.
+
+        A debug run is not a run of the commit that a poller fetched, because its user can change any file.
+        """
+        if not pause_s:
+            return self._replace(_PAUSE_KEY, None)
+        provenance = self.provenance
+        unfetched = self.with_provenance(provenance and replace(provenance, is_fetched=False))
+        return unfetched._replace(_PAUSE_KEY, str(pause_s))
+
+    @property
+    def is_trial(self) -> bool:
+        """Whether the run is not a result of its commit. Every debug run is a trial run."""
+        return self.has_uncommitted_changes or self.is_debug
