@@ -223,7 +223,7 @@ blob_readers: []
 # `github` takes precedence if it is set. Otherwise, github.com, codeberg.org and gitea.com get at least 15 seconds.
 repository_interval_s: 5.0
 
-# Integration with GitHub, Gitea and Forgejo (docs/github.md). One machine polls the repositories for the whole coterie.
+# Integration with GitHub, Gitea and Forgejo (docs/repositories.md). One machine polls for the whole coterie.
 # A tagged workflow runs only if `allow` in `policy` lists its repository. The access token comes from GH_TOKEN or
 # `gh auth token`. It is stored only by `coterie repository add --with-token`.
 #   owners: [acme, https://git.example.org/team]   # users and organizations to poll; if empty, nothing is polled

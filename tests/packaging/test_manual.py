@@ -59,7 +59,7 @@ def test_links_between_pages_resolve():
 
 
 def test_the_readme_lists_every_page_once():
-    listed = re.findall(r"^\| \[\w+\]\(docs/(\w+\.md)\)", (ROOT / "README.md").read_text(), re.MULTILINE)
+    listed = re.findall(r"^\| \[[\w-]+\]\(docs/([\w-]+\.md)\)", (ROOT / "README.md").read_text(), re.MULTILINE)
     assert sorted(listed) == sorted(page.name for page in (ROOT / "docs").glob("*.md"))
 
 
