@@ -1,9 +1,14 @@
-"""Job results as seen by dependent jobs, and the merging of several results into one."""
+"""Job outcomes: their classification, what dependent jobs see of them, and the merging of several into one.
 
+An outcome is a status and a reason. Most reasons are only displayed, but the ones defined here are also compared, in
+stored history and between members of different releases. They must never be reworded. See "Reasons" in SPEC.md.
+"""
+
+import re
 from collections.abc import Callable, Iterable, Mapping
 from collections.abc import Set as AbstractSet
 from dataclasses import dataclass, field
-from typing import Final
+from typing import Final, Literal
 
 from coterie_protocols.names import Cid, PeerId, Status
 
@@ -13,6 +18,43 @@ WITHHELD: Final = "it could publish an incomplete release"
 """The reason of a job that was skipped because it can publish, and depends on a job that had no machine."""
 OMISSIONS: Final = (WITHHELD, NO_MACHINE)
 """The reasons that leave a run incomplete, in order of precedence. A call reports the omission of its jobs."""
+RUN_CANCELLED: Final = "the run was cancelled"
+"""The reason of a job that was ended by a cancel that has no reason of its own."""
+ARTIFACT_UNAVAILABLE: Final = "Unable to download the artifact"
+"""The start of the error of a step that needs an artifact that no reachable member has."""
+_TIMEOUT: Final = re.compile(r"the job (?:timed out after|took more than its) \S+ minutes\Z")
+"""Releases before 0.3.0 wrote the second wording. A call or a whole run puts the ID of the job in front."""
+
+Cause = Literal["timeout", "no-machine", "withheld", "artifact-unavailable"]
+
+
+def format_timeout(minutes: float) -> str:
+    """Return the reason of a job that exceeded `timeout-minutes`."""
+    return f"the job timed out after {minutes:g} minutes"
+
+
+def format_fail_fast(failed: str) -> str:
+    """Return the reason of a job that was cancelled because the job `failed` of its matrix failed."""
+    return f"fail-fast: {failed} failed"
+
+
+def classify(status: str | None, reason: str) -> Cause | None:
+    """Return the cause of an outcome, or None if its status says all that a program needs to know."""
+    if status == "cancelled" and _TIMEOUT.search(reason):
+        return "timeout"
+    if status == "skipped" and reason in OMISSIONS:
+        return "no-machine" if reason == NO_MACHINE else "withheld"
+    if status == "failure" and ARTIFACT_UNAVAILABLE in reason:
+        return "artifact-unavailable"
+    return None
+
+
+def is_failed_job(status: str | None, reason: str) -> bool:
+    """Return whether a job is reported to users as failed.
+
+    This includes a job that timed out. As on GitHub, scheduling and expressions see only its status, `cancelled`.
+    """
+    return status == "failure" or classify(status, reason) == "timeout"
 
 
 @dataclass(frozen=True, slots=True)
@@ -49,7 +91,8 @@ def find_omission(reasons: Iterable[str]) -> str:
 def is_all_omitted(outcomes: Iterable[tuple[Status | None, str]]) -> bool:
     """Return whether all jobs were skipped, some of them for their platform. Each is given as (status, reason)."""
     distinct = set(outcomes)
-    return ("skipped", NO_MACHINE) in distinct and all(status == "skipped" for status, _ in distinct)
+    lacks_machine = any(classify(status, reason) == "no-machine" for status, reason in distinct)
+    return lacks_machine and all(status == "skipped" for status, _ in distinct)
 
 
 def combine_statuses(results: AbstractSet[Status | None]) -> Status:

@@ -89,6 +89,7 @@ from protocols.histories import Observer
 from protocols.member_vectors import build_member_vectors
 from protocols.odd_events import generate_bad_op_events, generate_rejected_events, generate_unusual_valid_events
 from protocols.odd_signatures import peers_of_small_order, signatures
+from protocols.reason_vectors import build_reason_vectors
 from protocols.removal_vectors import build_removal_vectors
 from protocols.right_vectors import build_permission_vectors
 from protocols.submission_vector import submission_vector
@@ -513,6 +514,7 @@ def files() -> dict[str, str]:
         "checkpoints": checkpoint_vectors(),
         "finality": build_finality_vectors(),
         "members": build_member_vectors(),
+        "reasons": build_reason_vectors(),
         "removals": build_removal_vectors(),
         "rights": build_permission_vectors(),
         "sealed": sealed(),

@@ -23,6 +23,7 @@ from coterie.client.calls.client import Client
 from coterie.cluster.diagnosis.failures import find_errors
 from coterie.cluster.diagnosis.waiting import is_waiting_for_approval
 from coterie.formats.documents import JobStepsDocument, MemberDocument, RunDocument
+from coterie_protocols.results import is_failed_job
 
 JOBS_SHOWN: Final = 20
 FAILURES_SHOWN: Final = 3
@@ -60,7 +61,7 @@ def format_run_line(run: RunDocument) -> str:
 def suggest_next_call(run: RunDocument) -> str:
     """Return the tool call that the agent most likely needs next."""
     name = shorten_run_id(run["run"])
-    failed = [job["id"] for job in run["jobs"] if job["status"] == "failure"]
+    failed = [job["id"] for job in run["jobs"] if is_failed_job(job["status"], job["reason"])]
     if run["status"] not in FINISHED_STATUSES and is_waiting_for_approval(run):
         return f"a person must approve the run: coterie workflow approve {name}"
     if pauses := list_pauses(run):

@@ -6,6 +6,7 @@ from typing import TYPE_CHECKING, Any, Final, Literal
 from coterie.client.calls.client import Client
 from coterie.client.calls.connection import iter_lines
 from coterie.formats.documents import RunDocument
+from coterie_protocols.results import is_failed_job
 
 if TYPE_CHECKING:
     from coterie.engine.model import WorkflowSpec
@@ -88,7 +89,9 @@ class Run:
         """The error messages of failed steps, by step ID."""
         jobs = self.document["jobs"]
         return {
-            job["id"]: str(job["outputs"].get("error") or job["reason"]) for job in jobs if job["status"] == "failure"
+            job["id"]: str(job["outputs"].get("error") or job["reason"])
+            for job in jobs
+            if is_failed_job(job["status"], job["reason"])
         }
 
     @property

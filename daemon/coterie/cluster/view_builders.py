@@ -214,6 +214,8 @@ def _expand_single_task_run(task_job: JobView, view: TaskView) -> tuple[JobView,
 
 def _build_reported_job_view(report: JobReport, task_job: JobView) -> JobView:
     has_started = report.status != "skipped" and report.started_ms
+    # Reports have no reasons. The task's reason is that of the first job with the task's status, after that job's ID.
+    prefix = f"{report.id}: "
     return JobView(
         id=report.id,
         job=report.id.split(" (")[0],
@@ -226,7 +228,7 @@ def _build_reported_job_view(report: JobReport, task_job: JobView) -> JobView:
         needs=(),
         labels=task_job.labels,
         step=None,
-        reason="",
+        reason=task_job.reason.removeprefix(prefix) if task_job.reason.startswith(prefix) else "",
         log=task_job.log,
         placement_note=task_job.placement_note,
         outputs={},

@@ -35,7 +35,7 @@ def parse_steps(documents: "Iterable[JobStepsDocument]") -> list[JobStepsView]:
 
 def _parse(view: type[View], document: Mapping[str, Any]) -> View:
     """Ignore keys from a newer daemon, and use the defaults for keys that an older daemon omits."""
-    values = {field.name: document[field.name] for field in fields(view) if field.name in document}
+    values = {field.name: document[field.name] for field in fields(view) if field.init and field.name in document}
     for key, value in values.items():
         if key in _ITEM_TYPES:
             values[key] = tuple(_parse(_ITEM_TYPES[key], item) for item in value)

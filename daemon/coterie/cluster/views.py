@@ -9,6 +9,7 @@ from typing import Final, Literal
 
 from coterie_protocols.clock.ops import Status
 from coterie_protocols.replica.queries.finality import Finality
+from coterie_protocols.results import is_failed_job
 from coterie_protocols.scheduling.run import RunStatus
 from coterie_protocols.scheduling.step_records import Annotation
 
@@ -94,6 +95,11 @@ class JobView:
     """Set while the job is paused. A run that is placed as a whole can have several paused jobs."""
     placement_note: str = ""
     """Why a running or finished job went to its machine."""
+    has_failed: bool = field(default=False, init=False)
+    """Whether the job failed or timed out. The status of a job that timed out is `cancelled`."""
+
+    def __post_init__(self) -> None:
+        object.__setattr__(self, "has_failed", is_failed_job(self.status, self.reason))
 
 
 @dataclass(frozen=True, slots=True)

@@ -485,6 +485,7 @@ class JobDocument(TypedDict):
     environments: NotRequired[list[str]]
     pauses: NotRequired[list[PauseDocument]]
     placement_note: NotRequired[str]
+    has_failed: NotRequired[bool]
 
 
 class RunDocument(TypedDict):

@@ -23,8 +23,6 @@ from coterie_protocols.workflow.model import PlannedJob
 from coterie_protocols.workflow.secret_validation import TOKEN_NAME
 
 SCHEMA: Final = "coterie.dry-run/1"
-_DEPENDENCY_REJECTED: Final = "was cancelled"
-"""In a dry run, a job is cancelled only if this machine lacks one of its labels."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -46,6 +44,12 @@ def forecast_run(prepared: PreparedRun, run: SavedRun) -> tuple[list[JobForecast
     """
     dry_run = _DryRun(prepared, run)
     return dry_run.forecast(), dry_run.find_obstacles(run.request)
+
+
+def _needs_rejected_job(job: MatrixJob) -> bool:
+    """Return whether a dependency holds back a job. In a dry run, only a job that lacks a label is cancelled."""
+    ancestors = job.workflow.get_ancestor_results(job.planned).values()
+    return not job.planned.if_ and any(ancestor.result == "cancelled" for ancestor in ancestors)
 
 
 class _NullObserver:
@@ -90,7 +94,7 @@ class _DryRun(WorkflowRun):
         jobs = (
             InspectedJob(job.id, job.planned, job.workflow.submission)
             for job in self.machine.iter_jobs()
-            if job.outcome.status != "skipped" or job.outcome.reason.endswith(_DEPENDENCY_REJECTED)
+            if job.outcome.status != "skipped" or _needs_rejected_job(job)
         )
         return find_obstacles(jobs, capabilities, Path(request.tree))
 

@@ -8,7 +8,7 @@ from coterie.formats.log_file import LOCAL_LOG_BYTES_MAX, LogFile, open_log
 from coterie.local.store.directories import LOGS
 from coterie.local.store.run_file import JobDefinition, SavedJob, SavedRun
 from coterie.ports.tasks import LogWriter
-from coterie.runner.output.step_records import StepResult
+from coterie.runner.output.step_records import StepResult, StepTimer
 from coterie.runner.runs.workflow_instance import MatrixJob
 from coterie.system.disk import translate_disk_errors
 
@@ -47,6 +47,7 @@ class LocalRunRecorder:
         self._logs: dict[MatrixJob, _JobLog] = {}
         self._started_ms: dict[MatrixJob, int] = {}
         self._steps: dict[MatrixJob, list[StepResult]] = {}
+        self._timer = StepTimer(wall_ms)
         self._logs_dir = run.directory / LOGS
 
     def on_job_started(self, job: MatrixJob) -> None:
@@ -63,12 +64,14 @@ class LocalRunRecorder:
         return self._logs[job]
 
     def on_step_started(self, job: MatrixJob, title: str, depth: int) -> None:
-        """Report that a step has started."""
+        """Record and report that a step has started."""
+        if not depth:
+            self._timer.start(job.id, title)
         self._reporter.on_step_started(job.id, title, depth)
 
     def on_step_finished(self, job: MatrixJob, end: StepResult) -> None:
         """Record and report a step's result."""
-        self._steps[job].append(end)
+        self._steps[job].append(self._timer.finish(job.id, end) if len(end.path) == 1 else end)
         self._reporter.on_step_finished(job.id, end)
 
     def on_job_finished(self, job: MatrixJob) -> None:

@@ -44,7 +44,7 @@ from coterie_protocols.clock.op_limits import truncate_reason
 from coterie_protocols.clock.ops import Cancel, RunId, Status, TaskSpec
 from coterie_protocols.consensus.sequence import CoterieSequence
 from coterie_protocols.membership.authority import Authority
-from coterie_protocols.results import NO_MACHINE, NeedResult
+from coterie_protocols.results import RUN_CANCELLED, NeedResult, classify, format_fail_fast
 from coterie_protocols.scheduling.artifact_conflicts import find_owners, reject_conflicts
 from coterie_protocols.scheduling.permissions import RunPermissions
 from coterie_protocols.scheduling.run_records import RunRecords
@@ -194,7 +194,8 @@ class RunTasks(RunRecords):
             return self._derive_without_result(spec, task_state, authority)
         view = TaskView(spec, task_state, False, ending.status, None, ending.reason)
         if ending.status == "cancelled" and self.get_decisions(authority).seal is None:
-            # A decision records the reason, which shows whether the workflow's cancellation ended the task.
+            # A decision records the reason, which shows whether the workflow's cancellation ended the task. Every
+            # release must therefore derive the same text, which is why `results.py` defines it.
             derived = self._derive_without_result(spec, task_state, authority)
             return replace(view, after_cancel=derived.after_cancel and ending.reason == truncate_reason(derived.reason))
         return view
@@ -209,7 +210,7 @@ class RunTasks(RunRecords):
         view = self._derive_uncancelled(spec, task_state, authority)
         if cancel is None or self._ended_before_cancel(view):
             return view
-        reason = cancel.reason or "the run was cancelled"
+        reason = cancel.reason or RUN_CANCELLED
         return TaskView(spec, task_state, False, "cancelled", None, reason, after_cancel=own_cancel is None)
 
     def _ended_before_cancel(self, view: TaskView) -> bool:
@@ -229,7 +230,7 @@ class RunTasks(RunRecords):
             )
             return TaskView(spec, task_state, False, "failure", None, reason)
         if spec.fail_fast and (failed := self._get_matrix(spec.job, authority).failed):
-            return TaskView(spec, task_state, False, "cancelled", None, f"fail-fast: {failed} failed")
+            return TaskView(spec, task_state, False, "cancelled", None, format_fail_fast(failed))
         return self._derive_from_needs(spec, task_state, authority)
 
     def get_workflow_cancel(self, spec: TaskSpec, authority: Authority) -> Cancel | None:
@@ -248,7 +249,7 @@ class RunTasks(RunRecords):
             if (cancel := self.get_cancel_op(authority, task)) is not None:
                 return cancel
         if call.fail_fast and (failed := self._get_matrix(call.job, authority).failed):
-            return Cancel(self.id, f"fail-fast: {failed} failed")
+            return Cancel(self.id, format_fail_fast(failed))
         return None
 
     def _survives(self, spec: TaskSpec, cancel: Cancel, authority: Authority) -> bool:
@@ -353,7 +354,7 @@ def _get_matrix_inputs(view: TaskView) -> tuple[bool, bool]:
 
 
 def _is_met(need: TaskView) -> bool:
-    return get_effective_status(need) == "success" or (need.status, need.reason) == ("skipped", NO_MACHINE)
+    return get_effective_status(need) == "success" or classify(need.status, need.reason) == "no-machine"
 
 
 def blocks_dependents(view: TaskView) -> bool:

@@ -13,7 +13,6 @@ from coterie.cli.render.table_lines import wrap_message
 from coterie.cli.render.terminal_text import visible_width
 from coterie.cli.workflow import head_runs
 from coterie.cli.workflow.clone import Clone
-from coterie.cli.workflow.failed_logs import select_step_lines
 from coterie.cli.workflow.head_runs import HeadRuns
 from coterie.cli.workflow.list_filters import parse_filters
 from coterie.client.calls.client import Client
@@ -127,12 +126,6 @@ def test_a_wrapped_hint_keeps_its_command_on_one_line() -> None:
         "  coterie workflow run --resume 12; or see",
         "  `coterie workflow list`",
     ]
-
-
-def test_steps_that_share_a_millisecond_are_told_apart() -> None:
-    steps: Any = [{"name": name, "started_at": LONG_AGO, "ended_at": LONG_AGO} for name in "abc"]
-    log = [f"{LONG_AGO} {text}" for name in "abc" for text in (f"##[group]{name}", "##[group]fold", f"output {name}")]
-    assert list(select_step_lines(log, steps, steps[1:2])) == log[3:6]
 
 
 def test_quiet_run_and_log_failed_show_only_the_failure(

@@ -53,6 +53,22 @@ def test_dry_run_lists_each_obstacle_with_its_fix(workflow: Path, capsys: pytest
         assert expected in text
 
 
+def test_jobs_that_only_a_missing_label_holds_back_are_inspected(
+    workflow: Path, capsys: pytest.CaptureFixture[str]
+) -> None:
+    workflow.write_text("""
+on: push
+jobs:
+  a: {runs-on: gpu, steps: [{run: 'true'}]}
+  b: {needs: a, runs-on: ubuntu-latest, steps: [{run: 'true'}]}
+  c: {needs: [b, a], runs-on: ubuntu-latest, steps: [{run: bazel build}]}
+  d: {needs: [a, b], runs-on: ubuntu-latest, steps: [{run: mvn test}]}
+""")
+    text = run_command(capsys, "run", str(workflow), "--dry-run").out
+    assert "bazel is not installed" in text
+    assert "mvn is not installed" in text
+
+
 def test_fixed_obstacles_are_not_reported(
     workflow: Path, capsys: pytest.CaptureFixture[str], monkeypatch: pytest.MonkeyPatch
 ) -> None:

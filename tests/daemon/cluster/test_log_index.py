@@ -65,6 +65,11 @@ def test_finds_steps_and_their_nested_groups() -> None:
     ]
 
 
+def test_a_background_step_that_finishes_last_keeps_its_place_in_the_log() -> None:
+    groups = build_groups(build_index(LOG), (make_step(1, "Test", "03", "04"), make_step(2, "Build", "01", "05")), 0)
+    assert [(group.name, group.start, group.end) for group in groups] == [("Build", 2, 8), ("Test", 9, 15)]
+
+
 def test_a_step_that_never_started_has_no_lines() -> None:
     assert [group.name for group in build_groups(build_index(LOG), (make_step(1, "Skipped", "02", "02"), TEST), 0)] == [
         "Test"

@@ -6,6 +6,7 @@ from pathlib import Path
 
 import pytest
 
+from coterie.cluster.overview.overview import OverviewService
 from coterie.cluster.requests import RerunRequest, SubmitRequest
 from coterie.cluster.views import JobView, RunView
 from coterie_protocols.errors import UserError
@@ -227,6 +228,22 @@ async def test_job_awaiting_approval_holds_a_group_that_depends_on_needs(tmp_pat
         await cluster.wait_until(rerun, is_asking)
         await cluster.service.approve(rerun, None, reject=True, comment="")
         assert (await cluster.finish(rerun)).status == "failure"
+
+
+@pytest.mark.parametrize("placement", ["job", "run"])
+@pytest.mark.parametrize(
+    "keys", ["timeout-minutes: 0.005, steps: [{run: sleep 50}]", "steps: [{run: sleep 50, timeout-minutes: 0.005}]"]
+)
+async def test_a_timeout_is_listed_as_a_failure(tmp_path: Path, placement: str, keys: str) -> None:
+    async with open_cluster(tmp_path) as cluster:
+        run = (await cluster.service.submit(replace(build(f"slow: {{{LINUX}, {keys}}}"), placement=placement))).run
+        await cluster.wait_until(run, lambda view: view.ended_at)
+        overview = OverviewService(cluster.service)
+        failure = (await overview.get_row(run)).failure
+        assert failure is not None
+        assert failure.job == "slow"
+        assert "timed out after 0.005 minutes" in failure.message
+        assert [row.run for row in (await overview.get_snapshot()).failed] == [run]
 
 
 async def test_withheld_job_does_not_ask_for_approval(tmp_path: Path) -> None:

@@ -45,6 +45,23 @@ def test_usage_of_nested_steps_is_aggregated() -> None:
     assert (step.cpu_ms, step.peak_memory) == (150, 9000)
 
 
+def test_nested_steps_of_a_background_step_are_not_attributed_to_another_step() -> None:
+    records = StepRecords(lambda: 0)
+    records.record("job", StepResult(("use", "a"), "main", "x", "failure", "failure", cause="boom"))
+    records.record("job", StepResult(("other",), "main", "Other", "success", "success"))
+    records.record("job", StepResult(("use",), "main", "Use", "failure", "failure"))
+    assert [step.cause for step in decode_records(records)["job"]] == ["", "boom"]
+
+
+def test_concurrent_steps_with_the_same_title_keep_their_start_times() -> None:
+    records = StepRecords(iter([100, 500, 900, 1000]).__next__)
+    records.record_start("job", "x")
+    records.record_start("job", "x")
+    records.record("job", StepResult(("a",), "main", "x", "success", "success", 0.795))
+    records.record("job", StepResult(("b",), "main", "x", "success", "success", 0.495))
+    assert [step.started_ms for step in decode_records(records)["job"]] == [100, 500]
+
+
 def test_summaries_are_bounded() -> None:
     records = StepRecords(lambda: 0)
     for _ in range(40):

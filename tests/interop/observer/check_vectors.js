@@ -20,6 +20,7 @@ import { Identity, peerKey, verified } from './identity.js'
 import { decodeToken, isIssued } from './invites.js'
 import { Membership, rulesFrom } from './members.js'
 import { tasksOf } from './plans.js'
+import { causeOf } from './reasons.js'
 import { runOf, State } from './runs.js'
 import { BadMessage, decode, encode, sha256 } from './values.js'
 import { passOn } from './vouching.js'
@@ -72,6 +73,11 @@ const CHECKS = {
       ...Object.entries(bad).map(([why, data]) => () => assert.equal(over(data), 0, why))
     ]
   },
+
+  reasons: ({ vectors }) => vectors.map(({ status, reason, cause, failed }) => () => {
+    assert.equal(causeOf(status, reason), cause, reason)
+    assert.equal(status === 'failure' || cause === 'timeout', failed, reason)
+  }),
 
   assignment: ({ vectors }) => vectors.map(({ parents, task, attempt, combined, ranked }) => () => {
     const mine = combinedOf(parents, task.run, task.task, attempt)

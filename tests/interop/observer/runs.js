@@ -6,6 +6,7 @@ import { needed } from './ops.js'
 import { selectValidRegistrations, entrantsOf, mayCancel } from './rights.js'
 import { isAbout, verdictOf } from './tasks.js'
 import { compareTexts, sha256 } from './values.js'
+import { causeOf } from './reasons.js'
 
 const TASKS_MAX = 1024
 const RUN_CHARACTERS = 26
@@ -170,6 +171,7 @@ function nothing () {
 }
 
 function hasSucceeded (task) {
+  if (causeOf(task.status, task.verdict.result?.reason) === 'no-machine') return true
   return task.status === 'success' || (task.coe && task.status === 'failure')
 }
 

@@ -37,6 +37,7 @@ from coterie.client.calls.client import Client
 from coterie.client.calls.client_executions import FINISHED_STATUSES
 from coterie.formats.documents import AskDocument, ExecutionDocument, ExecutionStepDocument, JobDocument, RunDocument
 from coterie_protocols.errors import UserError
+from coterie_protocols.results import is_failed_job
 
 T = TypeVar("T")
 Row = TypeVar("Row", bound=JobDocument | ExecutionStepDocument)
@@ -173,7 +174,13 @@ def render_run(run: RunDocument, names: Mapping[str, str], last_lines: Mapping[s
         row = _render_row(job["status"], pad_to_width(job["id"], name))
         row.append(f"  {pad_to_width(format_job_peer(job, names), peer)}", "blue")
         node = tree.add(
-            _append_details(row, format_run_time(job), job["attempt"], format_job_note(job), job["status"] == "failure")
+            _append_details(
+                row,
+                format_run_time(job),
+                job["attempt"],
+                format_job_note(job),
+                is_failed_job(job["status"], job["reason"]),
+            )
         )
         if job["id"] in lines:
             node.add(_render_dim(lines[job["id"]]))

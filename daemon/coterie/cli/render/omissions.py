@@ -4,7 +4,7 @@ from collections import Counter
 from collections.abc import Iterable
 
 from coterie_protocols.names import CALL_SEPARATOR
-from coterie_protocols.results import NO_MACHINE, WITHHELD
+from coterie_protocols.results import NO_MACHINE, WITHHELD, classify, is_failed_job
 
 
 def format_omissions(jobs: Iterable[tuple[str, str, str]]) -> str:
@@ -14,9 +14,13 @@ def format_omissions(jobs: Iterable[tuple[str, str, str]]) -> str:
     """
     jobs = tuple(jobs)
     callers = {id.rpartition(CALL_SEPARATOR)[0] for id, _, _ in jobs}
-    counts = Counter(reason if status == "skipped" else status for id, status, reason in jobs if id not in callers)
-    if not counts[NO_MACHINE]:
+    counts = Counter(
+        "failure" if is_failed_job(status, reason) else classify(status, reason) or status
+        for id, status, reason in jobs
+        if id not in callers
+    )
+    if not counts["no-machine"]:
         return ""
     failed = f"{counts['failure']} failed, " if counts["failure"] else ""
-    withheld = f"; {counts[WITHHELD]} withheld: {WITHHELD}" if counts[WITHHELD] else ""
-    return f"{counts['success']} passed, {failed}{counts[NO_MACHINE]} skipped: {NO_MACHINE}{withheld}"
+    withheld = f"; {counts['withheld']} withheld: {WITHHELD}" if counts["withheld"] else ""
+    return f"{counts['success']} passed, {failed}{counts['no-machine']} skipped: {NO_MACHINE}{withheld}"

@@ -49,6 +49,8 @@ class _JobDisplayState:
     """True from the start of a step until its output starts, while the runner prints the step's header."""
     between_steps: bool = True
     """True while no step is running. Log groups in that state contain output, such as service logs, not a header."""
+    running_steps: int = 0
+    """The number of top-level steps that are running. Background steps make it more than 1."""
     in_group: bool = False
     tail: deque[str] = field(default_factory=lambda: deque[str](maxlen=TAIL_LINES))
 
@@ -77,7 +79,9 @@ class LineReporter:
         """Print the step's title."""
         state = self._jobs[job]
         state.depth, state.in_header, state.between_steps, state.in_group = depth, True, False, False
-        state.tail.clear()
+        state.running_steps += not depth
+        if state.running_steps == 1:  # otherwise the tail may hold the error of a concurrent step
+            state.tail.clear()
         if not self._quiet:
             self._print(job, colorize(f"▸ {title}", "bold"))
 
@@ -105,7 +109,10 @@ class LineReporter:
         if end.summary:
             self.summaries.setdefault(job, []).append(end.summary)
         state = self._jobs[job]
-        state.depth, state.in_header, state.between_steps = len(end.path) - 1, True, True
+        state.depth = len(end.path) - 1
+        if not state.depth and end.outcome != "skipped":
+            state.running_steps = max(state.running_steps - 1, 0)
+        state.in_header = state.between_steps = state.running_steps <= bool(state.depth)
         if end.conclusion == "skipped":
             if self._verbose:
                 self._print(job, colorize(f"– {end.title}: {end.reason}", "dim"))

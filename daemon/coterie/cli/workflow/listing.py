@@ -21,7 +21,7 @@ from coterie.cli.render.run_list import (
 from coterie.cli.workflow.list_filters import filter_options, matches_filters, parse_filters
 from coterie.cli.workflow.targets import HTTP_NOT_FOUND, is_execution, list_executions
 from coterie.client.calls.client import Client, DaemonNotRunning, RequestRejected
-from coterie.formats.documents import RunOrExecutionDocument, RunRowDocument, RunsDocument
+from coterie.formats.documents import RunOrExecutionDocument, RunRowDocument
 from coterie_protocols.errors import UserError
 
 LIMIT_MAX: Final = 1000
@@ -74,10 +74,22 @@ def list_(socket: Path | None, as_json: bool, limit: int, web: bool, **options: 
     _print_list([*own, *own_local], [*others, *map(_describe, executions), *other_local], limit, filters)
 
 
-def _fetch_runs(client: Client, limit: int, filters: Mapping[str, Any]) -> RunsDocument:
-    if not filters:
-        return client.runs(limit)
-    return {"runs": [client.run(row["run"]) for row in _fetch_rows(client, limit, filters)], "schema": "coterie.runs/1"}
+def _fetch_runs(client: Client, limit: int, filters: Mapping[str, Any]) -> dict[str, Any]:
+    """Return the runs of the coterie. Like a local run, each has a `failure` that explains its first failed job."""
+    rows = _fetch_rows_if_supported(client, limit, filters) or []
+    runs = [client.run(row["run"]) for row in rows] if filters else client.runs(limit)["runs"]
+    failures = {row["run"]: describe_row(row).failure for row in rows}
+    return {"runs": [{**run, "failure": failures.get(run["run"], "")} for run in runs], "schema": "coterie.runs/1"}
+
+
+def _fetch_rows_if_supported(client: Client, limit: int, filters: Mapping[str, Any]) -> list[RunRowDocument] | None:
+    """Return None if the daemon is too old to have summaries."""
+    try:
+        return _fetch_rows(client, limit, filters)
+    except RequestRejected as error:
+        if filters or error.problem.get("status") != HTTP_NOT_FOUND:
+            raise
+        return None
 
 
 def _fetch_rows(client: Client, limit: int, filters: Mapping[str, Any]) -> list[RunRowDocument]:
@@ -93,12 +105,8 @@ def _fetch_rows(client: Client, limit: int, filters: Mapping[str, Any]) -> list[
 
 def _describe_runs(client: Client, limit: int, filters: Mapping[str, Any]) -> tuple[list[ListedRun], list[ListedRun]]:
     """Return the runs of the working directory's repository, and the other runs of the coterie."""
-    try:
-        rows = _fetch_rows(client, limit, filters)
-    except RequestRejected as error:
-        if filters or error.problem.get("status") != HTTP_NOT_FOUND:
-            raise
-        return [], list(map(describe_run, client.runs(limit)["runs"]))  # older daemons have no summaries
+    if (rows := _fetch_rows_if_supported(client, limit, filters)) is None:
+        return [], list(map(describe_run, client.runs(limit)["runs"]))
     own = _fetch_own_rows(client, rows, limit, filters)
     own_ids = {row["run"] for row in own}
     return list(map(describe_row, own)), [describe_row(row) for row in rows if row["run"] not in own_ids]

@@ -99,7 +99,8 @@ def print_failed_logs(
     client: Client, document: RunOrExecutionDocument, job: str | None, as_json: bool, timestamps: bool
 ) -> None:
     """Print the logs of the failed steps of a run or an execution, or only those of `job`."""
-    from coterie.cli.workflow.failed_logs import list_failed_jobs, print_failed_steps
+    from coterie.cli.workflow.failed_logs import print_failed_steps
+    from coterie.cluster.diagnosis.failures import list_failed_jobs
 
     if is_execution(document):
         steps = (step for step in client.all_steps(document["id"]) if job in (None, step["id"]))

@@ -40,8 +40,8 @@ from coterie.client.calls.client import Client, RequestRejected
 from coterie.cluster.diagnosis.waiting import describe_rejections
 from coterie.formats.documents import AnnotationDocument, ExecutionDocument, JobDocument, JobStepsDocument, RunDocument
 from coterie.formats.humanize import format_names
-from coterie.formats.log_lines import ARTIFACT_UNAVAILABLE
 from coterie_protocols.names import CALL_SEPARATOR
+from coterie_protocols.results import classify, is_failed_job
 
 STEPS_SHOWN = 50
 ANNOTATIONS_SHOWN = 20
@@ -89,7 +89,7 @@ def status(socket: Path | None, as_json: bool, run: str, everything: bool, log_f
         return
     print_run(explain_failures(document, jobs), map_peer_names(client.members()), describe_source(client, document))
     print_steps(document, jobs, everything)
-    if any(job["status"] == "failure" for job in document["jobs"]):
+    if any(is_failed_job(job["status"], job["reason"]) for job in document["jobs"]):
         print_failures(fetch_failed_steps(client, document, jobs))
     print_hints(document, jobs)
 
@@ -312,7 +312,8 @@ def format_rerun_command(run: RunDocument) -> str:
     """Return the command that reruns the failed jobs."""
     if "folder" in run:  # a local run
         return f"coterie workflow run --resume {run['run']}"
-    lacks_artifact = any(ARTIFACT_UNAVAILABLE in job["reason"] for job in run["jobs"])  # its producer must run too
+    # The job that produced a lost artifact must run again too.
+    lacks_artifact = any(classify(job["status"], job["reason"]) == "artifact-unavailable" for job in run["jobs"])
     only_failed = run["placement"] == "job" and not lacks_artifact
     return f"coterie workflow rerun {shorten_run_id(run['run'])}" + (" --failed" if only_failed else "")
 
@@ -321,7 +322,7 @@ def print_hints(run: RunDocument, jobs: Sequence[JobStepsDocument]) -> None:
     """Print suggested follow-up commands."""
     name = shorten_run_id(run["run"])
     hints: list[str] = []
-    if failed := [job["id"] for job in run["jobs"] if job["status"] == "failure"]:
+    if failed := [job["id"] for job in run["jobs"] if is_failed_job(job["status"], job["reason"])]:
         callers = {job.rpartition(CALL_SEPARATOR)[0] for job in failed}  # their logs only list the called jobs
         hints.append(f"logs: coterie workflow logs {name} {quote(min(set(failed) - callers))}")
     if any(step["summary"] is None for job in jobs for step in job["steps"]):

@@ -62,6 +62,7 @@ from coterie.cli.workflow.targets import (
 )
 from coterie.client.calls.client import Client, DaemonNotRunning, RequestRejected, StreamEnded
 from coterie.client.calls.client_executions import FINISHED_STATUSES
+from coterie.cluster.diagnosis.failures import list_failed_jobs
 from coterie.formats.documents import (
     AskDocument,
     ExecutionDocument,
@@ -248,7 +249,7 @@ def show_run(client: Client, run: str, as_json: bool, final_only: bool, until_fi
     if final.get("finality") == "provisional" and not as_json:
         print_message(f"provisional: {flatten_line(final['finality_note'])}")
         print_message(f"to wait for the final result: coterie workflow watch {shorten_run_id(run)} --final")
-    if final["status"] == "failure" and not as_json:
+    if final["status"] != "success" and list_failed_jobs(final) and not as_json:
         jobs = client.run_steps(final["run"])["jobs"]
         print_steps(final, jobs, everything=False)
         print_failures(fetch_failed_steps(client, final, jobs))
@@ -282,7 +283,7 @@ def _print_run_lines(client: Client, follower: RunFollower) -> RunDocument:
     for run in _iter_states(follower):
         if run.get("missing_voters") and run["finality_note"] != last_note and not follower.is_finished(run):
             print_message(flatten_line(last_note := run["finality_note"]))
-        if (failed := {job["id"] for job in run["jobs"] if job["status"] == "failure"}) != explained:
+        if (failed := {job["id"] for job in list_failed_jobs(run)}) != explained:
             explained, steps = failed, client.run_steps(run["run"])["jobs"]
         for job in sanitize_document(explain_failures(run, steps)["jobs"]):
             if job["peer"] and job["peer"] not in names:

@@ -1,18 +1,16 @@
 """Determines why a job failed: the failed step, its error, the source location and the step's output."""
 
-import re
 from collections.abc import Iterable, Sequence
 from dataclasses import dataclass
-from typing import TYPE_CHECKING, Final
+from typing import TYPE_CHECKING
 
-from coterie.formats.log_lines import extract_step_lines
+from coterie.formats.log_lines import select_job_lines, select_step_lines, strip_header
+from coterie_protocols.results import classify, is_failed_job
 
 if TYPE_CHECKING:
     from coterie.cluster.views import JobStepsView, JobView, RunView, StepView
+    from coterie.formats.documents import JobDocument, RunDocument
     from coterie_protocols.scheduling.step_records import Annotation
-
-_TIMEOUT_REASON: Final = re.compile(r"the job (?:timed out after|took more than its) \S+ minutes\Z")
-"""The end of the reason of a job that exceeded `timeout-minutes`, in all releases."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -26,11 +24,13 @@ class JobFailure:
     job: "JobView"
     step: "StepView | None" = None
     error: "Annotation | None" = None
+    steps: "tuple[StepView, ...]" = ()
+    """All steps of the job."""
 
     @property
     def message(self) -> str:
         """The most specific message available: the error's, else the step's reason, else the job's."""
-        if is_timeout(self.job.status, self.job.reason):
+        if classify(self.job.status, self.job.reason) == "timeout":
             return self.job.reason
         return self.error.message if self.error else (self.step or self.job).reason
 
@@ -51,13 +51,18 @@ class JobFailure:
 
 
 def find_failed_jobs(run: "RunView") -> "list[JobView]":
-    """Return the failed jobs in the run's order."""
-    return [job for job in run.jobs if job.status == "failure"]
+    """Return the jobs that failed or timed out, in the run's order."""
+    return [job for job in run.jobs if job.has_failed]
 
 
-def is_timeout(status: str | None, reason: str) -> bool:
-    """Return whether a job exceeded its time limit. As on GitHub, the status of such a job is `cancelled`."""
-    return status == "cancelled" and _TIMEOUT_REASON.search(reason) is not None
+def list_failed_jobs(run: "RunDocument") -> "list[JobDocument]":
+    """Like `find_failed_jobs`, for a document. An older daemon does not send `has_failed`."""
+    return [job for job in run["jobs"] if is_failed_job(job["status"], job["reason"])]
+
+
+def find_failed_steps(status: str, steps: "Iterable[StepView]") -> "list[StepView]":
+    """Return the failed steps of a failed job with `status`. They include the steps that a timeout interrupted."""
+    return [step for step in steps if step.conclusion in ("failure", status)]
 
 
 def diagnose_failure(job: "JobView", records: "Iterable[JobStepsView]") -> JobFailure:
@@ -65,14 +70,13 @@ def diagnose_failure(job: "JobView", records: "Iterable[JobStepsView]") -> JobFa
 
     An error that names a file is preferred over one that does not.
     """
-    steps = (step for record in records if record.id == job.id for step in record.steps)
-    conclusions = ("failure", "cancelled") if is_timeout(job.status, job.reason) else ("failure",)
-    step = next((step for step in steps if step.conclusion in conclusions), None)
+    steps = tuple(step for record in records if record.id == job.id for step in record.steps)
+    step = next(iter(find_failed_steps(job.status, steps)), None)
     if step is None:
         return JobFailure(job)
     located = [annotation for annotation in step.annotations if annotation.level == "error" and annotation.file]
     errors = (error for error in (*located, *find_errors(step)) if error.message)
-    return JobFailure(job, step, next(errors, None))
+    return JobFailure(job, step, next(errors, None), steps)
 
 
 def find_errors(step: "StepView") -> "Sequence[Annotation]":
@@ -85,8 +89,9 @@ def find_errors(step: "StepView") -> "Sequence[Annotation]":
 
 
 def extract_step_output(run: "RunView", failure: JobFailure, log: Iterable[str]) -> list[str]:
-    """Return the lines of the job's log that the failed step printed, without timestamps."""
+    """Return the output of the failed step, without its header and timestamps."""
     if failure.step is None:
         return []
-    prefix = f"{failure.job.id} | " if run.placement == "run" else ""  # all jobs of such a run share one log
-    return extract_step_lines(log, failure.step.started_at, failure.step.ended_at, prefix)
+    if run.placement == "run":
+        log = select_job_lines(log, failure.job.id)
+    return strip_header(select_step_lines(log, failure.steps, [failure.step]), failure.step)

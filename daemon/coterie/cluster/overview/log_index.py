@@ -2,11 +2,13 @@
 
 import re
 from bisect import bisect_right
-from collections.abc import Iterable, Iterator, Sequence
+from collections.abc import Iterable, Sequence
 from dataclasses import dataclass
+from itertools import chain
 from typing import Final, NamedTuple
 
 from coterie.cluster.views import StepView
+from coterie.formats.log_lines import StepHeadings
 from coterie_protocols.names import Status
 from coterie_protocols.policy import matches_pattern
 
@@ -129,10 +131,13 @@ class _StartedStep(NamedTuple):
 
 def build_groups(index: LogIndex, steps: Iterable[StepView], folds_max: int) -> tuple[LogGroup, ...]:
     """Return the steps and folds of a log, ordered by first line. A step precedes the fold that starts with it."""
-    headings = ((step, _find_heading(step, index)) for step in steps)
-    return _merge_groups(
-        index, [_StartedStep(heading, step.number, step.conclusion) for step, heading in headings if heading], folds_max
-    )
+    headings = StepHeadings(steps)
+    started = [
+        _StartedStep(fold.heading, step.number, step.conclusion)
+        for fold in index.folds
+        if (step := headings.claim(fold.heading.text, fold.heading.time))
+    ]
+    return _merge_groups(index, started, folds_max)
 
 
 def build_groups_from_titles(index: LogIndex, titles: Sequence[TitlePattern], folds_max: int) -> tuple[LogGroup, ...]:
@@ -162,17 +167,8 @@ def _merge_groups(index: LogIndex, started: Sequence[_StartedStep], folds_max: i
     return tuple(sorted(groups, key=lambda group: (group.start, group.step is None)))
 
 
-def _find_heading(step: StepView, index: LogIndex) -> Mark | None:
-    """Find a step's heading, which the runner writes as the step's first line."""
-    start = bisect_right(index.folds, step.started_at, key=lambda fold: fold.heading.time)
-    while start and index.folds[start - 1].heading.time == step.started_at:
-        start -= 1
-    candidates: Iterator[Fold] = iter(index.folds[start : start + 3])
-    return next((fold.heading for fold in candidates if fold.heading.text == step.name), None)
-
-
 def find_failure_line(index: LogIndex, step: StepView) -> int | None:
     """Return the line of the step's first error, or else of its heading."""
     errors = (mark.line for mark in index.errors if step.started_at <= mark.time <= step.ended_at)
-    heading = _find_heading(step, index)
-    return next(errors, None if heading is None else heading.line)
+    heading_lines = (group.start for group in build_groups(index, [step], 0))
+    return next(chain(errors, heading_lines), None)

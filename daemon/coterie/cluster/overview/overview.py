@@ -1,12 +1,13 @@
 """Implements the overview queries on the runs in this peer's clock."""
 
-from collections.abc import Container, Iterable, Iterator, Sequence
+from collections.abc import Callable, Container, Iterable, Iterator, Sequence
 from itertools import chain, islice
 from typing import Final, NamedTuple, Protocol
 
 import trio
 
 from coterie.cluster.daemon_service import DaemonService
+from coterie.cluster.diagnosis.failures import find_failed_jobs
 from coterie.cluster.diagnosis.waiting import find_blocked_jobs
 from coterie.cluster.overview.commits import CommitInfo
 from coterie.cluster.overview.explanations import explain_run
@@ -122,8 +123,8 @@ class OverviewService:
         uninspected = len(started) + len(queued) - len(runs)
         running = [self._build_job_row(run, job) for run in runs for job in run.jobs if job.status == "running"]
         waiting = [self._build_job_row(run, job) for run in runs for job in find_blocked_jobs(run.jobs)]
-        failing = {run.run for run in runs if any(job.status == "failure" for job in run.jobs)}
-        failed = list(find_unresolved_failures(self._index.iter_newest(), failing))
+        failing = {run.run for run in runs if find_failed_jobs(run)}
+        failed = list(find_unresolved_failures(self._index.iter_newest(), self._index.get_reported_status, failing))
         rows = await self._rows.build_rows(failed[:FAILED_SHOWN])
         machines = self._service.list_members()
         busy, free, draining, offline = partition_machines(machines, {job.peer for job in running})
@@ -234,7 +235,9 @@ def partition_machines(
     )
 
 
-def find_unresolved_failures(newest: Iterable[IndexEntry], failing: Container[str] = ()) -> Iterator[IndexEntry]:
+def find_unresolved_failures(
+    newest: Iterable[IndexEntry], get_status: Callable[[IndexEntry], str], failing: Container[str]
+) -> Iterator[IndexEntry]:
     """Yield the failed runs that have no newer success or failure of the same workflow on the same branch or tag.
 
     `failing` contains the IDs of unfinished runs that already have a failed job. A trial run resolves only the
@@ -245,9 +248,11 @@ def find_unresolved_failures(newest: Iterable[IndexEntry], failing: Container[st
     for entry in newest:
         assert entry.run.origin is not None, "only submitted runs are listed"
         key = (entry.run.origin.file, entry.workflow, entry.branch, entry.tag)
-        has_failed = entry.status == "failure" or entry.run.id in failing
         seen_alike = seen_in_trials if entry.run.origin.is_trial else seen
-        if has_failed and key not in seen and key not in seen_alike:
+        if key in seen or key in seen_alike:
+            continue
+        has_failed = entry.run.id in failing or get_status(entry) == "failure"
+        if has_failed:
             yield entry
         if has_failed or entry.status == "success":
             seen_alike.add(key)

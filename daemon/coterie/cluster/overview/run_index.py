@@ -8,6 +8,7 @@ from typing import Final, NamedTuple
 
 import trio
 
+from coterie.cluster.diagnosis.run_results import get_reported_status
 from coterie.cluster.overview.commits import CommitInfo
 from coterie.cluster.overview.views import RunRow
 from coterie.formats.short_names import matches_path, matches_status, matches_tail
@@ -80,6 +81,8 @@ class IndexEntry:
     commit: CommitInfo | None = None
     row: RunRow | None = None
     """The cached row of a finished run."""
+    reported_status: RunStatus | None = None
+    """The cached status of a cancelled run, or `failure` if one of its jobs timed out."""
 
     fetch_plan_at: float = float("-inf")
     """The earliest time at which to ask other members for the plan again."""
@@ -170,6 +173,12 @@ class RunIndex:
             raise NotFound(f"run {run!r} is not in the run list", "see: coterie workflow list")
         return entry
 
+    def get_reported_status(self, entry: IndexEntry) -> RunStatus:
+        """Return the status of a run, with a timeout as a failure. This may load the records of a cancelled run."""
+        if entry.status == "cancelled" and entry.reported_status is None:
+            entry.reported_status = get_reported_status(entry.run, self._queries)
+        return entry.reported_status or entry.status
+
     def iter_newest(self, before: str = "") -> Iterator[IndexEntry]:
         """Iterate over the runs, newest first, optionally only those older than `before`. May raise NotFound."""
         order, entries = self._runs
@@ -202,7 +211,7 @@ class RunIndex:
             runs.entries[id_] = _build_entry(run, self._queries.get_status(run))
         else:
             # Replace the entry, so that a row that is still being built is cached on the stale entry.
-            runs.entries[id_] = replace(entry, status=self._queries.get_status(run), row=None)
+            runs.entries[id_] = replace(entry, status=self._queries.get_status(run), row=None, reported_status=None)
 
 
 class _IndexData(NamedTuple):

@@ -44,7 +44,7 @@ export function RunPage({ run: id, job: jobId }) {
 }
 
 function Overview({ run, row, getPeerName, steps, localPeer }) {
-  const failed = run.jobs.filter((job) => job.status === "failure");
+  const failed = run.jobs.filter((job) => job.has_failed);
   const reportedIds = new Set(failed.slice(0, VISIBLE_FAILURES_MAX).map((job) => job.id));
   return html`
     <${RunHeader} run=${run} row=${row} getPeerName=${getPeerName} />

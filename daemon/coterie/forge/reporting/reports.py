@@ -11,6 +11,7 @@ from coterie.cluster.views import RUN_CHARS_SHOWN, JobStepsView, JobView, RunVie
 from coterie.forge.hosts import Host
 from coterie.forge.reporting.commit_runs import Commit
 from coterie.formats.humanize import format_duration, truncate_to_line
+from coterie_protocols.results import is_failed_job
 from coterie_protocols.scheduling.step_records import Annotation
 from coterie_protocols.workflow.task_specs import GATE_SUFFIX, format_placeholder_id
 
@@ -115,7 +116,7 @@ def _build_job_report(commit: Commit, run: RunView, job: JobView, names: Mapping
     # Omit the reason of a queued job: it changes often, and each change would cost a request.
     include_reason = job.reason and (job.status in STATES or job.approvers)
     description = f"{job.status}{_format_duration(job)}{location}" + (f": {job.reason}" if include_reason else "")
-    command = f"; coterie logs {run.run[:RUN_CHARS_SHOWN]}" if job.status == "failure" else ""
+    command = f"; coterie logs {run.run[:RUN_CHARS_SHOWN]}" if is_failed_job(job.status, job.reason) else ""
     return JobReport(
         format_context(commit, job.id.removesuffix(format_placeholder_id("")).removesuffix(GATE_SUFFIX)),
         STATES.get(job.status, "pending"),

@@ -114,7 +114,9 @@ class SavedRun:
         self.add_result(job)
         causes = [step.cause for step in job.steps]
         usage = [(step.cpu_ms, step.peak_memory) for step in job.steps]
-        self._append({"job": _encode_job(job), "causes": causes, "usage": usage, **self._describe_definition(job.id)})
+        times = [(step.started_ms, step.ended_ms) for step in job.steps]
+        details = {"causes": causes, "usage": usage, "times": times}
+        self._append({"job": _encode_job(job), **details, **self._describe_definition(job.id)})
 
     def add_result(self, job: SavedJob) -> None:
         """Record a job's result in memory only."""
@@ -185,7 +187,7 @@ def load_run(directory: Path) -> SavedRun:
             elif run is not None and "began" in entry:
                 run.running[entry["began"]["id"]] = StartedJob(**entry["began"])
             elif run is not None and "job" in entry:
-                run.add_result(_parse_job(entry["job"], entry.get("causes", ()), entry.get("usage", ())))
+                run.add_result(_parse_job(entry))
             elif run is not None and "status" in entry:
                 run.status = entry["status"]
     except (OSError, ValueError, KeyError, TypeError) as error:
@@ -213,13 +215,16 @@ def _encode_job(job: SavedJob) -> dict[str, Any]:
     return {**asdict(replace(job, steps=[])), "steps": steps}
 
 
-def _parse_job(values: Mapping[str, Any], causes: Sequence[str], usage: Sequence[Sequence[int]]) -> SavedJob:
-    steps = zip(values["steps"], chain(causes, repeat("")), chain(usage, repeat((0, 0))), strict=False)
-    return replace(SavedJob(**values), steps=[_parse_step(*step) for step in steps])
+def _parse_job(entry: Mapping[str, Any]) -> SavedJob:
+    """Parse a job's record and the details of its steps, which earlier releases did not save."""
+    defaults = {"causes": "", "usage": (0, 0), "times": (0, 0)}
+    details = (chain(entry.get(key, ()), repeat(default)) for key, default in defaults.items())
+    steps = zip(entry["job"]["steps"], *details, strict=False)
+    return replace(SavedJob(**entry["job"]), steps=[_parse_step(*step) for step in steps])
 
 
-def _parse_step(values: Mapping[str, Any], cause: str, usage: Sequence[int]) -> StepResult:
-    cpu_ms, peak_memory = usage
+def _parse_step(values: Mapping[str, Any], cause: str, usage: Sequence[int], times: Sequence[int]) -> StepResult:
+    (cpu_ms, peak_memory), (started_ms, ended_ms) = usage, times
     annotations = tuple(Annotation(**annotation) for annotation in values.get("annotations", ()))
     step = replace(StepResult(**values), path=tuple(values["path"]), annotations=annotations)
-    return replace(step, cause=cause, cpu_ms=cpu_ms, peak_memory=peak_memory)
+    return replace(step, cause=cause, cpu_ms=cpu_ms, peak_memory=peak_memory, started_ms=started_ms, ended_ms=ended_ms)

@@ -5,19 +5,23 @@ The document types are generated from the daemon's view dataclasses, which are t
 
 from __future__ import annotations
 
-from collections.abc import Iterator
+from collections import defaultdict, deque
+from collections.abc import Iterable, Iterator
+from contextlib import suppress
 from dataclasses import asdict
 from datetime import UTC, datetime, timedelta
 from pathlib import Path
 from typing import TYPE_CHECKING, Final, TypedDict, cast
 
-from coterie.formats.log_lines import TIMESTAMP_CHARS
+from coterie.formats.log_lines import GROUP, TIMESTAMP_CHARS, format_heading
 from coterie.local.store.directories import LOGS, RUN_FILE, LocalRun
 from coterie.local.store.run_file import JobDefinition, SavedJob, StartedJob, load_run
 from coterie.system.wall_clock import format_rfc3339
+from coterie_protocols.results import is_failed_job
 
 if TYPE_CHECKING:
     from coterie.formats.documents import AnnotationDocument, JobDocument, RunDocument, RunStepsDocument, StepDocument
+    from coterie.runner.output.step_records import StepResult
     from coterie_protocols.scheduling.run import RunStatus
 
     class LocalSource(TypedDict):
@@ -39,6 +43,8 @@ if TYPE_CHECKING:
 
 
 _EPOCH: Final = datetime.fromtimestamp(0, UTC)
+_ROUNDING_S: Final = 0.001
+"""Timestamps are rounded down, so a step's last line can be this much later than its start plus its duration."""
 _SOURCE_KEYS: Final = ("directory", "repository", "branch", "commit", "title", "actor")
 _UNREADABLE: Final = cast("RunStatus", "unreadable")
 """The status of a corrupt run. It appears only in the list of local runs; the daemon never reports it."""
@@ -53,7 +59,7 @@ def describe_run(run: LocalRun) -> LocalRunDocument:
     modified_at = document["submitted_at"]
     status = cast("RunStatus | None", stored.status) or ("running" if run.is_running() else "cancelled")
     jobs: dict[str, SavedJob | StartedJob] = {**stored.jobs, **stored.running}  # a new attempt replaces the earlier one
-    failed = (job for job in jobs.values() if isinstance(job, SavedJob) and job.status == "failure")
+    failed = (job for job in jobs.values() if isinstance(job, SavedJob) and is_failed_job(job.status, job.reason))
     return {
         **document,
         "status": status,
@@ -126,19 +132,18 @@ def _describe_job(
         "labels": list(definition.labels),
         "step": None,
         "reason": result.reason if result else "",
+        "has_failed": result is not None and is_failed_job(result.status, result.reason),
         "log": None,
         "outputs": dict(result.outputs) if result else {},
     }
 
 
 def _describe_steps(run: LocalRun, job: SavedJob, summaries: bool) -> Iterator[StepDocument]:
-    """Describe a job's steps.
-
-    Only durations are stored, so each step is assumed to start when the previous one ends.
-    """
-    started_at = _read_start_time(run, job.log) or ""
-    for number, step in enumerate((step for step in job.steps if len(step.path) == 1), 1):
-        ended_at = _add_seconds(started_at, step.seconds) if started_at else ""
+    steps = [step for step in job.steps if len(step.path) == 1]
+    times = [(format_rfc3339(step.started_ms), format_rfc3339(step.ended_ms)) for step in steps]
+    if not all(step.ended_ms for step in steps):
+        times = list(_recover_step_times(run, job, steps))
+    for number, (step, (started_at, ended_at)) in enumerate(zip(steps, times, strict=True), 1):
         parts = [part for part in job.steps if part.path[0] == step.path[0]]  # the step and its nested steps
         measured = [part for part in parts if part.peak_memory and part.stage == step.stage]
         yield {
@@ -155,7 +160,27 @@ def _describe_steps(run: LocalRun, job: SavedJob, summaries: bool) -> Iterator[S
             "cpu_s": sum(part.cpu_ms for part in measured) / 1000 if measured else None,
             "peak_memory": max((part.peak_memory for part in measured), default=None),
         }
-        started_at = ended_at
+
+
+def _recover_step_times(run: LocalRun, job: SavedJob, steps: Iterable[StepResult]) -> Iterator[tuple[str, str]]:
+    """Yield the start and end of each step of a run that a release before 0.4.0 saved with only their durations.
+
+    A step started when it wrote its heading. A step without one is assumed to start when the previous step ends.
+    """
+    headings = defaultdict[str, deque[str]](deque)
+    with (
+        suppress(OSError),
+        (run.directory / LOGS / (job.log or "")).open(encoding="utf-8", errors="replace", newline="\n") as log,
+    ):
+        for line in log:
+            if line.startswith(GROUP, TIMESTAMP_CHARS):
+                headings[line[TIMESTAMP_CHARS + len(GROUP) : -1]].append(line[: TIMESTAMP_CHARS - 1])
+    ended_at = _read_start_time(run, job.log) or ""
+    for step in steps:
+        times = headings[format_heading(step.title)]
+        started_at = times.popleft() if times and step.outcome != "skipped" else ended_at
+        ended_at = started_at and _add_seconds(started_at, step.seconds + _ROUNDING_S)
+        yield started_at, ended_at
 
 
 def _read_start_time(run: LocalRun, log: str | None) -> str | None:

@@ -8,10 +8,10 @@ from typing import Any, Final, Literal
 
 import structlog
 
+from coterie.cluster.diagnosis.run_results import has_failed_job
 from coterie.forge.api import GitHubApi
 from coterie.forge.responses import ApiError
 from coterie.monitoring.notifications.notification import ChangeSummary, format_error
-from coterie.monitoring.notifications.result_changes import has_failed_job
 from coterie.monitoring.notifications.summarizer import ChangeSummarizer
 from coterie_protocols.bounded_cache import BoundedCache
 from coterie_protocols.clock.provenance import Provenance

@@ -11,13 +11,13 @@ from collections.abc import Mapping
 from dataclasses import dataclass, field
 from typing import Final, Literal, NamedTuple
 
-from coterie.cluster.diagnosis.failures import is_timeout
+from coterie.cluster.diagnosis.run_results import get_reported_status
 from coterie_protocols.bounded_cache import BoundedCache
 from coterie_protocols.clock.ops import RunId
 from coterie_protocols.policy import matches_pattern
 from coterie_protocols.replica.queries.runs import RunQueries
 from coterie_protocols.scheduling.notes import NoteValue
-from coterie_protocols.scheduling.run import Run, RunStatus
+from coterie_protocols.scheduling.run import Run
 from coterie_protocols.scheduling.run_records import RunOrigin
 from coterie_protocols.scheduling.workers import is_for_workers
 
@@ -99,21 +99,6 @@ class ResultChange:
 
 def _hash(text: str) -> str:
     return hashlib.sha256(text.encode(errors="replace")).hexdigest()[:KEY_CHARS]
-
-
-def has_failed_job(run: Run, runs: RunQueries) -> bool:
-    """Return whether a job of the run has failed or timed out."""
-    return any(done.op.status == "failure" for done in runs.get_results(run)) or _has_timeout(run, runs)
-
-
-def _has_timeout(run: Run, runs: RunQueries) -> bool:
-    return any(is_timeout(done.op.status, done.op.reason) for done in runs.get_results(run))
-
-
-def get_reported_status(run: Run, runs: RunQueries) -> RunStatus:
-    """Return the status of a run for monitoring, where a timeout counts as a failure."""
-    status = runs.get_status(run)
-    return "failure" if status == "cancelled" and _has_timeout(run, runs) else status
 
 
 @dataclass(slots=True)

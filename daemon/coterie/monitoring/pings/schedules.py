@@ -6,7 +6,7 @@ from dataclasses import dataclass, field
 from typing import Final
 from uuid import UUID
 
-from coterie.monitoring.notifications.result_changes import get_reported_status
+from coterie.cluster.diagnosis.run_results import get_reported_status
 from coterie.monitoring.pings.requests import PingEvent
 from coterie_protocols.bounded_cache import BoundedCache
 from coterie_protocols.clock.ops import RunId

@@ -12,12 +12,12 @@ import regex
 from wcmatch import fnmatch
 
 from coterie.formats.artifact_file import check_artifact_name, compute_artifact_id
-from coterie.formats.log_lines import ARTIFACT_UNAVAILABLE
 from coterie.runner.built_in.action import ActionCall, ActionFailed, BuiltInAction, get_boolean_input, get_input
 from coterie.runner.built_in.helper_process import copy_to_job, generate_file_name, run_helper
 from coterie.runner.built_in.upload_artifact import RETENTION_INPUT, upload_files
 from coterie_protocols.clock.ops import Artifact
 from coterie_protocols.errors import UserError
+from coterie_protocols.results import ARTIFACT_UNAVAILABLE
 
 _REFS_BEFORE_V5: Final = re.compile(
     r"v?[1-4](?:[.-].*)?|(?:"

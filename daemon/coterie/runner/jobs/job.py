@@ -20,6 +20,7 @@ from coterie.runner.steps.step_run import evaluate_boolean, evaluate_timeout_min
 from coterie.runner.steps.step_use import JobStepFailed, Stage, StepInstance, StepScope
 from coterie_protocols.errors import UserError
 from coterie_protocols.names import Status
+from coterie_protocols.results import format_timeout
 from coterie_protocols.workflow.expressions import ExpressionError
 from coterie_protocols.workflow.model import Defaults, PlannedJob, Step
 
@@ -147,7 +148,7 @@ class JobRun:
             await trio.sleep_forever()
         if cancellation.reason is None:
             state.error(f"The job has exceeded the maximum execution time of {minutes:g} minutes.")
-            state.cancel(f"the job timed out after {minutes:g} minutes")
+            state.cancel(format_timeout(minutes))
         else:
             state.write(f"The job was cancelled: {cancellation.reason}")
             state.cancel(cancellation.reason)

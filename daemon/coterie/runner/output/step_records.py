@@ -149,7 +149,7 @@ class StepResult:
     `path` holds the IDs of the enclosing composite steps, followed by the step's ID. `reason` explains why the step was
     skipped or failed, and `summary` is its Markdown summary. A `pre` or `post` stage has the ID of the step that uses
     the action. `cpu_ms` and `peak_memory` (bytes) exclude nested steps. `cause` is the line of output that best
-    explains a failure.
+    explains a failure. `started_ms` and `ended_ms` are Unix times, and are 0 until a `StepTimer` has set them.
     """
 
     path: tuple[str, ...]
@@ -164,6 +164,30 @@ class StepResult:
     cpu_ms: int = 0
     peak_memory: int = 0
     cause: str = ""
+    started_ms: int = 0
+    ended_ms: int = 0
+
+
+class StepTimer:
+    """Gives top-level steps their start and end times. `wall_ms` must be the clock that stamps the log's lines."""
+
+    def __init__(self, wall_ms: Callable[[], int]) -> None:
+        self._wall_ms = wall_ms
+        self._starts: dict[tuple[str, str], list[int]] = {}
+
+    def start(self, job: str, title: str) -> None:
+        """Note that a step starts. Readers find its log lines by time, so this must precede the first."""
+        self._starts.setdefault((job, title), []).append(self._wall_ms())
+
+    def finish(self, job: str, result: StepResult) -> StepResult:
+        """Return the result of a step that has just finished, with its times."""
+        ended_ms = self._wall_ms()
+        started_ms = estimated_ms = max(0, ended_ms - round(result.seconds * 1000))
+        if result.outcome != "skipped" and (starts := self._starts.get((job, result.title))):
+            # Concurrent steps, and the attempts of a step that is being debugged, can have the same title.
+            started_ms = min(starts, key=lambda start_ms: abs(start_ms - estimated_ms))
+            starts.remove(started_ms)
+        return replace(result, started_ms=min(started_ms, estimated_ms), ended_ms=ended_ms)
 
 
 def ignore_step_result(_: StepResult) -> None:
@@ -188,20 +212,20 @@ class StepRecords:
     def __init__(self, wall_ms: Callable[[], int]) -> None:
         self.long_outputs: dict[str, Mapping[str, str]] = {}
         """The outputs that are too long to store in the Merkle clock, by job."""
-        self._wall_ms = wall_ms
+        self._timer = StepTimer(wall_ms)
         self._jobs: dict[str, list[StepRecord]] = {}
-        self._pending: dict[str, _PendingRecord] = {}
-        self._started_ms: dict[tuple[str, str], int] = {}
+        self._pending: dict[tuple[str, str], _PendingRecord] = {}
+        """By job and ID of the top-level step, because background steps run concurrently."""
         self._remaining_chars = SUMMARIES_CHARS_MAX
         self._remaining_steps = STEPS_MAX
 
     def record_start(self, job: str, title: str) -> None:
-        """Record when a top-level step starts. Readers find its log lines by time, so this must precede the first."""
-        self._started_ms[job, title] = self._wall_ms()
+        """Record that a top-level step starts."""
+        self._timer.start(job, title)
 
     def record(self, job: str, result: StepResult) -> None:
         """Record a step's result. Nested steps are attributed to the composite step, which finishes later."""
-        pending = self._pending.setdefault(job, _PendingRecord())
+        pending = self._pending.setdefault((job, result.path[0]), _PendingRecord())
         for annotation in result.annotations:
             pending.annotations.add(annotation)
         summary = result.summary[: min(pending.remaining_chars, self._remaining_chars)]
@@ -212,13 +236,10 @@ class StepRecords:
         pending.cpu_ms += result.cpu_ms
         pending.peak_memory = max(pending.peak_memory, result.peak_memory)
         if len(result.path) == 1:
-            del self._pending[job]
-            self._add(job, result, pending)
+            del self._pending[job, result.path[0]]
+            self._add(job, self._timer.finish(job, result), pending)
 
     def _add(self, job: str, result: StepResult, pending: _PendingRecord) -> None:
-        ended_ms = self._wall_ms()
-        estimated_ms = max(0, ended_ms - round(result.seconds * 1000))
-        started_ms = min(self._started_ms.pop((job, result.title), estimated_ms), estimated_ms)
         if not self._remaining_steps:
             return
         self._remaining_steps -= 1
@@ -229,8 +250,8 @@ class StepRecords:
                 name=result.title[:NAME_CHARS_MAX],
                 outcome=result.outcome,
                 conclusion=result.conclusion,
-                started_ms=started_ms,
-                ended_ms=ended_ms,
+                started_ms=result.started_ms,
+                ended_ms=result.ended_ms,
                 reason=result.reason[:MESSAGE_CHARS_MAX],
                 annotations=tuple(pending.annotations.items),
                 summary="".join(pending.summary),

@@ -1,7 +1,7 @@
 """The context in which one stage of a step executes: template evaluation, environment and output."""
 
 from collections.abc import Callable, Iterable, Mapping
-from typing import Protocol, TypeVar, cast
+from typing import Final, Protocol, TypeVar, cast
 
 from coterie.runner.built_in.action import ActionCall
 from coterie.runner.jobs.contexts import build_job_context, build_step_variables
@@ -21,6 +21,9 @@ from coterie_protocols.workflow.model import Json, Step
 
 T = TypeVar("T")
 _UNTITLED = "run"
+
+UNINTERRUPTED_HEADER_LINES: Final = 500
+"""Concurrent steps cannot write into this many lines of a header, where readers would miss their output."""
 
 
 class StepDebugger(Protocol):
@@ -124,9 +127,10 @@ class StepContext:
         """Write the step's log group, containing `lines` that describe what is about to run."""
         self.has_started = True
         yielder = TimeSlicer()
-        for line in (f"##[group]{self.title}", *lines, "##[endgroup]"):
+        for number, line in enumerate((f"##[group]{self.title}", *lines, "##[endgroup]")):
             self.job.write(line)
-            await yielder.yield_if_due()
+            if number >= UNINTERRUPTED_HEADER_LINES:
+                await yielder.yield_if_due()
 
 
 def format_section(title: str, values: Mapping[str, object]) -> list[str]:

@@ -25,9 +25,13 @@ export function Failures({ run, failed, steps }) {
   </section>`;
 }
 
+/** In a job that timed out, the steps that were interrupted count as failed. They have the job's status. */
+const isFailedStep = (job, conclusion) => conclusion === "failure" || conclusion === job.status;
+
 function FailedJob({ run, job, name, steps }) {
-  const step = steps.find((record) => record.conclusion === "failure");
-  const errors = step?.annotations.filter((annotation) => annotation.level === "error" && annotation.message !== step.reason) ?? [];
+  const step = steps.find((record) => isFailedStep(job, record.conclusion));
+  const annotations = step?.conclusion === "failure" ? step.annotations : []; // the job's reason explains an interruption
+  const errors = annotations.filter((annotation) => annotation.level === "error" && annotation.message !== step.reason);
   const tail = useLogTail(run, job);
   const line = tail?.find(({ text }) => text.includes("##[error]")) ?? tail?.at(-1);
   return html`<article class="failed-job">
@@ -58,7 +62,7 @@ function useLogTail(run, job) {
 async function fetchLogTail(run, job) {
   const path = `/v1/workflows/${run}/lines/${encodeURIComponent(job.id)}`;
   let response = await get(`${path}?from=${-FETCHED_LINES}&count=${FETCHED_LINES}`);
-  const step = response.groups.find((group) => group.step !== null && group.status === "failure");
+  const step = response.groups.find((group) => group.step !== null && isFailedStep(job, group.status));
   const { from, to } = step ?? { from: 1, to: response.total };
   if (to - TAIL_LINES < response.first && response.first > 1) {
     response = await get(`${path}?from=${Math.max(1, to - FETCHED_LINES + 1)}&count=${FETCHED_LINES}`);

@@ -17,7 +17,8 @@ export function expandReusableWorkflows(jobs, steps) {
 function buildCalledJob(caller, id, records) {
   const conclusions = records.map((step) => step.conclusion);
   const status = ["failure", "cancelled", "success"].find((conclusion) => conclusions.includes(conclusion)) ?? "skipped";
-  const reason = records.find((step) => step.conclusion === "failure")?.reason ?? "";
+  const hasFailed = status === "failure" || (caller.has_failed && status === caller.status);
+  const reason = records.find((step) => step.conclusion === "failure")?.reason ?? (hasFailed ? caller.reason : "");
   const times = { started_at: records[0]?.started_at ?? caller.started_at, ended_at: records.at(-1)?.ended_at ?? caller.ended_at };
-  return { ...caller, ...times, id, status, reason, caller: caller.id };
+  return { ...caller, ...times, id, status, reason, has_failed: hasFailed, caller: caller.id };
 }

@@ -14,7 +14,7 @@ export function useSteps(path, run, jobId) {
   const [state, setState] = useState(INITIAL_STATE);
   const finished = run?.jobs.filter((job) => job.ended_at) ?? [];
   const currentJob = finished.find((job) => job.id === jobId);
-  const refetchKeys = [finished.filter((job) => job.status === "failure").length, run?.ended_at, currentJob?.ended_at, currentJob?.attempt];
+  const refetchKeys = [finished.filter((job) => job.has_failed).length, run?.ended_at, currentJob?.ended_at, currentJob?.attempt];
   if (finished.length <= SMALL_RUN_JOBS_MAX) refetchKeys.push(finished.length);
   const latestRequestId = useRef(0);
   useEffect(() => {

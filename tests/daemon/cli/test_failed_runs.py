@@ -1,0 +1,81 @@
+"""Tests what `run`, `list`, `status` and `logs --log-failed` report about local runs that fail or time out."""
+
+import json
+from collections.abc import Callable
+from pathlib import Path
+
+import pytest
+
+from support.cli_runner import run_command
+from support.git_repository import WorkTree
+
+Command = Callable[..., str]
+TEST = "{name: Test, run: 'echo got $((40 + 1)); touch failed; exit 1'}"
+SERVER = "{name: Server, background: true, run: 'until test -e failed; do sleep 0.02; done'}"
+EARLIER = "{name: Earlier, run: 'echo earlier $((1 + 1))'}"
+LATE_TEST = "{name: Test, run: 'until test -e go; do sleep 0.02; done; sleep 0.2; echo got $((40 + 1)); exit 1'}"
+GO = "{name: Go, background: true, run: touch go}"
+
+
+@pytest.fixture
+def coterie(tmp_path: Path, capsys: pytest.CaptureFixture[str], monkeypatch: pytest.MonkeyPatch) -> Command:
+    """Run a command in a work tree without a daemon, and return its output."""
+    WorkTree.create(tmp_path / "app")
+    monkeypatch.chdir(tmp_path / "app")
+    monkeypatch.setenv("XDG_STATE_HOME", str(tmp_path / "state"))
+    monkeypatch.setenv("COTERIE_SOCKET", str(tmp_path / "none"))
+    return lambda *arguments: run_command(capsys, *arguments).out
+
+
+def run_job(coterie: Command, keys: str) -> str:
+    Path("ci.yml").write_text(f"on: push\njobs:\n  a: {{runs-on: ubuntu-latest, {keys}}}\n")
+    return coterie("run", "ci.yml", "-q")
+
+
+@pytest.mark.parametrize(
+    "steps",
+    [
+        (EARLIER, SERVER, TEST),
+        (SERVER, EARLIER, TEST),
+        (EARLIER, TEST.replace("{", "{background: true, "), SERVER.replace("background: true, ", "")),
+        (EARLIER, f"{{parallel: [{TEST}, {SERVER.replace('background: true, ', '')}]}}"),
+        (EARLIER, GO, LATE_TEST),
+    ],
+    ids=["server-before", "server-first", "fails-in-background", "parallel", "other-step-ends-first"],
+)
+def test_the_error_is_shown_despite_concurrent_steps(coterie: Command, tmp_path: Path, steps: tuple[str, ...]) -> None:
+    assert "got 41" in run_job(coterie, f"steps: [{', '.join(steps)}]")
+    output = coterie("logs", "last", "--log-failed")
+    assert "got 41" in output
+    assert "exit code 1" in output
+    assert "earlier 2" not in output
+
+    [path] = (tmp_path / "state").rglob("run.jsonl")
+    entries = [json.loads(line) for line in path.read_text().splitlines()]
+    assert any(entry.pop("times", None) for entry in entries)  # as saved by 0.3.0
+    path.write_text("".join(f"{json.dumps(entry)}\n" for entry in entries))
+    output = coterie("logs", "last", "--log-failed")
+    assert "got 41" in output
+    assert "earlier 2" not in output
+
+
+def test_a_background_step_has_its_real_times(coterie: Command) -> None:
+    run_job(coterie, f"steps: [{SERVER}, {EARLIER}, {TEST}]")
+    [job] = json.loads(coterie("status", "last", "--json"))["steps"]
+    steps = {step["name"]: step for step in job["steps"]}
+    assert steps["Server"]["started_at"] < steps["Earlier"]["ended_at"] < steps["Server"]["ended_at"]
+
+
+@pytest.mark.parametrize(
+    ("keys", "status"),
+    [
+        ("timeout-minutes: 0.005, steps: [{run: sleep 60}]", "cancelled"),
+        ("steps: [{run: sleep 60, timeout-minutes: 0.005}]", "failure"),
+    ],
+)
+def test_a_timeout_is_a_failure(coterie: Command, keys: str, status: str) -> None:
+    run_job(coterie, keys)
+    [run] = json.loads(coterie("list", "--json"))["local"]
+    assert (run["status"], run["jobs"][0]["has_failed"]) == (status, True)
+    assert "timed out after 0.005 minutes" in run["failure"]
+    assert "0.005 minutes" in coterie("logs", "last", "--log-failed")
