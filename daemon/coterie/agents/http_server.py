@@ -18,6 +18,7 @@ from mcp.server.mcpserver import MCPServer
 
 from coterie.cli.render.output import print_message
 from coterie.system.input_files import read_input_file
+from coterie.system.patches import patch
 from coterie_protocols.errors import UserError
 
 HOST: Final = "127.0.0.1"
@@ -49,8 +50,7 @@ def serve_http(server: MCPServer[Any], port: int, token_file: Path | None) -> No
             f"required header: Authorization: Bearer {f'(contents of {token_file})' if token_file else token}"
         )
         config = Config()
-        config.bind = [f"fd://{listener.detach()}"]
-        config.errorlog = None
+        patch(config, bind=[f"fd://{listener.detach()}"], errorlog=None)
         trio.run(serve, require_token(server.streamable_http_app(host=HOST), token), config)
 
 

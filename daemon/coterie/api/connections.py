@@ -17,6 +17,7 @@ from hypercorn.typing import ConnectionState
 
 from coterie.api.guard import Application
 from coterie.api.socket_file import CREDENTIALS_BYTES, parse_credentials
+from coterie.system.patches import overrides, patch
 
 SEND_TIMEOUT_S: Final = 20.0
 IDLE_TIMEOUT_S: Final = 10.0
@@ -31,6 +32,7 @@ class HttpSession(TCPServer):
     hypercorn's handler would occupy a connection slot until `IDLE_TIMEOUT_S` has passed.
     """
 
+    @overrides(TCPServer)
     async def _read_data(self) -> None:
         await super()._read_data()
         await self.idle_task.stop()
@@ -112,8 +114,11 @@ class HttpServer:
 
 def _build_config() -> Config:
     config = Config()
-    config.errorlog = logging.getLogger("coterie.control.http")
-    config.keep_alive_timeout = IDLE_TIMEOUT_S
-    config.h11_max_incomplete_size = HEADERS_BYTES_MAX
-    config.include_server_header = False
+    patch(
+        config,
+        errorlog=logging.getLogger("coterie.control.http"),
+        keep_alive_timeout=IDLE_TIMEOUT_S,
+        h11_max_incomplete_size=HEADERS_BYTES_MAX,
+        include_server_header=False,
+    )
     return config

@@ -55,6 +55,7 @@ from coterie.network.transport.private_network import KEY_MISMATCH_REASON, Priva
 from coterie.network.transport.throttling import MULTISTREAM_PREAMBLE, HandshakeLimit, ReadThrottle, WrongNetworkKey
 from coterie.network.transport.websocket import WebSocketTransport
 from coterie.network.transport.websocket import accept as accept_websocket
+from coterie.system.patches import patch
 from coterie_protocols.identity import SigningKey
 
 if TYPE_CHECKING:
@@ -114,9 +115,9 @@ def make_host(key: SigningKey, settings: NetworkSettings, announced: AddressesFa
         ),
     )
     swarm = cast(Swarm, host.get_network())
-    cast(Any, host).get_addrs = partial(_get_identify_addresses, host, announced)
+    patch(host, get_addrs=partial(_get_identify_addresses, host, announced))
     swarm.set_resource_manager(None)  # The default manager leaks a slot on every rejection.
-    swarm.retry_config = RetryConfig(max_retries=0)
+    patch(swarm, retry_config=RetryConfig(max_retries=0))
     _disable_auto_connector(swarm)
     _replace_streams(host, swarm, settings, policy)
     _replace_connections(swarm, settings, policy)
@@ -128,12 +129,11 @@ def make_host(key: SigningKey, settings: NetworkSettings, announced: AddressesFa
 def _install_lazy_multiselect(host: BasicHost, swarm: Swarm) -> None:
     upgrader = cast(Any, swarm.upgrader)
     for negotiator in (host, upgrader.security_multistream._selector, upgrader.muxer_multistream._selector):
-        negotiator.multiselect_client = LazyMultiselectClient()
+        patch(negotiator, multiselect_client=LazyMultiselectClient())
 
 
 def _guard_handshakes(swarm: Swarm, key: bytes | None, counters: LiveCounters) -> None:
     """Apply the handshake size limit and the private network key to every connection, including relayed ones."""
-    upgrader = cast(Any, swarm.upgrader)
     secure, multiplex = swarm.upgrader.upgrade_security, swarm.upgrader.upgrade_connection
     limits = WeakKeyDictionary[ISecureConn, HandshakeLimit]()
 
@@ -153,7 +153,7 @@ def _guard_handshakes(swarm: Swarm, key: bytes | None, counters: LiveCounters) -
         limits.pop(secured).lift()
         return muxed
 
-    upgrader.upgrade_security, upgrader.upgrade_connection = secure_with_limit, multiplex_and_lift_limit
+    patch(swarm.upgrader, upgrade_security=secure_with_limit, upgrade_connection=multiplex_and_lift_limit)
 
 
 def _get_identify_addresses(host: BasicHost, announced: AddressesFactory) -> list[Multiaddr]:
@@ -176,9 +176,8 @@ def _build_connection_config(settings: NetworkSettings) -> ConnectionConfig:
 
 
 def _disable_auto_connector(swarm: Swarm) -> None:
-    connector = cast(Any, swarm.auto_connector)
-    connector.maybe_connect = _async_noop
-    connector.record_disconnect = _noop  # py-libp2p's callback records entries and never discards them.
+    # py-libp2p's `record_disconnect` records entries and never discards them.
+    patch(swarm.auto_connector, maybe_connect=_async_noop, record_disconnect=_noop)
 
 
 def _noop(_: ID) -> None:
@@ -194,8 +193,7 @@ def _replace_streams(host: BasicHost, swarm: Swarm, settings: NetworkSettings, p
     streams.register(IDENTIFY, IdentifyHandler(host, settings, policy.get_trust).handle_stream)
     host.remove_stream_handler(IDENTIFY_PUSH)
     swarm.set_stream_handler(cast(Any, streams.handle))
-    patched = cast(Any, host)
-    patched.set_stream_handler = streams.register
+    patch(host, set_stream_handler=streams.register)
 
     def clear_peer_data(connection: SwarmConn) -> None:
         """Free the peerstore entry, which would otherwise retain 30 kB for every DHT node ever contacted."""
@@ -205,11 +203,11 @@ def _replace_streams(host: BasicHost, swarm: Swarm, settings: NetworkSettings, p
             with suppress(PeerStoreError):
                 swarm.peerstore.clear_peerdata(peer)
 
-    on_disconnected = patched._on_notifee_disconnected
+    on_disconnected = host._on_notifee_disconnected
     # Our components query new peers. If py-libp2p also did, each connection would cost 10% more.
-    patched._on_notifee_connected, patched._on_notifee_disconnected = _async_noop, clear_peer_data
+    patch(host, _on_notifee_connected=_async_noop, _on_notifee_disconnected=clear_peer_data)
     # These unused notifications would spawn eight tasks per stream.
-    cast(Any, swarm).notify_opened_stream = cast(Any, swarm).notify_closed_stream = _async_noop
+    patch(swarm, notify_opened_stream=_async_noop, notify_closed_stream=_async_noop)
 
 
 def _replace_connections(swarm: Swarm, settings: NetworkSettings, policy: HostPolicy) -> None:
@@ -229,8 +227,7 @@ def _replace_connections(swarm: Swarm, settings: NetworkSettings, policy: HostPo
             log.debug("inbound connection failed", reason=repr(error))
             await raw.close()
 
-    patched = cast(Any, swarm)
-    patched.add_conn, patched._handle_inbound_connection = add_patched, accept
+    patch(swarm, add_conn=add_patched, _handle_inbound_connection=accept)
     _replace_listeners(swarm, settings, policy)
     for transport in swarm.transport_manager.get_transports():
         _limit_dial_time(transport, settings.dial_timeout_s)
@@ -246,9 +243,9 @@ def _limit_dial_time(transport: ITransport, timeout_s: float) -> None:
 
         return dial_with_timeout
 
-    for name in ("dial", "dial_with_source"):
-        if hasattr(transport, name):
-            setattr(transport, name, add_timeout(getattr(transport, name)))
+    patch(transport, dial=add_timeout(transport.dial))
+    if isinstance(transport, TCP):
+        patch(transport, dial_with_source=add_timeout(transport.dial_with_source))
 
 
 def _replace_listeners(swarm: Swarm, settings: NetworkSettings, policy: HostPolicy) -> None:
@@ -260,5 +257,5 @@ def _replace_listeners(swarm: Swarm, settings: NetworkSettings, policy: HostPoli
 
     for transport in swarm.transport_manager.get_transports():
         if isinstance(transport, TCP):
-            cast(Any, transport).create_listener = tcp
+            patch(transport, create_listener=tcp)
     swarm.transport_manager.add_transport(WebSocketTransport(websocket, settings.dns_server))

@@ -28,6 +28,7 @@ from coterie.network.report import LiveCounters
 from coterie.network.settings import NetworkSettings
 from coterie.network.transport.admission import RateLimiter
 from coterie.ports.network import Deliver
+from coterie.system.patches import patch
 from coterie_protocols.errors import BadMessage
 from coterie_protocols.identity import PeerId
 from coterie_protocols.stimuli import GossipReceived
@@ -76,8 +77,6 @@ class Gossip:
         self._host = host
         self._withheld_peers: set[ID] = set()
         """Peers that connected as non-members and have not been sent our subscriptions."""
-        self._skip_forwarding = False
-        """Whether all peers already have the message that is being forwarded."""
         self.idle = trio.Event()
         self.idle.set()
         self.router = make_router()
@@ -186,13 +185,15 @@ class Gossip:
         """Patch py-libp2p to run our checks first and to catch its exceptions."""
         self._guard_subscriptions()
         self._guard_messages()
-        router = cast(Any, self.router)
-        router.send_recent_messages = self._send_recent
-        router._get_peers_to_send = self._add_flood_publish(router._get_peers_to_send)
-        router.publish = self._wrap_publish(router.publish)
-        router.gossip_heartbeat = throttle_gossip(router.gossip_heartbeat)
-        for name in ("flush_pending_messages", "on_peer_subscribed"):
-            setattr(router, name, self._wrap_guarded(getattr(router, name)))
+        router = self.router
+        patch(
+            router,
+            send_recent_messages=self._send_recent,
+            _get_peers_to_send=self._add_flood_publish(router._get_peers_to_send),
+            gossip_heartbeat=throttle_gossip(router.gossip_heartbeat),
+            flush_pending_messages=self._wrap_guarded(router.flush_pending_messages),
+            on_peer_subscribed=self._wrap_guarded(router.on_peer_subscribed),
+        )
 
     def _guard_subscriptions(self) -> None:
         """Send subscriptions only to members, and keep a peer's subscriptions until its last connection closes."""
@@ -220,8 +221,8 @@ class Gossip:
             if not pubsub._peer_is_connected(peer):
                 clear_subscriptions(peer)
 
-        pubsub._handle_new_peer, router.on_peer_subscribed = send_to_member, on_subscribed
-        pubsub._forget_all_subscriptions = clear_if_disconnected
+        patch(pubsub, _handle_new_peer=send_to_member, _forget_all_subscriptions=clear_if_disconnected)
+        patch(router, on_peer_subscribed=on_subscribed)
 
     def _guard_messages(self) -> None:
         """Accept messages only from members and send them only to members."""
@@ -244,7 +245,8 @@ class Gossip:
             if self._is_member(decode_peer_id(sender.to_bytes())):
                 await handle_rpc(rpc, sender)
 
-        pubsub.push_msg, pubsub.write_msg, router.handle_rpc = push_msg, write_msg, handle_rpc_of_member
+        patch(pubsub, push_msg=push_msg, write_msg=write_msg)
+        patch(router, handle_rpc=handle_rpc_of_member)
 
     async def _send_recent(self, peer: ID, topic: str) -> None:
         """Send our own recent announcements to a new subscriber.
@@ -259,13 +261,6 @@ class Gossip:
         if local_messages and (stream := pubsub.peers.get(peer)):
             signed_addresses, _ = cast(Any, gossipsub_module).env_to_send_in_RPC(self._host)
             await pubsub.write_msg(stream, RPC(publish=local_messages, senderRecord=signed_addresses))
-
-    def _wrap_publish(self, publish: Callable[..., Any]) -> Callable[..., Any]:
-        async def publish_and_track(forwarder: ID, message: "Message") -> None:
-            self._skip_forwarding = self._has_reached_all_peers(message)  # Read by `select_peers` before any await.
-            await publish(forwarder, message)
-
-        return publish_and_track
 
     def _has_reached_all_peers(self, message: "Message") -> bool:
         """Return whether `message` is a heartbeat that its author has sent directly to all of our peers.
@@ -290,14 +285,15 @@ class Gossip:
         received from the author are not forwarded; otherwise each peer would receive seven copies.
         """
 
-        def select_peers(topics: Iterable[str], msg_forwarder: ID, origin: ID, msg_id: bytes | None = None) -> set[ID]:
+        def select_peers(topics: Iterable[str], msg_forwarder: ID, origin: ID, msg_id: bytes) -> set[ID]:
             topics = tuple(topics)
             peers = set(select_mesh_peers(topics, msg_forwarder=msg_forwarder, origin=origin, msg_id=msg_id))
             if decode_peer_id(msg_forwarder.to_bytes()) == self._peer_id:
                 for topic in topics:
                     peers.update(islice(self.pubsub.peer_topics.get(topic, ()), FLOOD_PEERS_MAX))
                 return peers
-            return set() if self._skip_forwarding else peers
+            message = self.router.mcache.get(msg_id)  # The router caches a message before it selects the peers.
+            return set() if message and self._has_reached_all_peers(message) else peers
 
         return select_peers
 

@@ -21,6 +21,7 @@ from libp2p.pubsub import rpc_queue
 from libp2p.pubsub.gossipsub import GossipSub
 from libp2p.pubsub.pubsub import Pubsub
 
+from coterie.system.patches import patch
 from coterie_protocols.identity import PeerId
 
 if TYPE_CHECKING:
@@ -61,8 +62,8 @@ def make_router() -> GossipSub:
 
 
 def make_pubsub(host: BasicHost, router: GossipSub) -> Pubsub:
-    pubsub_module.SUBSCRIPTION_CHANNEL_SIZE = SUBSCRIPTION_QUEUED_MAX
-    rpc_queue.RpcQueue.__init__.__defaults__ = (PEER_QUEUED_MAX, rpc_queue.DefaultMaxMessageSize)
+    patch(pubsub_module, SUBSCRIPTION_CHANNEL_SIZE=SUBSCRIPTION_QUEUED_MAX)
+    patch(rpc_queue.RpcQueue.__init__, __defaults__=(PEER_QUEUED_MAX, rpc_queue.DefaultMaxMessageSize))
     _skip_signed_records()
     pubsub = Pubsub(
         host,
@@ -72,7 +73,7 @@ def make_pubsub(host: BasicHost, router: GossipSub) -> Pubsub:
         max_subscriptions_per_rpc=16,
         max_inbound_rpc_size=RPC_BYTES_MAX,
     )
-    pubsub.counter = time.time_ns()  # Higher than any sequence number used before a restart.
+    patch(pubsub, counter=time.time_ns())  # Higher than any sequence number used before a restart.
     return pubsub
 
 
@@ -90,6 +91,6 @@ def _skip_signed_records() -> None:
     def ignore_record(*_: object) -> bool:
         return True
 
-    cast(Any, pubsub_module).maybe_consume_signed_record = ignore_record
+    patch(pubsub_module, maybe_consume_signed_record=ignore_record)
     for module in (pubsub_module, gossipsub_module):
-        cast(Any, module).env_to_send_in_RPC = get_cached_record
+        patch(module, env_to_send_in_RPC=get_cached_record)

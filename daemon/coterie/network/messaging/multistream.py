@@ -17,6 +17,8 @@ from libp2p.protocol_muxer.multiselect_client import DEFAULT_NEGOTIATE_TIMEOUT, 
 from libp2p.protocol_muxer.multiselect_communicator import MultiselectCommunicator
 from libp2p.utils import encode_delim
 
+from coterie.system.patches import overrides
+
 if TYPE_CHECKING:
     from libp2p.abc import IMultiselectCommunicator
     from libp2p.custom_types import TProtocol
@@ -28,6 +30,7 @@ NOT_AVAILABLE: Final = "na"
 class LazyMultiselectClient(MultiselectClient):
     """A replacement for py-libp2p's client that pipelines the first proposal."""
 
+    @overrides(MultiselectClient)
     async def select_one_of(
         self,
         protocols: "Sequence[TProtocol]",

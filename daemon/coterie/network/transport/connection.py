@@ -18,6 +18,7 @@ from libp2p.io.exceptions import ConnectionClosedError
 from libp2p.io.trio import TrioTCPStream
 
 from coterie.network.messaging.framing import reset_stream
+from coterie.system.patches import patch
 from coterie_protocols.identity import PeerId
 
 if TYPE_CHECKING:
@@ -89,11 +90,11 @@ def patch_remote_addresses() -> None:
     """Patch py-libp2p's TCP streams to handle IPv6 socket addresses, which have four elements instead of two."""
 
     def get_remote_address(tcp: Any) -> tuple[str, int] | None:
-        tcp._cached_remote_address = tcp._cached_remote_address or get_peer_address(tcp.stream)
-        address: tuple[str, int] | None = tcp._cached_remote_address
+        address: tuple[str, int] | None = tcp._cached_remote_address or get_peer_address(tcp.stream)
+        patch(tcp, _cached_remote_address=address)
         return address
 
-    cast(Any, TrioTCPStream).get_remote_address = get_remote_address
+    patch(TrioTCPStream, get_remote_address=get_remote_address)
 
 
 class _HasTransport(Protocol):

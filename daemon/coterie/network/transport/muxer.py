@@ -14,6 +14,7 @@ from coterie.network.messaging.framing import WRITE_BYTES
 from coterie.network.transport.connection import iter_layers
 from coterie.network.transport.throttling import BYTE_S, FRAME_S, ReadThrottle, estimate_frame_cost
 from coterie.network.transport.websocket import WebSocket
+from coterie.system.patches import patch
 from coterie_protocols.identity import PeerId
 
 if TYPE_CHECKING:
@@ -42,9 +43,8 @@ def patch_flow_control() -> None:
     window update for every read, and it reads length prefixes byte by byte. Each update costs a frame and a system
     call. Without batching, updates make up three quarters of all frames on an idle gossip connection.
     """
-    yamux.MAX_WINDOW_SIZE = WINDOW_BYTES_MAX
-    cast(Any, yamux.YamuxStream)._auto_tune_and_send_window_update = _send_batched_window_update
-    cast(Any, yamux.YamuxStream).write = _write_data
+    patch(yamux, MAX_WINDOW_SIZE=WINDOW_BYTES_MAX)
+    patch(yamux.YamuxStream, _auto_tune_and_send_window_update=_send_batched_window_update, write=_write_data)
 
 
 async def _write_data(stream: Any, data: bytes) -> None:
@@ -67,7 +67,7 @@ async def _send_batched_window_update(stream: Any, *, bytes_read: int = 0) -> No
         credit: int = stream._pending_recv_release
         if credit * WINDOW_UPDATE_DIVISOR < stream.target_recv_window:
             return
-        stream._pending_recv_release = 0
+        stream._pending_recv_release -= credit
         stream.recv_window += credit
         credit += stream._apply_autotune_epoch(len(stream.conn.stream_buffers.get(stream.stream_id, b"")))
     await stream.send_window_update(credit)
@@ -95,13 +95,13 @@ class YamuxConnection:
         self._read_session: Callable[[int | None], Awaitable[bytes]] = session.read
         self._read_record: Callable[[], Awaitable[bytes]] = session.conn.read_msg
         self._close_session: Callable[[], Awaitable[None]] = session.close
-        session.read, session.close, session.conn.read_msg = self._read, self._close, self._receive
-        self._muxed._write_frame = self._write_frame
-        self._muxed.stream_buffers = _Buffers(self._check_buffer_limits)
+        patch(session, read=self._read, close=self._close)
+        patch(session.conn, read_msg=self._receive)
+        patch(muxed, _write_frame=self._write_frame, stream_buffers=_Buffers(self._check_buffer_limits))
         for layer in iter_layers(muxed):
             if isinstance(layer, TrioTCPStream):  # the muxer has one reader, and serializes its writes
-                cast(Any, layer).read_lock = cast(Any, layer).write_lock = nullcontext()
-                cast(Any, layer).read = _ReadAhead(layer.read, lambda: self._is_unthrottled).read
+                patch(layer, read_lock=nullcontext(), write_lock=nullcontext())
+                patch(layer, read=_ReadAhead(layer.read, lambda: self._is_unthrottled).read)
 
     def abort(self) -> None:
         """Stop all reads and writes. py-libp2p then tears down the layers above."""
@@ -127,7 +127,7 @@ class YamuxConnection:
         with trio.move_on_after(timeout_s), suppress(IOException):
             received = self._received = trio.Event()
             await self._write_frame(header)
-            self._muxed._ping_sent_time = trio.current_time()  # py-libp2p measures the RTT from this.
+            patch(self._muxed, _ping_sent_time=trio.current_time())  # py-libp2p measures the RTT from this.
             await received.wait()
             return True
         return False

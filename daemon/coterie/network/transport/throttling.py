@@ -7,7 +7,7 @@ loop iterations per read, so `HandshakeLimit` reads ahead.
 
 import struct
 from math import inf
-from typing import Any, Final, cast
+from typing import Final
 
 import trio
 from libp2p.abc import IRawConnection
@@ -16,6 +16,7 @@ from libp2p.stream_muxer.yamux import yamux
 
 from coterie.network.host.gating import Trust, TrustLookup
 from coterie.network.settings import NetworkSettings
+from coterie.system.patches import patch
 from coterie_protocols.bounded_cache import BoundedCache
 from coterie_protocols.identity import PeerId
 
@@ -112,7 +113,7 @@ class HandshakeLimit:
         self._remaining_bytes: float = HANDSHAKE_BYTES_MAX
         self._buffer = memoryview(b"")
         self._at_eof = False
-        cast(Any, raw).read = self._read
+        patch(raw, read=self._read)
 
     def lift(self) -> None:
         """Remove the limit once the connection is established and the muxer's flow control applies."""
