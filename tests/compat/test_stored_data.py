@@ -19,6 +19,8 @@ FIRST_FORMAT = [Path(__file__).with_name("data-8d7a38b.tgz")]
 """Data from 0.1.0."""
 SECOND_FORMAT = [path for path in RELEASES if path not in FIRST_FORMAT]
 """Data from 0.2.0 and later, which adds environments, tasks and repositories."""
+THIRD_FORMAT = [path for path in SECOND_FORMAT if path.name != "data-49ce020.tgz"]
+"""Data from 0.3.0 and later, which adds voters, final results, shared secrets and added repositories."""
 ORIGINAL_DIR = "/tmp/coterie-compat"
 OFFLINE_SETTINGS = {
     "public_network": False,
@@ -35,6 +37,7 @@ def format_release_id(path):
 
 first_format = pytest.mark.parametrize("stored", FIRST_FORMAT, ids=format_release_id, indirect=True)
 second_format = pytest.mark.parametrize("stored", SECOND_FORMAT, ids=format_release_id, indirect=True)
+third_format = pytest.mark.parametrize("stored", THIRD_FORMAT, ids=format_release_id, indirect=True)
 
 
 @pytest.fixture(params=RELEASES, ids=format_release_id)
@@ -44,7 +47,7 @@ def stored(request, tmp_path):
         archive.extractall(tmp_path, filter="data")
     for peer in "ab":
         clear_addresses(tmp_path / peer / "coterie.db")
-    for watch_list in tmp_path.glob("*/repositories.json"):  # contains absolute paths
+    for watch_list in tmp_path.glob("*/*repositories.json"):  # contains absolute paths
         watch_list.write_text(watch_list.read_text().replace(ORIGINAL_DIR, str(tmp_path)))
     return tmp_path
 
@@ -87,7 +90,7 @@ def test_secrets_environments_repositories_and_tasks_are_preserved(stored):
     a = DaemonProcess(stored / "a", settings=OFFLINE_SETTINGS)
     with kill_on_exit(a):
         a.start().wait_until_ready()
-        secrets = query(a, "secret list")["values"]
+        secrets = [secret for secret in query(a, "secret list")["values"] if not secret["is_shared"]]
         assert {(secret["name"], secret["repository"], secret["environment"]) for secret in secrets} == {
             ("TOKEN", "", ""),
             ("BOUND", "github.com/acme/app", ""),
@@ -98,7 +101,8 @@ def test_secrets_environments_repositories_and_tasks_are_preserved(stored):
         assert (rules["name"], rules["branches"]) == ("production", ["main"])
         assert rules["approvers"] == [a.client.status()["peer"]]
 
-        [repository] = query(a, "repository list")["repositories"]
+        repositories = query(a, "repository list")["repositories"]
+        [repository] = [each for each in repositories if each["mode"] == "watched" and each["directory"]]
         assert Path(repository["directory"]).resolve() == (stored / "watched.git").resolve()
         assert (repository["refs"], repository["problem"]) == (1, "")
 
@@ -118,6 +122,38 @@ def test_run_waiting_for_approval_succeeds_with_its_environment_secret(stored):
         approval = until(lambda: a.run_command("approve", gated), lambda result: result.code != os.EX_TEMPFAIL, 30)
         assert approval.code == 0, approval.stderr
         assert a.wait_until_finished(gated, 60)["status"] == "success"  # its only step checks the value of the secret
+
+
+@third_format
+def test_final_results_voters_and_shared_secrets_are_preserved(stored):
+    a, b = (DaemonProcess(stored / name, settings=OFFLINE_SETTINGS) for name in "ab")
+    with kill_on_exit(a, b):
+        a.start().wait_until_ready()
+        b.start().wait_until_ready()
+        [shipment] = [run["run"] for run in a.client.runs(50)["runs"] if run["workflow"] == "shipment"]
+        status = query(a, f"workflow status {shipment}")
+        assert (status["status"], status["finality"]) == ("success", "final")
+        assert output_contains(a, "number 1 fence", "workflow", "logs", shipment)
+        for daemon in (a, b):
+            voters = query(daemon, "voters list")
+            assert voters["named"]
+            assert [voter["peer"] for voter in voters["voters"]] == [a.client.status()["peer"]]
+            secrets = query(daemon, "secret list")["values"]
+            assert [secret["name"] for secret in secrets if secret["is_shared"]] == ["SHARED"]
+
+
+@third_format
+def test_added_repository_keeps_its_secret_and_run_numbers(stored):
+    a = DaemonProcess(stored / "a", settings=OFFLINE_SETTINGS)
+    with kill_on_exit(a):
+        a.start().wait_until_ready()
+        old_runs = {run["run"] for run in a.client.runs(50)["runs"]}
+        git = ["git", "-C", stored / "shop", "-c", "user.name=x", "-c", "user.email=x@example.com"]
+        for arguments in (["commit", "--allow-empty", "-m", "third"], ["push", stored / "shop.git", "main"]):
+            subprocess.run([*git, *arguments], env=make_isolated_env(stored / "home"), capture_output=True, check=True)
+        [new_run] = until(lambda: {run["run"] for run in a.client.runs(50)["runs"]} - old_runs, bool, 90)
+        assert a.wait_until_finished(new_run, 60)["status"] == "success"  # its only step checks the value of the secret
+        assert output_contains(a, "number 2 fence", "workflow", "logs", new_run)
 
 
 @first_format  # later releases already have a retention policy
