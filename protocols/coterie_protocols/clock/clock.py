@@ -304,13 +304,12 @@ class Clock:
             self._greatest_lamport = max(self._greatest_lamport, header.lamport)
 
     def replace_with(self, other: "Clock") -> None:
-        """Share the state of `other`, so that references to either clock see the same state.
+        """Take over the contents of `other`, which must not be used afterward.
 
-        This clock keeps its store, which the caller must fill with the events of `other`.
+        This clock keeps its predicate and its store, which the caller must fill with the events of `other`.
         """
-        store = self._store
-        self.__dict__ = other.__dict__
-        self._store, self.accepts_below_horizon = store, False
+        vars(self).update(other.export_state())
+        self.accepts_below_horizon = False
 
     def restore(self, event: Event) -> None:
         """Add an event that this peer validated and stored earlier. Restore events in their original order."""

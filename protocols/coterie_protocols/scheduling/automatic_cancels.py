@@ -51,6 +51,10 @@ class AutomaticCancels:
         self._scheduled: dict[Cid, tuple[int, set[str]]] = {}
         self._justified: dict[tuple[Cid, RunId, str], bool] = {}
 
+    def rebind(self, clock: Clock) -> None:
+        """Use `clock`, which has taken over the contents of the previous one."""
+        self._clock = clock
+
     def add_event(self, event: Event) -> None:
         """Index an event that contains cancels, because the scheduled runs that it submits may justify them."""
         submits = [op for op in event.ops if isinstance(op, Submit) and op.event == SCHEDULE]

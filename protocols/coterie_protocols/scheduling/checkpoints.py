@@ -21,6 +21,10 @@ class CheckpointIndex:
         self.by_event: dict[Cid, tuple[Header, Checkpoint]] = {}
         self._parts = HorizonPartIndex()
 
+    def rebind(self, clock: Clock) -> None:
+        """Use `clock`, which has taken over the contents of the previous one."""
+        self._clock = clock
+
     def add(self, header: Header, op: Checkpoint | HorizonPart, authority: Authority) -> None:
         """Record a checkpoint, or a part of the horizon of a later checkpoint."""
         if isinstance(op, HorizonPart):

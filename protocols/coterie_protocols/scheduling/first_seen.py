@@ -19,6 +19,10 @@ class FirstSeenTracker:
         self._clock = clock
         self._unseen: dict[PeerId, list[tuple[int, Run]]] = {}
 
+    def rebind(self, clock: Clock) -> None:
+        """Use `clock`, which has taken over the contents of the previous one."""
+        self._clock = clock
+
     def add_run(self, header: Header, run: Run) -> None:
         self._unseen.setdefault(header.author, []).append((header.seq, run))
 

@@ -46,6 +46,10 @@ class LoadedRuns:
         self._changed: dict[RunId, Run] = {}
         self._reloaded: dict[RunId, Run] = {}
 
+    def rebind(self, clock: Clock, authority: Callable[[], Authority]) -> None:
+        """Use the clock and the authority of the state that has taken over these runs."""
+        self._clock, self._authority = clock, authority
+
     def mark_changed(self, run: Run) -> None:
         """Record that an event refers to the run."""
         self._reloaded.pop(run.id, None)

@@ -41,6 +41,10 @@ class RegistrationIndex:
         self._current: dict[str, Registration] = {}
         self._cached_for: Authority | None = None
 
+    def rebind(self, clock: Clock) -> None:
+        """Use `clock`, which has taken over the contents of the previous one."""
+        self._clock = clock
+
     def add(self, header: Header, index: int, op: Register | Unregister, authority: Authority) -> None:
         """Record op `index` of an event."""
         self._cached_for = None

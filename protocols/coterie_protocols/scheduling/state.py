@@ -98,8 +98,12 @@ class State:
         self.coterie_name = ""
 
     def replace_with(self, other: "State") -> None:
-        """Adopt the contents of another state. Both objects share their attributes from then on."""
-        self.__dict__ = other.__dict__
+        """Take over the contents of `other`, which must not be used afterward. This state keeps its clock."""
+        clock = self._clock
+        vars(self).update(vars(other), _clock=clock)
+        self._loaded.rebind(clock, self._get_authority)
+        for part in (self._registrations, self._permissions.automatic_cancels, self._first_seen, self._checkpoints):
+            part.rebind(clock)
 
     @property
     def authority(self) -> Authority:

@@ -1,5 +1,7 @@
 """Tests that a joining peer works from a partial snapshot and then replaces it with the full clock."""
 
+import gc
+import weakref
 from collections.abc import Sequence
 from dataclasses import replace
 
@@ -357,3 +359,15 @@ def test_snapshot_of_a_pruned_clock(monkeypatch: pytest.MonkeyPatch) -> None:
     transfer_full_clock(stage, sender)
     assert stage.replica.state.digest() == sender.replica.state.digest()
     assert stage.replica.clock.fingerprint == sender.replica.clock.fingerprint
+
+
+def test_nothing_refers_to_a_replaced_clock_or_state() -> None:
+    """A remaining reference would read values that are no longer updated."""
+    replica, other = ReplicaHarness(EventBuilder(), FOUNDER).replica, ReplicaHarness(make_history(), FOUNDER).replica
+    count, sources = other.clock.count, [weakref.ref(other.clock), weakref.ref(other.state)]
+    replica.clock.replace_with(other.clock)
+    replica.state.replace_with(other.state)
+    del other
+    gc.collect()
+    assert replica.clock.count == count
+    assert [source() for source in sources] == [None, None]
