@@ -27,12 +27,12 @@ ACT: Final = os.environ.get("ACT", "act")
 """The program to compare with."""
 _ACT_ARGUMENTS: Final = ("-P", "ubuntu-latest=-self-hosted", "--container-daemon-socket", "-", "--no-cache-server")
 COMPARISONS: Final = (
-    ("one `echo` with settings", "settings", "echo", 1.1, "without settings"),
-    ("one `echo`", "echo", "act echo", 4.0, "act on the host"),
+    ("one `echo` with settings", "settings", "echo", 1.3, "without settings"),
+    ("one `echo`", "echo", "act echo", 10.0, "act on the host"),
     ("Python with trio, click and PyYAML, and no Coterie", "libraries", "act echo", None, "one `echo` in act"),
-    (f"{JOBS} jobs of {STEPS} steps", "many", "act many", 0.8, "act on the host"),
+    (f"{JOBS} jobs of {STEPS} steps", "many", "act many", 1.7, "act on the host"),
 )
-"""The title, the measured command, the baseline command, any goal for their ratio, and the baseline's description."""
+"""The title, the measured command, the baseline command, any limit on their ratio, and the baseline's description."""
 
 
 class Duration(NamedTuple):

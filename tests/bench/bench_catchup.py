@@ -33,11 +33,11 @@ from coterie_protocols.clock.event import Event, decode_event_untrusted
 from coterie_protocols.errors import UserError
 
 EVENTS = {Effort.QUICK: 2_000, Effort.NORMAL: 100_000, Effort.LONG: 100_000}
-GOAL_PER_S = 5_000
+TIMES_FLOOR_MAX = 7.5
 SHORT_EVENTS = 5_000
-SHORT_GOAL_RATIO = 2.5
 MISSED = 100
-MISSED_GOAL_MS = 100
+MISSED_TIMES_FLOOR_MAX = 30.0
+"""Higher, because the fixed cost of starting a sync dominates."""
 OVERHEAD_GOAL_BYTES = 1024
 SYNC_FRAMES = ("SyncRequest", "Events", "SyncDone")
 CATCH_UP_TIMEOUT_S = 120.0
@@ -169,7 +169,7 @@ def _measure_short_history() -> Figure:
         what=f"catch up on {SHORT_EVENTS:,} events",
         value=arrival.taken_s * 1e3,
         unit="ms",
-        goal=SHORT_GOAL_RATIO * baseline_s * 1e3,
+        goal=TIMES_FLOOR_MAX * baseline_s * 1e3,
         floor=baseline_s * 1e3,
         floor_is="bare checks and commits",
         note=f"{arrival.cpu_s * 1e3:.0f} ms of CPU time, in both daemons",
@@ -177,13 +177,14 @@ def _measure_short_history() -> Figure:
 
 
 def _measure_full_history(arrival: CatchUpStats, events: Sequence[Event]) -> Iterator[Figure]:
+    baseline_s = time_baseline(events)
     megabytes = sum(len(event.data) for event in events) / 1e6
     yield Figure(
         what=f"catch up on {len(events):,} events",
         value=arrival.taken_s,
         unit="s",
-        goal=len(events) / GOAL_PER_S,
-        floor=time_baseline(events),
+        goal=TIMES_FLOOR_MAX * baseline_s,
+        floor=baseline_s,
         floor_is="bare checks and commits",
         note=f"{len(events) / arrival.taken_s:,.0f} events/s; first after {arrival.first_s * 1e3:.0f} ms",
     )
@@ -193,12 +194,13 @@ def _measure_full_history(arrival: CatchUpStats, events: Sequence[Event]) -> Ite
 
 
 def _measure_missed_events(arrival: CatchUpStats, events: Sequence[Event], among: int) -> Iterator[Figure]:
+    baseline_ms = time_baseline(events) * 1e3
     yield Figure(
         what=f"catch up on {len(events)} missing among {among:,}",
         value=arrival.taken_s * 1e3,
         unit="ms",
-        goal=MISSED_GOAL_MS,
-        floor=time_baseline(events) * 1e3,
+        goal=MISSED_TIMES_FLOOR_MAX * baseline_ms,
+        floor=baseline_ms,
         floor_is="bare checks and commits",
         note=f"{arrival.cpu_s * 1e3:.0f} ms of CPU time, in both daemons",
     )

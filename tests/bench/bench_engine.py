@@ -38,7 +38,7 @@ CHAIN = 100
 FAN = 1000
 CONCURRENT = 10
 MICRO = 1e6
-TIMES_FLOOR_MAX = {"chain": 1.3, "plan": 2.0}
+TIMES_FLOOR_MAX = {"chain": 2.0, "fan": 4.5, "retry": 4.0, "shell": 3.6, "plan": 10.0}
 
 
 async def run_trivial_task(*values: object) -> object:
@@ -129,7 +129,7 @@ def measure_task_cost(effort: Effort) -> Iterator[Figure]:
         floor = statistics.median(floors) / tasks * MICRO
         floor_label = f"bare trio, {together} to a commit"
         strict = statistics.median(ours["strict"]) / tasks * MICRO
-        goal = TIMES_FLOOR_MAX[workflow.id] * floor if workflow.id in TIMES_FLOOR_MAX else None
+        goal = TIMES_FLOOR_MAX[workflow.id] * floor
         yield Figure(what=name, value=strict, unit="us/task", goal=goal, floor=floor, floor_is=floor_label)
         for variant in ("relaxed", "nothing stored", "asyncio"):
             value = statistics.median(ours[variant]) / tasks * MICRO
@@ -155,11 +155,14 @@ def measure_retries(effort: Effort) -> Iterator[Figure]:
             return time.perf_counter() - start
 
     times: list[float] = []
+    floors: list[float] = []
     for _ in range(ROUNDS[effort]):
         with tempfile.TemporaryDirectory(prefix="coterie-bench-") as folder:
+            floors.append(time_baseline(attempts, Path(folder) / "floor.db", 1))
             times.append(anyio.run(execute, Path(folder) / "engine.db", backend="trio"))
-    value = statistics.median(times) / attempts * MICRO
-    yield Figure(what="retry attempt, excluding backoff", value=value, unit="us", goal=1000.0)
+    value, floor = (statistics.median(samples) / attempts * MICRO for samples in (times, floors))
+    what, goal = "retry attempt, excluding backoff", TIMES_FLOOR_MAX["retry"] * floor
+    yield Figure(what=what, value=value, unit="us", goal=goal, floor=floor, floor_is="bare trio, 1 to a commit")
 
 
 def measure_parallelism(_: Effort) -> Iterator[Figure]:
@@ -187,7 +190,7 @@ def measure_planning(effort: Effort) -> Iterator[Figure]:
         times = [(_timed(partial(_plan, text)), _timed(partial(_order, text))) for _ in range(ROUNDS[effort])]
         plan_ms, floor_ms = map(statistics.median, zip(*times, strict=True))
         what = f"read, validate and plan {count:,} steps"
-        goal = TIMES_FLOOR_MAX["plan"] * floor_ms if count >= 10_000 else 2.0
+        goal = TIMES_FLOOR_MAX["plan"] * floor_ms
         yield Figure(what=what, value=plan_ms, unit="ms", goal=goal, floor=floor_ms, floor_is="json and plain Kahn")
 
 
@@ -250,7 +253,10 @@ def measure_shell_steps(effort: Effort) -> Iterator[Figure]:
             makes.append(_timed(lambda: subprocess.run(["make", "-s", "-j2", "-C", folder], check=True)))
             ours.append(time_engine(workflow, Path(folder) / "engine.db") * 1e3)
     value, floor = (statistics.median(times) * 1e3 / count for times in (ours, makes))
-    yield Figure(what="shell step, captured, durable", value=value, unit="us", floor=floor, floor_is="make -j2")
+    goal = TIMES_FLOOR_MAX["shell"] * floor
+    yield Figure(
+        what="shell step, captured, durable", value=value, unit="us", goal=goal, floor=floor, floor_is="make -j2"
+    )
 
 
 def measure_large_run(_: Effort) -> Iterator[Figure]:

@@ -33,7 +33,7 @@ from coterie_protocols.sync.messages import Events
 EVENTS = {Effort.QUICK: 5_000, Effort.NORMAL: 20_000, Effort.LONG: 100_000}
 ROUNDS = {Effort.QUICK: 1, Effort.NORMAL: 3, Effort.LONG: 3}
 FRAME_EVENTS = 200
-GOAL_PER_S = 5_000
+TIMES_FLOOR_MAX = 7.5
 
 
 def make_replica(key: SigningKey, events: Sequence[Event], stored: SqliteStore | EmptyEventReader) -> Replica:
@@ -86,7 +86,7 @@ def measure(effort: Effort) -> Iterator[Figure]:
         value=count / min(ours)[0],
         unit="events/s",
         better="more",
-        goal=GOAL_PER_S,
+        goal=count / min(floors) / TIMES_FLOOR_MAX,
         floor=count / min(floors),
         floor_is="bare checks and commits",
         note=f"{event_bytes} B each, {count / min(ours)[1]:,.0f}/s of CPU time",

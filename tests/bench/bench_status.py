@@ -14,7 +14,7 @@ from bench.testnets import testnet
 
 ROUNDS = {Effort.QUICK: 10, Effort.NORMAL: 20, Effort.LONG: 50}
 TIMEOUT_S = 30.0
-GOAL_MS = 100.0
+TIMES_FLOOR_MAX = 15.0
 
 
 def time_command_ms(command: Sequence[str]) -> float:
@@ -40,7 +40,7 @@ def measure(effort: Effort) -> Iterator[Figure]:
             what=what,
             value=medians[name],
             unit="ms",
-            goal=GOAL_MS,
+            goal=TIMES_FLOOR_MAX * medians["empty"],
             floor=medians["empty"],
             floor_is="python -c pass",
             note=f"median of {ROUNDS[effort]}, p90 {percentile(times[name][1:], 90):.0f}",

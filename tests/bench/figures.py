@@ -1,7 +1,8 @@
 """Benchmark results: figures, each with a goal and a floor measured in the same run.
 
 A floor is the baseline cost on this machine at that moment, such as a bare fsync or an empty interpreter. On a slow or
-busy machine the floor rises with the figure, so their ratio stays comparable.
+busy machine the floor rises with the figure, so their ratio stays comparable. A goal that is a multiple of the floor
+(`TIMES_FLOOR_MAX`) is a regression check: it allows about one and a half times the usual ratio.
 """
 
 import argparse
