@@ -164,6 +164,8 @@ class StartTask:
     callers: tuple[TaskSpec, ...] = ()
     cancellation: str | None = None
     omissions: Mapping[str, str] = field(default_factory=dict[str, str])
+    called_outcomes: tuple[tuple[str, Status | None, str], ...] = ()
+    """For a task that closes a call, the ID, effective status and reason of each called job, in the run's order."""
 
 
 @dataclass(frozen=True, slots=True)

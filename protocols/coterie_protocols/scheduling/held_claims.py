@@ -238,6 +238,7 @@ class HeldClaims(Mapping[Cid, HeldClaim]):
             callers=run.get_callers(spec),
             cancellation=None if cancel is None else cancel.reason,
             omissions=run.get_omissions(spec, authority),
+            called_outcomes=run.get_called_outcomes(spec, authority),
         )
 
     def release_unstarted(self) -> list[Op]:

@@ -160,6 +160,15 @@ class Run(RunTasks):
         results = {job: self._get_job_result(job, authority) for job in self._graph.get_ancestors(spec.id)}
         return {job: result.omission for job, result in results.items() if result.omission}
 
+    def get_called_outcomes(self, spec: TaskSpec, authority: Authority) -> tuple[tuple[str, Status | None, str], ...]:
+        """Return the ID, effective status and reason of each job of the workflow that a `close` task calls."""
+        if spec.role != "close":
+            return ()
+        scope = (*spec.callers, spec.id)
+        called = (task for task in self.specs.values() if task.callers == scope and task.role not in ("open", "lock"))
+        views = (self.get_view(task.id, authority) for task in called)
+        return tuple((view.spec.id, get_effective_status(view), view.reason) for view in views)
+
     def get_consumed(self, spec: TaskSpec, authority: Authority) -> Mapping[str, Cid]:
         """Return the events of the results that a claim made now would consume."""
         dones = {need: self.get_view(need, authority).done for need in self._graph.needs[spec.id]}

@@ -144,7 +144,7 @@ class JobTask:
         if opening is None:
             called = self._open_call(job)
             self._load_results(called)
-            return close_call(called, self._evaluator)
+            return close_call(called, self._evaluator, self._task.called_outcomes)
         outcome = self._expand_call()  # the call never started; evaluate it again to report why
         if isinstance(outcome, JobOutcome) and outcome.status == opening.result:
             return outcome

@@ -309,7 +309,9 @@ class RunMachine:
         if workflow.caller is None:
             self.is_finished = True
             return
-        self._complete(workflow.caller, close_call(workflow, self._driver))
+        jobs = sorted(workflow.jobs, key=lambda job: job.position)
+        outcomes = [(job.id, job.effective_status, job.outcome.reason) for job in jobs]
+        self._complete(workflow.caller, close_call(workflow, self._driver, outcomes))
 
     def _cancel_workflow(self, workflow: WorkflowInstance, reason: str) -> None:
         if workflow.cancelled is not None:
@@ -337,20 +339,18 @@ class RunMachine:
                 assert_never(job.state)
 
 
-def close_call(workflow: WorkflowInstance, driver: JobDriver) -> JobOutcome:
-    """Return the outcome of the job that called a workflow, given the results of all its jobs."""
+def close_call(
+    workflow: WorkflowInstance, driver: JobDriver, outcomes: Iterable[tuple[str, Status | None, str]]
+) -> JobOutcome:
+    """Return the outcome of the job that called a workflow.
+
+    `outcomes` has the ID, effective status and reason of each called job. The first with the call's status explains it.
+    """
     results = workflow.results
     status = combine_statuses({result.result for result in results.values()} or {"success"})
-    causes = (
-        *(f"{job.id}: {job.outcome.reason}" for job in workflow.jobs if _has_caused(job, status)),
-        *(f"{workflow.prefix}{key}: {status}" for key in results if results[key].result == status != "success"),
-    )
+    causes = (f"{job}: {reason or status}" for job, result, reason in outcomes if result == status != "success")
     omission = find_omission(result.omission for result in results.values()) if status in ("success", "skipped") else ""
     try:
         return JobOutcome(status, omission or next(iter(causes), ""), driver.evaluate_outputs(workflow))
     except UserError as error:
         return JobOutcome("failure", f"cannot evaluate the workflow's outputs: {error.message}")
-
-
-def _has_caused(job: MatrixJob, status: Status) -> bool:
-    return job.outcome.status == status != "success" and not job.outcome.tolerated

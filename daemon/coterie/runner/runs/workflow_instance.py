@@ -79,6 +79,7 @@ class WorkflowInstance:
     prefix: str = ""
     caller: "MatrixJob | None" = None
     planned: dict[str, list[PlannedJob]] = field(default_factory=dict[str, list[PlannedJob]])
+    positions: dict[str, int] = field(default_factory=dict[str, int])
     blockers: dict[str, int] = field(default_factory=dict[str, int])
     dependents: dict[str, list[str]] = field(default_factory=dict[str, list[str]])
     results: dict[str, NeedResult] = field(default_factory=dict[str, NeedResult])
@@ -90,6 +91,7 @@ class WorkflowInstance:
         for job in self.submission.plan.jobs:
             self.planned.setdefault(job.job, []).append(job)
         for key, jobs in self.planned.items():
+            self.positions[key] = len(self.positions)
             self.blockers[key] = len(jobs[0].needs_jobs)
             for need in jobs[0].needs_jobs:
                 self.dependents.setdefault(need, []).append(key)
@@ -213,7 +215,7 @@ class MatrixJobs:
     def combine_results(self) -> NeedResult:
         """Return the combined result. `jobs` is in order of completion."""
         outcomes = [job.outcome for job in self.jobs]
-        results: set[Status] = {"success" if outcome.tolerated else outcome.status for outcome in outcomes}
+        results: set[Status] = {job.effective_status for job in self.jobs}
         return merge_matrix_results(
             results, [outcome.outputs for outcome in outcomes], (outcome.reason for outcome in outcomes)
         )
@@ -231,6 +233,17 @@ class MatrixJob:
     state: Literal["pending", "queued", "running", "calling", "ended"] = "pending"
     outcome: JobOutcome = field(default_factory=lambda: JobOutcome("cancelled"))
     called: WorkflowInstance | None = None
+
+    @property
+    def position(self) -> Order:
+        """The job's place in the plan. Unlike `order`, it does not depend on when other jobs finished."""
+        caller = self.workflow.caller
+        return (*(() if caller is None else caller.position), self.workflow.positions[self.matrix.key], self.order[-1])
+
+    @property
+    def effective_status(self) -> Status:
+        """The status as other jobs see it: `continue-on-error` turns a failure into a success."""
+        return "success" if self.outcome.tolerated else self.outcome.status
 
     @property
     def workflow(self) -> WorkflowInstance:
