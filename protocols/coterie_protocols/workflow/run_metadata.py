@@ -124,7 +124,7 @@ class RunMetadata(_StringMap):
 
     @property
     def repository_name(self) -> str:
-        """The name under which the run is listed and matched against policies."""
+        """The repository's name, including its host if it has one."""
         return self.origin or self.repository
 
     @property

@@ -19,7 +19,6 @@ from coterie.cli.render.formatting import (
     shorten_peer_id,
 )
 from coterie.cli.render.terminal_text import visible_width
-from coterie.cli.workflow.file import derive_repository_name
 from support.cli_runner import Cli
 from support.fake_daemon import OTHER, RUN, RUN_2, T1, FakeDaemon, make_job_view, make_run_view
 
@@ -63,19 +62,6 @@ def test_disambiguates_peers_with_the_same_name() -> None:
     members = [{"peer": "xx11111111", "name": "box"}, {"peer": "xx22222222", "name": "box"}, {"peer": "c", "name": "d"}]
     names = map_peer_names({"members": members})
     assert names == {"xx11111111": "box …11111111", "xx22222222": "box …22222222", "c": "d"}
-
-
-@pytest.mark.parametrize(
-    ("url", "repository"),
-    [
-        ("git@example.org:office/tools.git", "office/tools"),
-        ("https://example.org/office/tools", "office/tools"),
-        ("https://example.org/group/office/tools.git/", "office/tools"),
-        ("ssh://git@example.org:2222/office/tools.git", "office/tools"),
-    ],
-)
-def test_derives_the_repository_from_an_origin_url(url: str, repository: str) -> None:
-    assert derive_repository_name(url, "/") == repository
 
 
 def test_colors_have_no_width() -> None:

@@ -3,6 +3,7 @@
 import io
 import json
 from collections.abc import Generator
+from dataclasses import replace
 from pathlib import Path
 
 import pytest
@@ -10,7 +11,7 @@ import pytest
 from coterie.cli.workflow.registrations import format_local_time, format_trigger
 from support.cli_runner import Cli, open_cli
 from support.fake_daemon import RUN, FakeDaemon, serve_fake_daemon
-from support.fake_triggers import FakeTriggers
+from support.fake_triggers import APP, FakeTriggers
 from support.git_repository import WorkTree
 
 CI = "on: {push: {branches: [main], paths: [src/**]}}\njobs: {a: {runs-on: x, steps: [{run: make}]}}\n"
@@ -166,3 +167,14 @@ def test_formats_a_trigger_key(trigger_key: str | None, words: str) -> None:
 def test_formats_a_schedule_that_contains_slashes() -> None:
     due = format_local_time("2026-12-18T05:10:00+00:00")
     assert format_trigger("schedule/*/10 5 * * */1797570600000") == f"schedule */10 5 * * *, due {due}"
+
+
+def test_a_clone_is_submitted_under_the_recorded_name_of_its_local_origin(
+    cli: Cli, fake_daemon: FakeDaemon, triggers: FakeTriggers, work: WorkTree
+) -> None:
+    work.git("remote", "add", "origin", "/srv/git/shop.git")
+    file = str(work.directory / ".github/workflows/ci.yml")
+    cli("submit", file)
+    triggers.directories["shop"] = replace(APP, repository="acme/store", bound_names=("/srv/git/shop.git",))
+    cli("submit", file)
+    assert [request.git.repository for request in fake_daemon.submitted] == ["shop", "acme/store"]

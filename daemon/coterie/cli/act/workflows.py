@@ -199,11 +199,11 @@ def read_git_overrides(options: Mapping[str, Any], directory: Path, env: Mapping
     if options["defaultbranch"]:
         overrides |= RunMetadata(default_branch=options["defaultbranch"])
     if options["remote_name"] != DEFAULT_REMOTE and not overrides.repository:
-        from coterie.cli.workflow.file import derive_repository_name
         from coterie.source.git.git_command import query_git
+        from coterie.source.git.repository_names import derive_full_name
 
         url = query_git(directory, "remote", "get-url", options["remote_name"])
-        overrides |= RunMetadata(repository=derive_repository_name(url, str(directory)))
+        overrides |= RunMetadata(repository=derive_full_name(str(directory), url))
     return overrides
 
 

@@ -10,11 +10,12 @@ from pathlib import Path
 from typing import Final
 
 from coterie.cli.render.output import colorize, print_message
-from coterie.source.git.git_command import parse_repository_slug, query_git
+from coterie.source.git.git_command import query_git
 from coterie.source.git.repository_names import (
     EXPLICIT_BARE_ONLY,
     build_host_facts,
     build_repository_facts,
+    derive_full_name,
     list_repository_names,
 )
 from coterie.source.requirements import uses_actions
@@ -147,7 +148,7 @@ def read_git_facts(directory: Path) -> RunMetadata:
         ref=ref or (f"refs/tags/{tag}" if tag else ""),
         ref_name=ref.removeprefix("refs/heads/") or tag,
         ref_type="branch" if ref else "tag" if tag else "",
-        repository=derive_repository_name(url, root),
+        repository=derive_full_name(root, url),
     )
     details = RunMetadata(
         default_branch=default,
@@ -171,8 +172,3 @@ def _find_default_branch(ref_listing: str) -> tuple[str, str]:
 
 def _run_query(directory: Path, query: tuple[str, ...]) -> str:
     return query_git(directory, *EXPLICIT_BARE_ONLY, *query)
-
-
-def derive_repository_name(url: str, directory: str) -> str:
-    """Return `owner/name` for an origin such as git@host:owner/name.git, or else the directory's name."""
-    return parse_repository_slug(url) or directory.rsplit("/", 1)[-1]

@@ -4,17 +4,15 @@ from typing import Final
 
 from coterie.forge.repositories.git import GitRepository
 from coterie.forge.repositories.pushes import BRANCH
-from coterie.source.git.git_command import parse_repository_slug
+from coterie.source.git.repository_names import derive_full_name
 
 _COMMON_DEFAULT_BRANCHES: Final = ("main", "master")
 
 
 async def derive_repository_name(repository: GitRepository) -> str:
-    """Return the `owner/name` of the origin remote, or the directory name if there is none."""
-    if origin := parse_repository_slug(await repository.read_origin_url()):
-        return origin
-    git_dir = repository.git_dir
-    return (git_dir.parent if git_dir.name == ".git" else git_dir).name.removesuffix(".git")
+    """Return the default name of a repository, which is the name that its clones derive."""
+    origin, is_bare = await repository.read_origin_url(), await repository.is_bare()
+    return derive_full_name(str(repository.git_dir), origin, is_bare=is_bare)
 
 
 async def find_default_branch(repository: GitRepository) -> str:

@@ -1,7 +1,6 @@
 """Runs git non-interactively and with a timeout. The CLI uses this module too, so trio is imported lazily."""
 
 import os
-import re
 import subprocess
 from collections.abc import Mapping
 from functools import partial
@@ -32,7 +31,6 @@ _REPOSITORY_VARIABLES: Final = frozenset(
 )
 """The variables that git sets for hooks. If inherited, they would redirect git to the hook's repository."""
 _EMPTY_ENV: Final[Mapping[str, str]] = {}
-_REPOSITORY: Final = re.compile(r"[:/]([^/:]+/[^/]+?)(?:\.git)?/?$")
 
 
 class GitFailed(Exception):
@@ -141,12 +139,6 @@ def run_git_if_repository(directory: Path, *arguments: str) -> str | None:
             message = f"cannot read the git work tree that contains {directory}: {error}"
             raise UserError(message, "run `git status` in that directory for details") from None
         return None
-
-
-def parse_repository_slug(url: str) -> str:
-    """Return the `owner/name` part of a remote URL such as git@host:owner/name.git, or an empty string."""
-    match = _REPOSITORY.search(url)
-    return match[1] if match else ""
 
 
 def _build_environment() -> dict[str, str]:

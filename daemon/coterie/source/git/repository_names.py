@@ -3,7 +3,7 @@
 import hashlib
 import os
 import re
-from collections.abc import Iterable
+from collections.abc import Iterable, Mapping, Sequence
 from pathlib import Path
 from typing import Final
 from urllib.parse import unquote, urlsplit
@@ -83,6 +83,44 @@ def list_repository_names(directory: str, origin: str) -> tuple[str, ...]:
     return tuple(name for name in dict.fromkeys((remote, local_name)) if _is_valid_name(name))
 
 
+def derive_full_name(directory: str, origin: str, *, is_bare: bool = False) -> str:
+    """Return the default value of `github.repository`: `owner/name` on a host, or else the name of a directory.
+
+    A clone is named after its origin. A bare repository is itself an origin, so it ignores a local one, which is
+    usually the work tree that it was created from.
+    """
+    names = list_repository_names(directory, origin.strip())
+    if not find_hosted_name(names):
+        return _name_directory(names[0] if names and not is_bare else directory)
+    parts = [part for part in _split_host_and_path(origin.strip())[1].split("/") if part not in ("", ".", ".git")]
+    return "/".join(parts[-2:]).removesuffix(".git")
+
+
+def choose_recorded_name(paths: Sequence[str], recorded: Mapping[str, Sequence[str]]) -> str:
+    """Return the name in a coterie of a work tree that has no host. `paths` come from `list_repository_names`.
+
+    `recorded` maps the name of each recorded repository to its bound names. If the origin's name belongs to another
+    repository, prefix it with the parent directory, because policies match by name.
+    """
+    for path in reversed(paths):
+        if matches := [name for name, bound_names in recorded.items() if path in bound_names]:
+            return min(matches, key=lambda name: recorded[name][-1] != path)  # the directory itself, before its clones
+    base = _name_directory(paths[0])
+    if len(paths) == 1:  # a work tree without an origin may push to its namesake through another remote
+        return base
+    taken = {name.lower() for name, bound_names in recorded.items() if any(map(os.path.isabs, bound_names))}
+    parent = os.path.basename(os.path.dirname(paths[0]))
+    return next((name for name in (base, f"{parent}/{base}") if name.lower() not in taken), f"{_hash(paths[0])}/{base}")
+
+
+def _name_directory(path: str) -> str:
+    return os.path.basename(_normalize_directory(path)).removesuffix(".git")
+
+
+def _hash(path: str) -> str:
+    return hashlib.sha256(os.fsencode(path)).hexdigest()[:_DIRECTORY_HASH_CHARS]
+
+
 def find_hosted_name(names: Iterable[str]) -> str:
     """Return the name that includes a host, and so is valid on other machines too, or an empty string."""
     return next((name for name in names if not name.startswith("/")), "")
@@ -92,10 +130,7 @@ def build_repository_facts(names: Iterable[str]) -> RunMetadata:
     """Return the facts that identify a repository in a submission. A local path is hashed so that it stays private."""
     names = tuple(names)
     hosted = find_hosted_name(names)
-    directory_hash = (
-        "" if hosted or not names else hashlib.sha256(os.fsencode(names[0])).hexdigest()[:_DIRECTORY_HASH_CHARS]
-    )
-    return RunMetadata(origin=hosted, folder=directory_hash)
+    return RunMetadata(origin=hosted, folder="" if hosted or not names else _hash(names[0]))
 
 
 def build_host_facts(origin: str) -> RunMetadata:
