@@ -5,6 +5,14 @@ import pytest
 from support.cli_runner import open_cli
 from support.fake_daemon import FakeDaemon, serve_fake_daemon
 from support.fake_triggers import FakeTriggers
+from support.lazy_validators import defer_validators
+
+
+@pytest.fixture(autouse=True, scope="session")
+def lazy_validators():
+    with pytest.MonkeyPatch.context() as monkeypatch:
+        defer_validators(monkeypatch)
+        yield
 
 
 @pytest.fixture
