@@ -10,9 +10,10 @@ VENV := .venv
 BIN := $(VENV)/bin
 INSTALLED := $(VENV)/.installed
 DEVELOPMENT := $(VENV)/.installed-dev
-# Tests in one file run on the same worker so that they share fixtures. There is one more worker than CPUs, because
-# one of them is usually waiting for a daemon.
-PYTEST := $(BIN)/python -m pytest -q -rfEs -n $$(($$(nproc) + 1)) --dist loadfile --no-loadscope-reorder
+# Tests in one file run on the same worker so that they share fixtures. There are more workers than CPUs, because
+# some of them are usually waiting for a daemon.
+WORKERS ?= $$(($$(nproc) + 2))
+PYTEST = $(BIN)/python -m pytest -q -rfEs -n $(WORKERS) --dist loadfile --no-loadscope-reorder
 # tests/packaging/test_manual.py runs mypy with the same cache, and takes the same lock.
 MYPY := flock --no-fork pyproject.toml $(BIN)/mypy
 PIP := $(BIN)/python -m pip --disable-pip-version-check -qq
@@ -44,6 +45,7 @@ wait $$mypy || { echo "mypy failed:"; cat "$$report"; status=1; }; \
 exit $$status
 endef
 
+quick: WORKERS = $$(nproc)
 quick: lint ## Run the linters, the type checker and the fast tests
 	$(call check_types_and_test,--quick)
 
