@@ -1,12 +1,15 @@
-"""Tests what `run`, `list`, `status` and `logs --log-failed` report about local runs that fail or time out."""
+"""Tests what `run`, `list`, `status` and `logs --log-failed` report about runs that fail or time out."""
 
 import json
 from collections.abc import Callable
+from dataclasses import replace
 from pathlib import Path
 
 import pytest
 
-from support.cli_runner import run_command
+from coterie_protocols.results import format_timeout
+from support.cli_runner import Cli, run_command
+from support.fake_daemon import RUN_2, FakeDaemon, make_run_view
 from support.git_repository import WorkTree
 
 Command = Callable[..., str]
@@ -79,3 +82,12 @@ def test_a_timeout_is_a_failure(coterie: Command, keys: str, status: str) -> Non
     assert (run["status"], run["jobs"][0]["has_failed"]) == (status, True)
     assert "timed out after 0.005 minutes" in run["failure"]
     assert "0.005 minutes" in coterie("logs", "last", "--log-failed")
+
+
+def test_json_list_has_the_failure_of_a_cluster_run(cli: Cli, fake_daemon: FakeDaemon) -> None:
+    run = make_run_view(RUN_2)
+    job = replace(run.jobs[0], status="cancelled", reason=format_timeout(5))
+    fake_daemon.run_views[RUN_2] = replace(run, status="cancelled", jobs=(job,))
+    runs = {run["run"]: run for run in cli("list", "--json").json()["runs"]}
+    assert runs[RUN_2]["failure"] == f"{job.id}: the job timed out after 5 minutes"
+    assert runs[RUN_2]["jobs"][0]["has_failed"] is True
