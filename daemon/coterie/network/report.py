@@ -148,7 +148,10 @@ def _collect(reporter: Callable[[], ReportT] | None) -> ReportT | None:
 
 @dataclass(frozen=True, slots=True)
 class NetworkCounters:
-    """A snapshot of the totals since startup. `dropped` is keyed by reason; `connections` and `peers` are gauges."""
+    """A snapshot of the totals since startup. `connections` and `peers` are gauges.
+
+    `dropped` is keyed by reason, and `bootstrap_attempts` by method and result.
+    """
 
     frames_in: int
     frames_out: int
@@ -166,6 +169,7 @@ class NetworkCounters:
     peers: int
     remembered: int
     dropped: Mapping[str, int]
+    bootstrap_attempts: Mapping[tuple[str, str], int]
 
 
 @dataclass(slots=True)
@@ -185,6 +189,7 @@ class LiveCounters:
     dials: int = 0
     dial_failures: int = 0
     dropped: Counter[str] = field(default_factory=Counter[str])
+    bootstrap_attempts: Counter[tuple[str, str]] = field(default_factory=Counter[tuple[str, str]])
 
     def snapshot(self, connections: int, peers: int, remembered: int) -> NetworkCounters:
         """Return the current totals together with the three given gauges."""
@@ -205,4 +210,5 @@ class LiveCounters:
             peers=peers,
             remembered=remembered,
             dropped=dict(self.dropped),
+            bootstrap_attempts=dict(self.bootstrap_attempts),
         )

@@ -155,6 +155,12 @@ class _NetworkCollector(Collector):
             "dials", "Attempts to reach a peer", "result", {"all": counters.dials, "failed": counters.dial_failures}
         )
         yield _build_counter_family("dropped", "Items dropped by the network layer", "reason", counters.dropped)
+        attempts = CounterMetricFamily(
+            "coterie_bootstrap_attempts", "Attempts to reach a peer during a peer search", labels=("method", "result")
+        )
+        for labels, count in sorted(counters.bootstrap_attempts.items()):
+            attempts.add_metric(labels, count)
+        yield attempts
 
 
 class ReachabilityMetrics(Collector):

@@ -41,6 +41,8 @@ async def test_configured_peers_are_dialed_at_startup() -> None:
             await local.wait_until(lambda: PeerConnected(remote.peer) in local.stimuli)
             await poll_until(lambda: get_state(local) == "idle")
             assert [(attempt.method, attempt.outcome) for attempt in local.libp2p.tries()] == [("custom", "connected")]
+            counts = local.libp2p.counters().bootstrap_attempts
+            assert (counts["custom", "success"], counts["custom", "failure"], counts["relay", "success"]) == (1, 0, 0)
 
 
 @pytest.fixture
@@ -58,6 +60,8 @@ async def test_offline_bootstrap_peer_is_reported_and_retried(logs: list[EventDi
         assert {(attempt.peer, attempt.outcome, attempt.reason) for attempt in attempts} == {
             (remote.peer, "failed", "Connection refused")
         }
+        counts = local.libp2p.counters().bootstrap_attempts
+        assert (counts["custom", "success"], counts["custom", "failure"]) == (0, len(local.libp2p.tries()))
         report = local.libp2p.report().bootstrap
         assert report is not None
         assert (report.state, report.last) == ("waiting", "no peers reached, too few peers listed in `bootstrap`")

@@ -15,7 +15,7 @@ from coterie.network.bootstrap.methods import IpfsNodes, KnownPeers
 from coterie.network.connections.address_book import AddressBook
 from coterie.network.connections.dialer import DialAttempt
 from coterie.network.connections.neighbors import Neighbors
-from coterie.network.report import DhtReport, NatReport, RelayReport, Reporters
+from coterie.network.report import DhtReport, LiveCounters, NatReport, RelayReport, Reporters
 from coterie_protocols.identity import PeerId
 
 PRUNED_S: Final = 45.0
@@ -81,6 +81,7 @@ def make_bootstrapper(internet: FakeInternet) -> tuple[Bootstrapper, Neighbors]:
             nat=lambda: NatReport(internet.reachable, "unknown", 0, ()),
             relay=lambda: RelayReport(() if internet.relay is None else (internet.relay,), (), None),
         ),
+        counters=LiveCounters(),
         rng=rng,
         wall_ms=lambda: round(1000 * trio.current_time()),
     )

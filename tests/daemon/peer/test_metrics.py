@@ -63,6 +63,7 @@ def test_exports_network_counters() -> None:
     metrics = Metrics()
     counters = LiveCounters(frames_in=7, frame_bytes_out=900, gossip_out=11, fetch_bytes_in=5, dials=3, dial_failures=1)
     counters.dropped["queue full"] = 13
+    counters.bootstrap_attempts.update({("custom", "success"): 2, ("dht", "failure"): 4})
     metrics.set_network_counters(counters.snapshot(connections=2, peers=2, remembered=2))
     expected = {
         "coterie_frames_total{direction=in}": 7,
@@ -71,6 +72,8 @@ def test_exports_network_counters() -> None:
         "coterie_fetch_bytes_total{direction=in}": 5,
         "coterie_dials_total{result=failed}": 1,
         "coterie_dropped_total{reason=queue full}": 13,
+        "coterie_bootstrap_attempts_total{method=custom,result=success}": 2,
+        "coterie_bootstrap_attempts_total{method=dht,result=failure}": 4,
     }
     samples = _read_samples(metrics)
     assert {name: samples.get(name) for name in expected} == expected

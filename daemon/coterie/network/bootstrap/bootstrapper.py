@@ -10,7 +10,7 @@ import trio
 
 from coterie.network.bootstrap.connector import NodeConnector, to_bootstrap_attempt
 from coterie.network.bootstrap.methods import BootstrapMethod, DnsaddrResolver, Need
-from coterie.network.bootstrap.search import BootstrapAttempt, BootstrapHistory, PeerSearch, SearchSettings
+from coterie.network.bootstrap.search import BootstrapAttempt, BootstrapHistory, Outcome, PeerSearch, SearchSettings
 from coterie.network.discovery.membership_handshake import MembershipHandshake
 from coterie.network.report import BootstrapReport
 from coterie.system.disk import DiskFailed
@@ -28,6 +28,14 @@ NEED_LABELS: Final[Mapping[Need, str]] = {
     "neighbours": "public IPFS nodes",
 }
 """The display names of the kinds of peers that may be needed."""
+
+RESULT_LABELS: Final[Mapping[Outcome, str]] = {
+    "connected": "success",
+    "failed": "failure",
+    "timeout": "failure",
+    "found nobody": "no_candidates",
+}
+"""The `result` label of each outcome in the metrics. A dial that lost the race to another address is not counted."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -68,7 +76,11 @@ class Bootstrapper:
         self._failures = 0
         self._last_outcome = ""
         self._ended_at = self._next_at = float("-inf")
-        node.dialer.watchers.append(self._record_attempt)
+        # Counters start at zero, because Prometheus cannot see the first increase of a series that did not exist.
+        node.counters.bootstrap_attempts.update(
+            {(method.name, result): 0 for method in self._methods for result in RESULT_LABELS.values()}
+        )
+        node.dialer.watchers.append(self._record_dial)
         node.reporters.bootstrap = self.report
 
     def get_history(self) -> Sequence[BootstrapAttempt]:
@@ -95,9 +107,9 @@ class Bootstrapper:
                 nursery,
                 settings.members_min,
                 settings.neighbors_min,
-                self._history.add,
+                self._record_attempt,
             )
-            search = PeerSearch(settings.search, self._methods, connector, self._history.add, self._node.wall_ms)
+            search = PeerSearch(settings.search, self._methods, connector, self._record_attempt, self._node.wall_ms)
             while True:
                 addresses_changed = self._node.addresses.changed
                 due = trio.current_time() >= self._next_at
@@ -147,11 +159,17 @@ class Bootstrapper:
         delay_max_s = compute_backoff(min(self._failures, 16), settings.retry_base_s, settings.retry_cap_s)
         return delay_max_s * self._node.rng.uniform(0.5, 1.0)
 
-    def _record_attempt(self, attempt: "DialAttempt") -> None:
+    def _record_attempt(self, attempt: BootstrapAttempt) -> None:
+        """Add an attempt to the history, and count it if one of the bootstrap methods made it."""
+        self._history.add(attempt)
+        if attempt.outcome in RESULT_LABELS and any(method.name == attempt.method for method in self._methods):
+            self._node.counters.bootstrap_attempts[attempt.method, RESULT_LABELS[attempt.outcome]] += 1
+
+    def _record_dial(self, attempt: "DialAttempt") -> None:
         """Record dials made during a search. Routine reconnect attempts at other times are not recorded."""
         if self._searching:
             age_ms = round(1000 * (trio.current_time() - attempt.started_at))
-            self._history.add(to_bootstrap_attempt(attempt, self._node.wall_ms() - age_ms))
+            self._record_attempt(to_bootstrap_attempt(attempt, self._node.wall_ms() - age_ms))
 
     def report(self) -> BootstrapReport:
         """Return the report for `coterie network status`."""
