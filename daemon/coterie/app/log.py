@@ -72,6 +72,21 @@ def configure_log(
     _quiet_libraries(level)
 
 
+def use_program_log() -> None:
+    """Send records to the `logging` handlers of the program that imported Coterie, unless structlog is configured."""
+    if not structlog.is_configured():
+        structlog.configure(
+            processors=[
+                structlog.stdlib.filter_by_level,
+                structlog.processors.format_exc_info,
+                hide_secrets,
+                structlog.processors.LogfmtRenderer(key_order=["event"]),
+            ],
+            logger_factory=structlog.stdlib.LoggerFactory(),
+            wrapper_class=structlog.stdlib.BoundLogger,
+        )
+
+
 def _build_shared_processors(journal: bool) -> list[Processor]:
     """Return the processors that apply to all records. The journal adds its own timestamps."""
     processors: list[Processor] = [

@@ -2,6 +2,7 @@
 
 import os
 import platform
+import threading
 from collections.abc import Callable, Sequence
 from contextlib import suppress
 from dataclasses import dataclass, replace
@@ -11,7 +12,6 @@ from typing import Final
 import trio
 
 from coterie.app.event_loop import get_shutdown_signals
-from coterie.app.log import configure_log
 from coterie.forge.api import http_client
 from coterie.forge.runners.autoscaler import AutoscalerStatus
 from coterie.forge.runners.provider import RunnerProvider
@@ -48,18 +48,28 @@ def host_runners(
     slots: int,
     count_daemon_jobs: Callable[[], int],
     callbacks: RunnerCallbacks,
+    stopping: threading.Event | None = None,
 ) -> None:
-    """Host runners until a signal arrives. `count_daemon_jobs` counts the local daemon's jobs, and may block.
+    """Host runners until `stopping` is set or, in the main thread, a signal arrives. `stopping` is set on return.
 
-    Raise UserError if this machine cannot provide runners.
+    `count_daemon_jobs` counts the local daemon's jobs, and may block. Raise UserError if this machine cannot provide
+    runners.
     """
-    configure_log("error", "auto")  # progress is reported through the callbacks
+    stopping = stopping or threading.Event()
     try:
         with lock_work_dir(get_user_data_dir() / "lent-work") as work_dir:
             work_dir.mkdir(mode=0o700)
-            trio.run(_host, config, runner_dir, slots, count_daemon_jobs, callbacks, work_dir)
+            trio.run(_host, config, runner_dir, slots, count_daemon_jobs, callbacks, work_dir, stopping)
     except BaseExceptionGroup as group:
         raise find_user_error(group) or group from None
+    finally:
+        stopping.set()
+
+
+async def cancel_when_set(event: threading.Event, scope: trio.CancelScope) -> None:
+    """Cancel `scope` once any thread sets `event`. The caller must set it eventually, to end the waiting thread."""
+    await trio.to_thread.run_sync(event.wait, abandon_on_cancel=True)
+    scope.cancel()
 
 
 async def _host(
@@ -69,6 +79,7 @@ async def _host(
     count_daemon_jobs: Callable[[], int],
     callbacks: RunnerCallbacks,
     work_dir: Path,
+    stopping: threading.Event,
 ) -> None:
     jobs = JobRunner(work_dir, _build_settings(runner_dir, slots))
     load = [0]
@@ -80,9 +91,11 @@ async def _host(
                 nursery.start_soon(_poll_daemon_load, count_daemon_jobs, load)
                 nursery.start_soon(_report_changes, provider, callbacks.on_report)
                 nursery.start_soon(provider.run, http)
-                with trio.open_signal_receiver(*get_shutdown_signals()) as signals:
-                    await anext(signals)
-                nursery.cancel_scope.cancel()
+                nursery.start_soon(cancel_when_set, stopping, nursery.cancel_scope)
+                if threading.current_thread() is threading.main_thread():
+                    with trio.open_signal_receiver(*get_shutdown_signals()) as signals:
+                        await anext(signals)
+                    nursery.cancel_scope.cancel()
         with trio.move_on_after(DEREGISTER_S_MAX), suppress(UserError):  # the forge eventually removes leftovers
             await provider.unregister_runners()
 

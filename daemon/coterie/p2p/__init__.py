@@ -16,7 +16,6 @@ if TYPE_CHECKING:
         DiscoveredPeer,
         NATHelper,
         PeerDiscoveryCoordinator,
-        PublicIPDetector,
         get_bootstrap_system,
         get_peer_discovery_coordinator,
     )
@@ -25,8 +24,10 @@ if TYPE_CHECKING:
     from coterie.p2p.discovery import P2PWorkflowDiscoveryService, WorkflowDiscovery
     from coterie.p2p.engine import Task, TaskStatus, Workflow, WorkflowEngine, get_workflow_engine
     from coterie.p2p.owners import calculate_hamming_distance, create_task_hash, hamming_distance, select_task_owner
+    from coterie.p2p.public_ip import PublicIPDetector
     from coterie.p2p.queues import FibonacciHeap, WorkflowPriorityQueue
     from coterie.p2p.retries import RetryConfig, RetryManager
+    from coterie.p2p.runner_autoscaler import GitHubRunnerAutoscaler
     from coterie.p2p.scheduler import P2PTask, P2PWorkflowScheduler, WorkflowTag
     from coterie.p2p.step_errors import (
         AuthenticationError,
@@ -74,6 +75,7 @@ __all__ = [
     "ExecutionError",
     "ExecutionPlan",
     "FibonacciHeap",
+    "GitHubRunnerAutoscaler",
     "HTTPServerError",
     "MerkleClock",
     "MerkleClockNode",
@@ -125,7 +127,7 @@ _NAMES = {
     "batches": "TopologicalExecutor",
     "bootstrap": (
         "BootstrapMethod BootstrapNode BootstrapSystem DiscoveredPeer NATHelper "
-        "PeerDiscoveryCoordinator PublicIPDetector get_bootstrap_system "
+        "PeerDiscoveryCoordinator get_bootstrap_system "
         "get_peer_discovery_coordinator"
     ),
     "clock": "MerkleClock MerkleClockNode",
@@ -133,8 +135,10 @@ _NAMES = {
     "discovery": "P2PWorkflowDiscoveryService WorkflowDiscovery",
     "engine": "Task TaskStatus Workflow WorkflowEngine get_workflow_engine",
     "owners": "calculate_hamming_distance create_task_hash hamming_distance select_task_owner",
+    "public_ip": "PublicIPDetector",
     "queues": "FibonacciHeap WorkflowPriorityQueue",
     "retries": "RetryConfig RetryManager",
+    "runner_autoscaler": "GitHubRunnerAutoscaler",
     "scheduler": "P2PTask P2PWorkflowScheduler WorkflowTag",
     "step_errors": (
         "AuthenticationError ConfigurationError ErrorClassifier HTTPServerError TemporaryFailure ValidationError"

@@ -1,9 +1,5 @@
 """`coterie github autoscaler`: compatibility command that combines `coterie github runners` with worker tasks."""
 
-import os
-import threading
-from collections.abc import Generator
-from contextlib import contextmanager
 from dataclasses import asdict
 from pathlib import Path
 from typing import TYPE_CHECKING, Any
@@ -12,21 +8,17 @@ import click
 
 from coterie.cli.forge.runners import (
     RUNNERS_MAX,
-    count_daemon_jobs,
     print_runner_json,
     print_runner_text,
     runner_dir_option,
 )
-from coterie.cli.options import get_client, json_option
+from coterie.cli.options import json_option
 from coterie.cli.render.output import print_json, print_message
-from coterie.p2p.github_commands import INTERVAL_S_MIN, create_discovery_service, owner_option, socket_option
-from coterie_protocols.errors import UserError
+from coterie.p2p.github_commands import INTERVAL_S_MIN, owner_option, socket_option
+from coterie.p2p.worker_commands import create_scheduler
 
 if TYPE_CHECKING:
     from coterie.forge.runners.autoscaler import AutoscalerStatus
-    from coterie.p2p.discovery import P2PWorkflowDiscoveryService
-
-STOP_S_MAX = 30.0
 
 
 @click.command("autoscaler", epilog="Example:  coterie github autoscaler --owner acme --max-runners 8")
@@ -62,39 +54,24 @@ def autoscaler(
     Up to half of the runners are reserved while worker tasks are pending. See `coterie github runners` for more
     options.
     """
-    from coterie.forge.runners.scopes import RunnerConfig
-    from coterie.local.runner_host import RunnerCallbacks, host_runners
+    from coterie.app.log import configure_log
+    from coterie.p2p.runner_autoscaler import GitHubRunnerAutoscaler
 
     del since_days
-    service, client = create_discovery_service(socket, owner, interval), get_client(socket)
-    slots = max_runners or os.cpu_count() or 1
-    runners = RunnerConfig(owner or service.own_name(), label, slots, shares_slots=not no_p2p)
-
-    def count_pending() -> int:
-        """Count the local jobs and tasks that compete with GitHub's queue for runners."""
-        return count_daemon_jobs(client) + count_runnable_tasks(service.scheduler.get_status(), len(service.denied))
+    scheduler = create_scheduler(socket)
+    scaler = GitHubRunnerAutoscaler(
+        owner, interval, max_runners, not no_p2p, label=label, runner_dir=runner_dir, scheduler=scheduler
+    )
 
     def print_report(report: "AutoscalerStatus") -> None:
-        tasks = service.scheduler.get_status()
+        tasks = scheduler.get_status()
         if as_json:
             print_json({"schema": "coterie.p2p-autoscaler/1", "queue": asdict(report), "tasks": tasks})
         else:
-            print_message(format_report(report, tasks, slots, no_p2p))
+            print_message(format_report(report, tasks, scaler.max_runners, no_p2p))
 
-    program = runner_dir and runner_dir.resolve()
-    with _poll_in_background(None if no_p2p else service):
-        host_runners(
-            runners,
-            program,
-            slots,
-            count_pending,
-            RunnerCallbacks(print_runner_json if as_json else print_runner_text, print_report),
-        )
-
-
-def count_runnable_tasks(tasks: dict[str, Any], denied: int) -> int:
-    """Count the pending tasks. Workflows that the policy denies count only while a worker is there to take them."""
-    return max(0, int(tasks["pending_tasks"]) - (0 if tasks["assigned_tasks"] else denied))
+    configure_log("error", "auto")  # progress is reported through the callbacks
+    scaler.start(print_report, print_runner_json if as_json else print_runner_text)
 
 
 def format_report(report: "AutoscalerStatus", tasks: dict[str, Any], slots: int, no_p2p: bool) -> str:
@@ -106,33 +83,3 @@ def format_report(report: "AutoscalerStatus", tasks: dict[str, Any], slots: int,
         return queue
     counts = f"{tasks['pending_tasks']} pending, {tasks['assigned_tasks']} assigned"
     return f"{queue}; peer to peer: {counts}, {slots - report.capacity} runners"
-
-
-@contextmanager
-def _poll_in_background(service: "P2PWorkflowDiscoveryService | None") -> Generator[None]:
-    """Poll for tagged workflows in a background thread for the duration of the context."""
-    if service is None:
-        yield
-        return
-    thread = threading.Thread(target=_poll_workflows, args=(service,), daemon=True)
-    thread.start()
-    try:
-        yield
-    finally:
-        service.stop()
-        thread.join(STOP_S_MAX)
-
-
-def _poll_workflows(service: "P2PWorkflowDiscoveryService") -> None:
-    """Poll until the service is stopped, printing a repeated error only once."""
-    last_problem = [""]
-
-    def report_problem(stats: dict[str, Any]) -> None:
-        if stats["problem"] and stats["problem"] != last_problem[0]:
-            print_message(f"tagged workflows: {stats['problem']}")
-        last_problem[0] = stats["problem"]
-
-    try:
-        service.start(report_problem)
-    except UserError as error:
-        print_message(f"cannot poll for tagged workflows: {error.message}")

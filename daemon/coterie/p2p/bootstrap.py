@@ -1,4 +1,4 @@
-"""`BootstrapSystem`, `PublicIPDetector` and `NATHelper`: peer discovery and network details from the daemon."""
+"""`BootstrapSystem` and `NATHelper`: peer discovery and network details from the daemon."""
 
 from contextlib import suppress
 from dataclasses import dataclass, field
@@ -13,7 +13,8 @@ from anyio.to_thread import run_sync
 
 from coterie.client.calls.client import DaemonNotRunning, find_client
 from coterie.p2p.awaitables import AwaitableResult
-from coterie.settings.settings import IP_SERVICES, IPFS_NODES
+from coterie.p2p.public_ip import PublicIPDetector
+from coterie.settings.settings import IPFS_NODES
 from coterie_protocols.errors import UserError
 
 
@@ -43,12 +44,14 @@ class BootstrapSystem:
 
     A probe is a libp2p handshake that verifies the node's peer ID. To make the daemon use a node, add it to the
     `bootstrap` setting. `DEFAULT_IPFS_BOOTSTRAP` lists the public nodes that the daemon uses by default.
+    `ip_detector` finds the public IP address.
     """
 
     DEFAULT_IPFS_BOOTSTRAP: ClassVar[list[str]] = list(IPFS_NODES)
 
     def __init__(self, max_concurrent_attempts: int = 3) -> None:
         self.nodes: list[BootstrapNode] = []
+        self.ip_detector = PublicIPDetector()
         self._max_concurrent = max(int(max_concurrent_attempts), 1)
         self._attempts: list[dict[str, Any]] = []
 
@@ -68,8 +71,15 @@ class BootstrapSystem:
         """
         start_time, first_attempt = perf_counter(), len(self._attempts)
         semaphore = anyio.Semaphore(self._max_concurrent)
+        public_ip: str | None = None
+
+        async def detect_ip() -> None:
+            nonlocal public_ip
+            public_ip = await self.ip_detector.get_public_ip()
+
         with anyio.move_on_after(timeout):
             async with anyio.create_task_group() as tasks:
+                tasks.start_soon(detect_ip)
                 tasks.start_soon(self._bootstrap_daemon)
                 for node in sorted(self.nodes, key=lambda node: node.priority)[:max_nodes]:
                     tasks.start_soon(self._probe_node, node, semaphore)
@@ -80,7 +90,7 @@ class BootstrapSystem:
                 self._record_attempt(peer.multiaddr, "existing connection", "success", 0.0, "")
         return {
             "success": bool(reached or _get_network_report("connections").get("strangers")),
-            "public_ip": PublicIPDetector().get_public_ip().value,
+            "public_ip": public_ip,
             "nat_type": str(NATHelper.detect_nat_type()),
             "successful_nodes": len(reached),
             "total_attempts": len(self._attempts) - first_attempt,
@@ -164,24 +174,6 @@ class PeerDiscoveryCoordinator:
 def get_peer_discovery_coordinator() -> PeerDiscoveryCoordinator:
     """Return the process-wide instance."""
     return PeerDiscoveryCoordinator()
-
-
-class PublicIPDetector:
-    """Access to this machine's public IP address, which the daemon looks up using the configured services.
-
-    `DEFAULT_SERVICES` is the default of the daemon's `ip_services` setting.
-    """
-
-    DEFAULT_SERVICES: ClassVar[list[str]] = list(IP_SERVICES)
-
-    def get_public_ip(self, prefer_ipv6: bool = False, force_refresh: bool = False) -> AwaitableResult:
-        """Return the address last detected by the daemon, which refreshes it automatically.
-
-        If it is unknown, the result is an empty string, or None when awaited.
-        """
-        addresses = _get_network_report("public_ip")
-        kinds = ("ipv6", "ipv4") if prefer_ipv6 else ("ipv4", "ipv6")
-        return AwaitableResult(next((addresses[kind] for kind in kinds if addresses.get(kind)), None))
 
 
 class NATHelper:

@@ -20,6 +20,9 @@ DATA: Final = "data"
 _LAMPORT_OFFSET: Final = 2
 """Lamport time of a peer's join event. Subtracting it gives the peer's first entry a logical clock of 1."""
 
+_SERIALIZED_FORMS: Final = ({"peer_id", "events"}, {"node_id", "vector"})
+"""The keys that identify a complete clock and a summary."""
+
 
 @dataclass(slots=True)
 class MerkleClockNode:
@@ -159,8 +162,17 @@ class MerkleClock:
 
     @classmethod
     def from_dict(cls, value: Mapping[str, Any]) -> "MerkleClock":
-        """Restore a clock from the output of `to_dict`. Use `verify_chain` to detect tampering."""
-        clock = cls(value["peer_id"])
+        """Restore a clock from the output of `to_dict`. Use `verify_chain` to detect tampering.
+
+        The summary in a scheduler's status is accepted too. It contains no entries, so the clock is empty. Raise
+        ValueError for any other value.
+        """
+        if not isinstance(value, Mapping) or not any(keys <= value.keys() for keys in _SERIALIZED_FORMS):
+            raise ValueError("not a clock: expected the output of `to_dict`, or the `merkle_clock` of a status")
+        clock = cls(value["peer_id"] if "peer_id" in value else value["node_id"])
+        if "events" not in value:
+            clock._is_intact = not (value.get("merkle_root") or value.get("nodes"))
+            return clock
         texts = {Cid(cid): str(text) for cid, text in value.get("texts", {}).items()}
         try:
             events = [decode_event_untrusted(bytes.fromhex(text)) for text in value["events"]]

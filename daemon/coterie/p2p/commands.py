@@ -62,11 +62,13 @@ def submit(
         raise UserError("--inputs must be a JSON object", """for example: --inputs '{"target": "prod"}'""")
     coordinator = _create_coordinator(socket)
     try:
-        id, _ = coordinator.submit(file.absolute(), name, inputs, priority, strict=True)
+        id, warning = coordinator.submit(file.absolute(), name, inputs, priority, strict=True)
     except UserError as error:
         if "--input " in error.hint:
             error.hint = """pass inputs as one JSON object: --inputs '{"NAME": "VALUE"}'"""
         raise
+    if warning:
+        print_message(warning)
     if as_json:
         _print_workflow(coordinator, id)
         return

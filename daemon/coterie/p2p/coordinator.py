@@ -119,7 +119,7 @@ class P2PWorkflowCoordinator:
         return self._registry.submit(workflow, details, problem, strict)
 
     def assign_workflows(self) -> list[str]:
-        """Claim pending workflows for this program and return the IDs assigned since the last call."""
+        """Claim pending workflows and return the IDs assigned since the last call, most urgent first."""
         return self._registry.collect_new_assignments()
 
     @accept_aliases(id="workflow_id")
@@ -140,9 +140,10 @@ class P2PWorkflowCoordinator:
         return [workflow.to_dict() for workflow in workflows if peer_id is None or workflow.assigned_peer == peer_id]
 
     def get_my_workflows(self) -> list[WorkflowTask]:
-        """Return the workflows assigned to this program, which should execute those with the status ASSIGNED.
+        """Return the workflows assigned to this program, most urgent first.
 
-        Workflows that the coterie runs are not included, even if they run on this machine.
+        The program should execute those with the status ASSIGNED. Workflows that the coterie runs are not included,
+        even if they run on this machine.
         """
         self._registry.claim()
         return self._registry.list_claimed()

@@ -17,6 +17,7 @@ from coterie.p2p.discovered_runs import WorkflowDiscovery as WorkflowDiscovery
 from coterie.p2p.scheduler import P2PTask, P2PWorkflowScheduler
 from coterie.system.wall_clock import unix_ms
 from coterie_protocols.errors import InvalidWorkflow, UserError
+from coterie_protocols.workflow.tags import read_tags_untrusted
 
 INTERVAL_S: Final = 300.0
 
@@ -52,6 +53,10 @@ class P2PWorkflowDiscoveryService:
         """Return the eligible workflows of one repository."""
         discoveries = P2PWorkflowDiscoveryService(owner, scheduler=self.scheduler).discover_workflows()
         return [discovery for discovery in discoveries if discovery.repo == repo]
+
+    def _parse_workflow_tags(self, workflow_content: str) -> list[str]:
+        """Return the known tags in a workflow's text, sorted. Scripts call this method despite its name."""
+        return list(read_tags_untrusted(workflow_content).list_names())
 
     def submit_workflow_to_scheduler(self, discovery: WorkflowDiscovery) -> bool:
         """Run a workflow, or submit it as a task. Return False if it was already submitted.
@@ -118,9 +123,10 @@ class P2PWorkflowDiscoveryService:
         scope = trio.CancelScope()
         self._running = trio.lowlevel.current_trio_token(), scope
         with scope:
-            await self._poll_forever(on_cycle)
+            await self.poll_forever(on_cycle)
 
-    async def _poll_forever(self, on_cycle: Callable[[Stats], None]) -> None:
+    async def poll_forever(self, on_cycle: Callable[[Stats], None]) -> None:
+        """Like `start`, but run in the caller's trio event loop until cancelled."""
         async with http_client() as http:
             survey = await self._create_survey(http, RESERVED_FRACTION)
             while True:

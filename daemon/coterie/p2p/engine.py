@@ -8,6 +8,7 @@ from contextlib import closing
 from dataclasses import KW_ONLY, dataclass, field
 from enum import StrEnum
 from functools import cache
+from time import perf_counter
 from typing import Any, Final
 
 from coterie.engine import commands
@@ -98,6 +99,27 @@ class Workflow:
         self.metadata = metadata or {}
         self.tasks = dict(tasks) if isinstance(tasks, Mapping) else {task.task_id: task for task in tasks or ()}
         self.status = WorkflowStatus(status or WorkflowStatus.CREATED)
+        self.error = ""
+        """Why the latest execution failed; empty if it did not."""
+        self._started_at: float | None = None
+        self._ended_at: float | None = None
+
+    @property
+    def execution_time(self) -> float:
+        """The duration of the latest execution in seconds, which grows while it runs; 0.0 before the first."""
+        return 0.0 if self._started_at is None else (self._ended_at or perf_counter()) - self._started_at
+
+    def _start(self) -> None:
+        self._started_at, self._ended_at = perf_counter(), None
+        self.error, self.status = "", WorkflowStatus.RUNNING
+
+    def _finish(self, status: WorkflowStatus) -> None:
+        self._ended_at = self._ended_at or perf_counter()
+        self.status = status
+        if status is WorkflowStatus.CANCELLED:
+            for task in self.tasks.values():
+                if task.status in (TaskStatus.PENDING, TaskStatus.READY, TaskStatus.RUNNING):
+                    task.status = TaskStatus.CANCELLED
 
     def add_task(self, task: Task) -> Task:
         """Add a task, replacing any task with the same ID."""
@@ -202,25 +224,29 @@ class WorkflowEngine:
         workflow = self.workflows.get(workflow_id)
         if workflow is None:
             missing = Workflow(str(workflow_id), status=WorkflowStatus.FAILED)
-            return _build_summary(missing, error=f"workflow {workflow_id!r} not found")
+            missing.error = f"workflow {workflow_id!r} not found"
+            return _build_summary(missing)
         built = workflow.definition(workflow_id if ID.fullmatch(str(workflow_id)) else _DEFAULT_ID)
         async with self._thread_lock.hold():
             with closing(self._create_engine(workflow)) as engine:
-                self._running[engine], workflow.status = workflow, WorkflowStatus.RUNNING
+                self._running[engine] = workflow
+                workflow._start()
                 status = WorkflowStatus.CANCELLED  # applies if the caller is cancelled
                 try:
                     result = await engine.execute_built(built)
-                    status = WorkflowStatus(result.status)
                 except UserError as error:
-                    workflow.status = status = WorkflowStatus.FAILED
-                    return _build_summary(workflow, error=error.message)
+                    status, workflow.error = WorkflowStatus.FAILED, error.message
+                else:
+                    status = WorkflowStatus(result.status)
+                    for id, step_id in workflow.step_ids().items():
+                        workflow.tasks[id].error = result.errors.get(step_id)
+                    workflow.error = "; ".join(
+                        f"{id}: {task.error}" for id, task in workflow.tasks.items() if task.error
+                    )
                 finally:
                     del self._running[engine]
-                    _finish(workflow, status)
-        for id, step_id in workflow.step_ids().items():
-            workflow.tasks[id].error = result.errors.get(step_id)
-        errors = [f"{id}: {task.error}" for id, task in workflow.tasks.items() if task.error]
-        return _build_summary(workflow, result.execution_time, "; ".join(errors))
+                    workflow._finish(status)
+        return _build_summary(workflow)
 
     def _create_engine(self, workflow: Workflow) -> engines.WorkflowEngine:
         """Create an engine for one execution, so that its journal and results are freed when the execution ends.
@@ -243,7 +269,7 @@ class WorkflowEngine:
                 for execution in list(engine.submissions.live.values()):
                     was_running = True
                     await commands.cancel(engine.submissions, execution.record.id, "")
-                    _finish(workflow, WorkflowStatus(execution.state))
+                    workflow._finish(WorkflowStatus(execution.state))
         return was_running
 
     @accept_aliases(id="workflow_id")
@@ -256,21 +282,13 @@ class WorkflowEngine:
         return {**_build_summary(workflow), "name": workflow.name, "tasks": tasks}
 
 
-def _finish(workflow: Workflow, status: WorkflowStatus) -> None:
-    workflow.status = status
-    if status is WorkflowStatus.CANCELLED:
-        for task in workflow.tasks.values():
-            if task.status in (TaskStatus.PENDING, TaskStatus.READY, TaskStatus.RUNNING):
-                task.status = TaskStatus.CANCELLED
-
-
 @cache
 def get_workflow_engine() -> WorkflowEngine:
     """Return the process-wide engine."""
     return WorkflowEngine()
 
 
-def _build_summary(workflow: Workflow, seconds: float = 0.0, error: str = "") -> dict[str, Any]:
+def _build_summary(workflow: Workflow) -> dict[str, Any]:
     states = [task.status for task in workflow.tasks.values()]
     return {
         "workflow_id": workflow.workflow_id,
@@ -278,6 +296,6 @@ def _build_summary(workflow: Workflow, seconds: float = 0.0, error: str = "") ->
         "completed_tasks": states.count(TaskStatus.COMPLETED),
         "failed_tasks": states.count(TaskStatus.FAILED),
         "total_tasks": len(states),
-        "execution_time": seconds,
-        **({"error": error} if error else {}),
+        "execution_time": workflow.execution_time,
+        **({"error": workflow.error} if workflow.error else {}),
     }

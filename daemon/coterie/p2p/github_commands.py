@@ -1,6 +1,5 @@
 """`coterie github p2p-discover`: compatibility commands that run tagged workflows or hand them to workers."""
 
-import os
 from pathlib import Path
 from typing import TYPE_CHECKING, Any
 
@@ -9,7 +8,7 @@ import click
 from coterie.cli.lazy import CommandGroup
 from coterie.cli.render.formatting import format_count
 from coterie.cli.render.output import print_json, print_message
-from coterie.p2p.commands import NAME_DEFAULT, NAME_VARIABLE, resolve_socket
+from coterie.p2p.worker_commands import create_scheduler
 
 if TYPE_CHECKING:
     from coterie.p2p.discovery import P2PWorkflowDiscoveryService
@@ -63,13 +62,9 @@ def create_discovery_service(
     socket: Path | None, owner: str | None, interval: int = 300
 ) -> "P2PWorkflowDiscoveryService":
     """Create a discovery service that shares its scheduler with `coterie p2p-workflow`."""
-    from coterie.p2p.coordinator import resolve_state_dir
     from coterie.p2p.discovery import P2PWorkflowDiscoveryService
-    from coterie.p2p.scheduler import P2PWorkflowScheduler
 
-    name = os.environ.get(NAME_VARIABLE) or NAME_DEFAULT
-    scheduler = P2PWorkflowScheduler(name, data_dir=resolve_state_dir(), socket=resolve_socket(socket), for_parent=True)
-    return P2PWorkflowDiscoveryService(owner, interval, scheduler)
+    return P2PWorkflowDiscoveryService(owner, interval, create_scheduler(socket))
 
 
 def _print_stats(stats: dict[str, Any], as_json: bool) -> None:

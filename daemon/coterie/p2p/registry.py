@@ -1,6 +1,6 @@
 """Combined view of the workflows that the coterie runs and those that a client program must execute itself."""
 
-from collections.abc import Mapping
+from collections.abc import Iterable, Mapping
 from dataclasses import replace
 from pathlib import Path
 from typing import Any, Final
@@ -68,7 +68,7 @@ class WorkflowRegistry:
             problem = problem or "the daemon is no longer responding"
         if runs is not None and not problem:
             try:
-                id, warning = runs.submit(workflow, details["inputs"], details["priority"], strict)
+                id, warning = runs.submit(workflow, details["inputs"], details["priority"])
             except UserError as error:
                 if strict or error.exit_code != InvalidWorkflow.exit_code:
                     raise
@@ -84,10 +84,15 @@ class WorkflowRegistry:
         self._tasks.claim_pending(TAG)
 
     def collect_new_assignments(self) -> list[str]:
-        """Return the IDs of this program's submitted or claimed workflows that were assigned since the last call."""
+        """Return the IDs of this program's submitted or claimed workflows that were assigned since the last call.
+
+        The most urgent workflow comes first.
+        """
         self.claim()
         local_workflows = {**{task.id: {} for task in self._tasks.list_local(TAG)}, **self.metadata.get_all()}
-        assigned = [workflow.workflow_id for workflow in self.list_workflows() if workflow.assigned_peer]
+        assigned = [
+            workflow.workflow_id for workflow in _sort_by_urgency(self.list_workflows()) if workflow.assigned_peer
+        ]
         new_ids = [id for id in assigned if id in local_workflows and not local_workflows[id].get("assigned")]
         self.metadata.record(*new_ids, assigned=True)
         return new_ids
@@ -102,9 +107,8 @@ class WorkflowRegistry:
         return sorted(workflows, key=lambda workflow: workflow.created_at or 0.0)
 
     def list_claimed(self) -> list[WorkflowTask]:
-        """Return the workflows that this program is executing or has executed, oldest first."""
-        tasks = sorted(self._tasks.list_tasks(TAG), key=lambda task: task.created_at)
-        return [self._to_workflow(task) for task in tasks if task.is_held_locally]
+        """Return the workflows that this program is executing or has executed, most urgent first."""
+        return _sort_by_urgency(self._to_workflow(task) for task in self._tasks.list_tasks(TAG) if task.is_held_locally)
 
     def find(self, id: object) -> WorkflowTask | None:
         task = self._tasks.find(str(id), TAG)
@@ -148,8 +152,11 @@ class WorkflowRegistry:
         """Return the last known state of the runs that this program submitted, for use while the daemon is down."""
         if self._client is None:
             return []
-        submitted = [id for id, fields in self.metadata.get_all().items() if SUBMITTED_FIELD in fields]
-        return [self._last_seen.get(id) or self._apply_metadata(WorkflowTask(id)) for id in submitted]
+        return [
+            self._last_seen.get(id) or self._apply_metadata(WorkflowTask(id, priority=fields["priority"]))
+            for id, fields in self.metadata.get_all().items()
+            if SUBMITTED_FIELD in fields
+        ]
 
     def _to_workflow(self, task: WorkerTask) -> WorkflowTask:
         started_at = self.metadata.get_fields(task.id).get("began")
@@ -165,3 +172,7 @@ class WorkflowRegistry:
             result=task.output,
             error=task.reason or None,
         )
+
+
+def _sort_by_urgency(workflows: Iterable[WorkflowTask]) -> list[WorkflowTask]:
+    return sorted(workflows, key=lambda workflow: (workflow.priority, workflow.created_at or 0.0))

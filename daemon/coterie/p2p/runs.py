@@ -14,6 +14,7 @@ from coterie.p2p.workflows import WorkflowStatus, WorkflowTask, ensure_workflow_
 from coterie.system.input_files import read_workflow_text
 from coterie_protocols.clock.op_limits import truncate_reason
 from coterie_protocols.scheduling.workers import TASK_EVENT
+from coterie_protocols.workflow.expressions.values import fold_case
 from coterie_protocols.workflow.parser import parse_workflow_untrusted
 
 LISTED_MAX: Final = 1000
@@ -38,15 +39,15 @@ class DaemonRuns:
         self._client = client
         self._local_name = local_name
 
-    def submit(self, workflow: str | Path, inputs: Mapping[str, Any], priority: float, strict: bool) -> tuple[str, str]:
+    def submit(self, workflow: str | Path, inputs: Mapping[str, Any], priority: float) -> tuple[str, str]:
         """Submit a workflow, given as a path or YAML text. Return the run ID and a warning about ignored inputs.
 
-        Raise UserError if the coterie cannot run the workflow or, with `strict`, if an input is not declared.
+        Raise UserError if the coterie cannot run the workflow.
         """
         with ensure_workflow_file(workflow) as file:
-            return self._submit(file, inputs, priority, strict)
+            return self._submit(file, inputs, priority)
 
-    def _submit(self, file: Path, inputs: Mapping[str, Any], priority: float, strict: bool) -> tuple[str, str]:
+    def _submit(self, file: Path, inputs: Mapping[str, Any], priority: float) -> tuple[str, str]:
         from coterie.cli.options import is_engine_workflow
 
         if is_engine_workflow(file):
@@ -54,10 +55,14 @@ class DaemonRuns:
         from coterie.cli.workflow.submission import submit_file
 
         parsed, _ = parse_workflow_untrusted(read_workflow_text(file))
-        unknown = [] if strict else [name for name in inputs if parsed is None or name not in parsed.inputs]
+        declared = {fold_case(name) for name in parsed.inputs} if parsed else set[str]()
+        unknown = [name for name in inputs if fold_case(str(name)) not in declared]
         assignments = [f"{name}={format_input(value)}" for name, value in inputs.items() if name not in unknown]
         run = submit_file(self._client, file, inputs=assignments, priority=priority)["run"]
-        return str(run), f"the workflow has no input {', '.join(map(repr, unknown))}" if unknown else ""
+        names = ", ".join(map(repr, unknown))
+        return str(
+            run
+        ), f"the workflow has no input {names}; the run does not receive undeclared inputs" if names else ""
 
     def list_workflows(self) -> list[WorkflowTask]:
         """Return the latest LISTED_MAX runs, oldest first."""

@@ -17,6 +17,7 @@ from coterie.p2p.owners import create_task_hash, select_task_owner
 from coterie.p2p.queues import WorkflowPriorityQueue, urgency_to_priority
 from coterie.p2p.shared_tasks import CombinedTasks
 from coterie.p2p.tasks import WorkerTask
+from coterie.p2p.workflows import normalize_tags
 from coterie.system.wall_clock import unix_ms
 from coterie_protocols.workflow.tags import choose_route
 
@@ -82,12 +83,13 @@ class P2PWorkflowScheduler:
         peer_id: str = "local",
         bootstrap_peers: Iterable[str] | None = None,
         *,
-        data_dir: Path | None = None,
+        data_dir: str | Path | None = None,
         socket: str | Path | None = None,
         for_parent: bool = False,
     ) -> None:
         self.peer_id = to_encodable_str(peer_id)
-        self.merkle_clock = MerkleClock(self.peer_id, ledger=Ledger.open_in(self.peer_id, data_dir, "tasks"))
+        self.data_dir = Path(data_dir).expanduser() if data_dir else None
+        self.merkle_clock = MerkleClock(self.peer_id, ledger=Ledger.open_in(self.peer_id, self.data_dir, "tasks"))
         self.known_peers: dict[str, dict[str, Any]] = {}
         self.client = Client(socket).calls
         self._tasks = CombinedTasks(self.merkle_clock, MetadataStore(self.merkle_clock), self.client, for_parent)
@@ -181,8 +183,10 @@ class P2PWorkflowScheduler:
         peers = [self.peer_id, *(peer for peer in self.known_peers if not self.check_peer_failure(peer))]
         return select_task_owner(self.merkle_clock.head_hash, task.task_hash, peers)[0]
 
-    def update_peer_state(self, peer_id: str, clock: MerkleClock | None = None) -> None:
-        """Record a heartbeat from a peer and merge its clock."""
+    def update_peer_state(self, peer_id: str, clock: MerkleClock | Mapping[str, Any] | None = None) -> None:
+        """Record a heartbeat from a peer and merge its clock, which may be in a format of `MerkleClock.from_dict`."""
+        if clock is not None and not isinstance(clock, MerkleClock):
+            clock = MerkleClock.from_dict(clock)
         self.known_peers[str(peer_id)] = {"clock": clock, "last_seen": unix_ms() / 1000}
         if clock is not None:
             self.merkle_clock.merge(clock)
@@ -211,11 +215,6 @@ def _build_task_key(task_id: object) -> str:
     """Return the task's deduplication key, which is safe to use in control socket URLs."""
     quoted = quote(str(task_id), safe="")
     return f"{TAG}:{quoted if len(quoted) <= KEY_CHARS_MAX else create_task_hash({'task_id': quoted})}"
-
-
-def normalize_tags(tags: Iterable[Any] | None) -> list[str]:
-    """Convert `WorkflowTag` members or arbitrary tags to lowercase strings."""
-    return [str(tag).strip().lower() for tag in ([tags] if isinstance(tags, str) else tags or ())]
 
 
 def _to_p2p_task(worker_task: WorkerTask) -> P2PTask:

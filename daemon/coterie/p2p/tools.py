@@ -6,10 +6,9 @@ from collections.abc import Callable, Mapping
 from functools import cache, wraps
 from typing import Any, Final, ParamSpec
 
-from coterie.p2p.clock import MerkleClock
 from coterie.p2p.coordinator import P2PWorkflowCoordinator
 from coterie.p2p.scheduler import P2PTask, P2PWorkflowScheduler
-from coterie.p2p.workflows import is_p2p_workflow, parse_workflow_file
+from coterie.p2p.workflows import is_p2p_workflow, normalize_tags, parse_workflow_file
 from coterie_protocols.errors import UserError
 
 NAME_DEFAULT: Final = "mcp-peer"
@@ -47,7 +46,7 @@ def p2p_submit_task(
     task_id: str, workflow_id: str, name: str, tags: list[str] | None = None, priority: int = 5
 ) -> ToolResult:
     """Submit a worker task. Priority ranges from 1 to 10; higher runs first."""
-    if not _get_scheduler().submit_task(P2PTask(task_id, workflow_id, name, list(tags or ()), priority)):
+    if not _get_scheduler().submit_task(P2PTask(task_id, workflow_id, name, normalize_tags(tags), priority)):
         raise ValueError(f"task {task_id!r} already exists")
     return {"task_id": task_id}
 
@@ -83,9 +82,17 @@ def p2p_get_merkle_clock() -> ToolResult:
 
 @tool
 def p2p_update_peer_state(peer_id: str, clock_data: dict[str, Any] | None = None) -> ToolResult:
-    """Record a heartbeat from a peer and merge its clock, as returned by `p2p_get_merkle_clock` on that peer."""
-    _get_scheduler().update_peer_state(peer_id, MerkleClock.from_dict(clock_data) if clock_data else None)
-    return {"peer_id": peer_id}
+    """Record a heartbeat from a peer and merge its clock, as returned by `p2p_get_merkle_clock` on that peer.
+
+    The `merkle_clock` of `p2p_scheduler_status` is accepted too, but it only counts the entries. `missing_entries` is
+    the number of the peer's entries that this worker still lacks.
+    """
+    scheduler, clock = _get_scheduler(), clock_data or {}
+    clock = clock.get("merkle_clock", clock)  # the whole status
+    scheduler.update_peer_state(peer_id, clock or None)
+    held = scheduler.merkle_clock.vector
+    missing = sum(max(0, count - held.get(peer, 0)) for peer, count in clock.get("vector", {}).items())
+    return {"peer_id": peer_id, "missing_entries": missing}
 
 
 class P2PWorkflowTools:
@@ -171,7 +178,7 @@ class P2PWorkflowTools:
 
     @tool
     def get_my_p2p_workflows(self) -> ToolResult:
-        """List this peer's workflows. You are expected to execute those with the status `assigned`."""
+        """List this peer's workflows, most urgent first. Execute those with the status `assigned`."""
         workflows = [workflow.to_dict() for workflow in self.coordinator.get_my_workflows()]
         return {"count": len(workflows), "workflows": workflows}
 

@@ -39,7 +39,7 @@ def p2p_workflow() -> None:
 @daemon_options
 def status(socket: Path | None, as_json: bool) -> None:
     """Show the number of pending, assigned and completed tasks."""
-    summary = _create_scheduler(socket).get_status()
+    summary = create_scheduler(socket).get_status()
     if as_json:
         print_json({"schema": "coterie.p2p-scheduler/1", **summary})
     else:
@@ -77,7 +77,7 @@ def submit(
     from coterie.p2p.scheduler import P2PTask
 
     task = P2PTask(task_id, workflow_id, name, [*tags, *more], priority)
-    if not _create_scheduler(socket).submit_task(task):
+    if not create_scheduler(socket).submit_task(task):
         raise UserError(f"task {task_id!r} already exists", "use a different --task-id")
     if as_json:
         print_json({"schema": "coterie.p2p-task/1", "task": task.to_dict()})
@@ -89,7 +89,7 @@ def submit(
 @daemon_options
 def next_(socket: Path | None, as_json: bool) -> None:
     """Claim the most urgent task and print its ID, if any task is pending."""
-    task = _create_scheduler(socket).get_next_task()
+    task = create_scheduler(socket).get_next_task()
     if as_json:
         print_json({"schema": "coterie.p2p-task/1", "task": None if task is None else task.to_dict()})
     elif task is None:
@@ -103,7 +103,7 @@ def next_(socket: Path | None, as_json: bool) -> None:
 @click.option("--task-id", required=True, help="Task ID printed by `next`.")
 def complete(socket: Path | None, as_json: bool, task_id: str) -> None:
     """Mark a task as complete."""
-    if not _create_scheduler(socket).mark_task_complete(task_id):
+    if not create_scheduler(socket).mark_task_complete(task_id):
         raise NotFound(f"task {task_id!r} is not held by this worker", "claim a task with `coterie p2p-workflow next`")
     if as_json:
         print_json({"schema": "coterie.p2p-completed/1", "task_id": task_id})
@@ -114,9 +114,10 @@ def complete(socket: Path | None, as_json: bool, task_id: str) -> None:
 @tags_option
 def check_tags(as_json: bool, tags: tuple[str, ...], more: tuple[str, ...]) -> None:
     """Show where a workflow with these tags would run."""
+    from coterie.p2p.workflows import normalize_tags
     from coterie_protocols.workflow.tags import choose_route
 
-    route, reason = choose_route([*tags, *more])
+    route, reason = choose_route(normalize_tags([*tags, *more]))
     if as_json:
         routing = {"should_bypass_github": route != "github", "is_p2p_only": route == "p2p", "why": reason}
         print_json({"schema": "coterie.p2p-tags/1", "tags": [*tags, *more], **routing})
@@ -131,7 +132,7 @@ def check_tags(as_json: bool, tags: tuple[str, ...], more: tuple[str, ...]) -> N
 @daemon_options
 def clock(socket: Path | None, as_json: bool) -> None:
     """Show this worker's clock."""
-    merkle_clock = _create_scheduler(socket).merkle_clock
+    merkle_clock = create_scheduler(socket).merkle_clock
     if as_json:
         print_json({"schema": "coterie.p2p-clock/1", **merkle_clock.to_dict()})
     else:
@@ -141,7 +142,7 @@ def clock(socket: Path | None, as_json: bool) -> None:
         )
 
 
-def _create_scheduler(socket: Path | None) -> "P2PWorkflowScheduler":
+def create_scheduler(socket: Path | None) -> "P2PWorkflowScheduler":
     from coterie.p2p.coordinator import resolve_state_dir
     from coterie.p2p.scheduler import P2PWorkflowScheduler
 

@@ -120,7 +120,11 @@ def parse_workflow_file(workflow: str | Path) -> dict[str, Any]:
     }
 
 
+def normalize_tags(tags: Iterable[Any] | None) -> list[str]:
+    """Convert `WorkflowTag` members or arbitrary tags to lowercase strings."""
+    return [str(tag).strip().lower() for tag in ([tags] if isinstance(tags, str) else tags or ())]
+
+
 def is_p2p_workflow(metadata: Mapping[str, Any]) -> bool:
     """Return whether a workflow with the tags in `metadata` may run peer to peer."""
-    tags: Iterable[Any] = metadata.get("tags") or ()
-    return choose_route(map(str, tags))[0] != "github"
+    return choose_route(normalize_tags(metadata.get("tags")))[0] != "github"

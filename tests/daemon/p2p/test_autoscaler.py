@@ -5,13 +5,16 @@ import os
 import signal
 import subprocess
 import sys
+from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 
 import pytest
 
 from coterie.forge.runners.autoscaler import AutoscalerStatus
-from coterie.p2p import P2PTask, P2PWorkflowScheduler
-from coterie.p2p.autoscaler import count_runnable_tasks, format_report
+from coterie.p2p import GitHubRunnerAutoscaler, P2PTask, P2PWorkflowScheduler
+from coterie.p2p.autoscaler import format_report
+from coterie.p2p.runner_autoscaler import count_runnable_tasks
+from coterie_protocols.errors import UserError
 from support.fake_forge.runner_program import install_fake_runner
 from support.fake_forge.scale_set_server import serve_fake_scale_set
 from support.real_daemon import make_isolated_env
@@ -76,6 +79,50 @@ def test_waiting_tasks_keep_half_of_the_runners(options: tuple[str, ...], capaci
     rounds = [document for document in map(json.loads, stdout.splitlines()) if "tasks" in document]
     assert capacity in {document_["queue"]["capacity"] for document_ in rounds}
     assert {document_["tasks"]["pending_tasks"] for document_ in rounds} == {5}
+
+
+@pytest.fixture
+def home(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Path:
+    """Isolate this process from the user's daemon, settings and token."""
+    for name in os.environ.keys() - make_isolated_env(tmp_path).keys():
+        monkeypatch.delenv(name)
+    monkeypatch.setenv("HOME", str(tmp_path))
+    monkeypatch.setenv("COTERIE_DATA_DIR", str(tmp_path / "data"))
+    monkeypatch.setenv("COTERIE_SOCKET", str(tmp_path / "none"))
+    monkeypatch.setenv("GH_TOKEN", "secret-token")
+    monkeypatch.setattr("coterie.p2p.runner_autoscaler.use_program_log", lambda: None)
+    return tmp_path
+
+
+@pytest.mark.daemons
+def test_class_runs_jobs_in_a_thread_until_it_is_stopped(home: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    install_fake_runner(home / "runner")
+    scaler = GitHubRunnerAutoscaler("acme", poll_interval=60, max_runners=4, enable_p2p=True, runner_dir="~/runner")
+    scaler.p2p_scheduler.submit_task(P2PTask("waiting"))
+    with serve_fake_scale_set(poll_s=0.5) as scale_set, ThreadPoolExecutor(1) as thread:
+        monkeypatch.setenv("GITHUB_API_URL", scale_set.url)
+        started = thread.submit(scaler.start)
+        try:
+            scale_set.wait_until(lambda: scale_set.capacity == 3, 60.0)
+            scale_set.queue_jobs(1)
+            scale_set.wait_until(scale_set.are_all_jobs_completed, 60.0)
+            status = scaler.get_status()
+        finally:
+            scaler.stop()
+            started.result(60)
+    assert (status["running"], status["tasks"]["pending_tasks"]) == (True, 1)
+    assert (scaler.running, scaler.get_status()["queue"]) == (False, None)
+
+
+def test_class_reports_invalid_arguments_and_a_missing_runner(home: Path) -> None:
+    with pytest.raises(ValueError, match="max_runners must be between"):
+        GitHubRunnerAutoscaler("acme", max_runners=0)
+    with pytest.raises(ValueError, match="poll_interval must be"):
+        GitHubRunnerAutoscaler("acme", poll_interval=0)
+    scaler = GitHubRunnerAutoscaler("acme", enable_p2p=False, runner_dir=str(home))
+    with pytest.raises(UserError, match="no runner program found"):
+        scaler.start()
+    assert not scaler.running
 
 
 def test_denied_workflows_reserve_runners_only_while_a_worker_is_active() -> None:

@@ -182,7 +182,7 @@ def test_a_script_outlives_its_daemon(tmp_path, monkeypatch) -> None:
     Path("ci.yml").write_text("on: push\njobs: {a: {runs-on: ubuntu-latest, steps: [{run: 'true'}]}}\n")
     with run_offline_daemon(tmp_path) as daemon:
         coordinator = P2PWorkflowCoordinator("me", "state", socket=daemon.socket)
-        id = coordinator.submit_workflow("ci.yml", name="Mine")
+        id = coordinator.submit_workflow("ci.yml", name="Mine", priority=2.0)
         until(lambda: coordinator.get_workflow_status(id), lambda it: it["status"] == "completed", 30)
     assert coordinator.get_workflow_status(id)["status"] == "completed"
     assert [item["name"] for item in coordinator.list_workflows()] == ["Mine"]
@@ -191,3 +191,4 @@ def test_a_script_outlives_its_daemon(tmp_path, monkeypatch) -> None:
     assert pending in coordinator.assign_workflows()
     again = P2PWorkflowCoordinator("me", "state", socket=daemon.socket)
     assert {item["workflow_id"] for item in again.list_workflows()} == {id, pending}
+    assert again.get_workflow_status(id)["priority"] == 2.0

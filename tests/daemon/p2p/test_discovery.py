@@ -61,6 +61,19 @@ def test_discovered_workflow_has_its_metadata(github):
     assert not service.submit_workflow_to_scheduler(workflow)
 
 
+@pytest.mark.parametrize(
+    ("text", "tags"),
+    [
+        (SCRAPE, ["p2p-only", "web-scraping"]),
+        ("\ufeff# P2P: p2p-eligible, code-generation\r\non: push\r\n", ["code-generation", "p2p-eligible"]),
+        ("env:\n  P2P_TAGS: data-processing\n", ["data-processing"]),
+        ("jobs: [", []),
+    ],
+)
+def test_tags_are_parsed_from_text(text, tags):
+    assert P2PWorkflowDiscoveryService("acme")._parse_workflow_tags(workflow_content=text) == tags
+
+
 def test_unknown_owner_raises(github):
     with pytest.raises(UserError):
         P2PWorkflowDiscoveryService("nobody", scheduler=P2PWorkflowScheduler("worker")).run_discovery_cycle()

@@ -144,6 +144,7 @@ assert (described.description, described.metadata, described.tasks) == ("text", 
 """,
     "bootstrap": """
 assert PublicIPDetector.DEFAULT_SERVICES[0].startswith("https://")
+services, PublicIPDetector.DEFAULT_SERVICES = PublicIPDetector.DEFAULT_SERVICES, []  # never contact the real ones
 assert BootstrapSystem.DEFAULT_IPFS_BOOTSTRAP[0].startswith("/dnsaddr/")
 assert run(call(PublicIPDetector().get_public_ip, prefer_ipv6=False, force_refresh=False)) is None
 assert run(NATHelper.detect_nat_type()) == "unknown"
@@ -166,6 +167,7 @@ if HAS_DAEMON:
         system = BootstrapSystem()
         call(system.add_bootstrap_node, node=BootstrapNode(f"{address}/p2p/{peer}"))
         assert run(system.bootstrap())["success"] is is_found, system.get_bootstrap_history()
+PublicIPDetector.DEFAULT_SERVICES = services
 """,
     "plans and batches": """
 class Add(BaseStepExecutor):

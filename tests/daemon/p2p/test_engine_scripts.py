@@ -182,6 +182,19 @@ assert manager.is_retryable_error(ConnectionError("x"), config)
 assert not manager.is_retryable_error(ImportError("x"), config)
 assert ErrorClassifier().classify(TimeoutError()) == "timeout"
 """,
+    "the status repeats the duration and the error of the latest execution": """
+engine = WorkflowEngine()
+workflow = engine.create_workflow("timed")
+workflow.add_task(Task("look", function=lambda: engine.get_workflow_status("timed")["execution_time"]))
+workflow.add_task(Task("fail", function=lambda: 1 / 0, dependencies=["look"]))
+assert engine.get_workflow_status("timed")["execution_time"] == 0.0
+result = asyncio.run(engine.execute_workflow("timed"))
+assert 0.0 < workflow.tasks["look"].result < result["execution_time"] and "division" in result["error"]
+assert result.items() <= engine.get_workflow_status("timed").items()
+del workflow.tasks["fail"]
+asyncio.run(engine.execute_workflow("timed"))
+assert "error" not in engine.get_workflow_status("timed")
+""",
     "steps are measured": """
 metrics = WorkflowMetrics()
 with metrics.measure_execution("fetch", "etl"):
@@ -196,6 +209,8 @@ assert 'workflow_step_retries_total{step="fetch",workflow="etl"} 1.0' in exposit
 assert 'workflow_parallel_efficiency{workflow="etl"} 0.5' in exposition
 """,
     "configured nodes are tried and the attempts are recorded": """
+PublicIPDetector.DEFAULT_SERVICES = []  # tests must not contact the real services
+
 async def main():
     server = await asyncio.start_server(lambda reader, writer: writer.close(), "127.0.0.1", 0)
     port = server.sockets[0].getsockname()[1]

@@ -85,6 +85,8 @@ def test_tags_say_where_a_workflow_runs(local_cli: Cli) -> None:
     assert local_cli("p2p-workflow", "check-tags", "--tags", "p2p-only", "unit-test").out.startswith("peer to peer: ")
     lines = local_cli("p2p-workflow", "check-tags", "--tags", "p2p-eligible").out.splitlines()
     assert lines[1:] == ["Should Bypass GitHub: Yes", "P2P Only: No"]
+    assert "P2P Only: Yes" in local_cli("p2p-workflow", "check-tags", "--tags", "P2P-Only").out
+    assert P2PWorkflowCoordinator.is_p2p_workflow({"tags": ["P2P-Only"]})
     document = local_cli("p2p-workflow", "check-tags", "--json", "--tags", "unit-test").json()
     assert (document["should_bypass_github"], document["is_p2p_only"]) == (False, False)
 
@@ -108,6 +110,24 @@ def test_rejection_hints_use_the_options_of_this_command(cli: Cli, tmp_path: Pat
     file.write_text(FILE)
     submitted = cli("p2p", "workflow", "submit", str(file))
     assert (submitted.code, len(submitted.lines)) == (0, 1)
+
+
+@pytest.mark.parametrize("options", [(), ("--json",)])
+def test_undeclared_inputs_cause_a_warning(options: tuple[str, ...], cli: Cli, tmp_path: Path) -> None:
+    file = tmp_path / "scrape.yml"
+    file.write_text(FILE.replace("on: push", "on: {workflow_dispatch: {inputs: {url: {required: true}}}}"))
+    inputs = '{"repo": "acme/app", "URL": "declared", "branch": "main"}'
+    result = cli("p2p", "workflow", "submit", str(file), "--inputs", inputs, *options)
+    assert result.code == 0, result.err
+    assert "the workflow has no input 'repo', 'branch'" in result.err
+
+
+def test_assigned_workflows_are_ordered_by_priority(local_cli: Cli) -> None:
+    submit = ("p2p", "workflow", "submit", "scrape.yml", "--priority")
+    normal, first, second, critical = (local_cli(*submit, priority).lines[0] for priority in "5331")
+    expected = [critical, first, second, normal]
+    assert local_cli("p2p", "workflow", "assign").lines == expected
+    assert [workflow.workflow_id for workflow in P2PWorkflowCoordinator("cli-peer").get_my_workflows()] == expected
 
 
 def test_a_daemon_of_an_earlier_version_runs_workflows_too(tmp_path: Path) -> None:

@@ -33,6 +33,25 @@ assert scheduler.mark_task_complete("high") is False
 assert scheduler.mark_task_complete("none") is False
 assert list(scheduler.completed_tasks) == ["low", "high", "middle"] and not scheduler.assigned_tasks
 """,
+    "every form of a clock is accepted as a peer's state": """
+other = P2PWorkflowScheduler("worker-3")
+other.merkle_clock.append("entry")
+status = json.loads(json.dumps(other.get_status()))
+for clock, missing in ((status["merkle_clock"], 1), (status, 1), (other.merkle_clock.to_dict(), 0), (status, 0)):
+    assert p2p_update_peer_state("worker-3", clock) == dict(success=True, peer_id="worker-3", missing_entries=missing)
+assert p2p_update_peer_state("self", p2p_scheduler_status()["merkle_clock"])["success"]
+assert "not a clock" in p2p_update_peer_state("worker-3", {"colour": "red"})["error"]
+scheduler.update_peer_state("worker-3", status["merkle_clock"])
+assert not scheduler.check_peer_failure("worker-3")
+assert not MerkleClock.from_dict(status["merkle_clock"]).verify_chain()
+""",
+    "the state directory may be text": """
+for directory in ("kept", "~/kept"):
+    P2PWorkflowScheduler("keeper", data_dir=directory).merkle_clock.append(directory)
+    assert P2PWorkflowScheduler("keeper", data_dir=directory).merkle_clock.get_head().data == directory
+import os
+assert os.listdir() == ["kept"]
+""",
     "tags say where a workflow runs": """
 for tags, bypass, only in (
     ([WorkflowTag.P2P_ONLY], True, True),

@@ -66,6 +66,7 @@ def runners(
 
     The token is read from GH_TOKEN or `gh auth token`. Organizations require the admin:org scope.
     """
+    from coterie.app.log import configure_log
     from coterie.forge.runners.scopes import RunnerConfig
     from coterie.local.runner_host import RunnerCallbacks, host_runners
 
@@ -78,6 +79,7 @@ def runners(
         if as_json
         else RunnerCallbacks(print_runner_text, _print_report_text)
     )
+    configure_log("error", "auto")  # progress is reported through the callbacks
     host_runners(runner_spec, program, slots, count_other_jobs, callbacks)
 
 

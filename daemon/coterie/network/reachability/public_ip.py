@@ -28,6 +28,7 @@ AGREEING_MIN: Final = 2
 RESPONSE_BYTES_MAX: Final = 64
 """The response size limit. An IPv6 address has up to 39 characters, and some services append a newline."""
 RECEIVED_BYTES_MAX: Final = 4096
+HTTP_PORT: Final = 80
 HTTPS_PORT: Final = 443
 
 IpAddress = IPv4Address | IPv6Address
@@ -65,6 +66,8 @@ class AddressVotes:
 
     services: int
     votes: Counter[IpAddress] = field(default_factory=Counter[IpAddress])
+    errors: dict[str, str] = field(default_factory=dict[str, str])
+    """The reason for each service that returned no address."""
 
     def get_winner(self) -> IpAddress | None:
         """Return the majority address. It needs at least two votes, unless only one service is configured."""
@@ -88,7 +91,7 @@ class IpLookupError(Exception):
 
 @dataclass(frozen=True, slots=True)
 class IpServiceClient:
-    """Queries HTTPS services for the public IP address. `ssl_context` holds the trusted certificate authorities."""
+    """Queries web services for the public IP address. `ssl_context` holds the trusted certificate authorities."""
 
     ssl_context: ssl.SSLContext
     timeout_s: float
@@ -106,11 +109,16 @@ class IpServiceClient:
     async def _fetch_body(self, url: SplitResult, family: AddressFamily) -> bytes:
         """Fetch the response body directly, without proxies or redirects. Errors propagate."""
         host = url.hostname or ""
-        tcp = await trio.open_tcp_stream(host, url.port or HTTPS_PORT, local_address=family.wildcard)
-        async with trio.SSLStream(tcp, self.ssl_context, server_hostname=host, https_compatible=True) as stream:
+        is_plain = url.scheme == "http"  # The daemon's settings accept only HTTPS.
+        port = url.port or (HTTP_PORT if is_plain else HTTPS_PORT)
+        stream: trio.abc.Stream = await trio.open_tcp_stream(host, port, local_address=family.wildcard)
+        if not is_plain:
+            stream = trio.SSLStream(stream, self.ssl_context, server_hostname=host, https_compatible=True)
+        async with stream:
             connection = h11.Connection(h11.CLIENT)
             headers = [("Host", url.netloc), ("User-Agent", AGENT), ("Connection", "close")]
-            request = h11.Request(method="GET", target=url.path or "/", headers=headers)
+            target = (url.path or "/") + (url.query and f"?{url.query}")
+            request = h11.Request(method="GET", target=target, headers=headers)
             await stream.send_all((connection.send(request) or b"") + (connection.send(h11.EndOfMessage()) or b""))
             return await _read_body_untrusted(connection, stream)
 
@@ -143,7 +151,7 @@ async def collect_votes(services: Sequence[str], family: AddressFamily, lookup: 
         try:
             votes.votes[await lookup(service, family)] += 1
         except IpLookupError as error:
-            log.debug("public IP lookup failed", service=str(service), ip_version=family.version, reason=str(error))
+            votes.errors[str(service)] = str(error)
         if votes.get_winner():
             break
     return votes
@@ -184,6 +192,8 @@ class PublicIpMonitor:
             for family in (IPV4, IPV6):
                 self._votes[family] = await collect_votes(self._settings.ip_services, family, self._lookup, self._rng)
                 self._queried_at = trio.current_time()
+                for service, reason in self._votes[family].errors.items():
+                    log.debug("public IP lookup failed", service=service, ip_version=family.version, reason=reason)
             is_known = any(votes.get_winner() for votes in self._votes.values())
             with trio.move_on_after(self._settings.ip_cache_s if is_known else self._settings.ip_retry_s):
                 await wait_for_gateway_change(
@@ -191,9 +201,13 @@ class PublicIpMonitor:
                 )
 
 
+def create_ip_service_client(timeout_s: float) -> IpServiceClient:
+    """Return a client that trusts certifi's certificate authorities, or those in SSL_CERT_FILE."""
+    return IpServiceClient(httpx.create_ssl_context(), timeout_s)
+
+
 def create_public_ip_monitor(node: Node) -> PublicIpMonitor:
-    ssl_context = httpx.create_ssl_context()  # Trusts certifi's CAs, or those in SSL_CERT_FILE.
-    client = IpServiceClient(ssl_context, node.settings.ip_timeout_s)
+    client = create_ip_service_client(node.settings.ip_timeout_s)
     monitor = PublicIpMonitor(node.settings, node.addresses, client.lookup, node.rng)
     node.reporters.public_ip = monitor.report
     return monitor
