@@ -13,6 +13,7 @@ from coterie.formats.documents import MemberDocument, RunDocument
 from coterie.p2p.workflows import WorkflowStatus, WorkflowTask, ensure_workflow_file
 from coterie.system.input_files import read_workflow_text
 from coterie_protocols.clock.op_limits import truncate_reason
+from coterie_protocols.results import is_failed_job
 from coterie_protocols.scheduling.workers import TASK_EVENT
 from coterie_protocols.workflow.expressions.values import fold_case
 from coterie_protocols.workflow.parser import parse_workflow_untrusted
@@ -95,7 +96,9 @@ class DaemonRuns:
         peers = [job["peer"] for job in jobs if job["peer"]]
         start_times = [job["started_at"] for job in jobs if job["started_at"]]
         outputs = {job["id"]: job["outputs"] for job in jobs if job["outputs"]}
-        failed = [f"{job['id']}: {job['reason'] or 'failed'}" for job in jobs if job["status"] == "failure"]
+        failed = [
+            f"{job['id']}: {job['reason'] or 'failed'}" for job in jobs if is_failed_job(job["status"], job["reason"])
+        ]
         return WorkflowTask(
             workflow_id=run["run"],
             name=run["workflow"],
