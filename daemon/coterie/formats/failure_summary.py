@@ -3,7 +3,10 @@
 import re
 from collections import deque
 from collections.abc import Iterable
-from typing import Final
+from typing import TYPE_CHECKING, Final
+
+if TYPE_CHECKING:
+    from coterie_protocols.scheduling.step_records import Annotation
 
 LINES_MAX: Final = 2_000
 """How many of a step's last lines are searched."""
@@ -50,6 +53,13 @@ def summarize_failure(output: Iterable[str]) -> str:
     lines = [line for line in stripped if not _NOISE.match(line)]
     matches = (match for pattern in _PATTERNS for line in lines if (match := re.match(pattern, line)))
     return next((match[1] for match in matches), lines[-1] if lines else "")
+
+
+def select_error(annotations: "Iterable[Annotation]", reason: str) -> "Annotation | None":
+    """Return a failed step's first error that names a file, else its first error that does not repeat `reason`."""
+    errors = [error for error in annotations if error.level == "error" and error.message]
+    located = (error for error in errors if error.file)
+    return next(located, None) or next((error for error in errors if error.message != reason), None)
 
 
 def explain_exit_code(reason: str, cause: str) -> str:

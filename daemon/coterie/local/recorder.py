@@ -99,7 +99,9 @@ class LocalRunRecorder:
         self._reporter.on_job_finished(result)
 
     def _record_definition(self, job: MatrixJob) -> None:
-        self._run.definitions[job.id] = JobDefinition(job.planned.needs_jobs, job.planned.labels)
+        needs = (*job.list_needs(), *job.list_called_keys())
+        labels = job.planned.labels if job.planned.call is None else ()  # the called jobs have their own
+        self._run.definitions[job.id] = JobDefinition(needs, labels, job.key, job.position)
 
     def _open(self, job: MatrixJob) -> "_JobLog":
         name = f"{self._run.attempt}-{len(self._started_ms)}.log"

@@ -2,13 +2,11 @@
 
 import hashlib
 from dataclasses import replace
-from typing import Final
 
 from coterie_protocols.clock.ops import GROUP_CHARS_MAX, ConcurrencyGroup, TaskSpec
+from coterie_protocols.scheduling.group_rules import SCOPE_CHARS
 from coterie_protocols.workflow.model import Submission
 from coterie_protocols.workflow.run_metadata import RunMetadata
-
-_SCOPE_CHARS: Final = 8
 
 
 def get_repository_scope(git: RunMetadata) -> str:
@@ -48,7 +46,7 @@ def scope_group(group: ConcurrencyGroup | None, submission: Submission) -> Concu
         return group
     scope += f"#{provenance.pull_request}" if provenance and provenance.is_fork else ""
     scope += "#trial" if submission.git.is_trial and group.cancel_in_progress else ""
-    suffix = f"@{hashlib.sha256(scope.encode(errors='replace')).hexdigest()[:_SCOPE_CHARS]}"
+    suffix = f"@{hashlib.sha256(scope.encode(errors='replace')).hexdigest()[:SCOPE_CHARS]}"
     return replace(group, name=group.name[: GROUP_CHARS_MAX - len(suffix)] + suffix)
 
 

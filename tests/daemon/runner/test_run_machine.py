@@ -4,6 +4,8 @@ from collections.abc import Mapping, Sequence
 from dataclasses import replace
 from textwrap import dedent, indent
 
+import pytest
+
 from coterie.runner.jobs.job import JobOutcome
 from coterie.runner.runs.reservation import Reservation
 from coterie.runner.runs.run_machine import RunMachine
@@ -134,7 +136,7 @@ def test_fail_fast_cancels_other_matrix_jobs() -> None:
     assert scenario.finish("m (1)", "failure") == ["m (2)"]
     assert scenario.driver.events == [
         "m (1) failure",
-        "interrupt m (2): m (1) failed (fail-fast)",
+        "interrupt m (2): fail-fast: m (1) failed",
         "m (3) cancelled",
     ]
     assert scenario.finish("m (2)", "cancelled") == ["after"]
@@ -227,6 +229,36 @@ def test_cancel_in_progress_cancels_earlier_jobs() -> None:
     scenario = Scenario(GROUPED, groups=groups)
     assert scenario.running == ["c", "free"]  # None of them had started yet.
     assert scenario.driver.events == ["a cancelled", "b cancelled"]
+
+
+@pytest.mark.parametrize("cancel_in_progress", [False, True])
+def test_combinations_held_back_by_max_parallel_do_not_supersede_each_other(cancel_in_progress: bool) -> None:
+    scenario = Scenario(
+        "m: {runs-on: any, strategy: {max-parallel: 1, matrix: {n: [1, 2, 3]}}, steps: [{run: x}]}",
+        groups={"m": Concurrency("g", cancel_in_progress)},
+    )
+    assert [scenario.running, *(scenario.finish(f"m ({n})") for n in (1, 2))] == [["m (1)"], ["m (2)"], ["m (3)"]]
+
+
+def test_deadlock_cancels_the_job_with_the_least_id_while_other_jobs_run() -> None:
+    def call(job: MatrixJob) -> WorkflowInstance:
+        needed = "x" if job.id == "y" else "y"
+        return make_workflow(f"job: {{concurrency: {needed}, runs-on: any, steps: [{{run: x}}]}}", job)
+
+    workflow = make_workflow(
+        """
+        y: {concurrency: y, uses: ./.github/workflows/it.yml}
+        x: {concurrency: x, uses: ./.github/workflows/it.yml}
+        slow: {runs-on: any, steps: [{run: x}]}
+        """
+    )
+    driver = FakeDriver()
+    driver.call = call
+    machine = RunMachine(workflow, driver, 5)
+    machine.start()
+    assert list(driver.running) == ["y / job", "slow"]
+    reasons = {job.id: job.outcome.reason for job in machine.iter_jobs()}
+    assert reasons["x / job"] == "deadlock: concurrency group y is held by y, which is waiting for x"
 
 
 def test_called_workflow_waits_for_its_concurrency_group() -> None:

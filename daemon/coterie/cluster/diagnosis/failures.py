@@ -4,6 +4,7 @@ from collections.abc import Iterable, Sequence
 from dataclasses import dataclass
 from typing import TYPE_CHECKING
 
+from coterie.formats.failure_summary import select_error
 from coterie.formats.log_lines import select_job_lines, select_step_lines, strip_header
 from coterie_protocols.results import classify, is_failed_job
 
@@ -74,9 +75,7 @@ def diagnose_failure(job: "JobView", records: "Iterable[JobStepsView]") -> JobFa
     step = next(iter(find_failed_steps(job.status, steps)), None)
     if step is None:
         return JobFailure(job)
-    located = [annotation for annotation in step.annotations if annotation.level == "error" and annotation.file]
-    errors = (error for error in (*located, *find_errors(step)) if error.message)
-    return JobFailure(job, step, next(errors, None), steps)
+    return JobFailure(job, step, select_error(step.annotations, step.reason), steps)
 
 
 def find_errors(step: "StepView") -> "Sequence[Annotation]":

@@ -11,7 +11,7 @@ from itertools import chain, repeat
 from pathlib import Path
 from typing import Any, Final
 
-from coterie.formats.failure_summary import explain_exit_code
+from coterie.formats.failure_summary import LINE_CHARS_MAX, explain_exit_code, select_error
 from coterie.local.request import RunRequest, request_from_json, request_to_json
 from coterie.local.store.directories import LOGS, RUN_FILE
 from coterie.runner.output.step_records import StepResult
@@ -36,10 +36,15 @@ class StartedJob:
 
 @dataclass(frozen=True, slots=True)
 class JobDefinition:
-    """The keys of the jobs that a job needs, and its `runs-on` labels."""
+    """The keys of the jobs that a job needs, its `runs-on` labels, its own key, and its place in the plan.
+
+    Releases before 0.4.0 saved neither `key` nor `position`.
+    """
 
     needs: tuple[str, ...] = ()
     labels: tuple[str, ...] = ()
+    key: str = ""
+    position: tuple[int, ...] = ()
 
 
 @dataclass(slots=True)
@@ -60,7 +65,11 @@ class SavedJob:
     def explain(self) -> str:
         """Return the first line of the reason, with the output that explains a failure instead of the exit code."""
         failed = (step for step in self.steps if len(step.path) == 1 and step.conclusion == "failure")
-        return explain_exit_code(self.reason.partition("\n")[0], next(map(self.get_cause, failed), ""))
+        return explain_exit_code(self.reason.partition("\n")[0], next(map(self._explain_step, failed), ""))
+
+    def _explain_step(self, step: StepResult) -> str:
+        error = select_error(step.annotations, step.reason)
+        return self.get_cause(step) if error is None else " ".join(error.message.split())[:LINE_CHARS_MAX]
 
     def get_cause(self, step: StepResult) -> str:
         """Return the cause of a failed top-level step. In a composite action, it comes from a nested step."""
@@ -175,7 +184,12 @@ def load_run(directory: Path) -> SavedRun:
         for line in (directory / RUN_FILE).read_bytes().split(b"\n")[:-1]:
             entry = _parse_line(line)
             if run is not None and "defined" in entry:
-                run.definitions[entry["defined"]] = JobDefinition(tuple(entry["needs"]), tuple(entry["labels"]))
+                run.definitions[entry["defined"]] = JobDefinition(
+                    tuple(entry["needs"]),
+                    tuple(entry["labels"]),
+                    entry.get("key", ""),
+                    tuple(entry.get("position", ())),
+                )
             if "request" in entry:
                 require_known_format(directory / RUN_FILE, entry.get("schema"), SCHEMA)
                 request = request_from_json(entry["request"])

@@ -5,6 +5,7 @@ The document types are generated from the daemon's view dataclasses, which are t
 
 from __future__ import annotations
 
+import math
 from collections import defaultdict, deque
 from collections.abc import Iterable, Iterator
 from contextlib import suppress
@@ -59,6 +60,9 @@ def describe_run(run: LocalRun) -> LocalRunDocument:
     modified_at = document["submitted_at"]
     status = cast("RunStatus | None", stored.status) or ("running" if run.is_running() else "cancelled")
     jobs: dict[str, SavedJob | StartedJob] = {**stored.jobs, **stored.running}  # a new attempt replaces the earlier one
+    definitions = {job: stored.definitions.get(job, JobDefinition()) for job in jobs}
+    # As in a coterie, the jobs are in the order of the plan, and a calling job follows the jobs that it calls.
+    jobs = {job: jobs[job] for job in sorted(jobs, key=lambda job: (*definitions[job].position, math.inf))}
     failed = (job for job in jobs.values() if isinstance(job, SavedJob) and is_failed_job(job.status, job.reason))
     return {
         **document,
@@ -72,8 +76,7 @@ def describe_run(run: LocalRun) -> LocalRunDocument:
         "submitted_at": _read_start_time(run, f"{stored.attempt}-1.log") or format_rfc3339(int(run.id)),
         "ended_at": None if status == "running" else modified_at,
         "jobs": [
-            _describe_job(run, job, stored.definitions.get(job.id, JobDefinition()), status == "running", modified_at)
-            for job in jobs.values()
+            _describe_job(run, job, definitions[job.id], status == "running", modified_at) for job in jobs.values()
         ],
     }
 
@@ -122,7 +125,7 @@ def _describe_job(
     ended_at = _add_seconds(started_at, result.seconds) if result and started_at else modified_at
     return {
         "id": job.id,
-        "job": job.id.partition(" (")[0],
+        "job": definition.key or job.id.partition(" (")[0],
         "status": result.status if result else "running" if is_run_active else "cancelled",
         "peer": None,
         "attempt": job.attempt if job.log else 0,

@@ -38,6 +38,7 @@ Source: docs.github.com, "Workflow syntax", "Reuse workflows" and "Workflow canc
 from bisect import insort
 from collections import deque
 from collections.abc import Callable, Iterable, Sequence
+from dataclasses import replace
 from typing import Final, Protocol, assert_never
 
 from coterie.runner.jobs.job import JobOutcome
@@ -46,7 +47,7 @@ from coterie.runner.runs.reservation import Reservation
 from coterie.runner.runs.workflow_instance import MatrixJob, MatrixJobs, Order, WorkflowInstance
 from coterie_protocols.errors import UserError
 from coterie_protocols.names import Status
-from coterie_protocols.results import combine_statuses, find_omission, is_all_omitted
+from coterie_protocols.results import combine_statuses, find_omission, format_fail_fast, is_all_omitted
 from coterie_protocols.scheduling.group_rules import explain_cycle, explain_preemption
 from coterie_protocols.workflow.model import JOBS_MAX, Concurrency, PlannedJob
 
@@ -289,7 +290,7 @@ class RunMachine:
                 self._on_group_acquired(next_job)
         if outcome.status == "failure" and not outcome.tolerated and matrix.fail_fast and self._allows_fail_fast:
             for other in [other for other in matrix.jobs if other.state != "ended"]:
-                self._cancel(other, f"{job.id} failed (fail-fast)")
+                self._cancel(other, format_fail_fast(job.id))
         matrix.unfinished -= 1
         if not matrix.unfinished:
             self._finish_matrix(matrix)
@@ -311,7 +312,10 @@ class RunMachine:
             return
         jobs = sorted(workflow.jobs, key=lambda job: job.position)
         outcomes = [(job.id, job.effective_status, job.outcome.reason) for job in jobs]
-        self._complete(workflow.caller, close_call(workflow, self._driver, outcomes))
+        outcome = close_call(workflow, self._driver, outcomes)
+        if outcome.status == "cancelled" and workflow.cancelled is not None:
+            outcome = replace(outcome, reason=workflow.cancelled)
+        self._complete(workflow.caller, outcome)
 
     def _cancel_workflow(self, workflow: WorkflowInstance, reason: str) -> None:
         if workflow.cancelled is not None:

@@ -235,6 +235,11 @@ class MatrixJob:
     called: WorkflowInstance | None = None
 
     @property
+    def key(self) -> str:
+        """The key of the job's definition within the run, which all of its combinations share."""
+        return self.workflow.prefix + self.matrix.key
+
+    @property
     def position(self) -> Order:
         """The job's place in the plan. Unlike `order`, it does not depend on when other jobs finished."""
         caller = self.workflow.caller
@@ -249,6 +254,16 @@ class MatrixJob:
     def workflow(self) -> WorkflowInstance:
         """The workflow that the job belongs to."""
         return self.matrix.workflow
+
+    def list_needs(self) -> list[str]:
+        """Return the keys, within the run, of the jobs that this job or one of its callers needs."""
+        chain = (*reversed(self.list_callers()), self)
+        return [job.workflow.prefix + need for job in chain for need in job.planned.needs_jobs]
+
+    def list_called_keys(self) -> list[str]:
+        """Return the keys, within the run, of the jobs that this job has called, directly or indirectly."""
+        jobs = () if self.called is None else sorted(self.called.jobs, key=lambda job: job.position)
+        return list(dict.fromkeys(key for job in jobs for key in (*job.list_called_keys(), job.key)))
 
     def list_concurrency_groups(self) -> list[Concurrency]:
         """Return the concurrency groups of the job and of the workflow that it calls."""
