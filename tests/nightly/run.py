@@ -6,13 +6,14 @@ that reaches its deadline is interrupted as by Ctrl-C, which lets it stop its da
 
 import argparse
 import os
+import re
 import shutil
 import signal
 import subprocess
 import sys
 import time
-from collections.abc import Callable, Mapping, Sequence
-from contextlib import suppress
+from collections.abc import Callable, Generator, Mapping, Sequence
+from contextlib import contextmanager, suppress
 from dataclasses import dataclass, field
 from pathlib import Path
 from random import SystemRandom
@@ -31,6 +32,7 @@ WORK_S_MIN: Final = 10.0
 CHAOS_OVERHEAD_S: Final = 120.0
 """The time that the chaos test needs to start its daemons, and to let them recover after the last fault."""
 CHAOS_TEST: Final = "tests/namespaces/test_chaos.py"
+_MARKER: Final = re.compile(rb"mark[._]nightly")
 PYTEST: Final = (sys.executable, "-m", "pytest", "-q", "-rfEs")
 
 
@@ -61,11 +63,17 @@ class Result:
         return f"{self.name}: {self.status}. {self.detail}".rstrip()
 
 
+def find_long_test_files() -> list[str]:
+    """Return the files that use the `nightly` marker. Collecting all tests would take much of a small budget."""
+    files = (path for path in sorted((ROOT / "tests").rglob("test_*.py")) if _MARKER.search(path.read_bytes()))
+    return [name for path in files if (name := str(path.relative_to(ROOT))) != CHAOS_TEST]
+
+
 def list_parts(seed: int, pythons: Sequence[str]) -> list[Part]:
     """Return the parts in order. The simulation is last, because it can use any amount of time that is left."""
     # A different order and different examples on every night eventually cover what does not fit into one budget.
     fresh = {"HYPOTHESIS_PROFILE": "explore", "PYTEST_ADDOPTS": f"--hypothesis-seed={seed} --shuffle={seed}"}
-    long_tests = (*PYTEST, "-m", "nightly", f"--ignore={CHAOS_TEST}", "-n", "auto", "--dist", "worksteal")
+    long_tests = (*PYTEST, "-m", "nightly", "-n", "auto", "--dist", "worksteal", *find_long_test_files())
 
     def build_chaos(seconds: float) -> Command:
         env = {"CHAOS_SEED": str(seed), "CHAOS_MINUTES": f"{(seconds - CHAOS_OVERHEAD_S) / 60:.2f}"}
@@ -113,25 +121,26 @@ def run_part(part: Part, work_s: float) -> Result:
     command = part.build(work_s)
     words = (*(f"{name}={value!r}" for name, value in command.env.items()), *command.arguments)
     print(f"\n== {part.name}, for up to {work_s:.0f} s: {' '.join(words)}", flush=True)
-    with TemporaryDirectory() as directory:
-        file = Path(directory, "progress")
-        code, is_interrupted = run_command(command, {PROGRESS_VARIABLE: str(file)}, work_s)
+    with TemporaryDirectory() as directory, start(command, file := Path(directory, "progress")) as process:
+        code = _wait(process, work_s)
+        # Read it before the interruption, which makes the current tests and the program itself fail.
         progress = Progress.load(file)
-    if code is None:
-        return Result(part.name, "FAILED", f"It did not stop within {STOP_S_MAX:.0f} s of its deadline. {progress}")
-    # An interrupted program exits with an error code even if nothing failed.
-    if progress.failed or (code != 0 and not is_interrupted):
+        if code is None and _interrupt(process) is None:
+            print(f"{part.name} did not stop within {STOP_S_MAX:.0f} s and is killed", flush=True)
+    if progress.failed or code:
         return Result(part.name, "FAILED", str(progress) or f"The exit code was {code}.")
-    return Result(part.name, "out of time" if is_interrupted else "finished", str(progress))
+    if code is None:
+        return Result(part.name, "out of time", str(progress) or "It reported no result.")
+    return Result(part.name, "finished", str(progress))
 
 
-def run_command(command: Command, env: Mapping[str, str], work_s: float) -> tuple[int | None, bool]:
-    """Return the exit code, which is None if the command had to be killed, and whether it was interrupted."""
-    process = subprocess.Popen(command.arguments, cwd=ROOT, env={**os.environ, **command.env, **env}, process_group=0)
+@contextmanager
+def start(command: Command, progress_file: Path) -> Generator["subprocess.Popen[bytes]"]:
+    """Run the command in a process group that does not outlive the context."""
+    env = {**os.environ, **command.env, PROGRESS_VARIABLE: str(progress_file)}
+    process = subprocess.Popen(command.arguments, cwd=ROOT, env=env, process_group=0)
     try:
-        with suppress(subprocess.TimeoutExpired):
-            return process.wait(work_s), False
-        return _interrupt(process), True
+        yield process
     except KeyboardInterrupt:
         _interrupt(process)
         raise
@@ -143,8 +152,12 @@ def run_command(command: Command, env: Mapping[str, str], work_s: float) -> tupl
 
 def _interrupt(process: "subprocess.Popen[bytes]") -> int | None:
     os.killpg(process.pid, signal.SIGINT)
+    return _wait(process, STOP_S_MAX)
+
+
+def _wait(process: "subprocess.Popen[bytes]", timeout_s: float) -> int | None:
     try:
-        return process.wait(STOP_S_MAX)
+        return process.wait(timeout_s)
     except subprocess.TimeoutExpired:
         return None
 
@@ -161,9 +174,9 @@ def main() -> int:
         signal.signal(number, signal.default_int_handler)
     repeat = f"Seed {arguments.seed}. To repeat: make nightly MINUTES={arguments.minutes:g} SEED={arguments.seed}"
     print(repeat, flush=True)
-    start = time.monotonic()
+    started_at = time.monotonic()
     results = run_parts(list_parts(arguments.seed, arguments.pythons), arguments.minutes * 60)
-    print(f"\n== Summary after {(time.monotonic() - start) / 60:.1f} minutes", *results, repeat, sep="\n")
+    print(f"\n== Summary after {(time.monotonic() - started_at) / 60:.1f} minutes", *results, repeat, sep="\n")
     statuses = {result.status for result in results}
     return "FAILED" in statuses or statuses == {"not run"}
 

@@ -1,5 +1,6 @@
 """Tests how `make nightly` divides its budget and judges its parts."""
 
+import subprocess
 import sys
 from pathlib import Path
 
@@ -54,8 +55,12 @@ def test_interruption_hides_no_failure(
     program = "import pytest, nightly.plugin as it; pytest.main(['-q', %r], [it.ProgressPlugin()])"
     env = {"PYTHONPATH": str(run.ROOT / "tests"), "PYTEST_DISABLE_PLUGIN_AUTOLOAD": "1", "PYTEST_ADDOPTS": ""}
     command = Command((sys.executable, "-c", program % str(tmp_path)), env)
-    run_command = run.run_command
-    monkeypatch.setattr(run, "run_command", lambda *arguments: (run_command(*arguments)[0], True))
+
+    def reach_deadline_in_third_test(process: "subprocess.Popen[bytes]", _: float) -> None:
+        process.wait()
+
+    monkeypatch.setattr(run, "_wait", reach_deadline_in_third_test)
+    monkeypatch.setattr(run, "_interrupt", lambda process: process.returncode)
     result = run_part(Part("part", 1, lambda _: command), 120)
     assert result.status == status
     assert f"{1 + passes} passed, {1 - passes} failed, 0 skipped, 1 interrupted, 1 not reached" in result.detail
