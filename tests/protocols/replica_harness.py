@@ -198,12 +198,14 @@ class ReplicaHarness:
         workers: tuple[tuple[str, ...], ...] = (),
         busy_workers: tuple[tuple[str, ...], ...] = (),
         version: int = 1,
+        time_ms: int = 0,
     ) -> list[Effect]:
         """Deliver a peer's announcement by gossip."""
         number = self._announced[peer] = self._announced.get(peer, 0) + 1
         announcement = Announcement(
             boot_ms=1,
             number=number,
+            time_ms=time_ms,
             name=f"peer {peer}",
             labels=labels,
             slots=slots,

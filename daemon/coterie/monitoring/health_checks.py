@@ -15,8 +15,9 @@ from coterie.monitoring.notifications.views import NotificationsApi, Notificatio
 from coterie.network.report import NetworkReport
 from coterie.network.verdict import Verdict, build_verdict
 from coterie.peer.peer import DUPLICATE_IDENTITY_HINT
+from coterie_protocols.presence.member_clocks import SKEW_TOLERANCE_MS
 
-CLOCK_SKEW_WARN_S: Final = 60.0
+CLOCK_SKEW_WARN_S: Final = SKEW_TOLERANCE_MS / 1000
 """The clock skew that causes a warning. The measured skew includes the transit time of an announcement."""
 
 GITHUB_STATUS_HINT: Final = "run `coterie github status`"

@@ -157,12 +157,12 @@ class Announcer:
             + (min(interval_s, lease_s / HEARTBEATS_PER_LEASE / batch_count) if claims else interval_s),
         )
 
-    def publish(self, clock: Clock, claims: Sequence[Cid], now: float) -> Announcement:
+    def publish(self, clock: Clock, claims: Sequence[Cid], now: float, wall_ms: int = 0) -> Announcement:
         """Return the announcement that is due, and clear the queued events."""
         self._is_requested, self._greeting_at, self._announced_at = False, float("inf"), now
         self._interval_factor, self._jitter = self.get_interval_factor(), self._rng.uniform(*JITTER_RANGE)
         events, self._inline_events = tuple(self._inline_events), []
-        announcement = self.compose(clock, self._rotate_claims(claims), events)
+        announcement = self.compose(clock, self._rotate_claims(claims), events, wall_ms=wall_ms)
         self._announced_workers = announcement.workers, announcement.busy_workers
         if (size := len(encode_message(announcement))) > GOSSIP_BYTES_MAX:
             # Long labels left no space for the events. Receivers see from the heads that events are missing.
@@ -180,7 +180,9 @@ class Announcer:
         self._claims_offset = first + ANNOUNCED_CLAIMS_MAX
         return [*claims[first:], *claims[:first]][:ANNOUNCED_CLAIMS_MAX]
 
-    def compose(self, clock: Clock, claims: Sequence[Cid], events: tuple[bytes, ...] = ()) -> Announcement:
+    def compose(
+        self, clock: Clock, claims: Sequence[Cid], events: tuple[bytes, ...] = (), *, wall_ms: int = 0
+    ) -> Announcement:
         """Build an announcement with the next sequence number."""
         self._number += 1
         free, busy = self.get_worker_tags()
@@ -206,4 +208,5 @@ class Announcer:
             version=self._version,
             draining=self.draining,
             machine=machine,
+            time_ms=wall_ms,
         )

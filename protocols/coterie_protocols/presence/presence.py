@@ -11,6 +11,7 @@ from dataclasses import dataclass, field
 from typing import Final, Literal
 
 from coterie_protocols.identity import PeerId
+from coterie_protocols.presence.member_clocks import MemberClocks
 from coterie_protocols.sync.messages import Announcement
 
 PROBE_FANOUT: Final = 3
@@ -120,7 +121,7 @@ class SuspicionTracker:
 class PeerStatus:
     """The local, non-replicated status of one peer.
 
-    `clock_skew_ms` is how far the peer's wall clock was ahead of the local one when it last signed an event. It is
+    `clock_skew_ms` is how far the peer's wall clock was ahead of the local one when it last reported its time. It is
     negative if the peer's clock was behind.
     """
 
@@ -140,6 +141,7 @@ class Presence:
 
     def __init__(self, alive_for_s: float, suspicions: SuspicionTracker) -> None:
         self.suspicions = suspicions
+        self.clocks = MemberClocks()
         self._alive_for_s = alive_for_s
         self._statuses: dict[PeerId, PeerStatus] = {}
         self._last_liveness: dict[PeerId, bool] = {}

@@ -66,7 +66,7 @@ class Contacts:
         Events are requested only during recovery after a start. Afterward, each side detects missing events from the
         heads in the other's announcements.
         """
-        announcement = self.announcer.compose(self.clock, tuple(self.scheduler.held))
+        announcement = self.announcer.compose(self.clock, tuple(self.scheduler.held), wall_ms=reaction.now.wall_ms)
         records = self.peer_exchange.build_greeting(peer, self.state.members)
         key = self.group_keys.current
         messages: tuple[Message, ...] = (*self.credentials.present(), announcement, records, *((key,) if key else ()))
@@ -92,20 +92,25 @@ class Contacts:
 
     def on_announcement(self, peer: PeerId, message: Announcement, reaction: Reaction) -> None:
         """Handle a member's announcement. The events that it carries must already have been ingested."""
-        peer_status = self.presence.get_status(peer)
-        if event_times := [event.header.time_ms for event in reaction.received if event.header.author == peer]:
-            # Announced events are always new, so they show the clock skew.
-            peer_status.clock_skew_ms = event_times[-1] - reaction.now.wall_ms
-        previous = peer_status.announcement
+        previous = self.presence.get_status(peer).announcement
         if self.presence.record_announcement(peer, message, reaction.now.monotonic):
+            self._record_time(peer, message, reaction)
             self.scheduler.renew_leases(message.claims, peer, reaction.now.monotonic)
             if previous is None or previous.addresses != message.addresses:
                 reaction.effects.append(RememberAddresses(peer, message.addresses))
             if previous is None or _get_offered_capacity(previous) != _get_offered_capacity(message):
                 reaction.effects.append(ViewChanged(None))
         elif self.presence.record_older_daemon(peer, message, reaction.now.monotonic):
+            self._record_time(peer, message, reaction)
             self.scheduler.renew_leases(message.claims, peer, reaction.now.monotonic)
         self.event_exchange.request_missing_heads(message.heads, peer, reaction)
+
+    def _record_time(self, peer: PeerId, message: Announcement, reaction: Reaction) -> None:
+        """Record the sender's system time. An older release reveals it only in the events that it announces."""
+        event_times = (event.header.time_ms for event in reversed(reaction.received) if event.header.author == peer)
+        if time_ms := message.time_ms or next(event_times, 0):
+            self.presence.get_status(peer).clock_skew_ms = time_ms - reaction.now.wall_ms
+            self.presence.clocks.record(peer, time_ms, reaction.now.monotonic)
 
     def run_periodic_tasks(self, reaction: Reaction) -> None:
         """Probe unresponsive members, request events, and announce this peer, each if it is due."""
@@ -117,7 +122,8 @@ class Contacts:
             self.presence.list_connected(self.state.members), reaction.now
         )
         if self.get_announcement_deadline() <= now:
-            announcement = encode_message(self.announcer.publish(self.clock, tuple(self.scheduler.held), now))
+            claims = tuple(self.scheduler.held)
+            announcement = encode_message(self.announcer.publish(self.clock, claims, now, reaction.now.wall_ms))
             self.group_keys.rotate_when_due(reaction)
             self.group_keys.publish_aliases(reaction)
             if self.group_keys.is_in_transition(now):
@@ -134,7 +140,7 @@ class Contacts:
     def announce_shutdown(self, now: Instant) -> list[Effect]:
         """Send the final announcement, so that other peers stop waiting for this one."""
         self.announcer.leaving = True
-        announcement = encode_message(self.announcer.publish(self.clock, (), now.monotonic))
+        announcement = encode_message(self.announcer.publish(self.clock, (), now.monotonic, now.wall_ms))
         return [
             Broadcast(announcement),
             *(Send(peer, announcement) for peer in self.presence.list_connected(self.state.members)),

@@ -421,7 +421,9 @@ class Replica:
             self.announcer.start(reaction.now.wall_ms)
             self._member_addresses.update_addresses(self.announcer.addresses, reaction)
         self._drain.announce()
-        announcement = encode_message(self.announcer.compose(self.clock, tuple(self.scheduler.held)))
+        announcement = encode_message(
+            self.announcer.compose(self.clock, tuple(self.scheduler.held), wall_ms=reaction.now.wall_ms)
+        )
         members = self.presence.list_connected(self.state.members)
         reaction.effects += [
             DuplicateIdentityChanged(self.duplicate_detector.machine),

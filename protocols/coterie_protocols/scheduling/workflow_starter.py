@@ -6,17 +6,21 @@ times the stagger, and a peer that sees a run for the key does nothing. There is
 online. Duplicates caused by a partition are resolved in `trigger_dedup`.
 
 All decisions follow from the Merkle clock and the wall time, so restarts, suspends and changes of the system time
-neither lose nor duplicate runs.
+neither lose nor duplicate runs. A peer whose system time disagrees with the other members' uses their time instead (see
+`member_clocks`). Times in events are not corrected, so one that lies in the future is treated as unknown.
 """
 
+import re
 from collections.abc import Iterable, Iterator, Mapping
 from dataclasses import dataclass, field, replace
+from functools import partial
 from typing import Final
 
 from coterie_protocols.bounded_cache import BoundedCache
 from coterie_protocols.clock.ops import Cancel, RunId, Submit, TriggerKey
 from coterie_protocols.effects import StartWorkflow
 from coterie_protocols.identity import PeerId
+from coterie_protocols.presence.member_clocks import SKEW_TOLERANCE_MS
 from coterie_protocols.presence.presence import Presence
 from coterie_protocols.scheduling.assignment import hash_task, rank
 from coterie_protocols.scheduling.candidates import Candidates
@@ -52,6 +56,7 @@ DISMISSED_MAX: Final = 10_000
 RECENT_RUNS_MAX: Final = 100
 SCHEDULE: Final = "schedule"
 WORKFLOW_RUN: Final = "workflow_run"
+_SCHEDULE_KEY: Final = re.compile(rf"{SCHEDULE}/.*/(\d{{1,16}})")
 _NEVER: Final = float("inf")
 
 
@@ -99,11 +104,14 @@ class WorkflowStarter:
 
     def decide(self, changed: Iterable[RunId], now: Instant) -> list[StartWorkflow]:
         """Return the workflows that this peer should start now. `changed` lists the runs that have new events."""
+        now = self._correct_time(now)
+        if now.wall_ms < self._evaluated_ms - SKEW_TOLERANCE_MS:
+            self._reset_schedules()
         self._evaluate_schedules(now)
         self._add_workflow_run_triggers(changed, now)
         starts: list[StartWorkflow] = []
         for trigger_key, due in list(self.due.items()):
-            if due.attempts >= ATTEMPTS_MAX or self._is_resolved(due):
+            if due.attempts >= ATTEMPTS_MAX or self._is_resolved(due, now):
                 self._dismiss(trigger_key)
                 continue
             self._update_block(due, now)
@@ -130,8 +138,23 @@ class WorkflowStarter:
         """Return the time at which `decide` next has work to do, or infinity if only new events can create work."""
         times = [self._get_start_time(due) for due in self.due.values()]
         if self._cursors:
-            times.append(now.monotonic + min(max((self._next_ms - now.wall_ms) / 1000, 0.001), CLOCK_CHECK_S_MAX))
+            wait_s = (self._next_ms - self._correct_time(now).wall_ms) / 1000
+            times.append(now.monotonic + min(max(wait_s, 0.001), CLOCK_CHECK_S_MAX))
         return min(times, default=_NEVER)
+
+    def _correct_time(self, now: Instant) -> Instant:
+        """Return `now` with the members' time, if the local clock disagrees with theirs.
+
+        Observers have no influence. Workers can only delay the time, because advancing it would let them start runs.
+        """
+        if not self.state.registrations:
+            return now
+        has_role = self.state.authority.has_role
+        compute_lead_ms = partial(self.presence.clocks.compute_lead_ms, now.wall_ms, now.monotonic)
+        lead_ms = compute_lead_ms(lambda peer: has_role(peer, "submit") or has_role(peer, "work"))
+        if lead_ms < 0:
+            lead_ms = max(lead_ms, min(0, compute_lead_ms(lambda peer: has_role(peer, "submit"))))
+        return replace(now, wall_ms=now.wall_ms - lead_ms) if lead_ms else now
 
     def _dismiss(self, trigger_key: TriggerKey) -> None:
         """Drop a trigger and remember it, so that new events of its run do not add it again."""
@@ -169,30 +192,30 @@ class WorkflowStarter:
         waiting = sum(1 for peer in nearer if self.presence.is_alive(peer))
         return due.opens_at + self.candidates.settings.careful_stagger_s * waiting
 
-    def _is_resolved(self, due: _DueTrigger) -> bool:
+    def _is_resolved(self, due: _DueTrigger, now: Instant) -> bool:
         """Return whether the trigger has a run or needs none, because the workflow changed or `overlap` skips it."""
         trigger_key, event = due.start.trigger_key, due.start.event
         registration = self.state.registrations.get(trigger_key.workflow)
         if registration is None or self.state.get_run_for_trigger(trigger_key) is not None:
             return True
         op, author = registration.op, registration.header.author
-        if (op, author) != (
-            due.start.register,
-            due.start.author,
-        ):  # the workflow was registered again, possibly just now
+        # The workflow may have been registered again, possibly just now.
+        if (op, author) != (due.start.register, due.start.author):
             due.start = replace(due.start, register=op, author=author)
         if event != SCHEDULE:
             upstream = self.state.run(RunId(due.start.subject))
             return event not in registration.op.events or upstream is None or bool(upstream.invalidation)
         if due.start.subject not in {cron for cron, _ in registration.op.schedules}:
             return True
-        return registration.op.overlap == "skip" and self._overlaps_earlier_run(due)
+        return registration.op.overlap == "skip" and self._overlaps_earlier_run(due, now)
 
-    def _overlaps_earlier_run(self, due: _DueTrigger) -> bool:
+    def _overlaps_earlier_run(self, due: _DueTrigger, now: Instant) -> bool:
+        """Return whether a run was in progress at the scheduled time. A time in the future comes from a fast clock."""
         for run in self._get_scheduled_runs(due.start.trigger_key.workflow):
             ended_ms = run.get_ended_ms(self.state.authority)
-            submitted_ms = run.origin.submitted_ms if run.origin else 0
-            if submitted_ms < due.at_ms + MISSED_AFTER_MS and (ended_ms is None or ended_ms > due.at_ms):
+            submitted_ms = min(run.origin.submitted_ms if run.origin else 0, now.wall_ms)
+            was_unfinished = ended_ms is None or due.at_ms < ended_ms <= now.wall_ms
+            if submitted_ms < due.at_ms + MISSED_AFTER_MS and was_unfinished:
                 return True
         return False
 
@@ -216,6 +239,11 @@ class WorkflowStarter:
 
     # -- schedules ------------------------------------------------------------------------------------------------
 
+    def _reset_schedules(self) -> None:
+        """Evaluate the schedules as after a restart, because all that was derived from the previous time is suspect."""
+        self.due = {key: due for key, due in self.due.items() if due.start.event != SCHEDULE}
+        self._cursors, self._dismissed = {}, BoundedCache(DISMISSED_MAX)
+
     def _evaluate_schedules(self, now: Instant) -> None:
         registrations = self.state.registrations
         if registrations is self._evaluated_for and self._evaluated_ms <= now.wall_ms < self._next_ms:
@@ -226,13 +254,25 @@ class WorkflowStarter:
                 key = (name, cron, zone)
                 cursor = cursors.get(key)
                 if cursor is None or not cursor.evaluated_ms <= now.wall_ms < cursor.next_ms:
-                    since = registration.header.time_ms if cursor is None else min(cursor.evaluated_ms, now.wall_ms)
-                    self._add_scheduled_times(registration, cron, zone, since, now)
+                    since = self._find_start_ms(registration, now) if cursor is None else cursor.evaluated_ms
+                    self._add_scheduled_times(registration, cron, zone, min(since, now.wall_ms), now)
                     cursor = _ScheduleCursor(now.wall_ms, find_next_time(cron, zone, now.wall_ms) or _NEVER)
                 self._cursors[key] = cursor
         self._listeners = [listener for listener in registrations.values() if WORKFLOW_RUN in listener.op.events]
         self._evaluated_for, self._evaluated_ms = registrations, now.wall_ms
         self._next_ms = min((cursor.next_ms for cursor in self._cursors.values()), default=_NEVER)
+
+    def _find_start_ms(self, registration: Registration, now: Instant) -> int:
+        """Return the time after which scheduled times count: normally that of the registration.
+
+        If that lies in the future, the author's clock was fast, and the schedule continues after its latest run.
+        """
+        registered_ms = registration.header.time_ms
+        if registered_ms <= now.wall_ms + SKEW_TOLERANCE_MS:
+            return registered_ms
+        keys = (run.origin and run.origin.trigger_key for run in self._get_scheduled_runs(registration.op.name))
+        times = (_SCHEDULE_KEY.fullmatch(key.key) for key in keys if key)
+        return max((int(match[1]) for match in times if match), default=registered_ms)
 
     def _add_scheduled_times(
         self, registration: Registration, cron: str, zone: str, since_ms: int, now: Instant
@@ -244,7 +284,7 @@ class WorkflowStarter:
             if (is_missed and op.missed == "skip") or at_ms <= self.state.horizon_ms:
                 continue
             if op.missed != "all":
-                self._drop_older(op.name, cron)
+                self._drop_older(op.name, cron, at_ms)
             trigger_key = TriggerKey(op.name, f"{SCHEDULE}/{cron}/{at_ms}")
             self._add(
                 StartWorkflow(op, registration.header.author, trigger_key, SCHEDULE, cron),
@@ -253,10 +293,10 @@ class WorkflowStarter:
                 is_missed=is_missed,
             )
 
-    def _drop_older(self, name: str, cron: str) -> None:
+    def _drop_older(self, name: str, cron: str, at_ms: int) -> None:
         """Drop the earlier times of a schedule for which no peer started a run."""
         for trigger_key, due in list(self.due.items()):
-            if trigger_key.workflow == name and due.start.subject == cron:
+            if trigger_key.workflow == name and due.start.subject == cron and due.at_ms < at_ms:
                 self._dismiss(trigger_key)
 
     def _add(self, start: StartWorkflow, at_ms: int, now: Instant, *, is_missed: bool) -> None:

@@ -190,6 +190,7 @@ def _announcement_to_value(message: Announcement) -> dict[str, Value]:
         **({"busy": [list(tags) for tags in message.busy_workers]} if message.busy_workers else {}),
         **({"envelopes": list(map(_envelope_to_value, message.envelopes))} if message.envelopes else {}),
         **({"plan": base64.b64encode(message.plan).decode()} if message.plan else {}),
+        **({"time": message.time_ms} if message.time_ms else {}),
     }
 
 
@@ -224,6 +225,7 @@ def _parse_announcement(fields: Fields) -> Announcement:
         machine=parse_machine_untrusted(fields.raw("machine")) if fields.has("machine") else None,
         envelopes=tuple(filter(None, fields.items("envelopes", ANNOUNCED_ENVELOPES_MAX, _parse_envelope))),
         plan=_parse_plan(fields) if fields.has("plan") else b"",
+        time_ms=fields.integer("time", 0, MS_MAX) if fields.has("time") else 0,
     )
 
 

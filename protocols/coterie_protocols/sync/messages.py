@@ -152,6 +152,8 @@ class Announcement:
     envelopes: tuple[Envelope, ...] = ()
     plan: bytes = b""
     """The compressed plan of a run that the sender has just submitted, if it is small."""
+    time_ms: int = 0
+    """The sender's system time in Unix milliseconds, or 0 if its release does not report it."""
 
 
 MACHINE_CHARS_MAX: Final = 256

@@ -6,9 +6,19 @@ from itertools import pairwise
 import pytest
 
 from coterie_protocols.clock.event import Event
-from coterie_protocols.clock.ops import Cancel, MissedRunPolicy, OverlapPolicy, Register, Submit, TriggerKey, Unregister
+from coterie_protocols.clock.ops import (
+    Cancel,
+    MissedRunPolicy,
+    OverlapPolicy,
+    Register,
+    Role,
+    Submit,
+    TriggerKey,
+    Unregister,
+)
 from coterie_protocols.clock.submission import RunFacts
 from coterie_protocols.effects import Effect, Reply, StartWorkflow
+from coterie_protocols.presence.member_clocks import READING_AGE_S_MAX, MemberClocks
 from coterie_protocols.scheduling.assignment import hash_task, rank
 from coterie_protocols.scheduling.workflow_starter import ATTEMPTS_MAX, CATCH_UP_MAX, RETRY_S, SYNC_GRACE_PERIOD_S
 from coterie_protocols.stimuli import RegistrationChanged, RunSubmitted, TriggerFilteredOut
@@ -18,6 +28,7 @@ from protocols.replica_harness import ReplicaHarness, Timed, of, scheduling, unt
 MINUTE_MS = 60_000
 EVERY_MINUTE = (("* * * * *", "UTC"),)
 NOWHERE = spec("t", labels=("nowhere",))
+HOUR_MS = 60 * MINUTE_MS
 T0 = 1_700_000_040_000
 """A timestamp on a minute boundary."""
 
@@ -241,6 +252,60 @@ def test_wall_clock_jump_starts_no_run_twice(jump_s: int) -> None:
             stage._wall_ms -= 1000 * jump_s
     assert len(seen) == len(set(seen))
     assert {tick(1), tick(2), tick(3), tick(5), tick(6)} <= set(seen)
+
+
+# -- clocks that disagree -----------------------------------------------------------------------------------------
+
+
+@pytest.mark.parametrize(
+    ("others_ms", "lead_ms"),
+    [
+        ([], 0),
+        ([-MINUTE_MS], 0),
+        ([-HOUR_MS], HOUR_MS),
+        ([HOUR_MS], 0),
+        ([HOUR_MS, HOUR_MS], -HOUR_MS),
+        ([-HOUR_MS, 0], 0),
+        ([-HOUR_MS, -2 * HOUR_MS], HOUR_MS),
+        ([1000 - T0], 0),  # a clock that was never set
+    ],
+)
+def test_lead_is_measured_against_the_median_clock(others_ms: list[int], lead_ms: int) -> None:
+    clocks = MemberClocks()
+    for number, offset_ms in enumerate(others_ms, 2):
+        clocks.record(key(number).peer_id, T0 + offset_ms, 5.0)
+    assert clocks.compute_lead_ms(T0 + 100_000, 105.0, lambda _: True) == lead_ms
+    assert clocks.compute_lead_ms(T0 + int(1000 * READING_AGE_S_MAX), 5.0 + READING_AGE_S_MAX, lambda _: True) == 0
+
+
+@pytest.mark.parametrize("missed", ["skip", "latest", "all"])
+def test_peer_that_starts_with_a_fast_clock_follows_the_other_member(missed: MissedRunPolicy) -> None:
+    stage = make_harness(register(missed, shared=True), members=2, wall_ms=T0 + 3 * HOUR_MS)
+    stage.announce(2, time_ms=T0 + int(1000 * stage.now))
+    for minute in (1, 2):
+        happened = stage.wait(60.0)
+        assert [trigger_key for _, trigger_key in starts(happened)] == [tick(minute)]
+        launch(stage, happened)
+
+
+@pytest.mark.parametrize(("role", "offset_ms"), [("observe", -HOUR_MS), ("work", HOUR_MS)])
+def test_observers_cannot_delay_and_workers_cannot_advance_a_schedule(role: Role, offset_ms: int) -> None:
+    pen = EventBuilder()
+    pen.join(2, role)
+    pen.join(3, role)
+    pen.write(1, register(), time_ms=T0)
+    stage = ReplicaHarness(pen, 1, scheduling(slots=0), wall_ms=T0)
+    for peer in (2, 3):
+        stage.announce(peer, time_ms=T0 + offset_ms)
+    assert starts(stage.wait(70.0)) == [(60.0, tick(1))]
+
+
+def test_registration_from_a_fast_clock_still_catches_up_missed_times() -> None:
+    pen = EventBuilder()
+    pen.write(1, register(), time_ms=T0 + 3 * HOUR_MS)
+    pen.write(1, replace(submit(NOWHERE), event="schedule", trigger_key=TriggerKey("nightly", tick(1))))
+    stage = ReplicaHarness(pen, 1, scheduling(slots=0), wall_ms=T0 + 150_000)
+    assert list(stage.replica.starter.due) == [TriggerKey("nightly", tick(2))]
 
 
 # -- runs that follow runs ----------------------------------------------------------------------------------------
