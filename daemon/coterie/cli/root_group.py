@@ -81,9 +81,9 @@ class RootGroup(LazyGroup):
             if (names := [name for name in commands if name not in EVERYDAY + RARE])
         }
         width = max(len(name) for name in self.entries if name not in RARE)
-        for heading, names in {"Everyday commands": EVERYDAY, **others}.items():
+        for heading, listed in {"Everyday commands": EVERYDAY, **others}.items():
             with formatter.section(heading):
-                formatter.write_dl([(name.ljust(width), summaries[name]) for name in names])
+                formatter.write_dl([(name.ljust(width), summaries[name]) for name in listed])
         with formatter.section("Shortcuts"):
             formatter.write_dl(list(self.shortcuts.items()), col_max=max(map(len, self.shortcuts)))
         with formatter.section("Rarely needed (see `coterie COMMAND --help`)"):
