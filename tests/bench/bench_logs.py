@@ -59,7 +59,7 @@ async def measure_durations(folder: Path, lines: int) -> tuple[float, float, flo
     cat_s = time.perf_counter() - start_time
     heads = ("", MASK, f"echo '::add-matcher::{folder / 'matcher.json'}'\n    ")
     tasks = [bench.make_task(make_single_job_workflow(f"- run: |\n    {head}cat {text}")) for head in heads]
-    async with bench.runner.ready():
+    async with bench.jobs.prepare():
         plain, masked, matched = [await time_task(bench, logs, task, lines) for task in tasks]
     return plain, masked, matched, cat_s
 

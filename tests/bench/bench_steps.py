@@ -60,7 +60,7 @@ async def measure_durations(folder: Path, rounds: int) -> tuple[list[float], lis
     shells: list[float] = []
     jobs: list[float] = []
     runs: list[float] = []
-    async with bench.runner.ready():
+    async with bench.jobs.prepare():
         for _ in range(rounds):
             one = await time_task(bench, head + make_job("it", 1), "job")
             shells.append(time_bare_shell(folder, STEPS) / STEPS)

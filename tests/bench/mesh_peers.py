@@ -22,7 +22,6 @@ if __name__ == "__main__":
 
 from coterie.app.event_loop import BootClock
 from coterie.app.log import configure_log
-from coterie.cluster.triggers.launcher import WorkflowLauncher
 from coterie.network.adapter import Libp2pNetwork, open_network
 from coterie.network.settings import NetworkSettings
 from coterie.peer.blob_fetcher import BlobFetcher
@@ -35,6 +34,7 @@ from coterie_protocols.replica.replica import Replica
 from coterie_protocols.replica.settings import ReplicaSettings
 from coterie_protocols.scheduling.settings import SchedulerSettings
 from coterie_protocols.stimuli import Stimulus
+from simulation.launcher import build_launcher
 from simulation.memory_files import MemoryFiles, UnlimitedQuotas, make_request_handler
 from simulation.memory_store import MemoryStore
 from support.peer_harness import FakeRunner
@@ -53,8 +53,7 @@ async def run_member(
     settings = ReplicaSettings("member", SchedulerSettings(frozenset(), 1))
     replica = Replica(key, coterie, store, settings, random.Random(seed))
     replica.load(store.replay())
-    launcher = WorkflowLauncher(files, key)
-    peer = Peer(replica, store, FakeRunner(), files, files, launcher, unix_ms, PeerSettings())
+    peer = Peer(replica, store, files, files, unix_ms, PeerSettings())
 
     async def deliver(stimulus: Stimulus) -> None:
         await peer.deliver(stimulus)
@@ -67,7 +66,7 @@ async def run_member(
     async with open_network(key, listen, deliver, make_request_handler(files), is_member) as network:
         async with trio.open_nursery() as nursery:
             copies = BlobFetcher(files, network, lambda: tuple(replica.state.members), peer.is_alive, UnlimitedQuotas())
-            nursery.start_soon(peer.run, network, copies)
+            nursery.start_soon(peer.run, network, copies, FakeRunner(), build_launcher(peer, copies))
             yield network
             nursery.cancel_scope.cancel()
 

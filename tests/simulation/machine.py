@@ -23,7 +23,7 @@ from coterie_protocols.replica.finality.promises import FORGOTTEN_PROMISES
 from coterie_protocols.replica.replica import Replica
 from coterie_protocols.replica.settings import ReplicaSettings
 from coterie_protocols.stimuli import Instant, Stimulus
-from simulation.launcher import FakeLauncher
+from simulation.launcher import build_launcher
 from simulation.memory_files import MemoryFiles, UnlimitedQuotas, make_request_handler
 from simulation.memory_store import MemoryStore
 from simulation.network import Medium, MemoryNetwork
@@ -182,13 +182,14 @@ class Machine:
         self.network = network
         copies = BlobFetcher(self.files, network, lambda: tuple(members.members), peer.is_alive, UnlimitedQuotas())
         self.blob_fetcher = copies
+        runner = FakeRunner(self.name, self.settings.work, self.settings.seed, self._journal, self._medium)
         network.rise()
         failed = False
         try:
             async with trio.open_nursery() as self._nursery:
                 self._nursery.start_soon(network.run)
                 self._nursery.start_soon(copies.run)
-                self._nursery.start_soon(peer.run, network, copies)
+                self._nursery.start_soon(peer.run, network, copies, runner, build_launcher(peer, copies))
                 for companion in self.companions:
                     self._nursery.start_soon(companion, peer)
         except* StoreFailed:
@@ -212,11 +213,9 @@ class Machine:
         replica.clock.start_from(self.store.get_checkpoints(), self.store.get_partial_snapshot())
         replica.load(self.store.replay(), self.killed_during)
         replica.peer_exchange.restore(known_peer.record for known_peer in self.book.list_peers() if known_peer.record)
-        runner = FakeRunner(self.name, settings.work, settings.seed, self._journal, self._medium)
-        launcher = FakeLauncher()
         keep_days = None if settings.keep_s is None else settings.keep_s / 86_400
         shell = PeerSettings(keep_days=keep_days, known_days=settings.known_s / 86_400)
-        return Peer(replica, self.store, runner, self.files, self.files, launcher, self.wall_ms, shell)
+        return Peer(replica, self.store, self.files, self.files, self.wall_ms, shell)
 
     def _end_life(self) -> None:
         self._journal.kill(self.name, self._medium.now())

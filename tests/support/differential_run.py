@@ -19,6 +19,7 @@ from coterie.local.preparation import prepare_local_run
 from coterie.local.request import RunRequest
 from coterie.local.store.directories import LOGS
 from coterie.local.store.run_file import SavedJob, SavedRun
+from coterie.system.wall_clock import unix_ms
 from coterie_protocols.clock.ops import RunId
 from coterie_protocols.scheduling.run_tasks import get_effective_status
 from coterie_protocols.sync.messages import VERSION
@@ -216,9 +217,9 @@ class OneMemberCluster(ServiceHarness):
 @asynccontextmanager
 async def open_cluster(directory: Path, version: int = VERSION, slots: int = 4) -> AsyncGenerator[OneMemberCluster]:
     cluster = OneMemberCluster(directory, slots=slots, version=version, runs_steps=True)
-    assert cluster.runner is not None
-    await cluster.runner.clean()
-    async with cluster.runner.ready(), cluster.peer_harness.start():
+    assert cluster.jobs is not None
+    await cluster.jobs.clean(unix_ms() / 1000)
+    async with cluster.jobs.prepare(), cluster.peer_harness.start():
         with trio.fail_after(RUN_S_MAX):
             yield cluster
 

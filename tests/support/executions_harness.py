@@ -120,7 +120,7 @@ async def _serve(
         fake_daemon,
         ApiServices(
             executions=executions,
-            triggers=TriggerServices(triggers, triggers, triggers),
+            triggers=TriggerServices(triggers, triggers, triggers, triggers),
             overview=FakeOverview(fake_daemon),
             network_reporter=FakeNetworkReporter(),
             dashboard=dashboard,

@@ -26,6 +26,7 @@ from coterie_protocols.stimuli import TaskResult
 from coterie_protocols.sync.message_encoding import decode_announcement_untrusted, decode_frame_untrusted
 from coterie_protocols.sync.messages import HORIZON_PARTS_VERSION, Announcement, Events, Message
 from protocols.builders import EventBuilder, key
+from simulation.launcher import build_launcher
 from simulation.memory_files import MemoryFiles, UnlimitedQuotas
 from simulation.memory_store import MemoryStore
 
@@ -216,27 +217,26 @@ class PeerHarness:
         members = self.replica.state
         self.blobs = blobs or self.files
         self.logs = logs or self.files
-        self.launcher = WorkflowLauncher(self.blobs, self.key)
+        self._runner = runner or self.runner
         self.peer = Peer(
             self.replica,
             self.store,
-            runner or self.runner,
             self.blobs,
             self.logs,
-            self.launcher,
             lambda: self.wall_ms,
             peer or PeerSettings(),
         )
         self.blob_fetcher = BlobFetcher(
             self.blobs, self.network, lambda: tuple(members.members), self.peer.is_alive, UnlimitedQuotas()
         )
+        self.launcher = build_launcher(self.peer, self.blob_fetcher, WorkflowLauncher(self.blobs, self.key).prepare)
 
     @asynccontextmanager
     async def start(self) -> AsyncGenerator[trio.Nursery]:
         """Run the peer within the context."""
         async with trio.open_nursery() as nursery:
             nursery.start_soon(self.blob_fetcher.run)
-            nursery.start_soon(self.peer.run, self.network, self.blob_fetcher)
+            nursery.start_soon(self.peer.run, self.network, self.blob_fetcher, self._runner, self.launcher)
             await trio.testing.wait_all_tasks_blocked()
             yield nursery
             nursery.cancel_scope.cancel()

@@ -6,12 +6,14 @@ from dataclasses import replace
 from pathlib import Path
 from typing import Any
 
-from coterie.cluster.triggers.registry import WorkflowRegistry
+from coterie.cluster.triggers.automatic_runs import AutomaticSubmitter
+from coterie.forge.repositories.commit_workflows import RunStarter
 from coterie.forge.sync.lister import ListRepositories
 from coterie.forge.sync.service import RepositoryService, RepositorySettings
 from coterie_protocols.clock.ops import Submit
 from coterie_protocols.workflow.document import decode_submission_untrusted
 from coterie_protocols.workflow.model import Submission
+from simulation.launcher import do_nothing
 from support.local_singleton_tasks import LocalSingletonTasks
 from support.service_harness import ServiceHarness
 
@@ -28,15 +30,14 @@ class RepositoryHarness:
         environment: Mapping[str, str] | None = None,
         lister: ListRepositories | None = None,
         node: ServiceHarness | None = None,
+        copy_blobs=do_nothing,
         **settings: Any,
     ) -> None:
         self.tmp_path, self.node = tmp_path, node or ServiceHarness(tmp_path / "node")
         self.environment, self._lister = dict(environment or {}), lister
         member = self.node.peer_harness
         self.peer, self.replica = member.peer, member.replica
-        self.registry = WorkflowRegistry(
-            self.peer, self.node.blobs, member.blob_fetcher, member.key, self.node.submitter
-        )
+        self.registry, self._copy_blobs = self.node.build_registry(), copy_blobs
         self._settings = RepositorySettings(tmp_path, 0.05)
         self._services: list[RepositoryService] = []
         self.restart(**settings)
@@ -54,15 +55,10 @@ class RepositoryHarness:
         """Replace the service with one that knows only what is in the clock and on disk."""
         self._settings = replace(self._settings, **settings)
         fetcher = self.node.peer_harness.blob_fetcher
+        automatic = AutomaticSubmitter(self.peer, self._copy_blobs)
+        starter = RunStarter(self.peer, self.registry, automatic, self.node.blobs, self.tmp_path / "commits")
         self.service = RepositoryService(
-            self._settings,
-            self.peer,
-            self.registry,
-            self.node.blobs,
-            fetcher,
-            LocalSingletonTasks(),
-            self._lister,
-            self.environment,
+            self._settings, starter, fetcher, LocalSingletonTasks(), self._lister, self.environment
         )
         self._services.append(self.service)
 
@@ -74,6 +70,9 @@ class RepositoryHarness:
             await poller.poll(batch)
         for owner_poller in self.service.owner_pollers:
             await owner_poller.poll()
+
+    async def trigger(self, request):
+        return await self.node.trigger(request, self.service.dispatcher)
 
     def list_submits(self) -> list[Submit]:
         return [run.submission.op for run in self.replica.state.runs if run.submission]

@@ -10,15 +10,15 @@ import psutil
 import trio
 
 from coterie.peer.artifact_store import BlobArtifactStore
-from coterie.runner.jobs.job_runner import RunnerSettings, filter_environment
-from coterie.runner.runner import LocalRunner
+from coterie.runner.jobs.job_runner import JobRunner, RunnerSettings, filter_environment
+from coterie.runner.runner import LocalRunner, TaskServices
 from coterie.sandbox.isolation.job_processes import Grace
 from coterie.source.tree import pack_source
 from coterie.store.blobs import FileBlobs
 from coterie_protocols.clock.ops import Placement, RunId, Status
 from coterie_protocols.effects import NeedResult, StartTask
 from coterie_protocols.encoding import Cid
-from coterie_protocols.identity import PeerId
+from coterie_protocols.identity import PeerId, SigningKey
 from coterie_protocols.stimuli import TaskResult
 from coterie_protocols.workflow.document import encode_submission
 from coterie_protocols.workflow.model import Json, Submission
@@ -63,10 +63,18 @@ class MemoryLog:
                 await event.wait()
 
 
+async def _keep_values(task, submission, secrets):
+    return submission, secrets
+
+
+NO_SERVICES = TaskServices(_keep_values, lambda task, pause_s: None, None, None)
+"""The services of a machine that has no shared values, debugger, job API or tokens."""
+
+
 class RunnerHarness:
     """A runner in a temporary directory."""
 
-    def __init__(self, directory: Path, settings: RunnerSettings | None = None) -> None:
+    def __init__(self, directory: Path, settings: RunnerSettings | None = None, key: SigningKey | None = None) -> None:
         self.directory = directory
         self.blobs = FileBlobs(directory / "blobs", 10**8)
         self.store = BlobArtifactStore(self.blobs, RUN)
@@ -76,7 +84,8 @@ class RunnerHarness:
             settings = RunnerSettings(name="here", env=filter_environment(os.environ), grace=SHORT_GRACE)
         self.work_dir = directory / "work"
         self.work_dir.mkdir(exist_ok=True)
-        self.runner = LocalRunner(self.work_dir, self.blobs, settings, get_wall_ms)
+        self.jobs = JobRunner(self.work_dir, settings)
+        self.runner = LocalRunner(self.jobs, self.blobs, get_wall_ms, key, NO_SERVICES)
 
     def make_task(
         self,

@@ -6,12 +6,14 @@ from pathlib import Path
 import trio
 
 from coterie.cluster.daemon_service import DaemonService
-from coterie.cluster.requests import SubmitRequest
+from coterie.cluster.requests import SubmitRequest, TriggerRequest
 from coterie.cluster.runs.submission import Submitter
 from coterie.cluster.secrets.value_store import ValueStores
+from coterie.cluster.triggers.manual_triggers import ManualTriggers
+from coterie.cluster.triggers.registry import WorkflowRegistry
 from coterie.cluster.views import RunView
 from coterie.runner.actions.action_sources import ActionSources
-from coterie.runner.jobs.job_runner import RunnerSettings, filter_environment
+from coterie.runner.jobs.job_runner import JobRunner, RunnerSettings, filter_environment
 from coterie.runner.output.logs import FileLogs
 from coterie.runner.runner import LocalRunner
 from coterie.sandbox.isolation.isolation import IsolationSettings
@@ -21,6 +23,7 @@ from coterie_protocols.scheduling.settings import SchedulerSettings
 from coterie_protocols.sync.messages import HORIZON_PARTS_VERSION
 from protocols.builders import EventBuilder, key
 from support.peer_harness import PeerHarness
+from support.runner_harness import NO_SERVICES
 
 OTHER = key(2).peer_id
 WORKFLOW_TEXT = """
@@ -54,12 +57,12 @@ class ServiceHarness:
         """With `runs_steps`, jobs are really executed, without a sandbox."""
         blobs = BlobStore(tmp_path / "blobs", 10_000_000)
         logs = FileLogs(tmp_path / "logs", 1_000_000, unix_ms)
-        runner, scheduler = None, None
+        self.jobs, runner, scheduler = None, None, None
         if runs_steps:
             settings = RunnerSettings("home", filter_environment(os.environ), isolation=IsolationSettings("host"))
-            runner = LocalRunner(tmp_path / "work", blobs, settings, unix_ms, key(number))
+            self.jobs = JobRunner(tmp_path / "work", settings)
+            runner = LocalRunner(self.jobs, blobs, unix_ms, key(number), NO_SERVICES)
             scheduler = SchedulerSettings(frozenset(labels), slots, settle_s=0, group_settle_s=0)
-        self.runner = runner
         self.peer_harness = PeerHarness(
             author,
             number,
@@ -91,6 +94,15 @@ class ServiceHarness:
             stopping=self.stopping,
             started_at=0.0,
         )
+
+    def build_registry(self) -> WorkflowRegistry:
+        return WorkflowRegistry(self.peer_harness.peer, self.blobs, self.peer_harness.blob_fetcher, self.submitter)
+
+    async def trigger(self, request: TriggerRequest, dispatcher=None):
+        """Send an event to the registered workflows. Only those of polled repositories need a `dispatcher`."""
+        member = self.peer_harness
+        manual = ManualTriggers(member.peer, self.build_registry(), self.blobs, member.key, dispatcher)
+        return await manual.trigger(request)
 
     async def read_log(
         self, run: str, job: str, attempt: int | None = None, offset: int = 0, follow: bool = False

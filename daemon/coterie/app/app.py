@@ -35,8 +35,9 @@ from coterie.cluster.audit_log import JobAuditLog
 from coterie.network.adapter import Libp2pNetwork, open_network
 from coterie.network.identity_file import load_or_create_identity
 from coterie.peer.fetch_server import create_fetch_handler, create_log_finder
+from coterie.runner.containers.engine import Engine, NoEngine
 from coterie.runner.job_helpers.runner_program import detect_runner_labels
-from coterie.runner.runner import LocalRunner
+from coterie.runner.jobs.job_runner import JobRunner
 from coterie.settings.reloader import SettingsReloader
 from coterie.settings.settings import Settings
 from coterie.store.blobs.blob_store import BlobStore
@@ -105,12 +106,12 @@ async def _run(settings: Settings, key: SigningKey, membership: MembershipRecord
     blobs = BlobStore(settings.data_dir / "blobs", settings.blob_bytes_max)
     audit_log = JobAuditLog.in_directory(settings.data_dir, unix_ms)
     job_settings = build_daemon_runner_settings(settings, membership, audit_log)
-    runner = LocalRunner(settings.data_dir / "work", blobs, job_settings, unix_ms, key)
+    jobs = JobRunner(settings.data_dir / "work", job_settings)
     try:
-        if killed := await runner.clean():
+        if killed := await jobs.clean(unix_ms() / 1000):
             log.warning("killed processes left by a previous daemon", processes=killed)
-        async with runner.ready() as isolation:
-            engine = await runner.find_engine()
+        async with jobs.prepare() as isolation:
+            engine = await _find_engine(jobs)
             log.info("job isolation", by=str(isolation), containers=str(engine or "none"))
             isolation_status = build_isolation_view(isolation, settings.slots)
             if isolation_status.problem:
@@ -118,7 +119,7 @@ async def _run(settings: Settings, key: SigningKey, membership: MembershipRecord
             runner_labels = detect_runner_labels(settings.github.runner_dir)
             labels = (*isolation.labels, *((CONTAINERS_LABEL,) if engine else ()), *runner_labels)
             machine = MachineProfile(membership, isolation, labels)
-            components = build_components(settings, key, machine, store, blobs, runner)
+            components = build_components(settings, key, machine, store, blobs, jobs)
             await _open_resources(
                 settings, key, membership, components, DaemonControl(notify, stop_requested, reloader)
             )
@@ -133,6 +134,13 @@ async def _run(settings: Settings, key: SigningKey, membership: MembershipRecord
         blobs.close()
         store.close()
     log.info("stopped")
+
+
+async def _find_engine(jobs: JobRunner) -> Engine | None:
+    try:
+        return await jobs.engines.find()
+    except NoEngine:
+        return None
 
 
 async def _open_resources(

@@ -17,8 +17,6 @@ from coterie.app.peer_settings import (
 )
 from coterie.app.pending_join import store_invitation_contacts
 from coterie.app.snapshot_file import SnapshotFile
-from coterie.cluster.secrets.job_values import JobValueResolver
-from coterie.cluster.secrets.shared_store import SharedStore
 from coterie.cluster.triggers.launcher import WorkflowLauncher
 from coterie.engine.service.prometheus import EngineMetrics
 from coterie.engine.service.service import ExecutionService
@@ -30,8 +28,8 @@ from coterie.peer.named_submitters import SubmitterResolver
 from coterie.peer.peer import Peer, PeerSettings
 from coterie.peer.task_log import ExecutionLog
 from coterie.peer.unfinished_tasks import UnfinishedTasks
+from coterie.runner.jobs.job_runner import JobRunner
 from coterie.runner.output.logs import FileLogs
-from coterie.runner.runner import LocalRunner
 from coterie.settings.settings import Settings
 from coterie.store.blobs.blob_store import BlobStore
 from coterie.store.blobs.source_chunks import StoredSourceChunks
@@ -61,7 +59,7 @@ class DaemonComponents:
     submitters: SubmitterResolver
     quotas: DiskQuotas
     snapshot: SnapshotFile
-    runner: LocalRunner
+    jobs: JobRunner
     source_chunks: StoredSourceChunks
     uploads: UploadProgress = field(default_factory=UploadProgress)
 
@@ -72,7 +70,7 @@ def build_components(
     machine: MachineProfile,
     store: SqliteStore,
     blobs: BlobStore,
-    runner: LocalRunner,
+    jobs: JobRunner,
 ) -> DaemonComponents:
     """Build the components and load the stored state."""
     membership = machine.membership
@@ -102,8 +100,7 @@ def build_components(
     launcher = WorkflowLauncher(blobs, key, settings.skip_other_platforms)
     peer_settings = PeerSettings(inbox_max=settings.inbox_max, keep_days=days)
     checks = SubprocessVerifier()
-    peer = Peer(replica, store, runner, blobs, logs, launcher, unix_ms, peer_settings, checks, unfinished)
-    runner.resolve_shared_values = JobValueResolver(SharedStore(replica, key), peer).resolve_when_readable
+    peer = Peer(replica, store, blobs, logs, unix_ms, peer_settings, checks, unfinished)
     executions, tracing = _build_executions(settings, blobs, peer)
     quotas = DiskQuotas(
         settings.data_dir / "room.db",
@@ -124,7 +121,7 @@ def build_components(
         submitters,
         quotas,
         snapshot,
-        runner,
+        jobs,
         StoredSourceChunks(blobs),
     )
 

@@ -44,7 +44,7 @@ def _apply_job_settings(
     machine = components.machine
     settings = apply_join_defaults(settings, machine.membership)
     job_settings = build_daemon_runner_settings(settings, machine.membership, audit_log)
-    components.runner.configure(job_settings)
+    components.jobs.configure(job_settings)
     components.logs.log_bytes_max = settings.log_bytes_max
     components.submitters.set_policy(settings.policy.to_policy())
     components.quotas.set_limit(settings.policy.limits.disk)

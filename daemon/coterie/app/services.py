@@ -26,12 +26,15 @@ from coterie.cluster.overview.overview import OverviewService
 from coterie.cluster.runs.discovered import DiscoveredRuns
 from coterie.cluster.runs.links import RunLinks
 from coterie.cluster.runs.submission import Submitter
+from coterie.cluster.secrets.job_values import JobValueResolver
 from coterie.cluster.secrets.shared_service import SharedValueService
 from coterie.cluster.secrets.shared_store import SharedStore
 from coterie.cluster.secrets.value_store import ValueStores
 from coterie.cluster.shared_blobs import SharedBlobs
 from coterie.cluster.singleton_tasks import ClusterSingletonTasks
 from coterie.cluster.tasks.tasks import TaskService
+from coterie.cluster.triggers.automatic_runs import AutomaticSubmitter, TriggerLauncher
+from coterie.cluster.triggers.manual_triggers import ManualTriggers
 from coterie.cluster.triggers.registry import WorkflowRegistry
 from coterie.cluster.triggers.views import TriggerServices
 from coterie.dashboard.dashboard import Dashboard
@@ -41,7 +44,9 @@ from coterie.forge.relay.handshake import RELAY_SERVICE
 from coterie.forge.relay.issuer import RelayTokenIssuer
 from coterie.forge.relay.server import RelayServer
 from coterie.forge.reporting.reporter import CommitReportingService, ReportingSettings
+from coterie.forge.repositories.commit_workflows import RunStarter
 from coterie.forge.runners.runner_queues import RunnerQueues
+from coterie.forge.status import ForgeStatus
 from coterie.forge.sync.mirrors import Mirrors
 from coterie.forge.sync.poller import DiscoveryRules
 from coterie.forge.sync.service import RepositoryService, RepositorySettings
@@ -60,6 +65,7 @@ from coterie.retention.collector import BlobCollector
 from coterie.retention.disk import DiskService
 from coterie.retention.inventory import Inventory
 from coterie.runner.plans import RunPlanCache
+from coterie.runner.runner import LocalRunner, TaskServices
 from coterie.settings.reloader import BackgroundTask, SettingsReloader
 from coterie.settings.settings import Settings
 from coterie.system.wall_clock import unix_ms
@@ -113,10 +119,14 @@ def build_services(
     )
     runner_configs = [entry.to_queue_settings() for entry in settings.github.runners]
     queues = RunnerQueues(runner_configs, peer, daemon.submitter, singleton_tasks, settings.name)
-    registered = WorkflowRegistry(peer, components.blobs, blob_fetcher, key, daemon.submitter)
-    repositories = RepositoryService(
-        _build_repository_settings(settings), peer, registered, components.blobs, blob_fetcher, singleton_tasks
-    )
+    registered = WorkflowRegistry(peer, components.blobs, blob_fetcher, daemon.submitter)
+    copier = build_copier(peer.replica, network.streams, network.connected, blob_fetcher)
+    network.streams.register(COPY_SERVICE, copier.handle_stream)
+    automatic = AutomaticSubmitter(peer, copier.copy)
+    starter = RunStarter(peer, registered, automatic, components.blobs, settings.data_dir / "commits")
+    repositories = RepositoryService(_build_repository_settings(settings), starter, blob_fetcher, singleton_tasks)
+    launcher = TriggerLauncher(automatic, blob_fetcher, components.launcher.prepare, repositories.refresh_workflow)
+    manual = ManualTriggers(peer, registered, components.blobs, key, repositories.dispatcher)
     app = _read_app_key(settings)
     reporting_settings = ReportingSettings(settings.github.owners if settings.github.report else (), app)
     reporting = CommitReportingService(
@@ -128,14 +138,9 @@ def build_services(
         get_run_url=links.get_url,
         update_comment=commenter.update,
     )
-    copier = build_copier(peer.replica, network.streams, network.connected, blob_fetcher)
-    network.streams.register(COPY_SERVICE, copier.handle_stream)
-    peer.copy_blobs = copier.copy
     relay_dir = settings.data_dir / "relay"
     relay = RelayServer(peer, RunPlanCache(components.blobs), blob_fetcher, repositories.find_access, relay_dir, app)
     network.streams.register(RELAY_SERVICE, relay.handle_stream)
-    components.runner.set_token_issuer(RelayTokenIssuer(relay, network.streams))
-    repositories.unreported, repositories.runner_queues = reporting.problems, queues.list_views
     notifications = ReloadableNotifications(reloader, partial(_build_notifications, peer, explainer, singleton_tasks))
     coterie_metrics = AlertMetrics(peer.replica, settings.data_dir, unix_ms)
     for metrics in (ReachabilityMetrics(network.report), coterie_metrics, DiskMetrics(inventory), queues):
@@ -144,15 +149,20 @@ def build_services(
     shared_store = SharedStore(peer.replica, key)
     tasks = TaskService(peer, components.blobs, blob_fetcher)
     job_api = JobApiServer(tasks, lambda: components.submitters.policy)
-    components.runner.set_job_api(job_api)
     audit_log = JobAuditLog.in_directory(settings.data_dir, unix_ms)
     paused_jobs = PausedJobs(peer, audit_log, lambda: components.submitters.policy, unix_ms, stopping)
-    components.runner.create_debugger = paused_jobs.create_debugger
+    task_services = TaskServices(
+        JobValueResolver(shared_store, peer).resolve_when_readable,
+        paused_jobs.create_debugger,
+        job_api,
+        RelayTokenIssuer(relay, network.streams),
+    )
+    runner = LocalRunner(components.jobs, components.blobs, unix_ms, key, task_services)
     shells = ShellTunnels(paused_jobs, network.streams)
     network.streams.register(SHELL_SERVICE, shells.handle_stream)
     services = ApiServices(
         executions=components.executions,
-        triggers=TriggerServices(registered, repositories, repositories),
+        triggers=TriggerServices(registered, manual, repositories, ForgeStatus(repositories, reporting, queues)),
         discovery=network,
         blobs=_build_shared_blobs(reloader, components, network),
         network_reporter=network,
@@ -176,7 +186,7 @@ def build_services(
         collector.run,
         job_api.run,
         paused_jobs.run,
-        partial(peer.run, network, blob_fetcher),
+        partial(peer.run, network, blob_fetcher, runner, launcher),
         partial(components.quotas.report_changes, peer.deliver, peer.replica.members.get_name),
         older_releases.run,
         SecretResealer(peer, components.blobs, key).run,

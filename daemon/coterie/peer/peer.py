@@ -4,9 +4,8 @@
 are handled synchronously, so no task ever sees a replica that is ahead of its store.
 """
 
-import gc
-from collections.abc import Awaitable, Callable, Mapping, Sequence
-from dataclasses import dataclass, replace
+from collections.abc import Callable, Mapping, Sequence
+from dataclasses import dataclass
 from functools import partial
 from importlib.metadata import version
 from typing import Final, assert_never
@@ -18,7 +17,7 @@ from coterie.peer.blob_fetcher import BlobFetcher
 from coterie.peer.blob_watcher import BlobWatcher
 from coterie.peer.event_streams import EventStreams
 from coterie.peer.history import HistoryRetention
-from coterie.peer.inbox import Inbox, is_bulk
+from coterie.peer.inbox import Inbox
 from coterie.peer.inline_plans import compress_plan
 from coterie.peer.metrics import Metrics
 from coterie.peer.pending_requests import PendingRequests
@@ -31,7 +30,7 @@ from coterie.ports.network import Network
 from coterie.ports.tasks import Launcher, Logs, Runner
 from coterie.system.changes import ChangeNotifier
 from coterie_protocols.clock.event import Event
-from coterie_protocols.clock.ops import Claim, Note, Register, Role, RunId, Submit, Unregister, get_referenced_blobs
+from coterie_protocols.clock.ops import Claim, Note, Register, Role, RunId, Submit, Unregister
 from coterie_protocols.effects import (
     Broadcast,
     DiscardStagedEvents,
@@ -65,10 +64,8 @@ from coterie_protocols.effects import (
     WatchBlob,
 )
 from coterie_protocols.encoding import Cid
-from coterie_protocols.errors import BadMessage, UserError
 from coterie_protocols.identity import PeerId
 from coterie_protocols.replica.replica import Replica
-from coterie_protocols.scheduling.workflow_starter import SCHEDULE
 from coterie_protocols.stimuli import (
     ApprovalDecided,
     DeadlineReached,
@@ -84,7 +81,6 @@ from coterie_protocols.stimuli import (
     ShutdownStarted,
     Stimulus,
     SuccessorChosen,
-    TriggerFilteredOut,
     VotersChosen,
 )
 
@@ -121,10 +117,8 @@ class Peer:
         self,
         replica: Replica,
         store: Store,
-        runner: Runner,
         blobs: Blobs,
         logs: Logs,
-        launcher: Launcher,
         wall_ms: Callable[[], int],
         settings: PeerSettings,
         verifier: SignatureVerifier | None = None,
@@ -137,11 +131,6 @@ class Peer:
         self._store = store
         replica.persistence.restore_group_key(bytes.fromhex(store.get_metadata(GROUP_KEY_METADATA_KEY) or ""))
         replica.persistence.restore_promises(bytes.fromhex(store.get_metadata(PROMISES_KEY) or ""))
-        self._launcher = launcher
-        self.refresh_workflow: Callable[[str], Awaitable[None]] | None = None
-        """Registers a workflow again from its repository's newest commit, before a scheduled run starts."""
-        self.copy_blobs: Callable[[Sequence[Cid]], Awaitable[None]] | None = None
-        """Has another member store blobs, before an automatic run refers to them."""
         self._wall_ms = wall_ms
         self._settings = settings
         self._inbox = Inbox(settings.inbox_max, verifier)
@@ -150,7 +139,6 @@ class Peer:
         self.workers = WorkerTasks(replica, blobs, self._requests.request, self.deliver)
         self._tasks = RunningTasks(
             replica,
-            runner,
             blobs,
             logs,
             wall_ms,
@@ -191,10 +179,14 @@ class Peer:
     def _get_name(self, peer: PeerId) -> str:
         return "this machine" if peer == self.replica.me else self.replica.members.get_name(peer)
 
-    async def run(self, network: Network, blob_fetcher: BlobFetcher) -> None:
-        """Run until cancelled. Store errors propagate, because a peer that cannot save events must stop."""
+    async def run(self, network: Network, blob_fetcher: BlobFetcher, runner: Runner, launcher: Launcher) -> None:
+        """Run until cancelled, executing effects through these adapters, which may themselves make requests.
+
+        Store errors propagate, because a peer that cannot save events must stop.
+        """
         async with trio.open_nursery() as nursery:
-            self._network, self._copies, self._nursery = network, blob_fetcher, nursery
+            self._network, self._blob_fetcher, self._nursery = network, blob_fetcher, nursery
+            self._runner, self._launcher = runner, launcher
             self._blob_watcher = BlobWatcher(blob_fetcher.estimate_missing_bytes, self.deliver)
             draining = bool(self._store.get_metadata(DRAIN_KEY))
             self._execute(
@@ -204,8 +196,6 @@ class Peer:
             while True:
                 stimuli = await self._inbox.receive_batch(self.replica.deadline(self.now())) or (DeadlineReached(),)
                 self._handle(stimuli)
-                if any(map(is_bulk, stimuli)):
-                    gc.freeze()  # history is long-lived, and scanning it adds a tenth to the cost of ingesting it
                 if self.replica.local.has_stopped and not self._tasks:
                     self._idle.set()
 
@@ -288,15 +278,15 @@ class Peer:
             case UseAliases():
                 self._network.use_aliases(effect.aliases)
             case StartTask():
-                self._tasks.start(effect, self._copies, self._nursery)
+                self._tasks.start(effect, self._runner, self._blob_fetcher, self._nursery)
             case StopTask():
-                self._tasks.stop(effect)
+                self._tasks.stop(effect, self._runner)
             case StartWorkflow():
-                self._nursery.start_soon(self._launch, effect)
+                self._nursery.start_soon(self._launcher.launch, effect)
             case FetchBlobs():
-                self._copies.prefetch(effect.blobs, effect.sources, effect.member)
+                self._blob_fetcher.prefetch(effect.blobs, effect.sources, effect.member)
             case KeepPlan():
-                self._copies.keep_plan(effect.compressed)
+                self._blob_fetcher.keep_plan(effect.compressed)
             case WatchBlob():
                 self._blob_watcher.watch(effect, self._nursery)
             case RememberAddresses():
@@ -319,7 +309,7 @@ class Peer:
             case Prune():
                 self._nursery.start_soon(self.history.prune)
             case ViewChanged():
-                self._tasks.forward_cancellations(effect.run)
+                self._tasks.forward_cancellations(effect.run, self._runner)
                 self.changes.notify(effect.run)
             case _:
                 assert_never(effect)
@@ -353,31 +343,6 @@ class Peer:
         if not (effect.is_voluntary and self._requests.has_pending):
             self.removed.set()
 
-    # -- registered workflows --------------------------------------------------------------------------------------
-
-    async def _launch(self, start: StartWorkflow) -> None:
-        """Submit a run of a registered workflow. After a failure, this peer and others retry it."""
-        workflow, trigger_key = start.trigger_key.workflow, start.trigger_key.key
-        try:
-            if start.event == SCHEDULE and self.refresh_workflow is not None:
-                await self.refresh_workflow(workflow)
-                registration = self.replica.coterie.registrations.get(workflow)
-                has_run = self.replica.runs.find_by_trigger(start.trigger_key) is not None
-                if registration is None or has_run or start.subject not in dict(registration.op.schedules):
-                    return
-                start = replace(start, register=registration.op, author=registration.header.author)
-            required_blobs = (start.register.workflow,) if start.plan is None else (start.register.workflow, start.plan)
-            await self._copies.require(required_blobs, (start.author,), member=start.author)
-            submit = self._launcher.prepare(start, self.replica)
-            if submit is None:
-                await self.deliver(TriggerFilteredOut(start.trigger_key))
-                return
-            run = await self.submit_automatic(submit)
-        except (UserError, BadMessage) as error:
-            log.warning("registered workflow not started", workflow=workflow, occasion=trigger_key, reason=str(error))
-        else:
-            log.info("registered workflow started", workflow=workflow, occasion=trigger_key, run=run)
-
     # -- requests -------------------------------------------------------------------------------------------------
 
     async def submit(self, op: Submit) -> RunId:
@@ -386,13 +351,6 @@ class Peer:
         run = await self._requests.request(lambda request_id: RunSubmitted(request_id, op, inline_plan))
         assert run is not None, "a submitted run has an ID"
         return run
-
-    async def submit_automatic(self, op: Submit) -> RunId:
-        """Submit a run that has to survive the failure of this machine, because no user would submit it again."""
-        if self.copy_blobs is not None:
-            await self.copy_blobs(get_referenced_blobs(op))
-        existing = self.replica.runs.find_by_trigger(op.trigger_key) if op.trigger_key else None
-        return existing.id if existing else await self.submit(op)  # another member may have been faster
 
     async def cancel(self, run: RunId, reason: str) -> RunId:
         """Request the cancellation of a run. Raise UserError on failure."""

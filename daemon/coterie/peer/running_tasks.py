@@ -26,6 +26,7 @@ from coterie_protocols.errors import TryLater, UserError
 from coterie_protocols.identity import PeerId
 from coterie_protocols.policy import DeniedByPolicy
 from coterie_protocols.replica.replica import Replica
+from coterie_protocols.results import RUN_CANCELLED
 from coterie_protocols.stimuli import TaskEnded, TaskResult
 from coterie_protocols.workflow.sealed_secrets import NotARecipient
 
@@ -46,7 +47,6 @@ class RunningTasks:
     """The tasks running on this machine, by claim. Each ends with a `TaskEnded` stimulus, whatever its outcome."""
 
     replica: Replica
-    runner: Runner
     blobs: Blobs
     logs: Logs
     wall_ms: Callable[[], int]
@@ -66,33 +66,33 @@ class RunningTasks:
     def __len__(self) -> int:
         return len(self._scopes)
 
-    def start(self, task: StartTask, blob_fetcher: BlobFetcher, nursery: trio.Nursery) -> None:
+    def start(self, task: StartTask, runner: Runner, blob_fetcher: BlobFetcher, nursery: trio.Nursery) -> None:
         """Start a task in `nursery`."""
         scope = self._scopes[task.claim] = trio.CancelScope()
         self._tasks[task.claim] = task
-        nursery.start_soon(self._run, task, blob_fetcher, scope)
+        nursery.start_soon(self._run, task, runner, blob_fetcher, scope)
         self.metrics.record_task_start()
         self.metrics.jobs.record_start(task, self.replica.runs, self.wall_ms())
         log_start(task)
 
-    def stop(self, effect: StopTask) -> None:
+    def stop(self, effect: StopTask, runner: Runner) -> None:
         """Cancel a task, gracefully if the effect requests it."""
         scope = self._scopes.get(effect.claim)
         if scope is None:
             return  # the task has just finished, and its `TaskEnded` is queued
         self._stops[effect.claim] = effect
         self.workers.stop(effect)
-        if effect.is_graceful and self.runner.interrupt(effect.claim, effect.reason):
+        if effect.is_graceful and runner.interrupt(effect.claim, effect.reason):
             self._cleaning_up.add(effect.claim)
         else:
             scope.cancel()
 
-    def forward_cancellations(self, run_id: RunId | None) -> None:
+    def forward_cancellations(self, run_id: RunId | None, runner: Runner) -> None:
         """Let the run's jobs that survived a cancellation evaluate their `if` again, since only the runner can."""
         for task in self._tasks.values():
             run = self.replica.runs.get(task.run) if task.run == run_id else None
             if run is not None and (cancel := self.replica.runs.get_survived_cancel(run, task.task)) is not None:
-                self.runner.cancel_workflow(task.claim, cancel.reason or "the run was cancelled")
+                runner.cancel_workflow(task.claim, cancel.reason or RUN_CANCELLED)
 
     def prepare_shutdown(self) -> None:
         """Prepare for daemon shutdown. Cancel the tasks that are cleaning up, since their results are not needed."""
@@ -102,14 +102,14 @@ class RunningTasks:
         for claim in self._cleaning_up:
             self._scopes[claim].cancel()
 
-    async def _run(self, task: StartTask, blob_fetcher: BlobFetcher, scope: trio.CancelScope) -> None:
+    async def _run(self, task: StartTask, runner: Runner, blob_fetcher: BlobFetcher, scope: trio.CancelScope) -> None:
         started_ms = self.wall_ms()
         result: TaskResult | None = None
         reason, ineligible = "", False
         store = self._create_artifact_store(task, blob_fetcher)
         try:
             with scope, self._track_unfinished(task):
-                result = await self._execute(task, blob_fetcher, store)
+                result = await self._execute(task, runner, blob_fetcher, store)
         except* Exception as errors:  # includes errors raised during cleanup after a cancellation
             user_error = find_user_error(errors)
             if user_error is None:
@@ -168,7 +168,9 @@ class RunningTasks:
         matches = [exact] if exact is not None else self.replica.runs.find(run) if run.isdecimal() else []
         return self.replica.runs.get_artifacts(matches[0]) if len(matches) == 1 else ()
 
-    async def _execute(self, task: StartTask, blob_fetcher: BlobFetcher, store: BlobArtifactStore) -> TaskResult:
+    async def _execute(
+        self, task: StartTask, runner: Runner, blob_fetcher: BlobFetcher, store: BlobArtifactStore
+    ) -> TaskResult:
         blobs = (task.plan,) if task.source is None else (task.plan, task.source)
         if INPUT not in task.inputs or task.worker is None:
             for blob in blobs:
@@ -184,12 +186,12 @@ class RunningTasks:
 
         def report(step: str) -> None:
             if task.claim not in self.steps:  # the run may have been cancelled while the blobs were fetched
-                self.forward_cancellations(task.run)
+                self.forward_cancellations(task.run, runner)
             self.steps[task.claim] = step
             self.changes.notify(task.run)
 
         async with self.logs.open(task.run, task.task, task.attempt) as writer:
-            return await self.runner.run(task, writer, report, store)
+            return await runner.run(task, writer, report, store)
 
     def _describe_missing_input(self, task: StartTask, blob: Cid, error: TryLater) -> str:
         """Say which file of the submission is missing, and how to get it back."""

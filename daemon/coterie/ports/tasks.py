@@ -8,10 +8,9 @@ from pathlib import Path
 from typing import TYPE_CHECKING, Protocol
 
 if TYPE_CHECKING:
-    from coterie_protocols.clock.ops import Artifact, Cache, RunId, Submit
+    from coterie_protocols.clock.ops import Artifact, Cache, RunId
     from coterie_protocols.effects import StartTask, StartWorkflow
     from coterie_protocols.encoding import Cid
-    from coterie_protocols.replica.replica import Replica
     from coterie_protocols.stimuli import TaskResult
 
 
@@ -92,13 +91,10 @@ class Runner(Protocol):
 
 
 class Launcher(Protocol):
-    """A builder of submissions from the blobs of registered workflows."""
+    """Starts the runs of registered workflows."""
 
-    def prepare(self, start: StartWorkflow, replica: Replica) -> Submit | None:
-        """Return the run to submit for a trigger, or None if the workflow's filters exclude it.
-
-        Every blob that `start` references is present, except the source tree. Raise UserError or BadMessage on failure.
-        """
+    async def launch(self, start: StartWorkflow) -> None:
+        """Submit the run for a trigger. A failure is only logged, because the replica retries the trigger."""
         ...
 
 

@@ -1,8 +1,7 @@
 """Runs the daemon's tasks on this machine (ports.tasks.Runner)."""
 
 from collections.abc import Awaitable, Callable
-from contextlib import AbstractAsyncContextManager
-from dataclasses import replace
+from dataclasses import dataclass, replace
 from pathlib import Path
 from typing import assert_never
 
@@ -11,10 +10,9 @@ from coterie.ports.debugger import Debugger
 from coterie.ports.job_api import JobApi
 from coterie.ports.relay import TokenIssuer
 from coterie.ports.tasks import ArtifactStore, LogWriter
-from coterie.runner.containers.engine import Engine, NoEngine
 from coterie.runner.jobs.contexts import JobAttempt
 from coterie.runner.jobs.job import JobOutcome
-from coterie.runner.jobs.job_runner import JobRunner, RunnerSettings
+from coterie.runner.jobs.job_runner import JobRunner
 from coterie.runner.output.logs import PrefixedJobLog
 from coterie.runner.output.step_records import StepRecords, StepResult
 from coterie.runner.plans import CachedPlan, RunPlanCache, decrypt_run_values
@@ -22,9 +20,7 @@ from coterie.runner.runs.job_task import JobTask
 from coterie.runner.runs.reservation import Reservation
 from coterie.runner.runs.workflow_instance import MatrixJob, RunValues, WorkflowInstance
 from coterie.runner.runs.workflow_run import RunExecutionRequest, WorkflowRun
-from coterie.sandbox.isolation.isolation import Isolation
-from coterie.sandbox.processes.tracking import kill_orphans
-from coterie.system.disk import DiskFailed, translate_disk_errors
+from coterie.system.disk import DiskFailed
 from coterie.system.exception_groups import find_user_error
 from coterie_protocols.clock.ops import OUTPUTS_MAX, TASKS_MAX, JobReport, Status
 from coterie_protocols.effects import StartTask
@@ -44,67 +40,32 @@ from coterie_protocols.workflow.secret_usage import ScopedValues
 SharedValueResolver = Callable[[StartTask, Submission, ScopedValues], Awaitable[tuple[Submission, ScopedValues]]]
 
 
+@dataclass(frozen=True, slots=True)
+class TaskServices:
+    """What the rest of the daemon provides to the tasks that run on this machine."""
+
+    resolve_shared_values: SharedValueResolver
+    """Applies the shared secrets and environment rules."""
+    create_debugger: Callable[[StartTask, int], Debugger | None]
+    """Returns the debugger of a task, given the pause that its plan asks for."""
+    api: JobApi | None
+    tokens: TokenIssuer | None
+
+
 class LocalRunner:
-    """Runs tasks under `work_dir`. `wall_ms` returns Unix milliseconds, and `key` decrypts the secrets of runs."""
+    """Runs tasks with `jobs`. `wall_ms` returns Unix milliseconds, and `key` decrypts the secrets of runs."""
 
     def __init__(
-        self,
-        work_dir: Path,
-        blobs: Blobs,
-        settings: RunnerSettings,
-        wall_ms: Callable[[], int],
-        key: SigningKey | None = None,
+        self, jobs: JobRunner, blobs: Blobs, wall_ms: Callable[[], int], key: SigningKey | None, services: TaskServices
     ) -> None:
-        self._work_dir = work_dir
+        self._jobs = jobs
         self._blobs = blobs
         self._plans = RunPlanCache(blobs)
-        self._jobs = JobRunner(work_dir, settings)
         self._wall_ms = wall_ms
         self._key = key
-        self.resolve_shared_values: SharedValueResolver | None = None
-        """Applies the shared secrets and environment rules. The daemon sets it once its replica exists."""
-        self.create_debugger: Callable[[StartTask, int], Debugger | None] = lambda _task, _pause_s: None
-        """Returns the debugger of a task, given the pause that its plan asks for. The daemon sets it too."""
+        self._services = services
         self._running: dict[Cid, WorkflowRun] = {}
         self._single_jobs: set[Cid] = set()
-
-    def ready(self) -> AbstractAsyncContextManager[Isolation]:
-        """Return a context that keeps supervisors ready, which saves each task a Python startup.
-
-        Entering it raises IsolationFailed if the required isolation is unavailable.
-        """
-        return self._jobs.prepare()
-
-    def configure(self, settings: RunnerSettings) -> None:
-        """See `JobRunner.configure`."""
-        self._jobs.configure(settings)
-
-    def set_job_api(self, api: JobApi) -> None:
-        """Let the jobs that start from now on submit worker tasks through `api`."""
-        self._jobs.api = api
-
-    def set_token_issuer(self, issuer: TokenIssuer) -> None:
-        """Let the jobs that start from now on get their `github.token` from `issuer`."""
-        self._jobs.tokens = issuer
-
-    async def find_engine(self) -> Engine | None:
-        """Return this machine's container engine, or None if there is none."""
-        try:
-            return await self._jobs.engines.find()
-        except NoEngine:
-            return None
-
-    async def clean(self) -> int:
-        """Kill the processes and remove the files that an earlier daemon left behind. Call this before `run`.
-
-        Return the number of processes that were killed.
-        """
-        with translate_disk_errors(self._work_dir):
-            self._work_dir.mkdir(parents=True, exist_ok=True, mode=0o700)
-        killed = await kill_orphans(self._jobs.tracking)
-        await self._jobs.clean()
-        self._jobs.settings.actions.clean(self._wall_ms() / 1000)
-        return killed
 
     async def run(
         self, task: StartTask, log: LogWriter, report: Callable[[str], None], store: ArtifactStore
@@ -123,8 +84,15 @@ class LocalRunner:
         else:
             observer = _TaskObserver(log, report, self._wall_ms, is_single_job=task.placement == "job")
             source = self._get_source_path(task)
-            debugger = self.create_debugger(task, plan.get_facts(task.placement).pause_s)
-            request = RunExecutionRequest(JobAttempt.from_task(task), workflow, source, store, debugger=debugger)
+            request = RunExecutionRequest(
+                JobAttempt.from_task(task),
+                workflow,
+                source,
+                store,
+                debugger=self._services.create_debugger(task, plan.get_facts(task.placement).pause_s),
+                api=self._services.api,
+                tokens=self._services.tokens,
+            )
             match task.placement:
                 case "job":
                     result = await self._run_job(task, request, observer)
@@ -144,9 +112,7 @@ class LocalRunner:
             return WorkflowInstance(plan.submission, RunValues(variables=plan.submission.variables))
         self._enforce_policy(task, plan)
         values = decrypt_run_values(plan.submission, task.submitter, self._key)
-        if self.resolve_shared_values is None:
-            return WorkflowInstance(plan.submission, values)
-        submission, secrets = await self.resolve_shared_values(task, plan.submission, values.secrets)
+        submission, secrets = await self._services.resolve_shared_values(task, plan.submission, values.secrets)
         return WorkflowInstance(submission, replace(values, secrets=secrets))
 
     def _enforce_policy(self, task: StartTask, plan: CachedPlan) -> None:

@@ -67,6 +67,11 @@ class Repository:
         """The name to which secrets are bound: the hosted name, or the path of an added directory."""
         return self.url if self.host_type == "directory" and self.url else self.name
 
+    @property
+    def is_shared(self) -> bool:
+        """Whether members take turns in polling it. Each machine that watches a clone has its own record."""
+        return self.mode != "watched"
+
     def build_provenance(self) -> Provenance:
         """Return the provenance of a run whose commit no poller has vouched for."""
         return Provenance(self.id, self.host_type, self.url, self.server_url, self.api_url, self.mode == "added")

@@ -20,9 +20,9 @@ async def triggers(harness: ServiceHarness | None, tmp_path: Path) -> TriggerSer
         fake = FakeTriggers()
         fake.registrations.clear()
         fake.directories.clear()
-        return TriggerServices(fake, fake)
+        return TriggerServices(fake, fake, fake)
     member = RepositoryHarness(tmp_path, node=harness)
-    return TriggerServices(member.registry, member.service)
+    return TriggerServices(member.registry, member, member.service)
 
 
 async def test_registrations_are_sorted_by_name_and_replaced(triggers: TriggerServices) -> None:
@@ -46,7 +46,7 @@ async def test_an_unregistered_workflow_is_not_found(triggers: TriggerServices) 
 
 async def test_an_event_starts_a_registered_workflow(triggers: TriggerServices) -> None:
     await triggers.registry.register(RegisterRequest(REQUEST, name="nightly"))
-    outcomes = await triggers.registry.trigger(TriggerRequest("push"))
+    outcomes = await triggers.manual.trigger(TriggerRequest("push"))
     assert [outcome.workflow for outcome in outcomes if outcome.run] == ["nightly"]
 
 

@@ -8,7 +8,6 @@ import pytest
 from coterie.cluster.requests import RegisterRequest, RerunRequest, SubmitRequest, TriggerRequest
 from coterie.cluster.secrets.environment_store import EnvironmentStore
 from coterie.cluster.secrets.value_store import ValueStores
-from coterie.cluster.triggers.registry import WorkflowRegistry
 from coterie.cluster.views import EnvironmentView
 from coterie_protocols.clock.ops import RunId
 from coterie_protocols.clock.provenance import Provenance
@@ -109,9 +108,7 @@ async def test_a_triggered_workflow_follows_the_rules_from_its_registration(tmp_
     harness = ServiceHarness(tmp_path, slots=0)
     populate_stores(harness).environments.set("prod", "", MAIN)
     peer_harness = harness.peer_harness
-    registry = WorkflowRegistry(
-        peer_harness.peer, harness.blobs, peer_harness.blob_fetcher, peer_harness.key, harness.submitter
-    )
+    registry = harness.build_registry()
     async with peer_harness.start():
         await registry.register(RegisterRequest(replace(PUSH, event=""), "deploy"))
         for event, payload, names in (
@@ -119,7 +116,7 @@ async def test_a_triggered_workflow_follows_the_rules_from_its_registration(tmp_
             ("push", {"ref": "refs/heads/side"}, {""}),
             ("pull_request", FORK, set[str]()),
         ):
-            (outcome,) = await registry.trigger(TriggerRequest(event, payload, {}, None))
+            (outcome,) = await harness.trigger(TriggerRequest(event, payload, {}, None))
             assert outcome.run is not None, outcome.reason
             assert unseal_secrets(harness, read_submission(harness, outcome.run)).keys() == names
 

@@ -11,7 +11,6 @@ from coterie.cluster.members.older_releases import METADATA_KEY, OldReleaseTrack
 from coterie.cluster.members.secret_resealer import SecretResealer
 from coterie.cluster.members.views import ReadableSecretView
 from coterie.cluster.requests import RegisterRequest, SubmitRequest
-from coterie.cluster.triggers.registry import WorkflowRegistry
 from coterie_protocols.errors import NotFound, UserError
 from coterie_protocols.identity import PeerId
 from coterie_protocols.membership.invitation import invitation_from_text_untrusted
@@ -138,9 +137,7 @@ async def test_registered_secrets_are_resealed_for_the_remaining_members(
     autojump_clock: trio.testing.MockClock, harness: ServiceHarness, tmp_path: Path
 ) -> None:
     peer_harness = harness.peer_harness
-    registry = WorkflowRegistry(
-        peer_harness.peer, harness.blobs, peer_harness.blob_fetcher, peer_harness.key, harness.submitter
-    )
+    registry = harness.build_registry()
 
     def readers() -> frozenset[str]:
         (registration,) = peer_harness.replica.state.registrations.values()

@@ -16,7 +16,6 @@ from coterie.cluster.secrets.job_values import JobValueResolver
 from coterie.cluster.secrets.record_notes import RecordNotes
 from coterie.cluster.secrets.shared_service import SharedValueService
 from coterie.cluster.secrets.shared_store import SharedStore
-from coterie.cluster.triggers.registry import WorkflowRegistry
 from coterie.cluster.views import EnvironmentView
 from coterie.monitoring.health_checks import HealthChecks
 from coterie.runner.plans import decrypt_run_values
@@ -268,15 +267,14 @@ async def test_a_registered_workflow_uses_current_shared_values_in_order_of_prec
 ) -> None:
     async with team.start(ADMIN) as admin:
         harness, local = admin.harness, admin.harness.service.values
-        peer = harness.peer_harness
-        registry = WorkflowRegistry(peer.peer, harness.blobs, peer.blob_fetcher, peer.key, harness.submitter)
+        registry = harness.build_registry()
         local.secrets.set("TOKEN", "", "stale")
         local.variables.set("REGION", "", "bound", APP.name)
         await registry.register(RegisterRequest(replace(PUSH, secrets={"key": "explicit"})))
         await admin.shared.set_value("secret", APP.name, "", "TOKEN", "second")
         await admin.shared.set_value("secret", APP.name, "prod", "KEY", "shared")
         await admin.shared.set_value("variable", "", "", "REGION", "everywhere")
-        (outcome,) = await registry.trigger(TriggerRequest("workflow_dispatch"))
+        (outcome,) = await harness.trigger(TriggerRequest("workflow_dispatch"))
         assert outcome.run is not None
         assert admin.start_job(outcome.run) == ("", {"TOKEN": "second", "KEY": "explicit"})
         assert admin.read_plan(outcome.run).variables == {"": {"REGION": "bound"}}

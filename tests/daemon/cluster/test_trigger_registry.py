@@ -9,7 +9,6 @@ import pytest
 import trio.testing
 
 from coterie.cluster.requests import RegisterRequest, SubmitRequest, TriggerRequest
-from coterie.cluster.triggers.registry import WorkflowRegistry
 from coterie.cluster.views import RunView
 from coterie_protocols.encoding import Cid
 from coterie_protocols.errors import InvalidWorkflow, NotAllowed, NotFound, UserError
@@ -47,13 +46,6 @@ def harness(tmp_path: Path) -> ServiceHarness:
     return ServiceHarness(tmp_path)
 
 
-def make_registry(harness: ServiceHarness) -> WorkflowRegistry:
-    peer_harness = harness.peer_harness
-    return WorkflowRegistry(
-        peer_harness.peer, harness.blobs, peer_harness.blob_fetcher, peer_harness.key, harness.submitter
-    )
-
-
 def make_register_request(**changes: Any) -> RegisterRequest:
     return RegisterRequest(replace(NIGHTLY_REQUEST, **changes))
 
@@ -79,7 +71,7 @@ def list_runs(harness: ServiceHarness) -> tuple[RunView, ...]:
 async def test_a_registered_workflow_runs_on_its_schedule(
     autojump_clock: trio.testing.MockClock, harness: ServiceHarness
 ) -> None:
-    registry = make_registry(harness)
+    registry = harness.build_registry()
     async with harness.peer_harness.start():
         view = await registry.register(make_register_request())
         assert (view.name, view.missed, view.last_run) == ("nightly", "latest", None)
@@ -104,10 +96,10 @@ async def test_a_registered_workflow_runs_on_its_schedule(
 async def test_events_trigger_matching_workflows_and_report_the_reason(
     autojump_clock: trio.testing.MockClock, harness: ServiceHarness
 ) -> None:
-    registry = make_registry(harness)
+    registry = harness.build_registry()
 
     async def outcome(event: str, payload: Mapping[str, Any], *changed: str) -> tuple[bool, str]:
-        (view,) = await registry.trigger(TriggerRequest(event, payload, {}, changed or None))
+        (view,) = await harness.trigger(TriggerRequest(event, payload, {}, changed or None))
         return view.run is not None, view.reason
 
     async with harness.peer_harness.start():
@@ -133,16 +125,16 @@ async def test_events_trigger_matching_workflows_and_report_the_reason(
 async def test_a_dispatch_has_typed_inputs_and_string_inputs_in_its_payload(
     autojump_clock: trio.testing.MockClock, harness: ServiceHarness
 ) -> None:
-    registry = make_registry(harness)
+    registry = harness.build_registry()
     async with harness.peer_harness.start():
         await registry.register(make_register_request())
-        (view,) = await registry.trigger(TriggerRequest("workflow_dispatch", {}, {"level": "7"}, None))
+        (view,) = await harness.trigger(TriggerRequest("workflow_dispatch", {}, {"level": "7"}, None))
         assert view.run is not None
         submission = read_submission(harness, view.run)
         assert submission.inputs == {"level": 7}
         assert submission.payload["inputs"] == {"level": "7"}
         assert submission.payload["ref"] == "refs/heads/main"
-        (view,) = await registry.trigger(TriggerRequest("workflow_dispatch", {}, {"level": "many"}, None))
+        (view,) = await harness.trigger(TriggerRequest("workflow_dispatch", {}, {"level": "many"}, None))
         assert (view.run, view.reason) == (
             None,
             "it cannot be started: the input 'level' must be a number, not 'many'",
@@ -152,17 +144,17 @@ async def test_a_dispatch_has_typed_inputs_and_string_inputs_in_its_payload(
 async def test_a_workflow_is_dispatched_by_name_with_its_registered_inputs(
     autojump_clock: trio.testing.MockClock, harness: ServiceHarness
 ) -> None:
-    registry = make_registry(harness)
+    registry = harness.build_registry()
     async with harness.peer_harness.start():
         await registry.register(make_register_request())
         await registry.register(replace(make_register_request(inputs={"level": "5"}), name="other"))
         (level,) = (await registry.fetch_inputs("other")).inputs
         assert (level.name, level.type, level.default, level.required) == ("level", "number", "5", False)
-        (view,) = await registry.trigger(TriggerRequest("workflow_dispatch", workflow="other"))
+        (view,) = await harness.trigger(TriggerRequest("workflow_dispatch", workflow="other"))
         assert view.run is not None
         assert (view.workflow, read_submission(harness, view.run).inputs) == ("other", {"level": 5})
         with pytest.raises(NotFound, match="the workflow 'third' is not registered"):
-            await registry.trigger(TriggerRequest("workflow_dispatch", workflow="third"))
+            await harness.trigger(TriggerRequest("workflow_dispatch", workflow="third"))
 
 
 async def test_a_finished_run_triggers_workflow_run_listeners(
@@ -173,7 +165,7 @@ name: report
 on: {workflow_run: {workflows: [nightly], types: [completed]}}
 jobs: {a: {runs-on: nowhere, steps: [{run: 'true'}]}}
 """
-    registry = make_registry(harness)
+    registry = harness.build_registry()
     async with harness.peer_harness.start():
         await registry.register(make_register_request())
         await registry.register(make_register_request(text=report, git=NIGHTLY_REQUEST.git | RunMetadata(actor="bob")))
@@ -192,7 +184,7 @@ jobs: {a: {runs-on: nowhere, steps: [{run: 'true'}]}}
 async def test_invalid_and_call_only_workflows_cannot_be_registered(
     autojump_clock: trio.testing.MockClock, harness: ServiceHarness
 ) -> None:
-    registry = make_registry(harness)
+    registry = harness.build_registry()
     async with harness.peer_harness.start():
         with pytest.raises(InvalidWorkflow):
             await registry.register(make_register_request(text="on: push\njobs: {a: 7}"))
@@ -207,7 +199,7 @@ async def test_invalid_and_call_only_workflows_cannot_be_registered(
 async def test_an_unregistered_workflow_no_longer_runs(
     autojump_clock: trio.testing.MockClock, harness: ServiceHarness
 ) -> None:
-    registry = make_registry(harness)
+    registry = harness.build_registry()
     async with harness.peer_harness.start():
         await registry.register(make_register_request())
         await registry.unregister("nightly")
@@ -224,7 +216,7 @@ async def test_registrations_of_another_machine_are_preserved(
     history.write(BEN, register("app:mine"), register("app:kept"))
     harness = ServiceHarness(tmp_path, history, BEN)
     async with harness.peer_harness.start():
-        registry = make_registry(harness)
+        registry = harness.build_registry()
         await registry.unregister_stale("app:", ["app:kept"])
         assert [entry.name for entry in registry.list_registrations()] == ["app:kept", "app:theirs"]
         with pytest.raises(NotAllowed, match="was registered by peer 2"):
@@ -234,17 +226,17 @@ async def test_registrations_of_another_machine_are_preserved(
 async def test_an_event_loads_only_listening_workflows_and_caches_them(
     autojump_clock: trio.testing.MockClock, harness: ServiceHarness
 ) -> None:
-    registry = make_registry(harness)
+    registry = harness.build_registry()
     async with harness.peer_harness.start():
         await registry.register(make_register_request())
         blob = harness.peer_harness.replica.state.registrations["nightly"].op.workflow
         content = harness.blobs.read_bytes(blob)
         harness.blobs.remove(blob)
-        [ignored] = await registry.trigger(TriggerRequest("issues"))
+        [ignored] = await harness.trigger(TriggerRequest("issues"))
         assert ignored.reason.startswith("it is not triggered by issues; its triggers are schedule, push")
         harness.blobs.put(content)
         other_branch = TriggerRequest("push", payload={"ref": "refs/heads/next"})
-        [first] = await registry.trigger(other_branch)
+        [first] = await harness.trigger(other_branch)
         harness.blobs.remove(blob)
-        assert await registry.trigger(other_branch) == (first,)
+        assert await harness.trigger(other_branch) == (first,)
         assert first.reason == "the branch next does not match main"

@@ -167,7 +167,7 @@ async def test_a_member_with_a_rejected_token_steps_down(harness: PollingHarness
     harness.lists["acme"] = ApiError("Bad credentials", response=ApiResponse(401, ""))
 
     async def acquire_singleton() -> None:
-        async with poller.duties.hold(poller.singleton_name):
+        async with poller.singleton_tasks.hold(poller.singleton_name):
             other.set()
 
     async with trio.open_nursery() as nursery:

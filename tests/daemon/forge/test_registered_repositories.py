@@ -63,7 +63,7 @@ async def test_a_workflow_joins_its_repository_when_that_is_added_later(harness:
     view = await harness.service.add(str(work.directory), "", "", None)
     assert view.problem.endswith("runs twice; to stop that: coterie workflow unregister Nightly")
     assert [item.mode for item in harness.service.list_repositories()] == ["added"]
-    await harness.registry.trigger(TriggerRequest("workflow_dispatch"))
+    await harness.trigger(TriggerRequest("workflow_dispatch"))
     by_hand, polled = harness.list_plans()
     assert get_repository_scope(by_hand.git) == get_repository_scope(polled.git) == view.id
     assert not by_hand.git.provenance.is_fetched

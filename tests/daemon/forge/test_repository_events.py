@@ -114,7 +114,7 @@ async def test_a_dispatch_runs_the_requested_ref(harness: RepositoryHarness) -> 
     work.git("tag", "v1")
     head = work.commit({"a": "2"})
     for payload in ({"ref": "refs/heads/v1"}, {}, {"ref": "refs/heads/missing"}):
-        (outcome,) = await harness.registry.trigger(TriggerRequest("workflow_dispatch", payload, workflow="ci.yml"))
+        (outcome,) = await harness.trigger(TriggerRequest("workflow_dispatch", payload, workflow="ci.yml"))
     assert "has no branch or tag missing" in outcome.reason
     assert list_events(harness) == [("workflow_dispatch", "v1", tagged), ("workflow_dispatch", "main", head)]
     assert all(plan.git.provenance.is_fetched for plan in harness.list_plans())
@@ -123,7 +123,7 @@ async def test_a_dispatch_runs_the_requested_ref(harness: RepositoryHarness) -> 
 async def test_a_schedule_fetches_the_newest_commit_first(harness: RepositoryHarness) -> None:
     work = await add(harness, NIGHTLY)
     work.commit({CI: NIGHTLY.replace("0 5", "0 6")})
-    await harness.peer.refresh_workflow(f"app:{CI}")
+    await harness.service.refresh_workflow(f"app:{CI}")
     assert harness.list_registered() == {f"app:{CI}": ("0 6 * * *",)}
 
 

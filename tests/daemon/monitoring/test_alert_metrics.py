@@ -8,7 +8,6 @@ import pytest
 import trio.testing
 
 from coterie.cluster.requests import RegisterRequest, SubmitRequest
-from coterie.cluster.triggers.registry import WorkflowRegistry
 from coterie.monitoring.alert_metrics import AlertMetrics
 from coterie_protocols.stimuli import DeadlineReached
 from protocols.builders import EventBuilder, claim, done, run_of, spec, submit
@@ -48,9 +47,7 @@ def test_slot_and_disk_metrics_describe_the_local_machine(tmp_path: Path) -> Non
 async def test_a_schedule_counts_how_often_it_was_due_without_success(tmp_path: Path) -> None:
     harness = ServiceHarness(tmp_path)
     peer_harness = harness.peer_harness
-    registry = WorkflowRegistry(
-        peer_harness.peer, harness.blobs, peer_harness.blob_fetcher, peer_harness.key, harness.submitter
-    )
+    registry = harness.build_registry()
     async with peer_harness.start():
         await registry.register(RegisterRequest(SubmitRequest("hourly.yml", HOURLY, "")))
         registered_ms = peer_harness.wall_ms

@@ -109,6 +109,6 @@ def test_local_secrets_of_a_repository_that_others_may_poll_are_reported(tmp_pat
     daemon.secrets = store = ValueStore(tmp_path / "secrets.json", "secret", lambda: 0)  # type: ignore[assignment]
     store.set("DEPLOY", "", "x", "github.com/acme/app")
     store.set("UNRELATED", "", "x", "github.com/acme/other")
-    checks = HealthChecks(daemon, triggers=TriggerServices(triggers, triggers, None)).run_checks().checks
+    checks = HealthChecks(daemon, triggers=TriggerServices(triggers, triggers, triggers, None)).run_checks().checks
     (check,) = (check for check in checks if check.name == "local secrets")
     assert (check.level, check.value.partition(":")[0]) == ("warn", "DEPLOY")

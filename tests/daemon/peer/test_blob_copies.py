@@ -78,12 +78,12 @@ async def test_the_first_copy_ends_the_wait(
 
 
 async def test_a_poller_copies_the_plan_and_the_source_before_it_records_a_run(tmp_path: Path) -> None:
-    harness, copied = RepositoryHarness(tmp_path), []
+    copied = []
 
     async def copy(blobs: Sequence[Cid]) -> None:
         copied.append((blobs, harness.list_submits()))
 
-    harness.peer.copy_blobs = copy
+    harness = RepositoryHarness(tmp_path, copy_blobs=copy)
     async with harness.start():
         work = WorkTree.create(tmp_path / "app")
         await harness.service.add(str(work.directory), "", "", None)

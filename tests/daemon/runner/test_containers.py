@@ -326,7 +326,7 @@ trio.run(main)
     killed.send_signal(signal.SIGKILL)
     await killed.wait()
     assert list_leftovers(engine, killed.pid)
-    async with make_harness(tmp_path).runner.ready():
+    async with make_harness(tmp_path).jobs.prepare():
         with trio.fail_after(TIMEOUT_S):
             while list_leftovers(engine, killed.pid):  # noqa: ASYNC110
                 await trio.sleep(0.1)

@@ -13,6 +13,7 @@ from coterie.runner.jobs.job_runner import RunnerSettings, filter_environment
 from coterie.runner.output.logs import FileLogs
 from coterie.sandbox.isolation.job_processes import Grace
 from coterie.source.tree import pack_source
+from coterie.system.wall_clock import unix_ms
 from coterie_protocols.clock.ops import ConcurrencyGroup
 from coterie_protocols.effects import NeedResult
 from coterie_protocols.encoding import Cid
@@ -130,7 +131,7 @@ async def test_keep_failed_preserves_the_workspace(tmp_path: Path) -> None:
     await harness.run_steps("- run: echo x >kept; exit 1")
     assert [path.read_text() for path in harness.work_dir.glob("*/workspace/kept")] == ["x\n"]
     await harness.run_steps("- run: 'true'")
-    assert await harness.runner.clean() == 0
+    assert await harness.jobs.clean(unix_ms() / 1000) == 0
     assert list(harness.work_dir.iterdir()) == []
 
 
@@ -220,7 +221,7 @@ async def test_next_daemon_cleans_up_after_a_killed_daemon(tmp_path: Path) -> No
         await daemon.wait()
         successor = RunnerHarness(tmp_path)
         assert len(list(successor.work_dir.iterdir())) == 1
-        await successor.runner.clean()
+        await successor.jobs.clean(unix_ms() / 1000)
         assert list(successor.work_dir.iterdir()) == []
     assert not any(is_alive(pid) for pid in pids)
 

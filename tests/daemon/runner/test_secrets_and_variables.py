@@ -1,13 +1,11 @@
 """Tests that secrets and variables reach only the steps that use them, and that secrets never reach a log."""
 
-import os
 from dataclasses import replace
 from pathlib import Path
 
 import pytest
 
-from coterie.runner.jobs.job_runner import SEARCH_PATH, RunnerSettings, filter_environment
-from coterie.runner.runner import LocalRunner
+from coterie.runner.jobs.job_runner import SEARCH_PATH, filter_environment
 from coterie_protocols.effects import StartTask
 from coterie_protocols.identity import SigningKey
 from coterie_protocols.workflow.document import encode_submission
@@ -15,7 +13,7 @@ from coterie_protocols.workflow.model import Submission
 from coterie_protocols.workflow.plan import plan_workflow
 from coterie_protocols.workflow.run_metadata import RunMetadata
 from coterie_protocols.workflow.sealed_secrets import RANDOM_BYTES, NotARecipient, ScopedValues, seal
-from support.runner_harness import SHORT_GRACE, RunnerHarness, get_wall_ms, make_single_job_workflow
+from support.runner_harness import RunnerHarness, make_single_job_workflow
 
 WORKER, SUBMITTER, OTHER_PEER = (SigningKey(bytes([number] * 32)) for number in range(3))
 SECRETS = {"": {"TOKEN": "general-t0ken", "OTHER": "other-s3cret"}, "prod": {"TOKEN": "pr0d-token"}}
@@ -40,14 +38,7 @@ def make_sealed_task(
 
 @pytest.fixture
 def harness(tmp_path: Path) -> RunnerHarness:
-    return make_harness(tmp_path, WORKER)
-
-
-def make_harness(directory: Path, key: SigningKey) -> RunnerHarness:
-    harness = RunnerHarness(directory)
-    settings = RunnerSettings(name="here", env=filter_environment(os.environ), grace=SHORT_GRACE)
-    harness.runner = LocalRunner(harness.work_dir, harness.blobs, settings, get_wall_ms, key)
-    return harness
+    return RunnerHarness(tmp_path, key=WORKER)
 
 
 PRINT = """
@@ -73,7 +64,7 @@ async def test_environment_scope_takes_precedence(harness: RunnerHarness, enviro
 
 
 async def test_worker_that_cannot_unseal_secrets_declines_the_task(tmp_path: Path) -> None:
-    harness = make_harness(tmp_path, OTHER_PEER)
+    harness = RunnerHarness(tmp_path, key=OTHER_PEER)
     with pytest.raises(NotARecipient, match="sealed for other peers"):
         await harness.run(make_sealed_task(harness, make_single_job_workflow(PRINT)))
     assert harness.log.lines == []

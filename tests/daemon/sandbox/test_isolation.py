@@ -85,7 +85,7 @@ async def test_keys_of_other_local_coteries_are_unreadable(
     monkeypatch.setattr("coterie.sandbox.isolation.isolation._PASSWD_FILE", users)
     (own := tmp_path / "own").mkdir()
     harness = make_harness(own, level, shown=(public_dir,))
-    async with harness.runner.ready():
+    async with harness.jobs.prepare():
         for directory in (system, home / ".local" / "state" / "coterie"):
             directory.mkdir(parents=True)
             (directory / "identity.key").write_text(SECRET)
@@ -312,7 +312,7 @@ async def test_directory_inside_a_hidden_one_can_be_exposed(tmp_path: Path) -> N
 async def test_unusable_level_is_rejected_by_name(tmp_path: Path) -> None:
     harness = make_harness(tmp_path, "landlock", network=False)
     with pytest.raises(IsolationFailed, match="landlock is not available: it cannot block network access"):
-        async with harness.runner.ready():
+        async with harness.jobs.prepare():
             raise AssertionError("expected IsolationFailed")
 
 
@@ -353,7 +353,7 @@ async def test_walled_selects_the_strongest_sandbox(tmp_path: Path, monkeypatch:
 @pytest.mark.usefixtures("no_sandbox")
 async def test_walled_declines_jobs_if_no_sandbox_works(tmp_path: Path) -> None:
     harness = make_harness(tmp_path, "walled")
-    async with harness.runner.ready() as isolation:
+    async with harness.jobs.prepare() as isolation:
         assert not isolation.accepts_jobs
         assert "requires a sandbox, but none is available (bwrap: " in isolation.problem
         with pytest.raises(IsolationFailed):  # This exception releases the task.
@@ -362,7 +362,7 @@ async def test_walled_declines_jobs_if_no_sandbox_works(tmp_path: Path) -> None:
 
 async def test_later_sandbox_failure_releases_the_task(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     harness = make_harness(tmp_path, "walled")
-    async with harness.runner.ready():
+    async with harness.jobs.prepare():
         missing_group = ControlGroup(procs_files=("/nonexistent/cgroup.procs",))
         monkeypatch.setattr(ControlGroups, "create_for_job", lambda *_: nullcontext(missing_group))
         with pytest.raises(IsolationFailed):

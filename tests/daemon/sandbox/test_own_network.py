@@ -278,14 +278,14 @@ async def test_missing_network_helper_never_falls_back_to_the_host_network(
 ) -> None:
     monkeypatch.setattr("coterie.sandbox.isolation.isolation.SLIRP_PROGRAM", "no-such-program")
     with pytest.raises(IsolationFailed) as raised:
-        async with make_harness(tmp_path, level).runner.ready():
+        async with make_harness(tmp_path, level).jobs.prepare():
             raise AssertionError("expected IsolationFailed")
     assert "apt install slirp4netns" in raised.value.hint
 
 
 async def test_walled_declines_jobs_without_the_network_helper(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr("coterie.sandbox.isolation.isolation.SLIRP_PROGRAM", "no-such-program")
-    async with make_harness(tmp_path, "walled").runner.ready() as isolation:
+    async with make_harness(tmp_path, "walled").jobs.prepare() as isolation:
         assert not isolation.accepts_jobs
         assert "`job_network: own` requires slirp4netns, which is not installed" in isolation.problem
         assert isolation.remedy.startswith("apt install slirp4netns; then restart the daemon")

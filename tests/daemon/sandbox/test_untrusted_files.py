@@ -11,6 +11,7 @@ import trio
 from coterie.runner.jobs.job_runner import RunnerSettings
 from coterie.sandbox.isolation.isolation import IsolationSettings
 from coterie.sandbox.untrusted_files import SMALL_TREE_ENTRIES, is_small_tree, remove_tree
+from coterie.system.wall_clock import unix_ms
 from support.runner_harness import SHORT_GRACE, RunnerHarness
 
 needs_root = pytest.mark.skipif(os.geteuid() != 0, reason="needs root")
@@ -76,11 +77,11 @@ def test_mounted_content_is_preserved(tree: Path, tmp_path: Path) -> None:
 async def test_large_workspace_is_removed_in_the_background(tmp_path: Path) -> None:
     settings = RunnerSettings(env={"PATH": "/usr/bin:/bin"}, grace=SHORT_GRACE, isolation=IsolationSettings("host"))
     harness = RunnerHarness(tmp_path, settings)
-    async with harness.runner.ready():
+    async with harness.jobs.prepare():
         assert (await harness.run_steps(f"- run: touch $(seq {2 * SMALL_TREE_ENTRIES})")).status == "success"
         assert not (harness.work_dir / "1").exists()  # The directory is free for the next job.
-    await harness.runner.clean()
-    async with harness.runner.ready():
+    await harness.jobs.clean(unix_ms() / 1000)
+    async with harness.jobs.prepare():
         with trio.fail_after(20):
             while list_trash(harness):  # noqa: ASYNC110 - there is no event for the removal
                 await trio.sleep(0.05)

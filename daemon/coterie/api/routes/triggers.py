@@ -14,14 +14,16 @@ from coterie.cluster.triggers.polling_views import DiscoveryView, ForgeStatusPro
 def build_trigger_router(triggers: views.TriggerServices, uploads: Uploads) -> APIRouter:
     """Create the routes under /v1/registrations, /v1/triggers, /v1/repositories and /v1/github."""
     router = APIRouter()
-    _add_registration_routes(router, triggers.registry, uploads)
+    _add_registration_routes(router, triggers.registry, triggers.manual, uploads)
     _add_repository_routes(router, triggers.repositories)
     if triggers.forge_status is not None:
         _add_forge_routes(router, triggers.forge_status)
     return router
 
 
-def _add_registration_routes(router: APIRouter, registry: views.RegistrationService, uploads: Uploads) -> None:
+def _add_registration_routes(
+    router: APIRouter, registry: views.RegistrationService, manual: views.TriggerOperations, uploads: Uploads
+) -> None:
     @router.get("/v1/registrations", **describe_response(views.RegistrationsView))
     async def registrations() -> Response:
         """List the registered workflows, which start automatically."""
@@ -47,7 +49,7 @@ def _add_registration_routes(router: APIRouter, registry: views.RegistrationServ
     @router.post("/v1/triggers", **describe_response(views.OutcomesView, 201))
     async def trigger(body: TriggerRequest) -> Response:
         """Send an event to one or all registered workflows, and start those whose triggers and filters match."""
-        return build_json_response(views.OutcomesView(await registry.trigger(body)), 201)
+        return build_json_response(views.OutcomesView(await manual.trigger(body)), 201)
 
 
 def _add_repository_routes(router: APIRouter, service: views.RepositoryOperations) -> None:

@@ -1,4 +1,4 @@
-"""Implements the `Launcher` port: builds the submission for a registered workflow that has been triggered."""
+"""Builds the submission for a registered workflow that has been triggered."""
 
 from collections.abc import Mapping
 from dataclasses import replace

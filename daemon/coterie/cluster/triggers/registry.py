@@ -1,17 +1,14 @@
-"""Registers and lists workflows, and starts those that match a manually triggered event."""
+"""Registers, lists and reads the workflows that start automatically."""
 
-import secrets
 from collections.abc import Collection, Mapping
-from dataclasses import replace
 from pathlib import Path
-from typing import Final, Protocol
+from typing import Final
 
 import trio
 
-from coterie.cluster.repository_lookup import update_provenance
-from coterie.cluster.requests import RegisterRequest, SubmitRequest, TriggerRequest
-from coterie.cluster.runs.submission import Submitter, plan_submission
-from coterie.cluster.triggers.launcher import build_request, read_registration, reseal_values
+from coterie.cluster.requests import RegisterRequest, SubmitRequest
+from coterie.cluster.runs.submission import Submitter
+from coterie.cluster.triggers.launcher import read_registration
 from coterie.cluster.triggers.listeners import Listener, ListenerCache
 from coterie.cluster.triggers.registered_repositories import (
     NAME_CHARS_MAX,
@@ -20,52 +17,38 @@ from coterie.cluster.triggers.registered_repositories import (
     list_registered_files,
     qualify_name,
 )
-from coterie.cluster.triggers.views import InputsView, InputView, OutcomeView, RegistrationView, ScheduleView
+from coterie.cluster.triggers.views import InputsView, InputView, RegistrationView, ScheduleView
 from coterie.formats.short_names import matches_path
 from coterie.peer.blob_fetcher import BlobFetcher
 from coterie.peer.peer import Peer
 from coterie.ports.blobs import Blobs
 from coterie.system.wall_clock import format_rfc3339, unix_ms
-from coterie_protocols.clock.ops import MissedRunPolicy, OverlapPolicy, Register, RunId, TriggerKey, Unregister
+from coterie_protocols.clock.ops import MissedRunPolicy, OverlapPolicy, Register, Unregister
 from coterie_protocols.clock.provenance import Provenance
 from coterie_protocols.encoding import Cid
 from coterie_protocols.errors import BadMessage, NotFound, UserError, format_truncated_list
-from coterie_protocols.identity import SigningKey
 from coterie_protocols.scheduling.cron import find_next_time
 from coterie_protocols.scheduling.registrations import Registration
 from coterie_protocols.workflow.calls import CALL
-from coterie_protocols.workflow.inputs import DISPATCH, resolve_inputs
+from coterie_protocols.workflow.inputs import resolve_inputs
 from coterie_protocols.workflow.model import InputSpec, Plan
 from coterie_protocols.workflow.plan import plan_workflow, read_workflow
 from coterie_protocols.workflow.registration import RegisteredWorkflow, encode_registration
 from coterie_protocols.workflow.run_metadata import RunMetadata
-from coterie_protocols.workflow.trigger_filters import format_missing_trigger, get_string_at
 
 CRON_CHARS_MAX: Final = 200
 """The cron expression becomes part of a trigger key, which is limited to 256 characters."""
 
 
-class RepositoryDispatcher(Protocol):
-    """The source of a repository's current commits for `workflow_dispatch`."""
-
-    async def dispatch(self, repository_id: str, path: str, ref: str, inputs: Mapping[str, str]) -> RunId:
-        """Run a workflow at the head of a ref, by default the default branch. Raise UserError on failure."""
-        ...
-
-
 class WorkflowRegistry:
-    """Registers, lists and unregisters workflows through the local peer, whose signing key is `key`."""
+    """Registers, lists and unregisters workflows through the local peer."""
 
-    def __init__(
-        self, peer: Peer, blobs: Blobs, blob_fetcher: BlobFetcher, key: SigningKey, submitter: Submitter
-    ) -> None:
+    def __init__(self, peer: Peer, blobs: Blobs, blob_fetcher: BlobFetcher, submitter: Submitter) -> None:
         self._peer = peer
         self._blobs = blobs
         self._blob_fetcher = blob_fetcher
-        self._key = key
         self.submitter = submitter
         self._listeners = ListenerCache(blobs)
-        self.dispatcher: RepositoryDispatcher | None = None
 
     @property
     def values_revision(self) -> int:
@@ -158,7 +141,7 @@ class WorkflowRegistry:
 
     async def unregister(self, name: str) -> None:
         """Unregister a workflow. Raise NotFound if it is not registered."""
-        existing = self._get_registration(name).op
+        existing = self.get_registration(name).op
         await self._peer.register(Unregister(existing.name, shared=existing.shared))
 
     async def unregister_stale(self, prefix: str, names: Collection[str], *, shared: bool = False) -> None:
@@ -172,41 +155,16 @@ class WorkflowRegistry:
             if name.startswith(prefix) and name not in names and may_change and existing.op.shared == shared:
                 await self._peer.register(Unregister(name, shared))
 
-    async def submit(
-        self, request: SubmitRequest, source: Cid | None, trigger_key: TriggerKey, provenance: Provenance | None = None
-    ) -> RunId:
-        """Submit a run for a trigger key unless one exists, and return its ID. May raise UserError."""
-        existing = self._peer.replica.runs.find_by_trigger(trigger_key)
-        if existing is not None:
-            return existing.id
-        op = await self.submitter.build_op(request, source, trigger_key, provenance)
-        return await self._peer.submit_automatic(op)
-
-    async def trigger(self, request: TriggerRequest) -> tuple[OutcomeView, ...]:
-        """Start every registered workflow whose triggers and filters match the event."""
-        nonce = secrets.token_hex(8)
-        registrations = (
-            (self._get_registration(request.workflow),)
-            if request.workflow
-            else tuple(self._peer.replica.coterie.registrations.values())
-        )
-        return tuple(
-            [
-                await self._trigger_workflow(registration, request, f"{request.event}/{nonce}")
-                for registration in registrations
-            ]
-        )
-
     async def fetch_inputs(self, name: str) -> InputsView:
         """Return a registered workflow's inputs, with the registered values as defaults. May raise NotFound."""
-        workflow = await self._fetch_workflow(self._get_registration(name))
+        workflow = await self.fetch_workflow(self.get_registration(name))
         file, _, _ = read_workflow(workflow.file, workflow.text, workflow.files)
         return InputsView(
             name,
             tuple(_build_input_view(input_name, spec, workflow.inputs) for input_name, spec in file.inputs.items()),
         )
 
-    def _get_registration(self, name: str) -> Registration:
+    def get_registration(self, name: str) -> Registration:
         """Return the workflow with this name, or the only one with this short name."""
         registrations = self._peer.replica.coterie.registrations
         matches = [name] if name in registrations else [key for key in registrations if matches_path(name, key)]
@@ -216,80 +174,18 @@ class WorkflowRegistry:
             raise NotFound(f"the workflow {name!r} is not registered", "see: coterie workflow registered")
         return registrations[matches[0]]
 
-    async def _fetch_workflow(self, registration: Registration) -> RegisteredWorkflow:
+    async def fetch_workflow(self, registration: Registration) -> RegisteredWorkflow:
         """Read a registered workflow, fetching its blob if necessary. May raise UserError or BadMessage."""
         cid = registration.op.workflow
         await self._blob_fetcher.require((cid,), (registration.header.author,))
         return read_registration(self._blobs, cid)
 
-    async def _fetch_listener(self, registration: Registration) -> Listener:
+    async def fetch_listener(self, registration: Registration) -> Listener:
         """Return the listener of a registered workflow. May raise UserError or BadMessage."""
         if not self._listeners.is_cached(registration.op.workflow):
-            await self._fetch_workflow(registration)
+            await self.fetch_workflow(registration)
             await trio.lowlevel.checkpoint()  # Parsing takes 0.5 ms per workflow, and there may be a thousand.
         return self._listeners.read(registration.op.workflow)
-
-    async def _dispatch(self, registration: Registration, request: TriggerRequest) -> RunId | None:
-        """Start a repository's workflow from its poller's commit. Return None if the registered commit has to serve.
-
-        That is so for a workflow that was registered by hand, for a custom payload, and while a watcher is offline.
-        Raise UserError if the request names a ref that cannot be served.
-        """
-        replica, author = self._peer.replica, registration.header.author
-        ref, listener = get_string_at(request.payload, "ref"), await self._fetch_listener(registration)
-        provenance = listener.git.provenance
-        is_polled = provenance is not None and provenance.is_fetched and request.payload.keys() <= {"ref"}
-        if (
-            provenance
-            and is_polled
-            and self.dispatcher
-            and (registration.op.shared or replica.members.is_online(author))
-        ):
-            return await self.dispatcher.dispatch(provenance.repository_id, listener.file, ref, request.inputs)
-        registered_ref = listener.git.ref
-        if ref and registered_ref and ref not in (registered_ref, listener.git.ref_name):
-            raise UserError(f"only {registered_ref} is available, not {ref}")
-        return None
-
-    async def _trigger_workflow(self, registration: Registration, request: TriggerRequest, key: str) -> OutcomeView:
-        op, author = registration.op, registration.header.author
-        if request.event not in op.events:
-            return OutcomeView(op.name, None, format_missing_trigger(op.events, request.event))
-        try:
-            if request.event == DISPATCH and (run := await self._dispatch(registration, request)):
-                return OutcomeView(op.name, run, f"it is triggered by {DISPATCH}")
-            if op.shared and author != self._peer.replica.me:
-                name = self._peer.replica.members.get_name(author)
-                return OutcomeView(op.name, None, f"it is managed by {name}: trigger it on that machine")
-            decision = (await self._fetch_listener(registration)).decide(
-                request.event, request.payload, request.changed
-            )
-            if not decision.starts:
-                return OutcomeView(op.name, None, decision.reason)
-            workflow = await self._fetch_workflow(registration)
-            git = update_provenance(self._peer.replica.coterie.repositories, workflow.git, author)
-            workflow = replace(workflow, git=git)
-            submit_request = build_request(
-                workflow, request.event, request.payload, {**workflow.inputs, **request.inputs}, is_fetched=False
-            )
-            run_values = reseal_values(
-                workflow, submit_request, registration.header.author, self._key, self._peer.replica
-            )
-            trigger_key = TriggerKey(op.name, key)
-            run = await self._peer.submit(
-                plan_submission(
-                    submit_request,
-                    op.source,
-                    self._blobs,
-                    run_values,
-                    self._peer.replica,
-                    trigger_key,
-                    self.submitter.skips_other_platforms,
-                )
-            )
-        except (UserError, BadMessage) as error:
-            return OutcomeView(op.name, None, f"it cannot be started: {error}")
-        return OutcomeView(op.name, run, decision.reason)
 
 
 def _validate_registration(request: SubmitRequest) -> Plan:

@@ -144,6 +144,10 @@ class RegistrationService(Protocol):
         """Return the inputs of a registered workflow. Raise NotFound if it is not registered."""
         ...
 
+
+class TriggerOperations(Protocol):
+    """The service behind the route for manual triggers. Errors are UserErrors."""
+
     async def trigger(self, request: TriggerRequest) -> tuple[OutcomeView, ...]:
         """Start every registered workflow whose triggers and filters match the event."""
         ...
@@ -185,5 +189,6 @@ class TriggerServices:
     """The services that start workflows automatically."""
 
     registry: RegistrationService
+    manual: TriggerOperations
     repositories: RepositoryOperations
     forge_status: ForgeStatusProvider | None = None

@@ -11,6 +11,7 @@ import structlog
 import trio
 
 from coterie.cluster.requests import SubmitRequest
+from coterie.cluster.triggers.automatic_runs import AutomaticSubmitter
 from coterie.cluster.triggers.registry import WorkflowRegistry
 from coterie.forge.repositories.commit_files import pack_commit, read_workflow_files
 from coterie.forge.repositories.events import RepositoryEvent
@@ -53,6 +54,7 @@ class RunStarter:
 
     peer: Peer
     registry: WorkflowRegistry
+    automatic: AutomaticSubmitter
     blobs: Blobs
     staging_dir: Path
 
@@ -80,7 +82,7 @@ class CommitWorkflows:
 
     def is_enabled(self, text: str) -> bool:
         """Return whether a workflow runs on the coterie. In a discovered repository, its tags must say so."""
-        return self.repository.mode != "discovered" or read_tags_untrusted(text).route != "github"
+        return not self.subscription.requires_tags or read_tags_untrusted(text).route != "github"
 
     async def select(self, event: RepositoryEvent) -> list[str]:
         """Return the workflows that an event starts. Raise UserError on failure.
@@ -129,7 +131,10 @@ class CommitWorkflows:
 
     async def _submit(self, request: SubmitRequest, source: Cid | None, event: RepositoryEvent) -> RunId:
         trigger_key = self._build_trigger_key(request.file, event)
-        return await self.starter.registry.submit(request, source, trigger_key, self.build_provenance(event))
+        if (existing := self.starter.peer.replica.runs.find_by_trigger(trigger_key)) is not None:
+            return existing.id
+        op = await self.starter.registry.submitter.build_op(request, source, trigger_key, self.build_provenance(event))
+        return await self.starter.automatic.submit(op)
 
     def _build_trigger_key(self, path: str, event: RepositoryEvent) -> TriggerKey:
         """Return the key that makes an event run once, however often and by whomever it is handled.
@@ -142,7 +147,7 @@ class CommitWorkflows:
         replica = self.starter.peer.replica
         run = replica.runs.find_by_trigger(key)
         header = run.submission.header if run and run.submission else None
-        if header is None or (self.repository.mode == "watched" and header.author != replica.me):
+        if header is None or (not self.repository.is_shared and header.author != replica.me):
             return key
         return replace(key, key=f"{key.key}/{self.synced}") if header.lamport <= self.synced else key
 
@@ -169,7 +174,7 @@ class CommitWorkflows:
         """
         author = get_string_at(await read_commit(self.git, commit), "author", "name")
         event = RepositoryEvent("", "", self.subscription.default_ref, commit, author, {})
-        registry, is_shared = self.starter.registry, self.repository.mode != "watched"
+        registry, is_shared = self.starter.registry, self.repository.is_shared
         files, names, errors = await self.read_files(commit), set[str](), dict[str, str]()
         for path, current_text in files.items():
             name = self.qualify_name(path)

@@ -57,7 +57,7 @@ async def _submit_request(workflows: CommitWorkflows, event: RepositoryEvent, he
         request, None, trigger_key, workflows.build_provenance(event)
     )
     placeholder = replace(op.tasks[0], id=format_placeholder_id(APPROVAL_JOB), labels=gate.to_labels(), deferred=True)
-    await peer.submit_automatic(replace(op, tasks=(placeholder,)))
+    await workflows.starter.automatic.submit(replace(op, tasks=(placeholder,)))
 
 
 def _build_trigger_key(workflows: CommitWorkflows, number: int, head: str) -> TriggerKey:

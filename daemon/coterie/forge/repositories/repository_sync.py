@@ -29,6 +29,7 @@ from coterie.source.git.changes import NULL_SHA
 from coterie.system.wall_clock import unix_ms
 from coterie_protocols.clock.ops import RunId
 from coterie_protocols.errors import TryLater, UserError
+from coterie_protocols.replica.replica import Replica
 from coterie_protocols.scheduling.repositories import NOTE_CHARS_MAX, PROBLEMS, REPORT_PROBLEMS, Repository, build_topic
 from coterie_protocols.workflow.trigger_filters import get_string_at
 
@@ -36,9 +37,6 @@ CONCURRENT_SYNCS_MAX: Final = 4
 FETCH_ATTEMPTS_MAX: Final = 3
 UNSERVED_KEY: Final = "unserved"
 """The key, among a repository's problems, of the triggers in its workflows that are not served."""
-NO_TOKEN_NOTICE: Final = (
-    "its poller has no token, so commits may get no statuses; store one with `coterie repository add --with-token`"
-)
 NO_PUSHERS: Final[Pushers] = {}
 
 log = structlog.get_logger(__name__)
@@ -78,6 +76,10 @@ class RepositorySync:
     states: dict[str, SyncState] = field(default_factory=dict[str, SyncState])
     limit: trio.CapacityLimiter = field(default_factory=lambda: trio.CapacityLimiter(CONCURRENT_SYNCS_MAX))
 
+    @property
+    def replica(self) -> Replica:
+        return self.starter.peer.replica
+
     def is_current(self, subscription: Subscription, version: str) -> bool:
         """Return whether a sync at the forge's `version` would do nothing.
 
@@ -91,7 +93,7 @@ class RepositorySync:
 
     def has_decision(self, state: SyncState) -> bool:
         """Return whether someone has approved or rejected a pull request that the last sync left waiting."""
-        runs = self.starter.peer.replica.runs
+        runs = self.replica.runs
         return any(
             run is None or runs.has_ended(run) or runs.get_approval(run, APPROVAL_JOB) is not None
             for run in map(runs.get, state.approvals)
@@ -128,7 +130,7 @@ class RepositorySync:
     def track_renames(self, subscription: Subscription) -> Subscription:
         """Add the repository's former names, under which its earlier runs are numbered."""
         repository = subscription.repository
-        recorded = self.starter.peer.replica.coterie.repositories.get(repository.id)
+        recorded = self.replica.coterie.repositories.get(repository.id)
         if recorded is None or subscription.api is None:
             return subscription
         names = [
@@ -141,7 +143,7 @@ class RepositorySync:
     async def _sync(self, state: SyncState, progress: Progress, is_leader: bool, pushers: Pushers) -> None:
         subscription, peer = state.subscription, self.starter.peer
         repository, previous_refs = subscription.repository, None if state.problem or not state.at_ms else state.refs
-        if repository.mode == "added" and peer.replica.coterie.repositories.get(repository.id) is None:
+        if subscription.is_removed():
             return  # it was removed while this sync waited
         if is_leader:
             await self.record(repository)
@@ -151,11 +153,10 @@ class RepositorySync:
         except GitReadError as error:
             state.fetch_error = error
             raise
-        if repository.mode == "added" and subscription.api is not None and subscription.api.token is None:
-            progress.notices["token"] = NO_TOKEN_NOTICE
+        progress.notices["token"] = subscription.notice
         job_pushes = JobPushes(peer, repository.id)
         finder = PusherFinder(subscription.api, repository.full_name, dict(pushers)) if subscription.api else None
-        if state.refs != previous_refs or repository.mode == "discovered":
+        if state.refs != previous_refs or subscription.requires_tags:  # discovery also moves the cursors
             changes = compare_refs(cursors, state.refs, subscription.allow, repository.name, repository.default_branch)
             progress.cursors |= changes.cursors
             for ref in filter(subscription.allows, iter_changed_refs(changes.before, changes.after)):
@@ -198,22 +199,21 @@ class RepositorySync:
         return subscription.repository, subscription.served_events, head, self.starter.registry.values_revision
 
     def _is_registered(self, state: SyncState) -> bool:
-        replica = self.starter.peer.replica
-        is_watched, registrations = state.subscription.repository.mode == "watched", replica.coterie.registrations
-        is_taken_over = not is_watched and any(
+        replica, registrations = self.replica, self.replica.coterie.registrations
+        is_taken_over = state.subscription.repository.is_shared and any(
             name in registrations and registrations[name].header.author != replica.me for name in state.registered_names
         )
         return state.registered_from == self._describe_source(state) and not is_taken_over
 
     def _has_registrations(self, state: SyncState) -> bool:
         prefix = build_name_prefix(state.subscription.repository)
-        return any(name.startswith(prefix) for name in self.starter.peer.replica.coterie.registrations)
+        return any(name.startswith(prefix) for name in self.replica.coterie.registrations)
 
     async def _register(self, state: SyncState, workflows: CommitWorkflows, cursors: Mapping[str, str]) -> None:
         if self._is_registered(state):
             return
         subscription, source = state.subscription, self._describe_source(state)
-        is_watched, ref = subscription.repository.mode == "watched", subscription.default_ref
+        is_watched, ref = not subscription.repository.is_shared, subscription.default_ref
         head = state.refs.get(ref) if is_watched or subscription.allows(ref) else None
         errors, unserved = await workflows.inspect(head) if head else ({}, set[str]())
         if head is None:
@@ -227,12 +227,12 @@ class RepositorySync:
 
     @property
     def _may_publish(self) -> bool:
-        replica = self.starter.peer.replica
+        replica = self.replica
         return replica.coterie.repositories.is_poller(replica.me)
 
     async def record(self, repository: Repository) -> None:
         """Update a repository's record, and unregister the workflows of an earlier name. May raise UserError."""
-        recorded = self.starter.peer.replica.coterie.repositories.get(repository.id)
+        recorded = self.replica.coterie.repositories.get(repository.id)
         if recorded is not None and build_name_prefix(recorded) != build_name_prefix(repository):
             await self.unregister(recorded)
         if recorded != repository and self._may_publish:
@@ -241,7 +241,7 @@ class RepositorySync:
     async def unregister(self, repository: Repository) -> None:
         """Unregister all workflows of a repository. Raise UserError on failure."""
         prefix = build_name_prefix(repository)
-        await self.starter.registry.unregister_stale(prefix, (), shared=repository.mode != "watched")
+        await self.starter.registry.unregister_stale(prefix, (), shared=repository.is_shared)
 
     async def suspend(self, repository: Repository) -> None:
         """End a repository's schedules until its next sync. Raise UserError on failure."""

@@ -42,6 +42,12 @@ class Subscription:
     pull_requests: bool = False
     """Whether to serve FORGE_EVENTS."""
     pull_request_target: bool = False
+    requires_tags: bool = False
+    """Whether a workflow runs here only if its tags say so."""
+    notice: str = ""
+    """What the user should know about this machine's access."""
+    is_removed: Callable[[], bool] = lambda: False
+    """Returns whether a user has removed the repository since the subscription was created."""
 
     @property
     def workflow_dirs(self) -> tuple[str, ...]:

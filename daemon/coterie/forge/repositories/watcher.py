@@ -7,6 +7,7 @@ import os
 from collections.abc import Mapping, Sequence
 from dataclasses import dataclass, replace
 from pathlib import Path
+from typing import Any
 
 import trio
 
@@ -15,12 +16,14 @@ from coterie.forge.repositories.commit_workflows import CommitWorkflows
 from coterie.forge.repositories.cursors import ALL_REFS, SYNCED_KEY, mark_applied
 from coterie.forge.repositories.directories import derive_repository_name, find_default_branch, find_root_commit
 from coterie.forge.repositories.git import GitRepository, open_repository
+from coterie.forge.repositories.pushers import Pushers
 from coterie.forge.repositories.pushes import BRANCH, read_refs
 from coterie.forge.repositories.repository_sync import RepositorySync, format_with_hint
 from coterie.forge.repositories.subscription import Subscription
 from coterie.forge.repositories.watch_list import WatchEntry, WatchList
 from coterie.source.git.repository_names import build_host_facts, list_repository_names
 from coterie_protocols.errors import NotFound, UserError
+from coterie_protocols.identity import PeerId
 from coterie_protocols.scheduling.repositories import Repository, derive_repository_id
 from coterie_protocols.workflow.filter_pattern import validate_pattern
 
@@ -44,14 +47,14 @@ class _ListCursors:
 
 
 class RepositoryWatcher:
-    """The poller of this daemon's watched directories. `problems` has the errors of those that cannot be opened."""
+    """Implements `Poller` for watched directories. `problems` has the errors of those that cannot be opened."""
 
     def __init__(self, watch_list: WatchList, sync: RepositorySync, interval_s: float, job_tokens: bool) -> None:
         self._list = watch_list
         self._sync = sync
         self._interval_s = interval_s
         self._job_tokens = job_tokens
-        self._me = sync.starter.peer.replica.me
+        self._me = sync.replica.me
         self._save_lock = trio.Lock()
         self.problems: dict[str, str] = {}
 
@@ -81,7 +84,7 @@ class RepositoryWatcher:
             if entry is not None and not await trio.Path(entry.directory).exists():
                 await self._sync.suspend(self.describe(entry))
             async with self._sync.limit:
-                subscription = await self.subscribe(repository_id)
+                subscription = await self.subscribe(self.describe(entry)) if entry else None
         except UserError as error:
             self.problems[repository_id] = error.message
             if entry := self.entries.get(repository_id):
@@ -99,9 +102,8 @@ class RepositoryWatcher:
         name = entry.repository
         return Repository(self._derive_id(entry), name, "watched", "directory", full_name=name, member=self._me)
 
-    async def subscribe(self, repository_id: str) -> Subscription | None:
-        """Return the subscription to a repository, or None if it is not watched. Raise UserError on failure."""
-        entry = self.entries.get(repository_id)
+    async def subscribe(self, repository: Repository) -> Subscription | None:
+        entry = self.entries.get(repository.id)
         if entry is None:
             return None
         git = await open_repository(Path(entry.directory))
@@ -127,13 +129,19 @@ class RepositoryWatcher:
         cursors = _ListCursors(self._list, self._save_lock, entry.directory)
         return Subscription(repository, entry.bound_names, fetch, cursors, branches=entry.branches)
 
-    async def find_access(self, repository_id: str) -> RepositoryAccess | None:
-        """Return the access to a watched repository. Raise UserError if it cannot be opened."""
-        entry = self.entries.get(repository_id)
+    async def find_access(self, repository: Repository) -> RepositoryAccess | None:
+        entry = self.entries.get(repository.id)
         if entry is None:
             return None
         git_dir = (await open_repository(Path(entry.directory))).git_dir
         return RepositoryAccess(self.describe(entry), entry.directory, git_dir, allows_job_token=self._job_tokens)
+
+    def find_leader(self, repository: Repository) -> PeerId | None:
+        member = PeerId(repository.member)
+        return member if self._sync.replica.members.is_online(member) else None
+
+    async def handle_delivery(self, described: Mapping[str, Any], pushers: Pushers) -> None:
+        """Do nothing, because a directory has no webhook."""
 
     async def watch(self, directory: str, name: str, branches: Sequence[str]) -> Repository:
         """Start watching a directory, and return its record. Existing commits trigger nothing. May raise UserError."""
@@ -143,7 +151,7 @@ class RepositoryWatcher:
         git = await open_repository(Path(directory))
         refs = await read_refs(git)
         bound_names = list_repository_names(directory, await git.read_origin_url())
-        name, synced = name or await derive_repository_name(git), self._sync.starter.peer.replica.log.lamport
+        name, synced = name or await derive_repository_name(git), self._sync.replica.log.lamport
         entry = WatchEntry(directory, name, tuple(branches), refs, bound_names, synced)
         self._sync.states.pop(self._derive_id(entry), None)
         subscription = await self._build_subscription(entry, git)
@@ -158,7 +166,7 @@ class RepositoryWatcher:
     def _require_unique(self, entry: WatchEntry, repository: Repository) -> None:
         """Raise UserError if an unrelated repository has the same name: they would replace each other's workflows."""
         entries = self.entries
-        recorded = self._sync.starter.peer.replica.coterie.repositories
+        recorded = self._sync.replica.coterie.repositories
         for other in (*map(self.describe, entries.values()), *recorded):
             if other.mode == "added" and other.member == self._me and other.url == os.path.realpath(entry.directory):
                 raise UserError(f"{entry.directory} has already been added", "see: coterie repository list")

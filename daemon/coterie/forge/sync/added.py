@@ -36,6 +36,9 @@ CURSORS: Final = "cursors"
 STATUS_S_MAX: Final = 30.0
 """How long a forge's answer about a repository's name is relied on."""
 FORGE_TYPES: Final = frozenset({"github", "gitea", "forgejo"})
+NO_TOKEN_NOTICE: Final = (
+    "its poller has no token, so commits may get no statuses; store one with `coterie repository add --with-token`"
+)
 
 
 class _CachedStatus(NamedTuple):
@@ -101,6 +104,10 @@ class AddedRepositories:
 
     async def subscribe(self, repository: Repository, entry: AddedEntry) -> Subscription:
         """Return the subscription to a repository under its current names. Raise UserError on failure."""
+        subscription, repositories = await self._subscribe(repository, entry), self.peer.replica.coterie.repositories
+        return replace(subscription, is_removed=lambda: repositories.get(repository.id) is None)
+
+    async def _subscribe(self, repository: Repository, entry: AddedEntry) -> Subscription:
         cursors = NoteCursors(self.peer, build_topic(repository.id, CURSORS))
         if entry.host_type == "directory":
             git = await _open_directory(entry.location)
@@ -121,6 +128,7 @@ class AddedRepositories:
             api,
             pull_requests=True,
             pull_request_target=bool(repository.pull_request_target),
+            notice=NO_TOKEN_NOTICE if api is not None and token is None else "",
         )
 
     async def _verify(self, repository: Repository, entry: AddedEntry, api: GitHubApi) -> Repository:

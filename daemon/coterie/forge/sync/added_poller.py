@@ -6,19 +6,21 @@ polls all of an owner's repositories and can ask about them in one request.
 """
 
 import hashlib
-from collections.abc import Sequence
+from collections.abc import Mapping, Sequence
 from dataclasses import dataclass, field, replace
 from math import inf
-from typing import Final
+from typing import Any, Final
 
 import structlog
 import trio
 
 from coterie.cluster.repository_records import read_notes, update_notes
 from coterie.forge.hosts import is_public_host, parse_host
+from coterie.forge.repositories.access import RepositoryAccess
 from coterie.forge.repositories.forge_queries import fetch_statuses
 from coterie.forge.repositories.pushers import Pushers
 from coterie.forge.repositories.repository_sync import NO_PUSHERS, RepositorySync, format_with_hint
+from coterie.forge.repositories.subscription import Subscription
 from coterie.forge.responses import RateLimited, is_access_error
 from coterie.forge.sync.added import FORGE_TYPES, AddedRepositories, RepositoryGone
 from coterie.forge.sync.added_list import AddedEntry
@@ -64,7 +66,7 @@ def elect_leader(peer: Peer, repository: Repository) -> PeerId | None:
 
 @dataclass(slots=True)
 class AddedPoller:
-    """The poller. `forge_interval_s` is None unless the user chose an interval for forges."""
+    """Implements `Poller`. `forge_interval_s` is None unless the user chose an interval for forges."""
 
     added: AddedRepositories
     sync: RepositorySync
@@ -85,6 +87,22 @@ class AddedPoller:
         if is_catching_up and read_pollers(peer, repository).keys() - {peer.replica.me}:
             return False
         return elect_leader(peer, repository) == peer.replica.me
+
+    def find_leader(self, repository: Repository) -> PeerId | None:
+        return elect_leader(self.added.peer, repository)
+
+    async def subscribe(self, repository: Repository) -> Subscription | None:
+        entry = self.added.find_entry(repository)
+        return await self.added.subscribe(repository, entry) if entry else None
+
+    async def find_access(self, repository: Repository) -> RepositoryAccess | None:
+        return await self.added.find_access(repository)
+
+    async def handle_delivery(self, described: Mapping[str, Any], pushers: Pushers) -> None:
+        names = str(described.get("id")), described.get("full_name")
+        for repository in self.sync.replica.coterie.repositories:
+            if (repository.host_id, repository.full_name) == names and (entry := self.added.find_entry(repository)):
+                await self.sync_one(repository, entry, pushers=pushers)
 
     async def run(self) -> None:
         """Poll the repositories that this machine leads, until cancelled."""

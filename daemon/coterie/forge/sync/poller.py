@@ -58,7 +58,7 @@ class OwnerPoller:
     rules: DiscoveryRules
     sync: RepositorySync
     mirrors: Mirrors
-    duties: SingletonTasks
+    singleton_tasks: SingletonTasks
     clients: ForgeClients
     lister: ListRepositories
     api: GitHubApi | None = None
@@ -73,7 +73,7 @@ class OwnerPoller:
     @property
     def singleton_name(self) -> str:
         """The name of the singleton task that polls this owner."""
-        return f"repositories of {self.owner}".lower()
+        return build_singleton_name(str(self.owner))
 
     @property
     def _peer(self) -> Peer:
@@ -99,7 +99,7 @@ class OwnerPoller:
     async def run(self) -> None:
         """Poll whenever this member holds the singleton task, until cancelled."""
         while True:
-            async with self.duties.hold(self.singleton_name):
+            async with self.singleton_tasks.hold(self.singleton_name):
                 self.is_leader = True
                 try:
                     while self.access_errors < REJECTIONS_MAX:
@@ -170,6 +170,7 @@ class OwnerPoller:
             allow=self.rules.match_patterns(repository.name),
             pull_requests=self.rules.pull_requests and has_tags,
             pull_request_target=self.rules.pull_request_target,
+            requires_tags=True,
         )
 
     async def handle_delivery(self, described: Mapping[str, Any], pushers: Pushers) -> None:
@@ -246,6 +247,11 @@ class OwnerPoller:
         for id_, state in tuple(self.sync.states.items()):
             if self.owns(state.subscription.repository) and id_ not in retained:
                 del self.sync.states[id_]
+
+
+def build_singleton_name(owner: str) -> str:
+    """Return the name of the singleton task that polls an owner."""
+    return f"repositories of {owner}".lower()
 
 
 def build_cursors(peer: Peer, hosted_name: str) -> NoteCursors:

@@ -2,7 +2,7 @@
 
 import os
 import shutil
-from collections.abc import Callable, Mapping, Sequence
+from collections.abc import Mapping, Sequence
 from dataclasses import dataclass, field, replace
 from pathlib import Path
 from typing import Any, Final
@@ -10,10 +10,9 @@ from typing import Any, Final
 import structlog
 import trio
 
-from coterie.cluster.singleton_tasks import SingletonTasks, find_holder
-from coterie.cluster.triggers.polling_views import DiscoveryView, RunnerQueueView, WebhookView
+from coterie.cluster.singleton_tasks import SingletonTasks
+from coterie.cluster.triggers.polling_views import DiscoveryView, WebhookView
 from coterie.cluster.triggers.registered_repositories import RegisteredFile
-from coterie.cluster.triggers.registry import WorkflowRegistry
 from coterie.cluster.triggers.views import RepositoryView
 from coterie.forge.clients import ForgeClients
 from coterie.forge.hosts import parse_owner
@@ -21,6 +20,7 @@ from coterie.forge.repositories.access import RepositoryAccess
 from coterie.forge.repositories.commit_workflows import RunStarter
 from coterie.forge.repositories.dispatch import Dispatcher
 from coterie.forge.repositories.names import build_name_prefix
+from coterie.forge.repositories.pollers import Poller
 from coterie.forge.repositories.pushers import read_webhook_pushers
 from coterie.forge.repositories.repository_sync import RepositorySync
 from coterie.forge.repositories.subscription import Subscription
@@ -28,8 +28,9 @@ from coterie.forge.repositories.watch_list import WatchList
 from coterie.forge.repositories.watcher import RepositoryWatcher
 from coterie.forge.sync.added import AddedRepositories
 from coterie.forge.sync.added_list import FILE_NAME, AddedList
-from coterie.forge.sync.added_poller import AddedPoller, elect_leader
+from coterie.forge.sync.added_poller import AddedPoller
 from coterie.forge.sync.commands import RepositoryCommands
+from coterie.forge.sync.discovery import DiscoveryPoller
 from coterie.forge.sync.discovery_status import build_owner_view, build_polled_view, format_time
 from coterie.forge.sync.lister import ListRepositories, RepositoryLister
 from coterie.forge.sync.listing import build_repository_view, list_duplicate_problems
@@ -38,12 +39,10 @@ from coterie.forge.sync.poller import DiscoveryRules, OwnerPoller
 from coterie.forge.sync.renames import list_rename_problems
 from coterie.forge.sync.webhook import SECRET_VARIABLE, WebhookServer
 from coterie.peer.blob_fetcher import BlobFetcher
-from coterie.peer.peer import Peer
-from coterie.ports.blobs import Blobs
 from coterie.system.wall_clock import unix_ms
 from coterie_protocols.errors import UserError
 from coterie_protocols.identity import PeerId
-from coterie_protocols.scheduling.repositories import Repository
+from coterie_protocols.scheduling.repositories import Repository, RepositoryMode
 
 NO_SECRET_MESSAGE: Final = f"set {SECRET_VARIABLE} in the daemon's environment to the webhook's secret"
 DISCOVERY_INTERVAL_S: Final = 60.0
@@ -76,21 +75,18 @@ class RepositoryService:
     def __init__(
         self,
         settings: RepositorySettings,
-        peer: Peer,
-        registry: WorkflowRegistry,
-        blobs: Blobs,
+        starter: RunStarter,
         blob_fetcher: BlobFetcher,
-        duties: SingletonTasks,
+        singleton_tasks: SingletonTasks,
         lister: ListRepositories | None = None,
         environment: Mapping[str, str] = os.environ,
     ) -> None:
-        self._settings, self._peer, self._registry = settings, peer, registry
-        self.unreported: Callable[[], Mapping[str, str]] = dict
-        self.runner_queues: Callable[[], tuple[RunnerQueueView, ...]] = tuple
+        peer = starter.peer
+        self._settings, self._peer, self._registry = settings, peer, starter.registry
         directory, rules = settings.data_dir, settings.rules
-        shutil.rmtree(directory / "commits", ignore_errors=True)  # partial archives left by a killed daemon
-        (directory / "commits").mkdir(mode=0o700, parents=True)
-        self.sync = RepositorySync(RunStarter(peer, registry, blobs, directory / "commits"))
+        shutil.rmtree(starter.staging_dir, ignore_errors=True)  # partial archives left by a killed daemon
+        starter.staging_dir.mkdir(mode=0o700, parents=True)
+        self.sync = RepositorySync(starter)
         self.clients, self._mirrors = ForgeClients(environment), Mirrors(directory / "mirrors")
         watch_list = WatchList(directory / "repositories.json")
         self.watcher = RepositoryWatcher(watch_list, self.sync, settings.interval_s, settings.job_tokens)
@@ -100,12 +96,16 @@ class RepositoryService:
         self.added_poller = AddedPoller(self.added, self.sync, settings.interval_s, settings.forge_interval_s)
         self._interval_s, lister = settings.forge_interval_s or DISCOVERY_INTERVAL_S, lister or RepositoryLister().list
         self.owner_pollers = tuple(
-            OwnerPoller(owner, self._interval_s, rules, self.sync, self._mirrors, duties, self.clients, lister)
+            OwnerPoller(owner, self._interval_s, rules, self.sync, self._mirrors, singleton_tasks, self.clients, lister)
             for owner in owners
         )
+        self._pollers: Mapping[RepositoryMode, Poller] = {
+            "added": self.added_poller,
+            "watched": self.watcher,
+            "discovered": DiscoveryPoller(self.owner_pollers, self.sync, self._mirrors, settings.job_tokens),
+        }
         self._commands = RepositoryCommands(self.added_poller, self.watcher)
-        self._dispatcher = Dispatcher(self.sync, blob_fetcher, self.subscribe, self._is_leader)
-        registry.dispatcher, peer.refresh_workflow = self._dispatcher, self._refresh_workflow
+        self.dispatcher = Dispatcher(self.sync, blob_fetcher, self.subscribe, self._is_leader)
         secret = environment.get(SECRET_VARIABLE, "")
         self._webhook = (
             WebhookServer(secret.encode(), self.handle_delivery, unix_ms) if settings.webhook and secret else None
@@ -116,69 +116,37 @@ class RepositoryService:
         """Poll and serve the webhook until cancelled."""
         try:
             async with trio.open_nursery() as nursery:
-                for task in (self.watcher.run, self.added_poller.run, self._dispatcher.run, self._listen):
+                for task in (*(poller.run for poller in self._pollers.values()), self.dispatcher.run, self._listen):
                     nursery.start_soon(task)
-                nursery.start_soon(self._release_unwatched_owners)
-                for poller in self.owner_pollers:
-                    if poller.is_enabled:
-                        nursery.start_soon(poller.run)
         finally:
             await self.clients.aclose()
 
-    async def _release_unwatched_owners(self) -> None:
-        """Unregister the workflows that this member registered for owners that it no longer polls."""
-        replica, pollers = self._peer.replica, [poller for poller in self.owner_pollers if poller.is_enabled]
-        recorded = tuple(replica.coterie.repositories)
-        added = tuple(build_name_prefix(repository) for repository in recorded if repository.mode == "added")
-        try:
-            for name, registration in tuple(replica.coterie.registrations.items()):
-                is_mine = registration.op.shared and registration.header.author == replica.me
-                if is_mine and not name.startswith(added) and not any(p.covers(registration) for p in pollers):
-                    await self._registry.unregister(name)
-        except UserError as error:
-            log.warning("cannot unregister the workflows of owners that are no longer watched", reason=error.message)
-
     # -- access ---------------------------------------------------------------------------------------------------
+
+    def _find_record(self, repository_id: str) -> Repository | None:
+        """Return a repository's record. A machine that may not publish records still knows what it watches."""
+        entry = self.watcher.entries.get(repository_id)
+        return self.watcher.describe(entry) if entry else self._peer.replica.coterie.repositories.get(repository_id)
 
     async def subscribe(self, repository_id: str) -> Subscription | None:
         """Return this machine's subscription to a repository, or None if it has no access. May raise UserError."""
-        repository = self._peer.replica.coterie.repositories.get(repository_id)
-        if repository is None or repository.mode == "watched":
-            return await self.watcher.subscribe(repository_id)
-        if (entry := self.added.find_entry(repository)) is not None:
-            return await self.added.subscribe(repository, entry)
-        poller = next((poller for poller in self.owner_pollers if poller.owns(repository)), None)
-        return await poller.subscribe(repository) if poller else None
+        repository = self._find_record(repository_id)
+        return await self._pollers[repository.mode].subscribe(repository) if repository else None
 
     async def find_access(self, repository_id: str) -> RepositoryAccess | None:
         """Return None unless this machine's owner added, watched or allowed a repository. May raise UserError."""
-        repository = self._peer.replica.coterie.repositories.get(repository_id)
-        if repository is None or repository.mode == "watched":
-            return await self.watcher.find_access(repository_id)
-        if repository.mode == "added":
-            return await self.added.find_access(repository)
-        subscription = await self.subscribe(repository_id)
-        if subscription is None or subscription.api is None:
-            return None
-        repository, api = subscription.repository, subscription.api
-        mirror = self._mirrors.locate(repository)
-        return RepositoryAccess(repository, repository.url, mirror, api.host, api.token, self._settings.job_tokens)
+        repository = self._find_record(repository_id)
+        return await self._pollers[repository.mode].find_access(repository) if repository else None
 
     def _find_poller(self, repository: Repository) -> PeerId | None:
-        replica = self._peer.replica
-        if repository.mode == "added":
-            return elect_leader(self._peer, repository)
-        if repository.mode == "discovered":
-            return find_holder(f"repositories of {repository.name.rpartition('/')[0]}", replica.runs)
-        if repository.mode == "registered":
-            return None
-        return PeerId(repository.member) if replica.members.is_online(PeerId(repository.member)) else None
+        poller = self._pollers.get(repository.mode)  # nobody polls a registered repository
+        return poller.find_leader(repository) if poller else None
 
     def _is_leader(self, repository_id: str) -> bool:
         repository = self._peer.replica.coterie.repositories.get(repository_id)
         return repository is not None and self._find_poller(repository) == self._peer.replica.me
 
-    async def _refresh_workflow(self, name: str) -> None:
+    async def refresh_workflow(self, name: str) -> None:
         """Sync the repository of a registered workflow, if it has one and this machine has access."""
         replica = self._peer.replica
         registration = replica.coterie.registrations.get(name)
@@ -199,14 +167,7 @@ class RepositoryService:
     async def handle_delivery(self, payload: Mapping[str, Any]) -> None:
         """Sync the repository that a webhook delivery names."""
         described, pushers = payload["repository"], read_webhook_pushers(payload)
-        for repository in self._peer.replica.coterie.repositories:
-            is_named = (repository.host_id, repository.full_name) == (
-                str(described.get("id")),
-                described.get("full_name"),
-            )
-            if is_named and (entry := self.added.find_entry(repository)) is not None:
-                await self.added_poller.sync_one(repository, entry, pushers=pushers)
-        for poller in self.owner_pollers:
+        for poller in self._pollers.values():
             await poller.handle_delivery(described, pushers)
 
     async def _listen(self) -> None:
@@ -281,7 +242,7 @@ class RepositoryService:
         return replace(view, directory=entry.directory, branches=entry.branches, refs=refs, bound_names=names)
 
     def status(self) -> DiscoveryView:
-        """Return the state of the owners, their repositories and the runner queues."""
+        """Return the state of the owners and their repositories."""
         hook = self._webhook
         counts = (hook.accepted, hook.rejected, format_time(hook.last_ms)) if hook else (0, 0, None)
         states = (state for state in self.sync.states.values() if state.subscription.api is not None)
@@ -294,6 +255,4 @@ class RepositoryService:
             webhook=WebhookView(self._settings.webhook, *counts, self._webhook_problem)
             if self._settings.webhook
             else None,
-            unreported=self.unreported(),
-            runner_queues=self.runner_queues(),
         )

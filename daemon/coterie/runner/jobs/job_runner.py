@@ -57,7 +57,7 @@ from coterie.sandbox.isolation.probe import find_isolation
 from coterie.sandbox.isolation.probe_cache import ProbeCache
 from coterie.sandbox.isolation.rootless_overlay import RootlessOverlay
 from coterie.sandbox.isolation.supervisors import Supervisors
-from coterie.sandbox.processes.tracking import make_tracking_prefix
+from coterie.sandbox.processes.tracking import kill_orphans, make_tracking_prefix
 from coterie.sandbox.workspace import Workspace, WorkspaceCleaner, Workspaces, link_repository_name, make_workspace
 from coterie.system.disk import translate_disk_errors
 from coterie_protocols.names import OFFLINE_LABEL, Status
@@ -128,6 +128,10 @@ class JobRequest:
     get_permissions: "PermissionResolver" = dict[str, str]
     cache_access: CacheAccess = FULL_CACHE_ACCESS
     debugger: "Debugger | None" = None
+    api: "JobApi | None" = None
+    """The API through which the job submits worker tasks. Only a daemon has one."""
+    tokens: "TokenIssuer | None" = None
+    """The source of `github.token`. Only a daemon has one."""
 
 
 _STATUS_PHRASES: Final[Mapping[Status, str]] = {
@@ -164,10 +168,6 @@ class JobRunner:
         self._probe_cache = probe_cache
         self._overlay = RootlessOverlay()
         self._gpus = GpuPool()
-        self.api: JobApi | None = None
-        """The API through which jobs submit worker tasks. Only a daemon has one."""
-        self.tokens: TokenIssuer | None = None
-        """The source of `github.token`. Only a daemon has one, and sets it once its network is up."""
         self._env = build_base_environment(settings.env)
 
     def configure(self, settings: RunnerSettings) -> None:
@@ -187,10 +187,18 @@ class JobRunner:
                 yield isolation
                 nursery.cancel_scope.cancel()
 
-    async def clean(self) -> None:
-        """Remove the files that jobs of an earlier process left behind. Large trees are removed during `prepare`."""
+    async def clean(self, now_s: float) -> int:
+        """Kill the processes and remove the files that an earlier daemon left behind. `now_s` is the Unix time.
+
+        Return the number of processes that were killed. Large trees are removed during `prepare`.
+        """
+        with translate_disk_errors(self._work_dir):
+            self._work_dir.mkdir(parents=True, exist_ok=True, mode=0o700)
+        killed = await kill_orphans(self.tracking)
         for leftover in self._work_dir.iterdir():
             await self._removal.remove_leftover(leftover)
+        self.settings.actions.clean(now_s)
+        return killed
 
     async def find_isolation(self) -> Isolation:
         """Return the available isolation level, detecting it on first use."""
@@ -305,7 +313,7 @@ class JobRunner:
             async with (
                 job_processes(self.supervisors, settings.grace, confinement) as processes,
                 self._grant_token(request, processes, log.handle_line, online) as gateway,
-                grant_task_access(self.api, gateway.config if gateway else request.config, request.job) as config,
+                grant_task_access(request.api, gateway.config if gateway else request.config, request.job) as config,
                 _open_toolkit_service(request, settings, partial(_open_port, processes), isolation.level) as service,
                 job_containers(
                     self.engines,
@@ -349,9 +357,11 @@ class JobRunner:
         config, task = request.config, request.config.task
         async with AsyncExitStack() as stack:
             token, gateway = None, None
-            if self.tokens is not None and online:
+            if request.tokens is not None and online:
                 token = await stack.enter_async_context(
-                    self.tokens.issue(task.run, task.claim, request.get_permissions, config.secrets.get(TOKEN_NAME, ""))
+                    request.tokens.issue(
+                        task.run, task.claim, request.get_permissions, config.secrets.get(TOKEN_NAME, "")
+                    )
                 )
             if token is not None:
                 from coterie.runner.service.gateway import open_gateway

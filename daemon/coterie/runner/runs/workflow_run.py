@@ -29,6 +29,8 @@ from coterie_protocols.workflow.static_contexts import build_strategy_context
 
 if TYPE_CHECKING:
     from coterie.ports.debugger import Debugger
+    from coterie.ports.job_api import JobApi
+    from coterie.ports.relay import TokenIssuer
 
 
 class RunObserver(Protocol):
@@ -73,6 +75,8 @@ class RunExecutionRequest:
     adapt: Callable[[PlannedJob], PlannedJob] = lambda job: job
     debugger: "Debugger | None" = None
     reservation: Reservation | None = None
+    api: "JobApi | None" = None
+    tokens: "TokenIssuer | None" = None
 
 
 class WorkflowRun:
@@ -153,6 +157,8 @@ class WorkflowRun:
             get_permissions=partial(job.workflow.get_permissions, job.planned),
             cache_access=job.workflow.get_cache_access(job.planned),
             debugger=self._request.debugger,
+            api=self._request.api,
+            tokens=self._request.tokens,
         )
 
     def interrupt(self, job: MatrixJob, reason: str) -> None:

@@ -1,0 +1,71 @@
+"""Submits the runs that no user asked for: those of pushes, schedules and `workflow_run` triggers."""
+
+from collections.abc import Awaitable, Callable, Sequence
+from dataclasses import dataclass, replace
+
+import structlog
+
+from coterie.peer.blob_fetcher import BlobFetcher
+from coterie.peer.peer import Peer
+from coterie_protocols.clock.ops import RunId, Submit, get_referenced_blobs
+from coterie_protocols.effects import StartWorkflow
+from coterie_protocols.encoding import Cid
+from coterie_protocols.errors import BadMessage, UserError
+from coterie_protocols.replica.replica import Replica
+from coterie_protocols.scheduling.workflow_starter import SCHEDULE
+from coterie_protocols.stimuli import TriggerFilteredOut
+
+log = structlog.get_logger(__name__)
+
+
+@dataclass(frozen=True, slots=True)
+class AutomaticSubmitter:
+    """Submits runs that have to survive the failure of this machine, because no user would submit them again.
+
+    `copy_blobs` returns once another member has stored the blobs, or once that has proved impossible.
+    """
+
+    peer: Peer
+    copy_blobs: Callable[[Sequence[Cid]], Awaitable[None]]
+
+    async def submit(self, op: Submit) -> RunId:
+        """Return the run of the op's trigger key, submitting it if there is none. Raise UserError if it is refused."""
+        await self.copy_blobs(get_referenced_blobs(op))
+        existing = self.peer.replica.runs.find_by_trigger(op.trigger_key) if op.trigger_key else None
+        return existing.id if existing else await self.peer.submit(op)  # another member may have been faster
+
+
+@dataclass(frozen=True, slots=True)
+class TriggerLauncher:
+    """Implements the `Launcher` port.
+
+    `prepare` returns the run for a trigger, or None if the workflow's filters exclude it. `refresh_workflow` registers
+    a workflow again from its repository's newest commit.
+    """
+
+    submitter: AutomaticSubmitter
+    blob_fetcher: BlobFetcher
+    prepare: Callable[[StartWorkflow, Replica], Submit | None]
+    refresh_workflow: Callable[[str], Awaitable[None]]
+
+    async def launch(self, start: StartWorkflow) -> None:
+        peer, workflow, trigger_key = self.submitter.peer, start.trigger_key.workflow, start.trigger_key.key
+        try:
+            if start.event == SCHEDULE:
+                await self.refresh_workflow(workflow)
+                registration = peer.replica.coterie.registrations.get(workflow)
+                has_run = peer.replica.runs.find_by_trigger(start.trigger_key) is not None
+                if registration is None or has_run or start.subject not in dict(registration.op.schedules):
+                    return
+                start = replace(start, register=registration.op, author=registration.header.author)
+            required_blobs = (start.register.workflow,) if start.plan is None else (start.register.workflow, start.plan)
+            await self.blob_fetcher.require(required_blobs, (start.author,), member=start.author)
+            submit = self.prepare(start, peer.replica)
+            if submit is None:
+                await peer.deliver(TriggerFilteredOut(start.trigger_key))
+                return
+            run = await self.submitter.submit(submit)
+        except (UserError, BadMessage) as error:
+            log.warning("registered workflow not started", workflow=workflow, occasion=trigger_key, reason=str(error))
+        else:
+            log.info("registered workflow started", workflow=workflow, occasion=trigger_key, run=run)
