@@ -32,12 +32,12 @@ class MemberVersions:
         is_recorded = self._get_recorded(self.me) == self.version
         return [] if is_recorded else [Note(VERSIONS_TOPIC, {self.me: str(self.version)})]
 
-    def find_outdated(self) -> list[PeerId]:
-        """Return the members that must be upgraded before new runs can follow the newest rules."""
-        return [peer for peer in self.state.members if self.is_outdated(peer)]
+    def find_outdated(self, version: int = FINALITY_VERSION) -> list[PeerId]:
+        """Return the members that must be upgraded to support `version`, by default for runs to become final."""
+        return [peer for peer in self.state.members if self.is_outdated(peer, version)]
 
-    def is_outdated(self, member: PeerId) -> bool:
-        return self._get_version(member) < FINALITY_VERSION
+    def is_outdated(self, member: PeerId, version: int = FINALITY_VERSION) -> bool:
+        return self._get_version(member) < version
 
     def get_rules_version(self) -> int:
         """Return the version of the rules for a run that is submitted now."""

@@ -48,7 +48,9 @@ HORIZON_PARTS_VERSION: Final = 4
 """The first announcement version whose senders apply checkpoints with a horizon that is split into parts."""
 FINALITY_VERSION: Final = 5
 """The first announcement version whose senders follow version 3 of the rules, and vote."""
-VERSION: Final = 5
+TRANSITIONS_VERSION: Final = 6
+"""The announcement version of release 0.4.0, whose members have the events of repositories confirmed."""
+VERSION: Final = 6
 GROUP_KEY_BYTES: Final = 16
 DISK: Final = "disk"
 QUEUED: Final = "queued"

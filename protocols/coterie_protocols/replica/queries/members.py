@@ -72,6 +72,10 @@ class MemberQueries(Mapping[PeerId, Member]):
         """The members that must be upgraded before new runs can become final."""
         return self._versions.find_outdated()
 
+    def find_older_than(self, version: int) -> list[PeerId]:
+        """Return the members that do not support a protocol version, including those that are offline."""
+        return self._versions.find_outdated(version)
+
     def may(self, peer: PeerId, role: Role) -> bool:
         """Return whether a peer may act in a role."""
         return self._state.authority.has_role(peer, role)
