@@ -1,24 +1,31 @@
 """Runs a workflow both locally (`coterie workflow run`) and distributed as tasks, so that tests can compare results."""
 
 import fcntl
+import json
 import re
 import signal
 from collections.abc import AsyncGenerator, Callable, Generator, Mapping
 from contextlib import asynccontextmanager, contextmanager
 from dataclasses import dataclass, field, replace
 from pathlib import Path
+from typing import Any
 
 import trio
 import trio.testing
+from pydantic_core import to_json
 
+from coterie.cli.local.actions_run import _summarize
+from coterie.cli.render import run_list
 from coterie.cli.render.run_reporter import SilentReporter
+from coterie.cluster.overview.overview import OverviewService
 from coterie.cluster.requests import SubmitRequest
 from coterie.cluster.views import RunView
 from coterie.local.execute import execute_local_run
 from coterie.local.preparation import prepare_local_run
 from coterie.local.request import RunRequest
-from coterie.local.store.directories import LOGS
+from coterie.local.store.directories import LOGS, LocalRun
 from coterie.local.store.run_file import SavedJob, SavedRun
+from coterie.local.store.views import describe_run
 from coterie.system.wall_clock import unix_ms
 from coterie_protocols.clock.ops import RunId
 from coterie_protocols.scheduling.run_tasks import get_effective_status
@@ -31,10 +38,11 @@ RUN_S_MAX = 120.0
 OUTPUT_MARKER = "SAID "
 """The prefix of the output lines that are compared."""
 BLOCKING_STEP = {"name": "block", "run": "flock --shared ${{ vars.LOCK }} true"}
-"""A step that lasts until the run has been cancelled.
+"""A step that lasts until all running jobs have reached it.
 
-A run is cancelled when all of its running jobs have reached this step, so the results do not depend on timing.
+The run is then cancelled or continues, in a state that does not depend on timing.
 """
+CANCEL_REASON = "cancelled by the user"
 SLOTS = 64
 """Enough slots that blocked jobs never keep others from starting."""
 _MARKED_LINE = re.compile(rf"^\S+Z (?:(.+?) \| )?{OUTPUT_MARKER}(.*)$", re.MULTILINE)
@@ -61,7 +69,13 @@ class WorkflowCase:
     files: Mapping[str, str] = field(default_factory=dict[str, str])
     skips_other_platforms: bool = False
     is_cancelled: bool = False
-    """Whether the workflows may contain BLOCKING_STEP."""
+    """Whether the run is cancelled at BLOCKING_STEP."""
+    has_barrier: bool = False
+    """Whether the run continues after BLOCKING_STEP."""
+
+    @property
+    def may_block(self) -> bool:
+        return self.is_cancelled or self.has_barrier
 
     @property
     def payload(self) -> Mapping[str, str]:
@@ -71,11 +85,16 @@ class WorkflowCase:
 
 @dataclass(frozen=True)
 class RunOutcome:
-    """The outcome of a run. `jobs` has each job's result as other jobs see it, and `output` has its marked lines."""
+    """The outcome of a run. `jobs` has each job's result as other jobs see it, and `output` has its marked lines.
+
+    `document` is what `coterie status --json` prints, and `row` is the run's line in `coterie list`.
+    """
 
     status: str
     jobs: Mapping[str, str]
     output: Mapping[str, list[str]]
+    document: Mapping[str, Any] = field(compare=False, repr=False)
+    row: run_list.ListedRun = field(compare=False, repr=False)
 
 
 @contextmanager
@@ -84,33 +103,35 @@ def _block_steps(case: WorkflowCase, directory: Path) -> Generator[tuple[Workflo
     directory.mkdir(parents=True, exist_ok=True)
     with open(directory / "block.lock", "w") as lock:
         fcntl.flock(lock, fcntl.LOCK_EX)
-        variables = {**case.variables, "LOCK": lock.name} if case.is_cancelled else case.variables
+        variables = {**case.variables, "LOCK": lock.name} if case.may_block else case.variables
         yield replace(case, variables=variables), lambda: fcntl.flock(lock, fcntl.LOCK_UN)
 
 
-class _CancellingReporter(SilentReporter):
-    """Presses Ctrl-C once all running jobs are blocked, and then unblocks them."""
+class _UnblockingReporter(SilentReporter):
+    """Unblocks the running jobs once all of them are blocked. With `cancels`, it presses Ctrl-C first."""
 
-    def __init__(self, unblock: Callable[[], None]) -> None:
+    def __init__(self, unblock: Callable[[], None], cancels: bool) -> None:
         self._unblock = unblock
+        self._cancels = cancels
         self._steps: dict[str, str] = {}
-        self._has_cancelled = False
+        self._has_unblocked = False
 
     def on_job_started(self, job: str) -> None:
         self._steps[job] = ""
 
     def on_step_started(self, job: str, title: str, depth: int) -> None:
         self._steps[job] = title
-        trio.lowlevel.spawn_system_task(self._cancel_if_blocked)
+        trio.lowlevel.spawn_system_task(self._unblock_if_blocked)
 
     def on_job_finished(self, job: SavedJob) -> None:
         self._steps.pop(job.id, None)
-        trio.lowlevel.spawn_system_task(self._cancel_if_blocked)
+        trio.lowlevel.spawn_system_task(self._unblock_if_blocked)
 
-    async def _cancel_if_blocked(self) -> None:
-        if set(self._steps.values()) == {BLOCKING_STEP["name"]} and not self._has_cancelled:
-            self._has_cancelled = True
-            signal.raise_signal(signal.SIGINT)
+    async def _unblock_if_blocked(self) -> None:
+        if set(self._steps.values()) == {BLOCKING_STEP["name"]} and not self._has_unblocked:
+            self._has_unblocked = True
+            if self._cancels:
+                signal.raise_signal(signal.SIGINT)
             await trio.testing.wait_all_tasks_blocked()
             self._unblock()
 
@@ -118,7 +139,7 @@ class _CancellingReporter(SilentReporter):
 def run_standalone(case: WorkflowCase, directory: Path) -> RunOutcome:
     """Run the case as `coterie workflow run` does."""
     with _block_steps(case, directory) as (blocked_case, unblock):
-        return _run_standalone(blocked_case, directory, _CancellingReporter(unblock))
+        return _run_standalone(blocked_case, directory, _UnblockingReporter(unblock, case.is_cancelled))
 
 
 def _run_standalone(case: WorkflowCase, directory: Path, reporter: SilentReporter) -> RunOutcome:
@@ -140,12 +161,13 @@ def _run_standalone(case: WorkflowCase, directory: Path, reporter: SilentReporte
         skips_other_platforms=case.skips_other_platforms,
     )
     run = SavedRun(run_dir, "1", request)
-    status = execute_local_run(
-        prepare_local_run(request, GIT, case.secrets, directory, print), run, reporter, SLOTS, print
-    ).status
+    run.record_attempt()
+    prepared = prepare_local_run(request, GIT, case.secrets, directory, print)
+    status = execute_local_run(prepared, run, reporter, SLOTS, print).status
+    document = describe_run(LocalRun(run_dir, run.id, True, _summarize(prepared.workflow.submission)))
     jobs = {job.id: "success" if job.tolerated else job.status for job in run.jobs.values()}
     logs = {job.id: (run_dir / LOGS / job.log).read_text() for job in run.jobs.values() if job.log}
-    return RunOutcome(status, jobs, _extract_marked_lines(logs))
+    return RunOutcome(status, jobs, _extract_marked_lines(logs), document, run_list.describe_run(document))
 
 
 def run_distributed(case: WorkflowCase, directory: Path, version: int = VERSION) -> RunOutcome:
@@ -154,10 +176,11 @@ def run_distributed(case: WorkflowCase, directory: Path, version: int = VERSION)
     async def run(case: WorkflowCase, unblock: Callable[[], None]) -> RunOutcome:
         async with open_cluster(directory, version, SLOTS) as cluster:
             run_id = (await cluster.service.submit(build_request(case))).run
-            if case.is_cancelled:
+            if case.may_block:
                 await cluster.wait_until(run_id, cluster.is_blocked)
-                await cluster.service.cancel(run_id, "")
-                unblock()
+            if case.is_cancelled:
+                await cluster.service.cancel(run_id, CANCEL_REASON)
+            unblock()
             return await cluster.finish(run_id)
 
     with _block_steps(case, directory) as arguments:
@@ -211,7 +234,8 @@ class OneMemberCluster(ServiceHarness):
                 jobs.update({report.id: report.status for report in view.done.op.jobs})
                 path = self.logs.find_finished(run.id, view.spec.id, view.done.op.attempt)
                 log_texts[view.spec.id] = "" if path is None else path.read_text()
-        return RunOutcome(shown.status, jobs, _extract_marked_lines(log_texts))
+        row = run_list.describe_row(json.loads(to_json(await OverviewService(self.service).get_row(run_id))))
+        return RunOutcome(shown.status, jobs, _extract_marked_lines(log_texts), json.loads(to_json(shown)), row)
 
 
 @asynccontextmanager

@@ -162,9 +162,7 @@ class LocalRunner:
                     observer.write_line(f"{job}: {need.result}")
             observer.write_line(f"{result.status}: {result.reason}" if result.reason else result.status)
             return _build_job_result(task, result, observer)
-        request = replace(
-            request, workflow=job_task.workflow, is_selected=job_task.is_own, preset_outcome=job_task.find_deadlock
-        )
+        request = replace(request, workflow=job_task.workflow, is_selected=job_task.is_own)
         self._single_jobs.add(task.claim)
         try:
             await self._execute(request, observer)

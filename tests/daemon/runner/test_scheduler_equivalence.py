@@ -1,6 +1,7 @@
-"""Runs generated workflows through the local scheduler and the cluster's, and compares the results."""
+"""Runs generated workflows through the local scheduler and the cluster's, and compares what users see."""
 
 import json
+import re
 import tempfile
 from pathlib import Path
 from typing import Any, Final
@@ -20,26 +21,42 @@ REPORT: Final = (
     "echo SAID ${{ join(needs.*.result, '+') }} ${{ join(needs.*.outputs.value, '+') }} "
     "in=${{ inputs.text }} secret=${{ secrets.KEY != '' }}"
 )
-INTERFACE: Final = {"inputs": {"text": {"type": "string"}}, "secrets": {"KEY": {}}}
+INTERFACE: Final = {"inputs": {"text": {"type": "string"}, "held": {"type": "string"}}, "secrets": {"KEY": {}}}
 DYNAMIC_VALUES: Final = "${{ fromJSON(join(needs.*.result, '') && '[1, 2]' || '[3]') }}"
+RUN_GROUP: Final = "Whole-Run"
+HELD_GROUP: Final = "${{ inputs.held }}"
+"""In a called workflow, a group that the run or one of the callers holds."""
+SHARED_QUEUE: Final = {"group": "shared", "queue": "max"}
+"""Serializes jobs. Their order depends on timing but their results do not, provided that none of them blocks."""
 
 
 @st.composite
-def jobs(draw: st.DrawFn, key: str, earlier: list[str], callees: list[str]) -> dict[str, Any]:
+def groups(draw: st.DrawFn, key: str, is_serial: bool, is_called: bool) -> dict[str, Any] | None:
+    """Draw a group that is certain to deadlock, or for which no other job competes at the same time."""
+    private = key if is_serial else f"{key}-${{{{ matrix.n }}}}"
+    name = draw(st.sampled_from([None] * 6 + ([HELD_GROUP] if is_called else [RUN_GROUP.upper(), *[private] * 3])))
+    return name and {"group": name, "cancel-in-progress": draw(st.booleans())}
+
+
+@st.composite
+def jobs(draw: st.DrawFn, key: str, earlier: list[str], callees: list[str], is_called: bool) -> dict[str, Any]:
     job: dict[str, Any] = {}
     if earlier and (needs := draw(st.lists(st.sampled_from(earlier), max_size=2, unique=True))):
         job["needs"] = needs
     if condition := draw(st.sampled_from(CONDITIONS)):
         job["if"] = condition
+    # Which combinations fail-fast cancels depends on timing, unless they run one at a time.
+    is_serial = draw(st.booleans())
     if values := draw(st.sampled_from([None, None, [1, 2], DYNAMIC_VALUES])):
-        # Which combinations fail-fast cancels depends on timing, unless they run one at a time.
-        is_serial = draw(st.booleans())
         job["strategy"] = {"matrix": {"n": values}, "fail-fast": is_serial, "max-parallel": int(is_serial)}
     if draw(st.integers(0, 5)) == 0:
         job["permissions"] = {"contents": "write"}
+    if group := draw(groups(key, is_serial, is_called)):
+        job["concurrency"] = group
     if callees and draw(st.booleans()):
         secrets = draw(st.sampled_from(["inherit", {}, {"KEY": "${{ secrets.KEY }}"}]))
-        arguments = {"text": f"{key}-${{{{ join(needs.*.outputs.value, '-') }}}}"}
+        held = group["group"] if group else HELD_GROUP if is_called else RUN_GROUP
+        arguments = {"text": f"{key}-${{{{ join(needs.*.outputs.value, '-') }}}}", "held": held}
         return {
             **job,
             "uses": f"./.github/workflows/{draw(st.sampled_from(callees))}",
@@ -48,12 +65,15 @@ def jobs(draw: st.DrawFn, key: str, earlier: list[str], callees: list[str]) -> d
         }
     labels = ["ubuntu-latest"] * 4 + ["windows-latest", "${{ matrix.n == 2 && 'macos-14' || 'ubuntu-latest' }}"]
     exit_code = draw(st.sampled_from(["0", "0", "0", "0", "1", "${{ matrix.n == 1 && 1 || 0 }}"]))
+    blocking = draw(st.sampled_from([[], [], [BLOCKING_STEP]]))
+    if not blocking and not group and draw(st.integers(0, 3)) == 0:
+        job["concurrency"] = SHARED_QUEUE
     return {
         **job,
         "runs-on": draw(st.sampled_from(labels)),
         "continue-on-error": draw(st.integers(0, 5)) == 0,
         "outputs": {"value": key},
-        "steps": [*draw(st.sampled_from([[], [], [BLOCKING_STEP]])), {"run": f"{REPORT}; exit {exit_code}"}],
+        "steps": [*blocking, {"run": f"{REPORT}; exit {exit_code}"}],
     }
 
 
@@ -61,10 +81,12 @@ def jobs(draw: st.DrawFn, key: str, earlier: list[str], callees: list[str]) -> d
 def workflows(draw: st.DrawFn, count_max: int, callees: list[str], is_called: bool) -> str:
     keys = [f"j{number}" for number in range(draw(st.integers(1, count_max)))]
     outputs = {"value": {"value": f"${{{{ jobs.{keys[-1]}.outputs.value }}}}"}}
+    group = draw(st.sampled_from([None, None, None, HELD_GROUP])) if is_called else RUN_GROUP
     return json.dumps(
         {
+            **({"concurrency": group} if group else {}),
             "on": {"workflow_call": {**INTERFACE, "outputs": outputs}} if is_called else "push",
-            "jobs": {key: draw(jobs(key, keys[:index], callees)) for index, key in enumerate(keys)},
+            "jobs": {key: draw(jobs(key, keys[:index], callees, is_called)) for index, key in enumerate(keys)},
         }
     )
 
@@ -76,16 +98,88 @@ def cases(draw: st.DrawFn) -> WorkflowCase:
     return WorkflowCase(text, secrets={"KEY": "hush-hush"}, files=files, skips_other_platforms=True, is_cancelled=True)
 
 
-def normalize(outcome: RunOutcome) -> RunOutcome:
+def build_crossed_calls(needed: dict[str, str], is_nested: bool = False) -> WorkflowCase:
+    """Each key of `needed` is a call that holds the group of that name, and has a job that needs the value's group.
+
+    The barrier lets all calls acquire their groups first. With `is_nested`, the job that waits is a call too.
+    """
+    work = {"runs-on": "ubuntu-latest", "steps": [{"run": "echo SAID done"}]}
+    waiting = {"needs": "barrier", "concurrency": {"group": "${{ inputs.needed }}", "queue": "max"}}
+    holder = {
+        "on": {"workflow_call": {"inputs": {"held": {"type": "string"}, "needed": {"type": "string"}}}},
+        "concurrency": HELD_GROUP,
+        "jobs": {
+            "barrier": {**work, "steps": [BLOCKING_STEP]},
+            "job": {**waiting, **({"uses": "./.github/workflows/leaf.yml"} if is_nested else work)},
+        },
+    }
+    calls = {
+        key: {"uses": "./.github/workflows/holder.yml", "with": {"held": key, "needed": group}}
+        for key, group in needed.items()
+    }
+    files = {"holder.yml": json.dumps(holder), "leaf.yml": json.dumps({"on": "workflow_call", "jobs": {"leaf": work}})}
+    return WorkflowCase(json.dumps({"on": "push", "jobs": calls}), files=files, has_barrier=True)
+
+
+@st.composite
+def crossed_calls(draw: st.DrawFn) -> WorkflowCase:
+    keys = draw(st.lists(st.sampled_from(["z", "a", "a-b", "M"]), min_size=2, unique=True))
+    return build_crossed_calls({key: draw(st.sampled_from([*keys, "free"])) for key in keys}, draw(st.booleans()))
+
+
+def normalize(outcome: RunOutcome) -> dict[str, Any]:
     """Drop the jobs that never started. One scheduler may list them where the other lists only their caller."""
     started = {job: status for job, status in outcome.jobs.items() if status not in ("skipped", "cancelled")}
-    return RunOutcome(outcome.status, started, outcome.output)
+    return {"status": outcome.status, "jobs": started, "output": outcome.output}
 
 
-def compare_schedulers(case: WorkflowCase) -> None:
+def describe_job(job: dict[str, Any], listed_keys: set[str]) -> dict[str, Any]:
+    """Return the fields of a job's document that do not depend on where it ran.
+
+    A coterie evaluates conditions and calls in tasks, so it has attempts and times for jobs that executed no steps. It
+    words the reason of a skipped job without evaluating the job. It may cancel a call through one of its jobs, and
+    does not evaluate the outputs of a call that a cancellation ended.
+    """
+    fields = {name: job[name] for name in ("id", "job", "status", "has_failed")}
+    fields["needs"] = [need for need in job["needs"] if need in listed_keys]
+    if job["status"] == "cancelled":
+        fields["reason"] = re.sub(r"^(?:[^:]+ / [^:]+: )+", "", job["reason"])
+    elif job["status"] != "skipped":
+        fields |= {name: job[name] for name in ("reason", "labels", "outputs")}
+    return fields
+
+
+def compare_documents(standalone: RunOutcome, distributed: RunOutcome) -> None:
+    """Compare the run views and the list rows, including the failure that a row reports."""
+    documents = (standalone.document, distributed.document)
+    # Only a job that never started may be missing from one view, as `normalize` has verified.
+    listed = set.intersection(*({job["id"] for job in document["jobs"]} for document in documents))
+    keys = {job["job"] for job in distributed.document["jobs"] if job["id"] in listed}
+    local_view, cluster_view = (
+        {name: document[name] for name in ("schema", "status", "workflow", "event", "is_trial", "is_debug")}
+        | {"jobs": [describe_job(job, keys) for job in document["jobs"] if job["id"] in listed]}
+        for document in documents
+    )
+    assert cluster_view == local_view
+
+    columns = ["status", "workflow", "repository", "branch", "title", "actor", "event"]
+    if all(len(document["jobs"]) == len(listed) for document in documents):
+        columns.append("done")
+    local_row, cluster_row = (
+        {name: getattr(row, name) for name in columns}
+        | {"failure": re.sub(r": step '.*?': ", ": ", row.failure)}  # only a local row names the step
+        for row in (standalone.row, distributed.row)
+    )
+    assert cluster_row == local_row
+
+
+def compare_schedulers(case: WorkflowCase) -> RunOutcome:
     with tempfile.TemporaryDirectory() as directory:
         standalone = run_standalone(case, Path(directory, "standalone"))
-        assert normalize(run_distributed(case, Path(directory, "distributed"))) == normalize(standalone)
+        distributed = run_distributed(case, Path(directory, "distributed"))
+    assert normalize(distributed) == normalize(standalone)
+    compare_documents(standalone, distributed)
+    return standalone
 
 
 def test_both_schedulers_treat_each_condition_alike_after_a_cancellation(tmp_path: Path) -> None:
@@ -113,6 +207,33 @@ def test_both_schedulers_treat_each_condition_alike_after_a_cancellation(tmp_pat
     assert outcome.output["cleans-up"][0].startswith("skipped+cancelled")
 
 
+@pytest.mark.parametrize("is_nested", [False, True])
+def test_both_schedulers_cancel_the_job_with_the_least_id_in_a_deadlock(is_nested: bool) -> None:
+    outcome = compare_schedulers(build_crossed_calls({"y": "x", "x": "y"}, is_nested))
+    assert (outcome.jobs["x / job"], outcome.jobs["y / job"]) == ("cancelled", "success")
+    reasons = {job["id"]: job["reason"] for job in outcome.document["jobs"]}
+    assert reasons["x"] == "x / job: deadlock: concurrency group y is held by y, which is waiting for x"
+
+
+def test_clients_get_the_same_account_of_a_failed_run() -> None:
+    def build_job(script: str, **keys: Any) -> dict[str, Any]:
+        return {"runs-on": "ubuntu-latest", "steps": [{"run": script}], **keys}
+
+    serial = {"strategy": {"matrix": {"n": [1, 2, 3]}, "max-parallel": 1}, "concurrency": "deploy"}
+    annotated = "echo '::error file=a.py,line=3::expected 4'; echo finished; exit 1"
+    called = {"test": build_job(annotated), "report": build_job("true", needs="test")}
+    workflow_jobs = {
+        "tolerated": {**build_job("exit 1"), "continue-on-error": True},
+        "serial": build_job("true", **serial),
+        "call": {"needs": "serial", "uses": "./.github/workflows/it.yml"},
+        "fails-earlier": build_job("exit 1", needs="tolerated"),
+    }
+    files = {"it.yml": json.dumps({"on": "workflow_call", "jobs": called})}
+    outcome = compare_schedulers(WorkflowCase(json.dumps({"on": "push", "jobs": workflow_jobs}), files=files))
+    assert outcome.row.failure.startswith("call / test: ")
+    assert outcome.row.failure.endswith(": expected 4")
+
+
 @settings(max_examples=5, phases=[Phase.generate])
 @given(cases())
 def test_both_schedulers_agree(case: WorkflowCase) -> None:
@@ -121,6 +242,6 @@ def test_both_schedulers_agree(case: WorkflowCase) -> None:
 
 @pytest.mark.nightly
 @settings(max_examples=100, phases=[Phase.generate])
-@given(cases())
+@given(st.one_of(cases(), cases(), crossed_calls()))
 def test_both_schedulers_agree_on_many_workflows(case: WorkflowCase) -> None:
     compare_schedulers(case)

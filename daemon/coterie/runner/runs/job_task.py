@@ -9,7 +9,7 @@ from dataclasses import replace
 
 from coterie.runner.jobs.job import JobOutcome
 from coterie.runner.runs.run_machine import close_call
-from coterie.runner.runs.workflow_instance import MatrixJob, WorkflowInstance
+from coterie.runner.runs.workflow_instance import WorkflowInstance
 from coterie.runner.runs.workflow_run import WorkflowRun
 from coterie_protocols.clock.ops import TaskSpec
 from coterie_protocols.effects import NeedResult, StartTask
@@ -51,11 +51,6 @@ class JobTask:
     def is_own(self, job: PlannedJob) -> bool:
         """Return whether the task executes this matrix combination."""
         return self._qualify(job.id) == self._id
-
-    def find_deadlock(self, job: MatrixJob) -> JobOutcome | None:
-        """Return the outcome of a job that would wait for a concurrency group of its own run or callers."""
-        concurrency = job.planned.concurrency
-        return None if concurrency is None else self.workflow.find_own_deadlock(concurrency.group)
 
     def evaluate(self) -> JobOutcome | Expansion | None:
         """Return the outcome or the replacements of a task without steps, or None if the task has to run its job."""
