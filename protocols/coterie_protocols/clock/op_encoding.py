@@ -283,6 +283,8 @@ def _facts_to_value(facts: RunFacts) -> dict[str, Value]:
         value["trial"] = True
     if facts.pause_s:
         value["pause"] = facts.pause_s
+    if facts.untrusted:
+        value["untrusted"] = facts.untrusted
     if facts.provenance:
         value["provenance"] = {**provenance_to_value(facts.provenance)}
     return value

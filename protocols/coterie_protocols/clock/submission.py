@@ -17,6 +17,9 @@ RULES_V3: Final = 3
 PAUSE_S_MAX: Final = 6 * 3600
 """The longest that a failed job of a debug run may stay paused."""
 
+UntrustedOrigin = Literal["", "fork", "dependabot"]
+"""Where a run's untrusted code comes from (see `scheduling.trust`). It is empty if the code is trusted."""
+
 TaskRole = Literal["", "nested", "open", "lock", "close"]
 """The part that a deferred task plays in the call of a reusable workflow.
 
@@ -134,6 +137,8 @@ class RunFacts:
     """Whether the run is not a result of its ref, because it has uncommitted changes or is a debug run."""
     pause_s: int = 0
     """For a debug run, how long a failed job stays paused. Otherwise 0."""
+    untrusted: UntrustedOrigin = ""
+    """Read this through `get_declared_origin`, which also understands the facts of older releases."""
 
 
 @dataclass(frozen=True, slots=True)

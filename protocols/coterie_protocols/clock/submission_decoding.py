@@ -174,7 +174,7 @@ def _parse_optional_facts(value: object) -> RunFacts | None:
     """Parse `facts`, or return None if it is absent or malformed, for the same reason as with `rerun`."""
     try:
         fields = Fields(value, "facts")
-        pause_s = fields.lenient_integer("pause", 0, PAUSE_S_MAX)
+        pause_s, origin = fields.lenient_integer("pause", 0, PAUSE_S_MAX), fields.raw("untrusted")
         return RunFacts(
             repository=fields.optional_text("repository") or "",
             ref=fields.optional_text("ref") or "",
@@ -186,6 +186,7 @@ def _parse_optional_facts(value: object) -> RunFacts | None:
             is_trial=pause_s > 0 or (fields.has("trial") and fields.flag("trial")),
             pause_s=pause_s,
             provenance=parse_provenance_untrusted(fields.raw("provenance")),
+            untrusted="dependabot" if origin == "dependabot" else "fork" if origin else "",
         )
     except BadMessage:
         return None

@@ -5,13 +5,14 @@ Source: docs.github.com, "Deployments and environments".
 
 from collections.abc import Iterable, Mapping, Sequence
 from dataclasses import dataclass, field, replace
-from typing import Final, cast
+from typing import Final
 
 from coterie_protocols.clock.ops import Submit, TaskSpec
 from coterie_protocols.errors import BadMessage, InvalidWorkflow, UserError
 from coterie_protocols.fields import Fields
 from coterie_protocols.names import PeerId, Placement
 from coterie_protocols.scheduling.approval import APPROVERS_MAX, GATE_ENVIRONMENTS_MAX, Gate
+from coterie_protocols.scheduling.trust import FORK_EVENTS, is_from_fork
 from coterie_protocols.workflow.deferred_jobs import evaluate_call_arguments, plan_call
 from coterie_protocols.workflow.expressions.parser import parse_expression
 from coterie_protocols.workflow.expressions.syntax import find_contexts
@@ -27,8 +28,6 @@ from coterie_protocols.workflow.static_contexts import build_static_contexts, bu
 PATTERNS_MAX: Final = 64
 BRANCH_PREFIX: Final = "refs/heads/"
 TAG_PREFIX: Final = "refs/tags/"
-FORK_EVENTS: Final = frozenset({"pull_request", "pull_request_review", "pull_request_review_comment"})
-"""The events that can run code from a fork. `pull_request_target` and `workflow_run` run the base repository's code."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -80,25 +79,6 @@ def parse_rules_untrusted(value: object) -> EnvironmentRules:
         raise BadMessage(f"environment: {problem}")
     approvers = tuple(map(PeerId, fields.strings("approvers", APPROVERS_MAX)))
     return EnvironmentRules(branches, tags, approvers, fields.flag("protected") if fields.has("protected") else None)
-
-
-def is_from_fork(event: str, payload: Mapping[str, object]) -> bool:
-    """Return whether the event runs code from a pull request that was opened from another repository."""
-    pull_request = payload.get("pull_request")
-    if event not in FORK_EVENTS or not isinstance(pull_request, dict):
-        return False
-    head, base = (cast("dict[str, object]", pull_request).get(side) for side in ("head", "base"))
-    if not isinstance(head, dict) or "repo" not in head:
-        return False
-    repository = payload.get("repository")
-    base_name = _get_full_name(cast("dict[str, object]", base).get("repo")) if isinstance(base, dict) else None
-    return _get_full_name(cast("dict[str, object]", head)["repo"]) != (base_name or _get_full_name(repository))
-
-
-def _get_full_name(repository: object) -> str | None:
-    """Return the repository's full name in lower case, or None if the repository was deleted."""
-    name = cast("dict[str, object]", repository).get("full_name") if isinstance(repository, dict) else None
-    return name.lower() if isinstance(name, str) else None
 
 
 @dataclass(frozen=True, slots=True)

@@ -18,6 +18,7 @@ from coterie_protocols.clock.ops import (
 )
 from coterie_protocols.errors import InvalidWorkflow
 from coterie_protocols.names import RELEASE_LABEL
+from coterie_protocols.scheduling.trust import get_planned_origin
 from coterie_protocols.workflow.action_reference import iter_action_names
 from coterie_protocols.workflow.call_tasks import split_call
 from coterie_protocols.workflow.calls import resolve_call
@@ -288,6 +289,7 @@ def build_run_facts(submission: Submission, placement: Placement) -> RunFacts:
         provenance=git.provenance,
         is_trial=git.is_trial,
         pause_s=git.pause_s,
+        untrusted=get_planned_origin(submission),
     )
 
 

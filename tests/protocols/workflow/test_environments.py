@@ -5,6 +5,7 @@ import pytest
 from coterie_protocols.errors import BadMessage, InvalidWorkflow
 from coterie_protocols.identity import PeerId
 from coterie_protocols.scheduling.approval import Gate
+from coterie_protocols.scheduling.trust import is_from_fork
 from coterie_protocols.workflow.document import decode_submission_untrusted, encode_submission
 from coterie_protocols.workflow.environments import (
     EnvironmentAccess,
@@ -12,7 +13,6 @@ from coterie_protocols.workflow.environments import (
     build_gates,
     evaluate_access,
     get_denial_reason,
-    is_from_fork,
     parse_rules_untrusted,
     serialize_rules,
 )

@@ -2,7 +2,7 @@
 
 import pytest
 
-from coterie_protocols.workflow.environments import is_from_fork
+from coterie_protocols.scheduling.trust import is_from_fork
 from coterie_protocols.workflow.model import Json, Trigger
 from coterie_protocols.workflow.pull_requests import SYNTHETIC_NUMBER_MIN, build_pull_request_payload
 from coterie_protocols.workflow.run_metadata import RunMetadata

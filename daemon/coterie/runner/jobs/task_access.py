@@ -46,6 +46,6 @@ async def grant_task_access(api: JobApi | None, config: JobConfig, job: PlannedJ
 
 
 def _is_from_fork(config: JobConfig) -> bool:
-    from coterie_protocols.workflow.environments import is_from_fork  # slow to import, and local runs do not need it
+    from coterie_protocols.scheduling.trust import is_from_fork  # slow to import, and local runs do not need it
 
     return is_from_fork(config.submission.event, config.submission.payload)
