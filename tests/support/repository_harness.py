@@ -37,7 +37,7 @@ class RepositoryHarness:
         self.environment, self._lister = dict(environment or {}), lister
         member = self.node.peer_harness
         self.peer, self.replica = member.peer, member.replica
-        self.registry, self._copy_blobs = self.node.build_registry(), copy_blobs
+        self.registry, self._copy_blobs = self.node.registry, copy_blobs
         self._settings = RepositorySettings(tmp_path, 0.05)
         self._services: list[RepositoryService] = []
         self.restart(**settings)

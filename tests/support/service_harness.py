@@ -1,6 +1,7 @@
 """A peer with its service, for testing user-visible behavior."""
 
 import os
+from functools import cached_property
 from pathlib import Path
 
 import trio
@@ -95,13 +96,14 @@ class ServiceHarness:
             started_at=0.0,
         )
 
-    def build_registry(self) -> WorkflowRegistry:
+    @cached_property
+    def registry(self) -> WorkflowRegistry:
         return WorkflowRegistry(self.peer_harness.peer, self.blobs, self.peer_harness.blob_fetcher, self.submitter)
 
     async def trigger(self, request: TriggerRequest, dispatcher=None):
         """Send an event to the registered workflows. Only those of polled repositories need a `dispatcher`."""
         member = self.peer_harness
-        manual = ManualTriggers(member.peer, self.build_registry(), self.blobs, member.key, dispatcher)
+        manual = ManualTriggers(member.peer, self.registry, self.blobs, member.key, dispatcher)
         return await manual.trigger(request)
 
     async def read_log(

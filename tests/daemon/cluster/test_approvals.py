@@ -108,7 +108,7 @@ async def test_a_triggered_workflow_follows_the_rules_from_its_registration(tmp_
     harness = ServiceHarness(tmp_path, slots=0)
     populate_stores(harness).environments.set("prod", "", MAIN)
     peer_harness = harness.peer_harness
-    registry = harness.build_registry()
+    registry = harness.registry
     async with peer_harness.start():
         await registry.register(RegisterRequest(replace(PUSH, event=""), "deploy"))
         for event, payload, names in (

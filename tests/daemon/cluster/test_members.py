@@ -137,7 +137,7 @@ async def test_registered_secrets_are_resealed_for_the_remaining_members(
     autojump_clock: trio.testing.MockClock, harness: ServiceHarness, tmp_path: Path
 ) -> None:
     peer_harness = harness.peer_harness
-    registry = harness.build_registry()
+    registry = harness.registry
 
     def readers() -> frozenset[str]:
         (registration,) = peer_harness.replica.state.registrations.values()

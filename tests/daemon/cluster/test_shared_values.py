@@ -267,7 +267,7 @@ async def test_a_registered_workflow_uses_current_shared_values_in_order_of_prec
 ) -> None:
     async with team.start(ADMIN) as admin:
         harness, local = admin.harness, admin.harness.service.values
-        registry = harness.build_registry()
+        registry = harness.registry
         local.secrets.set("TOKEN", "", "stale")
         local.variables.set("REGION", "", "bound", APP.name)
         await registry.register(RegisterRequest(replace(PUSH, secrets={"key": "explicit"})))

@@ -71,7 +71,7 @@ def list_runs(harness: ServiceHarness) -> tuple[RunView, ...]:
 async def test_a_registered_workflow_runs_on_its_schedule(
     autojump_clock: trio.testing.MockClock, harness: ServiceHarness
 ) -> None:
-    registry = harness.build_registry()
+    registry = harness.registry
     async with harness.peer_harness.start():
         view = await registry.register(make_register_request())
         assert (view.name, view.missed, view.last_run) == ("nightly", "latest", None)
@@ -96,7 +96,7 @@ async def test_a_registered_workflow_runs_on_its_schedule(
 async def test_events_trigger_matching_workflows_and_report_the_reason(
     autojump_clock: trio.testing.MockClock, harness: ServiceHarness
 ) -> None:
-    registry = harness.build_registry()
+    registry = harness.registry
 
     async def outcome(event: str, payload: Mapping[str, Any], *changed: str) -> tuple[bool, str]:
         (view,) = await harness.trigger(TriggerRequest(event, payload, {}, changed or None))
@@ -125,7 +125,7 @@ async def test_events_trigger_matching_workflows_and_report_the_reason(
 async def test_a_dispatch_has_typed_inputs_and_string_inputs_in_its_payload(
     autojump_clock: trio.testing.MockClock, harness: ServiceHarness
 ) -> None:
-    registry = harness.build_registry()
+    registry = harness.registry
     async with harness.peer_harness.start():
         await registry.register(make_register_request())
         (view,) = await harness.trigger(TriggerRequest("workflow_dispatch", {}, {"level": "7"}, None))
@@ -144,7 +144,7 @@ async def test_a_dispatch_has_typed_inputs_and_string_inputs_in_its_payload(
 async def test_a_workflow_is_dispatched_by_name_with_its_registered_inputs(
     autojump_clock: trio.testing.MockClock, harness: ServiceHarness
 ) -> None:
-    registry = harness.build_registry()
+    registry = harness.registry
     async with harness.peer_harness.start():
         await registry.register(make_register_request())
         await registry.register(replace(make_register_request(inputs={"level": "5"}), name="other"))
@@ -165,7 +165,7 @@ name: report
 on: {workflow_run: {workflows: [nightly], types: [completed]}}
 jobs: {a: {runs-on: nowhere, steps: [{run: 'true'}]}}
 """
-    registry = harness.build_registry()
+    registry = harness.registry
     async with harness.peer_harness.start():
         await registry.register(make_register_request())
         await registry.register(make_register_request(text=report, git=NIGHTLY_REQUEST.git | RunMetadata(actor="bob")))
@@ -184,7 +184,7 @@ jobs: {a: {runs-on: nowhere, steps: [{run: 'true'}]}}
 async def test_invalid_and_call_only_workflows_cannot_be_registered(
     autojump_clock: trio.testing.MockClock, harness: ServiceHarness
 ) -> None:
-    registry = harness.build_registry()
+    registry = harness.registry
     async with harness.peer_harness.start():
         with pytest.raises(InvalidWorkflow):
             await registry.register(make_register_request(text="on: push\njobs: {a: 7}"))
@@ -199,7 +199,7 @@ async def test_invalid_and_call_only_workflows_cannot_be_registered(
 async def test_an_unregistered_workflow_no_longer_runs(
     autojump_clock: trio.testing.MockClock, harness: ServiceHarness
 ) -> None:
-    registry = harness.build_registry()
+    registry = harness.registry
     async with harness.peer_harness.start():
         await registry.register(make_register_request())
         await registry.unregister("nightly")
@@ -216,7 +216,7 @@ async def test_registrations_of_another_machine_are_preserved(
     history.write(BEN, register("app:mine"), register("app:kept"))
     harness = ServiceHarness(tmp_path, history, BEN)
     async with harness.peer_harness.start():
-        registry = harness.build_registry()
+        registry = harness.registry
         await registry.unregister_stale("app:", ["app:kept"])
         assert [entry.name for entry in registry.list_registrations()] == ["app:kept", "app:theirs"]
         with pytest.raises(NotAllowed, match="was registered by peer 2"):
@@ -226,7 +226,7 @@ async def test_registrations_of_another_machine_are_preserved(
 async def test_an_event_loads_only_listening_workflows_and_caches_them(
     autojump_clock: trio.testing.MockClock, harness: ServiceHarness
 ) -> None:
-    registry = harness.build_registry()
+    registry = harness.registry
     async with harness.peer_harness.start():
         await registry.register(make_register_request())
         blob = harness.peer_harness.replica.state.registrations["nightly"].op.workflow

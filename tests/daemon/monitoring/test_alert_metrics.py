@@ -47,7 +47,7 @@ def test_slot_and_disk_metrics_describe_the_local_machine(tmp_path: Path) -> Non
 async def test_a_schedule_counts_how_often_it_was_due_without_success(tmp_path: Path) -> None:
     harness = ServiceHarness(tmp_path)
     peer_harness = harness.peer_harness
-    registry = harness.build_registry()
+    registry = harness.registry
     async with peer_harness.start():
         await registry.register(RegisterRequest(SubmitRequest("hourly.yml", HOURLY, "")))
         registered_ms = peer_harness.wall_ms
