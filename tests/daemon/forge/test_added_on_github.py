@@ -13,6 +13,7 @@ from coterie.cluster.repository_records import EDIT_PENDING, record_job_edit, sa
 from coterie.forge.hosts import parse_host
 from coterie.forge.reporting.problems import publish_report_problems
 from coterie.forge.repositories.forge_queries import RECENT_ITEMS
+from coterie.forge.sync.absences import ABSENT_ANSWERS_MIN
 from coterie.forge.sync.poller import DiscoveryRules
 from coterie.runner.caches import get_cache_scopes
 from coterie_protocols.policy import Policy
@@ -230,8 +231,9 @@ async def test_a_release_is_new_whatever_its_id_unless_it_only_moved_up_the_list
 
 @pytest.mark.parametrize("mode", ["added", "discovered", "both"])
 async def test_an_idle_poll_is_cheap_and_still_notices_archiving(
-    harness: RepositoryHarness, github: FakeForge, mode: str
+    harness: RepositoryHarness, github: FakeForge, mode: str, monkeypatch: pytest.MonkeyPatch
 ) -> None:
+    monkeypatch.setattr("coterie.forge.sync.absences.ABSENT_S_MIN", 0.0)
     library = github.state.push("acme/lib", {CI: WORKFLOW})
     open_pull_request(github, {"b": "1"})
     for name in {"added": ("app", "lib"), "discovered": (), "both": ("app",)}[mode]:
@@ -246,7 +248,8 @@ async def test_an_idle_poll_is_cheap_and_still_notices_archiving(
     assert (len(harness.list_registered()), harness.list_submits()) == (2, [])
     library.archived = True
     del github.state.repos["acme/app"]
-    await harness.poll()
+    for _ in range(ABSENT_ANSWERS_MIN):
+        await harness.poll()
     assert harness.list_registered() == {}
 
 

@@ -7,6 +7,7 @@ import pytest
 
 from coterie.cluster.repository_records import EDIT_PENDING, build_job_push_key, record_job_edit, record_job_push
 from coterie.cluster.requests import SubmitRequest, TriggerRequest
+from coterie.forge.sync.absences import ABSENT_ANSWERS_MIN
 from coterie_protocols.errors import UserError
 from support.git_repository import WorkTree
 from support.repository_harness import JOBS, WORKFLOWS_DIR, RepositoryHarness
@@ -137,9 +138,13 @@ async def test_a_client_cannot_claim_that_its_commit_was_fetched(harness: Reposi
     assert (provenance.is_added, provenance.is_fetched) == (True, False)
 
 
-async def test_schedules_end_while_the_directory_is_missing(harness: RepositoryHarness) -> None:
+async def test_schedules_end_while_the_directory_is_missing(harness: RepositoryHarness, monkeypatch) -> None:
+    monkeypatch.setattr("coterie.forge.sync.absences.ABSENT_S_MIN", 0.0)
     work = await add(harness, NIGHTLY)
     moved = work.directory.rename(harness.tmp_path / "moved")
+    for _ in range(ABSENT_ANSWERS_MIN - 1):
+        await harness.poll()
+        assert (len(harness.list_registered()), harness.service.list_repositories()[0].state) == (1, "active")
     await harness.poll()
     assert (harness.list_registered(), harness.service.list_repositories()[0].state) == ({}, "deleted")
     moved.rename(work.directory)

@@ -6,7 +6,7 @@ polls all of an owner's repositories and can ask about them in one request.
 """
 
 import hashlib
-from collections.abc import Mapping, Sequence
+from collections.abc import Container, Mapping, Sequence
 from dataclasses import dataclass, field, replace
 from math import inf
 from typing import Any, Final
@@ -22,6 +22,7 @@ from coterie.forge.repositories.pushers import Pushers
 from coterie.forge.repositories.repository_sync import NO_PUSHERS, RepositorySync, format_with_hint
 from coterie.forge.repositories.subscription import Subscription
 from coterie.forge.responses import RateLimited, is_access_error
+from coterie.forge.sync.absences import Absences
 from coterie.forge.sync.added import FORGE_TYPES, AddedRepositories, RepositoryGone
 from coterie.forge.sync.added_list import AddedEntry
 from coterie.peer.peer import Peer
@@ -34,6 +35,8 @@ from coterie_protocols.scheduling.repositories import Repository, build_topic
 from coterie_protocols.scheduling.workflow_starter import SYNC_GRACE_PERIOD_S
 
 POLLERS: Final = "pollers"
+REPORTERS: Final = "reporters"
+"""The subject of the topic in which the members that report commit statuses record their state."""
 READY: Final = "ready"
 PUBLIC_HOST_INTERVAL_S: Final = 15.0
 """The shortest default interval for hosts such as github.com, which limit requests."""
@@ -55,10 +58,10 @@ def read_pollers(peer: Peer, repository: Repository) -> dict[PeerId, str]:
     return {PeerId(member): text for member, text in notes.items() if is_poller(PeerId(member))}
 
 
-def elect_leader(peer: Peer, repository: Repository) -> PeerId | None:
-    """Return the member that polls a repository, or None if no member with access is online."""
+def elect_leader(peer: Peer, repository: Repository, excluded: Container[str] = ()) -> PeerId | None:
+    """Return the member that polls a repository, or None if no member with access is online and not `excluded`."""
     pollers = read_pollers(peer, repository)
-    online = [member for member in pollers if peer.replica.members.is_online(member)]
+    online = [member for member in pollers if member not in excluded and peer.replica.members.is_online(member)]
     candidates = [member for member in online if pollers[member] == READY] or online
     owner = repository.name.rpartition("/")[0]
     return rank(hashlib.sha256(owner.encode()).digest(), candidates)[0] if candidates else None
@@ -74,6 +77,7 @@ class AddedPoller:
     forge_interval_s: float | None = None
     _next_at: dict[str, float] = field(default_factory=dict[str, float])
     _busy: set[str] = field(default_factory=set[str])
+    _absences: Absences = field(default_factory=Absences)
     _started_at: float = -inf
     _changes: Watcher[RunId | None] | None = None
 
@@ -225,6 +229,7 @@ class AddedPoller:
         is_leader = self.is_leader(repository) if is_leader is None else is_leader
         try:
             subscription = await self.added.subscribe(repository, entry)
+            self._absences.reset(repository.id)
             if subscription.repository.state:
                 await self._deactivate(subscription.repository)
             elif not self.sync.is_current(subscription, version):
@@ -243,14 +248,17 @@ class AddedPoller:
             await self.sync.publish_problems(repository, {})
 
     async def _report(self, repository: Repository, error: UserError, is_leader: bool = False) -> None:
-        """Publish an error. The repository counts as deleted only if no other member may still be able to see it."""
+        """Publish an error. The repository counts as deleted once it stays absent and no other member can see it."""
         peer, problem = self.added.peer, format_with_hint(error)
+        if not isinstance(error, RepositoryGone):
+            self._absences.reset(repository.id)
+        is_gone = isinstance(error, RepositoryGone) and self._absences.record(repository.id, trio.current_time())
         if read_pollers(peer, repository).get(peer.replica.me) == READY:
             log.warning("cannot poll repository", repository=repository.name, reason=problem)
         try:
             await self.publish(repository, problem)
             online = (text for member, text in read_pollers(peer, repository).items() if peer.is_alive(member))
-            if isinstance(error, RepositoryGone) and is_leader and READY not in online:
+            if is_gone and is_leader and READY not in online:
                 await self._deactivate(replace(repository, state="deleted"))
         except UserError as failure:  # the next poll tries again
             log.warning("cannot publish a poll's result", repository=repository.name, reason=failure.message)

@@ -9,7 +9,7 @@ import trio
 from coterie.forge.repositories.cursors import ALL_REFS, mark_applied
 from coterie.forge.repositories.watcher import RepositoryWatcher
 from coterie.forge.sync.added import CURSORS
-from coterie.forge.sync.added_poller import POLLERS, READY, AddedPoller
+from coterie.forge.sync.added_poller import POLLERS, READY, REPORTERS, AddedPoller
 from coterie.forge.sync.locations import locate
 from coterie.forge.sync.poller import build_cursors
 from coterie.source.git.repository_names import normalize_repository_name
@@ -101,7 +101,7 @@ class RepositoryCommands:
         self._require_poller_roles("remove")
         await trio.to_thread.run_sync(added.entries.remove, repository.id)
         if not is_local:
-            await self.poller.sync.remove(repository, (CURSORS, POLLERS))
+            await self.poller.sync.remove(repository, (CURSORS, POLLERS, REPORTERS))
         elif added.find_entry(repository) is None:
             await self.poller.publish(repository, "")
         else:
