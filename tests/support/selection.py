@@ -13,7 +13,7 @@ SYSTEM_DIRS: Final = ("compat", "interop", "namespaces", "testnet")
 """The directories whose tests start real daemons and servers, and spend much of their time waiting for them."""
 SLOW_DIRS: Final = (*SYSTEM_DIRS, "fuzz", "packaging", "simulation", "soak")
 SLOW_MARKERS: Final = frozenset(("daemons", "libp2p", "needs_tool"))
-PROCESS_MODULES: Final = ("subprocess", "support.runner_harness")
+PROCESS_MODULES: Final = ("subprocess", "support.runner_harness", "support.differential_run")
 """Tests that start processes or run jobs take several times as long as the others."""
 _IMPORT: Final = re.compile(r"^(?:from|import) ([\w.]+)", re.MULTILINE)
 _SLOW_FILES_END: Final = 0.7
