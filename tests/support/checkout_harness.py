@@ -1,11 +1,8 @@
 """A git repository with a remote, and a runner for jobs that check it out."""
 
-import os
 import subprocess
 from pathlib import Path
 
-from coterie.runner.jobs.job_runner import RunnerSettings, filter_environment
-from coterie.sandbox.isolation.isolation import IsolationSettings
 from coterie.source.tree import pack_for_run
 from coterie_protocols.encoding import Cid
 from coterie_protocols.stimuli import TaskResult
@@ -22,9 +19,8 @@ def run_git(directory: Path, *arguments: str) -> str:
 class CheckoutHarness:
     """A repository with three commits, a tag, a second branch and a remote, plus a runner for its workflows."""
 
-    def __init__(self, directory: Path, isolation: IsolationSettings | None = None) -> None:
-        settings = isolation and RunnerSettings(env=filter_environment(os.environ), isolation=isolation)
-        self.runner_harness = RunnerHarness(directory, settings)
+    def __init__(self, directory: Path) -> None:
+        self.runner_harness = RunnerHarness(directory)
         self.for_other_peers = False
         self.excluded: tuple[str, ...] = ()
         self.remote, self.root = directory / "remote.git", directory / "repository"

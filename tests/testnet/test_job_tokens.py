@@ -237,7 +237,7 @@ def test_a_job_container_pushes_and_edits_a_pull_request_without_looping(tmp_pat
 @pytest.mark.needs_tool("gh")
 @pytest.mark.parametrize("has_container", [False, True])
 def test_container_actions_and_gh_reach_the_relay(tmp_path, gitea, monkeypatch, has_container):
-    engine, name, gh = require_container_engine(), f"action-{has_container}", require_tool("gh")
+    engine, name, gh = require_container_engine(), f"action-{has_container}", Path(require_tool("gh")).resolve()
     container = f"    container: {{image: {IMAGE}, volumes: ['{gh}:{gh}:ro']}}\n" if has_container else ""
     work = gitea.create_repository(name, tmp_path / "work")
     issue = 'wget -qO- --header "Authorization: token $TOKEN" --post-data "{\\"title\\": \\"$1\\"}"'
@@ -264,7 +264,8 @@ jobs:
 """
     monkeypatch.setenv("GITEA_TOKEN", gitea.get_environment()["GITEA_TOKEN"])
     monkeypatch.setenv("COTERIE_CONTAINER_ENGINE", Path(engine.program).name)
-    with start_pair(tmp_path, {"slots": 0}, {"isolation": "host" if has_container else "auto"}) as (one, _):
+    worker = {"isolation": "host" if has_container else "auto", "isolation_shows": [str(gh.parent)]}
+    with start_pair(tmp_path, {"slots": 0}, worker) as (one, _):
         add_repository(one, f"{gitea.url}/acme/{name}")
         push_and_succeed(one, work, {FILE: workflow, **files})
     titles = {issue["title"] for issue in gitea.request("GET", f"/repos/acme/{name}/issues")}

@@ -4,7 +4,6 @@ from pathlib import Path
 
 import pytest
 
-from coterie.sandbox.isolation.isolation import IsolationSettings
 from support.checkout_harness import CheckoutHarness, run_git
 
 CHECKOUT = "- uses: actions/checkout@v5\n"
@@ -93,7 +92,7 @@ async def test_installed_lfs_filters_download_nothing(harness: CheckoutHarness, 
 
 @pytest.mark.needs_tool("git-lfs")
 async def test_lfs_files_of_submodules_need_no_system_filters(tmp_path: Path) -> None:
-    harness = CheckoutHarness(tmp_path, IsolationSettings("host"))
+    harness = CheckoutHarness(tmp_path)
     module = tmp_path / "module"
     run_git(tmp_path, "init", "-q", "-b", "main", str(module))
     commit_large_file(module)
