@@ -29,7 +29,7 @@ _APPROVER: Final = "approver:"
 class Gate:
     """A required approval: one of `approvers` must allow the task to use `environments`.
 
-    A gate `awaits_expansion` if its job's concurrency group depends on other jobs, and is thus still unknown.
+    A gate `awaits_expansion` if its job's environment or concurrency group is still unknown.
     """
 
     environments: tuple[str, ...]

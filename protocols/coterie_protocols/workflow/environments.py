@@ -24,6 +24,7 @@ from coterie_protocols.workflow.run_metadata import RunMetadata
 from coterie_protocols.workflow.run_options import will_run
 from coterie_protocols.workflow.secret_usage import ALL, ScopedValues, find_secret_usage
 from coterie_protocols.workflow.static_contexts import build_static_contexts, build_strategy_context
+from coterie_protocols.workflow.task_specs import format_environment
 
 PATTERNS_MAX: Final = 64
 BRANCH_PREFIX: Final = "refs/heads/"
@@ -212,7 +213,7 @@ def build_gates(
         names = tuple(name for name in sorted(approvers_by_environment) if name in used or ALL in used)
         if not names:
             continue
-        if split_calls and _has_unknown_group(submission, job):
+        if split_calls and (ALL in used or _has_unknown_group(submission, job)):
             gates[job.id] = Gate(names, (), awaits_expansion=True)
             continue
         approvers = tuple(
@@ -253,7 +254,8 @@ def mark_protected_tasks(op: Submit, submission: Submission, rules: Rules) -> Su
         unprotected = sorted(name for name in used[task.id] if not marks.get(name, by_default))
         if len(unprotected) == len(used[task.id]):
             return task
-        return replace(task, protected=True, unprotected=tuple(unprotected) if task.role else ())
+        name = _get_only_name(used[task.id].difference(unprotected))
+        return replace(task, protected=True, environment=name, unprotected=tuple(unprotected) if task.role else ())
 
     return replace(op, tasks=tuple(map(mark, op.tasks)))
 
@@ -268,11 +270,14 @@ def mark_called_tasks(tasks: Sequence[TaskSpec], called: Submission) -> tuple[Ta
     """Mark the tasks of a called workflow that may use an environment. The marks count only in a protected call."""
     used = _map_environments(called, tasks, "job")
     return tuple(
-        replace(task, protected=True, environment=min(names) if len(names) == 1 else "")
-        if (names := used[task.id])
-        else task
+        replace(task, protected=True, environment=_get_only_name(names)) if (names := used[task.id]) else task
         for task in tasks
     )
+
+
+def _get_only_name(names: set[str]) -> str:
+    """Return the `environment` of a task that may use these environments, or "" if it is not known."""
+    return format_environment(min(names)) if len(names) == 1 and ALL not in names else ""
 
 
 def _map_environments(submission: Submission, tasks: Sequence[TaskSpec], placement: Placement) -> dict[str, set[str]]:

@@ -234,7 +234,13 @@ def build_task_spec(job: PlannedJob) -> TaskSpec:
         max_parallel=min(job.strategy.max_parallel, TASKS_MAX),
         deferred=job.deferred,
         group=None if job.deferred else build_group(job.concurrency),
+        environment=format_environment(job.environment),
     )
+
+
+def format_environment(name: str | None) -> str:
+    """Return the name of an environment in the format of `TaskSpec`."""
+    return (name or "").lower()[:CHARS_MAX]
 
 
 def build_group(concurrency: Concurrency | None) -> ConcurrencyGroup | None:
