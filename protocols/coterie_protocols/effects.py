@@ -191,18 +191,22 @@ StopCause = Literal["lost", "cancelled", "released"]
 
 @dataclass(frozen=True, slots=True)
 class StopTask:
-    """Stop the attempt that belongs to `claim`. A `TaskEnded` stimulus must follow."""
+    """Stop the attempt that belongs to `claim`. A `TaskEnded` stimulus must follow.
+
+    If the stop `is_immediate`, the task's processes get no grace period, even if an earlier stop has begun one.
+    """
 
     run: RunId
     task: str
     claim: Cid
     reason: str
     cause: StopCause = "released"
+    is_immediate: bool = False
 
     @property
     def is_graceful(self) -> bool:
-        """Whether the task's steps may still clean up. Otherwise the task is killed."""
-        return self.cause == "cancelled"
+        """Whether the task's steps may still clean up. Otherwise no further step starts."""
+        return self.cause == "cancelled" and not self.is_immediate
 
 
 @dataclass(frozen=True, slots=True)

@@ -33,7 +33,8 @@ def simulate_deployments(seed: int) -> Swarm:
         Member(name, labels=frozenset(LABELS), slots=rng.randint(1, 3), joins_at_s=rng.uniform(0, 40) * (index > 2))
         for index, name in enumerate(names)
     ]
-    work = Work(median_s=rng.choice((0.5, 3.0, 8.0)), fail_share=rng.choice((0, 0.3)))
+    grace_s = Random(f"{seed}/grace").choice((0.0, 10.0, 60.0))
+    work = Work(median_s=rng.choice((0.5, 3.0, 8.0)), fail_share=rng.choice((0, 0.3)), grace_s=grace_s)
     settings = SwarmSettings(seed=seed, work=work, lease_s=rng.choice((3.0, 6.0, 12.0)))
     swarm = Swarm(settings, members, random_faults(rng, names))
     for name in names[:2]:

@@ -8,6 +8,7 @@ from typing import Final
 import trio
 
 from coterie.ports.tasks import ArtifactStore, LogWriter
+from coterie.sandbox.kill_switch import KillSwitch
 from coterie_protocols.clock.ops import RunId
 from coterie_protocols.effects import StartTask
 from coterie_protocols.encoding import Cid
@@ -65,13 +66,17 @@ class Journal:
 
 @dataclass(frozen=True, slots=True)
 class Work:
-    """The log-normal distribution of task durations, capped at `longest_s`, and the failure and release rates."""
+    """The log-normal distribution of task durations, capped at `longest_s`, and the failure and release rates.
+
+    A protected task that is stopped ignores its signals, and runs on for `grace_s`.
+    """
 
     median_s: float = 1.0
     sigma: float = 1.0
     longest_s: float = 40.0
     fail_share: float = 0.0
     give_back_share: float = 0.0
+    grace_s: float = 0.0
 
 
 class FakeRunner:
@@ -84,28 +89,39 @@ class FakeRunner:
         self._journal = journal
         self._medium = medium
         self._now = medium.now
+        self._kill_switches: dict[Cid, KillSwitch] = {}
 
     async def run(
         self, task: StartTask, log: LogWriter, report: Callable[[str], None], store: ArtifactStore
     ) -> TaskResult:
-        """Sleep for the task's duration. Cancellation takes up to KILL_S_MAX."""
+        """Sleep for the task's duration. Cancellation takes the grace period and up to KILL_S_MAX."""
         rng = Random(f"{self._seed}/{task.run}/{task.task}/{task.attempt}")
         attempt = Attempt(self._machine, task.run, task.task, task.attempt, task.claim, self._now())
         self._journal.start(attempt)
         report("step 1")
         log.handle_line(f"attempt {task.attempt} on {self._machine}")
+        kill_switch = self._kill_switches[task.claim] = KillSwitch()
         try:
             return await self._work_on(task, rng, attempt)
         except trio.Cancelled:
             with trio.CancelScope(shield=True):
+                if task.fencing_token is not None and self._work.grace_s:
+                    with kill_switch.allow_grace():
+                        await trio.sleep(self._work.grace_s)
                 await trio.sleep(rng.uniform(0, KILL_S_MAX))
             raise
         finally:
+            del self._kill_switches[task.claim]
             self._journal.end(attempt, self._now())
 
     def interrupt(self, claim: Cid, reason: str) -> bool:
         """Return False, because fake tasks have no cleanup and are simply killed."""
         return False
+
+    def skip_grace(self, claim: Cid) -> None:
+        """End the task's grace period."""
+        if claim in self._kill_switches:
+            self._kill_switches[claim].trigger()
 
     def cancel_workflow(self, claim: Cid, reason: str) -> None:
         """Do nothing, because fake tasks have no condition."""

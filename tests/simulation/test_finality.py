@@ -13,10 +13,11 @@ from coterie_protocols.replica.replica import Replica
 from coterie_protocols.replica.state_transfer import StateTransfer
 from coterie_protocols.scheduling.run import Run
 from coterie_protocols.sync.messages import HORIZON_PARTS_VERSION
+from simulation.checkers import CheckFailed
 from simulation.deployments import BUILD, DEPLOY, build_submit, simulate_deployments
 from simulation.end import check_final_state
 from simulation.faults import Crash, Fault, LoseTail, Partition, Restart
-from simulation.runner import Work
+from simulation.runner import FakeRunner, Work
 from simulation.swarm import Member, Swarm, SwarmSettings
 from support.nightly import mark_nightly
 
@@ -31,6 +32,7 @@ def simulate(
     members: Sequence[Member] = (),
     task_s: float = TASK_S,
     acquainted: bool = True,
+    grace_s: float = 0.0,
 ) -> None:
     """Run a scenario from START_S on. Each machine offers its name as a label."""
     members = members or [Member(name, labels=frozenset({name})) for name in NAMES]
@@ -39,7 +41,8 @@ def simulate(
         await swarm.until(START_S)
         await scenario(swarm)
 
-    Swarm(SwarmSettings(work=Work(median_s=task_s, sigma=0), acquainted=acquainted), members, faults).run(scene)
+    work = Work(median_s=task_s, sigma=0, grace_s=grace_s)
+    Swarm(SwarmSettings(work=work, acquainted=acquainted), members, faults).run(scene)
 
 
 def isolate(name: str, from_s: float, to_s: float) -> Partition:
@@ -177,6 +180,45 @@ def test_an_isolated_holder_stops_before_the_next_deployment_starts() -> None:
         await settle(swarm)
 
     simulate(scenario, isolate("b", 8, 100), task_s=35)
+
+
+def _interrupt_deployment(fault: Fault, *, is_cancelled: bool = False) -> None:
+    """Interrupt a deployment that has a long grace period, while the next one waits."""
+
+    async def scenario(swarm: Swarm) -> None:
+        first = await submit(swarm, "c", on("b", replace(DEPLOY, needs=())))
+        await swarm.until(7)
+        second = await submit(swarm, "c", on("c", replace(DEPLOY, needs=())))
+        if is_cancelled:
+            swarm.cancel("c", first)
+        await swarm.until(100)
+        [stopped], [following] = swarm.journal.of(first, "deploy"), swarm.journal.of(second, "deploy")
+        assert stopped.ended_s is not None
+        assert stopped.ended_s <= following.started_s
+        if is_cancelled:
+            assert stopped.ended_s > 15  # the grace period lasts as long as the lease
+
+    simulate(scenario, fault, task_s=35, grace_s=60)
+
+
+@pytest.mark.parametrize(
+    ("fault", "is_cancelled"),
+    [
+        (isolate("b", 8, 100), False),
+        (isolate("b", 8, 100), True),
+        (isolate("b", 90, 100), True),
+        (Restart("b", 8, 50), False),
+    ],
+    ids=["isolated", "cancelled and isolated", "cancelled", "shut down"],
+)
+def test_a_grace_period_ends_before_the_next_deployment_starts(fault: Fault, is_cancelled: bool) -> None:
+    _interrupt_deployment(fault, is_cancelled=is_cancelled)
+
+
+def test_deployments_overlap_if_the_grace_period_outlasts_the_lease(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(FakeRunner, "skip_grace", lambda runner, claim: None)
+    with pytest.raises(CheckFailed, match="overlap in their group"):
+        _interrupt_deployment(isolate("b", 8, 100))
 
 
 @pytest.mark.parametrize("fault", [Restart("b", 8, 1), Crash("b", 8, 1), LoseTail("b", 8, 1, events=50)], ids=repr)

@@ -153,6 +153,9 @@ class FakeRunner:
         """Return `cleans_up`. An interrupt does not finish the task."""
         return self.cleans_up
 
+    def skip_grace(self, claim: Cid) -> None:
+        """Do nothing, because fake tasks stop at once."""
+
     def cancel_workflow(self, claim: Cid, reason: str) -> None:
         """Do nothing, because fake tasks have no condition."""
 

@@ -193,11 +193,17 @@ class Peer:
                 self.replica.start(self.now(), network.addresses(), self._record_boot_time(), draining=draining)
             )
             nursery.start_soon(self.history.watch)
-            while True:
-                stimuli = await self._inbox.receive_batch(self.replica.deadline(self.now())) or (DeadlineReached(),)
-                self._handle(stimuli)
-                if self.replica.local.has_stopped and not self._tasks:
-                    self._idle.set()
+            try:
+                await self._process_inbox()
+            finally:  # from now on, nothing renews the leases or notices that they expire
+                self._tasks.kill_protected(runner)
+
+    async def _process_inbox(self) -> None:
+        while True:
+            stimuli = await self._inbox.receive_batch(self.replica.deadline(self.now())) or (DeadlineReached(),)
+            self._handle(stimuli)
+            if self.replica.local.has_stopped and not self._tasks:
+                self._idle.set()
 
     def _handle(self, stimuli: Sequence[Stimulus]) -> None:
         """Pass stimuli to the replica and execute the effects in one commit, except during a log replacement."""

@@ -82,6 +82,8 @@ class RunningTasks:
             return  # the task has just finished, and its `TaskEnded` is queued
         self._stops[effect.claim] = effect
         self.workers.stop(effect)
+        if effect.is_immediate:
+            runner.skip_grace(effect.claim)
         if effect.is_graceful and runner.interrupt(effect.claim, effect.reason):
             self._cleaning_up.add(effect.claim)
         else:
@@ -101,6 +103,13 @@ class RunningTasks:
         self.workers.release_singletons("the daemon is shutting down")
         for claim in self._cleaning_up:
             self._scopes[claim].cancel()
+
+    def kill_protected(self, runner: Runner) -> None:
+        """Kill the protected tasks without a grace period."""
+        for task in self._tasks.values():
+            if task.fencing_token is not None:
+                runner.skip_grace(task.claim)
+                self._scopes[task.claim].cancel()
 
     async def _run(self, task: StartTask, runner: Runner, blob_fetcher: BlobFetcher, scope: trio.CancelScope) -> None:
         started_ms = self.wall_ms()

@@ -85,6 +85,10 @@ class Runner(Protocol):
         """
         ...
 
+    def skip_grace(self, claim: Cid) -> None:
+        """End the grace periods of a task that is being stopped, so that its processes are killed at once."""
+        ...
+
     def cancel_workflow(self, claim: Cid, reason: str) -> None:
         """Report that a running job's workflow was cancelled. The job is interrupted unless its `if` still holds."""
         ...

@@ -204,6 +204,11 @@ class LocalRunner:
                 run.interrupt_jobs(reason)
         return run is not None
 
+    def skip_grace(self, claim: Cid) -> None:
+        """End the grace periods of a task that is being stopped, so that its processes are killed at once."""
+        if (run := self._running.get(claim)) is not None:
+            run.kill_switch.trigger()
+
     def cancel_workflow(self, claim: Cid, reason: str) -> None:
         """Report that a running job's workflow was cancelled. The job is interrupted unless its `if` still holds."""
         if (run := self._running.get(claim)) is not None:

@@ -30,6 +30,8 @@ Invariants:
 - A claim occupies its slot or worker until it is dropped, which includes the time in which its task is stopping.
 - `lease_until` is counted from a time before the other members saw the claim or its heartbeat, so it passes here first.
   Only protected tasks and tasks that require connectivity are stopped then. Others continue, and may run twice.
+- A protected task is killed without a grace period when it loses its lease or its claim, even if it is already
+  stopping. Nothing holds back the next task of its concurrency group any longer.
 """
 
 from collections.abc import Iterator, Mapping
@@ -72,6 +74,7 @@ class HeldClaim:
     """Whether the task runs only under a lease from a quorum, which requires a grant (see `lease_renewal`)."""
     inputs: str = ""
     """The hash of the inputs with which the task started."""
+    is_killed: bool = False
 
     def build_release(self, *, unstarted: bool = False) -> Release:
         unstarted = self.is_protected and (unstarted or self.start_at is not None)
@@ -151,14 +154,25 @@ class HeldClaims(Mapping[Cid, HeldClaim]):
         """Mark a claim as stopped, and stop its task if it has started."""
         held = self._held[cid]
         held.stop, held.reason = stop, reason
-        if held.start_at is None:
-            effects.append(StopTask(held.key[0], held.key[1], cid, reason, stop))
+        if held.is_protected and stop == "lost":
+            self._kill(held, effects)
+        elif held.start_at is None:
+            effects.append(StopTask(*held.key, cid, reason, stop))
+
+    def _kill(self, held: HeldClaim, effects: list[Effect]) -> None:
+        """Kill a protected task. Its claim must be marked as stopped."""
+        assert held.stop is not None, "the cause of the stop determines what is recorded"
+        if held.start_at is None and not held.is_killed:
+            held.is_killed = True
+            effects.append(StopTask(*held.key, held.claim.cid, held.reason, held.stop, is_immediate=True))
 
     def withdraw(self, cid: Cid, stop: StopCause, reason: str, effects: list[Effect]) -> None:
         """Stop a claim unless it is stopped already, and stop waiting for its acknowledgements."""
         self._held[cid].acks.peers.clear()
         if self._held[cid].stop is None:
             self.stop(cid, stop, reason, effects)
+        elif stop == "lost" and self._held[cid].is_protected:
+            self._kill(self._held[cid], effects)
 
     def start_settled(self, now: float, effects: list[Effect]) -> list[Op]:
         """Start the tasks whose claims have settled. Record predetermined results instead of executing their tasks."""
@@ -268,13 +282,18 @@ class HeldClaims(Mapping[Cid, HeldClaim]):
     def expire(self, now: float, effects: list[Effect]) -> None:
         """Stop the tasks whose leases have expired, if they may not continue while this peer is isolated."""
         for cid, held in self._held.items():
-            if held.lease_until <= now and self._can_expire(held):
-                missing = "no quorum" if held.is_protected else "no other member"
-                self.stop(cid, "released", f"the lease expired while {missing} was reachable", effects)
+            if held.lease_until > now or not self._can_expire(held):
+                continue
+            if not held.is_protected:
+                self.stop(cid, "released", "the lease expired while no other member was reachable", effects)
+                continue
+            if held.stop in (None, "cancelled"):
+                held.stop, held.reason = "released", "the lease expired while no quorum was reachable"
+            self._kill(held, effects)
 
     def _can_expire(self, held: HeldClaim) -> bool:
-        if held.is_protected:  # its cleanup after a cancellation needs the lease too
-            return held.start_at is None and held.stop in (None, "cancelled")
+        if held.is_protected:  # its cleanup and its grace period need the lease too
+            return held.start_at is None and not held.is_killed
         return held.stop is None and self._must_stop_when_isolated(held)
 
     def _must_stop_when_isolated(self, held: HeldClaim) -> bool:

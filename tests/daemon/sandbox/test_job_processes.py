@@ -22,6 +22,7 @@ from coterie.sandbox.isolation.job_processes import (
     job_processes,
 )
 from coterie.sandbox.isolation.supervisors import Supervisors
+from coterie.sandbox.kill_switch import KillSwitch
 from coterie.sandbox.processes.tracking import kill_orphans
 from support.runner_harness import SHORT_GRACE, MemoryLog, is_alive, wait_for_exit, wait_for_number
 
@@ -158,6 +159,21 @@ async def test_cancellation_sends_sigint_first(tmp_path: Path) -> None:
             nursery.cancel_scope.cancel()
     assert log.lines == ["up", "bye"]
     assert time.monotonic() - started_at < 80  # The grace period did not elapse.
+
+
+async def test_kill_switch_ends_a_grace_period_that_has_begun(tmp_path: Path) -> None:
+    log, kill_switch = MemoryLog(), KillSwitch()
+    script = "trap 'echo ignored' INT; trap 'echo terminated' TERM; echo up; while :; do sleep 0.05; done"
+    async with job_processes(Supervisors("t-kill"), Grace(30, 30), kill_switch=kill_switch) as processes:
+        with trio.CancelScope() as step:
+            async with trio.open_nursery() as nursery:
+                nursery.start_soon(processes.run, sh(script, tmp_path), log.handle_line)
+                await log.wait_for("up")
+                step.cancel()
+                with trio.CancelScope(shield=True):
+                    await log.wait_for("ignored")
+                kill_switch.trigger()
+    assert "terminated" not in log.lines
 
 
 async def test_cancellation_kills_a_step_that_ignores_signals(tmp_path: Path) -> None:

@@ -21,6 +21,7 @@ from coterie.runner.steps.step_use import JobStepFailed
 from coterie.sandbox.gpu_pool import NO_GPU_ACCESS, GpuAccess
 from coterie.sandbox.isolation.isolation import Level, ResourceLimits
 from coterie.sandbox.isolation.job_processes import JobProcesses
+from coterie.sandbox.kill_switch import KillSwitch
 from coterie.sandbox.processes.limits import suggest_memory_label
 from coterie.sandbox.untrusted_files import open_directory, remove_tree
 from coterie.sandbox.workspace import Workspace
@@ -55,6 +56,7 @@ class ContainerJobConfig:
     gpus: GpuAccess = NO_GPU_ACCESS
     variables: Mapping[str, str] = field(default_factory=dict[str, str])
     tools: Sequence[Path] = ()
+    kill_switch: KillSwitch = field(default_factory=KillSwitch)
 
 
 class JobContainers:
@@ -180,7 +182,7 @@ class JobContainers:
         client, owner = factory.client, factory.rules.owner
         with trio.CancelScope(shield=True):
             if self._services is not None:
-                with trio.move_on_after(LOGS_S_MAX):
+                with self._setup.kill_switch.allow_grace(), trio.move_on_after(LOGS_S_MAX):
                     await self._services.write_logs()
             try:
                 with trio.fail_after(REMOVAL_S_MAX):

@@ -57,6 +57,7 @@ from coterie.sandbox.isolation.probe import find_isolation
 from coterie.sandbox.isolation.probe_cache import ProbeCache
 from coterie.sandbox.isolation.rootless_overlay import RootlessOverlay
 from coterie.sandbox.isolation.supervisors import Supervisors
+from coterie.sandbox.kill_switch import KillSwitch
 from coterie.sandbox.processes.tracking import kill_orphans, make_tracking_prefix
 from coterie.sandbox.workspace import Workspace, WorkspaceCleaner, Workspaces, link_repository_name, make_workspace
 from coterie.system.disk import translate_disk_errors
@@ -125,6 +126,7 @@ class JobRequest:
     report: Callable[[str, int], None]
     on_step: Callable[[StepResult], None] = ignore_step_result
     cancellation: Cancellation = field(default_factory=Cancellation)
+    kill_switch: KillSwitch = field(default_factory=KillSwitch)
     get_permissions: "PermissionResolver" = dict[str, str]
     cache_access: CacheAccess = FULL_CACHE_ACCESS
     debugger: "Debugger | None" = None
@@ -309,16 +311,17 @@ class JobRunner:
                 gpus=gpus,
                 variables={**prepare_container_environment(workspace, mirrors), **_select_added(settings.env)},
                 tools=installations,
+                kill_switch=request.kill_switch,
             )
             async with (
-                job_processes(self.supervisors, settings.grace, confinement) as processes,
+                job_processes(self.supervisors, settings.grace, confinement, request.kill_switch) as processes,
                 self._grant_token(request, processes, log.handle_line, online) as gateway,
                 grant_task_access(request.api, gateway.config if gateway else request.config, request.job) as config,
                 _open_toolkit_service(request, settings, partial(_open_port, processes), isolation.level) as service,
                 job_containers(
                     self.engines,
                     setup,
-                    lambda: job_processes(self.supervisors, settings.grace, engine_confinement),
+                    lambda: job_processes(self.supervisors, settings.grace, engine_confinement, request.kill_switch),
                     partial(_open_port, processes),
                 ) as containers,
             ):
@@ -338,7 +341,11 @@ class JobRunner:
                     gateway=gateway,
                     debugger=request.debugger,
                 )
-                outcome = await JobRun(config, request.job, tools, settings.limits).run()
+                try:
+                    outcome = await JobRun(config, request.job, tools, settings.limits).run()
+                finally:  # background processes must not run on while the containers are removed, which can be slow
+                    with trio.CancelScope(shield=True):
+                        await processes.kill_all()
         if self._probe_cache is not None and self._isolation is not None and not self._isolation.rejected:
             self._probe_cache.save(self._isolation.confinement)
         outcome.reason = request.config.masker.mask(outcome.reason)

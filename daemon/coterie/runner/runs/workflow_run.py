@@ -17,6 +17,7 @@ from coterie.runner.output.step_records import StepResult
 from coterie.runner.runs.reservation import Reservation
 from coterie.runner.runs.run_machine import NOT_SELECTED, RunMachine
 from coterie.runner.runs.workflow_instance import MatrixJob, WorkflowInstance
+from coterie.sandbox.kill_switch import KillSwitch
 from coterie_protocols.errors import UserError
 from coterie_protocols.names import CALL_SEPARATOR
 from coterie_protocols.results import NO_MACHINE, WITHHELD
@@ -88,6 +89,7 @@ class WorkflowRun:
         self._observer = observer
         self._cancellations: dict[MatrixJob, Cancellation] = {}
         self._nursery: trio.Nursery | None = None
+        self.kill_switch = KillSwitch()
         self.machine = RunMachine(
             request.workflow,
             self,
@@ -154,6 +156,7 @@ class WorkflowRun:
             report=lambda title, depth: self._observer.on_step_started(job, title, depth),
             on_step=lambda end: self._observer.on_step_finished(job, end),
             cancellation=self._cancellations[job],
+            kill_switch=self.kill_switch,
             get_permissions=partial(job.workflow.get_permissions, job.planned),
             cache_access=job.workflow.get_cache_access(job.planned),
             debugger=self._request.debugger,

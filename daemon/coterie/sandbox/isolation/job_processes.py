@@ -12,6 +12,7 @@ import trio
 
 from coterie.sandbox.isolation.isolation import NOT_CONFINED, Confinement, NotConfined
 from coterie.sandbox.isolation.supervisors import Supervisors
+from coterie.sandbox.kill_switch import KillSwitch
 from coterie.sandbox.output_reader import OutputListener, OutputReader
 from coterie.sandbox.processes.client import (
     FIRST_READ_DELAY_S,
@@ -87,12 +88,15 @@ CommandOutput = Callable[[str], None] | OutputListener | StandardStreams
 
 @asynccontextmanager
 async def job_processes(
-    supervisors: Supervisors, grace: Grace, confinement: Confinement = NOT_CONFINED
+    supervisors: Supervisors,
+    grace: Grace,
+    confinement: Confinement = NOT_CONFINED,
+    kill_switch: KillSwitch | None = None,
 ) -> AsyncGenerator["JobProcesses"]:
     """Start a supervisor for one job. All of the job's processes are killed when the context exits."""
     async with trio.open_nursery() as readers:
         async with supervisors.open_supervisor(confinement) as supervisor:
-            processes = JobProcesses(supervisor, readers, grace)
+            processes = JobProcesses(supervisor, readers, grace, kill_switch or KillSwitch())
             try:
                 yield processes
             finally:
@@ -109,10 +113,13 @@ class LimitExceeded(Exception):
 class JobProcesses:
     """The processes of one job. Commands can run concurrently, and background processes run until the job ends."""
 
-    def __init__(self, supervisor: SupervisorSocket, readers: trio.Nursery, grace: Grace) -> None:
+    def __init__(
+        self, supervisor: SupervisorSocket, readers: trio.Nursery, grace: Grace, kill_switch: KillSwitch
+    ) -> None:
         self._client = SupervisorClient(supervisor, "a step killed the job's supervisor process")
         self._readers = readers
         self._grace = grace
+        self._kill_switch = kill_switch
         self.orphans_killed = 0
 
     async def run(self, command: JobCommand, listener: CommandOutput) -> Exit:
@@ -199,14 +206,15 @@ class JobProcesses:
             await output.read()
 
     async def _terminate(self, state: Command, command: JobCommand, waits_s: Mapping[signal.Signals, float]) -> None:
-        for number, wait_s in waits_s.items():
-            if command.send_signal is None:
-                await self._client.send_signal(state, number)
-            else:
-                await command.send_signal(number)
-            with trio.move_on_after(wait_s):
-                await self._client.wait(state)
-                return
+        with self._kill_switch.allow_grace():
+            for number, wait_s in waits_s.items():
+                if command.send_signal is None:
+                    await self._client.send_signal(state, number)
+                else:
+                    await command.send_signal(number)
+                with trio.move_on_after(wait_s):
+                    await self._client.wait(state)
+                    return
         if command.send_signal is not None:
             await command.send_signal(signal.SIGKILL)
         await self._client.kill(state)
