@@ -9,6 +9,7 @@ import pytest
 from coterie.cluster.overview.overview import OverviewService
 from coterie.cluster.requests import RerunRequest, SubmitRequest
 from coterie.cluster.views import JobView, RunView
+from coterie_protocols.clock.ops import RunId
 from coterie_protocols.errors import UserError
 from coterie_protocols.names import RELEASE_LABEL
 from coterie_protocols.results import NO_MACHINE, WITHHELD
@@ -96,6 +97,28 @@ async def test_approval_is_requested_after_the_preceding_called_jobs(tmp_path: P
         assert [job.status for job in view.jobs] == ["success", "waiting", "waiting"]
         await cluster.service.approve(run, "call", reject=False, comment="")
         assert (await cluster.finish(run)).jobs == dict.fromkeys(("call / build", "call / deploy", "call"), "success")
+
+
+@pytest.mark.parametrize("is_called", [False, True])
+async def test_a_computed_environment_is_evaluated_before_approval(tmp_path: Path, is_called: bool) -> None:
+    jobs = f"pick: {{outputs: {{first: Staging, second: prod}}, {PASSES}}}, " + ", ".join(
+        f"{key}: {{needs: pick, environment: '${{{{ needs.pick.outputs.{key} }}}}', {PASSES}}}"
+        for key in ("first", "second")
+    )
+    request, prefix = (build(f"call: {{{CALL}}}", jobs), "call / ") if is_called else (build(jobs), "")
+    async with open_cluster(tmp_path) as cluster:
+        rules = EnvironmentRules(approvers=(cluster.service.key.peer_id,), protected=True)
+        for name in ("prod", "unused"):
+            cluster.service.values.environments.set(name, "", rules)
+        run = (await cluster.service.submit(request)).run
+        await cluster.wait_until(run, lambda view: (job := get_job(view, prefix + "first")) and job.ended_at)
+        view = await cluster.wait_until(run, lambda view: any(job.approvers for job in view.jobs))
+        assert [(job.job, job.environments) for job in view.jobs if job.approvers] == [(prefix + "second", ("prod",))]
+        await cluster.service.approve(run, None, reject=False, comment="")
+        assert (await cluster.finish(run)).status == "success"
+        record = cluster.service.peer.replica.runs.get(RunId(run))
+        assert record is not None
+        assert [task.environment for task in record.protected_tasks.values()] == ["staging", "prod"]
 
 
 async def test_rerun_keeps_the_run_id_and_repeats_only_the_failed_called_job(tmp_path: Path) -> None:
