@@ -23,7 +23,7 @@ BYTES_MAX: Final = 4 * 1024 * 1024
 class ServedJob:
     """A job that started on this machine. `at` is an RFC 3339 UTC time; `secrets` names the secrets it could read.
 
-    `owners` are the submitter and, for an automatically started workflow, the member that registered it. `workflow`,
+    `owners` are the submitter, and any member that registered the workflow or requested the run. `workflow`,
     `event`, `repository` and `ref` are reported by the owners and are not verified.
     """
 

@@ -14,16 +14,14 @@ from coterie.runner.built_in.action import ActionFailed
 from coterie_protocols.clock.job_files import Cache
 from coterie_protocols.errors import UserError
 from coterie_protocols.names import Cid
+from coterie_protocols.workflow.job_authority import get_planned_authority
 from coterie_protocols.workflow.model import Submission
-from coterie_protocols.workflow.run_metadata import RunMetadata
-from coterie_protocols.workflow.static_contexts import merge_git_metadata
 
 if TYPE_CHECKING:
     from coterie.ports.blobs import Blobs
 
 KEYS_MAX: Final = 10
 KEY_CHARS_MAX: Final = 512
-SCOPE_CHARS_MAX: Final = 256
 _COMPRESSION_METHODS: Final = {"zstd": "zstd-without-long", "gzip": "gzip"}
 _SALT: Final = "1.0"
 
@@ -72,38 +70,8 @@ async def is_cache_available(store: ArtifactStore, target: Cache) -> bool:
 
 
 def get_cache_scopes(submission: Submission) -> tuple[str, ...]:
-    """Return the cache scopes that a run may read, all within its repository.
-
-    In order, the scopes are the run's ref, the base branch and the default branch. The run saves caches in the first
-    scope. The event payload determines the repository, because a fork's branch may have the same name as an upstream
-    branch. A trial run has a scope of its own before these, so that uncommitted changes never reach a commit's run.
-    """
-    git = merge_git_metadata(submission.event, submission.payload, submission.git)
-    ref = git.ref
-    if (provenance := git.provenance) is not None and provenance.pull_request:
-        ref = f"refs/pull/{provenance.pull_request}/merge"  # also for events that run on the base branch
-        # Its `pull_request_target` and post-merge runs have secrets, so they must not restore a fork's files.
-        ref += ":fork" if provenance.is_fork else ""
-    branches = git.base_ref, git.default_branch
-    refs = (ref, *(f"refs/heads/{branch.removeprefix('refs/heads/')}" for branch in branches if branch))
-    if submission.git.has_uncommitted_changes:
-        refs = (f"{refs[0]}:trial", *refs)  # no ref contains a colon
-    return tuple(dict.fromkeys(_format_scope(_identify_repository(git), ref) for ref in refs))
-
-
-def _identify_repository(git: RunMetadata) -> str:
-    """Return the repository that the run belongs to. The source tree may come from a fork on the same host."""
-    if (provenance := git.provenance) is not None and provenance.is_added and provenance.is_fetched:
-        return provenance.repository_id
-    origin, name = git.origin, git.repository.lower()
-    if origin.endswith(f"/{name}"):
-        return origin
-    return f"{origin.partition('/')[0] or git.folder}/{name}"
-
-
-def _format_scope(repository: str, ref: str) -> str:
-    scope = f"{repository}@{ref}"
-    return scope if len(scope) <= SCOPE_CHARS_MAX else hashlib.sha256(scope.encode()).hexdigest()
+    """Return the cache scopes that a run may read, in order. It saves caches in the first."""
+    return get_planned_authority(submission).cache_scopes
 
 
 def is_same_cache(first: Cache, second: Cache) -> bool:

@@ -50,6 +50,7 @@ from coterie_protocols.scheduling.reruns import get_run_attempt
 from coterie_protocols.scheduling.run import Run
 from coterie_protocols.scheduling.run_numbers import get_first_run
 from coterie_protocols.scheduling.task import ClaimRecord
+from coterie_protocols.scheduling.task_facts import list_requesters
 from coterie_protocols.scheduling.task_inputs import InputHasher
 from coterie_protocols.scheduling.task_results import PredeterminedResults, abandon_claim, build_result_ops
 from coterie_protocols.scheduling.workers import is_for_workers
@@ -243,7 +244,7 @@ class HeldClaims(Mapping[Cid, HeldClaim]):
             account=self._candidates.get_quota_owner(run),
             approved=() if approval is None else approval[0].environments,
             gate=get_gate(spec) is not None,
-            owners=self._state.get_owners(run),
+            owners=tuple(dict.fromkeys((*self._state.get_owners(run), *list_requesters(op)))),
             worker=held.worker,
             fencing_token=None if grant is None else grant.position,
             approver=None if approval is None else approval[1].header.author,

@@ -9,14 +9,22 @@ from coterie_protocols.policy import TaskFacts
 PARENT_RUN_INPUT: Final = "coterie/parent-run"
 """The input of a worker task that names the run whose job submitted it."""
 ON_BEHALF_OF_INPUT: Final = "coterie/on-behalf-of"
-"""The input that lists the owners of that run. Policies must allow them too, so a false entry gains nothing."""
+"""The input that lists the owners of that run, or the member that asked a poller for a `workflow_dispatch`.
+
+Policies must allow them too, so a false entry gains nothing.
+"""
+
+
+def list_requesters(run: Submit) -> tuple[PeerId, ...]:
+    """Return the members on whose behalf a run was submitted."""
+    return tuple(map(PeerId, run.inputs.get(ON_BEHALF_OF_INPUT, "").split()))
 
 
 def collect_task_facts(run: Submit, owners: tuple[PeerId, ...], task: TaskSpec) -> TaskFacts:
     run_facts = run.facts or RunFacts()
     job = get_top_level_job(task.job) if task.role or task.callers else task.job
     return TaskFacts(
-        owners=(*map(PeerId, run.inputs.get(ON_BEHALF_OF_INPUT, "").split()), *owners),
+        owners=(*list_requesters(run), *owners),
         event=run.event,
         labels=frozenset(label.lower() for label in task.requested_labels),
         repository=run_facts.repository,

@@ -4,7 +4,7 @@ Source: docs.github.com, "Deployments and environments".
 """
 
 from collections.abc import Iterable, Mapping, Sequence
-from dataclasses import dataclass, field, replace
+from dataclasses import dataclass, replace
 from typing import Final
 
 from coterie_protocols.clock.ops import Submit, TaskSpec
@@ -12,17 +12,16 @@ from coterie_protocols.errors import BadMessage, InvalidWorkflow, UserError
 from coterie_protocols.fields import Fields
 from coterie_protocols.names import PeerId, Placement
 from coterie_protocols.scheduling.approval import APPROVERS_MAX, GATE_ENVIRONMENTS_MAX, Gate
-from coterie_protocols.scheduling.trust import FORK_EVENTS, is_from_fork
 from coterie_protocols.workflow.deferred_jobs import evaluate_call_arguments, plan_call
 from coterie_protocols.workflow.expressions.parser import parse_expression
 from coterie_protocols.workflow.expressions.syntax import find_contexts
 from coterie_protocols.workflow.expressions.template import OPEN, split_template
 from coterie_protocols.workflow.filter_pattern import PATTERN_CHARS_MAX, find_including_pattern, validate_pattern
+from coterie_protocols.workflow.job_authority import JobAuthority, is_protected
 from coterie_protocols.workflow.model import Call, PlannedJob, Step, Submission
 from coterie_protocols.workflow.parser import parse_workflow_untrusted
-from coterie_protocols.workflow.run_metadata import RunMetadata
 from coterie_protocols.workflow.run_options import will_run
-from coterie_protocols.workflow.secret_usage import ALL, ScopedValues, find_secret_usage
+from coterie_protocols.workflow.secret_usage import ALL, find_secret_usage
 from coterie_protocols.workflow.static_contexts import build_static_contexts, build_strategy_context
 from coterie_protocols.workflow.task_specs import format_environment
 
@@ -36,7 +35,7 @@ class EnvironmentRules:
     """The protection rules of an environment: allowed branch and tag patterns, and the peers that can approve a job.
 
     If there are no patterns, all refs are allowed. If there are approvers, one of them must approve each job.
-    `protected` makes its jobs protected. By default, they are protected only in repositories that were added.
+    Read `protected` through `is_protected`, which supplies the default.
     """
 
     branches: tuple[str, ...] = ()
@@ -44,15 +43,24 @@ class EnvironmentRules:
     approvers: tuple[PeerId, ...] = ()
     protected: bool | None = None
 
+    @property
+    def restricts_refs(self) -> bool:
+        return bool(self.branches or self.tags)
+
     def allows(self, ref: str) -> bool:
         """Return whether jobs for this git ref can use the environment.
 
         The ref of a pull request has the form `refs/pull/12/merge`.
         """
-        if not (self.branches or self.tags):
+        if not self.restricts_refs:
             return True
         patterns, prefix = (self.tags, TAG_PREFIX) if ref.startswith(TAG_PREFIX) else (self.branches, BRANCH_PREFIX)
         return bool(ref) and find_including_pattern(patterns, ref.removeprefix(prefix)) is not None
+
+    def explain_denial(self, name: str, ref: str) -> str:
+        """Return why the environment `name` does not allow a ref."""
+        allowed = _format_allowed_refs(self)
+        return f"the environment {name} is restricted to {allowed}, but this run is for {_format_ref(ref)}"
 
 
 Rules = Mapping[str, EnvironmentRules]
@@ -82,79 +90,23 @@ def parse_rules_untrusted(value: object) -> EnvironmentRules:
     return EnvironmentRules(branches, tags, approvers, fields.flag("protected") if fields.has("protected") else None)
 
 
-@dataclass(frozen=True, slots=True)
-class EnvironmentAccess:
-    """A run's access to environments.
+def restrict_environments(submission: Submission, authority: JobAuthority) -> Submission:
+    """Return the submission with the environment restrictions that its workers must enforce.
 
-    `denied` holds the reason for each environment that the run cannot use. `approvers` holds the approvers of each
-    environment that requires approval.
+    Workers on release 0.1.0 ignore these restrictions, so the steps of each denied job are also replaced with a step
+    that fails.
     """
-
-    from_fork: bool = False
-    denied: Mapping[str, str] = field(default_factory=dict[str, str])
-    approvers: Mapping[str, tuple[PeerId, ...]] = field(default_factory=dict[str, tuple[PeerId, ...]])
-
-    def allows_secrets(self, environment: str) -> bool:
-        """Return whether the run can read the secrets of an environment."""
-        return not self.from_fork and environment not in self.denied
-
-    def filter_secrets(self, values: ScopedValues) -> ScopedValues:
-        """Return the secrets that the run can read. A run from a fork gets none."""
-        return {} if self.from_fork else self._drop_denied(values)
-
-    def filter_variables(self, values: ScopedValues) -> ScopedValues:
-        """Return the variables that the run can read. A run from a fork gets no environment-specific variables."""
-        return {"": values.get("", {})} if self.from_fork else self._drop_denied(values)
-
-    def _drop_denied(self, values: ScopedValues) -> ScopedValues:
-        return {name: entries for name, entries in values.items() if name not in self.denied}
-
-    def apply_to(self, submission: Submission) -> Submission:
-        """Return the submission with the environment restrictions that its workers must enforce.
-
-        Workers on release 0.1.0 ignore these restrictions, so the steps of each denied job are also replaced with a
-        step that fails.
-        """
-        restricted = {**self.denied, **dict.fromkeys(self.approvers, "")}
-        if not restricted:
-            return submission
-        jobs = tuple(
-            replace(job, steps=(_build_failing_step(job),))
-            if job.steps and restricted.get(_get_environment_name(job))
-            else job
-            for job in submission.plan.jobs
-        )
-        plan = replace(submission.plan, jobs=jobs)
-        return replace(submission, plan=plan, environments=restricted, approvers=self.approvers)
-
-
-def evaluate_access(
-    rules: Rules,
-    event: str,
-    payload: Mapping[str, object],
-    git: RunMetadata,
-    withheld: Mapping[str, str] | None = None,
-) -> EnvironmentAccess:
-    """Evaluate the environment rules for a run. `withheld` has the reasons for environments that are denied anyway."""
-    provenance, ref = git.provenance, _get_effective_ref(event, git)
-    from_fork = is_from_fork(event, payload) or (event in FORK_EVENTS and provenance is not None and provenance.is_fork)
-    denied = dict(withheld or {})
-    for name, rule in rules.items():
-        if from_fork:
-            denied[name] = f"the environment {name} is not available to pull requests from forks"
-        elif not rule.allows(ref):
-            denied[name] = (
-                f"the environment {name} is restricted to {_format_allowed_refs(rule)}, but this run is for "
-                f"{_format_ref(ref)}"
-            )
-    approvers = {name: rule.approvers for name, rule in rules.items() if rule.approvers and name not in denied}
-    return EnvironmentAccess(from_fork, denied, approvers)
-
-
-def _get_effective_ref(event: str, git: RunMetadata) -> str:
-    """Return the ref whose code runs. For `pull_request_target`, this is the base branch."""
-    base = git.base_ref if event == "pull_request_target" else ""
-    return BRANCH_PREFIX + base if base else git.ref
+    restricted = {**authority.denied, **dict.fromkeys(authority.approvers, "")}
+    if not restricted:
+        return submission
+    jobs = tuple(
+        replace(job, steps=(_build_failing_step(job),))
+        if job.steps and restricted.get(_get_environment_name(job))
+        else job
+        for job in submission.plan.jobs
+    )
+    plan = replace(submission.plan, jobs=jobs)
+    return replace(submission, plan=plan, environments=restricted, approvers=authority.approvers)
 
 
 def _format_allowed_refs(rule: EnvironmentRules) -> str:
@@ -243,8 +195,8 @@ def mark_protected_tasks(op: Submit, submission: Submission, rules: Rules) -> Su
     A debug run is denied those environments. It must not take a turn among the runs that may use them.
     """
     provenance = submission.git.provenance
-    by_default = provenance is not None and provenance.is_added
-    marks = {name: rule.protected for name, rule in rules.items() if rule.protected is not None}
+    by_default = is_protected(None, provenance)
+    marks = {name: is_protected(rule, provenance) for name, rule in rules.items()}
     marks[ALL] = by_default or any(marks.values())
     if not marks[ALL] or submission.git.is_debug:
         return op

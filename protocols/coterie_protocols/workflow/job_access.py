@@ -12,20 +12,21 @@ from coterie_protocols.workflow.yaml_reader import read_yaml_untrusted
 
 CacheAccess = frozenset[Literal["restore", "save"]]
 FULL_CACHE_ACCESS: Final[CacheAccess] = frozenset({"restore", "save"})
+READ_CACHE_ACCESS: Final[CacheAccess] = frozenset({"restore"})
 _CACHE_MODES: Final[dict[str, CacheAccess]] = {
-    "read": frozenset({"restore"}),
+    "read": READ_CACHE_ACCESS,
     "write": FULL_CACHE_ACCESS,
     "write-only": frozenset({"save"}),
 }
 
 
-def read_cache_access(submission: Submission, job: str) -> CacheAccess:
-    """Return the access that the `cache-mode` of a job, or else of its workflow, grants."""
+def read_cache_access(submission: Submission, job: str, default: CacheAccess) -> CacheAccess:
+    """Return the access that the `cache-mode` of a job, or else of its workflow, grants. Without one, `default`."""
     if "cache-mode" not in submission.files.get(submission.plan.file, ""):  # avoids parsing most workflows again
-        return FULL_CACHE_ACCESS
+        return default
     workflow_keys, job_keys = _read_keys(submission, job)
     node = job_keys.get("cache-mode", workflow_keys.get("cache-mode"))
-    return FULL_CACHE_ACCESS if node is None else _CACHE_MODES.get(read_literal(node), frozenset())
+    return default if node is None else _CACHE_MODES.get(read_literal(node), frozenset())
 
 
 def declares_environment(submission: Submission, job: str) -> bool:

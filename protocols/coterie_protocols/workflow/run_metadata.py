@@ -121,6 +121,8 @@ class RunMetadata(_StringMap):
     """The first commit, which identifies a registered workflow's repository if it has no host."""
     former_names: str = _entry()
     """The names that the repository had before it was renamed, separated by spaces."""
+    requester: str = _entry()
+    """The member that asked a poller to start the run. Like the provenance, it never comes from a client."""
 
     @property
     def repository_name(self) -> str:
@@ -140,6 +142,9 @@ class RunMetadata(_StringMap):
             return self._replace(_PROVENANCE_KEY, None)
         text = json.dumps(provenance_to_value(provenance), sort_keys=True, separators=(",", ":"))
         return self._replace(_PROVENANCE_KEY, text)
+
+    def with_requester(self, member: str) -> Self:
+        return self._replace("requester", member or None)
 
     @property
     def has_uncommitted_changes(self) -> bool:

@@ -12,6 +12,8 @@ VALUE_BYTES_MAX: Final = 48 * 1024
 ENVIRONMENT_CHARS_MAX: Final = 255
 TOKEN_NAME: Final = "GITHUB_TOKEN"
 """The secret that GitHub generates automatically. In Coterie, the user supplies it if steps need to call GitHub."""
+DEPENDABOT_SCOPE: Final = "@dependabot"
+"""Takes the place of the environment in a shared secret that only Dependabot's runs receive."""
 _NAME: Final = re.compile(r"[A-Za-z_][A-Za-z0-9_]*")
 _NAME_CHARS_MAX: Final = 255
 

@@ -18,6 +18,7 @@ from coterie_protocols.identity import PeerId, SigningKey
 from coterie_protocols.workflow.environments import EnvironmentRules, Rules, parse_rules_untrusted, serialize_rules
 from coterie_protocols.workflow.sealed_secrets import RANDOM_BYTES, SEALED_CHARS_MAX, open_sealed_untrusted, seal
 from coterie_protocols.workflow.secret_usage import ALL, RUNNER_DEBUG_NAMES, SecretUsage
+from coterie_protocols.workflow.secret_validation import DEPENDABOT_SCOPE
 
 SharedKind = Literal["secret", "variable", "environment"]
 _KINDS: Final = frozenset({"secret", "variable", "environment"})
@@ -44,6 +45,11 @@ class SharedRecord:
     repository_name: str = ""
     """The repository's name when the record was written, which is shown if the repository is no longer recorded."""
     updated_ms: int = 0
+
+    @property
+    def job_environment(self) -> str:
+        """The environment whose jobs see the value, or "" for all jobs of the runs that receive it."""
+        return "" if self.environment == DEPENDABOT_SCOPE else self.environment
 
     @property
     def id(self) -> str:
@@ -125,13 +131,13 @@ def _compute_digest(plaintext: Mapping[str, str]) -> str:
 class SharedSelection:
     """The shared records that apply to a run.
 
-    `denied` has the reason for each environment whose secrets require more than the submitter's word.
+    `repository_rules` names the environments whose rules were set for the run's repository only.
     """
 
     secrets: tuple[SharedRecord, ...]
     variables: tuple[SharedRecord, ...]
     rules: Rules
-    denied: Mapping[str, str]
+    repository_rules: frozenset[str]
 
 
 def select_records(
@@ -146,26 +152,15 @@ def select_records(
         if _is_referenced(record, used)
     }.values()
     secrets = tuple(record for record in effective if record.kind == "secret")
-    protected = {record.environment: record for record in effective if record.kind == "environment"}
-    rules = {name: read_rules(record) for name, record in protected.items()}
-    denied = {
-        secret.environment: _format_unfetched(secret.environment)
-        for secret in (() if provenance and provenance.is_fetched else secrets)
-        if (rule := rules.get(secret.environment))
-        and (rule.branches or rule.tags or secret.repository_id or protected[secret.environment].repository_id)
-    }
-    return SharedSelection(secrets, tuple(record for record in effective if record.kind == "variable"), rules, denied)
+    variables = tuple(record for record in effective if record.kind == "variable")
+    environments = [record for record in effective if record.kind == "environment"]
+    rules = {record.environment: read_rules(record) for record in environments}
+    bound = frozenset(record.environment for record in environments if record.repository_id)
+    return SharedSelection(secrets, variables, rules, bound)
 
 
 def _is_referenced(record: SharedRecord, used: SecretUsage) -> bool:
-    if used.environments.isdisjoint((record.environment, ALL)):
+    if record.environment != DEPENDABOT_SCOPE and used.environments.isdisjoint((record.environment, ALL)):
         return False
     names = used.secrets if record.kind == "secret" else used.variables
     return record.kind == "environment" or record.name in RUNNER_DEBUG_NAMES or not names.isdisjoint((record.name, ALL))
-
-
-def _format_unfetched(environment: str) -> str:
-    return (
-        f"the shared secrets of the environment {environment} are available only to commits that Coterie fetched from "
-        "the repository; push the commit instead of submitting it"
-    )

@@ -252,7 +252,7 @@ async def test_values_of_any_size_replace_each_other(team: Team, autojump_clock:
 
 async def test_a_job_sees_the_value_that_is_current_when_it_starts(team: Team, autojump_clock: MockClock) -> None:
     async with team.start(ADMIN) as admin:
-        run = await admin.submit()
+        run = await admin.submit(provenance=FETCHED)
         assert admin.start_job(run) == ("", {"TOKEN": "first"})
         await admin.shared.set_value("secret", APP.name, "", "TOKEN", "second")
         await admin.shared.set_value("secret", "", "prod", "KEY", "new")

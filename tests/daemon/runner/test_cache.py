@@ -9,10 +9,11 @@ from pathlib import Path
 
 import pytest
 
-from coterie.runner.caches import SCOPE_CHARS_MAX, compute_cache_version, find_matching_caches, get_cache_scopes
+from coterie.runner.caches import compute_cache_version, find_matching_caches, get_cache_scopes
 from coterie_protocols.clock.ops import Cache
 from coterie_protocols.clock.provenance import Provenance
 from coterie_protocols.encoding import Cid
+from coterie_protocols.workflow.cache_scopes import SCOPE_CHARS_MAX
 from coterie_protocols.workflow.model import Submission
 from coterie_protocols.workflow.plan import plan_workflow
 from coterie_protocols.workflow.run_metadata import RunMetadata

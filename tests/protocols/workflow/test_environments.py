@@ -8,14 +8,14 @@ from coterie_protocols.scheduling.approval import Gate
 from coterie_protocols.scheduling.trust import is_from_fork
 from coterie_protocols.workflow.document import decode_submission_untrusted, encode_submission
 from coterie_protocols.workflow.environments import (
-    EnvironmentAccess,
     EnvironmentRules,
     build_gates,
-    evaluate_access,
     get_denial_reason,
     parse_rules_untrusted,
+    restrict_environments,
     serialize_rules,
 )
+from coterie_protocols.workflow.job_authority import JobAuthority, derive_authority
 from coterie_protocols.workflow.model import Submission
 from coterie_protocols.workflow.plan import plan_workflow
 from coterie_protocols.workflow.run_metadata import RunMetadata
@@ -71,7 +71,7 @@ def test_fork_pull_request_is_detected_from_its_payload(event: str, payload: dic
 def test_run_cannot_read_a_restricted_environment() -> None:
     rules = {"prod": EnvironmentRules(("main",), ("v*", "w*")), "test": EnvironmentRules(approvers=(ANNA,))}
     stored_values = {"": {"A": "1"}, "prod": {"A": "2"}, "test": {"A": "3"}, "free": {"A": "4"}}
-    side = evaluate_access(rules, "push", {}, RunMetadata(ref="refs/heads/side"))
+    side = derive_authority("push", {}, RunMetadata(ref="refs/heads/side"), rules)
     assert (
         side.filter_secrets(stored_values)
         == side.filter_variables(stored_values)
@@ -81,13 +81,13 @@ def test_run_cannot_read_a_restricted_environment() -> None:
         "the environment prod is restricted to the branch main and the tags v*, w*, but this run is for the branch side"
     )
     assert side.denied == {"prod": why}
-    assert evaluate_access(rules, "push", {}, MAIN).filter_secrets(stored_values) == stored_values
-    assert evaluate_access(rules, "push", {}, MAIN).approvers == {"test": (ANNA,)}
+    assert derive_authority("push", {}, MAIN, rules).filter_secrets(stored_values) == stored_values
+    assert derive_authority("push", {}, MAIN, rules).approvers == {"test": (ANNA,)}
 
 
 def test_fork_cannot_read_secrets_or_environments() -> None:
     payload = {"pull_request": {"head": FORK, "base": OURS}}
-    access = evaluate_access({"prod": EnvironmentRules(approvers=(ANNA,))}, "pull_request", payload, MAIN)
+    access = derive_authority("pull_request", payload, MAIN, {"prod": EnvironmentRules(approvers=(ANNA,))})
     stored_values = {"": {"A": "1"}, "free": {"A": "4"}}
     assert (access.filter_secrets(stored_values), access.filter_variables(stored_values)) == ({}, {"": {"A": "1"}})
     assert (access.approvers, "forks" in access.denied["prod"]) == ({}, True)
@@ -183,9 +183,9 @@ def test_gate_holds_the_group_of_its_job_if_that_is_known(settings: str, expecte
 
 
 def test_workers_get_the_denial_reason() -> None:
-    access = EnvironmentAccess(denied={"prod": "it is closed"}, approvers={"test": (ANNA,)})
+    access = JobAuthority(denied={"prod": "it is closed"}, approvers={"test": (ANNA,)})
     job_body = f'strategy: {{matrix: {{e: [prod, test, free]}}}}, environment: "${{{{ matrix.e }}}}", {STEPS}'
-    decoded = decode_submission_untrusted(encode_submission(access.apply_to(submission(job(job_body)))))
+    decoded = decode_submission_untrusted(encode_submission(restrict_environments(submission(job(job_body)), access)))
     plain, closed, gated, free = decoded.plan.jobs
     assert [step.run for step in closed.steps] == ["exit 1"], "workers of release 0.1.0 do not enforce the rules"
     assert [get_denial_reason(decoded, planned_job, ()) for planned_job in (plain, closed, free)] == [

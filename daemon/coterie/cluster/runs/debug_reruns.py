@@ -5,8 +5,8 @@ from dataclasses import replace
 from coterie.cluster.requests import RerunRequest, SubmitRequest
 from coterie.cluster.runs.submission import Submitter
 from coterie_protocols.clock.ops import Submit
-from coterie_protocols.workflow.debug_runs import format_debug_denial
-from coterie_protocols.workflow.environments import evaluate_access, list_protected_environments
+from coterie_protocols.workflow.environments import list_protected_environments, restrict_environments
+from coterie_protocols.workflow.job_authority import derive_authority, format_debug_denial
 from coterie_protocols.workflow.model import Submission
 from coterie_protocols.workflow.repository_scope import scope_group, scope_tasks
 from coterie_protocols.workflow.task_specs import build_group, build_task_specs, get_repository_name
@@ -36,8 +36,9 @@ def restrict_to_requester(
     )
     protected = {*submission.environments, *list_protected_environments(original, submission)}
     denied = {**{name: format_debug_denial(name) for name in sorted(protected)}, **values.denied}
-    access = evaluate_access(values.rules, submission.event, submission.payload, git, denied)
-    return access.apply_to(replace(submission, secrets=values.secrets, shared_secrets=values.shared_secrets))
+    authority = derive_authority(submission.event, submission.payload, git, values.rules, withheld=denied)
+    submission = replace(submission, secrets=values.secrets, shared_secrets=values.shared_secrets)
+    return restrict_environments(submission, authority)
 
 
 def replan_for_debugging(original: Submit, submission: Submission) -> Submit:

@@ -23,6 +23,7 @@ from coterie_protocols.scheduling.run import Run
 from coterie_protocols.scheduling.run_numbers import get_first_run
 from coterie_protocols.workflow.deferred_jobs import expand_job
 from coterie_protocols.workflow.document import decode_submission_untrusted, encode_submission
+from coterie_protocols.workflow.job_authority import get_planned_authority
 from coterie_protocols.workflow.model import PlannedJob, Submission
 from coterie_protocols.workflow.sealed_secrets import (
     NotARecipient,
@@ -191,6 +192,9 @@ class RerunPlanner:
         """
         used = find_secret_usage(submission.files.values())
         workers = self.replica.members.find_with_role("work")
+        authority = get_planned_authority(submission)
+        if authority.is_fetched and not authority.is_trusted:  # an older release may have sealed secrets for it
+            return self.values.seal_secrets(used, request.secrets, self.key.peer_id, workers, {})
         if not request.secrets and (
             not submission.secrets or self._is_seal_current(submission.secrets, author, workers)
         ):
@@ -216,6 +220,7 @@ class RerunPlanner:
             raise UserError(f"cannot read the run's secrets: {error}", "submit the workflow again") from None
         except NotARecipient:
             stored = self.values.secrets.get_values() if author == self.key.peer_id else {}
+            stored = get_planned_authority(submission).filter_secrets(stored)
         # The plan does not record its repository, so a name that any repository overrides is ambiguous.
         repository_scoped = (
             self.values.secrets.get_repository_scoped_names() if author == self.key.peer_id else frozenset[str]()

@@ -25,18 +25,19 @@ from coterie_protocols.encoding import Cid
 from coterie_protocols.errors import TryLater, UserError
 from coterie_protocols.identity import PeerId, SigningKey
 from coterie_protocols.replica.replica import Replica
-from coterie_protocols.scheduling.task_facts import collect_task_facts
+from coterie_protocols.scheduling.task_facts import ON_BEHALF_OF_INPUT, collect_task_facts
 from coterie_protocols.sync.messages import DISK, QUEUED
 from coterie_protocols.workflow.calls import WORKFLOWS_DIR
 from coterie_protocols.workflow.deferred_jobs import add_called_labels
 from coterie_protocols.workflow.document import encode_submission
 from coterie_protocols.workflow.environments import (
     build_gates,
-    evaluate_access,
     mark_protected_tasks,
+    restrict_environments,
 )
 from coterie_protocols.workflow.garbage_collection import pause_gc
 from coterie_protocols.workflow.inputs import DISPATCH, resolve_inputs
+from coterie_protocols.workflow.job_authority import derive_authority
 from coterie_protocols.workflow.model import Json, RunOptions, Submission
 from coterie_protocols.workflow.plan import plan_jobs, read_workflow, resolve_event
 from coterie_protocols.workflow.pull_requests import build_pull_request_payload
@@ -127,6 +128,7 @@ class Submitter:
             git = request.git.with_provenance(None)
             repository = repositories.find(request.repositories, me) or find_repository(repositories, git, me)
             provenance = repository.build_provenance() if repository else None
+            request = replace(request, git=request.git.with_requester(""))
         return replace(request, git=request.git.with_provenance(provenance))
 
     async def resolve_called_workflows(self, request: SubmitRequest) -> SubmitRequest:
@@ -242,22 +244,24 @@ def plan_submission(
 
     Inputs normally require `workflow_dispatch`, but a registered workflow gets its registered inputs on every event.
     """
-    access = evaluate_access(run_values.rules, request.event, request.payload, request.git, run_values.denied)
+    authority = derive_authority(
+        request.event, request.payload, request.git, run_values.rules, withheld=run_values.denied
+    )
     names = get_repository_name(request.git), *request.git.former_names.split()
     number = 1 + sum(replica.runs.get_next_number(name, request.file) - 1 for name in names)
     request = replace(request, git=RunMetadata(run_number=str(number)) | request.git)
     with pause_gc():
         options = _build_options(request, replica, skips_other_platforms)
         submission = _build_submission(request, run_values, options, allow_inputs=trigger_key is not None)
-        submission = access.apply_to(submission)
-        gates = build_gates(submission, access.approvers, options.has_rules_v3 and request.placement == "job")
+        submission = restrict_environments(submission, authority)
+        gates = build_gates(submission, authority.approvers, options.has_rules_v3 and request.placement == "job")
     plan = submission.plan
     op = Submit(
         workflow=(plan.run_name or plan.name)[:TITLE_CHARS_MAX],
         event=request.event,
         plan=blobs.put(encode_submission(submission)),
         source=source,
-        inputs=dict(request.inputs),
+        inputs={**request.inputs, **({ON_BEHALF_OF_INPUT: authority.requester} if authority.requester else {})},
         priority=request.priority,
         placement=request.placement,
         guarantee=request.care,

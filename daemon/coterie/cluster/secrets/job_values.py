@@ -12,10 +12,11 @@ import trio
 
 from coterie.cluster.secrets.shared_store import SharedStore
 from coterie.peer.peer import Peer
+from coterie_protocols.clock.provenance import Provenance
 from coterie_protocols.effects import StartTask
 from coterie_protocols.identity import PeerId
-from coterie_protocols.workflow.debug_runs import find_debug_denials
-from coterie_protocols.workflow.environments import evaluate_access
+from coterie_protocols.scheduling.run import Run
+from coterie_protocols.workflow.job_authority import confirm_provenance, derive_authority
 from coterie_protocols.workflow.model import Submission
 from coterie_protocols.workflow.sealed_secrets import NotARecipient
 from coterie_protocols.workflow.secret_usage import ScopedValues, find_secret_usage
@@ -50,22 +51,15 @@ class JobValueResolver:
         `sealed` are the secrets that the submitter sent. Raise NotARecipient if another machine must run the task.
         """
         records, run = self.shared.records.read_all().values(), self.peer.replica.runs.get(task.run)
-        if run is None or not (records or submission.shared_secrets or submission.git.is_debug):
+        if run is None:
             return submission, sealed
-        provenance = self.peer.replica.coterie.repositories.get_provenance(run)
+        git = confirm_provenance(submission.git, provenance := self._get_provenance(run))
+        is_rerun = run.origin is not None and run.origin.rerun is not None
+        if provenance and provenance.is_fetched and not is_rerun:  # an older poller gives Dependabot its own secrets
+            sealed = derive_authority(submission.event, submission.payload, git).filter_secrets(sealed)
+        if not (records or submission.shared_secrets or git.is_debug):
+            return submission, sealed
         used = find_secret_usage(submission.files.values())
-        selection = select_records(records, used, provenance)
-        debug_denials = find_debug_denials(selection.rules, used, submission.git.with_provenance(provenance))
-        denied = {**selection.denied, **debug_denials}
-        access = evaluate_access(selection.rules, submission.event, submission.payload, submission.git, denied)
-        approval = self.peer.replica.runs.get_approval(run, task.task)
-        approver = approval[1].header.author if approval else None
-        unapproved = {
-            name: self._format_unapproved(name, approvers)
-            for name, approvers in access.approvers.items()
-            if name not in task.approved or approver not in approvers
-        }
-        access = replace(access, denied={**unapproved, **access.denied})
         secrets = {
             environment: {
                 name: value
@@ -74,14 +68,44 @@ class JobValueResolver:
             }
             for environment, entries in sealed.items()
         }
-        own_general_names = frozenset(secrets.get("", ()))
-        for record in selection.secrets:
-            entries = secrets.setdefault(record.environment, {})
-            is_listed = record.name in submission.shared_secrets.get(record.environment, ())
-            is_overridden = not is_listed and (record.name in entries or record.name in own_general_names)
-            if access.allows_secrets(record.environment) and not is_overridden:
-                entries[record.name] = self._decrypt(record, sealed)
-        return replace(submission, environments={**submission.environments, **access.denied}), secrets
+        selection = select_records(records, used, provenance)
+        wanted = tuple(
+            record
+            for record in selection.secrets
+            if record.name in submission.shared_secrets.get(record.environment, ())
+            or not any(record.name in secrets.get(scope, ()) for scope in (record.environment, ""))
+        )
+        authority = derive_authority(
+            submission.event,
+            submission.payload,
+            git,
+            selection.rules,
+            environments=used.environments,
+            shared=replace(selection, secrets=wanted),
+        )
+        approval = self.peer.replica.runs.get_approval(run, task.task)
+        approver = approval[1].header.author if approval else None
+        unapproved = {
+            name: self._format_unapproved(name, approvers)
+            for name, approvers in authority.approvers.items()
+            if name not in task.approved or approver not in approvers
+        }
+        authority = replace(authority, denied={**unapproved, **authority.denied})
+        for record in wanted:
+            if authority.allows_secrets(record.environment):
+                secrets.setdefault(record.job_environment, {})[record.name] = self._decrypt(record, sealed)
+        return replace(submission, environments={**submission.environments, **authority.denied}), secrets
+
+    def _get_provenance(self, run: Run) -> Provenance | None:
+        """Return the run's provenance. A submitter cannot lift the default protection by denying that it applies."""
+        repositories = self.peer.replica.coterie.repositories
+        provenance = repositories.get_provenance(run)
+        repository = repositories.get(provenance.repository_id) if provenance else None
+        return (
+            replace(provenance, is_added=True)
+            if provenance and repository and repository.mode == "added"
+            else provenance
+        )
 
     def _decrypt(self, record: SharedRecord, sealed: ScopedValues) -> str:
         """Return a secret's current value, or the submitter's copy if this machine cannot decrypt it."""

@@ -9,8 +9,8 @@ from coterie.cluster.requests import SubmitRequest
 from coterie.cluster.secrets.shared_store import SharedStore
 from coterie.cluster.secrets.value_store import apply_overrides, seal_for_members
 from coterie_protocols.replica.replica import Replica
-from coterie_protocols.workflow.debug_runs import find_debug_denials
-from coterie_protocols.workflow.environments import EnvironmentAccess, EnvironmentRules, Rules, evaluate_access
+from coterie_protocols.workflow.environments import EnvironmentRules, Rules
+from coterie_protocols.workflow.job_authority import JobAuthority, derive_authority
 from coterie_protocols.workflow.registration import BOUND_TO_REPOSITORY, PASSED_EXPLICITLY, build_precedence_key
 from coterie_protocols.workflow.secret_usage import ALL, ScopedValues, SecretUsage
 from coterie_protocols.workflow.secret_validation import TOKEN_NAME
@@ -37,8 +37,7 @@ class RunValues:
     """The variables (by environment) and the sealed secrets that are sent with a run.
 
     `rules` are the protection rules of the environments that the workflow references, and `denied` has the reason for
-    each environment that the run may not use although its rules allow the ref. `shared_secrets` has the same meaning
-    as in `Submission`.
+    each environment that the run may not use. `shared_secrets` has the same meaning as in `Submission`.
     """
 
     variables: ScopedValues = field(default_factory=dict[str, Mapping[str, str]])
@@ -59,27 +58,29 @@ def resolve_run_values(
     provenance = request.git.provenance
     selection = select_records(shared.records.read_all().values(), used, provenance)
     rules = _merge_rules(own.rules, selection.rules, request)
-    denied = {**selection.denied, **find_debug_denials(rules, used, request.git)}
-    access = evaluate_access(rules, request.event, request.payload, request.git, denied)
+    selection = replace(selection, secrets=tuple(_filter_outranked(selection.secrets, own, own.secrets)))
+    authority = derive_authority(
+        request.event, request.payload, request.git, rules, environments=used.environments, shared=selection
+    )
     shared_variables = {record: record.content for record in _filter_outranked(selection.variables, own, own.variables)}
     variables = apply_overrides(_overlay(own.variables, shared_variables), request.variables)
     shared_secrets = {
         record: shared.decrypt(record) if replica.members.outdated else None
-        for record in _filter_outranked(selection.secrets, own, own.secrets)
-        if access.allows_secrets(record.environment)
+        for record in selection.secrets
+        if authority.is_trusted and authority.allows_secrets(record.environment)
     }
-    values = apply_overrides(access.filter_secrets(_overlay(own.secrets, shared_secrets)), request.secrets)
-    if provenance is not None and provenance.is_fetched:
-        _log_unset_secrets(request, used, access, {record.name for record in shared_secrets}.union(*values.values()))
+    values = apply_overrides(authority.filter_secrets(_overlay(own.secrets, shared_secrets)), request.secrets)
+    if authority.is_fetched:
+        _log_unset_secrets(request, used, authority, {record.name for record in shared_secrets}.union(*values.values()))
     readers = (shared.list_readers(record) for record, value in shared_secrets.items() if value is not None)
     workers = replica.members.find_with_role("work")
     # If no worker is a reader, the run waits like any other run that no policy allows.
     recipients = sorted(set(workers).intersection(*readers)) or ([replica.me] if workers else [])
     return RunValues(
-        used.select_variables(access.filter_variables(variables)),
+        used.select_variables(authority.filter_variables(variables)),
         seal_for_members(used.select_secrets(values), replica.me, recipients),
         rules,
-        denied,
+        authority.denied,
         {
             environment: tuple(sorted(record.name for record in shared_secrets if record.environment == environment))
             for environment in sorted({record.environment for record in shared_secrets})
@@ -89,7 +90,7 @@ def resolve_run_values(
 
 def _merge_rules(own: Rules, shared: Rules, request: SubmitRequest) -> Rules:
     """Return rules under which a run needs to satisfy both kinds. Shared approvers replace the submitter's."""
-    denied_by_own = evaluate_access(own, request.event, request.payload, request.git).denied
+    denied_by_own = derive_authority(request.event, request.payload, request.git.with_pause(0), own).denied
     merged = dict(own)
     for name, rules in shared.items():
         if name not in own:
@@ -122,9 +123,9 @@ def _overlay(values: ScopedValues, shared: Mapping[SharedRecord, str | None]) ->
     return merged
 
 
-def _log_unset_secrets(request: SubmitRequest, used: SecretUsage, access: EnvironmentAccess, names: set[str]) -> None:
+def _log_unset_secrets(request: SubmitRequest, used: SecretUsage, authority: JobAuthority, names: set[str]) -> None:
     """Warn about missing secrets of a run that no user submitted. They may be stored on the previous poller."""
-    if not access.from_fork and not access.denied and (unset := used.secrets - names - {ALL, TOKEN_NAME}):
+    if authority.is_trusted and not authority.denied and (unset := used.secrets - names - {ALL, TOKEN_NAME}):
         log.warning(
             "a workflow uses secrets that are neither shared nor stored on this machine; they will be empty",
             workflow=request.file,

@@ -35,10 +35,10 @@ from coterie_protocols.clock.ops import TaskSpec
 from coterie_protocols.errors import BadMessage, UserError
 from coterie_protocols.identity import PeerId
 from coterie_protocols.scheduling.run import Run
+from coterie_protocols.workflow.job_authority import derive_authority
+from coterie_protocols.workflow.model import Submission
 from coterie_protocols.workflow.token_permissions import (
-    READ_ALL,
     Permissions,
-    get_default_permissions,
     intersect_permissions,
     merge_permissions,
     resolve_permissions,
@@ -101,22 +101,22 @@ class RelayServer:
         access = await self.find_access(provenance.repository_id) if provenance else None
         if not provenance or not access:
             raise RelayError(NO_ACCESS)
-        repository, is_trusted = access.repository, provenance.is_fetched and not provenance.is_fork
+        repository, submission = access.repository, await self._read_plan(run)
+        authority = derive_authority(submission.event, submission.payload, submission.git.with_provenance(provenance))
         recorders = partial(self._record_push, repository.id), partial(record_job_edit, self.peer, repository.id)
         if request.is_supplied:
             is_directory = access.url.startswith("/")
             url = await GitRepository(access.git_dir).read_origin_url() if is_directory else access.url
-            if is_trusted and url.startswith(("http://", "https://")):
+            if authority.token != "read" and url.startswith(("http://", "https://")):
                 url = _strip_credentials(url)
                 return Grant(
                     repository, url, access.git_dir, None, None, {}, request.token, *recorders, is_supplied=True
                 )
         if not access.allows_job_token or (request.is_supplied and not access.url.startswith("/")):
             raise RelayError(NO_ACCESS)
-        default = get_default_permissions(repository.default_permissions)
-        permissions = intersect_permissions(request.permissions, await self._read_permissions(run, task, default))
-        if not is_trusted:
-            permissions = intersect_permissions(permissions, READ_ALL)
+        default = authority.get_default_permissions(repository.default_permissions)
+        granted = authority.limit_permissions(_read_permissions(run, submission, task, default))
+        permissions = intersect_permissions(request.permissions, granted)
         return Grant(
             repository, access.url, access.git_dir, access.host, access.token, permissions, request.token, *recorders
         )
@@ -144,14 +144,11 @@ class RelayServer:
                 return None if spec.deferred else (run, spec)
         return None
 
-    async def _read_permissions(self, run: Run, task: TaskSpec, default: Permissions) -> Permissions:
-        """Return the most that the workflow grants to any job of a task."""
+    async def _read_plan(self, run: Run) -> Submission:
         assert run.submission is not None
         op = run.submission.op
         await self.blob_fetcher.require((op.plan,), (run.submission.header.author,))
-        submission = self.plans.read(op.plan).submission
-        keys = {job.job for job in submission.plan.jobs} if op.placement == "run" else {task.job.partition(" ")[0]}
-        return merge_permissions(resolve_permissions(submission, key, default=default) for key in keys)
+        return self.plans.read(op.plan).submission
 
     async def _record_push(self, repository_id: str, update: RefUpdate) -> None:
         absent = "0" * len(update.old or update.new)
@@ -179,6 +176,14 @@ class RelayServer:
         assert grant.host is not None
         credential = await app.get_token(grant.repository.full_name, grant.host, http)
         return replace(grant, credential=credential)
+
+
+def _read_permissions(run: Run, submission: Submission, task: TaskSpec, default: Permissions) -> Permissions:
+    """Return the most that the workflow grants to any job of a task."""
+    assert run.submission is not None
+    is_whole_run = run.submission.op.placement == "run"
+    keys = {job.job for job in submission.plan.jobs} if is_whole_run else {task.job.partition(" ")[0]}
+    return merge_permissions(resolve_permissions(submission, key, default=default) for key in keys)
 
 
 def _strip_credentials(url: str) -> str:

@@ -248,6 +248,7 @@ class CommitWorkflows:
             head_ref=get_string_at(event.payload, "pull_request", "head", "ref"),
             base_ref=get_string_at(event.payload, "pull_request", "base", "ref"),
             former_names=repository.former_names,
+            requester=event.requester,
         )
         return (
             RunMetadata(sha=event.commit, ref=event.ref)

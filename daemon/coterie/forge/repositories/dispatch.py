@@ -127,5 +127,6 @@ class Dispatcher:
         if text is None or not workflows.is_enabled(text):
             raise NotFound(f"{short} of {name} has no workflow {request.path} that runs here", "choose another --ref")
         actor = self.sync.starter.peer.replica.members.get_name(member)
-        event = RepositoryEvent(DISPATCH, nonce, ref, refs[ref], actor, {}, inputs=request.inputs)
+        requester = "" if member == self.sync.starter.peer.replica.me else member
+        event = RepositoryEvent(DISPATCH, nonce, ref, refs[ref], actor, {}, inputs=request.inputs, requester=requester)
         return await workflows.start(request.path, event)

@@ -23,6 +23,7 @@ class RepositoryEvent:
 
     `subject` distinguishes it from other events with the same name, and is the same for every member that sees it.
     `changed` is None if the changed paths are unknown. `is_fork` means that `commit` contains a fork's code.
+    `requester` is the member that asked this machine for the event.
     """
 
     name: str
@@ -35,6 +36,7 @@ class RepositoryEvent:
     pull_request: int = 0
     is_fork: bool = False
     inputs: Mapping[str, str] = field(default_factory=dict[str, str])
+    requester: str = ""
 
 
 async def build_push_events(

@@ -10,9 +10,9 @@ from typing import Final
 from coterie.runner.built_in.action import ActionCall, ActionFailed, get_input, get_lenient_boolean_input
 from coterie.runner.built_in.cache import CACHE_RESTORE, CACHE_SAVE
 from coterie.runner.built_in.helper_process import run_helper
-from coterie.runner.caches import get_cache_scopes
 from coterie.system.locations import get_home_dir
 from coterie.system.machine import get_architecture
+from coterie_protocols.workflow.job_authority import get_planned_authority
 from coterie_protocols.workflow.model import Json
 
 NO_TOKEN_NEEDED: Final = "downloads need no token"
@@ -58,7 +58,8 @@ async def _select_and_install(
     # Builds from another source, or of another variant, are different tools.
     source = "".join(f"-{options[name]}" for name in _SOURCE_OPTIONS if options.get(name))
     prefix = f"tool-{kind}-{platform.node()}-{hashlib.sha256(source.encode()).hexdigest()[:8]}-"
-    scopes = get_cache_scopes(call.submission)
+    authority = get_planned_authority(call.submission)
+    scopes = authority.cache_scopes
     keys = {cache.key for cache in call.store.list_caches() if cache.key.startswith(prefix) and cache.scope in scopes}
     downloaded: list[Json] = [key.removeprefix(prefix) for key in keys]
     response = await _run_task(call, "select", {**arguments, "request": request, "downloaded": downloaded})
@@ -69,7 +70,7 @@ async def _select_and_install(
         cache_call = replace(call, inputs=inputs, outputs=outputs, state={})
         await CACHE_RESTORE.main(cache_call)
         response = await _run_task(call, "install", {**arguments, "version": version})
-        if outputs.get("cache-hit") != "true":
+        if outputs.get("cache-hit") != "true" and "save" in authority.cache_access:
             await CACHE_SAVE.main(cache_call)
     return Installation(str(response.get("version")), str(response.get("directory")))
 

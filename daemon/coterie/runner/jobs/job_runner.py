@@ -66,6 +66,7 @@ from coterie_protocols.policy import ALLOW_ALL, Policy
 from coterie_protocols.resources import parse_request
 from coterie_protocols.workflow.expressions import ExpressionError
 from coterie_protocols.workflow.job_access import FULL_CACHE_ACCESS, CacheAccess
+from coterie_protocols.workflow.job_authority import get_planned_authority
 from coterie_protocols.workflow.model import PlannedJob, Submission
 from coterie_protocols.workflow.secret_validation import TOKEN_NAME
 
@@ -266,6 +267,11 @@ class JobRunner:
         )
         isolation = await self.find_isolation()
         isolation = await self._overlay.apply_to(isolation, self.supervisors, self._work_dir, log.handle_line)
+        if request.config.task.owners:  # without a daemon, a job has whatever its user gives it
+            caches = " and ".join(sorted(request.cache_access)) or "no access"
+            log.handle_line(
+                f"Authority: {get_planned_authority(request.config.submission).describe()}; caches: {caches}"
+            )
         log.handle_line(f"Isolation: {isolation}")
         if isolation.problem:
             log.handle_line(

@@ -12,6 +12,7 @@ import coterie_protocols
 from coterie.ports.job_api import JobApi, JobIdentity
 from coterie.runner.jobs.contexts import JobConfig
 from coterie.system.locations import JOB_SOCKET_VARIABLE, JOB_TOKEN_VARIABLE
+from coterie_protocols.workflow.job_authority import get_planned_authority
 from coterie_protocols.workflow.model import PlannedJob
 
 _PACKAGE_DIRS: Final = [str(Path(__file__).parents[3]), str(Path(coterie_protocols.__path__[0]).parent)]
@@ -21,7 +22,7 @@ _PROGRAM: Final = f"import sys; sys.path += {_PACKAGE_DIRS!r}; from coterie.cli.
 
 @asynccontextmanager
 async def grant_task_access(api: JobApi | None, config: JobConfig, job: PlannedJob) -> AsyncGenerator[JobConfig]:
-    """Yield the configuration with the command on PATH and, unless the job is from a fork, with a credential.
+    """Yield the configuration with the command on PATH and, unless its code is untrusted, with a credential.
 
     A job without a credential still gets the socket variable, so that commands fail instead of keeping tasks locally.
     """
@@ -36,16 +37,10 @@ async def grant_task_access(api: JobApi | None, config: JobConfig, job: PlannedJ
     env = {**config.base_env, "PATH": path, JOB_SOCKET_VARIABLE: str(socket_path)}
     # A self-hosted runner executes the forge's jobs, which may come from forks.
     hosts_runner = any(step.uses and step.uses.startswith("coterie/runner@") for step in job.steps)
-    if api is None or hosts_runner or _is_from_fork(config):
+    if api is None or hosts_runner or not get_planned_authority(config.submission).is_trusted:
         yield replace(config, base_env=env)
         return
     identity = JobIdentity(config.task.run, config.task.owners, config.masker.contains_secret)
     async with api.open(socket_path, identity) as token:
         config.masker.add(token)
         yield replace(config, base_env={**env, JOB_TOKEN_VARIABLE: token})
-
-
-def _is_from_fork(config: JobConfig) -> bool:
-    from coterie_protocols.scheduling.trust import is_from_fork  # slow to import, and local runs do not need it
-
-    return is_from_fork(config.submission.event, config.submission.payload)

@@ -12,11 +12,11 @@ from coterie_protocols.names import CALL_SEPARATOR, Status
 from coterie_protocols.results import NO_MACHINE, WITHHELD, NeedResult, merge_matrix_results
 from coterie_protocols.scheduling.group_rules import explain_own_deadlock
 from coterie_protocols.workflow.job_access import (
-    FULL_CACHE_ACCESS,
     CacheAccess,
     declares_environment,
     read_cache_access,
 )
+from coterie_protocols.workflow.job_authority import get_planned_authority
 from coterie_protocols.workflow.model import Concurrency, PlannedJob, Submission
 from coterie_protocols.workflow.secret_usage import ScopedValues, resolve_for_environment
 from coterie_protocols.workflow.token_permissions import DEFAULT_PERMISSIONS, Permissions, resolve_permissions
@@ -180,8 +180,11 @@ class WorkflowInstance:
         return resolve_permissions(self.submission, job.job, inherited, default)
 
     def get_cache_access(self, job: PlannedJob) -> CacheAccess:
-        inherited = FULL_CACHE_ACCESS if self.parent is None else self.parent[0].get_cache_access(self.parent[1])
-        return inherited & read_cache_access(self.submission, job.job)
+        """Return the job's access to caches. A called workflow can only reduce that of its caller."""
+        if self.parent is None:
+            return read_cache_access(self.submission, job.job, get_planned_authority(self.submission).cache_access)
+        inherited = self.parent[0].get_cache_access(self.parent[1])
+        return inherited & read_cache_access(self.submission, job.job, inherited)
 
     def list_held_groups(self) -> list[str]:
         """Return the lowercase names of the concurrency groups that this workflow and its callers hold."""

@@ -1,0 +1,24 @@
+"""The names of cache scopes. `job_authority` decides which scopes a run uses."""
+
+import hashlib
+from typing import Final
+
+from coterie_protocols.workflow.run_metadata import RunMetadata
+
+SCOPE_CHARS_MAX: Final = 256
+
+
+def format_cache_scope(git: RunMetadata, ref: str) -> str:
+    """Return the scope of a ref in the run's repository."""
+    scope = f"{_identify_repository(git)}@{ref}"
+    return scope if len(scope) <= SCOPE_CHARS_MAX else hashlib.sha256(scope.encode()).hexdigest()
+
+
+def _identify_repository(git: RunMetadata) -> str:
+    """Return the repository that the run belongs to. The source tree may come from a fork on the same host."""
+    if (provenance := git.provenance) is not None and provenance.is_added and provenance.is_fetched:
+        return provenance.repository_id
+    origin, name = git.origin, git.repository.lower()
+    if origin.endswith(f"/{name}"):
+        return origin
+    return f"{origin.partition('/')[0] or git.folder}/{name}"

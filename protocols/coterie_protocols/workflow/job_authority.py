@@ -1,0 +1,229 @@
+"""What the jobs of a run may do, given its trigger. docs/security.md has the same rules as a table.
+
+The submitter, the machine that runs a job and the relay all call `derive_authority`, so none of them relies on another
+one's conclusion. A workflow can narrow the result with `permissions` and `cache-mode`.
+"""
+
+from collections.abc import Collection, Mapping
+from dataclasses import dataclass, field, replace
+from typing import TYPE_CHECKING, Final, Literal
+
+from coterie_protocols.clock.provenance import Provenance
+from coterie_protocols.clock.submission import Submit, UntrustedOrigin
+from coterie_protocols.names import PeerId
+from coterie_protocols.scheduling.trust import describe_origin, find_untrusted_origin, get_declared_origin
+from coterie_protocols.workflow.cache_scopes import format_cache_scope
+from coterie_protocols.workflow.job_access import FULL_CACHE_ACCESS, READ_CACHE_ACCESS, CacheAccess
+from coterie_protocols.workflow.model import Json, Submission
+from coterie_protocols.workflow.run_metadata import RunMetadata
+from coterie_protocols.workflow.secret_usage import ALL, ScopedValues
+from coterie_protocols.workflow.secret_validation import DEPENDABOT_SCOPE
+from coterie_protocols.workflow.static_contexts import merge_git_metadata
+from coterie_protocols.workflow.token_permissions import (
+    READ_ALL,
+    Permissions,
+    get_default_permissions,
+    intersect_permissions,
+)
+
+if TYPE_CHECKING:
+    from coterie_protocols.workflow.environments import EnvironmentRules, Rules
+    from coterie_protocols.workflow.shared_values import SharedSelection
+
+CACHE_WRITING_EVENTS: Final = frozenset(
+    {"push", "workflow_dispatch", "repository_dispatch", "delete", "registry_package", "page_build", "schedule"}
+    | {"workflow_call"}  # a reusable workflow that a user runs directly
+)
+"""The events that save caches on the default branch. An outsider can influence the others."""
+
+TokenAccess = Literal["read", "declared", "default"]
+"""A token never writes, writes only as `permissions` declares, or also gets the repository's default permissions."""
+
+
+@dataclass(frozen=True, slots=True)
+class JobAuthority:
+    """The most that the jobs of a run may do.
+
+    `requester` is the member for which a poller submitted the run, if any. A job restores caches from `cache_scopes`
+    in order, and saves them in the first. `cache_access` applies unless the workflow has a `cache-mode`. `denied` has
+    the reason for each environment that the run cannot use, and `approvers` has those that require approval.
+    """
+
+    origin: UntrustedOrigin = ""
+    is_fetched: bool = False
+    is_debug: bool = False
+    requester: str = ""
+    token: TokenAccess = "read"
+    cache_scopes: tuple[str, ...] = ()
+    cache_access: CacheAccess = FULL_CACHE_ACCESS
+    denied: Mapping[str, str] = field(default_factory=dict[str, str])
+    approvers: Mapping[str, tuple[PeerId, ...]] = field(default_factory=dict[str, tuple[PeerId, ...]])
+
+    @property
+    def is_trusted(self) -> bool:
+        """Whether the jobs may run outside the strict sandbox, and submit worker tasks."""
+        return not self.origin
+
+    def allows_secrets(self, scope: str) -> bool:
+        """Return whether the run can read the shared secrets of an environment, of "" or of DEPENDABOT_SCOPE."""
+        if scope == DEPENDABOT_SCOPE:
+            return self.origin == "dependabot"
+        return self.is_trusted and scope not in self.denied
+
+    def filter_secrets(self, values: ScopedValues) -> ScopedValues:
+        """Return those of a member's own secrets that the run can read."""
+        return self.filter_variables(values) if self.is_trusted else {}
+
+    def filter_variables(self, values: ScopedValues) -> ScopedValues:
+        """Return the variables that the run can read. Untrusted code gets none of any environment."""
+        if not self.is_trusted:
+            return {"": values.get("", {})}
+        return {name: entries for name, entries in values.items() if name not in self.denied}
+
+    def get_default_permissions(self, level: str) -> Permissions:
+        """Return the permissions of a job that declares none, given its repository's `default_permissions`."""
+        return get_default_permissions("read" if self.token == "declared" else level)
+
+    def limit_permissions(self, permissions: Permissions) -> Permissions:
+        return intersect_permissions(permissions, READ_ALL) if self.token == "read" else permissions
+
+    def describe(self) -> str:
+        """Summarize what follows from the trigger alone, in one line."""
+        if self.origin:
+            source = f"untrusted code from {describe_origin(self.origin)}, which requires the strict sandbox"
+            secrets = "no stored secrets" if self.origin == "fork" else "only secrets that were set with --dependabot"
+        elif self.is_fetched:
+            source, secrets = "a commit that a poller fetched", "the secrets that the environment rules allow"
+        else:
+            source, secrets = "files that a member submitted", "no shared secrets of protected environments"
+        token = {
+            "read": "a read-only token",
+            "declared": "a token that writes only as `permissions` declares",
+            "default": "a token with the workflow's permissions",
+        }[self.token]
+        return f"{'a debug run of ' if self.is_debug else ''}{source}; {secrets}; {token}"
+
+
+def derive_authority(
+    event: str,
+    payload: Mapping[str, Json],
+    git: RunMetadata,
+    rules: "Rules | None" = None,
+    *,
+    environments: Collection[str] = (),
+    shared: "SharedSelection | None" = None,
+    withheld: Mapping[str, str] | None = None,
+    declared_origin: UntrustedOrigin = "",
+) -> JobAuthority:
+    """Return the authority of a run. To grant anything, `git` must have a provenance that the clock confirms.
+
+    `environments` are the names that the workflows use, and `shared` has the shared secrets that the run would get.
+    `withheld` has the environments that an earlier decision denied, and `declared_origin` is the word of the `submit`
+    op. Both can only reduce the authority.
+    """
+    rules, provenance = rules or {}, git.provenance
+    origin = find_untrusted_origin(event, payload, git) or declared_origin
+    is_fetched = provenance is not None and provenance.is_fetched and not git.is_debug
+    denied = dict(withheld or {})
+    if shared is not None and not is_fetched:
+        denied |= {name: _format_unfetched(name) for name in _list_requiring_fetch(shared, provenance)}
+    for name in sorted({*rules, *environments} - {""}) if git.is_debug else ():
+        if is_protected(rule := rules.get(name), provenance) or (rule and (rule.restricts_refs or rule.approvers)):
+            denied[name] = format_debug_denial(name)
+    ref = f"refs/heads/{git.base_ref}" if event == "pull_request_target" and git.base_ref else git.ref
+    for name, rule in rules.items():
+        if origin:
+            runs = "pull requests from forks" if origin == "fork" else "Dependabot's branches"
+            denied[name] = f"the environment {name} is not available to {runs}"
+        elif not rule.allows(ref):
+            denied[name] = rule.explain_denial(name, ref)
+    event_git = merge_git_metadata(event, payload, git)
+    return JobAuthority(
+        origin=origin,
+        is_fetched=is_fetched,
+        is_debug=git.is_debug,
+        requester=git.requester,
+        token="read" if origin == "fork" or not is_fetched else "declared" if origin else "default",
+        cache_scopes=_list_cache_scopes(event_git, origin),
+        cache_access=READ_CACHE_ACCESS if _is_low_trust(event, event_git) else FULL_CACHE_ACCESS,
+        denied=denied,
+        approvers={name: rule.approvers for name, rule in rules.items() if rule.approvers and name not in denied},
+    )
+
+
+def get_planned_authority(submission: Submission) -> JobAuthority:
+    """Return the authority of a run according to its plan."""
+    return derive_authority(submission.event, submission.payload, submission.git)
+
+
+def get_declared_authority(op: Submit, provenance: Provenance | None) -> JobAuthority:
+    """Return the authority of a run as far as its `submit` op shows it, which excludes caches and environments."""
+    git = RunMetadata().with_provenance(provenance).with_pause(op.facts.pause_s if op.facts else 0)
+    return derive_authority(op.event, {}, git, declared_origin=get_declared_origin(op.facts))
+
+
+def confirm_provenance(git: RunMetadata, confirmed: Provenance | None) -> RunMetadata:
+    """Replace a plan's provenance with the one that the clock confirms. If there is none, the run is not fetched."""
+    claimed = git.provenance
+    return git.with_provenance(confirmed or (claimed and replace(claimed, is_fetched=False)))
+
+
+def is_protected(rule: "EnvironmentRules | None", provenance: Provenance | None) -> bool:
+    """Return whether an environment is protected, which it is by default in an added repository.
+
+    Its jobs then start at most once and cannot be debugged, and its shared secrets require a fetched commit.
+    """
+    if rule is None or rule.protected is None:
+        return provenance is not None and provenance.is_added
+    return rule.protected
+
+
+def format_debug_denial(environment: str) -> str:
+    subject = "a protected environment" if environment == ALL else f"the protected environment {environment}"
+    return f"a debug run cannot use {subject}"
+
+
+def _list_requiring_fetch(shared: "SharedSelection", provenance: Provenance | None) -> list[str]:
+    """Return the environments whose shared secrets a submitter's word about its repository and ref cannot unlock."""
+
+    def requires_fetch(name: str, is_for_one_repository: bool) -> bool:
+        rule = shared.rules.get(name)
+        if rule is not None and (rule.restricts_refs or is_for_one_repository or name in shared.repository_rules):
+            return True
+        return is_protected(rule, provenance) and not (rule and rule.approvers)  # an approver vouches for the files
+
+    secrets = (secret for secret in shared.secrets if secret.environment not in ("", DEPENDABOT_SCOPE))
+    return [secret.environment for secret in secrets if requires_fetch(secret.environment, bool(secret.repository_id))]
+
+
+def _format_unfetched(environment: str) -> str:
+    return (
+        f"the shared secrets of the environment {environment} are available only to commits that Coterie fetched from "
+        "the repository; push the commit instead of submitting it. To open them to every submitter, an admin can set "
+        "the environment's rules to just --no-protected, and share both for all repositories"
+    )
+
+
+def _list_cache_scopes(git: RunMetadata, origin: UntrustedOrigin) -> tuple[str, ...]:
+    """Return the scopes of the run's ref, its base branch and the default branch.
+
+    A trial run has a scope of its own before these, so that uncommitted changes never reach a commit's run.
+    """
+    ref = git.ref
+    if (provenance := git.provenance) is not None:
+        if provenance.pull_request:
+            ref = f"refs/pull/{provenance.pull_request}/merge"  # also for events that run on the base branch
+        # Other runs of the same ref have secrets, such as `pull_request_target`, and must not restore these files.
+        ref += f":{origin}" if origin else ""
+    branches = git.base_ref, git.default_branch
+    refs = (ref, *(f"refs/heads/{branch.removeprefix('refs/heads/')}" for branch in branches if branch))
+    if git.has_uncommitted_changes:
+        refs = (f"{refs[0]}:trial", *refs)  # no ref contains a colon
+    return tuple(dict.fromkeys(format_cache_scope(git, ref) for ref in refs))
+
+
+def _is_low_trust(event: str, git: RunMetadata) -> bool:
+    """Return whether a run processes an outsider's input with the authority of the default branch."""
+    if event in CACHE_WRITING_EVENTS or git.has_uncommitted_changes:
+        return False
+    return event == "pull_request_target" or git.ref == f"refs/heads/{git.default_branch or git.ref_name}"

@@ -1,0 +1,142 @@
+"""What each kind of trigger may do, and that delegation never adds to it."""
+
+from dataclasses import replace
+from itertools import product
+from typing import NamedTuple
+
+import pytest
+
+from coterie_protocols.clock.provenance import Provenance
+from coterie_protocols.workflow.deferred_jobs import plan_call
+from coterie_protocols.workflow.environments import EnvironmentRules
+from coterie_protocols.workflow.job_authority import JobAuthority, confirm_provenance, derive_authority
+from coterie_protocols.workflow.model import Json, Submission
+from coterie_protocols.workflow.plan import plan_workflow
+from coterie_protocols.workflow.run_metadata import RunMetadata
+from coterie_protocols.workflow.secret_validation import DEPENDABOT_SCOPE
+from coterie_protocols.workflow.shared_values import SharedRecord, SharedSelection
+from coterie_protocols.workflow.token_permissions import WRITE_ALL
+
+FETCHED = Provenance("r", "github", is_added=True, is_fetched=True)
+SUBMITTED, PULL = replace(FETCHED, is_fetched=False), replace(FETCHED, pull_request=1)
+MAIN, MERGE, BUMP = "refs/heads/main", "refs/pull/1/merge", "refs/heads/dependabot/pip/trio-1"
+RULES = {"main": EnvironmentRules(("main",)), "open": EnvironmentRules(protected=False)}
+SCOPES = ("", "main", "protected", "open", DEPENDABOT_SCOPE)
+SHARED = SharedSelection(tuple(SharedRecord("secret", "", scope, "KEY") for scope in SCOPES), (), RULES, frozenset())
+ALL_SECRETS, OFF_MAIN = ("", "main", "protected", "open"), ("", "protected", "open")
+
+
+def pull(author: str = "ada", repository: str = "acme/app") -> dict[str, Json]:
+    base: Json = {"ref": "main", "repo": {"full_name": "acme/app"}}
+    head: Json = {"ref": "fix", "repo": {"full_name": repository}}
+    return {"number": 1, "pull_request": {"user": {"login": author}, "head": head, "base": base}}
+
+
+class Trigger(NamedTuple):
+    event: str
+    ref: str
+    provenance: Provenance
+    payload: dict[str, Json]
+
+    @property
+    def git(self) -> RunMetadata:
+        git = RunMetadata(ref=self.ref, default_branch="main", repository="acme/app", requester="ada")
+        return git.with_provenance(self.provenance)
+
+    def derive(self, git: RunMetadata | None = None) -> JobAuthority:
+        return derive_authority(
+            self.event, self.payload, git or self.git, RULES, environments=SCOPES[:4], shared=SHARED
+        )
+
+
+FORK, BOT = pull(repository="eve/app"), pull(author="dependabot[bot]")
+# The secrets, the token, the scope in which caches are saved, and the origin of untrusted code.
+TABLE: list[tuple[Trigger, tuple[str, ...], str, str | None, str]] = [
+    *(
+        (Trigger(event, MAIN, FETCHED, {}), ALL_SECRETS, "default", f"r@{MAIN}", "")
+        for event in ("push", "schedule", "workflow_dispatch", "repository_dispatch", "delete")
+    ),
+    *(
+        (Trigger(event, MAIN, FETCHED, {}), ALL_SECRETS, "default", None, "")
+        for event in ("workflow_run", "issues", "issue_comment")
+    ),
+    *(
+        (Trigger(event, ref, FETCHED, {}), OFF_MAIN, "default", f"r@{ref}", "")
+        for event, ref in (
+            ("push", "refs/heads/fix"),
+            ("create", "refs/heads/fix"),
+            ("release", "refs/tags/v1"),
+            ("merge_group", "refs/heads/gh-readonly-queue/main/pr-1"),
+        )
+    ),
+    (Trigger("pull_request", MERGE, PULL, pull()), OFF_MAIN, "default", f"r@{MERGE}", ""),
+    (Trigger("pull_request_target", MAIN, PULL, FORK), ALL_SECRETS, "default", None, ""),
+    (Trigger("pull_request_target", MAIN, PULL, BOT), ALL_SECRETS, "default", None, ""),
+    (Trigger("pull_request", MERGE, replace(PULL, is_fork=True), FORK), (), "read", f"r@{MERGE}:fork", "fork"),
+    (Trigger("pull_request_review", MERGE, PULL, FORK), (), "read", f"r@{MERGE}:fork", "fork"),
+    (Trigger("pull_request", MERGE, PULL, BOT), (DEPENDABOT_SCOPE,), "declared", f"r@{MERGE}:dependabot", "dependabot"),
+    *(
+        (Trigger(event, BUMP, FETCHED, {}), (DEPENDABOT_SCOPE,), "declared", f"r@{BUMP}:dependabot", "dependabot")
+        for event in ("push", "workflow_dispatch")
+    ),
+    (Trigger("push", MAIN, SUBMITTED, {}), ("", "open"), "read", f"/acme/app@{MAIN}", ""),
+]
+
+
+def list_secrets(authority: JobAuthority) -> tuple[str, ...]:
+    return tuple(filter(authority.allows_secrets, SCOPES))
+
+
+def list_rights(authority: JobAuthority) -> set[str]:
+    default = authority.limit_permissions(authority.get_default_permissions("write"))
+    return {
+        *(f"secrets of {scope}" for scope in list_secrets(authority)),
+        *(f"environment {name}" for name in SCOPES if name not in authority.denied),
+        *(f"write {scope}" for scope, level in authority.limit_permissions(WRITE_ALL).items() if level == "write"),
+        *(f"write {scope} by default" for scope, level in default.items() if level == "write"),
+        *authority.cache_access,
+        *(["ordinary sandbox"] if authority.is_trusted else []),
+    }
+
+
+@pytest.mark.parametrize(("trigger", "secrets", "token", "saves_in", "origin"), TABLE)
+def test_each_trigger_has_its_own_authority(
+    trigger: Trigger, secrets: tuple[str, ...], token: str, saves_in: str | None, origin: str
+) -> None:
+    authority = trigger.derive()
+    scope = authority.cache_scopes[0] if "save" in authority.cache_access else None
+    assert (list_secrets(authority), authority.token, scope, authority.origin) == (secrets, token, saves_in, origin)
+
+
+def call(git: RunMetadata) -> RunMetadata:
+    caller = "on: push\njobs: {a: {uses: ./.github/workflows/b.yml, secrets: inherit}}"
+    files = {"./.github/workflows/b.yml": "on: workflow_call\njobs: {b: {runs-on: x, steps: [{run: b}]}}"}
+    plan = plan_workflow("a.yml", caller, event="push", files=files)
+    return plan_call(Submission(plan, "push", {}, {}, git, files), plan.jobs[0], {}).git
+
+
+def debug(git: RunMetadata) -> RunMetadata:
+    return git.with_pause(60)
+
+
+def rerun_on_a_poller(git: RunMetadata) -> RunMetadata:
+    return confirm_provenance(git, git.provenance)
+
+
+def rerun_elsewhere(git: RunMetadata) -> RunMetadata:
+    return confirm_provenance(git, None)
+
+
+@pytest.mark.parametrize("trigger", [row[0] for row in TABLE])
+def test_delegation_never_gains_authority_or_loses_the_requester(trigger: Trigger) -> None:
+    for first, second in product((call, debug, rerun_on_a_poller, rerun_elsewhere), repeat=2):
+        once = first(trigger.git)
+        original, delegated, again = trigger.derive(), trigger.derive(once), trigger.derive(second(once))
+        assert list_rights(again) <= list_rights(delegated) <= list_rights(original)
+        assert (again.origin, again.requester) == (original.origin, "ada")
+
+
+def test_dependabot_ignores_a_repositorys_default_write_access() -> None:
+    authority = Trigger("push", BUMP, FETCHED, {}).derive()
+    assert "write" not in authority.get_default_permissions("write").values()
+    assert authority.limit_permissions({"contents": "write"}) == {"contents": "write"}
