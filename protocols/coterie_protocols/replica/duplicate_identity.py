@@ -6,6 +6,7 @@ to its own probe. A valid response therefore proves that a duplicate exists.
 """
 
 import hashlib
+from collections import deque
 from collections.abc import Callable, Sequence
 from typing import Final
 
@@ -23,6 +24,8 @@ PROBE_INTERVAL_S_MIN: Final = 1.0
 """The minimum time between two probes, even if a duplicate is probing us."""
 DETECTION_TTL_S: Final = 10.0
 """How long a response counts as evidence of a duplicate."""
+RECENT_PROBES_MAX: Final = 32
+"""How many probes are remembered. Duplicates probe every second, so newer probes may precede a response."""
 NUMBER_BYTES: Final = 6
 DOMAIN: Final = b"coterie/twin/1\n"
 
@@ -40,7 +43,8 @@ class DuplicateIdentityDetector:
         self._secret = key.seed
         self._prober = prober
         self._describe = describe
-        self._number = 0
+        self._sent: deque[int] = deque(maxlen=RECENT_PROBES_MAX)
+        self._unanswered: set[int] = set()
         self._probe_at = self._probed_at = float("-inf")
         self._detected_at = float("-inf")
 
@@ -52,8 +56,10 @@ class DuplicateIdentityDetector:
         self._probed_at = now
         self._probe_at = now + (RECHECK_INTERVAL_S if self.machine else PROBE_INTERVAL_S)
         digest = hashlib.sha256(DOMAIN + self._secret + str(instant.wall_ms).encode()).digest()
-        self._number = int.from_bytes(digest[:NUMBER_BYTES])
-        return [Send(members[self._number % len(members)], encode_message(Probe(self._me, self._me, self._number)))]
+        number = int.from_bytes(digest[:NUMBER_BYTES])
+        self._sent.append(number)
+        self._unanswered = {number, *self._unanswered.intersection(self._sent)}
+        return [Send(members[number % len(members)], encode_message(Probe(self._me, self._me, number)))]
 
     def probe_soon(self) -> None:
         """Schedule an immediate probe, because a duplicate may already be connected to a newly connected member."""
@@ -72,7 +78,7 @@ class DuplicateIdentityDetector:
 
     def on_probe(self, sender: PeerId, probe: Probe) -> list[Effect]:
         """Respond to a duplicate's probe. Ignore our own probe when it is forwarded back to us."""
-        if probe.number == self._number:
+        if probe.number in self._sent:
             return []
         self._probe_at = min(self._probe_at, self._probed_at + PROBE_INTERVAL_S_MIN)
         signature = self._prober.sign(probe.by, probe.number)
@@ -80,9 +86,10 @@ class DuplicateIdentityDetector:
         return [Send(sender, encode_message(ProbeAck(probe.about, probe.by, probe.number, signature, description)))]
 
     def on_acknowledgement(self, ack: ProbeAck, now: float) -> None:
-        """Record a duplicate if the acknowledgement has a valid signature for our last probe."""
-        if ack.number != self._number or ack.signature is None:
+        """Record a duplicate if the acknowledgement has a valid signature for a recent probe, and is not a replay."""
+        if ack.number not in self._unanswered or ack.signature is None:
             return
         if self._prober.is_valid_signature(self._me, ack.number, ack.signature):
+            self._unanswered.remove(ack.number)
             self.machine, self._detected_at = ack.machine or "a machine with an older release", now
             self._probe_at = min(self._probe_at, now + RECHECK_INTERVAL_S)

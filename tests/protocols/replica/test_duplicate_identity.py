@@ -79,6 +79,23 @@ def test_other_peers_cannot_fake_a_duplicate() -> None:
     assert not of(untimed(daemon.wait(1.0)), DuplicateIdentityChanged)
 
 
+def test_acknowledgement_counts_once_even_if_a_newer_probe_was_sent() -> None:
+    daemon, acknowledgement = make_duplicate()
+    assert find_probe(untimed(daemon.wait(PROBE_INTERVAL_S + 1))).number != acknowledgement.number
+    daemon.deliver_message(FOUNDER, acknowledgement)
+    assert daemon.replica.duplicate_detector.machine
+    daemon.wait(DETECTION_TTL_S + 1)
+    daemon.deliver_message(FOUNDER, acknowledgement)
+    assert not daemon.replica.duplicate_detector.machine
+
+
+def test_late_echo_of_an_own_probe_is_not_acknowledged() -> None:
+    daemon, greeting = connect_to_founder()
+    daemon.wait(PROBE_INTERVAL_S + 1)
+    effects = daemon.deliver_message(FOUNDER, find_probe(greeting))
+    assert not any(isinstance(message, ProbeAck) for _, message in sends(effects))
+
+
 def test_member_relays_duplicate_probes_on_all_connections() -> None:
     founder = ReplicaHarness(coterie(), FOUNDER)
     founder.connect(ANNA)
