@@ -10,8 +10,8 @@ import sqlite3
 import subprocess
 import tempfile
 import time
-from collections.abc import Generator, Iterator
-from contextlib import closing, contextmanager
+from collections.abc import Iterator
+from contextlib import closing
 from pathlib import Path
 
 import psutil
@@ -21,6 +21,7 @@ from coterie.app.init_and_join import STORE_FILE, init_coterie, join
 from coterie.client.calls.client import Document
 from coterie_protocols.errors import UserError
 from support.real_daemon import DaemonProcess, kill_on_exit, run_coterie, until
+from support.small_disk import fill_disk, tmpfs
 
 pytestmark = pytest.mark.daemons
 
@@ -58,18 +59,6 @@ def find_processes(argument: str) -> list[psutil.Process]:
             if argument in process.cmdline():
                 matches.append(process)
     return matches
-
-
-@contextmanager
-def tmpfs(path: Path, options: str) -> Generator[None]:
-    """Mount a small file system at `path`, or skip the test if mounting is not permitted."""
-    path.mkdir()
-    if os.geteuid() != 0 or subprocess.run(["mount", "-t", "tmpfs", "-o", options, "tmpfs", str(path)]).returncode:
-        pytest.skip("requires permission to mount")
-    try:
-        yield
-    finally:
-        subprocess.run(["umount", "--lazy", str(path)], check=True)
 
 
 # -- resource conflicts --
@@ -205,9 +194,7 @@ def _submit_until_disk_full(daemon: DaemonProcess) -> list[str]:
 
 def _cancel_until_daemon_exits(daemon: DaemonProcess, runs: list[str]) -> set[str]:
     """Fill the remaining space and cancel runs until the daemon exits. Return the acknowledged cancellations."""
-    with contextlib.suppress(OSError), (daemon.data_dir / "rest").open("wb", buffering=0) as rest:
-        while rest.write(bytes(4096)):
-            pass
+    fill_disk(daemon.data_dir / "rest")
     cancelled: set[str] = set()
     for run in runs:
         try:

@@ -12,7 +12,7 @@ from pathlib import Path
 from typing import Final
 
 from coterie.sandbox.processes.process_calls import open_pidfd
-from coterie.system.disk import translate_disk_errors
+from coterie.system.disk import DISK_FULL_HINT, DiskFailed, is_disk_full, translate_disk_errors
 from coterie_protocols.errors import TryLater, UserError
 
 LOG_FILE: Final = "daemon.log"
@@ -48,6 +48,8 @@ def start_detached(arguments: Sequence[str], log_file: Path) -> int:
         process.wait()
         log.seek(start_offset)
         lines = log.read().decode(errors="replace").strip().splitlines()[-_ERROR_LINES_MAX:]
+    if not any(line.startswith("hint:") for line in lines) and is_disk_full(log_file.parent):  # the log is incomplete
+        raise DiskFailed(f"the daemon failed to start: the disk of {log_file.parent} is full", DISK_FULL_HINT)
     raise UserError("\n".join(["the daemon failed to start:", *lines]), f"its log is {log_file}")
 
 

@@ -123,6 +123,15 @@ def _warn(text: str) -> None:
     print_message(f"warning: {flatten_line(text)}")
 
 
+def format_location_options() -> str:
+    """Return the --config and --data-dir options of the current command, to append to a suggested command."""
+    import shlex  # Needed only for hints.
+
+    context, typed = click.get_current_context(), click.core.ParameterSource.COMMANDLINE
+    names = (name for name in ("config", "data_dir") if context.get_parameter_source(name) is typed)
+    return "".join(f" --{name.replace('_', '-')} {shlex.quote(str(context.params[name]))}" for name in names)
+
+
 def reject_options(names: Collection[str], purpose: str) -> None:
     """Raise UserError for the first option of the command whose parameter name is in `names`."""
     for parameter in click.get_current_context().command.params:

@@ -3,6 +3,7 @@
 import time
 from collections.abc import Awaitable, Callable, Iterable, Sequence
 from dataclasses import dataclass, field
+from functools import partial
 from typing import Final, Protocol
 
 import structlog
@@ -55,6 +56,10 @@ class CollectableBlobs(Protocol):
         """Return the space of deleted blobs to the file system."""
         ...
 
+    def allocate_reserve(self) -> None:
+        """Set aside the space that eviction needs on a full disk, if the disk can spare it."""
+        ...
+
     def has(self, cid: Cid) -> bool:
         """Return whether the complete blob is stored locally."""
         ...
@@ -105,6 +110,7 @@ class BlobCollector:
         self.clock.is_steady(self.wall_ms() / 1000, trio.current_time())
         await self._log_errors(self.inventory.scan)
         while True:
+            await self._log_errors(partial(trio.to_thread.run_sync, self.blobs.allocate_reserve))
             with self.changes.watch() as changes:
                 await trio.sleep(INTERVAL_S)
                 await self._log_errors(self.collect)

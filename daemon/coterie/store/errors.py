@@ -1,10 +1,13 @@
 """Translates SQLite and file errors into messages with hints for the operator."""
 
+import errno
+import shlex
 import sqlite3
 from collections.abc import Generator
 from contextlib import contextmanager
 from pathlib import Path
 
+from coterie.system.disk import DISK_FULL_HINT, is_disk_full
 from coterie_protocols.errors import UserError
 
 _PRIMARY_CODE = 0xFF  # the low byte of an extended result code: sqlite.org/rescode.html
@@ -31,6 +34,8 @@ def translate_store_errors(path: Path) -> Generator[None, None, None]:
             raise
         raise failure from error
     except OSError as error:
+        if error.errno == errno.ENOSPC:
+            raise _build_disk_full_error(path) from error
         raise StoreFailed(
             f"cannot open {path}: {error.strerror}",
             f"check that {path.parent} exists and is writable by the daemon's user, and that the disk is not full",
@@ -39,16 +44,25 @@ def translate_store_errors(path: Path) -> Generator[None, None, None]:
 
 def build_corruption_error(path: Path, detail: str) -> StoreFailed:
     """Return the error for a corrupt database file."""
+    aside = shlex.quote(str(path.with_name("damaged")))
     return StoreFailed(
         f"{path} is corrupt or not a database: {detail}",
-        f"stop the daemon, move {path.name}, {path.name}-wal and {path.name}-shm out of {path.parent}, restore a "
-        "backup if you have one, and restart; the other peers will resend the events",
+        f"stop the daemon, move the database aside with `mkdir -p {aside} && mv {shlex.quote(str(path))}* {aside}`, "
+        "restore a backup if you have one, and run `coterie up -d`; the other peers will resend the events",
     )
+
+
+def _build_disk_full_error(path: Path) -> StoreFailed:
+    return StoreFailed(f"no disk space left for {path}; no partial data was written", DISK_FULL_HINT)
 
 
 def _convert_sqlite_error(path: Path, error: sqlite3.Error) -> StoreFailed | None:
     if is_corruption(error):
         return build_corruption_error(path, str(error))
+    code = _get_primary_code(error)
+    # SQLite reports an I/O error if it cannot grow the index of its write-ahead log.
+    if code == sqlite3.SQLITE_FULL or (code == sqlite3.SQLITE_IOERR and is_disk_full(path.parent)):
+        return _build_disk_full_error(path)
     explanation = explain_sqlite_error(str(path), error, "only the daemon")
     return None if explanation is None else StoreFailed(*explanation)
 

@@ -10,15 +10,16 @@ from typing import Final
 
 from coterie_protocols.errors import UserError
 
+DISK_FULL_HINT: Final = "free some space on that disk; to delete the files of old runs: coterie disk free 5GiB"
+"""Ends with the command, so that options can be appended."""
+FULL_BELOW_BYTES: Final = 512 * 1024
+"""With less free space, the daemon's databases may not even open."""
 _DENIED: Final = (
     "permission denied",
     "choose another location (--data-dir or XDG_STATE_HOME), or make this user its owner",
 )
 _ERRNO_MESSAGES: Final = {
-    errno.ENOSPC: (
-        "the disk is full",
-        "free some space, for example with `coterie disk free 5GiB`, or move data_dir to a larger disk",
-    ),
+    errno.ENOSPC: ("the disk is full", DISK_FULL_HINT),
     errno.EDQUOT: ("the disk quota is exceeded", "free some space, or raise the quota"),
     errno.EROFS: ("the file system is read-only", "remount it read-write, or choose another data_dir"),
     errno.EACCES: _DENIED,
@@ -63,6 +64,19 @@ def explain_os_error(error: OSError) -> DiskFailed | None:
     if isinstance(error, PermissionError):
         hint = "run coterie as a user with access to it, or choose another path"
     return DiskFailed(message if error.filename is None else f"{os.fsdecode(error.filename)}: {message}", hint)
+
+
+def is_disk_full(directory: Path) -> bool:
+    """Return whether the file system of an existing directory has almost no space left."""
+    disk = os.statvfs(directory)
+    return disk.f_blocks > 0 and disk.f_bavail * disk.f_frsize < FULL_BELOW_BYTES
+
+
+def format_no_space_hint(data_dir: Path) -> str:
+    """Return the hint for a full disk on which Coterie has nothing more to delete."""
+    return (
+        f"delete other files on that disk, or move {data_dir} to a larger one and run: coterie config set data_dir PATH"
+    )
 
 
 def is_writable_dir(directory: Path) -> bool:

@@ -158,7 +158,7 @@ def test_removal_reason_is_persisted(tmp_path: Path, is_packed: bool) -> None:
     reopened.close()
 
 
-def test_files_are_evicted_when_the_database_cannot_be_written(
+def test_plain_files_are_evicted_first_when_the_database_cannot_be_written(
     blobs: BlobStore, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     packed, plain = put(blobs, LOG), put(blobs, os.urandom(50_000))
@@ -171,9 +171,8 @@ def test_files_are_evicted_when_the_database_cannot_be_written(
         return transaction(database)
 
     monkeypatch.setattr(BlobDatabase, "transaction", refuse)
-    assert [blob.cid for blob in blobs.evict(blobs.list_blobs(), REMOVAL)] == [plain]
-    assert blobs.get_removal(plain) == REMOVAL
-    assert blobs.has(packed)
+    assert {blob.cid for blob in blobs.evict(blobs.list_blobs(), REMOVAL)} == {plain, packed}
+    assert blobs.get_removal(plain) == blobs.get_removal(packed) == REMOVAL
 
 
 def test_removal_records_are_bounded(blobs: BlobStore, monkeypatch: pytest.MonkeyPatch) -> None:

@@ -40,7 +40,7 @@ def test_non_database_file_is_rejected_and_untouched(tmp_path: Path, content: by
     path.write_bytes(content)
     failure = _get_open_error(path)
     assert "corrupt or not a database" in failure.message
-    assert "move coterie.db" in failure.hint
+    assert "move the database aside" in failure.hint
     assert path.read_bytes() == content
 
 

@@ -51,6 +51,9 @@ EXCLUDED_NAMES: Final = frozenset(
         "generated-code.bin",  # written by 0.3.0, and no longer read
         "local-work",
         "blobs/incoming",
+        "blobs/reserve",
+        "blobs/damaged",
+        "damaged",  # corrupt databases that the user has moved aside
         "executions/sources",
         "executions/work",
     }

@@ -1,19 +1,30 @@
 """`coterie disk`: show disk usage and free disk space."""
 
-from collections.abc import Sequence
+import os
+import shutil
+from collections.abc import Callable, Sequence
 from pathlib import Path
+from typing import TYPE_CHECKING, TypeVar, cast
 
 import click
 
 from coterie.cli.cluster.clock import format_history
 from coterie.cli.lazy import CommandGroup
-from coterie.cli.options import daemon_options, get_client
+from coterie.cli.options import config_option, daemon_options, data_dir_option, format_location_options, get_client
 from coterie.cli.render.formatting import format_count, shorten_run_id
 from coterie.cli.render.output import colorize, print_json, print_message, print_table, print_text
 from coterie.cli.render.terminal_text import sanitize_document
-from coterie.formats.documents import DiskDocument, WorkflowSizeDocument
+from coterie.client.calls.client import Client, DaemonNotRunning
+from coterie.formats.documents import DiskDocument, FreedDocument, WorkflowSizeDocument
 from coterie.formats.humanize import format_binary_size
 from coterie.formats.quantities import parse_size_bytes
+from coterie.system.disk import RESERVED_BYTES_MAX, format_no_space_hint
+from coterie_protocols.errors import UserError
+
+if TYPE_CHECKING:
+    from coterie.settings.settings import Settings
+
+Document = TypeVar("Document", DiskDocument, FreedDocument)
 
 
 class Size(click.ParamType[int, str]):
@@ -30,37 +41,121 @@ class Size(click.ParamType[int, str]):
 
 @click.group("disk", cls=CommandGroup, invoke_without_command=True)
 @daemon_options
+@data_dir_option
+@config_option
 @click.pass_context
-def disk(context: click.Context, /, socket: Path | None, as_json: bool) -> None:
+def disk(
+    context: click.Context, /, socket: Path | None, as_json: bool, data_dir: Path | None, config: Path | None
+) -> None:
     """Show disk usage and free disk space.
 
     The files of finished runs are deleted by age and by disk quota. See `coterie config keep` for the retention
-    settings.
+    settings. Also works while the daemon is stopped; --data-dir and --config select a stopped daemon.
     """
-    if context.invoked_subcommand is None:
-        client = get_client(socket)
-        document = client.disk()
-        if as_json:
-            print_json(document)
-        else:
-            _print_usage(sanitize_document(document))
-            print_text(f"history: {format_history(client.clock())}")
+    if context.invoked_subcommand is not None:
+        return
+    client = get_client(socket)
+    result = _ask_daemon(client, Client.disk, data_dir, config)
+    if isinstance(result, dict):
+        document = result
+    else:
+        from coterie.app.offline_disk import measure_usage
+
+        document = cast("DiskDocument", _to_document(measure_usage(result)))
+    if as_json:
+        print_json(document)
+        return
+    _print_usage(sanitize_document(document))
+    if document is result:
+        print_text(f"history: {format_history(client.clock())}")
+
+
+def _ask_daemon(
+    client: Client, request: Callable[[Client], Document], data_dir: Path | None, config: Path | None
+) -> "Document | Settings":
+    """Return the daemon's response or, if it is not running, its settings. Raise UserError if it has no data."""
+    if data_dir is not None or config is not None:
+        settings = _load_settings(data_dir, config)
+        if not _has_data(settings):
+            raise UserError(
+                f"cannot find a daemon's data in {settings.data_dir}", "check the path; for the system daemon, use sudo"
+            )
+        return settings
+    try:
+        return request(client)
+    except DaemonNotRunning as error:
+        if client.is_job_socket:
+            raise
+        settings = _load_settings(None, None)
+        # COTERIE_SOCKET alone names some other daemon, which need not use the default data directory.
+        is_located = "data_dir" in settings.model_fields_set or "COTERIE_SOCKET" not in os.environ
+        if is_located and client.path == settings.socket and _has_data(settings):
+            return settings
+        error.hint = f"to use the data of a stopped daemon, pass --data-dir DIR or use sudo; otherwise, {error.hint}"
+        raise
+
+
+def _load_settings(data_dir: Path | None, config: Path | None) -> "Settings":
+    from coterie.settings.settings import load_settings
+
+    return load_settings(config, {} if data_dir is None else {"data_dir": data_dir})
+
+
+def _to_document(view: object) -> object:
+    from pydantic_core import to_jsonable_python
+
+    return to_jsonable_python(view)
+
+
+def _has_data(settings: "Settings") -> bool:
+    from coterie.app.data_directory import STORE_FILE
+
+    return os.path.exists(settings.data_dir / STORE_FILE)
 
 
 @disk.command("free", epilog="Example:  coterie disk free 5GiB --dry-run")
 @daemon_options
+@data_dir_option
+@config_option
 @click.argument("size", type=Size(), required=False)
 @click.option("--dry-run", is_flag=True, help="Show what would be deleted without deleting it.")
-def free(socket: Path | None, as_json: bool, size: int | None, dry_run: bool) -> None:
+def free(
+    socket: Path | None, as_json: bool, data_dir: Path | None, config: Path | None, size: int | None, dry_run: bool
+) -> None:
     """Delete expired files now, and more until SIZE is free.
 
     The oldest and largest files are deleted first. Files of active runs and of runs pinned with `coterie workflow keep`
     are never deleted. After this command, the `keep` setting also applies to files left by earlier versions.
+
+    Also works while the daemon is stopped, even on a full disk. --data-dir and --config select a stopped daemon.
     """
-    document = get_client(socket).free_disk(size or 0, dry_run)
+    parent = click.get_current_context().parent
+    if parent is not None:  # the options may also precede `free`
+        data_dir, config = data_dir or parent.params["data_dir"], config or parent.params["config"]
+    result = _ask_daemon(get_client(socket), lambda client: client.free_disk(size or 0, dry_run), data_dir, config)
+    if isinstance(result, dict):
+        document = result
+    else:
+        from coterie.app.offline_disk import free_space
+
+        document = cast("FreedDocument", _to_document(free_space(result, size or 0, dry_run)))
     if as_json:
         print_json(document)
         return
+    _print_deletions(document, size, dry_run)
+    if not isinstance(result, dict) and not dry_run:
+        _print_next_step(result.data_dir)
+
+
+def _print_next_step(data_dir: Path) -> None:
+    free_bytes = shutil.disk_usage(data_dir).free
+    print_message(f"{format_binary_size(free_bytes)} free")
+    if free_bytes < RESERVED_BYTES_MAX:
+        print_message(f"jobs may need more space: {format_no_space_hint(data_dir)}")
+    print_message(f"next, unless the daemon is a service: coterie up -d{format_location_options()}")
+
+
+def _print_deletions(document: FreedDocument, size: int | None, dry_run: bool) -> None:
     for deletion in document["gone"]:
         verb = "would delete" if dry_run else "deleted"
         print_text(

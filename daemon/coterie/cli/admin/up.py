@@ -8,10 +8,11 @@ from pathlib import Path
 
 import click
 
-from coterie.cli.options import config_option, daemon_options, data_dir_option, get_client
+from coterie.cli.options import config_option, daemon_options, data_dir_option, format_location_options, get_client
 from coterie.cli.render.output import print_json, print_message
 from coterie.sandbox.processes.process_calls import open_pidfd
-from coterie_protocols.errors import TryLater
+from coterie.system.disk import DISK_FULL_HINT
+from coterie_protocols.errors import TryLater, UserError
 
 STOP_TIMEOUT_S = 20.0
 """How long `coterie down` waits for the daemon to exit."""
@@ -46,12 +47,21 @@ def up(context: click.Context, /, detach: bool, config: Path | None, log_file: P
     """
     options["socket"] = options["socket"] or context.find_root().params.get("socket")
     overrides = {key: value for key, value in options.items() if value is not None and value != ()}
-    if detach:
-        from coterie.cli.admin.detach import start_in_background
+    try:
+        if detach:
+            from coterie.cli.admin.detach import start_in_background
 
-        _initialize_new_machine(config, overrides)
-        start_in_background(config, overrides, log_file)
-        return
+            _initialize_new_machine(config, overrides)
+            start_in_background(config, overrides, log_file)
+        else:
+            context.exit(_run_in_foreground(config, overrides, log_file))
+    except UserError as error:
+        if error.hint == DISK_FULL_HINT:
+            error.hint += format_location_options()
+        raise
+
+
+def _run_in_foreground(config: Path | None, overrides: dict[str, object], log_file: Path | None) -> int:
     environment = dict(os.environ)  # the daemon removes systemd's variables, which a restart needs
     gc.disable()  # Importing 2,000 modules creates no garbage, and collecting would take 10% of startup.
     from coterie.app.name_servers import patch_dns_resolver
@@ -69,7 +79,7 @@ def up(context: click.Context, /, detach: bool, config: Path | None, log_file: P
     exit_code = run_daemon(reloader, log_file)
     if reloader.restart_requested:
         os.execve(sys.executable, [sys.executable, *sys.orig_argv[1:]], environment)
-    context.exit(exit_code)
+    return exit_code
 
 
 def _initialize_new_machine(config: Path | None, overrides: dict[str, object]) -> None:

@@ -1,5 +1,6 @@
 """The SQLite database next to the blob files. It holds compressed blobs and blob metadata."""
 
+import shutil
 import sqlite3
 import threading
 from collections.abc import Generator, Sequence
@@ -13,6 +14,10 @@ from coterie.store.errors import translate_store_errors
 FILE_NAME: Final = "packed.db"
 VACUUM_STEP_PAGES: Final = 2_000
 """The number of pages released per vacuum step (8 MB). Other writers are blocked during a step."""
+LOW_SPACE_BYTES: Final = 64 * 1024 * 1024
+"""With less free space, the write-ahead log is emptied after every vacuum step, because it could fill the disk."""
+_LOG_BYTES_PER_PAGE: Final = 4 * 4096
+"""The space that moving one page may need in the write-ahead log, including the pages that refer to it."""
 _INCREMENTAL: Final = 2
 
 
@@ -27,6 +32,8 @@ class BlobDatabase:
         with translate_store_errors(path):
             if self._writer.execute("PRAGMA auto_vacuum").fetchone()[0] != _INCREMENTAL:
                 self._writer.executescript("PRAGMA auto_vacuum = INCREMENTAL; VACUUM")  # cheap while the file is new
+            # Some builds overwrite deleted pages, which needs as much space in the log as the deletion frees.
+            self._writer.execute("PRAGMA secure_delete = FAST")
             self._reader = sqlite3.connect(f"{path.absolute().as_uri()}?mode=ro", uri=True, check_same_thread=False)
 
     def fetch_all(self, sql: str, values: Sequence[object] = ()) -> list[tuple[Any, ...]]:
@@ -52,10 +59,16 @@ class BlobDatabase:
         )
         return int((pages - free) * size)
 
+    def is_low_on_space(self) -> bool:
+        return shutil.disk_usage(self.path.parent).free < LOW_SPACE_BYTES
+
     def vacuum_step(self) -> bool:
         """Release some free pages to the file system, and return whether more remain."""
         with translate_store_errors(self.path), self._write_lock:
-            self._writer.executescript(f"PRAGMA incremental_vacuum({VACUUM_STEP_PAGES})")
+            if self.is_low_on_space():
+                self._writer.execute("PRAGMA wal_checkpoint(TRUNCATE)").fetchall()
+            pages = min(VACUUM_STEP_PAGES, 1 + shutil.disk_usage(self.path.parent).free // _LOG_BYTES_PER_PAGE)
+            self._writer.executescript(f"PRAGMA incremental_vacuum({pages})")
             free: int = self._writer.execute("PRAGMA freelist_count").fetchone()[0]
             if not free:
                 self._writer.execute("PRAGMA wal_checkpoint(TRUNCATE)").fetchall()

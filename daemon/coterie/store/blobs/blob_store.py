@@ -28,8 +28,9 @@ from coterie.ports.blobs import BlobRemoval, StoredBlob
 from coterie.store.blobs.blob_database import FILE_NAME, BlobDatabase
 from coterie.store.blobs.compressed_blobs import HEAD_BYTES, CompressedBlobs, is_worth_compressing
 from coterie.store.blobs.file_blobs import INCOMING, FileBlobs, matches_cid
+from coterie.store.blobs.reserve_file import allocate_reserve, release_reserve
 from coterie.store.errors import StoreFailed
-from coterie.system.disk import translate_disk_errors, write_with_reserve
+from coterie.system.disk import is_disk_full, translate_disk_errors, write_with_reserve
 from coterie.system.wall_clock import unix_ms
 from coterie_protocols.encoding import Cid
 
@@ -191,12 +192,34 @@ class BlobStore(FileBlobs):
 
     def evict(self, blobs: Sequence[StoredBlob], removal: BlobRemoval) -> list[StoredBlob]:
         """Evict blobs, except those that were used since they were listed. Return the evicted blobs."""
+        if self._database.is_low_on_space():
+            return self._evict_gradually(blobs, removal)
         try:
             self._record_removals(blobs, removal)  # safe to do first: the record is ignored while the blob exists
-        except StoreFailed:  # the disk is too full for the record, so delete the files first
-            blobs = [blob for blob in blobs if blob.is_file and self._remove_file(blob)]
-            self._record_removals(blobs, removal)
+        except StoreFailed:  # a quota can be exhausted although the disk has space
+            return self._evict_gradually(blobs, removal)
         return [blob for blob in blobs if self._remove_file(blob) and self._compressed.remove(blob.cid)]
+
+    def _evict_gradually(self, blobs: Sequence[StoredBlob], removal: BlobRemoval) -> list[StoredBlob]:
+        """Evict blobs from a nearly full disk, where each deletion has to provide the space for the next one.
+
+        Deleting a plain file needs no space. Deleting a compressed copy needs more space the larger the copy is.
+        """
+        if is_disk_full(self._directory):
+            release_reserve(self._directory)
+        evicted: list[StoredBlob] = []
+        for blob in sorted(filter(self._remove_file, blobs), key=lambda blob: blob.bytes):
+            is_compressed = self._compressed.get_size(blob.cid) is not None
+            if not is_compressed or self._compressed.remove(blob.cid):
+                evicted.append(blob)
+            if is_compressed and self._database.is_low_on_space():
+                self.vacuum()
+        self._record_removals(evicted, removal)
+        return evicted
+
+    def allocate_reserve(self) -> None:
+        """Set aside the space that eviction needs on a full disk, if the disk can spare it."""
+        allocate_reserve(self._directory)
 
     def _record_removals(self, blobs: Iterable[StoredBlob], removal: BlobRemoval) -> None:
         with self._database.transaction() as connection:
