@@ -2,6 +2,9 @@
 
 from collections.abc import Collection, Iterable
 
+LOST_ADMIN_HINT = "if an admin's machine is lost, use the recovery key; for the steps, run: coterie recovery status"
+"""Follows every hint that sends the user to an admin's machine."""
+
 
 class BadMessage(Exception):
     """A peer sent data that violates the protocol. The receiver drops the data, counts the error and continues."""

@@ -77,7 +77,7 @@ def read_membership(data_dir: Path, key: SigningKey) -> MembershipRecord:
         return _parse_membership(fields, key)
     except BadMessage as error:
         # A key must have only one history.
-        hint = "restore it from a backup, or join as a new peer with another --data-dir"
+        hint = "restore a backup, or get a new invitation and join as a new member: coterie join --replace TOKEN"
         raise UserError(f"{path} is corrupt: {error}", hint) from None
 
 

@@ -27,6 +27,7 @@ from coterie_protocols.clock.ops import Certificate, Genesis, Join
 from coterie_protocols.errors import BadMessage, UserError
 from coterie_protocols.identity import PeerId, SigningKey
 from coterie_protocols.membership.invitation import (
+    NEVER_EXPIRES_MS,
     SECRET_BYTES,
     Invitation,
     IssuerEntry,
@@ -41,35 +42,42 @@ from coterie_protocols.sync.messages import VERSION
 NEW_INVITATION_HINT: Final = "ask an admin for a new one: coterie invite"
 
 
-def init_coterie(data_dir: Path, name: str, recovery_secret: bytes | None = None) -> MembershipRecord:
+def init_coterie(
+    data_dir: Path, name: str, recovery_secret: bytes | None = None, *, start_over: bool = False
+) -> MembershipRecord:
     """Create a coterie called `name`, and this peer's key if it has none. Raise UserError on failure.
 
-    `recovery_secret` is the secret of the optional recovery key.
+    `recovery_secret` is the secret of the optional recovery key. With `start_over`, an existing membership is archived.
     """
     recovery = None if recovery_secret is None else derive_invite_key(recovery_secret).peer_id
     nonce = secrets.token_bytes(16)
     _validate_op(Genesis(name, nonce))
-    key = _prepare_data_dir(data_dir)
+    key = _prepare_data_dir(data_dir, start_over)
     genesis = create_genesis(key, name, nonce, unix_ms(), recovery, VERSION)
     membership = build_membership((genesis,), key, "", (), None, {})
     write_membership(data_dir, membership)
     return membership
 
 
-def init_coterie_with_recovery_key(data_dir: Path, name: str) -> tuple[MembershipRecord, str]:
+def init_coterie_with_recovery_key(
+    data_dir: Path, name: str, *, start_over: bool = False
+) -> tuple[MembershipRecord, str]:
     """Create a coterie like `init_coterie`, and also return its recovery key, which is not stored anywhere."""
     secret = secrets.token_bytes(SECRET_BYTES)
-    membership = init_coterie(data_dir, name, secret)
+    membership = init_coterie(data_dir, name, secret, start_over=start_over)
     key, entry = load_or_create_identity(data_dir / IDENTITY_FILE), IssuerEntry(membership.coterie, 1)
     return membership, invitation_to_text(create_recovery_invitation(key, membership.coterie, entry, secret, name))
 
 
-def join(data_dir: Path, text: str, name: str | None, labels: tuple[str, ...], slots: int) -> MembershipRecord:
+def join(
+    data_dir: Path, text: str, name: str | None, labels: tuple[str, ...], slots: int, *, start_over: bool = False
+) -> MembershipRecord:
     """Redeem an invitation, creating this peer's key if it has none. Raise UserError on failure."""
     token = read_token(text)
-    _reject_repeated_join(data_dir, token.certificate)
+    if not start_over:
+        _reject_repeated_join(data_dir, token.certificate)
     _require_unexpired(token.certificate)
-    key = _prepare_data_dir(data_dir)
+    key = _prepare_data_dir(data_dir, start_over)
     requested_name = name or (token.peer_name if isinstance(token, Invitation) else "")
     member = _JoiningPeer(key, requested_name or socket.gethostname().split(".")[0][:64] or "peer", labels, slots)
     membership = (
@@ -85,10 +93,11 @@ def require_membership(data_dir: Path) -> None:
         raise build_no_coterie_error(data_dir)
 
 
-def _prepare_data_dir(data_dir: Path) -> SigningKey:
+def _prepare_data_dir(data_dir: Path, start_over: bool) -> SigningKey:
     make_private_dir(data_dir)
     path = data_dir / IDENTITY_FILE
-    if read_removal_notice(data_dir):
+    has_membership = any((data_dir / name).exists() for name in (IDENTITY_FILE, MEMBERSHIP_FILE, STORE_FILE))
+    if read_removal_notice(data_dir) or (start_over and has_membership):
         archive_membership(data_dir)
     if (data_dir / MEMBERSHIP_FILE).exists() and not read_membership(
         data_dir, load_or_create_identity(path)
@@ -99,7 +108,8 @@ def _prepare_data_dir(data_dir: Path) -> SigningKey:
     # A store without a membership record also counts: reusing the key would fork the history in that store.
     if (data_dir / MEMBERSHIP_FILE).exists() or (data_dir / STORE_FILE).exists():
         raise UserError(
-            f"{data_dir} already belongs to a coterie", "use another --data-dir, or delete this one to start over"
+            f"{data_dir} already belongs to a coterie",
+            "use another --data-dir, or add --replace to set its history aside and start over",
         )
     return load_or_create_identity(path)
 
@@ -115,7 +125,9 @@ def _reject_repeated_join(data_dir: Path, certificate: Certificate) -> None:
     if membership.is_admitted and membership.coterie == certificate.coterie:
         raise UserError(
             f"this machine already belongs to {membership.coterie_name}",
-            "start it with `coterie up`; if it finds no members, add a member's address to `bootstrap`",
+            "a recovery key admits only a new member; for the steps, run: coterie recovery status"
+            if certificate.expires_ms == NEVER_EXPIRES_MS
+            else "start it with `coterie up`; if it finds no members, add a member's address to `bootstrap`",
         )
 
 

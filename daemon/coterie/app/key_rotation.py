@@ -16,7 +16,7 @@ from coterie.network.identity_file import load_identity
 from coterie.store.sqlite import SqliteStore
 from coterie.system.wall_clock import unix_ms
 from coterie_protocols.clock.genesis_and_join import issue_certificate
-from coterie_protocols.errors import UserError
+from coterie_protocols.errors import LOST_ADMIN_HINT, UserError
 from coterie_protocols.identity import PeerId, SigningKey
 from coterie_protocols.membership.invitation import (
     CONTACTS_MAX,
@@ -47,7 +47,7 @@ def renew_key(data_dir: Path, text: str, name: str | None, labels: tuple[str, ..
     if not text and "admin" not in old_membership.roles:
         raise UserError(
             "this machine did not join as an admin, so its old key cannot invite the new one",
-            "run `coterie invite` on an admin's machine, then `coterie peer renew TOKEN` here",
+            f"run `coterie invite` on an admin's machine, then `coterie peer renew TOKEN` here; {LOST_ADMIN_HINT}",
         )
     with instance_lock(data_dir):
         token = text or _issue_self_invitation(key, old_membership, data_dir)

@@ -70,7 +70,10 @@ COMMANDS = {
             "List, drain and remove members, and change their roles.",
         ),
         "voters": ("coterie.cli.cluster.voters:voters", "Show and choose the members that make results final."),
-        "recovery": ("coterie.cli.cluster.peer:recovery", "Create a recovery key, in case all admins are lost."),
+        "recovery": (
+            "coterie.cli.cluster.recovery:recovery",
+            "Create a recovery key, and recover from the loss of admins or voters.",
+        ),
         "leave": ("coterie.cli.cluster.membership:leave", "Remove this machine from the coterie."),
         "disk": ("coterie.cli.admin.disk:disk", "Show disk usage and free disk space."),
         "policy": (

@@ -55,7 +55,7 @@ from coterie.ports.tasks import Logs
 from coterie.retention.views import KeptRunView
 from coterie.system.wall_clock import format_rfc3339, unix_ms
 from coterie_protocols.clock.ops import LABELS_MAX, ROLES, Artifact, Role, RunId
-from coterie_protocols.errors import NotAllowed, NotFound, TryLater, UserError, suggest_names
+from coterie_protocols.errors import LOST_ADMIN_HINT, NotAllowed, NotFound, TryLater, UserError, suggest_names
 from coterie_protocols.identity import PeerId, SigningKey
 from coterie_protocols.replica.pruning import PINNED_RUNS_TOPIC
 from coterie_protocols.replica.replica import Replica
@@ -338,11 +338,13 @@ class DaemonService:
         Raise NotAllowed if this peer is not an admin.
         """
         if not self._replica.local.may("admin"):
-            raise NotAllowed("only an admin can create invitations", "ask an admin to run: coterie invite")
+            raise NotAllowed(
+                "only an admin can create invitations", f"run `coterie invite` on an admin's machine; {LOST_ADMIN_HINT}"
+            )
         if (key := self._replica.coterie.get_issuer_key()) is None:
             raise NotAllowed(
                 "this machine cannot create invitations: the admin that promoted it could not delegate that permission",
-                "run `coterie invite` on that admin's machine or on another admin's",
+                f"run `coterie invite` on that admin's machine or on another admin's; {LOST_ADMIN_HINT}",
             )
         if not roles or not set(roles) <= ROLES:
             raise UserError(f"unknown role among {', '.join(roles)}", "valid roles: " + ", ".join(sorted(ROLES)))

@@ -173,7 +173,10 @@ def check_members(members: Sequence[MemberView]) -> CheckView:
     message = f"{connected} of {len(others)} other members connected"
     if offline := [member.name for member in others if member.state in ("gone", "suspect")]:
         return CheckView(
-            "members", "warn", f"{message}; offline: {format_names(offline)}", "start them, or check their network"
+            "members",
+            "warn",
+            f"{message}; offline: {format_names(offline)}",
+            "start them, or check their network; if they are lost, run: coterie recovery status",
         )
     if others and not connected:
         fix = "check the firewalls and the addresses in `coterie status`"
@@ -190,7 +193,7 @@ def check_voters(status: StatusView) -> Iterator[CheckView]:
         message = "no quorum: results stay provisional, and protected jobs wait"
         fix = (
             f"start {format_names(status.missing_voters)}; if they are often offline, make only the machines that stay "
-            "on voters: coterie voters set NAME..."
+            "on voters: coterie voters set NAME...; if they are lost, run: coterie recovery status"
         )
         yield CheckView("voters", "warn", message, fix)
     elif status.voters:

@@ -21,7 +21,7 @@ from coterie_protocols.clock.ops import (
 )
 from coterie_protocols.effects import Reply, Send
 from coterie_protocols.encoding import Cid
-from coterie_protocols.errors import NotAllowed, NotFound, TryLater, UserError
+from coterie_protocols.errors import LOST_ADMIN_HINT, NotAllowed, NotFound, TryLater, UserError
 from coterie_protocols.identity import PeerId
 from coterie_protocols.membership.authority import Authority
 from coterie_protocols.presence.presence import Presence
@@ -92,7 +92,10 @@ class MemberRequests:
         member, authority = request.member, self.state.authority
         self._require_member(request)
         if member == self.me and not self.presence.list_connected(self.state.members):
-            raise TryLater("no other member is connected to receive the change", "see: coterie peer list")
+            raise TryLater(
+                "no other member is connected to receive the change",
+                "start one; if all are lost, see: coterie recovery status",
+            )
         if member != self.me and not authority.has_role(self.me, "admin"):
             raise self._build_permission_error(f"only an admin may make this change to {self.get_name(member)}")
         if isinstance(request, SuccessorChosen):
@@ -187,7 +190,6 @@ class MemberRequests:
         admins = [peer for peer in authority.members if authority.has_role(peer, "admin") and peer != self.me]
         permitted = [peer for peer in admins if op is None or self._would_succeed(peer, op)]
         names = ", ".join(sorted(map(self.get_name, permitted)))
-        return NotAllowed(
-            message,
-            f"run the command on one of these machines: {names}" if names else "no other member can do this either",
-        )
+        hint = f"run the command on one of these machines: {names}" if names else "no other member can do this either"
+        has_online_admin = any(map(self.presence.is_alive, permitted))
+        return NotAllowed(message, hint if has_online_admin else f"{hint}; {LOST_ADMIN_HINT}")

@@ -1,14 +1,12 @@
 """`coterie init`, `coterie join` and `coterie peer renew`: make this machine a member."""
 
-import shlex
 import sys
 from pathlib import Path
 from typing import TYPE_CHECKING, Final
 
 import click
-from click.core import ParameterSource
 
-from coterie.cli.options import AdvisedCommand, config_option, data_dir_option, json_option
+from coterie.cli.options import AdvisedCommand, config_option, data_dir_option, format_location_options, json_option
 from coterie.cli.render.output import print_error, print_json, print_message
 from coterie.system.locations import get_default_data_dir, list_default_config_files
 from coterie.system.owner_activity import list_batteries
@@ -23,6 +21,9 @@ TOKEN_CHARS_MAX = 1024 * 1024
 RECOVERY_KEY_LABEL: Final = "RECOVERY-KEY-KEEP-SECRET:"
 """Distinguishes a recovery key from an invitation. All releases ignore text before a token."""
 LOOPBACK: Final = ("/ip4/127.", "/ip6/::1/")
+_replace_option = click.option(
+    "--replace", is_flag=True, help="Move an existing key and history to former-DATE in the data directory."
+)
 
 
 @click.command(
@@ -41,24 +42,28 @@ LOOPBACK: Final = ("/ip4/127.", "/ip6/::1/")
     help="Data directory  [default: from the settings]",
 )
 @config_option
-def init(as_json: bool, name: str, data_dir: Path | None, config: Path | None) -> None:
+@_replace_option
+def init(as_json: bool, name: str, data_dir: Path | None, config: Path | None, replace: bool) -> None:
     """Create a coterie with this machine as its admin.
 
     Generates this machine's key. Does not need a daemon.
     """
     settings = _try_load_settings(config)
-    create_coterie(name, data_dir or (settings.data_dir if settings else get_default_data_dir()), settings, as_json)
+    directory = data_dir or (settings.data_dir if settings else get_default_data_dir())
+    create_coterie(name, directory, settings, as_json, start_over=replace)
 
 
-def create_coterie(name: str, directory: Path, settings: "Settings | None", as_json: bool) -> None:
+def create_coterie(
+    name: str, directory: Path, settings: "Settings | None", as_json: bool, *, start_over: bool = False
+) -> None:
     """Create a coterie in the data directory, and print the result."""
     from coterie.app.init_and_join import init_coterie, init_coterie_with_recovery_key
 
     recovery_key = ""
     if as_json or sys.stderr.isatty():  # Otherwise the recovery key could end up in a script's log.
-        membership, recovery_key = init_coterie_with_recovery_key(directory, name)
+        membership, recovery_key = init_coterie_with_recovery_key(directory, name, start_over=start_over)
     else:
-        membership = init_coterie(directory, name)
+        membership = init_coterie(directory, name, start_over=start_over)
     print_membership(membership, directory, as_json, "created", settings, recovery_key)
 
 
@@ -119,23 +124,13 @@ def print_membership(
             "that recovery key is now used up; once the daemon is running, create another: coterie recovery new"
         )
     if not click.get_current_context().params.get("detach"):
-        print_message(f"next: {_format_start_command()}")
+        print_message(f"next: coterie up -d{format_location_options()}")
 
 
 def print_recovery_key_advice() -> None:
     """Explain the recovery key that is printed next."""
     print_message("the recovery key below restores admin access if all admin machines are lost: coterie join KEY")
     print_message("it is shown only once, so store it safely; it is not an invitation (for that: coterie invite)")
-
-
-def _format_start_command() -> str:
-    """Return `coterie up -d` with the --config and --data-dir options of the current command."""
-    context = click.get_current_context()
-    explicit_names = (
-        name for name in ("config", "data_dir") if context.get_parameter_source(name) is ParameterSource.COMMANDLINE
-    )
-    options = (f" --{name.replace('_', '-')} {shlex.quote(str(context.params[name]))}" for name in explicit_names)
-    return "coterie up -d" + "".join(options)
 
 
 @click.command("join", epilog="Example:  coterie invite | ssh other-machine coterie join -d -")
@@ -148,8 +143,15 @@ def _format_start_command() -> str:
 @click.option("--slots", type=int, help="Maximum number of concurrent tasks.")
 @click.option("--detach", "-d", is_flag=True, help="Also start the daemon in the background.")
 @click.option("--yes", "-y", is_flag=True, help="Use a recovery key without asking.")
+@_replace_option
 def join(
-    as_json: bool, token: tuple[str, ...], config: Path | None, detach: bool, yes: bool, **options: object
+    as_json: bool,
+    token: tuple[str, ...],
+    config: Path | None,
+    detach: bool,
+    yes: bool,
+    replace: bool,
+    **options: object,
 ) -> None:
     """Join a coterie with a token from `coterie invite`.
 
@@ -172,7 +174,9 @@ def join(
         if not click.confirm("Use the recovery key?", err=True):
             raise UserError("the recovery key was not used", "to add a machine, run on an admin: coterie invite")
     labels = settings.list_offered_labels()
-    joined = init_and_join.join(settings.data_dir, text, settings.explicit_name, labels, settings.slots)
+    joined = init_and_join.join(
+        settings.data_dir, text, settings.explicit_name, labels, settings.slots, start_over=replace
+    )
     print_membership(joined, settings.data_dir, as_json, "joined" if joined.is_admitted else "invited to", settings)
     if detach:
         from coterie.cli.admin.detach import start_in_background

@@ -1,4 +1,4 @@
-"""`coterie peer`, `coterie invite` and `coterie recovery`: list members and create invitations."""
+"""`coterie peer` and `coterie invite`: list members and create invitations."""
 
 import sys
 from pathlib import Path
@@ -7,7 +7,7 @@ from typing import TYPE_CHECKING
 import click
 
 from coterie.cli.cluster.drain import drain
-from coterie.cli.cluster.init import RECOVERY_KEY_LABEL, print_recovery_key_advice, renew
+from coterie.cli.cluster.init import renew
 from coterie.cli.cluster.membership import ROLES, heir, remove, replace, role
 from coterie.cli.lazy import CommandGroup
 from coterie.cli.options import daemon_options, get_client
@@ -171,27 +171,6 @@ def invite(
         print_message(
             "this machine is currently reachable only from the local network, if at all; see `coterie network status`"
         )
-
-
-@click.group("recovery", cls=CommandGroup)
-def recovery() -> None:
-    """Create a recovery key, in case all admins are lost."""
-
-
-@recovery.command("new", epilog="Example:  coterie recovery new > /media/usb/office-recovery.txt")
-@daemon_options
-def new(socket: Path | None, as_json: bool) -> None:
-    """Print a recovery key: a single-use token that never expires.
-
-    A machine that joins with it becomes an admin that ranks just above this one. A key created on the highest-ranking
-    admin can therefore remove all other admins. Store it offline, for example on paper.
-    """
-    document = get_client(socket).make_recovery_key()
-    if as_json:
-        print_json(document)
-        return
-    print_recovery_key_advice()
-    print((RECOVERY_KEY_LABEL if sys.stdout.isatty() else "") + document["token"])
 
 
 for command in (drain, renew, remove, replace, role, heir):

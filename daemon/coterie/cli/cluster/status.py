@@ -89,6 +89,7 @@ def _print_status(status: StatusDocument, network: str) -> None:
             "old files": _format_old_files(status.get("found_bytes", 0)),
             "old runs": _format_pruning_blocker(status.get("old_runs", "")),
             "voters": _format_voters(status),
+            "recovery": "if they are lost, run: coterie recovery status" if status.get("missing_voters") else "",
             "update": "; ".join(map(flatten_line, status.get("outdated", ()))),
             "data": status["data_dir"],
             "process": f"{status['pid']}, up {format_duration(status['uptime_s'])}, version {status['version']}",

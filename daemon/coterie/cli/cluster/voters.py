@@ -11,6 +11,7 @@ from coterie.cli.lazy import CommandGroup
 from coterie.cli.options import daemon_options, get_client
 from coterie.cli.render.formatting import shorten_peer_id
 from coterie.cli.render.output import print_json, print_message, print_table
+from coterie_protocols.errors import LOST_ADMIN_HINT
 
 if TYPE_CHECKING:
     from coterie.formats.documents import VotersDocument
@@ -87,7 +88,8 @@ def _print_voters(document: "VotersDocument", as_json: bool) -> None:
         print_message(f"the voters change to {names} once both the current and the new voters have a quorum")
     if not document["has_quorum"]:
         print_message("no quorum: results stay provisional and protected jobs wait")
-        print_message("if the missing voters will not return, run: coterie voters set NAME... --force")
+        print_message("if the missing voters will not return, run as an admin: coterie voters set NAME... --force")
+        print_message(LOST_ADMIN_HINT)
     if document["outdated"]:
         print_message(
             f"new runs do not become final until these members are upgraded: {', '.join(document['outdated'])}"

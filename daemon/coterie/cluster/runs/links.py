@@ -16,7 +16,7 @@ from typing import Final, Literal
 import structlog
 
 from coterie.peer.peer import Peer
-from coterie_protocols.errors import BadMessage, NotAllowed, UserError
+from coterie_protocols.errors import LOST_ADMIN_HINT, BadMessage, NotAllowed, UserError
 from coterie_protocols.identity import SigningKey, verify_untrusted
 from coterie_protocols.scheduling.notes import ALL_RUNS, LINK_GENERATIONS_TOPIC, LINK_REVOKED, LINK_URLS_TOPIC
 
@@ -105,7 +105,9 @@ class RunLinks:
 
     async def _start_generation(self, key: str, purpose: str) -> None:
         if not self.peer.replica.local.may("admin"):
-            raise NotAllowed(f"only an admin can {purpose}", "run the command on an admin's machine")
+            raise NotAllowed(
+                f"only an admin can {purpose}", f"run the command on an admin's machine; {LOST_ADMIN_HINT}"
+            )
         await self.peer.write_notes(LINK_GENERATIONS_TOPIC, {key: secrets.token_hex(8)})
 
     async def publish_url(self) -> None:

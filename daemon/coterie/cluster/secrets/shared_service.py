@@ -16,7 +16,7 @@ from coterie.cluster.views import EnvironmentView, ValueView
 from coterie.peer.peer import Peer
 from coterie.source.git.repository_names import normalize_repository_name
 from coterie.system.wall_clock import format_rfc3339
-from coterie_protocols.errors import NotAllowed, NotFound, UserError
+from coterie_protocols.errors import LOST_ADMIN_HINT, NotAllowed, NotFound, UserError
 from coterie_protocols.scheduling.repositories import Repository
 from coterie_protocols.workflow.environments import EnvironmentRules
 from coterie_protocols.workflow.secret_validation import BadValue, validate_environment, validate_name, validate_value
@@ -151,7 +151,8 @@ class SharedValueService:
             subject = "environment rules" if kind == "environment" else f"{kind}s"
             raise NotAllowed(
                 f"only an admin can change shared {subject}",
-                "run the command on an admin's machine, or add --local to affect only runs that this machine starts",
+                "add --local to affect only runs that this machine starts, or run the command on an admin's machine; "
+                + LOST_ADMIN_HINT,
             )
 
     def _require_shared_rules(self, secret: SharedRecord) -> None:

@@ -6,7 +6,7 @@ from typing import Final
 
 from coterie_protocols.clock.decisions import VOTERS_MAX, SetVoters, VoterChange
 from coterie_protocols.consensus.sequence import Epoch
-from coterie_protocols.errors import NotAllowed, TryLater, UserError
+from coterie_protocols.errors import LOST_ADMIN_HINT, NotAllowed, TryLater, UserError
 from coterie_protocols.identity import PeerId
 from coterie_protocols.replica.finality.promises import Promises
 from coterie_protocols.replica.versions import MemberVersions
@@ -86,7 +86,9 @@ class VoterSelection:
     def _check(self, request: VotersChosen) -> None:
         authority, quorum = self.scheduler.state.authority, self.scheduler.quorum
         if not authority.has_role(quorum.me, "admin"):
-            raise NotAllowed("only an admin may choose the voters", "run the command on an admin's machine")
+            raise NotAllowed(
+                "only an admin may choose the voters", f"run the command on an admin's machine; {LOST_ADMIN_HINT}"
+            )
         if len(request.voters) > VOTERS_MAX or len(set(request.voters)) < len(request.voters):
             raise UserError(f"expected at most {VOTERS_MAX} different voters", "three or five voters are typical")
         for peer in request.voters:
