@@ -39,6 +39,7 @@ from coterie.store.blobs.reserve_file import release_reserve
 from coterie.store.sqlite import SqliteStore
 from coterie.system.changes import ChangeNotifier
 from coterie.system.disk import DISK_FULL_HINT, format_no_space_hint, is_disk_full, translate_disk_errors
+from coterie.system.exception_groups import find_reportable_error
 from coterie.system.wall_clock import unix_ms
 from coterie_protocols.encoding import Cid
 from coterie_protocols.errors import UserError
@@ -78,10 +79,12 @@ def _lock_data_dir(data_dir: Path) -> Generator[None]:
                 (data_dir / SNAPSHOT_FILE).unlink(missing_ok=True)
         with instance_lock(data_dir):
             yield
-    except UserError as error:
-        if error.hint == DISK_FULL_HINT:  # it would suggest the command that has just failed
-            error.hint = format_no_space_hint(data_dir)
-        raise
+    except (UserError, OSError) as error:
+        reportable = find_reportable_error(error)
+        if reportable is None or reportable.hint != DISK_FULL_HINT:
+            raise
+        reportable.hint = format_no_space_hint(data_dir)  # the usual hint names the command that has just failed
+        raise reportable from None
 
 
 def _switch_to_owner(data_dir: Path) -> None:

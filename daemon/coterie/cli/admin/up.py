@@ -12,6 +12,7 @@ from coterie.cli.options import config_option, daemon_options, data_dir_option, 
 from coterie.cli.render.output import print_json, print_message
 from coterie.sandbox.processes.process_calls import open_pidfd
 from coterie.system.disk import DISK_FULL_HINT
+from coterie.system.exception_groups import find_reportable_error
 from coterie_protocols.errors import TryLater, UserError
 
 STOP_TIMEOUT_S = 20.0
@@ -55,10 +56,12 @@ def up(context: click.Context, /, detach: bool, config: Path | None, log_file: P
             start_in_background(config, overrides, log_file)
         else:
             context.exit(_run_in_foreground(config, overrides, log_file))
-    except UserError as error:
-        if error.hint == DISK_FULL_HINT:
-            error.hint += format_location_options()
-        raise
+    except (UserError, OSError, ExceptionGroup) as error:
+        reportable = find_reportable_error(error)
+        if reportable is None or reportable.hint != DISK_FULL_HINT:
+            raise
+        reportable.hint += format_location_options()
+        raise reportable from None
 
 
 def _run_in_foreground(config: Path | None, overrides: dict[str, object], log_file: Path | None) -> int:
