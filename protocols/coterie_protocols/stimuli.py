@@ -18,6 +18,7 @@ from coterie_protocols.clock.ops import (
     TriggerKey,
     Unregister,
 )
+from coterie_protocols.clock.transitions import Transition
 from coterie_protocols.encoding import Cid
 from coterie_protocols.identity import PeerId
 from coterie_protocols.policy import Policy
@@ -122,6 +123,21 @@ class NoteWritten:
 
     request: int
     note: Note
+
+
+@dataclass(frozen=True, slots=True)
+class TransitionsObserved:
+    """A poller saw transitions of one repository. The replica responds with a `Reply` that names the first run.
+
+    It records the transitions and their `runs` in one step, unless a parent is no longer the head of its chain.
+    """
+
+    request: int
+    transitions: tuple[Transition, ...]
+    runs: tuple[Submit, ...] = ()
+    note: Note | None = None
+    """The changed cursors, for members with an older release that join later."""
+    inline_plan: bytes = b""
 
 
 @dataclass(frozen=True, slots=True)
@@ -337,6 +353,7 @@ Stimulus = (
     | ApprovalDecided
     | RegistrationChanged
     | NoteWritten
+    | TransitionsObserved
     | RemovalRequested
     | RoleChangeRequested
     | SuccessorChosen

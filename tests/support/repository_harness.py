@@ -11,6 +11,7 @@ from coterie.forge.repositories.commit_workflows import RunStarter
 from coterie.forge.sync.lister import ListRepositories
 from coterie.forge.sync.service import RepositoryService, RepositorySettings
 from coterie_protocols.clock.ops import Submit
+from coterie_protocols.sync.messages import VERSION
 from coterie_protocols.workflow.document import decode_submission_untrusted
 from coterie_protocols.workflow.model import Submission
 from simulation.launcher import do_nothing
@@ -33,12 +34,12 @@ class RepositoryHarness:
         copy_blobs=do_nothing,
         **settings: Any,
     ) -> None:
-        self.tmp_path, self.node = tmp_path, node or ServiceHarness(tmp_path / "node")
+        self.tmp_path, self.node = tmp_path, node or ServiceHarness(tmp_path / "node", version=VERSION)
         self.environment, self._lister = dict(environment or {}), lister
         member = self.node.peer_harness
         self.peer, self.replica = member.peer, member.replica
         self.registry, self._copy_blobs = self.node.registry, copy_blobs
-        self._settings = RepositorySettings(tmp_path, 0.05)
+        self._settings = RepositorySettings(tmp_path, 0.05, forge_lag_s=0)
         self._services: list[RepositoryService] = []
         self.restart(**settings)
 

@@ -31,6 +31,7 @@ from coterie.ports.tasks import Launcher, Logs, Runner
 from coterie.system.changes import ChangeNotifier
 from coterie_protocols.clock.event import Event
 from coterie_protocols.clock.ops import Claim, Note, Register, Role, RunId, Submit, Unregister
+from coterie_protocols.clock.transitions import Transition
 from coterie_protocols.effects import (
     Broadcast,
     DiscardStagedEvents,
@@ -81,6 +82,7 @@ from coterie_protocols.stimuli import (
     ShutdownStarted,
     Stimulus,
     SuccessorChosen,
+    TransitionsObserved,
     VotersChosen,
 )
 
@@ -353,10 +355,25 @@ class Peer:
 
     async def submit(self, op: Submit) -> RunId:
         """Submit a run and return its ID once it is durable. Raise UserError on failure."""
-        inline_plan = compress_plan(self._tasks.blobs, op.plan) if len(self.replica.members) > 1 else b""
+        inline_plan = self._compress_plan(op)
         run = await self._requests.request(lambda request_id: RunSubmitted(request_id, op, inline_plan))
         assert run is not None, "a submitted run has an ID"
         return run
+
+    def _compress_plan(self, op: Submit) -> bytes:
+        return compress_plan(self._tasks.blobs, op.plan) if len(self.replica.members) > 1 else b""
+
+    async def observe(
+        self, transitions: Sequence[Transition], runs: Sequence[Submit] = (), note: Note | None = None
+    ) -> RunId | None:
+        """Record transitions with their runs, and return the first run once all is durable.
+
+        Raise OutdatedTransition if another member was faster, and UserError if a run is refused.
+        """
+        plan = self._compress_plan(runs[0]) if runs else b""
+        return await self._requests.request(
+            lambda request_id: TransitionsObserved(request_id, tuple(transitions), tuple(runs), note, plan)
+        )
 
     async def cancel(self, run: RunId, reason: str) -> RunId:
         """Request the cancellation of a run. Raise UserError on failure."""

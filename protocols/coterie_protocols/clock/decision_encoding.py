@@ -3,11 +3,13 @@
 from typing import Final, cast
 
 from coterie_protocols.clock.decisions import (
+    CONFIRMED_EVENTS_MAX,
     EVENT_PREFIX_BYTES,
     TASK_KEY_BYTES,
     VOTERS_MAX,
     Abort,
     Ballot,
+    Confirmation,
     Decision,
     DecisionValue,
     Discard,
@@ -23,6 +25,7 @@ from coterie_protocols.clock.decisions import (
 )
 from coterie_protocols.clock.ops import REASON_CHARS_MAX
 from coterie_protocols.clock.submission_decoding import parse_run_id_untrusted
+from coterie_protocols.clock.transitions import parse_transitions_untrusted, transitions_to_value
 from coterie_protocols.encoding import Value, event_cid_from_text_untrusted
 from coterie_protocols.errors import BadMessage
 from coterie_protocols.fields import Fields
@@ -87,6 +90,9 @@ def decided_to_value(value: DecisionValue) -> dict[str, Value]:
             }
         case VoterChange():
             return {"type": "voters", "voters": list(value.voters), "nonce": value.nonce}
+        case Confirmation():
+            transitions = transitions_to_value(value.transitions)
+            return {"type": "confirmation", "transitions": transitions, "events": list(value.events)}
 
 
 def _ending_to_value(ending: Ending) -> dict[str, Value]:
@@ -167,6 +173,9 @@ def parse_decided_untrusted(value: object) -> DecisionValue:
             )
         case "voters":
             return VoterChange(_parse_voters(fields), fields.text("nonce", 128))
+        case "confirmation":
+            events = fields.items("events", CONFIRMED_EVENTS_MAX, event_cid_from_text_untrusted)
+            return Confirmation(parse_transitions_untrusted(fields), events)
         case kind:
             raise BadMessage(f"decided value: unknown type {kind!r}")
 

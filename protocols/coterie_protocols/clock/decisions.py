@@ -6,10 +6,13 @@ from dataclasses import dataclass
 from functools import lru_cache
 from typing import Final, Literal, NamedTuple
 
+from coterie_protocols.clock.transitions import Transition
 from coterie_protocols.encoding import get_event_digest
 from coterie_protocols.names import Cid, PeerId, RunId, Status
 
 VOTERS_MAX: Final = 9
+CONFIRMED_EVENTS_MAX: Final = 7
+"""These events become parents of the decision, together with the previous decision."""
 TASK_KEY_BYTES: Final = 6
 EVENT_PREFIX_BYTES: Final = 12
 """Task keys and event prefixes are short, so that the seal of the largest run fits into one event."""
@@ -112,8 +115,19 @@ class VoterChange:
     nonce: str = ""
 
 
+@dataclass(frozen=True, slots=True)
+class Confirmation:
+    """The transitions that continue the histories of their subjects. `events` are those that observed them.
+
+    The transitions are repeated here because the last one of a subject outlives those events.
+    """
+
+    transitions: tuple[Transition, ...]
+    events: tuple[Cid, ...]
+
+
 RunValue = Grant | Abort | Seal
-DecisionValue = RunValue | VoterChange
+DecisionValue = RunValue | VoterChange | Confirmation
 
 
 @dataclass(frozen=True, slots=True)
@@ -132,7 +146,7 @@ class Decision:
 
     @property
     def run(self) -> RunId | None:
-        return None if isinstance(self.value, VoterChange) else self.value.run
+        return None if isinstance(self.value, VoterChange | Confirmation) else self.value.run
 
 
 @dataclass(frozen=True, slots=True)

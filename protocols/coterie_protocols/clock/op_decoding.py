@@ -70,6 +70,7 @@ from coterie_protocols.clock.submission_decoding import (
     parse_run_id_untrusted,
     parse_submit_untrusted,
 )
+from coterie_protocols.clock.transitions import Observe, parse_transitions_untrusted
 from coterie_protocols.encoding import Cid, blob_cid_from_text_untrusted, event_cid_from_text_untrusted
 from coterie_protocols.errors import BadMessage
 from coterie_protocols.fields import Fields
@@ -369,4 +370,5 @@ _PARSERS: Final[dict[str, Callable[[Fields], Op]]] = {
     "decision": _make_lenient(parse_decision_untrusted),
     "voters": _make_lenient(parse_set_voters_untrusted),
     "discard": _make_lenient(parse_discard_untrusted),
+    "observe": _make_lenient(lambda fields: Observe(parse_transitions_untrusted(fields))),
 }

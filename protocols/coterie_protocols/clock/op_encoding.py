@@ -34,6 +34,7 @@ from coterie_protocols.clock.ops import (
 )
 from coterie_protocols.clock.placement_encoding import large_inputs_to_value, placement_to_value
 from coterie_protocols.clock.provenance import provenance_to_value
+from coterie_protocols.clock.transitions import Observe, forge_order_to_value, transitions_to_value
 from coterie_protocols.encoding import Value
 from coterie_protocols.identity import PeerId
 
@@ -149,6 +150,8 @@ def op_to_value(op: Op) -> dict[str, Value]:
             return {"op": "unregister_shared" if op.shared else "unregister", "name": op.name}
         case Note():
             return {"op": "note", "topic": op.topic, "texts": dict(op.entries)}
+        case Observe():
+            return {"op": "observe", "transitions": transitions_to_value(op.transitions)}
         case Checkpoint():
             return _checkpoint_to_value(op)
         case HorizonPart():
@@ -251,6 +254,7 @@ def _submit_to_value(op: Submit) -> dict[str, Value]:
         **({"epoch": op.epoch} if op.epoch else {}),
         **({"order": op.order} if op.order else {}),
         **({"large": large_inputs_to_value(op.large_inputs)} if op.large_inputs else {}),
+        **({"forge": forge_order_to_value(op.forge_order)} if op.forge_order else {}),
     }
 
 

@@ -22,6 +22,7 @@ from coterie_protocols.clock.submission import RunFacts as RunFacts
 from coterie_protocols.clock.submission import Submit as Submit
 from coterie_protocols.clock.submission import TaskSpec as TaskSpec
 from coterie_protocols.clock.submission import TriggerKey as TriggerKey
+from coterie_protocols.clock.transitions import Observe
 from coterie_protocols.encoding import get_event_digest
 from coterie_protocols.names import GROUP_CHARS_MAX as GROUP_CHARS_MAX
 from coterie_protocols.names import LABELS_MAX as LABELS_MAX
@@ -355,6 +356,7 @@ Op = (
     | Decision
     | SetVoters
     | Discard
+    | Observe
     | Unknown
 )
 

@@ -6,6 +6,7 @@ from typing import Final, Literal
 
 from coterie_protocols.clock.placement import LargeInput
 from coterie_protocols.clock.provenance import Provenance
+from coterie_protocols.clock.transitions import ForgeOrder
 from coterie_protocols.names import RELEASE_LABEL, Cid, Placement, RunId
 
 ExecutionGuarantee = Literal["normal", "careful", "at-most-once"]
@@ -172,6 +173,7 @@ class Submit:
     It is the time of submission in Unix milliseconds, but always greater than that of any run that the submitter knew.
     """
     large_inputs: tuple[LargeInput, ...] = ()
+    forge_order: ForgeOrder | None = None
 
     @property
     def is_debug(self) -> bool:

@@ -31,6 +31,7 @@ from coterie_protocols.clock.ops import (
 from coterie_protocols.clock.placement_encoding import parse_large_inputs_untrusted
 from coterie_protocols.clock.provenance import parse_provenance_untrusted
 from coterie_protocols.clock.submission import PAUSE_S_MAX, TaskRole
+from coterie_protocols.clock.transitions import parse_forge_order_untrusted
 from coterie_protocols.encoding import blob_cid_from_text_untrusted, event_cid_from_text_untrusted
 from coterie_protocols.errors import BadMessage
 from coterie_protocols.fields import Fields
@@ -69,6 +70,7 @@ def parse_submit_untrusted(fields: Fields) -> Submit:
         epoch=fields.lenient_integer("epoch", 0, MS_MAX),
         order=fields.lenient_integer("order", 0, MS_MAX),
         large_inputs=parse_large_inputs_untrusted(fields),
+        forge_order=parse_forge_order_untrusted(fields.raw("forge")) if fields.has("forge") else None,
     )
 
 

@@ -9,9 +9,10 @@ from collections.abc import Collection, Iterable
 from typing import Final
 
 from coterie_protocols.clock.clock import Clock
-from coterie_protocols.clock.event import Event, decode_event_untrusted
+from coterie_protocols.clock.event import Event, Header, decode_event_untrusted
 from coterie_protocols.clock.op_limits import batch_ops
 from coterie_protocols.clock.ops import AdminOp, Op, Register, Unregister
+from coterie_protocols.clock.transitions import Observe
 from coterie_protocols.effects import Save, ViewChanged
 from coterie_protocols.encoding import Cid, compute_event_cid, event_cid_from_digest
 from coterie_protocols.identity import PeerId, SigningKey
@@ -95,6 +96,10 @@ class EventLog:
         self._accept(event, reaction)
         return event
 
+    def is_below_horizon(self, header: Header) -> bool:
+        """Return whether an event is too old to be a parent."""
+        return self._clock.horizon.covers(header)
+
     def announce_plan(self, plan: bytes) -> None:
         """Announce a compressed plan together with the submission that has just been written."""
         self._announcer.attach_plan(plan)
@@ -110,7 +115,7 @@ class EventLog:
         reaction.touched |= self._apply(event)
         self._state.unload_ended()
         if any(
-            isinstance(op, Register | Unregister | AdminOp)
+            isinstance(op, Register | Unregister | AdminOp | Observe)
             or is_name_note(op)
             or is_repository_note(op)
             or is_pause_note(op)

@@ -1,13 +1,27 @@
 """Records or rejects the requests of the local user and runner. Requests are queued while the peer is recovering."""
 
-from collections.abc import Callable, Iterator, Mapping
+from collections.abc import Callable, Iterable, Iterator, Mapping
 from dataclasses import replace
 from typing import Final, assert_never
 
-from coterie_protocols.clock.event import Event
+from coterie_protocols.clock.event import PARENTS_MAX, Event
 from coterie_protocols.clock.op_limits import batch_ops, find_op_error, truncate_reason
-from coterie_protocols.clock.ops import Cancel, Claim, Note, Op, Register, Role, RunId, Submit, Unregister
+from coterie_protocols.clock.ops import (
+    MS_MAX,
+    RULES_V3,
+    Cancel,
+    Claim,
+    Note,
+    Op,
+    Register,
+    Role,
+    RunId,
+    Submit,
+    Unregister,
+)
+from coterie_protocols.clock.transitions import AWAITED_MAX, HASH_CHARS, ForgeOrder, Observe, Transition, TransitionRef
 from coterie_protocols.effects import Reply
+from coterie_protocols.encoding import Cid
 from coterie_protocols.errors import NotAllowed, NotFound, TryLater, UserError
 from coterie_protocols.identity import PeerId
 from coterie_protocols.replica.drain import DrainController
@@ -16,6 +30,7 @@ from coterie_protocols.replica.finality.finalizer import Finalizer
 from coterie_protocols.replica.member_requests import MemberRequest, MemberRequests
 from coterie_protocols.replica.reaction import Reaction
 from coterie_protocols.scheduling.approval import format_decision
+from coterie_protocols.scheduling.chains import OutdatedTransition
 from coterie_protocols.scheduling.notes import is_pause_note
 from coterie_protocols.scheduling.permissions import may_change
 from coterie_protocols.scheduling.reruns import get_reused_results
@@ -34,6 +49,7 @@ from coterie_protocols.stimuli import (
     RunSubmitted,
     TaskEnded,
     TaskResult,
+    TransitionsObserved,
     VotersChosen,
     WorkerWaiting,
 )
@@ -47,6 +63,7 @@ LocalRequest = (
     | ApprovalDecided
     | RegistrationChanged
     | NoteWritten
+    | TransitionsObserved
     | WorkerWaiting
     | TaskEnded
     | MemberRequest
@@ -114,6 +131,9 @@ class LocalRequests:
         if isinstance(request, MemberRequest):
             self._members.handle_request(request, reaction)
             return
+        if isinstance(request, TransitionsObserved):
+            self._record_transitions(request, reaction)
+            return
         op = _build_op(request, self._state)
         if isinstance(op, Submit):
             op = self._finalizer.apply_rules(op, reaction.now.wall_ms)
@@ -135,6 +155,46 @@ class LocalRequests:
             self._event_log.announce_plan(request.inline_plan)
         run = compute_run_id(event.cid, 0) if isinstance(op, Submit) else op.run if isinstance(op, Cancel) else None
         reaction.effects.append(Reply(request.request, run))
+
+    def _record_transitions(self, request: TransitionsObserved, reaction: Reaction) -> None:
+        """Write the runs and then the observation, so that no peer knows a transition but lacks one of its runs."""
+        state, now = self._state, reaction.now
+        observation: tuple[Observe | Note, ...] = (Observe(request.transitions), *filter(None, [request.note]))
+        lacks_quorum = self._scheduler.confirmations.lacks_quorum(now.monotonic)
+        runs = [
+            replace(op, forge_order=replace(op.forge_order or ForgeOrder(), lacks_quorum=lacks_quorum))
+            for op in request.runs
+        ]
+        try:
+            parents = self._find_parent_events(request.transitions)
+            for op in (*(self._finalizer.apply_rules(op, now.wall_ms) for op in runs), *observation):
+                _check(op, self._me, state, self._scheduler.get_name)
+        except UserError as error:
+            reaction.effects.append(Reply(request.request, None, error))
+            return
+        while len(parents) > PARENTS_MAX:
+            self._event_log.write_witness(parents[:PARENTS_MAX], reaction)
+            parents = parents[PARENTS_MAX:]
+        events: list[Event] = []
+        for op in runs:
+            ops = (self._finalizer.apply_rules(op, now.wall_ms), *self._starter.cancel_superseded(op))
+            events.append(self._event_log.write_unannounced(ops, reaction, parents))
+        run = compute_run_id(events[0].cid, 0) if events else None
+        events.append(self._event_log.write_unannounced(observation, reaction, parents))
+        self._event_log.announce_together(events)
+        self._event_log.announce_plan(request.inline_plan)
+        reaction.effects.append(Reply(request.request, run))
+
+    def _find_parent_events(self, transitions: Iterable[Transition]) -> list[Cid]:
+        """Return the events that a peer needs to evaluate the transitions. Raise TryLater if one is outdated."""
+        events: dict[Cid, None] = {}
+        for transition in transitions:
+            head = self._state.chains.get_head(transition.topic, transition.subject, self._state.authority)
+            if transition.parent != (head.transition.id if head else ""):
+                raise OutdatedTransition(f"another member has just recorded a change of {transition.subject}")
+            if head is not None and not self._event_log.is_below_horizon(head.header):
+                events[head.header.cid] = None
+        return list(events)
 
     def _register_worker(self, request: WorkerWaiting, reaction: Reaction) -> None:
         """Register a worker as waiting for a task."""
@@ -205,7 +265,7 @@ class LocalRequests:
 def _build_op(request: RunSubmitted | RunCancelled | RegistrationChanged | NoteWritten, state: State) -> RequestOp:
     match request:
         case RunSubmitted():
-            return request.submit
+            return replace(request.submit, forge_order=None)  # a rerun is newer than the event that it repeats
         case RunCancelled():
             run, reason = state.run(request.run), truncate_reason(request.reason)
             if run is not None and run.get_cancel_op(state.authority) is not None:
@@ -219,7 +279,7 @@ def _build_op(request: RunSubmitted | RunCancelled | RegistrationChanged | NoteW
             assert_never(request)
 
 
-def _check(op: RequestOp, me: PeerId, state: State, get_name: Callable[[PeerId], str]) -> None:
+def _check(op: RequestOp | Observe, me: PeerId, state: State, get_name: Callable[[PeerId], str]) -> None:
     """Raise UserError if the local peer may not write the op, or if other peers would reject it."""
     role: Role = "work" if is_pause_note(op) else "submit"
     if not state.authority.has_role(me, role):
@@ -231,12 +291,25 @@ def _check(op: RequestOp, me: PeerId, state: State, get_name: Callable[[PeerId],
     if isinstance(op, Unregister) and op.name not in state.registrations:
         raise NotFound(f"no workflow {op.name!r} is registered", "see: coterie workflow registered")
     _require_ownership(op, me, state, get_name)
+    _require_valid(op)
+
+
+def require_recordable(op: Submit) -> None:
+    """Raise UserError unless a run fits into an event with everything that is added to it when it is recorded."""
+    awaited = (TransitionRef(*["0" * HASH_CHARS] * 3),) * AWAITED_MAX
+    op = replace(
+        op, rules=RULES_V3, epoch=MS_MAX, order=MS_MAX, forge_order=ForgeOrder("0" * HASH_CHARS, MS_MAX, awaited)
+    )
+    _require_valid(replace(op, tasks=reserve_tasks(op, op.tasks)))
+
+
+def _require_valid(op: Op) -> None:
     if problem := find_op_error(op):
         message = f"cannot record the submission: {problem}"
         raise UserError(message, "use fewer or shorter inputs, job names and labels, or --placement run")
 
 
-def _require_ownership(op: RequestOp, me: PeerId, state: State, get_name: Callable[[PeerId], str]) -> None:
+def _require_ownership(op: RequestOp | Observe, me: PeerId, state: State, get_name: Callable[[PeerId], str]) -> None:
     """Raise NotAllowed if the run or workflow belongs to another member and this peer may not change it."""
     owners, subject, extra_hint = tuple[PeerId, ...](), "", ""
     if isinstance(op, Cancel) and (run := state.run(op.run)) is not None:

@@ -69,6 +69,7 @@ from coterie_protocols.replica.queries.local import LocalQueries
 from coterie_protocols.replica.queries.log import LogQueries
 from coterie_protocols.replica.queries.members import MemberQueries
 from coterie_protocols.replica.queries.runs import RunQueries
+from coterie_protocols.replica.queries.transitions import TransitionQueries
 from coterie_protocols.replica.reaction import Reaction
 from coterie_protocols.replica.removal_notices import RemovalNotices
 from coterie_protocols.replica.revoked_joins import RevokedJoins
@@ -76,6 +77,7 @@ from coterie_protocols.replica.settings import ReplicaSettings
 from coterie_protocols.replica.state_transfer import StateTransfer
 from coterie_protocols.replica.versions import MemberVersions
 from coterie_protocols.scheduling.blob_replication import BlobReplication
+from coterie_protocols.scheduling.confirmations import PAUSE_S_MIN
 from coterie_protocols.scheduling.idle_runs import IdleRunCanceller
 from coterie_protocols.scheduling.run import Run
 from coterie_protocols.scheduling.scheduler import Scheduler
@@ -109,6 +111,7 @@ from coterie_protocols.stimuli import (
     Stimulus,
     SuccessorChosen,
     TaskEnded,
+    TransitionsObserved,
     TriggerFilteredOut,
     VotersChosen,
     WorkerLeft,
@@ -151,7 +154,10 @@ class Replica:
         lease_s = settings.scheduler.lease_s
         suspicions = SuspicionTracker(lease_s * SUSPICION_LEASE_FRACTIONS[0], lease_s * SUSPICION_LEASE_FRACTIONS[1])
         self.presence = Presence(HEARTBEAT_TIMEOUT_INTERVALS * settings.presence_interval_s, suspicions)
-        self.scheduler = Scheduler(self.me, settings.scheduler, self.state, self.presence, settings.name)
+        self._versions = MemberVersions(self.me, settings.version, self.state, self.presence)
+        self.scheduler = Scheduler(
+            self.me, settings.scheduler, self.state, self.presence, self._versions.can_confirm, settings.name
+        )
         self.starter = WorkflowStarter(self.me, self.state, self.presence, self.scheduler.candidates)
         self.sync = SyncScheduler(settings.sync_timeout_s, settings.anti_entropy_interval_s, rng)
         self.announcer = Announcer(
@@ -185,7 +191,6 @@ class Replica:
         self._drain = DrainController(
             self.me, self.state, self.presence, self.scheduler, self.announcer, self.scheduler.get_name
         )
-        self._versions = MemberVersions(self.me, settings.version, self.state, self.presence)
         self._offer_acks = OfferAcks(self.clock, self.scheduler.candidates, self.announcer, self.scheduler.router)
         self._removal_notices = RemovalNotices(
             self.me, self.state, self.presence, self._credentials, self.scheduler.get_name
@@ -269,6 +274,7 @@ class Replica:
             self.me, self.state, self.presence, self.scheduler, self.announcer, self._credentials, self._versions
         )
         self.coterie = CoterieQueries(self.clock, self.state, self.group_keys, self.issuer_key)
+        self.transitions = TransitionQueries(self.state, self._versions)
         self.finality = FinalityQueries(self.scheduler, self._finalizer)
         self.capacity = CapacityQueries(self.scheduler)
         self.local = LocalQueries(self.me, self.state, self.scheduler, self.duplicate_detector)
@@ -336,6 +342,7 @@ class Replica:
         """Process a stimulus and return its effects."""
         reaction = Reaction(now, isinstance(stimulus, DeadlineReached))
         self.presence.suspicions.health.record_wakeup(self._due, now.monotonic)
+        self.scheduler.confirmations.record_wakeup(self._due, now.monotonic)
         match stimulus:
             case PeerConnected():
                 self._contacts.on_connected(stimulus.peer, reaction)
@@ -357,6 +364,7 @@ class Replica:
                 | ApprovalDecided()
                 | RegistrationChanged()
                 | NoteWritten()
+                | TransitionsObserved()
                 | WorkerWaiting()
                 | TaskEnded()
                 | RemovalRequested()
@@ -513,6 +521,10 @@ class Replica:
             times.append(now.monotonic if self._decisions else float("inf"))
         self._due = min(times)  # used to detect late timers
         return self._due
+
+    def get_resume_time(self, now: Instant) -> float:
+        """Return the monotonic time at which this machine last woke up, even if it has handled no stimulus since."""
+        return now.monotonic if now.monotonic - self._due >= PAUSE_S_MIN else self.scheduler.confirmations.resumed_at
 
     def announce_shutdown(self, now: Instant) -> list[Effect]:
         """Send the final announcement, so that other peers stop waiting for this one."""

@@ -11,7 +11,7 @@ from coterie_protocols.identity import PeerId
 from coterie_protocols.presence.presence import Presence
 from coterie_protocols.scheduling.notes import VERSIONS_TOPIC
 from coterie_protocols.scheduling.state import State
-from coterie_protocols.sync.messages import FINALITY_VERSION
+from coterie_protocols.sync.messages import FINALITY_VERSION, TRANSITIONS_VERSION
 
 
 @dataclass(slots=True)
@@ -38,6 +38,10 @@ class MemberVersions:
 
     def is_outdated(self, member: PeerId, version: int = FINALITY_VERSION) -> bool:
         return self._get_version(member) < version
+
+    def can_confirm(self, voter: PeerId) -> bool:
+        """Return whether a voter's release confirms transitions. A former member takes no part in decisions."""
+        return voter not in self.state.members or not self.is_outdated(voter, TRANSITIONS_VERSION)
 
     def get_rules_version(self) -> int:
         """Return the version of the rules for a run that is submitted now."""

@@ -6,7 +6,9 @@ from dataclasses import dataclass, field
 from coterie_protocols.clock.ops import Cancel, RunId
 from coterie_protocols.identity import PeerId
 from coterie_protocols.presence.presence import Presence
+from coterie_protocols.scheduling.confirmations import ConfirmationGate
 from coterie_protocols.scheduling.deadlocks import break_deadlock
+from coterie_protocols.scheduling.deployment_order import is_later_state
 from coterie_protocols.scheduling.groups import Preemption
 from coterie_protocols.scheduling.run import Run, may_cancel
 from coterie_protocols.scheduling.state import State
@@ -19,6 +21,7 @@ class GroupWatcher:
     me: PeerId
     state: State
     presence: Presence
+    confirmations: ConfirmationGate
     _holders: dict[str, tuple[RunId, str] | None] = field(default_factory=dict[str, tuple[RunId, str] | None])
     _delegated: dict[str, PeerId] = field(default_factory=dict[str, PeerId])
     """The groups that are waiting for a cancel, each with the other online member that has to write it."""
@@ -41,6 +44,7 @@ class GroupWatcher:
         """Return the cancels of preempted or deadlocked runs and tasks that this peer is responsible for writing."""
         groups, authority = self.state.groups, self.state.authority
         preemptions = [(name, item) for name in names for item in groups.find_preemptions(name, authority)]
+        preemptions = [(name, item) for name, item in preemptions if self._may_preempt(item)]
         if not preemptions:  # a preemption may end the deadlock
             preemptions = [(name, item) for name in names if (item := break_deadlock(groups, name, authority))]
         for name in names:
@@ -52,6 +56,16 @@ class GroupWatcher:
             elif self.presence.is_alive(author):
                 self._delegated[name] = author
         return list(cancels)
+
+    def _may_preempt(self, preemption: Preemption) -> bool:
+        """Return false if the run that arrived later may be a duplicate, or is for an earlier state of the same ref."""
+        newer, victim = preemption.by.run, self.state.run(preemption.cancel.run)
+        if victim is None or victim is newer:
+            return True
+        if newer.invalidation or self.confirmations.holds(newer) or is_later_state(victim, newer):
+            return False
+        are_unconfirmed = all(map(self.confirmations.is_unconfirmed, (newer, victim)))
+        return not are_unconfirmed or self.state.get_owners(newer)[0] == self.state.get_owners(victim)[0]
 
     def build_overdue_cancels(self) -> list[Cancel]:
         """Return the cancels that this peer has to write because their previous author has gone offline."""

@@ -1,8 +1,8 @@
 """Notes: replicated key-value entries, grouped by topic.
 
 The holder of a singleton task records its progress in notes, such as the last seen commit of a branch, so that the next
-holder can resume. The newest authorized note wins, and an empty string deletes the key. `_is_authorized` has the rule
-for each topic.
+holder can resume. The newest authorized note wins, and an empty string deletes the key. `is_note_authorized` has the
+rule for each topic.
 """
 
 from collections.abc import Mapping
@@ -74,7 +74,7 @@ class NoteIndex:
         order = header.lamport, header.cid, index
         topic = self._notes.setdefault(op.topic, {})
         for key, text in op.entries.items():
-            is_authorized = _is_authorized(header, op.topic, key, text, authority)
+            is_authorized = is_note_authorized(header, op.topic, key, text, authority)
             by_author = topic.setdefault(key, {})
             if header.author not in by_author or (is_authorized and by_author[header.author][0] < order):
                 by_author[header.author] = order, NoteValue(text, header.time_ms), header
@@ -92,12 +92,12 @@ class NoteIndex:
     def get(self, topic: str, key: str, authority: Authority) -> NoteValue | None:
         """Return the effective note for a key, or None if the key has no value."""
         entries = self._notes.get(topic, {}).get(key, {}).values()
-        authorized = [entry for entry in entries if _is_authorized(entry[2], topic, key, entry[1].text, authority)]
+        authorized = [entry for entry in entries if is_note_authorized(entry[2], topic, key, entry[1].text, authority)]
         value = max(authorized, key=lambda entry: entry[0])[1] if authorized else None
         return value if value and value.text else None
 
 
-def _is_authorized(header: Header, topic: str, key: str, text: str, authority: Authority) -> bool:
+def is_note_authorized(header: Header, topic: str, key: str, text: str, authority: Authority) -> bool:
     """Return whether the author was allowed to write this note. See SPEC.md section 7.7."""
     if topic in (NAMES_TOPIC, VERSIONS_TOPIC):
         return key == header.author and not authority.is_after_removal(header)

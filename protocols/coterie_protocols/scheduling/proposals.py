@@ -23,6 +23,7 @@ from coterie_protocols.clock.decisions import (
 )
 from coterie_protocols.clock.op_limits import OP_BYTES_MAX, truncate_reason
 from coterie_protocols.encoding import encode
+from coterie_protocols.scheduling.deployment_order import is_later_state, list_ref_groups
 from coterie_protocols.scheduling.leases import OBSERVER_LEASE_FACTOR
 from coterie_protocols.scheduling.run import Run
 from coterie_protocols.scheduling.run_decisions import NOT_RETRIED
@@ -72,6 +73,9 @@ class Proposals:
     def _build_seal(self, run: Run) -> Seal | list[Discard] | None:
         state = self.scheduler.state
         authority = state.authority
+        is_abandoned = state.get_confirmation(run) == "unobserved" and run.get_cancel_op(authority) is not None
+        if self.scheduler.confirmations.is_unconfirmed(run) and not is_abandoned:
+            return None  # it can still turn out to be a duplicate
         if run.invalidation and run.origin is not None and run.origin.trigger_key is not None:
             winner = state.get_run_for_trigger(run.origin.trigger_key)
             if winner is not None and winner.awaits_seal(authority):
@@ -97,6 +101,8 @@ class Proposals:
         scheduler, task = self.scheduler, view.spec.id
         authority, lease = scheduler.state.authority, scheduler.leases.get((run.id, task))
         is_holder_offline = claim.author != scheduler.me and not scheduler.presence.is_alive(claim.author)
+        if scheduler.confirmations.is_unconfirmed(run):
+            return None
         if view.status is not None or is_holder_offline or (lease is not None and lease.expired):
             return None
         if scheduler.claimer.results.get((run.id, task)) is not None or not run.has_settled_needs(task, authority):
@@ -109,18 +115,23 @@ class Proposals:
         enclosing = run.get_enclosing_groups(view.spec)
         named = [*enclosing, *([view.spec.group.name] if view.spec.group else [])]
         groups = tuple(dict.fromkeys(named)) if run.sequence == COTERIE_SEQUENCE else ()
-        for group in groups:
+        ref_groups = list_ref_groups(run, view.spec, groups) if run.sequence == COTERIE_SEQUENCE else ()
+        for group in (*groups, *ref_groups):
             grants = [grant for _, grant in scheduler.state.find_current_grants(group)]
             # The group of a workflow excludes other runs, but not the workflow's own jobs.
-            if not all((grant.run == run.id and group in enclosing) or self._has_ended(grant, now) for grant in grants):
+            is_shared = group in enclosing or group in ref_groups
+            if not all((grant.run == run.id and is_shared) or self._has_ended(grant, now) for grant in grants):
                 return None
-            newer = next((item for item in grants if self._supersedes(item, run)), None)
+            if group in ref_groups and scheduler.state.is_partial and grants:
+                return None  # the positions of their runs may be unknown
+            newer = next((item for item in grants if self._supersedes(item, run, group in ref_groups)), None)
             if newer is not None:
-                reason = f"run {newer.run} is newer and has already started {newer.task} in concurrency group {group}"
+                place = f"in concurrency group {group}" if group in groups else "for a later commit"
+                reason = f"run {newer.run} is newer and has already started {newer.task} {place}"
                 return Abort(run.id, task, Ending("cancelled", truncate_reason(reason), get_event_prefix(claim.cid)))
         outcomes = self._collect_outcomes(run, [*ancestors, task])
         lease_ms = min(LEASE_MS_MAX, max(1, round(1000 * scheduler.settings.lease_s)))
-        return _shrink_to_fit(Grant(run.id, task, claim.cid, outcomes, groups, submit.order, lease_ms))
+        return _shrink_to_fit(Grant(run.id, task, claim.cid, outcomes, (*groups, *ref_groups), submit.order, lease_ms))
 
     def _find_determining_tasks(self, run: Run, task: str) -> list[str]:
         """Return the tasks on which a task's inputs depend: its ancestors, and those that won an artifact from them."""
@@ -133,9 +144,15 @@ class Proposals:
                 tasks += added
         return tasks
 
-    def _supersedes(self, grant: Grant, run: Run) -> bool:
+    def _supersedes(self, grant: Grant, run: Run, is_ref_group: bool) -> bool:
+        """Compare two runs by the states of their ref, and otherwise by their times of submission."""
         assert run.submission is not None, "only submitted runs have tasks"
-        return (grant.order, grant.run) > (run.submission.op.order, run.id) and self.scheduler.state.was_used(grant)
+        other = self.scheduler.state.run(grant.run)
+        if other is not None and (is_ref_group or is_later_state(run, other)):
+            is_newer = is_later_state(other, run)
+        else:
+            is_newer = (grant.order, grant.run) > (run.submission.op.order, run.id)
+        return is_newer and self.scheduler.state.was_used(grant)
 
     def _has_ended(self, earlier: Grant, now: float) -> bool:
         """Return whether a granted task has stopped. After an abort, its holder's lease must have run out."""

@@ -20,6 +20,8 @@ PROBLEMS: Final = "problems"
 """The subject of the topic in which a repository's poller lists its problems."""
 REPORT_PROBLEMS: Final = "report-problems"
 """The subject of the topic in which each member says why it cannot report statuses, keyed by its peer ID."""
+CURSORS: Final = "cursors"
+"""The subject of the topic with the cursors of an added repository."""
 NOTE_CHARS_MAX: Final = 256
 _ID_CHARS: Final = 16
 
@@ -72,6 +74,11 @@ class Repository:
         """Whether members take turns in polling it. Each machine that watches a clone has its own record."""
         return self.mode != "watched"
 
+    @property
+    def cursor_topic(self) -> str:
+        """The topic of its cursors and transitions. That of a discovered repository changes with its name."""
+        return build_discovery_topic(self.name) if self.mode == "discovered" else build_topic(self.id, CURSORS)
+
     def build_provenance(self) -> Provenance:
         """Return the provenance of a run whose commit no poller has vouched for."""
         return Provenance(self.id, self.host_type, self.url, self.server_url, self.api_url, self.mode == "added")
@@ -85,6 +92,11 @@ def derive_repository_id(*identity: str) -> str:
 def build_topic(repository_id: str, subject: str = "record") -> str:
     """Return the topic of a repository's record, or of other state that only authorized pollers can write."""
     return f"{TOPIC_PREFIX}{repository_id}/{subject}"
+
+
+def build_discovery_topic(hosted_name: str) -> str:
+    """Return the topic under which members of every release keep a discovered repository's cursors."""
+    return f"repository {hosted_name}"[:NOTE_CHARS_MAX]
 
 
 def is_repository_note(op: Op) -> bool:

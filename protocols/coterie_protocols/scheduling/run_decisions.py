@@ -14,7 +14,6 @@ from coterie_protocols.clock.decisions import (
     Result,
     RunValue,
     Seal,
-    VoterChange,
     compute_task_key,
     get_event_prefix,
 )
@@ -151,7 +150,7 @@ def resolve_decisions(valid: Iterable[DecisionRecord], events: RunEvents, author
 
     for record in sorted(valid, key=get_precedence):
         value = record.op.value
-        assert not isinstance(value, VoterChange), "a change of voters belongs to no run"
+        assert isinstance(value, RunValue), "other values belong to no run"
         if decisions.last is None or record.op.slot > decisions.last.op.slot:
             decisions.last = record
         decisions.has_grants |= isinstance(value, Grant)

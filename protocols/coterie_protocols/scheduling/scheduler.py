@@ -7,7 +7,7 @@ A claim stays valid while its holder sends heartbeats. The holder's own lease ex
 without synchronized clocks. The result of a task is determined by the replicated state, not by the scheduler.
 """
 
-from collections.abc import Iterable, Iterator
+from collections.abc import Callable, Iterable, Iterator
 from collections.abc import Set as AbstractSet
 from dataclasses import dataclass, field, replace
 
@@ -21,6 +21,7 @@ from coterie_protocols.scheduling.approval import must_evaluate_condition
 from coterie_protocols.scheduling.candidates import Candidates
 from coterie_protocols.scheduling.claim_acks import ClaimAcknowledger
 from coterie_protocols.scheduling.claimer import Claimer
+from coterie_protocols.scheduling.confirmations import WAIT_REASON, ConfirmationGate
 from coterie_protocols.scheduling.group_watcher import GroupWatcher
 from coterie_protocols.scheduling.held_claims import HeldClaims
 from coterie_protocols.scheduling.leases import Leases
@@ -43,12 +44,14 @@ class Scheduler:
     settings: SchedulerSettings
     state: State
     presence: Presence
+    can_confirm: Callable[[PeerId], bool]
     name: str = ""
     candidates: Candidates = field(init=False)
     group_watcher: GroupWatcher = field(init=False)
     held: HeldClaims = field(init=False)
     leases: Leases = field(init=False)
     quorum: Quorum = field(init=False)
+    confirmations: ConfirmationGate = field(init=False)
     router: Router = field(init=False)
     acknowledger: ClaimAcknowledger = field(init=False)
     member_limits: MemberLimits = field(init=False)
@@ -61,9 +64,10 @@ class Scheduler:
         self.candidates = Candidates(self.me, self.settings, self.state, self.presence)
         self.leases = Leases(self.settings.lease_s)
         self.quorum = Quorum(self.me, self.state, self.presence)
+        self.confirmations = ConfirmationGate(self.quorum, self.can_confirm)
         self.router = Router(self.presence)
         self.acknowledger = ClaimAcknowledger(self.leases, self.router)
-        self.group_watcher = GroupWatcher(self.me, self.state, self.presence)
+        self.group_watcher = GroupWatcher(self.me, self.state, self.presence, self.confirmations)
         self.member_limits = MemberLimits(self.me, self.settings.member_queued, self.settings.member_running)
         self.open_tasks = OpenTasks(self.member_limits)
         results = PredeterminedResults(self.state, self.get_name)
@@ -85,7 +89,10 @@ class Scheduler:
     def consider(self, touched: Iterable[Touched], now: float) -> tuple[list[Op], list[Effect]]:
         """Examine the tasks that may have changed. Return the ops to write and the effects that start or stop tasks."""
         effects: list[Effect] = []
-        affected = self._find_affected_tasks(touched, effects)
+        overdue = [(id, None) for id in self.confirmations.take_overdue(now)]
+        affected = self._find_affected_tasks([*touched, *overdue], effects)
+        for run in {run.id: run for run, _ in affected.values()}.values():
+            self.confirmations.watch(run, now)
         groups = sorted({name for run, _ in affected.values() for name in run.groups})
         for run in self.group_watcher.find_affected_runs(groups):
             affected |= {(run.id, task): (run, task) for task in run.specs}
@@ -112,6 +119,7 @@ class Scheduler:
 
     def _drop_run(self, id: RunId, effects: list[Effect]) -> None:
         """Stop tracking a run whose submission is unknown, unauthorized or pruned."""
+        self.confirmations.forget(id)
         self._drop_tasks(
             {key for key in self._iterate_tracked_tasks() if key[0] == id}, "the run is no longer valid", effects
         )
@@ -151,7 +159,7 @@ class Scheduler:
         claim = view.state.claim if view.state.phase == "claimed" else None
         wait_reason = self.state.groups.get_wait_reason(run, view.spec, self.state.authority) if run.groups else ""
         if not wait_reason and view.status is None and (view.ready or claim is not None):
-            wait_reason = self.quorum.get_wait_reason(run, task)
+            wait_reason = WAIT_REASON if self.confirmations.holds(run, task) else self.quorum.get_wait_reason(run, task)
         if view.status is not None:
             self.claimer.drop_task(key, run)
             self._handle_finished(key, run, claim, now, ops)
@@ -278,7 +286,7 @@ class Scheduler:
     def deadline(self) -> float:
         """Return the time at which `decide` next has work to do, or infinity if only new events can create work."""
         expiries = [lease.expires_at for lease in self.leases.get_active()]
-        return min(*self.held.get_deadlines(), *expiries, self.claimer.get_next_due(), float("inf"))
+        return min(*self.held.get_deadlines(), *expiries, self.claimer.get_next_due(), self.confirmations.deadline())
 
     # -- heartbeats and task completion ---------------------------------------------------------------------------
 

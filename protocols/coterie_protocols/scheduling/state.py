@@ -5,9 +5,9 @@ evaluated lazily against the current authority, so a late membership change need
 """
 
 import hashlib
-from collections.abc import Mapping, Sequence
+from collections.abc import Iterable, Mapping, Sequence
 from collections.abc import Set as AbstractSet
-from typing import assert_never
+from typing import Final, assert_never
 
 from coterie_protocols.clock.clock import Clock
 from coterie_protocols.clock.decisions import Abort, Decision, Discard, Grant, SetVoters
@@ -41,6 +41,7 @@ from coterie_protocols.clock.ops import (
     get_entry_prefix,
     get_referenced_blobs,
 )
+from coterie_protocols.clock.transitions import Observe, TransitionRef
 from coterie_protocols.consensus.certificates import DecisionRecord
 from coterie_protocols.consensus.sequence import CoterieSequence, Epoch
 from coterie_protocols.encoding import Cid, Value, encode
@@ -48,6 +49,7 @@ from coterie_protocols.identity import PeerId
 from coterie_protocols.membership.authority import Authority, find_changed_permissions, resolve_authority
 from coterie_protocols.membership.entries import AuthorityOp, Member, build_rules_op, extract_authority_ops
 from coterie_protocols.scheduling.caches import CacheIndex
+from coterie_protocols.scheduling.chains import ChainIndex, TransitionState
 from coterie_protocols.scheduling.checkpoints import CheckpointIndex
 from coterie_protocols.scheduling.first_seen import FirstSeenTracker
 from coterie_protocols.scheduling.groups import ConcurrencyGroups
@@ -61,6 +63,12 @@ from coterie_protocols.scheduling.trigger_dedup import TriggerDeduplicator
 
 Touched = tuple[RunId, str | None]
 """A run and one of its tasks that an event may have changed. A task of None means the whole run."""
+_WORST_FIRST: Final[tuple[TransitionState, ...]] = ("lost", "unobserved", "pending")
+
+
+def _get_awaited(run: Run) -> tuple[TransitionRef, ...]:
+    order = run.submission.op.forge_order if run.submission else None
+    return order.awaited if order else ()
 
 
 class State:
@@ -90,6 +98,7 @@ class State:
         self._first_seen = FirstSeenTracker(clock)
         self._checkpoints = CheckpointIndex(clock)
         self.sequence = CoterieSequence()
+        self.chains = ChainIndex(self.sequence)
         self._uncertified: set[RunId] = set()  # runs with a decision by voters that are not known yet
         self.abort_count = 0
         """The number of aborts that have been applied."""
@@ -133,19 +142,24 @@ class State:
 
     def _apply_to_sequence(self, event: Event) -> set[Touched]:
         """Apply the ops about voters and the coterie's sequence. They stay effective below the horizon."""
-        ops = [op for op in event.ops if isinstance(op, Decision | SetVoters)]
+        ops = [op for op in event.ops if isinstance(op, Decision | SetVoters | Observe)]
         if not ops:
             return set()
-        epochs = self.sequence.get_epochs(self.authority)
+        epochs, chains = self.sequence.get_epochs(self.authority), set[str]()
         for op in ops:
+            if isinstance(op, Observe):
+                chains |= self.chains.add_observation(event.header, op)
+                continue
             if isinstance(op, SetVoters):
                 self.sequence.add_choice(event.header, op)
                 continue
-            self.sequence.add_decision(DecisionRecord(event.header, op))
+            record = DecisionRecord(event.header, op)
+            self.sequence.add_decision(record)
+            chains |= self.chains.add_decision(record)
             self.abort_count += isinstance(op.value, Abort) and self.authority.had_role(event.header, "work")
             if op.run is not None and all(epoch.position != op.epoch for epoch in epochs):
                 self._uncertified.add(op.run)
-        touched = self._reevaluate_decisions(epochs)
+        touched = self._reevaluate_decisions(epochs) | self._touch_waiting_runs(chains)
         return touched | self._propagate_changes({id for id, _ in touched})
 
     def _reevaluate_decisions(self, previous: Sequence[Epoch]) -> set[Touched]:
@@ -158,7 +172,23 @@ class State:
         runs = [run for run in candidates if run is not None and run.sequence is not None]
         for run in runs:
             run.clear_derived()
-        return {(run.id, None) for run in runs}
+        return {(run.id, None) for run in runs} | self._touch_waiting_runs(self.chains.reconsider())
+
+    def _touch_waiting_runs(self, chains: Iterable[str]) -> set[Touched]:
+        def is_waiting(id: RunId) -> bool:
+            return id in self._runs and self._runs[id].awaits_seal(self.authority)
+
+        return {(id, None) for id in self.chains.find_waiting_runs(chains, is_waiting)}
+
+    def get_confirmation(self, run: Run) -> TransitionState:
+        """Return the worst state of the transitions that a run names. A run that the voters have acted on counts."""
+        if not run.awaits_seal(self.authority) or not (awaited := _get_awaited(run)):
+            return "confirmed"
+        states = {self.chains.get_state(ref, self.authority) for ref in awaited}
+        worst: TransitionState = next((state for state in _WORST_FIRST if state in states), "confirmed")
+        if worst == "lost" and self.is_partial:  # its confirmation may be among the missing events
+            worst = "unobserved"
+        return "confirmed" if run.get_decisions(self.authority).has_grants else worst
 
     def find_current_grants(self, group: str) -> list[tuple[Header, Grant]]:
         """Return the grants that constrain the next grant in a concurrency group, newest first.
@@ -186,7 +216,9 @@ class State:
     def _get_sequence_events(self) -> set[Cid]:
         grants = (item for group in self.sequence.groups for item in self.find_current_grants(group))
         used = {header.cid for header, grant in grants if self.was_used(grant)}
-        return used | self.sequence.get_permanent_events(self.authority)
+        unsealed = (run for run in self._runs.values() if run.awaits_seal(self.authority))
+        chains = self.chains.get_retained_events((ref for run in unsealed for ref in _get_awaited(run)), self.authority)
+        return used | chains | self.sequence.get_permanent_events(self.authority)
 
     def _apply_below_horizon(self, event: Event) -> set[Touched]:
         """Apply the ops of an event below the horizon that remain effective."""
@@ -219,7 +251,8 @@ class State:
         """Prune the runs below a checkpoint's horizon, and return the remaining runs that pruning may have changed."""
         self._clock.apply_checkpoint(checkpoint)
         horizon, decisions = self._clock.horizon, self._get_sequence_events()
-        self.sequence.prune(lambda header: header.cid in decisions or not horizon.covers(header))
+        for index in (self.sequence, self.chains):
+            index.prune(lambda header: header.cid in decisions or not horizon.covers(header))
         pruned = {
             run.id for run in self._runs.values() if run.is_below(horizon) and run.id not in horizon.retained_runs
         }
@@ -304,7 +337,7 @@ class State:
             run.id for run in runs if run.expand_deferred_tasks(self.authority) or run.cancels
         }  # a cancel may depend on whether a task has started
         for run in runs:
-            changed |= self._triggers.update_winner(run, self.authority, self._clock.horizon)
+            changed |= self._triggers.update_winner(run, self.authority, self._clock.horizon, self.get_confirmation)
         for id in changed.union(run.id for run in runs):
             self.groups.watch(self._runs[id])
         return {(id, None) for id in changed}
@@ -324,7 +357,8 @@ class State:
             runs = [run for run in runs if run.is_affected_by(changed)]
         for run in runs:
             run.clear_derived()
-        return {(run.id, None) for run in runs} | self._reevaluate_decisions(epochs)
+        waiting = self._touch_waiting_runs(self.chains.reconsider())
+        return {(run.id, None) for run in runs} | self._reevaluate_decisions(epochs) | waiting
 
     def unload_ended(self, *, saved: bool = False) -> None:
         """Evict the records of finished runs whose events are stored. `saved` means that all events are stored."""
@@ -350,7 +384,7 @@ class State:
         match op:
             case Genesis() | Join() | Rules() | Remove() | SetRoles() | SetSuccessor() | RecoveryKey() | Unknown():
                 return set()
-            case SetVoters():
+            case SetVoters() | Observe():
                 return set()
             case Decision():
                 if op.run is None:
@@ -371,6 +405,7 @@ class State:
                 run.apply(header, index, op, self._clock)
                 self._permissions.automatic_cancels.add_submission(run.id, header, op)
                 self._triggers.add_run(run)
+                self.chains.add_run(run.id, _get_awaited(run))
                 if op.order > self.greatest_order and self.authority.had_role(header, "submit"):
                     self.greatest_order = op.order
                 self._first_seen.add_run(header, run)

@@ -5,15 +5,20 @@ beats an unfinished one, so that completed work is not repeated. Ties go to the 
 remaining tasks of the other runs are cancelled.
 
 Quorum decisions come first: a run with a granted task wins, and a final run keeps the role with which it was sealed.
+Among the runs that name transitions, only the voters choose (see `chains`).
 """
 
-from collections.abc import Iterable
+from collections.abc import Callable, Iterable
 from collections.abc import Set as AbstractSet
+from typing import Final
 
 from coterie_protocols.clock.horizon import Horizon
 from coterie_protocols.clock.ops import RunId, TriggerKey
 from coterie_protocols.membership.authority import Authority
+from coterie_protocols.scheduling.chains import TransitionState
 from coterie_protocols.scheduling.run import Run
+
+LOST_REASON: Final = "another member recorded this event, or a later one, first"
 
 
 class TriggerDeduplicator:
@@ -57,7 +62,9 @@ class TriggerDeduplicator:
         }
         return {run.id for runs in remaining.values() for run in runs}
 
-    def update_winner(self, run: Run, authority: Authority, horizon: Horizon) -> set[RunId]:
+    def update_winner(
+        self, run: Run, authority: Authority, horizon: Horizon, get_confirmation: Callable[[Run], TransitionState]
+    ) -> set[RunId]:
         """Pick the winner for the trigger key of `run` again, and return the runs whose validity changed.
 
         An unfinished run is invalidated if it was submitted before the time of the horizon and is not retained, because
@@ -65,31 +72,38 @@ class TriggerDeduplicator:
         """
         trigger_key = _get_trigger_key(run)
         competitors = () if trigger_key is None else self._runs.get(trigger_key, ())
-        if len(competitors) < 2 and not any(
+        lost = [competitor for competitor in competitors if get_confirmation(competitor) == "lost"]
+        is_contested = len(competitors) > 1 or bool(lost)
+        if not is_contested and not any(
             competitor.invalidation or _is_late(competitor, horizon) or _is_sealed_duplicate(competitor, authority)
             for competitor in competitors
         ):
             return set()
-        authorized = [competitor for competitor in competitors if competitor.is_valid(authority)]
+        authorized = [item for item in competitors if item.is_valid(authority) and item not in lost]
         winner = min(authorized, key=lambda competitor: _get_precedence(competitor, authority), default=None)
         is_late = winner is not None and _is_late(winner, horizon) and not winner.is_complete(authority)
+        duplicate_reason = LOST_REASON if winner is None else f"run {winner.id} was started for the same trigger"
         changed: set[RunId] = set()
         for competitor in competitors:
-            is_unaffected = (competitor is winner and not is_late) or competitor not in authorized
-            duplicate_reason = "" if winner is None else f"run {winner.id} was started for the same trigger"
-            reason = (
-                ""
-                if is_unaffected
-                else "its trigger is older than the retained history"
-                if is_late
-                else duplicate_reason
-            )
             if (seal := competitor.get_decisions(authority).seal) is not None:
                 reason = seal.invalidation
+            elif competitor in lost:
+                reason = duplicate_reason
+            elif winner is None or competitor not in authorized:
+                reason = ""
+            elif is_late:
+                reason = "its trigger is older than the retained history"
+            else:
+                is_left_to_voters = _has_forge_order(competitor) and _has_forge_order(winner)
+                reason = "" if competitor is winner or is_left_to_voters else duplicate_reason
             if competitor.invalidation != reason:
                 competitor.invalidation = reason
                 changed.add(competitor.id)
         return changed
+
+
+def _has_forge_order(run: Run) -> bool:
+    return run.submission is not None and run.submission.op.forge_order is not None
 
 
 def _is_late(run: Run, horizon: Horizon) -> bool:

@@ -61,6 +61,6 @@ async def test_all_unrecorded_pushes_of_a_sync_share_one_deadline(
 
 async def test_a_webhook_names_the_pusher_of_its_own_commit_only(finder: PusherFinder) -> None:
     delivery = {"ref": MAIN, "after": "c" * 40, "head_commit": {"id": GOOD}, "sender": {"login": "erin"}}
-    finder.logins |= read_webhook_pushers(delivery)
+    finder.logins |= {update: push.login for update, push in read_webhook_pushers(delivery).items()}
     assert (await finder.find(MAIN, BAD, GOOD), finder.api.requests) == ("erin", 0)
     assert await finder.find(MAIN, GOOD, BAD) == "bob"

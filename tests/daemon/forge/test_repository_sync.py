@@ -42,7 +42,12 @@ class SyncHarness(RepositoryHarness):
         record = REPOSITORY.build_record("discovered")
         cursors = build_cursors(self.peer, record.name)
         subscription = Subscription(
-            record, (record.name,), lambda _: open_repository(self.work.directory), cursors, allow=self.allow
+            record,
+            (record.name,),
+            lambda _: open_repository(self.work.directory),
+            cursors,
+            allow=self.allow,
+            requires_tags=True,
         )
         assert not (await self.service.sync.sync(subscription, is_leader=is_leader)).problem
 

@@ -247,9 +247,8 @@ def plan_submission(
     authority = derive_authority(
         request.event, request.payload, request.git, run_values.rules, withheld=run_values.denied
     )
-    names = get_repository_name(request.git), *request.git.former_names.split()
-    number = 1 + sum(replica.runs.get_next_number(name, request.file) - 1 for name in names)
-    request = replace(request, git=RunMetadata(run_number=str(number)) | request.git)
+    if not request.git.run_number:
+        request = replace(request, git=RunMetadata(run_number=str(get_next_run_number(request, replica))) | request.git)
     with pause_gc():
         options = _build_options(request, replica, skips_other_platforms)
         submission = _build_submission(request, run_values, options, allow_inputs=trigger_key is not None)
@@ -272,6 +271,12 @@ def plan_submission(
     )
     op = attach_facts(mark_protected_tasks(op, submission, run_values.rules), submission)
     return attach_large_inputs(op, submission, blobs, replica)
+
+
+def get_next_run_number(request: SubmitRequest, replica: Replica) -> int:
+    """Return the number of a workflow's next run, counting those under the repository's former names."""
+    names = get_repository_name(request.git), *request.git.former_names.split()
+    return 1 + sum(replica.runs.get_next_number(name, request.file) - 1 for name in names)
 
 
 def _build_options(request: SubmitRequest, replica: Replica, skips_by_default: bool | None) -> RunOptions:

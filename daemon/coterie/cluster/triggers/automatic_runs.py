@@ -8,6 +8,7 @@ import structlog
 from coterie.peer.blob_fetcher import BlobFetcher
 from coterie.peer.peer import Peer
 from coterie_protocols.clock.ops import RunId, Submit, get_referenced_blobs
+from coterie_protocols.clock.transitions import build_transition, derive_chain_id
 from coterie_protocols.effects import StartWorkflow
 from coterie_protocols.encoding import Cid
 from coterie_protocols.errors import BadMessage, UserError
@@ -28,11 +29,45 @@ class AutomaticSubmitter:
     peer: Peer
     copy_blobs: Callable[[Sequence[Cid]], Awaitable[None]]
 
+    async def copy_blobs_of(self, runs: Sequence[Submit]) -> None:
+        for op in runs:
+            await self.copy_blobs(get_referenced_blobs(op))
+
     async def submit(self, op: Submit) -> RunId:
-        """Return the run of the op's trigger key, submitting it if there is none. Raise UserError if it is refused."""
-        await self.copy_blobs(get_referenced_blobs(op))
-        existing = self.peer.replica.runs.find_by_trigger(op.trigger_key) if op.trigger_key else None
-        return existing.id if existing else await self.peer.submit(op)  # another member may have been faster
+        """Return the run of the op's trigger key, submitting it if there is none. Raise UserError if it is refused.
+
+        The voters choose among the runs that several pollers submit for one trigger of a repository.
+        """
+        await self.copy_blobs_of((op,))
+        replica, key = self.peer.replica, op.trigger_key
+        if key is not None and (existing := replica.runs.find_by_trigger(key)) is not None:
+            return existing.id  # another member was faster
+        topic = find_cursor_topic(replica, op)
+        if key is None or op.forge_order is None or topic is None:
+            return await self.peer.submit(op)
+        subject = derive_chain_id(key.workflow, key.key)
+        head = next(replica.transitions.iterate_history(topic, subject), None)
+        transition = build_transition(topic, subject, head, {}, replica.me, self.peer.now().wall_ms)
+        order = replace(op.forge_order, awaited=(*op.forge_order.awaited, transition.ref))
+        run = await self.peer.observe((transition,), (replace(op, forge_order=order),))
+        assert run is not None, "a submitted run has an ID"
+        return run
+
+
+def find_cursor_topic(replica: Replica, op: Submit) -> str | None:
+    """Return the topic of the transitions of a run's repository, or None if the run cannot have any."""
+    provenance = op.facts.provenance if op.facts else None
+    if provenance is None or not provenance.is_fetched or not replica.transitions.is_enabled:
+        return None
+    repository = replica.coterie.repositories.get(provenance.repository_id)
+    is_poller = replica.coterie.repositories.is_poller(replica.me)
+    return repository.cursor_topic if repository and repository.is_shared and is_poller else None
+
+
+def place_at_commit(replica: Replica, op: Submit, ref: str, commit: str) -> Submit:
+    """Give a scheduled or dispatched run the place of its commit in the history of its ref."""
+    topic = find_cursor_topic(replica, op)
+    return op if topic is None else replace(op, forge_order=replica.transitions.locate_commit(topic, ref, commit))
 
 
 @dataclass(frozen=True, slots=True)

@@ -11,6 +11,7 @@ from coterie.cluster.requests import SubmitRequest
 from coterie.cluster.runs.submission import apply_event_context, plan_submission
 from coterie.cluster.secrets.run_values import OwnValues, RunValues, resolve_run_values
 from coterie.cluster.secrets.shared_store import SharedStore
+from coterie.cluster.triggers.automatic_runs import place_at_commit
 from coterie.cluster.triggers.listeners import Listener, ListenerCache
 from coterie.cluster.triggers.workflow_runs import build_workflow_run_event
 from coterie.ports.blobs import Blobs
@@ -65,7 +66,7 @@ class WorkflowLauncher:
         is_fetched = replica.coterie.repositories.is_poller(start.author)
         request = build_request(workflow, start.event, payload, workflow.inputs, is_fetched=is_fetched)
         run_values = reseal_values(workflow, request, start.author, self._key, replica)
-        return plan_submission(
+        op = plan_submission(
             request,
             start.register.source,
             self._blobs,
@@ -74,6 +75,10 @@ class WorkflowLauncher:
             start.trigger_key,
             self.skips_other_platforms,
         )
+        upstream = None if start.event == SCHEDULE else replica.runs.get(RunId(start.subject))
+        if upstream is not None:
+            return replace(op, forge_order=replica.transitions.locate_run(upstream))
+        return place_at_commit(replica, op, request.git.ref, request.git.sha)
 
     def _build_payload(self, start: StartWorkflow, listener: Listener, replica: Replica) -> Mapping[str, Json] | None:
         """Return the event's payload, or None if the event belongs to another repository."""

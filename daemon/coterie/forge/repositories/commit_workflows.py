@@ -1,7 +1,8 @@
 """Starts the workflows that an event triggers, and registers the default branch's workflows."""
 
 import secrets
-from collections.abc import Mapping
+from collections import Counter
+from collections.abc import Iterable, Mapping
 from dataclasses import dataclass, field, replace
 from functools import lru_cache
 from pathlib import Path
@@ -11,6 +12,7 @@ import structlog
 import trio
 
 from coterie.cluster.requests import SubmitRequest
+from coterie.cluster.runs.submission import get_next_run_number
 from coterie.cluster.triggers.automatic_runs import AutomaticSubmitter
 from coterie.cluster.triggers.registry import WorkflowRegistry
 from coterie.forge.repositories.commit_files import pack_commit, read_workflow_files
@@ -24,10 +26,11 @@ from coterie.peer.peer import Peer
 from coterie.ports.blobs import Blobs
 from coterie.source.git.repository_names import build_repository_facts
 from coterie.system.disk import DiskFailed
-from coterie_protocols.clock.ops import RunId, TriggerKey
+from coterie_protocols.clock.ops import Submit, TriggerKey
 from coterie_protocols.clock.provenance import Provenance
 from coterie_protocols.encoding import Cid
 from coterie_protocols.errors import NotAllowed, TryLater, UserError
+from coterie_protocols.replica.local_requests import require_recordable
 from coterie_protocols.scheduling.repositories import Repository
 from coterie_protocols.workflow.model import Json, Trigger
 from coterie_protocols.workflow.plan import parse_triggers
@@ -106,38 +109,51 @@ class CommitWorkflows:
                 log.info("workflow filtered out", workflow=path, ref=event.ref, reason=decision.reason)
         return paths
 
-    async def handle(self, event: RepositoryEvent) -> None:
-        """Start the workflows that an event triggers. One that cannot start becomes a failed run.
+    async def build_runs(self, events: Iterable[RepositoryEvent]) -> list[Submit]:
+        """Return the runs that the events of one change start. A workflow that cannot start becomes a failed run.
 
-        Raise UserError if the event has to be retried.
+        Raise UserError if the change has to be retried.
         """
-        for path in await self.select(event):
-            try:
-                await self.start(path, event)
-            except (*TRANSIENT_ERRORS, NotAllowed):
-                raise
-            except UserError as error:
-                log.warning("invalid workflow", workflow=path, ref=event.ref, reason=error.message)
-                text = build_failing_workflow(path, self._files[event.commit][path], event.name, error)
-                await self._submit(self.build_request(path, {path: text}, event), None, event)
+        runs, earlier = list[Submit](), Counter[str]()
+        for event in events:
+            for path in await self.select(event):
+                if self._has_run(path, event):
+                    continue
+                try:
+                    runs.append(await self.build_run(path, event, earlier[path]))
+                except (*TRANSIENT_ERRORS, NotAllowed):
+                    raise
+                except UserError as error:
+                    log.warning("invalid workflow", workflow=path, ref=event.ref, reason=error.message)
+                    text = build_failing_workflow(path, self._files[event.commit][path], event.name, error)
+                    runs.append(await self._plan(self.build_request(path, {path: text}, event), None, event))
+                earlier[path] += 1
+        return runs
 
-    async def start(self, path: str, event: RepositoryEvent) -> RunId:
-        """Start one workflow unless the event has already started it. Raise UserError on failure."""
+    async def build_run(self, path: str, event: RepositoryEvent, earlier: int = 0) -> Submit:
+        """Plan one workflow, of which `earlier` runs are planned but not submitted. Raise UserError on failure."""
         files = await self.read_files(event.commit)
         if isinstance(error := _parse(path, files[path]), UserError):
             raise error.with_traceback(None)
-        source = await self._archive_commit(event.commit, event.ref)
-        return await self._submit(self.build_request(path, files, event), source, event)
+        source, request = await self._archive_commit(event.commit, event.ref), self.build_request(path, files, event)
+        if earlier:
+            number = get_next_run_number(request, self.starter.peer.replica) + earlier
+            request = replace(request, git=request.git | RunMetadata(run_number=str(number)))
+        return await self._plan(request, source, event)
 
-    async def _submit(self, request: SubmitRequest, source: Cid | None, event: RepositoryEvent) -> RunId:
+    async def _plan(self, request: SubmitRequest, source: Cid | None, event: RepositoryEvent) -> Submit:
         trigger_key = self._build_trigger_key(request.file, event)
-        if (existing := self.starter.peer.replica.runs.find_by_trigger(trigger_key)) is not None:
-            return existing.id
         op = await self.starter.registry.submitter.build_op(request, source, trigger_key, self.build_provenance(event))
-        return await self.starter.automatic.submit(op)
+        require_recordable(op)
+        return op
+
+    def _has_run(self, path: str, event: RepositoryEvent) -> bool:
+        """Return whether a poller that records no transitions has started a workflow for this event."""
+        run = self.starter.peer.replica.runs.find_by_trigger(self._build_trigger_key(path, event))
+        return run is not None and run.submission is not None and run.submission.op.forge_order is None
 
     def _build_trigger_key(self, path: str, event: RepositoryEvent) -> TriggerKey:
-        """Return the key that makes an event run once, however often and by whomever it is handled.
+        """Return the key that makes an event run once even without transitions.
 
         The same event can happen twice, as with a force push back to an earlier commit. A run that predates the
         previous sync belongs to the earlier occurrence. Each machine that watches a clone has its own cursors and may

@@ -5,27 +5,75 @@ has been applied. Commits that already exist when a pattern is first applied tri
 requests and releases have their own keys.
 """
 
-from collections.abc import Collection, Iterable, Mapping
-from dataclasses import dataclass
+from collections.abc import Callable, Collection, Iterable, Iterator, Mapping, Sequence
+from dataclasses import dataclass, replace
 from typing import Final, Protocol
 
 from coterie.cluster.repository_records import read_notes, update_notes
 from coterie.forge.repositories.pushes import Refs
 from coterie.peer.peer import Peer
+from coterie_protocols.clock.ops import NOTES_MAX, Note, Submit
+from coterie_protocols.clock.transitions import (
+    CURSORS_MAX,
+    TRANSITIONS_BYTES_MAX,
+    TRANSITIONS_PER_OP_MAX,
+    Transition,
+    build_transition,
+    measure_transition,
+)
 from coterie_protocols.policy import allows_discovered_workflows
 from coterie_protocols.scheduling.repositories import NOTE_CHARS_MAX
 
 ALL_REFS: Final = ("*@*",)
 """The `allow` patterns that match every ref."""
 SYNCED_KEY: Final = "synced"
-"""The key of the Lamport time at which the cursors were last saved. Older runs belong to earlier events."""
+"""The key of the Lamport time at which cursors were last saved without a transition. Older runs belong to earlier
+events.
+"""
+PULL_PREFIX: Final = "pull/"
 _REF: Final = "refs/"
+
+State = Mapping[str, str]
+"""The cursors of one subject. It has none if it does not exist."""
+RunBuilder = Callable[[Transition], Sequence[Submit]]
+
+
+def get_subject(key: str) -> str:
+    """Return the ref, pull request, release or counter that a cursor describes."""
+    return key.rpartition("/")[0] if key.startswith(PULL_PREFIX) else key
+
+
+def group_by_subject(cursors: Mapping[str, str]) -> dict[str, dict[str, str]]:
+    """Return the state of each subject. SYNCED_KEY belongs to none."""
+    states: dict[str, dict[str, str]] = {}
+    for key, value in cursors.items():
+        if key != SYNCED_KEY:
+            states.setdefault(get_subject(key), {})[key] = value
+    return states
+
+
+@dataclass(frozen=True, slots=True)
+class CursorSnapshot:
+    """The cursors at one moment. `heads` is None unless changes are recorded as transitions."""
+
+    values: Mapping[str, str]
+    heads: Mapping[str, Transition] | None = None
+
+    @property
+    def synced(self) -> int:
+        text = self.values.get(SYNCED_KEY, "")
+        return int(text) if text.isdecimal() else 0
+
+    def get_current_head(self, subject: str) -> Transition | None:
+        """Return a subject's head, unless a poller has moved or reset the cursors without transitions since."""
+        head = (self.heads or {}).get(subject)
+        return head if head and head.cursors.get(SYNCED_KEY) == str(self.synced) else None
 
 
 class CursorStore(Protocol):
     """The cursors of one repository."""
 
-    def read(self) -> Mapping[str, str]: ...
+    def take_snapshot(self) -> CursorSnapshot: ...
 
     async def update(self, changes: Mapping[str, str]) -> None:
         """Save cursors durably. An empty value deletes its key. Raise UserError on failure."""
@@ -33,17 +81,78 @@ class CursorStore(Protocol):
 
 
 @dataclass(frozen=True, slots=True)
-class NoteCursors:
-    """Cursors in the clock, from which any member can continue."""
+class SharedCursors:
+    """Cursors in the clock, from which any member can continue.
+
+    A subject's cursors are those of its newest transition. The notes of the topic repeat them for members with an
+    older release, and are all there is while such a member exists.
+    """
 
     peer: Peer
     topic: str
 
     def read(self) -> Mapping[str, str]:
-        return read_notes(self.peer, self.topic)
+        return self.take_snapshot().values
+
+    def take_snapshot(self) -> CursorSnapshot:
+        transitions = self.peer.replica.transitions
+        notes = CursorSnapshot(read_notes(self.peer, self.topic), transitions.get_heads(self.topic))
+        heads = {subject: head for subject in notes.heads or () if (head := notes.get_current_head(subject))}
+        values = {key: value for key, value in notes.values.items() if get_subject(key) not in heads}
+        values |= {key: value for head in heads.values() for key, value in head.cursors.items() if key != SYNCED_KEY}
+        return CursorSnapshot(values, notes.heads if transitions.is_enabled else None)
 
     async def update(self, changes: Mapping[str, str]) -> None:
-        await update_notes(self.peer, self.topic, changes)
+        snapshot = self.take_snapshot()
+        if snapshot.heads is None:
+            # The notes take precedence over all transitions once SYNCED_KEY changes, so they have to be complete.
+            stale = dict.fromkeys(read_notes(self.peer, self.topic), "")
+            heads = self.peer.replica.transitions.get_heads(self.topic)
+            is_chained = any(map(replace(snapshot, heads=heads).get_current_head, heads))
+            synced = {SYNCED_KEY: str(self.peer.replica.log.lamport)} if is_chained else {}
+            await update_notes(self.peer, self.topic, {**stale, **snapshot.values, **changes, **synced})
+            return
+        old = group_by_subject(snapshot.values)
+        new = {subject: {**old.get(subject, {}), **state} for subject, state in group_by_subject(changes).items()}
+        states = {subject: {key: value for key, value in state.items() if value} for subject, state in new.items()}
+        await self.observe(snapshot, {key: state for key, state in states.items() if state != old.get(key, {})})
+
+    async def observe(
+        self, snapshot: CursorSnapshot, states: Mapping[str, State], build_runs: RunBuilder = lambda _: ()
+    ) -> None:
+        """Record the new state of each subject as a transition from its head in `snapshot`.
+
+        Raise OutdatedTransition if one of these heads has changed.
+        """
+        peer, notes = self.peer, group_by_subject(read_notes(self.peer, self.topic))
+        marker, heads = {SYNCED_KEY: str(snapshot.synced)}, snapshot.heads or {}
+        transitions = [
+            build_transition(self.topic, key, heads.get(key), {**state, **marker}, peer.replica.me, peer.now().wall_ms)
+            for key, state in states.items()
+        ]
+        for batch in _split(transitions):
+            entries = {key: "" for item in batch for key in notes.get(item.subject, ())}
+            entries |= {key: value for item in batch for key, value in states[item.subject].items()}
+            await peer.observe(batch, [op for item in batch for op in build_runs(item)], Note(self.topic, entries))
+
+    async def reset(self) -> None:
+        """Delete all cursors, and end the effect of the transitions so far. Raise UserError on failure."""
+        notes = dict.fromkeys(read_notes(self.peer, self.topic), "")
+        await update_notes(self.peer, self.topic, notes | {SYNCED_KEY: str(self.peer.replica.log.lamport)})
+
+
+def _split(transitions: Iterable[Transition]) -> Iterator[list[Transition]]:
+    """Yield lists that each fit into one event, together with a note that has all of their old and new cursors."""
+    batch, size, entries = list[Transition](), 0, 0
+    for transition in transitions:
+        weight = CURSORS_MAX if transition.subject.startswith(PULL_PREFIX) else 1
+        size, entries = size + measure_transition(transition), entries + weight
+        if batch and (size > TRANSITIONS_BYTES_MAX or entries > NOTES_MAX or len(batch) == TRANSITIONS_PER_OP_MAX):
+            yield batch
+            batch, size, entries = [], measure_transition(transition), weight
+        batch.append(transition)
+    if batch:
+        yield batch
 
 
 def mark_applied(patterns: Iterable[str]) -> dict[str, str]:

@@ -14,9 +14,10 @@ import trio
 from pydantic import BaseModel, ValidationError
 
 from coterie.cluster.repository_records import update_notes
+from coterie.cluster.triggers.automatic_runs import place_at_commit
 from coterie.forge.repositories.commit_workflows import CommitWorkflows
 from coterie.forge.repositories.events import RepositoryEvent
-from coterie.forge.repositories.pushes import BRANCH, TAG, read_refs
+from coterie.forge.repositories.pushes import BRANCH, TAG, Refs, read_refs
 from coterie.forge.repositories.repository_sync import RepositorySync, SyncState, format_with_hint
 from coterie.forge.repositories.subscription import Subscription
 from coterie.peer.blob_fetcher import BlobFetcher
@@ -122,6 +123,8 @@ class Dispatcher:
             raise NotAllowed(
                 f"{short} of {name} is not among the watched or allowed refs", "see: coterie repository list"
             )
+        if subscription.repository.is_shared and subscription.cursors.take_snapshot().values.get(ref) != refs[ref]:
+            refs = await self._catch_up(subscription, ref)
         workflows = CommitWorkflows(self.sync.starter, self.sync.track_renames(subscription), git)
         text = (await workflows.read_files(refs[ref])).get(request.path)
         if text is None or not workflows.is_enabled(text):
@@ -129,4 +132,12 @@ class Dispatcher:
         actor = self.sync.starter.peer.replica.members.get_name(member)
         requester = "" if member == self.sync.starter.peer.replica.me else member
         event = RepositoryEvent(DISPATCH, nonce, ref, refs[ref], actor, {}, inputs=request.inputs, requester=requester)
-        return await workflows.start(request.path, event)
+        op = place_at_commit(self.sync.replica, await workflows.build_run(request.path, event), ref, refs[ref])
+        return await self.sync.starter.automatic.submit(op)
+
+    async def _catch_up(self, subscription: Subscription, ref: str) -> Refs:
+        """Record the latest push to a ref, so that a dispatched run has a place in its history. Return the refs."""
+        state = await self.sync.sync(subscription, is_leader=False)
+        if ref not in state.refs or subscription.cursors.take_snapshot().values.get(ref) != state.refs[ref]:
+            raise TryLater(f"the latest push to {ref} is not recorded yet", "see: coterie repository list")
+        return state.refs

@@ -10,13 +10,12 @@ from coterie_protocols.errors import UserError
 
 @dataclass(slots=True)
 class Progress:
-    """The cursors that a sync advanced, and why it left others behind.
+    """Why a sync left changes behind.
 
     `errors` are retried at the next poll. `notices` describe pull requests that wait for a person, such as for one of
     the `approvals`.
     """
 
-    cursors: dict[str, str] = field(default_factory=dict[str, str])
     errors: list[UserError] = field(default_factory=list[UserError])
     notices: dict[str, str] = field(default_factory=dict[str, str])
     approvals: set[RunId] = field(default_factory=set[RunId])

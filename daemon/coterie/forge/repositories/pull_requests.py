@@ -19,6 +19,7 @@ from coterie.forge.repositories.activities import (
     list_pull_request_activities,
 )
 from coterie.forge.repositories.commit_workflows import CommitWorkflows
+from coterie.forge.repositories.cursors import PULL_PREFIX
 from coterie.forge.repositories.events import RepositoryEvent
 from coterie.forge.repositories.forge_queries import Document, fetch_pull_request, list_pull_requests
 from coterie.forge.repositories.fork_approvals import find_request, request_approval
@@ -27,6 +28,7 @@ from coterie.forge.repositories.merges import list_changed_paths, merge_pull_req
 from coterie.forge.repositories.progress import Progress
 from coterie.forge.repositories.pushers import PusherFinder
 from coterie.forge.repositories.pushes import BRANCH, Refs, read_commit
+from coterie.forge.repositories.recorder import ChangeRecorder
 from coterie.source.git.changes import NULL_SHA
 from coterie_protocols.errors import TryLater
 from coterie_protocols.workflow.model import Json
@@ -47,33 +49,41 @@ class PullRequestSync:
     refs: Refs
     job_pushes: JobPushes
     progress: Progress
+    recorder: ChangeRecorder
 
-    async def run(self, cursors: Mapping[str, str]) -> None:
-        """Handle every change since `cursors`. Pull requests that exist at the first sync trigger nothing yet."""
+    async def run(self) -> None:
+        """Handle every change since the cursors. Pull requests that exist at the first sync trigger nothing yet."""
+        recorder, cursors = self.recorder, self.recorder.snapshot.values
         name, states = self.workflows.repository.full_name, _parse_states(cursors)
         listed: dict[int, Document | None] = {
             int(item["number"]): item for item in await list_pull_requests(self.api, name)
         }
         for number in sorted(states.keys() - listed.keys()):
             listed[number] = await fetch_pull_request(self.api, name, number)
-        newest = int(cursors[NEWEST_KEY]) if NEWEST_KEY in cursors else None
+        newest, changes = int(cursors[NEWEST_KEY]) if NEWEST_KEY in cursors else None, dict[str, State]()
         for number, pull_request in sorted(listed.items()):
-            old = states.get(number, {})
-            if newest is not None and number > newest:
-                old = UNOPENED
-                self._save(number, {}, old)
+            subject = f"{PULL_PREFIX}{number}"
+            if newest is not None and number > newest and not recorder.is_known(subject):
+                states[number] = dict(UNOPENED)
+                await recorder.record(subject, _to_cursors(subject, UNOPENED))
             with self.progress.isolate():
-                if newest is None or pull_request is None or await self._handle(number, old, pull_request):
-                    self._save(number, old, describe_pull_request(pull_request) if pull_request else {})
+                new = describe_pull_request(pull_request) if pull_request else {}
+                if new == states.get(number, {}):
                     self.job_pushes.discard_edits(number)
-        self.progress.cursors[NEWEST_KEY] = str(max((newest or 0, *listed)))
+                elif recorder.may_record(subject, _to_cursors(subject, new)):
+                    changes[subject] = _to_cursors(subject, new)
+        for subject in recorder.prioritize(changes):
+            number = int(subject.removeprefix(PULL_PREFIX))
+            old, pull_request = states.get(number, {}), listed[number]
+            with self.progress.isolate():
+                events = [] if newest is None or pull_request is None else await self._handle(number, old, pull_request)
+                if events is not None:
+                    await recorder.record(subject, changes[subject], await self.workflows.build_runs(events))
+                    self.job_pushes.discard_edits(number)
+        await recorder.record(NEWEST_KEY, {NEWEST_KEY: str(max((newest or 0, *listed)))})
 
-    def _save(self, number: int, old: State, new: State) -> None:
-        state = {**dict.fromkeys(old, ""), **new}
-        self.progress.cursors |= {f"pull/{number}/{name}": value for name, value in state.items()}
-
-    async def _handle(self, number: int, old: State, pull_request: Document) -> bool:
-        """Start the runs for a pull request's activities. Return False if they have to wait for a person."""
+    async def _handle(self, number: int, old: State, pull_request: Document) -> list[RepositoryEvent] | None:
+        """Return the events of a pull request's activities, or None if they have to wait for a person."""
         activities = list_pull_request_activities(old, pull_request)
         is_fork, head = _is_from_fork(pull_request), _get_commit(pull_request["head"]["sha"])
         branch = BRANCH + str(pull_request["head"]["ref"])
@@ -83,19 +93,19 @@ class PullRequestSync:
         if not is_fork and activities and activities[0].action == "opened":
             marker = OPENED_PULL + str(pull_request["head"]["ref"])
             if self.job_pushes.rewind(marker, NULL_SHA, head) != head:
-                return True
+                return []
         if activities and not _is_merged(pull_request):
             by_jobs = self.job_pushes.find_edits(number)
             activities = [item for item in activities if not compute_fingerprints(item, pull_request) <= by_jobs]
         if not activities or not self.workflows.subscription.allows(BRANCH + str(pull_request["base"]["ref"])):
-            return True
+            return []
         if _is_merged(pull_request):  # a list of pull requests does not say who merged them
             name = self.workflows.repository.full_name
             pull_request = await fetch_pull_request(self.api, name, number) or pull_request
         events = await self._build_events(number, pull_request, activities)
         if events is None:
             self.progress.notices[f"pull/{number}"] = f"pull request #{number} does not run: it has merge conflicts"
-            return False
+            return None
         events = [event for event in events if await self.workflows.select(event)]
         if is_fork and events and not _is_merged(pull_request):
             decision, request = await request_approval(self.workflows, events[0])
@@ -105,15 +115,13 @@ class PullRequestSync:
                     f"pull request #{number} is from a fork; to run {head[:7]}: coterie workflow approve {request.id}"
                 )
             if decision != "approved":
-                return decision == "rejected"
+                return [] if decision == "rejected" else None
         elif is_fork and pull_request["state"] != "open":
             await self._withdraw_request(number, head)
-        for event in events:
-            actor = event.actor
+        for index, event in enumerate(events):
             if not is_fork and event.payload["action"] == "synchronize" and branch in self.refs:
-                actor = await self.pushers.find(branch, old["head"], head)
-            await self.workflows.handle(replace(event, actor=actor))
-        return True
+                events[index] = replace(event, actor=await self.pushers.find(branch, old["head"], head))
+        return events
 
     async def _withdraw_request(self, number: int, head: str) -> None:
         peer, request = self.workflows.starter.peer, find_request(self.workflows, number, head)
@@ -174,6 +182,10 @@ class PullRequestSync:
 
     async def _has_commit(self, commit: str) -> bool:
         return await self.workflows.git.query_line("cat-file", "-t", commit) == "commit"
+
+
+def _to_cursors(subject: str, state: State) -> State:
+    return {f"{subject}/{name}": value for name, value in state.items()}
 
 
 def _parse_states(cursors: Mapping[str, str]) -> dict[int, dict[str, str]]:

@@ -34,8 +34,15 @@ class RefUpdate(NamedTuple):
     after: str
 
 
-Pushers = Mapping[RefUpdate, str]
-"""The login of the user who made each update."""
+class ReportedPush(NamedTuple):
+    """The user who made an update, and the commit that the ref had before it."""
+
+    login: str
+    before: str
+
+
+Pushers = Mapping[RefUpdate, ReportedPush]
+"""The updates that webhooks have described."""
 
 
 def read_webhook_pushers(payload: Document) -> Pushers:
@@ -43,7 +50,8 @@ def read_webhook_pushers(payload: Document) -> Pushers:
     # For an annotated tag, `after` is the tag object.
     after = get_string_at(payload, "head_commit", "id") or get_string_at(payload, "after")
     login = get_string_at(payload, "sender", "login")
-    return {RefUpdate(get_string_at(payload, "ref"), after): login} if after and login else {}
+    push = ReportedPush(login, get_string_at(payload, "before"))
+    return {RefUpdate(get_string_at(payload, "ref"), after): push} if after and login else {}
 
 
 @dataclass(slots=True)

@@ -3,7 +3,6 @@
 The cursor NEWEST_KEY is the highest ID seen so far. Each of the newest releases has its state under `release/ID`.
 """
 
-from collections.abc import Mapping
 from typing import Final
 
 from coterie.cluster.repository_records import RELEASES, build_release_version
@@ -13,8 +12,8 @@ from coterie.forge.repositories.commit_workflows import CommitWorkflows
 from coterie.forge.repositories.events import RepositoryEvent
 from coterie.forge.repositories.forge_queries import RECENT_ITEMS, Document, list_releases
 from coterie.forge.repositories.job_pushes import JobPushes
-from coterie.forge.repositories.progress import Progress
 from coterie.forge.repositories.pushes import TAG, Refs, read_refs
+from coterie.forge.repositories.recorder import ChangeRecorder
 from coterie_protocols.workflow.model import Json
 from coterie_protocols.workflow.trigger_filters import get_string_at
 
@@ -25,12 +24,12 @@ _PREFIX: Final = "release/"
 async def sync_releases(
     workflows: CommitWorkflows,
     api: GitHubApi,
-    cursors: Mapping[str, str],
     refs: Refs,
     job_pushes: JobPushes,
-    progress: Progress,
+    recorder: ChangeRecorder,
 ) -> None:
-    """Handle every change since `cursors`. Releases that exist at the first sync trigger nothing."""
+    """Handle every change since the cursors. Releases that exist at the first sync trigger nothing."""
+    cursors = recorder.snapshot.values
     listed = {int(item["id"]): item for item in await list_releases(api, workflows.repository.full_name)}
     states = {int(key.removeprefix(_PREFIX)): state for key, state in cursors.items() if key.startswith(_PREFIX)}
     newest = int(cursors[NEWEST_KEY]) if NEWEST_KEY in cursors else None
@@ -42,6 +41,10 @@ async def sync_releases(
     for id_ in sorted(listed.keys() | states.keys()):
         release, old = listed.get(id_), states.get(id_, "")
         new = describe_release(release) if release else ""
+        subject, events = f"{_PREFIX}{id_}", list[RepositoryEvent]()
+        state = {subject: new} if new else {}
+        if new == old or not recorder.may_record(subject, state):
+            continue
         is_displaced = release is None and len(listed) >= RECENT_ITEMS  # by newer releases, rather than deleted
         is_known = not is_displaced and (bool(old) or (newest is not None and (id_ > newest or id_ in recent)))
         if is_known and (actions := list_release_activities(old, new)):
@@ -50,16 +53,14 @@ async def sync_releases(
                 refs = await read_refs(await workflows.subscription.fetch(()))
             before, after = (build_release_version(id_, state) for state in (old, new))
             is_by_job = job_pushes.rewind(RELEASES, before, after) == before
-            for action in () if is_by_job else actions:
-                await _start(workflows, action, release, new, refs)
-        progress.cursors[f"{_PREFIX}{id_}"] = new
-    progress.cursors[NEWEST_KEY] = str(max((newest or 0, *listed)))
+            ref = TAG + release["tag_name"]
+            if not is_by_job and ref in refs and workflows.subscription.allows(ref):
+                events = [_build_event(action, release, new, ref, refs[ref]) for action in actions]
+        await recorder.record(subject, state, await workflows.build_runs(events))
+    await recorder.record(NEWEST_KEY, {NEWEST_KEY: str(max((newest or 0, *listed)))})
 
 
-async def _start(workflows: CommitWorkflows, action: str, release: Document, state: str, refs: Refs) -> None:
-    ref = TAG + release["tag_name"]
-    if ref in refs and workflows.subscription.allows(ref):
-        payload: dict[str, Json] = {"action": action, "release": dict(release)}
-        actor = get_string_at(payload, "release", "author", "login")
-        subject = f"{release['id']}/{action}/{state}"
-        await workflows.handle(RepositoryEvent("release", subject, ref, refs[ref], actor, payload))
+def _build_event(action: str, release: Document, state: str, ref: str, commit: str) -> RepositoryEvent:
+    payload: dict[str, Json] = {"action": action, "release": dict(release)}
+    actor = get_string_at(payload, "release", "author", "login")
+    return RepositoryEvent("release", f"{release['id']}/{action}/{state}", ref, commit, actor, payload)

@@ -1,11 +1,12 @@
 """One sync of a repository: fetch it, start the runs for everything that changed, and update its record.
 
-A cursor is saved only after its runs have been recorded, and each run has a trigger key. A member that takes over
-therefore misses nothing, and repeated work has no effect.
+A cursor is saved with or after its runs, so a member that takes over misses nothing. `recorder` keeps members from
+repeating or reordering each other's work.
 """
 
 from collections.abc import Iterable, Mapping
 from dataclasses import dataclass, field, replace
+from math import inf
 from typing import Final
 
 import structlog
@@ -13,8 +14,7 @@ import trio
 
 from coterie.cluster.repository_records import delete_repository, read_notes, save_repository, update_notes
 from coterie.forge.repositories.commit_workflows import CommitWorkflows, RunStarter
-from coterie.forge.repositories.cursors import SYNCED_KEY, RefChanges, compare_refs
-from coterie.forge.repositories.events import build_delete_event, build_push_events
+from coterie.forge.repositories.cursors import CursorSnapshot, compare_refs
 from coterie.forge.repositories.generated_workflows import APPROVAL_JOB
 from coterie.forge.repositories.git import GitReadError
 from coterie.forge.repositories.job_pushes import JobPushes
@@ -22,19 +22,20 @@ from coterie.forge.repositories.names import build_name_prefix
 from coterie.forge.repositories.progress import Progress
 from coterie.forge.repositories.pull_requests import PullRequestSync
 from coterie.forge.repositories.pushers import PusherFinder, Pushers
-from coterie.forge.repositories.pushes import Refs, iter_changed_refs, read_commit, read_push, read_refs
+from coterie.forge.repositories.pushes import Refs, read_refs
+from coterie.forge.repositories.recorder import ChangeRecorder, PollMemory
+from coterie.forge.repositories.refs import RefSync
 from coterie.forge.repositories.releases import sync_releases
 from coterie.forge.repositories.subscription import Subscription
-from coterie.source.git.changes import NULL_SHA
 from coterie.system.wall_clock import unix_ms
 from coterie_protocols.clock.ops import RunId
-from coterie_protocols.errors import TryLater, UserError
+from coterie_protocols.errors import UserError
 from coterie_protocols.replica.replica import Replica
 from coterie_protocols.scheduling.repositories import NOTE_CHARS_MAX, PROBLEMS, REPORT_PROBLEMS, Repository, build_topic
-from coterie_protocols.workflow.trigger_filters import get_string_at
 
 CONCURRENT_SYNCS_MAX: Final = 4
-FETCH_ATTEMPTS_MAX: Final = 3
+POLLS_PER_SYNC_MAX: Final = 20
+"""How often one sync polls again for changes that it had to leave behind. The next sync continues with the rest."""
 UNSERVED_KEY: Final = "unserved"
 """The key, among a repository's problems, of the triggers in its workflows that are not served."""
 NO_PUSHERS: Final[Pushers] = {}
@@ -59,8 +60,14 @@ class SyncState:
     problems: dict[str, str] = field(default_factory=dict[str, str])
     """Everything that `coterie repository list` shows, by subject."""
     refs: Refs = field(default_factory=dict[str, str])
-    versions: tuple[str, str] = ("", "")
-    """The forge's version of the repository at the last two successful syncs."""
+    version: str = ""
+    """The forge's version of the repository at the last complete sync."""
+    version_seen_at: float = 0.0
+    settled: CursorSnapshot | None = None
+    """The cursors after a sync that no replica of the forge can have answered from before `version`."""
+    compared: object = None
+    """The refs and cursors that were last found to agree."""
+    memory: PollMemory = field(default_factory=PollMemory)
     approvals: set[RunId] = field(default_factory=set[RunId])
     registered_from: object = None
     registered_names: set[str] = field(default_factory=set[str])
@@ -70,9 +77,13 @@ class SyncState:
 
 @dataclass(slots=True)
 class RepositorySync:
-    """Syncs repositories. `states` holds the result of each repository's last sync, by ID."""
+    """Syncs repositories. `states` holds the result of each repository's last sync, by ID.
+
+    `lag_s` is how old the answers of a host may be.
+    """
 
     starter: RunStarter
+    lag_s: float
     states: dict[str, SyncState] = field(default_factory=dict[str, SyncState])
     limit: trio.CapacityLimiter = field(default_factory=lambda: trio.CapacityLimiter(CONCURRENT_SYNCS_MAX))
 
@@ -86,7 +97,9 @@ class RepositorySync:
         A push in the same second as a sync may not change the version, so this takes two syncs at that version.
         """
         state = self.states.get(subscription.repository.id)
-        if state is None or not version or state.versions != (version, version):
+        if state is None or not version or state.version != version:
+            return False
+        if state.settled != subscription.cursors.take_snapshot():
             return False
         state.subscription, state.at_ms = self.track_renames(subscription), unix_ms()
         return not self.has_decision(state) and self._is_registered(state)
@@ -113,19 +126,35 @@ class RepositorySync:
         those that a webhook reported.
         """
         state = self.states.setdefault(subscription.repository.id, SyncState(subscription))
-        async with state.lock, self.limit:
-            progress, state.subscription = Progress(), self.track_renames(subscription)
-            with progress.isolate():
-                await self._sync(state, progress, is_leader, pushers)
-            problem = format_with_hint(progress.errors[0]) if progress.errors else ""
-            if problem and problem != state.problem:
-                log.warning("cannot sync repository", repository=subscription.repository.name, reason=problem)
-            state.problem, state.at_ms, state.approvals = problem, unix_ms(), progress.approvals
-            state.versions = state.versions[1], "" if problem else version
-            state.problems = {"poll": problem, **state.workflow_problems, **progress.notices}
-            if is_leader:
-                await self.publish_problems(subscription.repository, state.problems)
+        for _ in range(POLLS_PER_SYNC_MAX):
+            async with state.lock, self.limit:
+                state.subscription = self.track_renames(subscription)
+                repeat_at = await self._poll(state, version, is_leader, pushers)
+            if repeat_at == inf or self.states.get(subscription.repository.id) is not state:
+                break
+            await trio.sleep_until(repeat_at)
         return state
+
+    async def _poll(self, state: SyncState, version: str, is_leader: bool, pushers: Pushers) -> float:
+        """Read the repository once. Return when to do so again for the changes that remain, or infinity."""
+        subscription, progress = state.subscription, Progress()
+        lag_s = 0.0 if subscription.repository.host_type == "directory" else self.lag_s
+        recorder = ChangeRecorder(self.starter.automatic, subscription.cursors, state.memory, lag_s)
+        with progress.isolate():
+            await self._sync(state, recorder, progress, is_leader, pushers)
+        problem = format_with_hint(progress.errors[0]) if progress.errors else ""
+        if problem and problem != state.problem:
+            log.warning("cannot sync repository", repository=subscription.repository.name, reason=problem)
+        state.problem, state.at_ms, state.approvals = problem, unix_ms(), progress.approvals
+        is_complete = not problem and recorder.repeat_at == inf
+        is_settled = is_complete and state.version == version and recorder.read_at >= state.version_seen_at + lag_s
+        if state.version != version or not is_complete:
+            state.version, state.version_seen_at = version if is_complete else "", recorder.read_at
+        state.settled = recorder.snapshot if is_settled else None
+        state.problems = {"poll": problem, **state.workflow_problems, **progress.notices}
+        if is_leader:
+            await self.publish_problems(subscription.repository, state.problems)
+        return inf if problem else recorder.repeat_at
 
     def track_renames(self, subscription: Subscription) -> Subscription:
         """Add the repository's former names, under which its earlier runs are numbered."""
@@ -140,57 +169,49 @@ class RepositorySync:
             names.pop()
         return replace(subscription, repository=replace(repository, former_names=" ".join(names)))
 
-    async def _sync(self, state: SyncState, progress: Progress, is_leader: bool, pushers: Pushers) -> None:
-        subscription, peer = state.subscription, self.starter.peer
-        repository, previous_refs = subscription.repository, None if state.problem or not state.at_ms else state.refs
+    async def _sync(
+        self, state: SyncState, recorder: ChangeRecorder, progress: Progress, is_leader: bool, pushers: Pushers
+    ) -> None:
+        subscription, cursors = state.subscription, recorder.snapshot.values
+        repository = subscription.repository
         if subscription.is_removed():
-            return  # it was removed while this sync waited
+            return
         if is_leader:
             await self.record(repository)
         try:
             state.fetch_error = None
-            cursors, workflows, state.refs = await self._fetch(subscription)
+            git = await subscription.fetch(())
+            state.refs = await read_refs(git)
         except GitReadError as error:
             state.fetch_error = error
             raise
+        if recorder.snapshot.heads is None and subscription.cursors.take_snapshot() != recorder.snapshot:
+            recorder.repeat_at = -inf  # without transitions, nothing would stop the runs of an outdated poll
+            return
         progress.notices["token"] = subscription.notice
-        job_pushes = JobPushes(peer, repository.id)
-        finder = PusherFinder(subscription.api, repository.full_name, dict(pushers)) if subscription.api else None
-        if state.refs != previous_refs or subscription.requires_tags:  # discovery also moves the cursors
+        workflows = CommitWorkflows(self.starter, subscription, git, recorder.snapshot.synced)
+        job_pushes, logins = (
+            JobPushes(self.starter.peer, repository.id),
+            {key: item.login for key, item in pushers.items()},
+        )
+        finder = PusherFinder(subscription.api, repository.full_name, logins) if subscription.api else None
+        inputs = state.refs, cursors, subscription.allow, repository.name, repository.default_branch
+        if state.compared != inputs:
             changes = compare_refs(cursors, state.refs, subscription.allow, repository.name, repository.default_branch)
-            progress.cursors |= changes.cursors
-            for ref in filter(subscription.allows, iter_changed_refs(changes.before, changes.after)):
-                del progress.cursors[ref]
-                with progress.isolate():
-                    await _handle_ref(workflows, ref, changes, job_pushes, finder)
-                    progress.cursors[ref] = changes.cursors[ref]
+            state.compared = None if changes.cursors else inputs
+            await RefSync(workflows, recorder, job_pushes, finder, progress).run(changes, pushers)
         if finder is not None and subscription.pull_requests:
             with progress.isolate():
-                await PullRequestSync(workflows, finder.api, finder, state.refs, job_pushes, progress).run(cursors)
+                await PullRequestSync(workflows, finder.api, finder, state.refs, job_pushes, progress, recorder).run()
             with progress.isolate():
-                await sync_releases(workflows, finder.api, cursors, state.refs, job_pushes, progress)
-        if is_leader:
+                await sync_releases(workflows, finder.api, state.refs, job_pushes, recorder)
+        with progress.isolate():
+            await recorder.finish(has_errors=bool(progress.errors))
+        if is_leader and subscription.default_ref not in recorder.deferred and not recorder.is_outdated:
             with progress.isolate():
                 await self._register(state, workflows, cursors)
-        advanced = {key: value for key, value in progress.cursors.items() if cursors.get(key, "") != value}
-        if subscription.cursors.read() == cursors:  # otherwise another member has saved newer ones
-            if advanced:
-                synced = {} if progress.errors else {SYNCED_KEY: str(peer.replica.log.lamport)}
-                await subscription.cursors.update(advanced | synced)
-            if not progress.errors and self._may_publish:
-                await job_pushes.save()
-
-    async def _fetch(self, subscription: Subscription) -> tuple[Mapping[str, str], CommitWorkflows, Refs]:
-        """Return the cursors and refs that are at least as new. Older refs would look like a force push."""
-        for _ in range(FETCH_ATTEMPTS_MAX):
-            cursors = subscription.cursors.read()
-            git = await subscription.fetch(())
-            refs = await read_refs(git)
-            if subscription.cursors.read() == cursors:
-                synced = cursors.get(SYNCED_KEY, "")
-                workflows = CommitWorkflows(self.starter, subscription, git, int(synced) if synced.isdecimal() else 0)
-                return cursors, workflows, refs
-        raise TryLater("another member is syncing the repository")
+        if not progress.errors and not recorder.is_outdated and self._may_publish:
+            await job_pushes.save()
 
     def _describe_source(self, state: SyncState) -> object:
         """Return a value that changes whenever the repository's workflows have to be registered again."""
@@ -269,29 +290,3 @@ class RepositorySync:
             await self.unregister(repository)
             if self._may_publish:
                 await delete_repository(self.starter.peer, repository.id, (PROBLEMS, REPORT_PROBLEMS, *subjects))
-
-
-async def _handle_ref(
-    workflows: CommitWorkflows, ref: str, changes: RefChanges, job_pushes: JobPushes, finder: PusherFinder | None
-) -> None:
-    """Start the runs for a ref that was created, moved or deleted. Raise UserError on failure."""
-    subscription, git = workflows.subscription, workflows.git
-    before = changes.before.get(ref, NULL_SHA)
-    after = job_pushes.rewind(ref, before, changes.after.get(ref, NULL_SHA))
-    is_deleted, head = not after.strip("0"), changes.after.get(subscription.default_ref, "")
-    if after == before or (is_deleted and (before == NULL_SHA or not head)):
-        return
-    if is_deleted:
-        events = [build_delete_event(ref, before, subscription.default_ref, head)]
-    else:
-        push = await read_push(git, ref, changes.before, {ref: after})
-        default_branch = subscription.repository.default_branch
-        events = await build_push_events(git, push, is_new=before == NULL_SHA, default_branch=default_branch)
-    for event in events:
-        if not await workflows.select(event):
-            continue
-        if finder is None:  # only a forge knows who pushed
-            actor = get_string_at(await read_commit(git, event.commit), "author", "name")
-        else:
-            actor = await finder.find(ref, before, NULL_SHA if is_deleted else after)
-        await workflows.handle(replace(event, actor=actor))

@@ -13,7 +13,7 @@ import trio
 
 from coterie.forge.repositories.access import RepositoryAccess
 from coterie.forge.repositories.commit_workflows import CommitWorkflows
-from coterie.forge.repositories.cursors import ALL_REFS, SYNCED_KEY, mark_applied
+from coterie.forge.repositories.cursors import ALL_REFS, SYNCED_KEY, CursorSnapshot, mark_applied
 from coterie.forge.repositories.directories import derive_repository_name, find_default_branch, find_root_commit
 from coterie.forge.repositories.git import GitRepository, open_repository
 from coterie.forge.repositories.pushers import Pushers
@@ -34,9 +34,9 @@ class _ListCursors:
     lock: trio.Lock
     directory: str
 
-    def read(self) -> Mapping[str, str]:
+    def take_snapshot(self) -> CursorSnapshot:
         entry = self.watch_list.get(self.directory)
-        return {**entry.refs, **mark_applied(ALL_REFS), SYNCED_KEY: str(entry.synced)} if entry else {}
+        return CursorSnapshot({**entry.refs, **mark_applied(ALL_REFS), SYNCED_KEY: str(entry.synced)} if entry else {})
 
     async def update(self, changes: Mapping[str, str]) -> None:
         async with self.lock:

@@ -17,7 +17,7 @@ from coterie.forge.api import GitHubApi
 from coterie.forge.clients import ForgeClients
 from coterie.forge.hosts import ForgeKind, Host, Owner, apply_kind, parse_host
 from coterie.forge.repositories.access import RepositoryAccess
-from coterie.forge.repositories.cursors import NoteCursors
+from coterie.forge.repositories.cursors import SharedCursors
 from coterie.forge.repositories.directories import find_default_branch
 from coterie.forge.repositories.forge_queries import RepositoryStatus, fetch_status
 from coterie.forge.repositories.git import GitRepository, open_repository
@@ -30,9 +30,8 @@ from coterie.formats.hosts import is_loopback_host
 from coterie.peer.peer import Peer
 from coterie_protocols.errors import NotAllowed, NotFound, UserError
 from coterie_protocols.policy import matches_pattern
-from coterie_protocols.scheduling.repositories import Repository, build_topic
+from coterie_protocols.scheduling.repositories import Repository
 
-CURSORS: Final = "cursors"
 STATUS_S_MAX: Final = 30.0
 """How long a forge's answer about a repository's name is relied on."""
 FORGE_TYPES: Final = frozenset({"github", "gitea", "forgejo"})
@@ -108,7 +107,7 @@ class AddedRepositories:
         return replace(subscription, is_removed=lambda: repositories.get(repository.id) is None)
 
     async def _subscribe(self, repository: Repository, entry: AddedEntry) -> Subscription:
-        cursors = NoteCursors(self.peer, build_topic(repository.id, CURSORS))
+        cursors = SharedCursors(self.peer, repository.cursor_topic)
         if entry.host_type == "directory":
             git = await _open_directory(entry.location)
             repository = replace(repository, default_branch=await find_default_branch(git), state="")

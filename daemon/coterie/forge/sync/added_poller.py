@@ -84,10 +84,11 @@ class AddedPoller:
     def is_leader(self, repository: Repository) -> bool:
         """Return whether this machine polls a repository.
 
-        After a start, it first waits for the cursors that another member may have saved in the meantime.
+        After a start or a pause, it first waits for the cursors that another member may have saved in the meantime.
         """
         peer = self.added.peer
-        is_catching_up = trio.current_time() < self._started_at + SYNC_GRACE_PERIOD_S
+        awake_since = max(self._started_at, peer.replica.get_resume_time(peer.now()))
+        is_catching_up = trio.current_time() < awake_since + SYNC_GRACE_PERIOD_S
         if is_catching_up and read_pollers(peer, repository).keys() - {peer.replica.me}:
             return False
         return elect_leader(peer, repository) == peer.replica.me

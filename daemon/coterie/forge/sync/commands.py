@@ -6,15 +6,14 @@ from dataclasses import dataclass, field, replace
 
 import trio
 
-from coterie.forge.repositories.cursors import ALL_REFS, mark_applied
+from coterie.forge.repositories.cursors import ALL_REFS, SharedCursors, mark_applied
 from coterie.forge.repositories.watcher import RepositoryWatcher
-from coterie.forge.sync.added import CURSORS
 from coterie.forge.sync.added_poller import POLLERS, READY, REPORTERS, AddedPoller
 from coterie.forge.sync.locations import locate
 from coterie.forge.sync.poller import build_cursors
 from coterie.source.git.repository_names import normalize_repository_name
 from coterie_protocols.errors import NotAllowed, NotFound, UserError
-from coterie_protocols.scheduling.repositories import Repository
+from coterie_protocols.scheduling.repositories import CURSORS, Repository, build_topic
 from coterie_protocols.workflow.secret_validation import BadValue
 
 
@@ -101,7 +100,8 @@ class RepositoryCommands:
         self._require_poller_roles("remove")
         await trio.to_thread.run_sync(added.entries.remove, repository.id)
         if not is_local:
-            await self.poller.sync.remove(repository, (CURSORS, POLLERS, REPORTERS))
+            await self.poller.sync.remove(repository, (POLLERS, REPORTERS))
+            await SharedCursors(added.peer, build_topic(repository.id, CURSORS)).reset()
         elif added.find_entry(repository) is None:
             await self.poller.publish(repository, "")
         else:

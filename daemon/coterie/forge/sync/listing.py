@@ -7,11 +7,9 @@ from collections.abc import Iterable, Iterator
 from coterie.cluster.repository_records import read_notes
 from coterie.cluster.triggers.registered_repositories import RegisteredFile
 from coterie.cluster.triggers.views import RepositoryView
-from coterie.forge.repositories.cursors import NoteCursors
+from coterie.forge.repositories.cursors import SharedCursors
 from coterie.forge.repositories.repository_sync import UNSERVED_KEY, SyncState
-from coterie.forge.sync.added import CURSORS
 from coterie.forge.sync.added_poller import READY, read_pollers
-from coterie.forge.sync.poller import build_cursors
 from coterie.peer.peer import Peer
 from coterie.system.wall_clock import format_rfc3339
 from coterie_protocols.identity import PeerId
@@ -34,12 +32,7 @@ def build_repository_view(
     notes.pop("poll", None)
     problems = (*access_problems, *([poll_problem] if poll_problem and not is_repeated else ()), *notes.values())
     get_name = peer.replica.members.get_name
-    is_discovered = repository.mode == "discovered"
-    cursors = (
-        build_cursors(peer, repository.name)
-        if is_discovered
-        else NoteCursors(peer, build_topic(repository.id, CURSORS))
-    )
+    cursors = SharedCursors(peer, repository.cursor_topic)
     return RepositoryView(
         directory=repository.url if repository.host_type == "directory" else "",
         repository=repository.name,

@@ -14,7 +14,7 @@ from coterie.cluster.singleton_tasks import REJECTIONS_MAX, STEP_DOWN_S, Singlet
 from coterie.forge.api import GitHubApi
 from coterie.forge.clients import ForgeClients
 from coterie.forge.hosts import Owner
-from coterie.forge.repositories.cursors import NoteCursors, mark_applied
+from coterie.forge.repositories.cursors import SharedCursors, mark_applied
 from coterie.forge.repositories.names import build_name_prefix
 from coterie.forge.repositories.pushers import Pushers
 from coterie.forge.repositories.pushes import BRANCH
@@ -28,7 +28,7 @@ from coterie.system.wall_clock import unix_ms
 from coterie_protocols.errors import UserError
 from coterie_protocols.policy import matches_pattern
 from coterie_protocols.scheduling.registrations import Registration
-from coterie_protocols.scheduling.repositories import NOTE_CHARS_MAX, Repository
+from coterie_protocols.scheduling.repositories import NOTE_CHARS_MAX, Repository, build_discovery_topic
 
 NEWEST_KEY: Final = "newest"
 """The key, in an owner's topic, of the highest repository ID so far. A higher ID means a new repository."""
@@ -254,11 +254,11 @@ def build_singleton_name(owner: str) -> str:
     return f"repositories of {owner}".lower()
 
 
-def build_cursors(peer: Peer, hosted_name: str) -> NoteCursors:
-    """Return a discovered repository's cursors. Members of every release keep them under this topic."""
-    return NoteCursors(peer, f"repository {hosted_name}"[:NOTE_CHARS_MAX])
+def build_cursors(peer: Peer, hosted_name: str) -> SharedCursors:
+    """Return a discovered repository's cursors."""
+    return SharedCursors(peer, build_discovery_topic(hosted_name))
 
 
-async def _replace_cursors(cursors: NoteCursors, values: Mapping[str, str]) -> None:
+async def _replace_cursors(cursors: SharedCursors, values: Mapping[str, str]) -> None:
     """Replace all cursors. Any others belong to an earlier repository with the same name."""
     await cursors.update({**dict.fromkeys(cursors.read(), ""), **values})

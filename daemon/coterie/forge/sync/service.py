@@ -22,6 +22,7 @@ from coterie.forge.repositories.dispatch import Dispatcher
 from coterie.forge.repositories.names import build_name_prefix
 from coterie.forge.repositories.pollers import Poller
 from coterie.forge.repositories.pushers import read_webhook_pushers
+from coterie.forge.repositories.recorder import FORGE_LAG_S
 from coterie.forge.repositories.repository_sync import RepositorySync
 from coterie.forge.repositories.subscription import Subscription
 from coterie.forge.repositories.watch_list import WatchList
@@ -67,6 +68,7 @@ class RepositorySettings:
     rules: DiscoveryRules = field(default_factory=DiscoveryRules)
     job_tokens: bool = False
     webhook: str = ""
+    forge_lag_s: float = FORGE_LAG_S
 
 
 class RepositoryService:
@@ -86,7 +88,7 @@ class RepositoryService:
         directory, rules = settings.data_dir, settings.rules
         shutil.rmtree(starter.staging_dir, ignore_errors=True)  # partial archives left by a killed daemon
         starter.staging_dir.mkdir(mode=0o700, parents=True)
-        self.sync = RepositorySync(starter)
+        self.sync = RepositorySync(starter, settings.forge_lag_s)
         self.clients, self._mirrors = ForgeClients(environment), Mirrors(directory / "mirrors")
         watch_list = WatchList(directory / "repositories.json")
         self.watcher = RepositoryWatcher(watch_list, self.sync, settings.interval_s, settings.job_tokens)

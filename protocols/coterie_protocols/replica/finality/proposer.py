@@ -60,7 +60,9 @@ TAKEOVER_S_MAX: Final = 30.0
 POLL_INTERVAL_S: Final = 1.0
 """How often to examine a run whose next decision depends on a lease or on another run."""
 VOTERS: Final = RunId("")
-"""The subject that stands for changes of the voters. Every other subject is a run."""
+"""The subject that stands for changes of the voters."""
+TRANSITIONS: Final = RunId("/")
+"""The subject that stands for the confirmation of transitions. Every other subject is a run."""
 
 
 class Proposer:
@@ -84,6 +86,7 @@ class Proposer:
         self._due: dict[RunId, float] = {}
         self._wanted_since: dict[RunId, tuple[Election, float]] = {}
         self._last_abort = (-1, 0.0)  # the number of aborts, and when that number was first seen
+        self._chains_revision = 0
         self._contact_since: dict[tuple[str, ...], float] = {}
 
     def on_voters_changed(self) -> None:
@@ -107,6 +110,9 @@ class Proposer:
         now, state = reaction.now.monotonic, self._scheduler.state
         if self._last_abort[0] != state.abort_count:
             self._last_abort = state.abort_count, now
+        if self._chains_revision != state.chains.revision:
+            self._chains_revision = state.chains.revision
+            self._ready, self._queued = self._queued | self._ready | {TRANSITIONS: None}, {}
         self._rounds.advance(reaction)
         finished = [sequence for sequence in self._proposing if sequence not in self._rounds]
         self._ready |= {self._proposing.pop(sequence): None for sequence in finished}
@@ -135,7 +141,7 @@ class Proposer:
     def _examine(self, subject: RunId, reaction: Reaction) -> None:
         now, run = reaction.now.monotonic, self._quorum.get_run(subject)
         wanted_since = self._wanted_since.pop(subject, None)
-        if subject != VOTERS and (run is None or not self._may_need_decision(run)):
+        if subject not in (VOTERS, TRANSITIONS) and (run is None or not self._may_need_decision(run)):
             return
         sequence = COTERIE_SEQUENCE if run is None or run.sequence is None else run.sequence
         election = self._quorum.get_election(sequence)
@@ -177,6 +183,11 @@ class Proposer:
             return accepted[1]
         if subject == VOTERS:
             return self._selection.build_change(election.epoch)
+        if subject == TRANSITIONS:
+            state = self._scheduler.state
+            return (
+                state.chains.build_confirmation(state.authority) if self._scheduler.confirmations.is_available else None
+            )
         run = self._quorum.get_run(subject)
         if run is None or not run.awaits_seal(self._scheduler.state.authority):
             return None
@@ -206,6 +217,11 @@ class Proposer:
 
     def deadline(self, now: float) -> float:
         """Return the time at which `propose_when_due` next has work to do."""
-        if self._has_ready_subject() or any(sequence not in self._rounds for sequence in self._proposing):
+        has_new_transitions = self._chains_revision != self._scheduler.state.chains.revision
+        if (
+            has_new_transitions
+            or self._has_ready_subject()
+            or any(sequence not in self._rounds for sequence in self._proposing)
+        ):
             return now
         return min(self._rounds.deadline(), self._timers[0][0] if self._timers else float("inf"))

@@ -6,7 +6,7 @@ from typing import Final
 
 from coterie_protocols.backoff import compute_backoff
 from coterie_protocols.clock.clock import Clock
-from coterie_protocols.clock.decisions import Abort, Ballot, Decision, DecisionValue
+from coterie_protocols.clock.decisions import Abort, Ballot, Confirmation, Decision, DecisionValue
 from coterie_protocols.consensus.certificates import build_vote_message, is_signed_by
 from coterie_protocols.consensus.paxos import find_binding_value, has_enough_votes, may_skip_prepare
 from coterie_protocols.effects import Send
@@ -140,7 +140,8 @@ class Rounds:
         op = Decision(election.slot, election.epoch.position, current.ballot, value, signatures)
         # A peer that has a decision must also have the earlier ones.
         previous = [] if election.previous is None else [election.previous.header]
-        parents = [header.cid for header in previous if not self._clock.horizon.covers(header)]
+        observed = filter(None, map(self._clock.header, value.events)) if isinstance(value, Confirmation) else ()
+        parents = {header.cid: None for header in (*previous, *observed) if not self._clock.horizon.covers(header)}
         self._event_log.write_event((op,), reaction, parents)
 
     def _is_open(self, current: Round) -> bool:

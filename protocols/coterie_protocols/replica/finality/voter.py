@@ -27,7 +27,7 @@ from collections.abc import Callable
 from typing import Final
 
 from coterie_protocols.clock.clock import Clock
-from coterie_protocols.clock.decisions import COTERIE_SEQUENCE, Abort, DecisionValue, Slot, VoterChange
+from coterie_protocols.clock.decisions import COTERIE_SEQUENCE, Abort, Confirmation, DecisionValue, Slot, VoterChange
 from coterie_protocols.clock.ops import RunId
 from coterie_protocols.consensus.certificates import build_vote_message
 from coterie_protocols.effects import Send
@@ -113,6 +113,8 @@ class Voter:
         """Return whether the events that a value names are stored here, so that a decision never outlives them."""
         if isinstance(value, VoterChange):
             return slot.sequence == COTERIE_SEQUENCE
+        if isinstance(value, Confirmation):  # the runs of a transition precede the event that observed it
+            return slot.sequence == COTERIE_SEQUENCE and all(map(self._clock.has_event, value.events))
         run = self._quorum.state.get_submitted_run(value.run)
         return run is not None and run.sequence == slot.sequence and run.get_named_events().has_all(value)
 

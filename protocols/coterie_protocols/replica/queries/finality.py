@@ -8,6 +8,7 @@ from coterie_protocols.consensus.paxos import is_quorum
 from coterie_protocols.consensus.sequence import Epoch
 from coterie_protocols.identity import PeerId
 from coterie_protocols.replica.finality.finalizer import Finalizer
+from coterie_protocols.scheduling.confirmations import WAIT_REASON
 from coterie_protocols.scheduling.run import Run
 from coterie_protocols.scheduling.scheduler import Scheduler
 from coterie_protocols.scheduling.task import ClaimRecord
@@ -61,11 +62,14 @@ class FinalityQueries:
         return () if is_quorum(epoch.voters, reliable) else missing
 
     def get_wait_reason(self, run: Run, task: str) -> str:
-        """Return why a protected task that is ready or claimed has not been allowed to start, or ""."""
+        """Return why a task that is ready or claimed has not been allowed to start by the voters, or ""."""
         authority = self._scheduler.state.authority
         view = run.get_view(task, authority)
         is_waiting = view.status is None and (view.ready or view.state.phase == "claimed")
-        if not is_waiting or task not in run.protected_tasks or run.get_grant(task, authority) is not None:
+        if is_waiting and self._scheduler.confirmations.holds(run, task) and not self.missing_voters:
+            return WAIT_REASON
+        is_held = task in run.protected_tasks or self._scheduler.confirmations.holds(run, task)
+        if not is_waiting or not is_held or run.get_grant(task, authority) is not None:
             return ""
         if missing := self.get_missing_voters(run):
             return f"waiting for a quorum; unreachable voters: {', '.join(map(self._scheduler.get_name, missing))}"

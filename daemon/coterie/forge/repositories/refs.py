@@ -1,0 +1,67 @@
+"""Turns changes to branches and tags into `push`, `create`, `delete` and `merge_group` runs."""
+
+from dataclasses import dataclass, replace
+
+from coterie.forge.repositories.commit_workflows import CommitWorkflows
+from coterie.forge.repositories.cursors import RefChanges
+from coterie.forge.repositories.events import RepositoryEvent, build_delete_event, build_push_events
+from coterie.forge.repositories.job_pushes import JobPushes
+from coterie.forge.repositories.progress import Progress
+from coterie.forge.repositories.pushers import PusherFinder, Pushers, RefUpdate
+from coterie.forge.repositories.pushes import iter_changed_refs, read_commit, read_push
+from coterie.forge.repositories.recorder import ChangeRecorder
+from coterie.source.git.changes import NULL_SHA
+from coterie_protocols.workflow.trigger_filters import get_string_at
+
+
+@dataclass(frozen=True, slots=True)
+class RefSync:
+    """The refs of one repository, during one poll. Only a forge has a `finder`."""
+
+    workflows: CommitWorkflows
+    recorder: ChangeRecorder
+    job_pushes: JobPushes
+    finder: PusherFinder | None
+    progress: Progress
+
+    async def run(self, changes: RefChanges, pushers: Pushers) -> None:
+        """Record every change, starting with the default branch."""
+        subscription, recorder = self.workflows.subscription, self.recorder
+        states = {key: {key: value} if value else {} for key, value in changes.cursors.items()}
+        refs = filter(subscription.allows, iter_changed_refs(changes.before, changes.after))
+        pushed = {ref: states[ref] for ref in sorted(refs, key=lambda ref: ref != subscription.default_ref)}
+        for subject, state in states.items():
+            if subject not in pushed and recorder.may_record(subject, state):
+                await recorder.record(subject, state)
+        for ref in recorder.prioritize(pushed):
+            reported = pushers.get(RefUpdate(ref, changes.after.get(ref, NULL_SHA)))
+            is_reported = reported is not None and reported.before == changes.before.get(ref, NULL_SHA)
+            if recorder.may_record(ref, pushed[ref], is_reported=is_reported):
+                with self.progress.isolate():
+                    runs = await self.workflows.build_runs(await self._build_events(ref, changes))
+                    await recorder.record(ref, pushed[ref], runs)
+
+    async def _build_events(self, ref: str, changes: RefChanges) -> list[RepositoryEvent]:
+        """Return those events of a created, moved or deleted ref that start workflows. Raise UserError on failure."""
+        subscription, git = self.workflows.subscription, self.workflows.git
+        before = changes.before.get(ref, NULL_SHA)
+        after = self.job_pushes.rewind(ref, before, changes.after.get(ref, NULL_SHA))
+        is_deleted, head = not after.strip("0"), changes.after.get(subscription.default_ref, "")
+        if after == before or (is_deleted and (before == NULL_SHA or not head)):
+            return []
+        if is_deleted:
+            events = [build_delete_event(ref, before, subscription.default_ref, head)]
+        else:
+            push = await read_push(git, ref, changes.before, {ref: after})
+            default_branch = subscription.repository.default_branch
+            events = await build_push_events(git, push, is_new=before == NULL_SHA, default_branch=default_branch)
+        selected: list[RepositoryEvent] = []
+        for event in events:
+            if not await self.workflows.select(event):
+                continue
+            if self.finder is None:  # only a forge knows who pushed
+                actor = get_string_at(await read_commit(git, event.commit), "author", "name")
+            else:
+                actor = await self.finder.find(ref, before, NULL_SHA if is_deleted else after)
+            selected.append(replace(event, actor=actor))
+        return selected

@@ -1,0 +1,53 @@
+"""Queries about the recorded history of refs, pull requests and releases."""
+
+from collections.abc import Iterator, Mapping
+from dataclasses import dataclass, replace
+
+from coterie_protocols.clock.transitions import ForgeOrder, Transition, derive_chain_id
+from coterie_protocols.replica.versions import MemberVersions
+from coterie_protocols.scheduling.run import Run
+from coterie_protocols.scheduling.state import State
+from coterie_protocols.sync.messages import TRANSITIONS_VERSION
+
+
+@dataclass(frozen=True, slots=True)
+class TransitionQueries:
+    """The chains of transitions. A `topic` is that of a repository's cursors."""
+
+    _state: State
+    _versions: MemberVersions
+
+    @property
+    def is_enabled(self) -> bool:
+        """Whether all members know transitions. Until then, pollers record cursors only as notes."""
+        return not self._versions.find_outdated(TRANSITIONS_VERSION)
+
+    def get_heads(self, topic: str) -> Mapping[str, Transition]:
+        """Return the newest transition of each subject that has not lost."""
+        return self._state.chains.get_heads(topic, self._state.authority)
+
+    def iterate_history(self, topic: str, subject: str) -> Iterator[Transition]:
+        """Yield a subject's head and its ancestors, as far as they are not pruned."""
+        links = self._state.chains.iterate_history(derive_chain_id(topic, subject), self._state.authority)
+        return (link.transition for link in links)
+
+    def locate_commit(self, topic: str, ref: str, commit: str) -> ForgeOrder:
+        """Return the place of the last time that a ref had a commit. An unknown commit precedes all known ones."""
+        found = next((item for item in self.iterate_history(topic, ref) if item.cursors.get(ref) == commit), None)
+        chain = derive_chain_id(topic, ref)
+        return (
+            ForgeOrder(chain)
+            if found is None
+            else self._omit_confirmed(ForgeOrder(chain, found.position, (found.ref,)))
+        )
+
+    def locate_run(self, run: Run) -> ForgeOrder:
+        """Return the place of a run, which the runs that follow it share."""
+        order = (run.submission.op.forge_order if run.submission else None) or ForgeOrder()
+        is_confirmed = self._state.get_confirmation(run) == "confirmed"
+        return ForgeOrder(order.chain, order.position, () if is_confirmed else order.awaited)
+
+    def _omit_confirmed(self, order: ForgeOrder) -> ForgeOrder:
+        """A confirmation is retained only for the runs that already name it, so a new run must not name an old one."""
+        get_state, authority = self._state.chains.get_state, self._state.authority
+        return replace(order, awaited=tuple(ref for ref in order.awaited if get_state(ref, authority) != "confirmed"))

@@ -1,0 +1,97 @@
+"""Holds back the runs of a repository's events until the voters have confirmed them, or have proved unreachable.
+
+Protected tasks always wait. Ordinary tasks wait at most CONFIRMATION_WAIT_S, so that runs finish without a quorum.
+"""
+
+from collections.abc import Callable
+from dataclasses import dataclass, field
+from typing import Final
+
+from coterie_protocols.clock.ops import RunId
+from coterie_protocols.identity import PeerId
+from coterie_protocols.scheduling.quorum import Quorum
+from coterie_protocols.scheduling.run import Run
+
+CONFIRMATION_WAIT_S: Final = 20.0
+"""Long enough for a machine that has just started or woken up to reconnect and learn what it has missed."""
+PAUSE_S_MIN: Final = 5.0
+"""A timer that is this late shows that the machine was suspended."""
+WAIT_REASON: Final = "waiting for the voters to confirm that no other member has started a run for this event"
+
+
+@dataclass(slots=True)
+class ConfirmationGate:
+    """The runs that wait on this peer. `can_confirm` says whether a voter's release can. Times are monotonic."""
+
+    quorum: Quorum
+    can_confirm: Callable[[PeerId], bool]
+    resumed_at: float = float("-inf")
+    _without_quorum_since: float | None = None
+    _due: dict[RunId, float] = field(default_factory=dict[RunId, float])
+    _overdue: set[RunId] = field(default_factory=set[RunId])
+
+    @property
+    def _voters(self) -> tuple[PeerId, ...]:
+        state = self.quorum.state
+        return state.sequence.get_epochs(state.authority)[-1].voters
+
+    @property
+    def is_available(self) -> bool:
+        """Whether all voters can confirm. Otherwise, the runs follow the rules of 0.3.0."""
+        return all(map(self.can_confirm, self._voters))
+
+    def record_wakeup(self, due: float, now: float) -> None:
+        """Start all waits again after a pause, because its duration says nothing about the voters."""
+        if now - due >= PAUSE_S_MIN:
+            self.resumed_at, self._without_quorum_since = now, None
+            self._due = dict.fromkeys((*self._due, *self._overdue), now + CONFIRMATION_WAIT_S)
+            self._overdue = set()
+
+    def take_overdue(self, now: float) -> list[RunId]:
+        """Return the runs whose ordinary tasks may start from now on."""
+        if self.quorum.has_quorum(self._voters):
+            self._without_quorum_since = None
+        elif self._without_quorum_since is None:
+            self._without_quorum_since = now
+        overdue = [id_ for id_, due in self._due.items() if due <= now]
+        for id_ in overdue:
+            del self._due[id_]
+        self._overdue.update(overdue)
+        return overdue
+
+    def lacks_quorum(self, now: float) -> bool:
+        """Return whether no quorum has been reachable for as long as a run would wait."""
+        return self._without_quorum_since is not None and now >= self._without_quorum_since + CONFIRMATION_WAIT_S
+
+    def watch(self, run: Run, now: float) -> None:
+        """Start or end the wait for a run that has changed."""
+        order = run.submission.op.forge_order if run.submission else None
+        if order is None:
+            return
+        if not self.is_unconfirmed(run):
+            self.forget(run.id)
+        elif run.id not in self._overdue:
+            since = self._without_quorum_since
+            if order.lacks_quorum and since is not None:
+                self._overdue.add(run.id)
+            else:
+                is_own = run.origin is not None and run.origin.submitter == self.quorum.me
+                self._due.setdefault(run.id, (since if is_own and since is not None else now) + CONFIRMATION_WAIT_S)
+
+    def forget(self, run: RunId) -> None:
+        self._due.pop(run, None)
+        self._overdue.discard(run)
+
+    def is_unconfirmed(self, run: Run) -> bool:
+        """Return whether the voters have yet to decide if the run counts."""
+        return self.quorum.state.get_confirmation(run) in ("pending", "unobserved") and self.is_available
+
+    def holds(self, run: Run, task: str = "") -> bool:
+        """Return whether a task, or by default every task, must wait."""
+        if not self.is_unconfirmed(run):
+            return False
+        may_start = run.id in self._overdue and self.quorum.state.get_confirmation(run) == "pending"
+        return task in run.protected_tasks or not may_start
+
+    def deadline(self) -> float:
+        return min(self._due.values(), default=float("inf"))
