@@ -8,7 +8,7 @@ import re
 from collections.abc import Callable, Iterable, Mapping
 from collections.abc import Set as AbstractSet
 from dataclasses import dataclass, field
-from typing import Final, Literal
+from typing import Final, Literal, TypeVar
 
 from coterie_protocols.names import Cid, PeerId, Status
 
@@ -26,6 +26,7 @@ _TIMEOUT: Final = re.compile(r"the job (?:timed out after|took more than its) \S
 """Releases before 0.3.0 wrote the second wording. A call or a whole run puts the ID of the job in front."""
 
 Cause = Literal["timeout", "no-machine", "withheld", "artifact-unavailable"]
+RunState = TypeVar("RunState", bound=str)
 
 
 def format_timeout(minutes: float) -> str:
@@ -93,6 +94,11 @@ def is_all_omitted(outcomes: Iterable[tuple[Status | None, str]]) -> bool:
     distinct = set(outcomes)
     lacks_machine = any(classify(status, reason) == "no-machine" for status, reason in distinct)
     return lacks_machine and all(status == "skipped" for status, _ in distinct)
+
+
+def get_conclusion(status: RunState, job_statuses: Iterable[str]) -> RunState | Literal["skipped"]:
+    """Return the status of a run as GitHub reports it: a run that skipped all its jobs has not succeeded."""
+    return "skipped" if status == "success" and set(job_statuses) == {"skipped"} else status
 
 
 def combine_statuses(results: AbstractSet[Status | None]) -> Status:

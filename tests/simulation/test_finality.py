@@ -148,6 +148,21 @@ def test_a_late_result_does_not_replace_the_final_one() -> None:
     simulate(scenario, isolate("b", 7, 60))
 
 
+def test_a_cancel_that_arrives_after_the_seal_stays_visible() -> None:
+    async def scenario(swarm: Swarm) -> None:
+        run = await submit(swarm, "founder", on("b", BUILD))
+        await swarm.until(8)
+        swarm.cancel("founder", run)
+        await swarm.until(60)
+        await settle(swarm)
+        replica, record = look(swarm, "c", run)
+        assert describe(swarm, "c", run) == ("success", "final")
+        assert replica.runs.get_cancellation(record) is None
+        assert replica.runs.get_cancel_request(record) is not None
+
+    simulate(scenario, isolate("founder", 7, 60))
+
+
 def test_a_job_that_consumed_a_superseded_result_runs_again() -> None:
     async def scenario(swarm: Swarm) -> None:
         # Both sides of the partition build, and each then runs the test that only it can run.

@@ -13,6 +13,7 @@ from coterie.cli.render.formatting import (
     format_duration,
     format_finality,
     format_run_time,
+    get_run_conclusion,
     map_peer_names,
     seconds_between,
     shorten_run_id,
@@ -52,7 +53,7 @@ def format_run_line(run: RunDocument) -> str:
         f"{run['submitted_at']} ({format_age(run['submitted_at'])}), {'took' if run['ended_at'] else 'for'} {elapsed}"
     )
     return (
-        f"run {shorten_run_id(run['run'])}: {run['status']}{format_finality(run)}, "
+        f"run {shorten_run_id(run['run'])}: {get_run_conclusion(run)}{format_finality(run)}, "
         f"workflow {quote_name(run['workflow'])}, "
         f"{run['event']}, {time}"
     )

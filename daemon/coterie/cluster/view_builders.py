@@ -59,6 +59,7 @@ def build_run_view(replica: Replica, run: Run, steps: Mapping[Cid, str], now: fl
         cancellation = replica.runs.get_cancellation(run)
         end_times = [format_rfc3339((submission.header if cancellation is None else cancellation[0]).time_ms)]
     has_finished = status not in ("queued", "running")
+    cancel = replica.runs.get_cancel_request(run)
     return RunView(
         run=run.id,
         status=status,
@@ -80,6 +81,9 @@ def build_run_view(replica: Replica, run: Run, steps: Mapping[Cid, str], now: fl
         warnings=tuple(map(str, find_artifact_conflicts(run, replica.runs))),
         is_trial=run.origin is not None and run.origin.is_trial,
         is_debug=submission.op.is_debug,
+        cancelled_by=cancel[0].author if cancel else None,
+        cancelled_at=format_rfc3339(cancel[0].time_ms) if cancel else None,
+        cancel_reason=cancel[1].reason if cancel else "",
     )
 
 
@@ -163,6 +167,7 @@ def _build_job_view(view: TaskView, replica: Replica, run: Run, steps: Mapping[C
         priority_now=replica.capacity.get_current_priority((run.id, view.spec.id), now),
         attempts=attempts,
         pauses=pauses,
+        is_tolerated=view.status == "failure" and view.spec.continue_on_error,
         is_protected=replica.finality.is_protected(run, view.spec.id),
         placement_note=explain_placement(original_claim, replica) if visible_claim and original_claim else "",
     )
@@ -214,7 +219,7 @@ def _expand_single_task_run(task_job: JobView, view: TaskView) -> tuple[JobView,
 
 def _build_reported_job_view(report: JobReport, task_job: JobView) -> JobView:
     has_started = report.status != "skipped" and report.started_ms
-    # Reports have no reasons. The task's reason is that of the first job with the task's status, after that job's ID.
+    # A report may lack its reason. The task has the reason of the first job with its status, after that job's ID.
     prefix = f"{report.id}: "
     return JobView(
         id=report.id,
@@ -228,7 +233,8 @@ def _build_reported_job_view(report: JobReport, task_job: JobView) -> JobView:
         needs=(),
         labels=task_job.labels,
         step=None,
-        reason=task_job.reason.removeprefix(prefix) if task_job.reason.startswith(prefix) else "",
+        reason=report.reason or (task_job.reason.removeprefix(prefix) if task_job.reason.startswith(prefix) else ""),
+        is_tolerated=report.tolerated,
         log=task_job.log,
         placement_note=task_job.placement_note,
         outputs={},

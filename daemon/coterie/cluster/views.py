@@ -9,8 +9,9 @@ from typing import Final, Literal
 
 from coterie_protocols.clock.ops import Status
 from coterie_protocols.replica.queries.finality import Finality
-from coterie_protocols.results import is_failed_job
+from coterie_protocols.results import get_conclusion, is_failed_job
 from coterie_protocols.scheduling.run import RunStatus
+from coterie_protocols.scheduling.run_summary import Conclusion
 from coterie_protocols.scheduling.step_records import Annotation
 
 JobStatus = Literal["waiting", "queued", "running"] | Status
@@ -95,6 +96,8 @@ class JobView:
     """Set while the job is paused. A run that is placed as a whole can have several paused jobs."""
     placement_note: str = ""
     """Why a running or finished job went to its machine."""
+    is_tolerated: bool = False
+    """Whether the job failed with `continue-on-error`, so that it does not fail the run."""
     has_failed: bool = field(default=False, init=False)
     """Whether the job failed or timed out. The status of a job that timed out is `cancelled`."""
 
@@ -133,7 +136,16 @@ class RunView:
     finality_note: str = ""
     missing_voters: tuple[str, ...] = ()
     """The unreachable voters, if too few are reachable for a quorum."""
+    cancelled_by: str | None = None
+    """The peer that cancelled the run. It is also set if the jobs finished before they could be stopped."""
+    cancelled_at: str | None = None
+    cancel_reason: str = ""
+    conclusion: Conclusion = field(default="queued", init=False)
+    """The status, or `skipped` if the run skipped all its jobs. The status of such a run is `success`."""
     schema: Literal["coterie.run/1"] = "coterie.run/1"
+
+    def __post_init__(self) -> None:
+        object.__setattr__(self, "conclusion", get_conclusion(self.status, (job.status for job in self.jobs)))
 
 
 @dataclass(frozen=True, slots=True)

@@ -97,7 +97,7 @@ def _build_text_response(status: int, text: str) -> Response:
 
 def _format_page(run: RunView, summary: ChangeSummary, token: str) -> Iterator[str]:
     label = " (provisional)" if run.finality == "provisional" else ""
-    title = escape(f"{summary.title}: {run.status}{label}")
+    title = escape(f"{summary.title}: {run.conclusion}{label}")
     yield '<!doctype html><html lang="en"><meta name="viewport" content="width=device-width">'
     if run.ended_at is None:
         yield f'<meta http-equiv="refresh" content="{REFRESH_S}">'

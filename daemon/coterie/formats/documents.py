@@ -389,6 +389,7 @@ class RegistrationDocument(TypedDict):
     last_run: str | None
     last_status: str | None
     last_at: str | None
+    last_conclusion: NotRequired[str | None]
     schema: Literal["coterie.registration/1"]
 
 
@@ -485,6 +486,7 @@ class JobDocument(TypedDict):
     environments: NotRequired[list[str]]
     pauses: NotRequired[list[PauseDocument]]
     placement_note: NotRequired[str]
+    is_tolerated: NotRequired[bool]
     has_failed: NotRequired[bool]
 
 
@@ -509,6 +511,10 @@ class RunDocument(TypedDict):
     finality: NotRequired[Literal["unsupported", "pending", "provisional", "final"]]
     finality_note: NotRequired[str]
     missing_voters: NotRequired[list[str]]
+    cancelled_by: NotRequired[str | None]
+    cancelled_at: NotRequired[str | None]
+    cancel_reason: NotRequired[str]
+    conclusion: NotRequired[Literal["queued", "running", "success", "failure", "cancelled", "skipped"]]
     schema: Literal["coterie.run/1"]
 
 

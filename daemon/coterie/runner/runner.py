@@ -22,6 +22,7 @@ from coterie.runner.runs.workflow_instance import MatrixJob, RunValues, Workflow
 from coterie.runner.runs.workflow_run import RunExecutionRequest, WorkflowRun
 from coterie.system.disk import DiskFailed
 from coterie.system.exception_groups import find_user_error
+from coterie_protocols.clock.op_limits import truncate_reason
 from coterie_protocols.clock.ops import OUTPUTS_MAX, TASKS_MAX, JobReport, Status
 from coterie_protocols.effects import StartTask
 from coterie_protocols.encoding import Cid
@@ -288,7 +289,8 @@ class _TaskObserver:
         if outcome.status != "success" and not outcome.tolerated:
             self._first_reasons.setdefault(outcome.status, f"{job.id}: {outcome.reason}")
         if not self._is_task(job):
-            self.reports.append(JobReport(job.id, outcome.status, self._started_ms.get(job.id, now_ms), now_ms))
+            started_ms, reason = self._started_ms.get(job.id, now_ms), truncate_reason(outcome.reason)
+            self.reports.append(JobReport(job.id, outcome.status, started_ms, now_ms, reason, outcome.tolerated))
 
     def get_reports(self) -> tuple[JobReport, ...]:
         """Return as many job reports as fit in the clock. If there are too many, unsuccessful jobs take priority."""

@@ -275,6 +275,9 @@ def _parse_job_report(value: object) -> JobReport:
         status=cast(Status, fields.choice("status", STATUSES)),
         started_ms=fields.integer("started", 0, MS_MAX),
         ended_ms=fields.integer("ended", 0, MS_MAX),
+        # Never an error: older peers ignore these fields.
+        reason=reason[:REASON_CHARS_MAX] if isinstance(reason := fields.raw("reason"), str) else "",
+        tolerated=fields.raw("tolerated") is True,
     )
 
 

@@ -296,7 +296,15 @@ def _facts_to_value(facts: RunFacts) -> dict[str, Value]:
 
 def _done_to_value(op: Done) -> dict[str, Value]:
     jobs: list[Value] = [
-        {"id": job.id, "status": job.status, "started": job.started_ms, "ended": job.ended_ms} for job in op.jobs
+        {
+            "id": job.id,
+            "status": job.status,
+            "started": job.started_ms,
+            "ended": job.ended_ms,
+            **({"reason": job.reason} if job.reason else {}),
+            **({"tolerated": True} if job.tolerated else {}),
+        }
+        for job in op.jobs
     ]
     artifacts: list[Value] = [
         {

@@ -36,8 +36,8 @@ def find_op_error(op: Op) -> str:
 def fit_to_limits(op: Op) -> Op:
     """Shorten an op until it fits. A result that cannot fit is replaced by a failure that explains why.
 
-    If the result of a whole run has too many job reports, keep only the reports of unsuccessful jobs. If the result is
-    still too large, drop all job reports. If the `consumed` map of a claim does not fit, omit the map.
+    If the result of a whole run is too large, drop the reasons of its job reports, then the reports of successful
+    jobs, and finally all reports. If the `consumed` map of a claim does not fit, omit the map.
     """
     match op:
         case Release() | Cancel():
@@ -46,8 +46,11 @@ def fit_to_limits(op: Op) -> Op:
             return replace(op, consumed={})
         case Done():
             op = replace(op, reason=truncate_reason(op.reason))
-            failed = tuple(job for job in op.jobs if job.status != "success")
-            candidates = (replace(op, jobs=jobs) for jobs in (op.jobs, failed, ()))
+            brief = tuple(replace(job, reason="") for job in op.jobs)
+            failed = tuple(job for job in brief if job.status != "success")
+            if all(job.status == "skipped" for job in failed):  # on their own, they would look like a skipped run
+                failed = (*[job for job in brief if job.status == "success"][:1], *failed)
+            candidates = (replace(op, jobs=jobs) for jobs in (op.jobs, brief, failed, ()))
             valid_op = next((candidate for candidate in candidates if not find_op_error(candidate)), None)
             return valid_op or _replace_with_failure(op, find_op_error(replace(op, jobs=())))
         case _:

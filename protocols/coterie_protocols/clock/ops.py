@@ -196,12 +196,17 @@ class Release:
 
 @dataclass(frozen=True, slots=True)
 class JobReport:
-    """The result of one job in a run with the placement `run`. Times are in Unix milliseconds."""
+    """The result of one job in a run with the placement `run`. Times are in Unix milliseconds.
+
+    A failure is `tolerated` if the job has `continue-on-error`.
+    """
 
     id: str
     status: Status
     started_ms: int
     ended_ms: int
+    reason: str = ""
+    tolerated: bool = False
 
 
 @dataclass(frozen=True, slots=True)

@@ -21,6 +21,8 @@ if TYPE_CHECKING:  # standalone runs must not have to import the clock
 APPROVERS_MAX: Final = 16
 GATE_ENVIRONMENTS_MAX: Final = LABELS_MAX - APPROVERS_MAX
 """The maximum number of environments that one gate can name."""
+APPROVAL_FILE: Final = "fork-approval"
+"""The workflow file of a run that only requests approval for a pull request from a fork."""
 _ENVIRONMENT: Final = "approval:"
 _APPROVER: Final = "approver:"
 

@@ -32,6 +32,7 @@ class RunOrigin:
 
 
 RunStatus = Literal["queued", "running", "success", "failure", "cancelled"]
+Conclusion = Literal["queued", "running", "success", "failure", "cancelled", "skipped"]
 
 
 @dataclass(frozen=True, slots=True)

@@ -286,6 +286,18 @@ class RunTasks(RunRecords):
             valid = [key for key in valid if not self.cancels[key][1].waiting]
         return self.cancels[min(valid)] if valid else None
 
+    def get_cancel_request(self, authority: Authority) -> tuple[Header, Cancel] | None:
+        """Like `get_cancellation` for the run, but include a cancel that arrived after the seal."""
+        late = (self.cancels[key] for key in sorted(self.cancels))
+        return self.get_cancellation(authority) or next(
+            (
+                (header, op)
+                for header, op in late
+                if not (op.task or op.waiting) and self._is_effective_cancel(header, op, authority)
+            ),
+            None,
+        )
+
     def _is_effective_cancel(self, header: Header, op: Cancel, authority: Authority) -> bool:
         has_role = authority.had_role(header, "submit") or (bool(op.task) and authority.had_role(header, "work"))
         if self.submission is None or not has_role:

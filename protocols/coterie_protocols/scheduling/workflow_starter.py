@@ -331,7 +331,8 @@ class WorkflowStarter:
         authority = self.state.authority
         assert run.origin is not None, "a known run has a submission"
         submitted_ms = run.origin.submitted_ms
-        yield "requested", submitted_ms
+        if run.origin.rerun is None:  # as on GitHub
+            yield "requested", submitted_ms
         if run.get_status(authority) != "queued":
             yield "in_progress", submitted_ms
         if (ended_ms := run.get_ended_ms(authority)) is not None:

@@ -11,7 +11,12 @@ from collections.abc import Mapping, Sequence
 from dataclasses import dataclass
 from typing import Final
 
-from coterie_protocols.workflow.filter_pattern import BadFilterPattern, find_ignoring_pattern, find_including_pattern
+from coterie_protocols.workflow.filter_pattern import (
+    BadFilterPattern,
+    find_ignoring_pattern,
+    find_including_pattern,
+    validate_pattern,
+)
 from coterie_protocols.workflow.model import Json, Trigger
 
 DEFAULT_TYPES: Final[Mapping[str, tuple[str, ...]]] = {
@@ -111,9 +116,15 @@ def _check_schedule(trigger: Trigger, payload: Mapping[str, Json]) -> str | None
 
 def _check_workflow(trigger: Trigger, payload: Mapping[str, Json]) -> str | None:
     name = get_string_at(payload, "workflow_run", "name")
-    if trigger.event != "workflow_run" or trigger.workflows is None or name in trigger.workflows:
+    if trigger.event != "workflow_run" or trigger.workflows is None or _matches_workflow(trigger.workflows, name):
         return None
     return f"it is triggered by runs of {', '.join(trigger.workflows)}, not of {name or 'an unnamed workflow'}"
+
+
+def _matches_workflow(patterns: Sequence[str], name: str) -> bool:
+    """Return whether a workflow's name is listed. An exact name matches even if it is not a valid pattern."""
+    valid = [pattern for pattern in patterns if validate_pattern(pattern) is None]
+    return name in patterns or find_including_pattern(valid, name) is not None
 
 
 def _check_ref(trigger: Trigger, payload: Mapping[str, Json]) -> str | None:

@@ -8,10 +8,11 @@ from typing import Any
 import pytest
 import trio.testing
 
-from coterie.cluster.requests import RegisterRequest, SubmitRequest, TriggerRequest
+from coterie.cluster.requests import RegisterRequest, RerunRequest, SubmitRequest, TriggerRequest
 from coterie.cluster.views import RunView
 from coterie_protocols.encoding import Cid
 from coterie_protocols.errors import InvalidWorkflow, NotAllowed, NotFound, UserError
+from coterie_protocols.scheduling.approval import APPROVAL_FILE
 from coterie_protocols.scheduling.run_numbers import to_numeric_id
 from coterie_protocols.stimuli import DeadlineReached
 from coterie_protocols.workflow.document import decode_submission_untrusted
@@ -179,6 +180,22 @@ jobs: {a: {runs-on: nowhere, steps: [{run: 'true'}]}}
         assert payload["workflow_run"]["head_branch"] == "main"
         assert payload["workflow_run"]["id"] == to_numeric_id(run.run)
         assert read_submission(harness, following.run).git.actor == "ada"
+
+
+@pytest.mark.parametrize(("file", "expected"), [(NIGHTLY_REQUEST.file, ["requested"]), (APPROVAL_FILE, [])])
+async def test_reruns_and_fork_approvals_are_not_requested_runs(
+    autojump_clock: trio.testing.MockClock, harness: ServiceHarness, file: str, expected: list[str]
+) -> None:
+    listener = "on: {workflow_run: {workflows: ['night*'], types: [requested]}}\n"
+    listener += "jobs: {a: {runs-on: nowhere, steps: [{run: 'true'}]}}"
+    async with harness.peer_harness.start():
+        await harness.registry.register(make_register_request(text=listener))
+        run = await harness.service.submit(replace(NIGHTLY_REQUEST, file=file, event="workflow_dispatch"))
+        await harness.service.cancel(run.run, "enough")
+        await harness.service.rerun(run.run, RerunRequest())
+        await trio.testing.wait_all_tasks_blocked()
+        following = [entry.run for entry in list_runs(harness) if entry.event == "workflow_run"]
+        assert [read_submission(harness, id).payload["action"] for id in following] == expected
 
 
 async def test_invalid_and_call_only_workflows_cannot_be_registered(

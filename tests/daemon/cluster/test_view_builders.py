@@ -1,9 +1,11 @@
 """Tests for the views of runs, jobs and members in every status."""
 
-from dataclasses import replace
+from dataclasses import asdict, replace
+from typing import cast
 
 import pytest
 
+from coterie.cli.render.formatting import format_cancellation
 from coterie.cluster.view_builders import (
     add_address_book_data,
     build_clock_view,
@@ -12,6 +14,7 @@ from coterie.cluster.view_builders import (
     find_task_specs,
 )
 from coterie.cluster.views import JobView, ObstacleView, RunView
+from coterie.formats.documents import RunDocument
 from coterie.ports.network import KnownAddress, KnownPeer
 from coterie_protocols.clock.event import Event
 from coterie_protocols.clock.ops import ConcurrencyGroup, Done, JobReport, RunId, Submit
@@ -313,6 +316,18 @@ def test_a_single_peer_run_shows_its_reported_jobs() -> None:
         (False, False),
     ]
     assert view.ended_at == "1970-01-01T00:00:02.000Z"
+
+
+def test_a_run_that_succeeds_despite_a_cancel_shows_who_cancelled_it() -> None:
+    scenario = RunScenario(submit())
+    claimed = scenario.claim()
+    scenario.history.write(1, replace(cancel(scenario.run), reason="wrong branch"), time_ms=62_000)
+    scenario.finish(claimed)
+    view = scenario.build_view()
+    assert (view.status, view.cancelled_by, view.cancelled_at) == ("success", ME, "1970-01-01T00:01:02.000Z")
+    line = format_cancellation(cast("RunDocument", asdict(view)), {ME: "anna"})
+    assert line.startswith("cancelled by anna ")
+    assert line.endswith(" ago: wrong branch; its jobs finished before they could be stopped")
 
 
 def test_out_of_range_times_are_clamped() -> None:

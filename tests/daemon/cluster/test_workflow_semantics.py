@@ -6,15 +6,19 @@ from pathlib import Path
 
 import pytest
 
+from coterie.cluster.diagnosis.failures import find_decisive_failures
 from coterie.cluster.overview.overview import OverviewService
 from coterie.cluster.requests import RerunRequest, SubmitRequest
+from coterie.cluster.triggers.workflow_runs import build_workflow_run_event
 from coterie.cluster.views import JobView, RunView
 from coterie_protocols.clock.ops import RunId
 from coterie_protocols.errors import UserError
 from coterie_protocols.names import RELEASE_LABEL
 from coterie_protocols.results import NO_MACHINE, WITHHELD
 from coterie_protocols.sync.messages import HORIZON_PARTS_VERSION, VERSION
+from coterie_protocols.workflow.document import decode_submission_untrusted
 from coterie_protocols.workflow.environments import EnvironmentRules
+from coterie_protocols.workflow.trigger_filters import get_string_at
 from support.differential_run import WorkflowCase, build_request, open_cluster, run_distributed, run_standalone
 
 LINUX = "runs-on: ubuntu-latest"
@@ -267,6 +271,36 @@ async def test_a_timeout_is_listed_as_a_failure(tmp_path: Path, placement: str, 
         assert failure.job == "slow"
         assert "timed out after 0.005 minutes" in failure.message
         assert [row.run for row in (await overview.get_snapshot()).failed] == [run]
+
+
+@pytest.mark.parametrize("placement", ["job", "run"])
+async def test_a_run_that_skips_all_jobs_is_skipped_and_resolves_no_failure(tmp_path: Path, placement: str) -> None:
+    skips = build(f"deploy: {{if: false, {PASSES}}}, call: {{{CALL}}}", f"inner: {{if: false, {PASSES}}}")
+    fails = build(f"deploy: {{{LINUX}, steps: [{{run: exit 1}}]}}")
+    async with open_cluster(tmp_path) as cluster:
+        for request in (fails, skips):
+            run = (await cluster.service.submit(replace(request, placement=placement))).run
+            view = await cluster.wait_until(run, lambda view: view.ended_at)
+        assert (view.status, view.conclusion) == ("success", "skipped")
+        runs = cluster.service.peer.replica.runs
+        record = runs.get(RunId(run))
+        assert record is not None and record.submission is not None  # noqa: PT018
+        plan = decode_submission_untrusted(cluster.service.blobs.read_bytes(record.submission.op.plan))
+        event = build_workflow_run_event("completed", record, plan, runs)
+        assert get_string_at(event, "workflow_run", "conclusion") == "skipped"
+        assert [row.status for row in (await OverviewService(cluster.service).get_snapshot()).failed] == ["failure"]
+
+
+async def test_a_whole_run_reports_every_reason_and_tolerated_failure(tmp_path: Path) -> None:
+    request = build(
+        f"flaky: {{continue-on-error: true, {LINUX}, steps: [{{run: exit 1}}]}}, "
+        f"slow: {{needs: flaky, timeout-minutes: 0.005, strategy: {{matrix: {{n: [1, 2]}}}}, {BLOCKS}}}"
+    )
+    async with open_cluster(tmp_path) as cluster:
+        run = (await cluster.service.submit(replace(request, placement="run"))).run
+        view = await cluster.wait_until(run, lambda view: view.ended_at)
+    assert [(job.has_failed, job.is_tolerated) for job in view.jobs] == [(True, True), (True, False), (True, False)]
+    assert {job.id for job in find_decisive_failures(view)} == {"slow (1)", "slow (2)"}
 
 
 async def test_withheld_job_does_not_ask_for_approval(tmp_path: Path) -> None:

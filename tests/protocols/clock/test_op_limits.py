@@ -38,3 +38,10 @@ def test_oversized_result_keeps_only_failed_job_reports() -> None:
     trimmed = fit_to_limits(replace(done(RUN, held), jobs=jobs))
     assert isinstance(trimmed, Done)
     assert (trimmed.status, trimmed.jobs) == ("success", jobs[:1])
+
+
+def test_oversized_result_does_not_look_like_a_skipped_run() -> None:
+    jobs = tuple(JobReport("x" * 200 + str(n), "success" if n else "skipped", 1, 2) for n in range(TASKS_MAX))
+    trimmed = fit_to_limits(replace(done(RUN, held), jobs=jobs))
+    assert isinstance(trimmed, Done)
+    assert {job.status for job in trimmed.jobs} == {"success", "skipped"}

@@ -88,6 +88,24 @@ def test_the_run_of_a_workflow_is_filtered_by_name_branch_and_type() -> None:
     assert refused == TriggerDecision(False, "it is triggered by runs of Build, Lint, not of Deploy")
 
 
+@pytest.mark.parametrize(
+    ("workflows", "name", "starts"),
+    [
+        ((r"C\+\+ build",), "C++ build", True),
+        (("C*",), "C++ build", True),
+        (("C++ build",), "C++ build", True),
+        (("Build [linux",), "Build [linux", True),
+        (("!urgent",), "!urgent", True),
+        (("Test *", "Build [linux"), "Test docs", True),
+        (("Test *", "!Test docs"), "Test docs", False),
+        (("Test",), "Test docs", False),
+    ],
+)
+def test_workflow_names_match_exactly_or_as_patterns(workflows: tuple[str, ...], name: str, starts: bool) -> None:
+    trigger = Trigger("workflow_run", workflows=workflows)
+    assert match_trigger(trigger, "workflow_run", {"workflow_run": {"name": name}}).starts == starts
+
+
 def test_repository_dispatch_is_filtered_by_type() -> None:
     trigger = Trigger("repository_dispatch", types=("deploy",))
     assert match_trigger(trigger, "repository_dispatch", {"action": "deploy"}).starts

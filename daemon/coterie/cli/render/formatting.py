@@ -1,10 +1,12 @@
 """Human-readable formatting of times, IDs and states."""
 
+from collections.abc import Mapping
 from datetime import UTC, datetime
 from typing import TYPE_CHECKING, Final, TypedDict
 
 from coterie.formats.humanize import format_count as format_count
 from coterie.formats.humanize import format_duration as format_duration
+from coterie_protocols.results import get_conclusion
 
 if TYPE_CHECKING:
     from coterie.formats.documents import FormerMemberDocument, MemberDocument, MembersDocument, RunDocument
@@ -65,6 +67,21 @@ def format_run_time(document: Timed) -> str:
     """Format the elapsed time of a job, step or execution, or return "" if it has not started."""
     started_at = document["started_at"]
     return format_duration(seconds_between(started_at, document["ended_at"])) if started_at else ""
+
+
+def get_run_conclusion(run: "RunDocument") -> str:
+    """Return the status to display for a run. Local runs and older daemons have no `conclusion` key."""
+    return get_conclusion(run["status"], (job["status"] for job in run["jobs"]))
+
+
+def format_cancellation(run: "RunDocument", names: Mapping[str, str]) -> str:
+    """Return who cancelled a run and when, or an empty string. `names` maps peer IDs to member names."""
+    peer = run.get("cancelled_by")
+    if not peer:
+        return ""
+    text = f"cancelled by {names.get(peer) or shorten_peer_id(peer)} {format_age(run.get('cancelled_at'))}"
+    text += f": {reason}" if (reason := run.get("cancel_reason")) else ""
+    return f"{text}; its jobs finished before they could be stopped" if run["status"] == "success" else text
 
 
 def format_finality(run: "RunDocument") -> str:

@@ -20,7 +20,13 @@ from coterie.cli.render.execution_table import (
     get_first_line,
 )
 from coterie.cli.render.failed_steps import explain_failures
-from coterie.cli.render.formatting import format_duration, format_run_time, map_peer_names, seconds_between
+from coterie.cli.render.formatting import (
+    format_duration,
+    format_run_time,
+    get_run_conclusion,
+    map_peer_names,
+    seconds_between,
+)
 from coterie.cli.render.log_text import END_GROUP, GROUP, strip_timestamp
 from coterie.cli.render.output import STATUS_STYLES
 from coterie.cli.render.terminal_text import pad_to_width, sanitize_document, visible_width
@@ -159,7 +165,7 @@ def render_run(run: RunDocument, names: Mapping[str, str], last_lines: Mapping[s
     run, names, last_lines = sanitize_document(run), sanitize_document(names), sanitize_document(last_lines)
     jobs = run["jobs"]
     elapsed = format_duration(seconds_between(run["submitted_at"], run["ended_at"]))
-    tree = _render_root(run["workflow"], run["status"], f"{elapsed}  {run['run']}")
+    tree = _render_root(run["workflow"], get_run_conclusion(run), f"{elapsed}  {run['run']}")
     lines = {
         job["id"]: last_lines[job["id"]] for job in jobs if job["status"] == "running" and last_lines.get(job["id"])
     }

@@ -9,12 +9,14 @@ from coterie.cli.render.formatting import (
     format_count,
     format_duration,
     format_run_time,
+    get_run_conclusion,
     seconds_between,
     shorten_run_id,
 )
 from coterie.cli.render.output import colorize, format_status, get_terminal_width, print_table
 from coterie.cli.render.terminal_text import flatten_line, pad_to_width, truncate_middle, visible_width, wrap_words
 from coterie.formats.documents import ExecutionDocument, RunDocument, RunOrExecutionDocument, RunRowDocument
+from coterie_protocols.results import get_conclusion
 
 if TYPE_CHECKING:
     from coterie.local.store.views import LocalRunDocument, LocalSource
@@ -50,7 +52,9 @@ def describe_row(row: RunRowDocument) -> ListedRun:
     return ListedRun(
         shorten_run_id(row["run"]),
         "debug" if row.get("is_debug") else "trial" if row.get("is_trial") else "run",
-        format_status("waiting for approval" if row.get("awaits_approval") else row["status"])
+        format_status(
+            "waiting for approval" if row.get("awaits_approval") else get_conclusion(row["status"], row["jobs"])
+        )
         + (" (provisional)" if row.get("is_provisional") else ""),
         f"{row['workflow']} (attempt {attempt})" if attempt > 1 else row["workflow"],
         row.get("repository", ""),
@@ -76,7 +80,7 @@ def describe_run(run: RunDocument) -> ListedRun:
     listed = ListedRun(
         shorten_run_id(run["run"]),
         "local" if "folder" in run else "run",
-        format_status(run["status"]),
+        format_status(get_run_conclusion(run)),
         run["workflow"],
         event=run["event"],
         done=_format_progress(finished, len(run["jobs"])),

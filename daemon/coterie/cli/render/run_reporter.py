@@ -28,6 +28,7 @@ from coterie.local.preparation import PreparedRun
 from coterie.local.request import RunRequest
 from coterie.local.store.run_file import SavedRun
 from coterie.system.wall_clock import unix_ms
+from coterie_protocols.results import get_conclusion
 
 if TYPE_CHECKING:
     from coterie.local.store.run_file import SavedJob
@@ -178,6 +179,7 @@ def print_summary(
     if omissions := format_omissions((job.id, job.status, job.reason) for job in jobs.values()):
         print_note(omissions)
     ran = sum(1 for job in jobs.values() if job.attempt == attempt and job.log)
+    status = get_conclusion(status, (job.status for job in jobs.values()))
     print(f"{format_status(status)} after {format_duration(seconds)}, {format_count(ran, 'job')} ran", flush=True)
 
 

@@ -11,11 +11,13 @@ from coterie.cli.options import daemon_options, log_failed_option, run_argument,
 from coterie.cli.render.failed_steps import explain_failures, fetch_failed_steps, print_failures
 from coterie.cli.render.formatting import (
     format_age,
+    format_cancellation,
     format_clock_time,
     format_count,
     format_duration,
     format_finality,
     format_run_time,
+    get_run_conclusion,
     map_peer_names,
     seconds_between,
     shorten_peer_id,
@@ -132,9 +134,10 @@ def print_run(run: RunDocument, names: Mapping[str, str], source: str = "") -> N
         else "on this machine"
     )
     event = format_trigger(run.get("occasion")) or run["event"]
+    status = format_status(get_run_conclusion(run)) + format_finality(run)
     print_text(
         wrap_to_terminal(
-            f"{format_status(run['status'])}{format_finality(run)}  {colorize(run['workflow'], 'bold')}  {run['run']}",
+            f"{status}  {colorize(run['workflow'], 'bold')}  {run['run']}",
             2,
         )
     )
@@ -143,6 +146,8 @@ def print_run(run: RunDocument, names: Mapping[str, str], source: str = "") -> N
     print_text(f"  {colorize(wrap_to_terminal(details, 2), 'dim')}")
     if source:
         print_text(f"  {wrap_to_terminal(source, 2)}")
+    if cancellation := format_cancellation(run, names):
+        print_text(f"  {colorize(wrap_to_terminal(cancellation, 2), 'yellow')}")
     if note := run.get("finality_note"):
         print_text(f"  {colorize(wrap_to_terminal(note, 2), 'yellow')}")
     if run.get("is_debug"):

@@ -29,6 +29,7 @@ from coterie.cli.render.formatting import (
     format_finality,
     format_run_time,
     format_state_line,
+    get_run_conclusion,
     map_peer_names,
     seconds_between,
     shorten_run_id,
@@ -293,7 +294,7 @@ def _print_run_lines(client: Client, follower: RunFollower) -> RunDocument:
                 printed[job["id"]] = line
                 print_text(f"{job['id']}: {line}")
     elapsed = format_duration(seconds_between(run["submitted_at"], run["ended_at"]))
-    print_text(f"{run['run']}: {run['status']}{format_finality(run)} after {elapsed}")
+    print_text(f"{run['run']}: {get_run_conclusion(run)}{format_finality(run)} after {elapsed}")
     return run
 
 

@@ -56,6 +56,11 @@ def find_failed_jobs(run: "RunView") -> "list[JobView]":
     return [job for job in run.jobs if job.has_failed]
 
 
+def find_decisive_failures(run: "RunView") -> "list[JobView]":
+    """Return the failed jobs that explain the run's result: those without `continue-on-error`."""
+    return [job for job in find_failed_jobs(run) if not job.is_tolerated]
+
+
 def list_failed_jobs(run: "RunDocument") -> "list[JobDocument]":
     """Like `find_failed_jobs`, for a document. An older daemon does not send `has_failed`."""
     return [job for job in run["jobs"] if is_failed_job(job["status"], job["reason"])]

@@ -1,5 +1,6 @@
 """Implements the overview queries on the runs in this peer's clock."""
 
+from collections import Counter
 from collections.abc import Callable, Container, Iterable, Iterator, Sequence
 from itertools import chain, islice
 from typing import Final, NamedTuple, Protocol
@@ -7,7 +8,7 @@ from typing import Final, NamedTuple, Protocol
 import trio
 
 from coterie.cluster.daemon_service import DaemonService
-from coterie.cluster.diagnosis.failures import find_failed_jobs
+from coterie.cluster.diagnosis.failures import find_decisive_failures
 from coterie.cluster.diagnosis.waiting import find_blocked_jobs
 from coterie.cluster.overview.commits import CommitInfo
 from coterie.cluster.overview.explanations import explain_run
@@ -31,6 +32,8 @@ from coterie_protocols.identity import PeerId
 
 JOBS_SHOWN: Final = 100
 """The maximum number of running jobs, and separately of waiting jobs, in the overview."""
+SKIPPED_INSPECTED_MAX: Final = 20
+"""How many skipped runs of a workflow are searched for an earlier failure. Each has to be loaded."""
 FAILED_SHOWN: Final = 10
 IDLE_SHOWN: Final = 12
 """The maximum number of machines in each of the free, draining and offline groups."""
@@ -123,7 +126,7 @@ class OverviewService:
         uninspected = len(started) + len(queued) - len(runs)
         running = [self._build_job_row(run, job) for run in runs for job in run.jobs if job.status == "running"]
         waiting = [self._build_job_row(run, job) for run in runs for job in find_blocked_jobs(run.jobs)]
-        failing = {run.run for run in runs if find_failed_jobs(run)}
+        failing = {run.run for run in runs if find_decisive_failures(run)}
         failed = list(find_unresolved_failures(self._index.iter_newest(), self._index.get_reported_status, failing))
         rows = await self._rows.build_rows(failed[:FAILED_SHOWN])
         machines = self._service.list_members()
@@ -245,14 +248,17 @@ def find_unresolved_failures(
     """
     seen: set[tuple[tuple[str, str], str, str, str]] = set()
     seen_in_trials: set[tuple[tuple[str, str], str, str, str]] = set()
+    skipped = Counter[tuple[tuple[str, str], str, str, str]]()
     for entry in newest:
         assert entry.run.origin is not None, "only submitted runs are listed"
         key = (entry.run.origin.file, entry.workflow, entry.branch, entry.tag)
         seen_alike = seen_in_trials if entry.run.origin.is_trial else seen
         if key in seen or key in seen_alike:
             continue
-        has_failed = entry.run.id in failing or get_status(entry) == "failure"
+        status = get_status(entry)
+        has_failed = entry.run.id in failing or status == "failure"
         if has_failed:
             yield entry
-        if has_failed or entry.status == "success":
+        skipped[key] += status == "skipped"
+        if has_failed or status == "success" or skipped[key] >= SKIPPED_INSPECTED_MAX:
             seen_alike.add(key)

@@ -18,7 +18,7 @@ from coterie_protocols.encoding import Cid
 from coterie_protocols.errors import NotFound
 from coterie_protocols.replica.queries.runs import RunQueries
 from coterie_protocols.scheduling.run import Run, RunStatus
-from coterie_protocols.scheduling.run_summary import RunOrigin
+from coterie_protocols.scheduling.run_summary import Conclusion, RunOrigin
 from coterie_protocols.scheduling.workers import is_for_workers
 
 NAMES_MAX: Final = 100
@@ -81,7 +81,7 @@ class IndexEntry:
     commit: CommitInfo | None = None
     row: RunRow | None = None
     """The cached row of a finished run."""
-    reported_status: RunStatus | None = None
+    reported_status: Conclusion | None = None
     """The cached status of a cancelled run, or `failure` if one of its jobs timed out."""
 
     fetch_plan_at: float = float("-inf")
@@ -173,9 +173,9 @@ class RunIndex:
             raise NotFound(f"run {run!r} is not in the run list", "see: coterie workflow list")
         return entry
 
-    def get_reported_status(self, entry: IndexEntry) -> RunStatus:
-        """Return the status of a run, with a timeout as a failure. This may load the records of a cancelled run."""
-        if entry.status == "cancelled" and entry.reported_status is None:
+    def get_reported_status(self, entry: IndexEntry) -> Conclusion:
+        """Return the conclusion of a run, with a timeout as a failure. This may load the records of the run."""
+        if entry.status in ("cancelled", "success") and entry.reported_status is None:
             entry.reported_status = get_reported_status(entry.run, self._queries)
         return entry.reported_status or entry.status
 

@@ -3,7 +3,6 @@
 from collections import Counter
 from collections.abc import Iterable, Sequence
 from contextlib import suppress
-from dataclasses import replace
 from typing import Final
 
 import trio
@@ -16,7 +15,6 @@ from coterie.cluster.overview.run_index import IndexEntry
 from coterie.cluster.overview.views import RunRow
 from coterie.cluster.view_builders import build_run_view
 from coterie.cluster.views import RunView
-from coterie_protocols.clock.ops import RunId
 from coterie_protocols.errors import UserError
 from coterie_protocols.identity import PeerId
 from coterie_protocols.scheduling.run import Run
@@ -40,7 +38,7 @@ class RunRowBuilder:
             run.run: run for run in await self.build_views([entry for entry in entries if entry.run.id not in rows])
         }
         async with trio.open_nursery() as nursery:
-            nursery.start_soon(self._failures.fetch, [self._drop_tolerated_jobs(run) for run in runs.values()])
+            nursery.start_soon(self._failures.fetch, runs.values())
             nursery.start_soon(self.fetch_plans, entries)
         return tuple(rows.get(entry.run.id) or self._build_row(entry, runs[entry.run.id]) for entry in entries)
 
@@ -73,7 +71,6 @@ class RunRowBuilder:
     def _build_row(self, entry: IndexEntry, run: RunView) -> RunRow:
         commit = self.get_commit(entry)
         waiting = [] if any(job.status == "running" for job in run.jobs) else find_blocked_jobs(run.jobs)
-        required = self._drop_tolerated_jobs(run)
         row = RunRow(
             run=run.run,
             workflow=run.workflow,
@@ -87,7 +84,7 @@ class RunRowBuilder:
             submitted_at=run.submitted_at,
             ended_at=run.ended_at,
             jobs=Counter(job.status for job in run.jobs),
-            failure=self._failures.get(required),
+            failure=self._failures.get(run),
             why=next((job.reason for job in waiting if job.reason), None),
             is_trial=run.is_trial,
             is_debug=run.is_debug,
@@ -108,18 +105,10 @@ class RunRowBuilder:
             run.ended_at is not None
             and entry.commit is not None
             and not row.is_provisional
-            and self._failures.is_resolved(required)
+            and self._failures.is_resolved(run)
         ):
             entry.row = row
         return row
-
-    def _drop_tolerated_jobs(self, view: RunView) -> RunView:
-        """Remove the jobs that failed with `continue-on-error`, because they do not explain the run's result."""
-        run = self._replica.runs.get(RunId(view.run))
-        if run is None or not any(job.status == "failure" for job in view.jobs):
-            return view
-        tolerated = {spec.id for spec in run.specs.values() if spec.continue_on_error}
-        return replace(view, jobs=tuple(job for job in view.jobs if job.status != "failure" or job.id not in tolerated))
 
     def _may_cancel(self, run: Run) -> bool:
         replica = self._replica

@@ -21,6 +21,7 @@ from coterie_protocols.encoding import Cid
 from coterie_protocols.errors import NotFound
 from coterie_protocols.identity import PeerId, SigningKey
 from coterie_protocols.replica.replica import Replica
+from coterie_protocols.scheduling.approval import APPROVAL_FILE
 from coterie_protocols.workflow.document import decode_submission_untrusted
 from coterie_protocols.workflow.model import Json, Submission
 from coterie_protocols.workflow.registration import RegisteredWorkflow, decode_registration_untrusted
@@ -91,6 +92,8 @@ class WorkflowLauncher:
             self._last_plan = start.plan, decode_submission_untrusted(self._blobs.read_bytes(start.plan))
         submission, provenance = self._last_plan[1], replica.coterie.repositories.get_provenance(run)
         if not may_follow(listener.git, submission.git, is_upstream_fetched=bool(provenance and provenance.is_fetched)):
+            return None
+        if submission.plan.file == APPROVAL_FILE:  # its success must not pass for that of a workflow that matches `*`
             return None
         return build_workflow_run_event(start.action, run, submission, replica.runs)
 

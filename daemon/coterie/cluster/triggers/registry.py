@@ -75,6 +75,7 @@ class WorkflowRegistry:
             registered_by=header.author,
             registered_at=format_rfc3339(header.time_ms),
             last_run=last_run.id if last_run is not None else None,
+            last_conclusion=self._peer.replica.runs.get_conclusion(last_run) if last_run is not None else None,
             last_status=self._peer.replica.runs.get_status(last_run) if last_run is not None else None,
             last_at=None if submitted_ms is None else format_rfc3339(submitted_ms),
         )

@@ -32,6 +32,7 @@ class RegistrationView:
     last_run: str | None
     last_status: str | None
     last_at: str | None
+    last_conclusion: str | None = None
     schema: Literal["coterie.registration/1"] = "coterie.registration/1"
 
 

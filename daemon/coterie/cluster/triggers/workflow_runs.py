@@ -37,7 +37,7 @@ def build_workflow_run_event(action: str, run: Run, submission: Submission, runs
         "run_attempt": get_run_attempt(run),
         "event": submission.event,
         "status": RUN_STATUSES[action],
-        "conclusion": runs.get_status(run) if action == "completed" else None,
+        "conclusion": runs.get_conclusion(run) if action == "completed" else None,
         "head_branch": git.head_ref or git.ref_name,
         "head_sha": head_sha,
         "head_commit": payload.get("head_commit") or {"id": head_sha, "message": git.title},

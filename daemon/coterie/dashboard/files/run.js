@@ -77,6 +77,7 @@ function RunHeader({ run, row, getPeerName }) {
       ${row?.commit ? html`<li><code title=${row.commit}>${(row.head || row.commit).slice(0, 7)}</code></li>` : null}
       <li><${RelativeTime} at=${run.submitted_at} /> by ${row?.actor || getPeerName(run.submitter)}</li>
       <li>${run.ended_at ? "took " : "for "}<${Duration} from=${run.submitted_at} to=${run.ended_at} /></li>
+      ${run.cancelled_by ? html`<li title=${run.cancel_reason}>cancelled by ${getPeerName(run.cancelled_by)} <${RelativeTime} at=${run.cancelled_at} /></li>` : null}
       ${run.rerun_of ? html`<li>rerun of <a href=${buildJobPath(run.rerun_of)}><code>${shortenRunId(run.rerun_of)}</code></a></li>` : null}
       <li><code title=${run.run}>${shortenRunId(run.run)}</code></li>
     </ul>

@@ -35,7 +35,7 @@ function Row({ workflow, maySubmit }) {
     </td>
     <td data-label=${next ? "next" : null}>${next ? html`<${RelativeTime} at=${next} />` : null}</td>
     <td data-label="last run">${workflow.last_run
-      ? html`<a class="plain" href=${buildJobPath(workflow.last_run)}><${Status} status=${workflow.last_status} /></a>
+      ? html`<a class="plain" href=${buildJobPath(workflow.last_run)}><${Status} status=${workflow.last_conclusion ?? workflow.last_status} /></a>
           ${" "}<${RelativeTime} at=${workflow.last_at} />`
       : html`<span class="quiet-text">none yet</span>`}</td>
     <td class="does">${maySubmit ? html`<${RunButton} workflow=${workflow} />` : null}</td>

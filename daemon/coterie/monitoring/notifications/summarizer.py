@@ -9,7 +9,7 @@ from typing import Final
 
 import trio
 
-from coterie.cluster.diagnosis.failures import JobFailure, diagnose_failure, extract_step_output, find_failed_jobs
+from coterie.cluster.diagnosis.failures import JobFailure, diagnose_failure, extract_step_output, find_decisive_failures
 from coterie.cluster.interface import Daemon
 from coterie.cluster.overview.commits import CommitInfo, read_commit
 from coterie.cluster.views import RUN_CHARS_SHOWN, RunView
@@ -81,7 +81,7 @@ class ChangeSummarizer:
     async def summarize(self, change: ResultChange, *, is_detailed: bool = False) -> ChangeSummary:
         """Summarize a change of result. Raise UserError if the run has been pruned."""
         run = self.daemon.run(change.run)
-        failed = find_failed_jobs(run) if change.result == "failed" else []
+        failed = find_decisive_failures(run) if change.result == "failed" else []
         approvers = dict.fromkeys(peer for job in run.jobs if job.job == change.job for peer in job.approvers)
         commit = await self.details.fetch_commit(change.run) if self.details else CommitInfo()
         steps = await self.daemon.fetch_steps(run.run, summaries=False) if failed else ()

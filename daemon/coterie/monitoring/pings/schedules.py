@@ -17,7 +17,12 @@ from coterie_protocols.scheduling.workflow_starter import SCHEDULE
 
 EVENT_AGE_MS_MAX: Final = 15 * 60 * 1000
 """The maximum age of an event that is pinged. Older events come from synchronized history and are not heartbeats."""
-EVENTS: Final[Mapping[str, PingEvent]] = {"running": "start", "success": "success", "failure": "failure"}
+EVENTS: Final[Mapping[str, PingEvent]] = {
+    "running": "start",
+    "success": "success",
+    "skipped": "success",
+    "failure": "failure",
+}
 SEEN_EVENTS_MAX: Final = 10_000
 
 

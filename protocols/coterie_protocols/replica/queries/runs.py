@@ -1,16 +1,17 @@
 """Queries about runs and their tasks."""
 
-from collections.abc import Iterable, Mapping
+from collections.abc import Iterable, Iterator, Mapping
 from dataclasses import dataclass
 
 from coterie_protocols.clock.event import Header
 from coterie_protocols.clock.ops import Artifact, Cancel, Release, Rerun, RunId, TaskSpec, TriggerKey
 from coterie_protocols.identity import PeerId
-from coterie_protocols.results import NeedResult
+from coterie_protocols.results import NeedResult, get_conclusion
 from coterie_protocols.scheduling import reruns
 from coterie_protocols.scheduling.approval import Gate, get_approval, get_pending_approvals
 from coterie_protocols.scheduling.run import Run, RunStatus
 from coterie_protocols.scheduling.run_numbers import compute_next_number, find_runs
+from coterie_protocols.scheduling.run_summary import Conclusion
 from coterie_protocols.scheduling.state import State
 from coterie_protocols.scheduling.task import ClaimRecord, DoneRecord, TaskAttemptState, TaskView
 from coterie_protocols.scheduling.workers import is_for_workers
@@ -70,6 +71,17 @@ class RunQueries:
         """Return the status of the run as a whole."""
         return run.get_status(self._state.authority)
 
+    def get_conclusion(self, run: Run) -> Conclusion:
+        """Return the status of the run, or `skipped` if it skipped all its jobs. This may load the run's records."""
+        return get_conclusion(self.get_status(run), self._iter_job_statuses(run))
+
+    def _iter_job_statuses(self, run: Run) -> Iterator[str]:
+        for view in (self.get_task(run, task) for task, spec in run.specs.items() if spec.role not in ("open", "lock")):
+            if view.done is not None and view.done.op.jobs and view.status == "success":  # a whole run
+                yield from (report.status for report in view.done.op.jobs)
+            else:
+                yield view.status or ""
+
     def has_ended(self, run: Run) -> bool:
         """Return whether the run is neither queued nor running."""
         return run.has_ended(self._state.authority)
@@ -81,6 +93,10 @@ class RunQueries:
     def get_cancellation(self, run: Run, task: str = "") -> tuple[Header, Cancel] | None:
         """Return the effective cancellation of the run or, if `task` is set, of only that task."""
         return run.get_cancellation(self._state.authority, task)
+
+    def get_cancel_request(self, run: Run) -> tuple[Header, Cancel] | None:
+        """Return the cancellation of the run, even if it came too late to have an effect."""
+        return run.get_cancel_request(self._state.authority)
 
     def get_survived_cancel(self, run: Run, task: str) -> Cancel | None:
         """Return the cancellation of a task's workflow, if the task is unfinished and has survived it."""
