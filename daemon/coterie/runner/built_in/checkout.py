@@ -19,6 +19,7 @@ from coterie.runner.built_in.action import (
     get_lenient_boolean_input,
     get_multiline_input,
 )
+from coterie.runner.built_in.fork_checkout import selects_fork
 from coterie.runner.built_in.helper_process import copy_to_job, run_helper
 from coterie.runner.job_helpers.git_program import KEY_VARIABLE, TOKEN_VARIABLE
 from coterie.runner.jobs.contexts import REMOTE_VARIABLE
@@ -33,6 +34,7 @@ async def _check_out(call: ActionCall) -> None:
     directory = _get_checkout_dir(call)
     run_repository = str(call.github.get("repository") or "")
     repository = get_input(call, "repository", run_repository)
+    _refuse_fork(call, repository)
     is_run_repository = repository.lower() == run_repository.lower()
     if is_run_repository and call.source is None:
         raise ActionFailed("cannot check out: the run was submitted without a source tree")
@@ -62,6 +64,15 @@ async def _check_out(call: ActionCall) -> None:
     if is_source_tree and call.on_checkout is not None:
         await call.on_checkout(call, directory)
     call.outputs["ref"] = ref or (str(call.github.get("ref") or "") if is_run_repository else "")
+
+
+def _refuse_fork(call: ActionCall, repository: str) -> None:
+    event, is_allowed = call.submission.event, get_lenient_boolean_input(call, "allow-unsafe-pr-checkout")
+    if not is_allowed and selects_fork(event, call.submission.payload, repository, get_input(call, "ref")):
+        raise ActionFailed(
+            f"refusing to check out a fork's code in a {event} run, which has the repository's secrets and token. "
+            "If no step executes that code, set `allow-unsafe-pr-checkout: true`"
+        )
 
 
 def _select_token(call: ActionCall, url: str) -> str:
@@ -151,10 +162,7 @@ CHECKOUT: Final = BuiltInAction(
     inputs=(
         *("repository", "ref", "token", "ssh-key", "ssh-known-hosts", "ssh-strict", "ssh-user", "persist-credentials"),
         *("path", "clean", "filter", "sparse-checkout", "sparse-checkout-cone-mode", "fetch-depth", "fetch-tags"),
-        *("lfs", "submodules", "set-safe-directory", "github-server-url"),
+        *("lfs", "submodules", "set-safe-directory", "github-server-url", "allow-unsafe-pr-checkout"),
     ),
-    unneeded={
-        "show-progress": "progress is never shown",
-        "allow-unsafe-pr-checkout": "checking out a pull request is never blocked",
-    },
+    unneeded={"show-progress": "progress is never shown"},
 )

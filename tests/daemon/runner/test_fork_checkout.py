@@ -1,0 +1,42 @@
+"""The built-in checkout refuses a fork's code in `pull_request_target` and `workflow_run` runs."""
+
+from dataclasses import replace
+from pathlib import Path
+
+import pytest
+
+from coterie.runner.built_in.fork_checkout import selects_fork
+from coterie_protocols.workflow.document import decode_submission_untrusted, encode_submission
+from coterie_protocols.workflow.model import Json
+from support.runner_harness import RunnerHarness, make_single_job_workflow
+
+OURS: Json = {"full_name": "me/it"}
+FORK: Json = {"full_name": "eve/it"}
+HEAD = "ab" * 20
+
+
+def build_payload(event: str, source: Json) -> dict[str, Json]:
+    if event == "workflow_run":
+        return {"repository": OURS, event: {"event": "pull_request", "head_sha": HEAD, "head_repository": source}}
+    return {"pull_request": {"head": {"sha": HEAD, "repo": source}, "base": {"repo": OURS}}}
+
+
+@pytest.mark.parametrize("event", ["pull_request_target", "workflow_run"])
+def test_each_name_of_a_forks_code_is_recognized(event: str) -> None:
+    for ref in (HEAD, HEAD.upper(), HEAD[:7], "refs/pull/1/head", "refs/pull/1/merge", "pull/1/head"):
+        results = [selects_fork(event, build_payload(event, source), "me/it", ref) for source in (FORK, None, OURS)]
+        assert results == [True, True, False], ref
+    payload = build_payload(event, FORK)
+    assert selects_fork(event, payload, "Eve/It", "main")
+    assert not any(selects_fork(event, payload, name, ref) for name in ("me/it", "me/tools") for ref in ("", "main"))
+    assert not selects_fork("pull_request", payload, "me/it", HEAD)
+
+
+@pytest.mark.parametrize("is_allowed", [False, True])
+async def test_a_forks_commit_is_checked_out_only_on_request(tmp_path: Path, is_allowed: bool) -> None:
+    harness, event = RunnerHarness(tmp_path), "pull_request_target"
+    step = f"- uses: actions/checkout@v7\n  with: {{ref: {HEAD}, allow-unsafe-pr-checkout: {is_allowed}}}"
+    task = harness.make_task(make_single_job_workflow(step), payload=build_payload(event, FORK))
+    plan = replace(decode_submission_untrusted(harness.blobs.read_bytes(task.plan)), event=event)
+    await harness.run(replace(task, plan=harness.blobs.put(encode_submission(plan))))
+    assert ("without a source tree" if is_allowed else "refusing to check out a fork's code") in harness.log.text
