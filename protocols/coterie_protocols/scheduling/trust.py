@@ -15,6 +15,8 @@ if TYPE_CHECKING:
 
 FORK_EVENTS: Final = frozenset({"pull_request", "pull_request_review", "pull_request_review_comment"})
 """The events that run a pull request's code. `pull_request_target` and `workflow_run` run the default branch's."""
+FORK_GATE: Final = "fork"
+"""The name that takes the place of an environment in the request to approve a fork's commit."""
 DEPENDABOT_LOGIN: Final = "dependabot[bot]"
 _ECOSYSTEMS: Final = (
     "bazel|bun|bundler|cargo|composer|conda|devcontainers|docker|docker_compose|dotnet_sdk|elm|github_actions|"

@@ -52,6 +52,17 @@ def test_an_approval_reaches_the_daemon(cli: Cli, fake_daemon: FakeDaemon) -> No
     assert fake_daemon.decisions == [(RUN, None, False, "fine"), (RUN, "deploy", True, "")]
 
 
+def test_a_forks_commit_is_decided_only_by_its_id(cli: Cli, fake_daemon: FakeDaemon) -> None:
+    gate = replace(make_job_view("approve"), environments=("fork",))
+    fake_daemon.run_views[RUN] = replace(make_run_view(jobs=(gate,)), workflow="Approve pull request #1 at abc1234")
+    fake_daemon.pending_approvals = (RUN,)
+    for arguments in ((), ("--reject",)):
+        result = cli("approve", *arguments)
+        assert (result.code, "abc1234" in result.err, RUN[:12] in result.err) == (2, True, True)
+    assert fake_daemon.decisions == []
+    assert cli("approve", RUN[:12]).code == 0
+
+
 def test_approve_defaults_to_the_only_pending_run(cli: Cli, fake_daemon: FakeDaemon) -> None:
     none = cli("approve")
     assert (none.code, "no run is waiting" in none.err) == (5, True)

@@ -8,9 +8,10 @@ import click
 from coterie.cli.options import daemon_options, get_client, optional_run_argument, run_argument, text_argument
 from coterie.cli.render.formatting import format_age, shorten_run_id
 from coterie.cli.render.output import print_json, print_message, print_raw
+from coterie.cli.render.terminal_text import flatten_line
 from coterie.cli.workflow.targets import find_execution, find_target, is_execution
 from coterie.client.calls.client import Client, Document
-from coterie.formats.documents import ExecutionDocument, RunOrExecutionDocument
+from coterie.formats.documents import ExecutionDocument, RunDocument, RunOrExecutionDocument
 from coterie_protocols.errors import NotFound, UserError
 
 ACTIVE_STATUSES = frozenset({"queued", "pending", "running", "paused"})
@@ -86,13 +87,15 @@ def keep(socket: Path | None, as_json: bool, run: str, undo: bool) -> None:
 def approve(socket: Path | None, as_json: bool, run: str | None, job: str | None, reject: bool, comment: str) -> None:
     """Approve or reject the jobs of RUN that are waiting for approval.
 
-    RUN can be omitted if only one run is waiting for this machine's approval. Configure approvers with `coterie
-    environment set NAME --approver MEMBER`.
+    RUN can be omitted if only one run is waiting for this machine's approval, unless it is a fork's commit.
+    Configure approvers with `coterie environment set NAME --approver MEMBER`.
     """
     client = get_client(socket)
     target = find_target(client, run or _find_run_awaiting_approval(client))
     if is_execution(target):
         raise UserError("executions do not use approvals", "to answer an `input` step: coterie workflow answer")
+    if not (run and target["run"].startswith(run.strip().lower())):
+        _refuse_unnamed_commit(target)
     document = client.approve(target["run"], job, reject, comment)
     if as_json:
         print_json(document)
@@ -107,6 +110,17 @@ def approve(socket: Path | None, as_json: bool, run: str | None, job: str | None
     print_message(
         f"{'rejected' if reject else 'approved'}; to watch it: coterie workflow watch {shorten_run_id(target['run'])}"
     )
+
+
+def _refuse_unnamed_commit(run: RunDocument) -> None:
+    """Raise UserError for a fork's request. Its author can replace the commit that the user reviewed at any time."""
+    from coterie_protocols.scheduling.trust import FORK_GATE  # Not needed by the other commands.
+
+    if any(FORK_GATE in job.get("environments", ()) for job in run["jobs"]):
+        raise UserError(
+            f"a fork's commit is approved or rejected only by the ID of its request: {flatten_line(run['workflow'])}",
+            f"if that is the commit that you reviewed, repeat the command with {shorten_run_id(run['run'])} as RUN",
+        )
 
 
 def _find_run_awaiting_approval(client: Client) -> str:

@@ -5,7 +5,7 @@ approvals apply to it. One approval covers all workflows of one head commit.
 """
 
 from dataclasses import replace
-from typing import Final, Literal
+from typing import Literal
 
 from coterie.forge.repositories.commit_workflows import CommitWorkflows
 from coterie.forge.repositories.events import RepositoryEvent
@@ -14,11 +14,11 @@ from coterie_protocols.clock.ops import TriggerKey
 from coterie_protocols.errors import NotAllowed
 from coterie_protocols.scheduling.approval import APPROVERS_MAX, Gate
 from coterie_protocols.scheduling.run import Run
+from coterie_protocols.scheduling.trust import FORK_GATE
 from coterie_protocols.workflow.model import Json
 from coterie_protocols.workflow.task_specs import format_placeholder_id
 from coterie_protocols.workflow.trigger_filters import get_string_at
 
-GATE_NAME: Final = "fork"
 Decision = Literal["approved", "rejected", "pending"]
 
 
@@ -48,7 +48,7 @@ async def _submit_request(workflows: CommitWorkflows, event: RepositoryEvent, he
     peer, number = workflows.starter.peer, event.pull_request
     members = peer.replica.members
     admins = [member for member in members.find_with_role("admin") if members.may(member, "work")]
-    gate = Gate((GATE_NAME,), tuple(dict.fromkeys((peer.replica.me, *admins)))[:APPROVERS_MAX])
+    gate = Gate((FORK_GATE,), tuple(dict.fromkeys((peer.replica.me, *admins)))[:APPROVERS_MAX])
     payload: dict[str, Json] = {**event.payload, "action": "opened"}
     event = replace(event, name="pull_request", ref=f"refs/pull/{number}/merge", payload=payload, is_fork=True)
     request = workflows.build_request(APPROVAL_FILE, {APPROVAL_FILE: build_approval_workflow(number, head)}, event)
