@@ -6,7 +6,7 @@ from statistics import median_high, median_low
 from typing import Final, Literal
 
 from coterie.cluster.interface import Daemon
-from coterie.cluster.secrets.shared_service import SharedValueService
+from coterie.cluster.secrets.shared_service import SharedValueService, format_share_command
 from coterie.cluster.triggers.polling_views import DiscoveryView
 from coterie.cluster.triggers.views import TriggerServices
 from coterie.cluster.views import ClockView, IsolationView, MemberView, StatusView
@@ -16,6 +16,7 @@ from coterie.network.report import NetworkReport
 from coterie.network.verdict import Verdict, build_verdict
 from coterie.peer.peer import DUPLICATE_IDENTITY_HINT
 from coterie_protocols.presence.member_clocks import SKEW_TOLERANCE_MS
+from coterie_protocols.workflow.secret_validation import DEPENDABOT_SCOPE
 
 CLOCK_SKEW_WARN_S: Final = SKEW_TOLERANCE_MS / 1000
 """The clock skew that causes a warning. The measured skew includes the transit time of an announcement."""
@@ -97,7 +98,12 @@ class HealthChecks:
         rules, secrets = self.daemon.environments.list(), self.daemon.get_value_store("secrets").list()
         if (sharing := self.sharing) is not None:
             rules, secrets = (*rules, *sharing.list_environments()), (*secrets, *sharing.list_values("secret"))
-        used = {(item.repository, item.environment) for item in secrets if item.environment}
+            for repository, name in sharing.list_unshared_rules():
+                message = f"the rules of {name} are local, so they do not protect its shared secrets on other machines"
+                yield CheckView("environment rules", "fail", message, f"run `{format_share_command(repository, name)}`")
+        used = {
+            (item.repository, item.environment) for item in secrets if item.environment not in ("", DEPENDABOT_SCOPE)
+        }
         marked = {(item.repository, item.name) for item in rules if item.protected is not None}
         names = {
             name

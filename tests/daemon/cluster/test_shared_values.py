@@ -6,10 +6,13 @@ from dataclasses import dataclass, replace
 from itertools import count
 from pathlib import Path
 
+import httpx
 import pytest
 import trio
+from fastapi import FastAPI
 from trio.testing import MockClock
 
+from coterie.api.routes.secrets import build_environment_router
 from coterie.cluster.repository_records import save_repository
 from coterie.cluster.requests import RegisterRequest, SubmitRequest, TriggerRequest
 from coterie.cluster.secrets.job_values import JobValueResolver
@@ -33,6 +36,7 @@ from coterie_protocols.stimuli import GossipReceived, TaskResult
 from coterie_protocols.sync.message_encoding import encode_message
 from coterie_protocols.sync.messages import FINALITY_VERSION, HORIZON_PARTS_VERSION, Announcement
 from coterie_protocols.workflow.document import decode_submission_untrusted
+from coterie_protocols.workflow.environments import EnvironmentRules
 from coterie_protocols.workflow.model import Submission
 from coterie_protocols.workflow.run_metadata import RunMetadata
 from coterie_protocols.workflow.sealed_secrets import (
@@ -42,7 +46,7 @@ from coterie_protocols.workflow.sealed_secrets import (
     seal,
 )
 from coterie_protocols.workflow.secret_usage import resolve_for_environment
-from coterie_protocols.workflow.secret_validation import VALUE_BYTES_MAX
+from coterie_protocols.workflow.secret_validation import DEPENDABOT_SCOPE, VALUE_BYTES_MAX
 from protocols.builders import EventBuilder, key
 from support.peer_harness import RecordingStore
 from support.service_harness import ServiceHarness
@@ -350,3 +354,65 @@ async def test_doctor_suggests_protecting_shared_environments(tmp_path: Path, au
         checks = HealthChecks(admin.harness.service, sharing=admin.shared).run_checks().checks
     [check] = [check for check in checks if check.name == "environments"]
     assert check.value.endswith("twice: secret-only and unmarked")
+
+
+async def test_a_submitted_run_gets_no_shared_secret_of_a_protected_environment(
+    team: Team, autojump_clock: MockClock
+) -> None:
+    async with team.start(ADMIN) as admin:
+        await admin.shared.set_value("secret", "", "prod", "KEY", "protected")
+        elsewhere = replace(PUSH, repositories=())
+        for provenance in (None, replace(APP.build_provenance(), is_added=False)):
+            denial, secrets = admin.start_job(await admin.submit(provenance=provenance))
+            assert ("--no-protected" in denial, secrets) == (True, {"TOKEN": "first"})
+        assert admin.start_job(await admin.submit(replace(PUSH, secrets={"KEY": "own"})))[1]["KEY"] == "own"
+        await admin.shared.set_environment(EnvironmentView("prod", "", (), (), (), protected=True))
+        assert admin.start_job(await admin.submit(elsewhere))[1] == {}
+        await admin.shared.set_environment(EnvironmentView("prod", "", (), (), (), protected=False))
+        assert admin.start_job(await admin.submit())[1]["KEY"] == "protected"
+
+
+async def test_dependabot_gets_only_the_secrets_that_were_released_to_it(team: Team, autojump_clock: MockClock) -> None:
+    bump = replace(PUSH, git=RunMetadata(ref="refs/heads/dependabot/pip/trio-1"))
+    async with team.start(ADMIN) as admin:
+        admin.harness.service.values.secrets.set("KEY", "", "local")
+        run = await admin.submit(bump, FETCHED)
+        assert admin.start_job(run)[1] == {}
+        trusted = await admin.submit(provenance=FETCHED)
+        of_an_older_poller = replace(admin.read_plan(run), secrets=admin.read_plan(trusted).secrets)
+        assert admin.start_job(run, of_an_older_poller)[1] == {}
+        await admin.shared.set_value("secret", APP.name, DEPENDABOT_SCOPE, "TOKEN", "released")
+        assert admin.start_job(run)[1] == {"TOKEN": "released"}
+        assert admin.start_job(trusted)[1] == {"TOKEN": "first", "KEY": "local"}
+        fork = await admin.submit(replace(bump, event="pull_request"), replace(FETCHED, is_fork=True))
+        assert admin.start_job(fork)[1] == {}
+
+
+@pytest.mark.parametrize(("of_secret", "of_rules"), [(APP.name, ""), ("", APP.name), ("", "")])
+async def test_rules_and_secrets_cannot_be_shared_separately_in_any_order(
+    team: Team, of_secret: str, of_rules: str, autojump_clock: MockClock
+) -> None:
+    async with team.start(ADMIN) as admin:
+        app = FastAPI()
+        app.include_router(build_environment_router(admin.harness.service, admin.shared))
+        async with httpx.AsyncClient(transport=httpx.ASGITransport(app), base_url="http://daemon") as http:
+            url, rules = "/v1/environments/prod", {"repository": of_rules, "branches": ["main"]}
+            await http.put(url, json={**rules, "shared": False})
+            with pytest.raises(UserError, match="stored only on this machine"):
+                await admin.shared.set_value("secret", of_secret, "prod", "KEY", "protected")
+            await http.delete(url, params={"repository": of_rules})
+            await admin.shared.set_value("secret", of_secret, "prod", "KEY", "protected")
+            with pytest.raises(UserError, match="would not protect"):
+                await http.put(url, json={**rules, "shared": False})
+            assert (await http.put(url, json=rules)).json()["is_shared"]
+            await http.put(url, json={**rules, "shared": False})
+            with pytest.raises(UserError, match="stored only on this machine"):
+                await http.delete(url, params={"repository": of_rules})
+
+
+async def test_doctor_reports_local_rules_for_shared_secrets(team: Team, autojump_clock: MockClock) -> None:
+    async with team.start(ADMIN) as admin:
+        await admin.shared.set_value("secret", APP.name, "prod", "KEY", "protected")
+        admin.harness.service.values.environments.set("prod", "", EnvironmentRules(("main",)))  # as 0.3.0 allowed
+        checks = HealthChecks(admin.harness.service, sharing=admin.shared).run_checks().checks
+    assert [check.fix for check in checks if check.level == "fail"] == ["run `coterie environment share prod`"]

@@ -2,6 +2,7 @@
 
 Each is either stored on this machine or shared with the coterie. A request that does not say which kind it means
 changes the shared value if there is one or if its repository was added, and this machine's value otherwise.
+The rules of an environment are also shared if its secrets are.
 """
 
 from typing import Literal
@@ -16,6 +17,7 @@ from coterie.cluster.secrets.shared_service import SharedValueService
 from coterie.cluster.secrets.value_file import ValueKind
 from coterie.cluster.views import EnvironmentsView, EnvironmentView, ValuesView, ValueView
 from coterie_protocols.errors import UserError
+from coterie_protocols.workflow.secret_validation import DEPENDABOT_SCOPE
 from coterie_protocols.workflow.shared_values import SharedKind
 
 
@@ -73,8 +75,11 @@ def build_environment_router(daemon: Daemon, sharing: SharedValueService | None)
     async def set_environment(name: str, body: EnvironmentBody) -> Response:
         """Replace the rules of an environment. Responds once the change is durable."""
         environment = EnvironmentView(name, body.repository, body.branches, body.tags, body.approvers, body.protected)
-        if _selects_shared(sharing, body.shared, "environment", body.repository, name, is_new=True):
+        follows_secrets = body.shared is None and sharing and sharing.should_share_rules(body.repository, name)
+        if follows_secrets or _selects_shared(sharing, body.shared, "environment", body.repository, name, is_new=True):
             return build_json_response(await _require(sharing).set_environment(environment))
+        if sharing is not None:
+            sharing.require_local_rules_allowed(body.repository, name)
         return build_json_response(daemon.environments.set(environment))
 
     @router.post("/v1/environments/{name}/share", **describe_response(EnvironmentView))
@@ -105,6 +110,10 @@ def _selects_shared(
     is_new: bool = False,
 ) -> bool:
     """Return whether a request applies to the shared value. `is_new` means that the request may create the value."""
+    if environment.strip().lower() == DEPENDABOT_SCOPE:
+        if kind != "secret" or requested is False:
+            raise UserError("only shared secrets can be released to Dependabot", "coterie secret set NAME --dependabot")
+        return True
     if requested is not None or sharing is None:
         return bool(requested)
     return sharing.has(kind, repository, environment, name) or (is_new and sharing.is_shared_by_default(repository))

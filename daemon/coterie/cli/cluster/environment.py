@@ -56,7 +56,8 @@ Example:   coterie environment set production --branch main --tag 'v*' --protect
 @click.option(
     "--protected/--no-protected",
     default=None,
-    help="Start its jobs at most once, with the consent of a quorum. The default for added repositories.",
+    help="Start its jobs at most once, and give its shared secrets only to pushed commits. "
+    "The default for added repositories.",
 )
 @text_argument("name")
 def set_(

@@ -25,7 +25,7 @@ from coterie.client.calls.client import Client, RequestRejected, ValueKind
 from coterie.formats.documents import EnvironmentDocument, ValueDocument
 from coterie.system.input_files import STDIN
 from coterie_protocols.errors import UserError
-from coterie_protocols.workflow.secret_validation import TOKEN_NAME, VALUE_BYTES_MAX, validate_name
+from coterie_protocols.workflow.secret_validation import DEPENDABOT_SCOPE, TOKEN_NAME, VALUE_BYTES_MAX, validate_name
 
 Scoped = TypeVar("Scoped", ValueDocument, EnvironmentDocument)
 Kind = Literal["secret", "variable"]
@@ -43,6 +43,9 @@ sharing_option = click.option(
     default=None,
     help="Apply to the whole coterie, or only to runs that this machine starts  "
     "[default: shared for an added repository or if already shared]",
+)
+dependabot_option = click.option(
+    "--dependabot", is_flag=True, help="Apply only to Dependabot's runs, which get no other secrets."
 )
 VALUE_CHARS_SHOWN = 60
 REGISTRATIONS_SHOWN_MAX = 5
@@ -76,6 +79,7 @@ Example:   coterie secret set TOKEN                              prompts for the
 @environment_option
 @repository_option
 @sharing_option
+@dependabot_option
 @click.option(
     "--file", type=click.Path(path_type=Path), metavar="FILE", help="Read the value from FILE; use - for stdin."
 )
@@ -86,13 +90,14 @@ def set_secret(
     environment: str,
     repository: str | None,
     shared: bool | None,
+    dependabot: bool,
     file: Path | None,
     name: str,
 ) -> None:
     """Set the secret NAME from a file, stdin or a hidden prompt."""
     if "=" in name:
         raise UserError(*SECRET_ARGUMENT_ERROR)
-    scope = environment, parse_repository_option(repository)
+    scope = _select_scope(environment, dependabot), parse_repository_option(repository)
     if repository is not None:  # Reject an invalid repository before prompting for the value.
         from coterie.source.git.repository_names import normalize_repository_name
 
@@ -145,6 +150,12 @@ def set_variable(
     )
 
 
+def _select_scope(environment: str, dependabot: bool) -> str:
+    if dependabot and environment:
+        raise UserError("--dependabot and --environment cannot be used together", "pass only one of them")
+    return DEPENDABOT_SCOPE if dependabot else environment
+
+
 def _set_value(
     kind: Kind, socket: Path | None, as_json: bool, scope: tuple[str, str], shared: bool | None, name: str, value: str
 ) -> None:
@@ -159,7 +170,9 @@ def _report_value(client: Client, kind: Kind, document: ValueDocument, as_json: 
         print_json(document)
         return
     print_message(f"{colorize('✓', 'green', sys.stderr)} {kind} {document['name']}{_format_scope(document)} is set")
-    if document.get("is_shared"):
+    if document["environment"] == DEPENDABOT_SCOPE:
+        print_message("  shared: Dependabot's runs use it, so the dependencies that they update can read it")
+    elif document.get("is_shared"):
         print_message("  shared: every run that starts from now on uses it, on any machine")
     else:
         options = format_scope_options(document["environment"], document.get("repository", ""))
@@ -207,7 +220,8 @@ def _warn_repository_access(client: Client, secret: ValueDocument) -> None:
         print_message("  runs of any repository can read it; use --repository REPO to restrict it")
         return
     for existing in client.list_values("secret")["values"]:
-        if existing["name"] == secret["name"] and not existing["repository"]:
+        is_same_audience = (existing["environment"] == DEPENDABOT_SCOPE) == (secret["environment"] == DEPENDABOT_SCOPE)
+        if existing["name"] == secret["name"] and not existing["repository"] and is_same_audience:
             option = format_scope_options(existing["environment"], "")
             print_message(
                 "  other repositories can still read an older value; to remove it: coterie secret remove "
@@ -218,12 +232,14 @@ def _warn_repository_access(client: Client, secret: ValueDocument) -> None:
 def _warn_branch_access(client: Client, secret: ValueDocument) -> None:
     """Warn if the secret belongs to an environment that has no rules."""
     environment = secret["environment"]
-    protected_repositories = [
+    ruled_repositories = [
         rules["repository"]
-        for rules in list_protected_environments(client)
+        for rules in list_environment_rules(client)
         if rules["name"] == environment and (rules.get("is_shared") or not secret.get("is_shared"))
     ]
-    if environment and not {"", secret.get("repository", "")}.intersection(protected_repositories):
+    if environment not in ("", DEPENDABOT_SCOPE) and not {"", secret.get("repository", "")}.intersection(
+        ruled_repositories
+    ):
         command = f"coterie environment set {shlex.quote(environment)} --branch main"
         command += " --shared" if secret.get("is_shared") else ""
         print_message(f"  jobs of any branch can read it; to restrict it: {command}")
@@ -324,16 +340,23 @@ def list_variables(socket: Path | None, as_json: bool, repository: str | None) -
 @environment_option
 @repository_option
 @sharing_option
+@dependabot_option
 @text_argument("name")
 def remove_secret(
-    socket: Path | None, as_json: bool, environment: str, repository: str | None, shared: bool | None, name: str
+    socket: Path | None,
+    as_json: bool,
+    environment: str,
+    repository: str | None,
+    shared: bool | None,
+    dependabot: bool,
+    name: str,
 ) -> None:
     """Remove the secret NAME.
 
     Without --repository, removes the secret that applies to all repositories. Runs that are already submitted keep
     their copy of a local secret.
     """
-    _remove_value("secret", socket, as_json, environment, repository, shared, name)
+    _remove_value("secret", socket, as_json, _select_scope(environment, dependabot), repository, shared, name)
 
 
 @variable.command("remove", epilog="Example:  coterie variable remove REGION --environment prod")
@@ -408,7 +431,7 @@ def load_workflow_variables(
 
     secrets = client.list_values("secret")["values"]
     variables = client.list_values("variable")["values"]
-    is_bound = any(entry.get("repository") for entry in (*secrets, *variables, *list_protected_environments(client)))
+    is_bound = any(entry.get("repository") for entry in (*secrets, *variables, *list_environment_rules(client)))
     names = find_repository_names(directory) if is_bound else ()  # 0.1.0 daemons reject the names
     missing = find_secret_usage([workflow]).secrets - supplied.secrets.keys() - {ALL, TOKEN_NAME}
     missing -= {entry["name"] for entry in filter_by_repository(secrets, names)}
@@ -432,7 +455,7 @@ def _build_secret_hints(workflow: str) -> Mapping[str, str]:
     }
 
 
-def list_protected_environments(client: Client) -> list[EnvironmentDocument]:
+def list_environment_rules(client: Client) -> list[EnvironmentDocument]:
     """Return the environments that have local or shared rules."""
     try:
         return list(client.environments()["environments"])

@@ -169,13 +169,11 @@ def watch(socket: Path | None, as_json: bool, directory: Path, branches: tuple[s
 
 
 def _print_readable_secrets(client: Client, repository: RepositoryDocument) -> None:
-    from coterie.cli.cluster.secrets import filter_by_repository, list_protected_environments
+    from coterie.cli.cluster.secrets import filter_by_repository, list_environment_rules
 
     names = repository.get("bound_names", ())
     secrets = filter_by_repository(client.list_values("secret")["values"], names)
-    protected_environments = {
-        entry["name"] for entry in filter_by_repository(list_protected_environments(client), names)
-    }
+    protected_environments = {entry["name"] for entry in filter_by_repository(list_environment_rules(client), names)}
     protected = sorted({entry["name"] for entry in secrets if entry["environment"] in protected_environments})
     unprotected = [entry for entry in secrets if entry["environment"] not in protected_environments]
     scoped = sorted({entry["name"] for entry in unprotected if entry.get("repository")})

@@ -1,7 +1,8 @@
 """Lists and changes the shared secrets, variables and environment rules."""
 
 import secrets
-from collections.abc import Callable
+import shlex
+from collections.abc import Callable, Iterable, Sequence
 from dataclasses import dataclass, field, replace
 from typing import Final
 
@@ -70,7 +71,7 @@ class SharedValueService:
         if not _is_encodable(value):
             raise BadValue(f"the value of {record.name} is not valid UTF-8", "encode it as base64")
         if kind == "secret":
-            self._require_shared_rules(record)
+            self._require_shared_rules((record,), self._list_records("environment"))
             readers = self.store.list_readers(record, is_new_value=True)
             sealed, digest = seal_secret(value, readers, secrets.token_bytes(SECRET_RANDOM_BYTES))
             record = replace(record, content=sealed, digest=digest)
@@ -121,6 +122,9 @@ class SharedValueService:
         if record is None:
             raise NotFound(f"no shared {kind} {name or environment} with that scope", f"see: coterie {kind} list")
         self._require_admin(kind)
+        if kind == "environment":
+            guarded = [item for item in self._list_records("secret") if item.environment == record.environment]
+            self._require_shared_rules(guarded, [item for item in self._list_records(kind) if item != record])
         async with self._lock:
             await self.store.records.delete(record.id, self.peer.write_notes)
 
@@ -155,20 +159,54 @@ class SharedValueService:
                 + LOST_ADMIN_HINT,
             )
 
-    def _require_shared_rules(self, secret: SharedRecord) -> None:
-        """Raise UserError if the secret would lose the protection of rules that only this machine has."""
-        environment = secret.environment
-        scopes = dict.fromkeys((secret.repository_name, ALL_REPOSITORIES))
-        for repository in scopes:
-            if self.has("environment", repository, environment):
-                return
-            if self.local.environments.get(environment, repository) is not None:
-                option = f" --repository {repository}" if repository else ""
+    def should_share_rules(self, repository: str, name: str) -> bool:
+        """Return whether new rules are shared by default, because they apply to shared secrets.
+
+        A member that is not an admin may add local rules to shared ones, which restrict only its own runs.
+        """
+        shared, scope = self._list_records("secret"), self._get_scope(repository)
+        rules = () if self.peer.replica.local.may("admin") else self._list_records("environment")
+        return any(_is_unguarded(secret, validate_environment(name), scope, rules) for secret in shared)
+
+    def require_local_rules_allowed(self, repository: str, name: str) -> None:
+        """Raise UserError if local rules would seem to protect a shared secret that has no shared rules."""
+        name, scope, rules = validate_environment(name), self._get_scope(repository), self._list_records("environment")
+        for secret in self._list_records("secret"):
+            if _is_unguarded(secret, name, scope, rules):
                 raise UserError(
-                    f"the rules of the environment {environment} are stored only on this machine, so they would not "
-                    f"protect {secret.name} on other machines",
-                    f"share them first: coterie environment share {environment}{option}",
+                    f"the secret {secret.name} of the environment {name} is shared, so local rules would not protect "
+                    "it on other machines",
+                    "set the rules without --local, on an admin's machine",
                 )
+
+    def list_unshared_rules(self) -> list[tuple[str, str]]:
+        """Return the repository and name of the local rules whose secrets are shared without any rules."""
+        return self._find_unshared_rules(self._list_records("secret"), self._list_records("environment"))
+
+    def _find_unshared_rules(
+        self, shared: Sequence[SharedRecord], rules: Sequence[SharedRecord]
+    ) -> list[tuple[str, str]]:
+        find, me = self.peer.replica.coterie.repositories.find, self.peer.replica.me
+        found: list[tuple[str, str]] = []
+        for repository, name, _ in self.local.environments.list():
+            recorded = find((repository,), me) if repository else None
+            scope = recorded.id if recorded else None if repository else ""
+            found += [(repository, name)] if any(_is_unguarded(item, name, scope, rules) for item in shared) else []
+        return found
+
+    def _require_shared_rules(self, shared: Sequence[SharedRecord], rules: Sequence[SharedRecord]) -> None:
+        """Raise UserError if these shared records would leave a secret with rules that only this machine has."""
+        for repository, name in self._find_unshared_rules(shared, rules):
+            raise UserError(
+                f"the rules of the environment {name} are stored only on this machine, so they would not protect its "
+                "shared secrets on other machines",
+                f"share them first, or remove them: {format_share_command(repository, name)}",
+            )
+
+    def _get_scope(self, repository: str) -> str | None:
+        """Return the `repository_id` of a repository's records, or None if it cannot have any."""
+        recorded = self._find_repository(repository)
+        return recorded.id if recorded else "" if repository == ALL_REPOSITORIES else None
 
     def _find_repository(self, text: str) -> Repository | None:
         if text == ALL_REPOSITORIES:
@@ -205,6 +243,19 @@ class SharedValueService:
     def _build_environment_view(self, record: SharedRecord) -> EnvironmentView:
         view = build_environment_view(self._get_repository_name(record), record.environment, read_rules(record))
         return replace(view, is_shared=True)
+
+
+def format_share_command(repository: str, name: str) -> str:
+    """Return the command that shares the local rules of an environment."""
+    return shlex.join(("coterie", "environment", "share", name, *(("--repository", repository) if repository else ())))
+
+
+def _is_unguarded(secret: SharedRecord, environment: str, scope: str | None, rules: Iterable[SharedRecord]) -> bool:
+    """Return whether rules for `environment` in `scope` concern a secret to which none of the shared `rules` apply."""
+    repositories = {secret.repository_id, scope} - {""}
+    if scope is None or secret.environment != environment or len(repositories) > 1:
+        return False
+    return not any(rule.environment == environment and rule.repository_id in ("", *repositories) for rule in rules)
 
 
 def _is_encodable(text: str) -> bool:
