@@ -177,7 +177,7 @@ class LocalRequests:
             parents = parents[PARENTS_MAX:]
         events: list[Event] = []
         for op in runs:
-            ops = (self._finalizer.apply_rules(op, now.wall_ms), *self._starter.cancel_superseded(op))
+            ops: tuple[Op, ...] = (self._finalizer.apply_rules(op, now.wall_ms), *self._starter.cancel_superseded(op))
             events.append(self._event_log.write_unannounced(ops, reaction, parents))
         run = compute_run_id(events[0].cid, 0) if events else None
         events.append(self._event_log.write_unannounced(observation, reaction, parents))

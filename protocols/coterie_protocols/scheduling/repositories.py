@@ -6,7 +6,7 @@ note per field of its record. Only authorized pollers can write these topics (se
 
 import hashlib
 from collections.abc import Mapping
-from dataclasses import asdict, dataclass, fields
+from dataclasses import asdict, dataclass, fields, replace
 from typing import Any, Final, Literal
 
 from coterie_protocols.clock.ops import Note, Op
@@ -78,6 +78,12 @@ class Repository:
     def cursor_topic(self) -> str:
         """The topic of its cursors and transitions. That of a discovered repository changes with its name."""
         return build_discovery_topic(self.name) if self.mode == "discovered" else build_topic(self.id, CURSORS)
+
+    def with_options_of(self, other: "Repository") -> "Repository":
+        """Return this record with the fields of `other` that users choose, as opposed to those that the host reports."""
+        return replace(
+            self, pull_request_target=other.pull_request_target, default_permissions=other.default_permissions
+        )
 
     def build_provenance(self) -> Provenance:
         """Return the provenance of a run whose commit no poller has vouched for."""

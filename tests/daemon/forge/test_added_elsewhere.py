@@ -7,6 +7,7 @@ import httpx
 import pytest
 
 from coterie.forge.clients import ForgeClients
+from coterie.forge.sync.added import AddedRepositories
 from coterie.forge.sync.locations import locate
 from coterie_protocols.errors import UserError
 from support.fake_forge.forge import FakeForge
@@ -82,3 +83,22 @@ async def test_a_server_without_a_forge_is_polled_over_ssh(
     await harness.poll()
     assert (view.repository, view.host_type) == ("server.test/team/app", "git")
     assert [plan.git.sha for plan in harness.list_plans()] == [commit]
+
+
+async def test_a_poll_in_progress_does_not_undo_a_change_of_options(
+    harness: RepositoryHarness, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    work = WorkTree.create(tmp_path / "app")
+    work.commit({"a": "1"})
+    await harness.service.add(str(work.directory), "", "", True, "write")
+    subscribe = AddedRepositories.subscribe
+
+    async def restrict_meanwhile(*arguments):
+        monkeypatch.setattr(AddedRepositories, "subscribe", subscribe)
+        await harness.service.add(str(work.directory), "", "", False, "read")
+        return await subscribe(*arguments)
+
+    monkeypatch.setattr(AddedRepositories, "subscribe", restrict_meanwhile)
+    await harness.poll()
+    view = await harness.service.add(str(work.directory), "", "", None)
+    assert view.default_permissions == "read"

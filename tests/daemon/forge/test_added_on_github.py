@@ -287,7 +287,7 @@ async def test_a_rewritten_record_does_not_redirect_the_token(harness: Repositor
     await save_repository(harness.peer, replace(record, full_name="acme/payroll", url=f"{github.url}/acme/payroll.git"))
     assert (await harness.service.find_access(view.id)).url == f"{github.url}/acme/app.git"
     await harness.poll()
-    assert (harness.list_registered(), harness.list_submits()) == ({}, [])
+    assert (list(harness.list_registered()), harness.list_submits()) == ([f"{view.repository}:{CI}"], [])
 
 
 async def test_the_first_push_to_a_newly_discovered_repository_runs(

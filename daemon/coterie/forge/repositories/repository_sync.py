@@ -251,9 +251,14 @@ class RepositorySync:
         replica = self.replica
         return replica.coterie.repositories.is_poller(replica.me)
 
-    async def record(self, repository: Repository) -> None:
-        """Update a repository's record, and unregister the workflows of an earlier name. May raise UserError."""
+    async def record(self, repository: Repository, *, sets_options: bool = False) -> None:
+        """Update a repository's record, and unregister the workflows of an earlier name. May raise UserError.
+
+        A poll leaves the options as they are, because a user may have changed them since it began.
+        """
         recorded = self.replica.coterie.repositories.get(repository.id)
+        if recorded is not None and not sets_options:
+            repository = repository.with_options_of(recorded)
         if recorded is not None and build_name_prefix(recorded) != build_name_prefix(repository):
             await self.unregister(recorded)
         if recorded != repository and self._may_publish:

@@ -147,9 +147,7 @@ class AddedRepositories:
             current,
             default_branch=current.default_branch or repository.default_branch,
             former_names=repository.former_names,
-            pull_request_target=repository.pull_request_target,
-            default_permissions=repository.default_permissions,
-        )
+        ).with_options_of(repository)
 
     async def find_access(self, repository: Repository) -> RepositoryAccess | None:
         """Return this machine's access to a repository, or None if it has none. Raise UserError on failure."""

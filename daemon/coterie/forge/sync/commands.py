@@ -65,7 +65,7 @@ class RepositoryCommands:
                 await subscription.cursors.update(
                     {key: text for key, text in cursors.items() if key not in mark_applied(ALL_REFS)}
                 )
-            await sync.record(sync.track_renames(subscription).repository)
+            await sync.record(sync.track_renames(subscription).repository, sets_options=True)
             await self.poller.publish(repository, READY)
             state = await sync.sync(subscription, is_leader=self.poller.is_leader(repository))
             return state.subscription.repository
