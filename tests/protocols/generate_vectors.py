@@ -93,6 +93,7 @@ from protocols.reason_vectors import build_reason_vectors
 from protocols.removal_vectors import build_removal_vectors
 from protocols.right_vectors import build_permission_vectors
 from protocols.submission_vector import submission_vector
+from protocols.transition_vectors import build_transition_vectors
 
 BYTE_CYCLE = 251
 DIRECTORY = Path(coterie_protocols.__file__).parent / "vectors"
@@ -513,6 +514,7 @@ def files() -> dict[str, str]:
         "digests": digests(),
         "checkpoints": checkpoint_vectors(),
         "finality": build_finality_vectors(),
+        "transitions": build_transition_vectors(),
         "members": build_member_vectors(),
         "reasons": build_reason_vectors(),
         "removals": build_removal_vectors(),

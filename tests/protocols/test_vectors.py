@@ -4,6 +4,7 @@ import hashlib
 import json
 from base64 import b32encode, b64decode
 from contextlib import nullcontext
+from random import Random
 from typing import Any
 
 import dag_cbor
@@ -30,6 +31,7 @@ from coterie_protocols.membership.rendezvous import derive_pairwise_alias
 from coterie_protocols.sync.message_encoding import decode_frame_untrusted, encode_message
 from coterie_protocols.sync.peer_exchange import decode_peer_record_untrusted
 from coterie_protocols.sync.requests import decode_request_untrusted, encode_request
+from protocols.finality_vectors import FIRST_EVENTS
 from protocols.generate_vectors import DIRECTORY, files
 from protocols.histories import Observer
 from protocols.naive import ReferenceState
@@ -40,7 +42,7 @@ def load(name: str) -> Any:
     return json.loads((DIRECTORY / f"{name}.json").read_text(encoding="utf-8"))
 
 
-SIGNATURES, FINALITY = load("signatures"), load("finality")
+SIGNATURES, FINALITY, TRANSITIONS = load("signatures"), load("finality"), load("transitions")
 EVENTS, MESSAGES, INVITES, DIGESTS, SEALED, RENDEZVOUS, PEER_RECORDS = map(
     load, ("events", "messages", "invites", "digests", "sealed", "rendezvous", "peer_records")
 )
@@ -200,6 +202,24 @@ def test_finality_histories(name: str, order: int) -> None:
         "tasks": {task: view.status or ("ready" if view.ready else view.state.phase) for task, view in views.items()},
         "fencing tokens": grants,
     } == history["expected"]
+
+
+@pytest.mark.parametrize("name", TRANSITIONS["histories"])
+@pytest.mark.parametrize("seed", range(5))
+def test_transition_histories_in_any_order(name: str, seed: int) -> None:
+    history, topic, subject = TRANSITIONS["histories"][name], TRANSITIONS["topic"], TRANSITIONS["subject"]
+    assert hashlib.sha256(dag_cbor.encode([topic, subject])).hexdigest()[:24] == TRANSITIONS["chain"]
+    observer = Observer(Cid(TRANSITIONS["coterie"]))
+    events = [decode_event_untrusted(bytes.fromhex(data)) for data in history["events"]]
+    observer.receive_all(
+        [*events[:FIRST_EVENTS], *Random(seed).sample(events[FIRST_EVENTS:], len(events) - FIRST_EVENTS)]
+    )
+    state = observer.state
+    head = state.chains.get_head(topic, subject, state.authority)
+    assert (head.transition.id if head else "") == history["head"]
+    assert {id: state.get_confirmation(state.run(id)) for id in history["runs"]} == history["runs"]
+    duplicates = {id for id in history["runs"] if state.run(id).invalidation}
+    assert duplicates == {id for id, expected in history["runs"].items() if expected == "lost"}
 
 
 def test_finality_frames_and_vote_signature() -> None:

@@ -80,7 +80,7 @@ class Repository:
         return build_discovery_topic(self.name) if self.mode == "discovered" else build_topic(self.id, CURSORS)
 
     def with_options_of(self, other: "Repository") -> "Repository":
-        """Return this record with the fields of `other` that users choose, as opposed to those that the host reports."""
+        """Return this record with those fields of `other` that users choose, and the host does not report."""
         return replace(
             self, pull_request_target=other.pull_request_target, default_permissions=other.default_permissions
         )

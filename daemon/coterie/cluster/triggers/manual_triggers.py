@@ -14,7 +14,7 @@ from coterie.cluster.triggers.views import OutcomeView
 from coterie.peer.peer import Peer
 from coterie.ports.blobs import Blobs
 from coterie_protocols.clock.ops import RunId, TriggerKey
-from coterie_protocols.errors import BadMessage, UserError
+from coterie_protocols.errors import BadMessage, TryLater, UserError
 from coterie_protocols.identity import SigningKey
 from coterie_protocols.scheduling.registrations import Registration
 from coterie_protocols.workflow.inputs import DISPATCH
@@ -67,7 +67,11 @@ class ManualTriggers:
         provenance = listener.git.provenance
         is_polled = provenance is not None and provenance.is_fetched and request.payload.keys() <= {"ref"}
         if provenance and is_polled and (registration.op.shared or replica.members.is_online(author)):
-            return await self._dispatcher.dispatch(provenance.repository_id, listener.file, ref, request.inputs)
+            try:
+                return await self._dispatcher.dispatch(provenance.repository_id, listener.file, ref, request.inputs)
+            except TryLater:
+                if registration.op.shared or replica.members.is_online(author):  # a watcher may have failed meanwhile
+                    raise
         registered_ref = listener.git.ref
         if ref and registered_ref and ref not in (registered_ref, listener.git.ref_name):
             raise UserError(f"only {registered_ref} is available, not {ref}")
