@@ -93,7 +93,7 @@ async def open_relayed_job(
     make_workspace(workspace)
     job = RelayedJob(workspace.source)
     repository = Repository("id", full_name, "added", "git", full_name, default_branch="main")
-    git_dir = Path(url) if url.startswith("/") else directory / "no-mirror"
+    git_dir = Path(url) if url.startswith("/") else directory / "mirror"  # the mirror may be missing
     token = Token(credential, "the test") if credential else None
     grant = Grant(
         repository, url, git_dir, host, token, permissions, TOKEN, job.record_push, record_edit or job.record_edit

@@ -4,6 +4,7 @@ import shutil
 import signal
 from contextlib import contextmanager
 from pathlib import Path
+from random import Random
 
 import pytest
 
@@ -11,7 +12,9 @@ from coterie.app.init_and_join import init_coterie, join
 from support.container_engine import IMAGE, require_container_engine
 from support.git_repository import WorkTree
 from support.gitea import ADMIN, serve_gitea
+from support.nightly import mark_nightly
 from support.real_daemon import DaemonProcess, kill_on_exit, until
+from support.relay_comparison import open_comparison, open_gitea_job
 from support.tools import require_tool
 
 pytestmark = pytest.mark.daemons
@@ -167,6 +170,41 @@ def test_a_job_uses_gitea_through_the_member_with_the_credential(tmp_path, gitea
         push_and_succeed(one, work, {FILE: build_workflow("true")})
         events = [run["event"] for run in one.client.runs(100)["runs"]]
         assert events == ["push", "push"], "the job's changes started no runs"
+
+
+@pytest.mark.needs_tool("gitea")
+@pytest.mark.parametrize("seed", [0, *mark_nightly(range(1, 10))])
+async def test_gitea_reads_every_name_as_the_relay_does(tmp_path, gitea, seed):
+    async with open_comparison(gitea, tmp_path, f"names-{seed}") as comparison:
+        await comparison.check_known_ambiguities()
+        await comparison.check_generated_names(Random(seed), 30 if seed else 8)
+
+
+@pytest.mark.needs_tool("gitea")
+async def test_a_token_reveals_nothing_from_private_repositories_on_gitea(tmp_path, gitea):
+    work = gitea.create_repository("open", tmp_path / "open", private=False)
+    work.commit({"README": ""})
+    work.git("push", "--quiet", "origin", "main", "main:fix")
+    gitea.create_repository("vault", tmp_path / "vault")
+    for path, body in (
+        ("/repos/acme/open/issues", {"title": "Public"}),
+        ("/repos/acme/open/issues", {"title": "Neighbor", "body": "See #1"}),
+        ("/repos/acme/vault/issues", {"title": "SECRET", "body": "SECRET acme/open#1"}),
+        ("/repos/acme/open/issues/1/dependencies", {"owner": "acme", "repo": "vault", "index": 1}),
+        ("/orgs", {"username": "hidden", "visibility": "private"}),
+        ("/repos/acme/open/forks", {"organization": "hidden"}),
+        ("/repos/hidden/open/contents/fix", {"branch": "fix", "content": "eAo=", "message": "SECRET"}),
+        ("/repos/acme/open/releases", {"tag_name": "v1", "name": "SECRET", "draft": True}),
+    ):
+        gitea.request("POST", path, body)
+    permissions = {"contents": "read", "issues": "read", "pull-requests": "write"}
+    async with open_gitea_job(gitea, tmp_path, "acme/open", permissions) as job:
+        for path in ("issues/1/timeline", "issues/1/dependencies", "releases"):
+            assert "SECRET" in str(gitea.request("GET", f"/repos/acme/open/{path}")), path
+            assert "SECRET" not in (await job.call_api("GET", f"/repos/acme/open/{path}")).text, path
+        assert "Neighbor" in (await job.call_api("GET", "/repos/acme/open/issues/1/timeline")).text
+        pull = {"title": "Fix", "head": "hidden:fix", "base": "main"}
+        assert (await job.call_api("POST", "/repos/acme/open/pulls", pull)).status_code == 403
 
 
 @pytest.mark.needs_tool("gitea")

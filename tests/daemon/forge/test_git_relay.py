@@ -38,6 +38,8 @@ async def test_a_push_arrives_and_is_recorded_as_the_jobs(tmp_path, bare, scheme
         (f"{EDIT_WORKFLOW} && git revert --no-edit HEAD && git push origin HEAD:other", "cannot change workflow files"),
         ("git fetch -q --unshallow && git push -f origin HEAD~:main", "cannot change workflow files"),
         ("git mv .github .gitea && git commit -qm move && git push origin HEAD:other", "cannot change workflow files"),
+        ("git rm -qr .github && git commit -qm none && git push origin HEAD:other", "cannot change workflow files"),
+        ("git push origin $(seq -f HEAD:refs/heads/b%g 101)", "at most 100 refs in one push"),
         ("git push origin :main", "cannot delete the default branch"),
         (f"{COMMIT} && git push origin HEAD:refs/replace/$(git rev-parse HEAD~)", "only branches, tags and notes"),
     ],

@@ -17,7 +17,7 @@ HOST = parse_host("github.com", {})
 GITEA = replace(parse_host("forge.test", {}), kind="gitea", graphql="")
 CREDENTIAL = "credential-of-the-daemon"
 OWN = 'repository(owner: "acme", name: "app")'
-ASSET_URL = "https://assets.test/signed?key=a%2Fb"
+ASSET_URL = "https://objects.githubusercontent.com/signed?key=a%2Fb"
 RELEASE = {
     "id": 1,
     "tag_name": "v1",

@@ -2,6 +2,9 @@
 
 Paths are relative to `/repos/OWNER/NAME`. Anything that is not listed is denied. The list omits settings, hooks, keys,
 collaborators, merges and the routes that build commits from raw trees, whose content the relay cannot check.
+
+The forge answers with everything that the credential's owner may see. A pattern therefore has wildcards only for the
+names of refs, files and labels, and a new route needs a look at whether its answer can describe another repository.
 """
 
 import re
@@ -10,12 +13,18 @@ from typing import Final, Literal
 
 from coterie_protocols.workflow.token_permissions import Permissions, has_permission
 
-RouteKind = Literal["plain", "file", "ref", "pull", "issue", "review", "release", "asset", "status"]
-"""Selects the additional checks of a write. See `api_relay.py`."""
+RouteKind = Literal[
+    "plain", "file", "ref", "pull", "issue", "review", "release", "asset", "status", "content", "events", "linked"
+]
+"""Selects the checks of a write (`api_writes.py`), and what is removed from an answer (`visibility.py`)."""
 
 _ISSUES: Final = ("issues", "pull-requests")
 """Pull requests share the routes of issues. For writes, `issue_rules.py` requires the scope that fits the item."""
-_REST: Final = "(?:/.+)?"
+_PULLS: Final = ("pull-requests",)
+_READ: Final = "GET HEAD"
+_REF: Final = "[^:]+"
+"""A branch, tag or commit. With a colon, it could name a fork."""
+_FILE: Final = "(?:/.+)?"
 
 
 @dataclass(frozen=True, slots=True)
@@ -36,15 +45,30 @@ class ApiRoute:
 
 
 ROUTES: Final = (
-    ApiRoute("GET HEAD", "|/languages|/topics|/tags|/contributors", ()),
-    ApiRoute("GET HEAD", r"/commits/.+/status(?:es)?|/statuses/.+", ("statuses", "contents")),
-    ApiRoute("GET HEAD", rf"/check-(?:runs|suites){_REST}|/commits/.+/check-(?:runs|suites)", ("checks",)),
-    ApiRoute("GET HEAD", r"/branches(?:/(?!.*/protection(?:/|$)).+)?", ("contents",)),
-    ApiRoute("GET HEAD", rf"/(?:commits|compare|contents|git|readme|releases|tags|raw|media){_REST}", ("contents",)),
-    ApiRoute("GET HEAD", rf"/(?:archive|tarball|zipball){_REST}", ("contents",)),
-    ApiRoute("GET HEAD", rf"/pulls{_REST}", ("pull-requests",)),
-    ApiRoute("GET HEAD", rf"/(?:issues|labels|milestones|assignees){_REST}", _ISSUES),
-    ApiRoute("GET HEAD", rf"/deployments{_REST}", ("deployments",)),
+    ApiRoute(_READ, "|/languages|/topics|/tags|/contributors", ()),
+    ApiRoute(_READ, rf"/commits/{_REF}/status(?:es)?|/statuses/{_REF}", ("statuses", "contents")),
+    ApiRoute(_READ, rf"/commits/{_REF}/check-(?:runs|suites)", ("checks",)),
+    ApiRoute(_READ, r"/check-runs/\d+(?:/annotations)?|/check-suites/\d+(?:/check-runs)?", ("checks",)),
+    ApiRoute(_READ, r"/commits/[0-9a-f]+/pull", _PULLS),
+    ApiRoute(_READ, rf"/commits/{_REF}/pulls", _PULLS),
+    ApiRoute(_READ, rf"/branches(?:/(?!.*/protection(?:/|$)){_REF})?", ("contents",)),
+    ApiRoute(_READ, rf"/commits(?:/{_REF})?|/(?:compare|tags)/{_REF}", ("contents",)),
+    ApiRoute(_READ, rf"/git/(?:commits|notes|tags|ref)/{_REF}|/git/(?:refs|matching-refs)(?:/{_REF})?", ("contents",)),
+    ApiRoute(_READ, rf"/git/(?:blobs|trees)/.+|/(?:contents|readme|raw|media){_FILE}", ("contents",), "content"),
+    ApiRoute(_READ, rf"/(?:archive|tarball|zipball)(?:/{_REF})?|/releases/assets/\d+", ("contents",), "content"),
+    ApiRoute(_READ, rf"/releases(?:/\d+|/latest|/tags/{_REF})?", ("contents",), "release"),
+    ApiRoute(_READ, r"/releases/\d+/assets(?:/\d+)?", ("contents",)),
+    ApiRoute(_READ, r"/pulls(?:/pinned|/\d+(?:\.diff|\.patch|/commits|/files|/merge|/requested_reviewers)?)?", _PULLS),
+    ApiRoute(_READ, r"/pulls/(?:\d+/(?:reviews/\d+/)?comments|comments(?:/\d+(?:/reactions)?)?)", _PULLS),
+    ApiRoute(_READ, r"/pulls/\d+/reviews(?:/\d+)?", _PULLS, "review"),
+    ApiRoute(_READ, rf"/pulls/(?!\d+/|comments/)[^/:]+/{_REF}", _PULLS),  # Gitea's lookup by base and head
+    ApiRoute(_READ, r"/issues(?:/pinned|/comments|/\d+/(?:comments|labels|assignees/[^/]+))?", _ISSUES),
+    ApiRoute(_READ, r"/issues/(?:comments/)?\d+(?:/reactions|/assets(?:/\d+)?)?", _ISSUES),
+    ApiRoute(_READ, r"/issues/(?:\d+/(?:timeline|events)|events(?:/\d+)?)", _ISSUES, "events"),
+    ApiRoute(_READ, r"/issues/\d+/(?:dependencies(?:/blocked_by|/blocking)?|blocks)", _ISSUES, "linked"),
+    ApiRoute(_READ, r"/issues/\d+/(?:sub_issues|parent)", _ISSUES, "linked"),
+    ApiRoute(_READ, r"/labels(?:/.+)?|/milestones(?:/[^/]+|/\d+/labels)?|/assignees(?:/[^/]+)?", _ISSUES),
+    ApiRoute(_READ, r"/deployments(?:/\d+(?:/statuses(?:/\d+)?)?)?", ("deployments",)),
     ApiRoute("PUT POST DELETE", "/contents/.+", ("contents",), "file"),
     ApiRoute("POST", "/git/refs", ("contents",), "ref"),
     ApiRoute("PATCH DELETE", "/git/refs/.+", ("contents",), "ref"),
@@ -56,7 +80,7 @@ ROUTES: Final = (
     ApiRoute("PATCH", r"/pulls/\d+", ("pull-requests",)),
     ApiRoute("POST", r"/pulls/\d+/reviews", ("pull-requests",), "review"),
     ApiRoute("POST DELETE", r"/pulls/\d+/requested_reviewers", ("pull-requests",)),
-    ApiRoute("POST PATCH DELETE", r"/pulls/\d+/comments(?:/\d+/replies)?|/pulls/comments/\d+", ("pull-requests",)),
+    ApiRoute("POST PATCH DELETE", r"/pulls/(?:\d+/comments(?:/\d+/replies)?|comments/\d+)", _PULLS, "review"),
     ApiRoute("POST", "/issues", ("issues",)),
     ApiRoute("PATCH", r"/issues/\d+", _ISSUES, "issue"),
     ApiRoute("POST PUT DELETE", r"/issues/\d+/(?:comments|assignees|reactions|labels(?:/.+)?)", _ISSUES, "issue"),

@@ -55,7 +55,9 @@ class RelayConnection:
             return build_error_response(request, error.status, str(error))
         except ApiError as error:
             return build_error_response(request, error.status or 502, error.message)
-        except (GitFailed, UserError, BadMessage, OSError) as error:
+        except BadMessage as error:
+            return build_error_response(request, 400, str(error))
+        except (GitFailed, UserError, OSError) as error:
             return build_error_response(request, 502, str(error))
 
     async def _route(self, request: HttpRequest, upstream: Upstream) -> Response:
@@ -82,8 +84,8 @@ class RelayConnection:
             else:
                 authorization = request.headers.get("authorization", "") if self._is_native else own_authorization
                 response = await upstream.forward(request, base_url, path, authorization)
-            if _is_gh(request):  # it would send the redirected request to the relay too
-                response = await upstream.follow_download(request, response)
+            if _is_gh(request) and grant.host:  # it would send the redirected request to the relay too
+                response = await upstream.follow_download(request, response, grant.host)
             return _localize_links(request, response)
         if _is_gh(request):
             raise RelayError(

@@ -9,9 +9,14 @@ from coterie_protocols.errors import BadMessage
 FLUSH: Final = b"0000"
 UPDATES_MAX: Final = 100
 LINES_MAX: Final = 10_000
+REF_CHARS_MAX: Final = 1024
+TOO_MANY_UPDATES: Final = f"a job may update at most {UPDATES_MAX} refs in one push; split it into several"
 _ID: Final = "[0-9a-f]{40}|[0-9a-f]{64}"
 _UPDATE: Final = re.compile(rf"({_ID}) ({_ID}) ([^\x00-\x20\x7f]+)")
-_SHALLOW: Final = re.compile(rf"shallow (?:{_ID})")
+_SHALLOW: Final = re.compile(rf"shallow ({_ID})")
+_KNOWN_CAPABILITY: Final = re.compile(
+    r"report-status(?:-v2)?|side-band-64k|quiet|atomic|(?:object-format|agent)=[!-~]+"
+)
 
 
 @dataclass(frozen=True, slots=True)
@@ -29,6 +34,11 @@ class PushRequest:
 
     updates: tuple[RefUpdate, ...]
     capabilities: tuple[str, ...]
+    shallow: tuple[str, ...] = ()
+    """The commits at which the client's history ends."""
+
+    def has_capability(self, name: str) -> bool:
+        return any(capability.partition("=")[0] == name for capability in self.capabilities)
 
 
 def encode_line(data: bytes) -> bytes:
@@ -38,21 +48,37 @@ def encode_line(data: bytes) -> bytes:
 def read_push_request(body: IO[bytes]) -> PushRequest:
     """Read the commands of a push, leaving `body` at the start of the pack. Raise BadMessage if they are invalid."""
     updates: list[RefUpdate] = []
-    capabilities: list[str] = []
+    capabilities: tuple[str, ...] = ()
+    shallow: list[str] = []
     for _ in range(LINES_MAX):
         line = _read_line(body)
         if line is None:
-            return PushRequest(tuple(updates), tuple(capabilities))
+            return PushRequest(tuple(updates), capabilities, tuple(shallow))
         command, _separator, features = line.partition("\0")
-        capabilities += features.split()
-        if match := _UPDATE.fullmatch(command):
+        if match := _SHALLOW.fullmatch(line):
+            shallow.append(match[1])
+        elif (match := _UPDATE.fullmatch(command)) and not (features and updates):
             old, new = (id_ if id_.strip("0") else "" for id_ in match.group(1, 2))
+            if len(match[1]) != len(match[2]) or len(match[3]) > REF_CHARS_MAX:
+                raise BadMessage("the push has an invalid command")
+            if not old and not new:
+                raise BadMessage(f"cannot delete {match[3]}, which does not exist")
+            capabilities += tuple(features.split())
             updates.append(RefUpdate(match[3], old, new))
-        elif not _SHALLOW.fullmatch(command):
+        else:
             raise BadMessage("the push has an unsupported command; signed pushes are not supported")
-        if len(updates) > UPDATES_MAX:
-            break
-    raise BadMessage(f"a job may update at most {UPDATES_MAX} refs in one push")
+    raise BadMessage(TOO_MANY_UPDATES)
+
+
+def encode_push_request(push: PushRequest) -> bytes:
+    """Return the commands of a push with only the known capabilities. They are never longer than those received."""
+    features = " ".join(filter(_KNOWN_CAPABILITY.fullmatch, push.capabilities))
+    lines = [f"shallow {id_}" for id_ in push.shallow]
+    for index, update in enumerate(push.updates):
+        absent = "0" * len(update.old or update.new)
+        suffix = f"\0{features}" if features and not index else ""
+        lines.append(f"{update.old or absent} {update.new or absent} {update.ref}{suffix}")
+    return b"".join(encode_line(line.encode()) for line in lines) + FLUSH
 
 
 def _read_line(body: IO[bytes]) -> str | None:
@@ -61,10 +87,18 @@ def _read_line(body: IO[bytes]) -> str | None:
         return None
     if not re.fullmatch(rb"[0-9a-f]{4}", prefix) or int(prefix, 16) <= len(prefix):
         raise BadMessage("the push is not in git's packet format")
+    data = body.read(size := int(prefix, 16) - len(prefix))
+    if len(data) < size:
+        raise BadMessage("the push is incomplete")
     try:
-        return body.read(int(prefix, 16) - len(prefix)).decode().removesuffix("\n")
+        return data.decode().removesuffix("\n")
     except UnicodeDecodeError:
         raise BadMessage("the names of the pushed refs are not valid UTF-8") from None
+
+
+def encode_error(problem: str) -> bytes:
+    """Return the message with which a server aborts a push whose commands it cannot read."""
+    return encode_line(f"\3{problem[:4000]}\n".encode()) + FLUSH
 
 
 def encode_report(push: PushRequest, problem: str = "") -> bytes:

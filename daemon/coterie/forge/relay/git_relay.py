@@ -17,7 +17,17 @@ from typing import IO, Final
 import httpx
 import trio
 
-from coterie.forge.relay.git_protocol import FLUSH, PushRequest, encode_line, encode_report, read_push_request
+from coterie.forge.relay.git_protocol import (
+    FLUSH,
+    TOO_MANY_UPDATES,
+    UPDATES_MAX,
+    PushRequest,
+    encode_error,
+    encode_line,
+    encode_push_request,
+    encode_report,
+    read_push_request,
+)
 from coterie.forge.relay.grant import RelayError
 from coterie.forge.relay.push_checks import Quarantine
 from coterie.forge.relay.ref_rules import RefRules
@@ -72,9 +82,9 @@ class GitRelay:
             return await self.upstream.forward(request, url, path, authorization)
         body = await self._spool(request)
         with suppress(BadMessage):  # the server decides about pushes that the relay cannot parse
-            for update in read_push_request(body).updates:
+            for update in read_push_request(body).updates[:UPDATES_MAX]:
                 await grant.record_push(update)
-        return await self.upstream.forward(request, url, path, authorization, *_rewind(body))
+        return await self.upstream.forward(request, url, path, authorization, *_rewind(body, 0))
 
     async def _forward(
         self,
@@ -94,11 +104,16 @@ class GitRelay:
 
     async def _push(self, request: HttpRequest) -> Response:
         body, grant = await self._spool(request), self.rules.grant
-        push = read_push_request(body)
+        try:
+            push, pack_start = read_push_request(body), body.tell()
+        except BadMessage as error:  # git would show only the status of an HTTP error
+            return _build_result(PUSH, encode_error(str(error)))
         if not push.updates:  # git probes the server before it sends a large push
             return _build_result(PUSH, b"")
         try:
-            if "push-options" in push.capabilities:  # on Gitea, they can change the repository's settings
+            if len(push.updates) > UPDATES_MAX:
+                raise RelayError(TOO_MANY_UPDATES)
+            if push.has_capability("push-options"):  # on Gitea, they can change the repository's settings
                 raise RelayError("the job's token cannot send push options")
             async with self.rules.open_copy() as copy:
                 if any(update.new for update in push.updates):
@@ -109,10 +124,13 @@ class GitRelay:
                     return _build_result(PUSH, encode_report(push))
         except (RelayError, GitFailed, UserError) as error:
             return _build_result(PUSH, encode_report(push, str(error)))
+        commands = encode_push_request(push)  # they replace the job's own bytes in front of the pack
+        start = body.seek(pack_start - len(commands))
+        body.write(commands)
         if grant.host is None:
-            body.seek(0)
+            body.seek(start)
             return _build_result(PUSH, await self._start_git(PUSH, grant.git_dir, body))
-        return await self._forward(request.with_query(""), f"/{PUSH}", *_rewind(body))
+        return await self._forward(request.with_query(""), f"/{PUSH}", *_rewind(body, start))
 
     async def _push_copy(self, push: PushRequest, copy: Quarantine) -> None:
         leases = (f"--force-with-lease={update.ref}:{update.old}" for update in push.updates)
@@ -179,10 +197,10 @@ async def _read_stream(prefix: bytes, stream: trio.abc.ReceiveStream) -> AsyncGe
         yield bytes(chunk)
 
 
-def _rewind(body: IO[bytes]) -> tuple[AsyncIterator[bytes], dict[str, str]]:
-    """Return the content of a spooled body, and the headers that describe it."""
-    size = body.seek(0, os.SEEK_END)
-    body.seek(0)
+def _rewind(body: IO[bytes], start: int) -> tuple[AsyncIterator[bytes], dict[str, str]]:
+    """Return the content of a spooled body from `start` on, and the headers that describe it."""
+    size = body.seek(0, os.SEEK_END) - start
+    body.seek(start)
     return _read_file(body), {"content-length": str(size), "content-encoding": ""}
 
 

@@ -21,7 +21,9 @@ from graphql import (
 from coterie.forge.relay.grant import RelayError, build_permission_error
 from coterie_protocols.workflow.token_permissions import Permissions, has_permission
 
-Scope = Literal["repository", "identity"]
+Scope = Literal["repository", "identity", "releases", "release"]
+"""The last two are parts of the repository scope: a list of releases and one release, of which drafts are removed."""
+_DRAFT_MARK: Final = "coterieIsDraft"
 
 
 def _split(names: str) -> frozenset[str]:
@@ -50,6 +52,7 @@ _FIELDS_BY_PERMISSIONS: Final = {
 }
 _REPOSITORY_FIELDS: Final = {name: scopes for scopes, names in _FIELDS_BY_PERMISSIONS.items() for name in names}
 """The fields that stay within the repository, each with the permissions of which it needs one."""
+_RELEASE_SCOPES: Final[Mapping[str, Scope]] = {"releases": "releases", "release": "release"}
 _SECRET_VALUES: Final = _split("tempCloneToken")
 _LINKS: Final = _split(
     "owner repository author user users assignees assignedActors assignableUsers suggestedActors "
@@ -72,6 +75,8 @@ class SelectionChecker:
 
     permissions: Permissions
     fragments: Mapping[str, FragmentDefinitionNode]
+    marks_drafts: bool = False
+    """Whether the document has been changed so that its answer must pass through `remove_drafts`."""
     _checked: set[tuple[str, Scope]] = field(default_factory=set[tuple[str, Scope]])
 
     def check(self, selections: SelectionSetNode | None, scope: Scope) -> None:
@@ -85,7 +90,12 @@ class SelectionChecker:
         selections.selections = kept or (FieldNode(name=NameNode(value="__typename"), arguments=()),)
         for selection in selections.selections:
             if isinstance(selection, FieldNode):
-                self.check(selection.selection_set, self._enter(selection, scope))
+                inner = self._enter(selection, scope)
+                self.check(selection.selection_set, inner)
+                if inner == "release" and selection.selection_set is not None:
+                    mark = FieldNode(alias=NameNode(value=_DRAFT_MARK), name=NameNode(value="isDraft"), arguments=())
+                    selection.selection_set.selections = (*selection.selection_set.selections, mark)
+                    self.marks_drafts = True
             elif isinstance(selection, InlineFragmentNode):
                 self.check(selection.selection_set, scope)
             elif isinstance(selection, FragmentSpreadNode) and (selection.name.value, scope) not in self._checked:
@@ -101,12 +111,25 @@ class SelectionChecker:
                 return scope
         elif name in _REPOSITORY_FIELDS:
             require_read(self.permissions, *_REPOSITORY_FIELDS[name])
-            return scope
+            if has_permission(self.permissions, "contents", "write"):
+                return "repository"
+            return _RELEASE_SCOPES.get(name, "repository")
         elif name in _LINKS:
             return "identity"
         elif name not in _SECRET_VALUES if is_value else name in _PAGING_FIELDS:
-            return scope
+            return "release" if scope == "releases" and name in ("node", "nodes") else scope
         raise build_unsupported_error(f"the field `{name}`")
+
+
+def remove_drafts(value: object) -> object:
+    """Return an answer without the releases that are marked as drafts, and without the marks."""
+    if isinstance(value, list):
+        return [remove_drafts(item) for item in value if not (isinstance(item, dict) and item.get(_DRAFT_MARK))]
+    if not isinstance(value, dict):
+        return value
+    if value.get(_DRAFT_MARK):
+        return None
+    return {key: remove_drafts(item) for key, item in value.items() if key != _DRAFT_MARK}
 
 
 def require_read(permissions: Permissions, *scopes: str) -> None:

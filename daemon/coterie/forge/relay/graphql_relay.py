@@ -6,7 +6,7 @@ document, so it cannot interpret the text differently.
 
 import json
 import re
-from collections.abc import Awaitable, Mapping
+from collections.abc import Mapping
 from dataclasses import dataclass
 from typing import Any, Final, NamedTuple
 
@@ -16,9 +16,9 @@ from graphql.validation import ASTValidationRule
 
 from coterie.forge.relay.api_relay import ApiRelay
 from coterie.forge.relay.grant import RelayError
-from coterie.forge.relay.graphql_fields import SelectionChecker, build_unsupported_error, require_read
+from coterie.forge.relay.graphql_fields import SelectionChecker, build_unsupported_error, remove_drafts, require_read
 from coterie.forge.relay.ref_rules import RefRules
-from coterie.forge.relay.upstream import Upstream
+from coterie.forge.relay.upstream import Upstream, read_json
 from coterie.runner.service.http import HttpRequest, Response, build_json_response
 
 TOKENS_MAX: Final = 5000
@@ -105,10 +105,14 @@ class GraphQLRelay:
             if default is not None:
                 variables.setdefault(definition.variable.name.value, default)
 
-        def forward() -> Awaitable[Response]:
+        async def forward() -> Response:
             assert grant.host is not None
             checked = json.dumps({"query": graphql.print_ast(document), "variables": variables}).encode()
-            return self.upstream.forward(request, grant.host.graphql, "", self.rules.api_authorization, checked)
+            url, headers = grant.host.graphql, {"accept-encoding": "identity"} if checker.marks_drafts else None
+            response = await self.upstream.forward(request, url, "", self.rules.api_authorization, checked, headers)
+            if not checker.marks_drafts:
+                return response
+            return build_json_response(remove_drafts(await read_json(response)), response.status)
 
         if operation.operation == graphql.OperationType.QUERY:
             if sum(root.name.value == "node" for root in roots) > LOOKUPS_MAX:
@@ -120,7 +124,7 @@ class GraphQLRelay:
             raise build_unsupported_error("subscriptions, or several mutations in one request,")
         method, path, fields = await self._translate(roots[0].name.value, _read_arguments(roots[0], variables))
         checker.check(roots[0].selection_set, "repository")
-        return await ApiRelay(self.rules, self.upstream).write(method, path, fields, forward)
+        return await ApiRelay(self.rules, self.upstream).write(method, path, fields, lambda _: forward())
 
     async def _check_query(self, root: FieldNode, arguments: Mapping[str, Any], checker: SelectionChecker) -> None:
         permissions = self.rules.grant.permissions
@@ -180,7 +184,7 @@ class GraphQLRelay:
             path = mutation.path.format_map({key: part for key, part in path_parts.items() if part is not None})
         except KeyError:
             raise RelayError(f"`{mutation.id_key}` cannot be the ID of a {node['__typename']}", 422) from None
-        return mutation.method, path, {**inputs, "head": inputs.get("headRefName")}
+        return mutation.method, path, {**inputs, "head": inputs.get("headRefName"), "base": inputs.get("baseRefName")}
 
 
 def _parse(query: str) -> tuple[DocumentNode, OperationDefinitionNode]:

@@ -8,6 +8,7 @@ import hashlib
 import json
 import os
 import re
+from collections.abc import Mapping
 from dataclasses import dataclass
 from pathlib import Path
 from tempfile import NamedTemporaryFile
@@ -17,6 +18,7 @@ from urllib.parse import quote, urlsplit
 import trio
 
 from coterie.forge.relay.grant import RelayError
+from coterie.forge.relay.ref_names import is_valid_ref
 from coterie.forge.relay.ref_rules import RefRules
 from coterie.forge.relay.upstream import Upstream, read_json
 from coterie.runner.service.http import FilePart, HttpRequest, Response
@@ -64,20 +66,12 @@ class LfsRelay:
         return await self.upstream.forward(request, url, LFS_PATH + path, authorization, body, headers)
 
     async def _handle_batch(self, request: HttpRequest) -> Response:
-        grant, received = self.rules.grant, await request.read_json()
-        operation, objects = received.get("operation"), received.get("objects")
+        grant, checked = self.rules.grant, parse_batch_request(await request.read_json())
+        operation, objects = checked["operation"], checked["objects"]
         grant.require("contents", "read" if operation == "download" else "write")
-        if (
-            operation not in ("download", "upload")
-            or not isinstance(objects, list)
-            or not all(map(_is_object, objects))
-        ):
-            raise RelayError("invalid Git LFS batch request", 422)
         if grant.host is None:
             status, batch = 200, {"objects": [self._describe(request, operation, item) for item in objects]}
         else:
-            # Only checked keys are forwarded, because Gitea would accept `Operation` for `operation`.
-            checked = {key: received[key] for key in ("operation", "objects", "ref", "hash_algo") if key in received}
             response = await self._forward(request, _BATCH, json.dumps(checked).encode())
             status, batch = response.status, await read_json(response)
             self._replace_credential(request, batch)
@@ -133,7 +127,24 @@ class LfsRelay:
         return Response()
 
 
+def parse_batch_request(received: Mapping[str, Any]) -> dict[str, Any]:
+    """Return the checked values of a batch request. Raise RelayError if it is invalid.
+
+    Other keys are dropped at every level, because Gitea would accept `Operation` for `operation`.
+    """
+    operation, objects, ref = received.get("operation"), received.get("objects"), received.get("ref")
+    is_valid = isinstance(objects, list) and all(map(_is_object, objects))
+    if not is_valid or operation not in ("download", "upload") or received.get("hash_algo") not in (None, "sha256"):
+        raise RelayError("invalid Git LFS batch request", 422)
+    checked = {
+        "operation": operation,
+        "objects": [{"oid": item["oid"], "size": item["size"]} for item in objects or ()],
+    }
+    name = ref.get("name") if isinstance(ref, dict) else None
+    return {**checked, "ref": {"name": name}} if isinstance(name, str) and is_valid_ref(name) else checked
+
+
 def _is_object(item: object) -> bool:
-    return (
-        isinstance(item, dict) and isinstance(item.get("size"), int) and bool(re.fullmatch(_OID, str(item.get("oid"))))
-    )
+    if not isinstance(item, dict) or type(item.get("size")) is not int or not isinstance(item.get("oid"), str):
+        return False
+    return item["size"] >= 0 and re.fullmatch(_OID, item["oid"]) is not None

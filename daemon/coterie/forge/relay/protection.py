@@ -30,7 +30,8 @@ async def is_branch_protected(api: GitHubApi, full_name: str, branch: str) -> bo
     if api.host.kind == "github":
         return "creation" in await _list_values(api, f"/repos/{full_name}/rules/branches/{quote(branch)}", "type")
     patterns = await _list_values(api, f"/repos/{full_name}/branch_protections", "rule_name")
-    return any(fnmatch.fnmatch(branch, pattern, flags=_GITEA_FLAGS) for pattern in patterns)
+    # Gitea ignores the case of a rule that has no wildcards.
+    return any(rule.lower() == branch.lower() or fnmatch.fnmatch(branch, rule, flags=_GITEA_FLAGS) for rule in patterns)
 
 
 async def is_tag_protected(api: GitHubApi, full_name: str, update: RefUpdate) -> bool:

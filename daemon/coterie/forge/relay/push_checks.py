@@ -1,5 +1,6 @@
 """Checks that a job's push changes no workflow files, using a temporary repository that holds the pushed objects."""
 
+import re
 import subprocess
 from collections.abc import AsyncGenerator, Mapping, Sequence
 from contextlib import asynccontextmanager
@@ -11,12 +12,15 @@ from typing import IO, Final
 import trio
 
 from coterie.forge.relay.git_protocol import RefUpdate
+from coterie.forge.relay.ref_names import BRANCH, TAG, is_valid_ref
 from coterie.source.git.git_command import GitFailed, git
 from coterie.source.git.git_view import git_view
 
 WORKFLOW_DIRS: Final = (".github/workflows", ".gitea/workflows", ".forgejo/workflows")
 GIT_S_MAX: Final = 900.0
 NEW_COMMITS_MAX: Final = 10_000
+_FULL_ID: Final = re.compile("[0-9a-f]{40}|[0-9a-f]{64}")
+_ABBREVIATED_ID: Final = re.compile("[0-9a-f]{7,63}")
 _NO_WORKFLOWS: Final = ("",) * len(WORKFLOW_DIRS)
 
 
@@ -46,6 +50,22 @@ class Quarantine:
         lines = await self.run_git("cat-file", "--batch-check=%(objectname)", stdin="".join(f"{n}\n" for n in names))
         return ["" if " " in line else line for line in lines.split("\n")[:-1]]
 
+    async def read_ref(self, ref: str) -> str:
+        """Return the value of exactly this ref, or an empty string. `resolve` would also try other meanings."""
+        if not ref.startswith("refs/") or not is_valid_ref(ref):
+            return ""
+        listing = await self.run_git("for-each-ref", "--format=%(objectname) %(refname)", ref)
+        return next((id_ for id_, _, name in (line.partition(" ") for line in listing.split("\n")) if name == ref), "")
+
+    async def find_commit(self, name: str) -> str:
+        """Return the commit that a full ID, a branch, a tag or an abbreviated ID names, or an empty string."""
+        id_ = name if _FULL_ID.fullmatch(name) else ""
+        for ref in (name,) if name.startswith((BRANCH, TAG)) else (BRANCH + name, TAG + name):
+            id_ = id_ or await self.read_ref(ref)
+        if not id_ and not _ABBREVIATED_ID.fullmatch(name):
+            return ""
+        return (await self.resolve([f"{id_ or name}^{{commit}}"]))[0]
+
     async def peel(self, update: RefUpdate) -> RefUpdate:
         """Return the update with commit IDs in place of tag IDs. Raise GitFailed if the new value is no commit."""
         old, new = await self.resolve([f"{id_ or '-'}^{{commit}}" for id_ in (update.old, update.new)])
@@ -70,9 +90,9 @@ class Quarantine:
         workflows = {id_: tuple(trees[index * count : (index + 1) * count]) for index, id_ in enumerate(ids)}
         if is_default_branch and workflows[update.new] != workflows[update.ref]:
             return True
-        # A commit without any workflows, as on a `gh-pages` branch, cannot run anything.
+        # A new history, as on a `gh-pages` branch, starts without any workflows.
         return any(
-            workflows[commit] not in (_NO_WORKFLOWS, *(workflows[parent] for parent in parents))
+            workflows[commit] not in ([workflows[parent] for parent in parents] or [_NO_WORKFLOWS])
             for commit, *parents in commits
         )
 

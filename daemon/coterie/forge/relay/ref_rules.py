@@ -14,9 +14,8 @@ from coterie.forge.relay.git_protocol import RefUpdate
 from coterie.forge.relay.grant import Grant, RelayError
 from coterie.forge.relay.protection import is_branch_protected, is_tag_protected
 from coterie.forge.relay.push_checks import Quarantine, open_quarantine
+from coterie.forge.relay.ref_names import BRANCH, TAG, is_valid_ref
 
-BRANCH: Final = "refs/heads/"
-TAG: Final = "refs/tags/"
 WORKFLOWS_DENIED: Final = "the job's token cannot change workflow files"
 _WRITABLE: Final = (BRANCH, TAG, "refs/notes/")
 
@@ -67,6 +66,11 @@ class RefRules:
 
     async def authorize(self, updates: Sequence[RefUpdate], copy: Quarantine) -> None:
         """Check updates whose objects are in `copy`, and record them as the job's. Raise GitFailed on failure."""
+        for update in await self.check(updates, copy):
+            await self.grant.record_push(update)
+
+    async def check(self, updates: Sequence[RefUpdate], copy: Quarantine) -> list[RefUpdate]:
+        """Check updates whose objects are in `copy`, and return them peeled. Raise GitFailed on failure."""
         default_ref = BRANCH + self.grant.repository.default_branch
         peeled = [await copy.peel(update) for update in updates]
         for update in peeled:
@@ -75,12 +79,11 @@ class RefRules:
                 raise RelayError("the job's token cannot delete the default branch")
             if update.new and await copy.changes_workflows(update, update.ref == default_ref):
                 raise RelayError(WORKFLOWS_DENIED)
-        for update in peeled:
-            await self.grant.record_push(update)
+        return peeled
 
     async def require_unprotected(self, update: RefUpdate) -> None:
         """Deny a change to a protected branch or tag, even if the relay's credential would be allowed to make it."""
-        if not update.ref.startswith(_WRITABLE):
+        if not update.ref.startswith(_WRITABLE) or not is_valid_ref(update.ref):
             raise RelayError("the job's token can change only branches, tags and notes")
         if self.grant.host is None:
             return

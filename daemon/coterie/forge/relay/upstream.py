@@ -1,6 +1,7 @@
 """Forwarding of a job's HTTP requests to the repository's server."""
 
 import json
+import re
 from collections.abc import AsyncIterator, Mapping
 from contextlib import AsyncExitStack, suppress
 from dataclasses import dataclass
@@ -10,6 +11,7 @@ from urllib.parse import parse_qsl, quote, urlencode, urlsplit
 
 import httpx
 
+from coterie.forge.hosts import Host
 from coterie.forge.relay.grant import RelayError
 from coterie.runner.service.http import HttpRequest, Response
 
@@ -26,7 +28,10 @@ _RESPONSE_HEADERS: Final = (
     *("cache-control", "content-disposition", "content-encoding", "content-range", "content-type", "etag"),
     *("last-modified", "link", "location", "retry-after", "www-authenticate", "x-total-count"),
 )
-_RESERVED_PARAMETERS: Final = frozenset({"sudo", "token", "access_token", "_method"})
+_GITHUB_CONTENT: Final = "githubusercontent.com"
+_HTTPS_SERVER: Final = re.compile(r"https://([a-z0-9.:-]+)/")
+_RESERVED_PARAMETERS: Final = frozenset({"sudo", "token", "access_token", "_method", "callback"})
+"""They change the user or the method, or wrap the answer in JavaScript, which the relay could not filter."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -69,10 +74,14 @@ class Upstream:
             request.method, f"{base_url}{quote(path)}{'?' if query else ''}{urlencode(query)}", sent, body
         )
 
-    async def follow_download(self, request: HttpRequest, response: Response) -> Response:
-        """Follow the forge's redirect to a signed download URL, without any credential."""
+    async def follow_download(self, request: HttpRequest, response: Response, host: Host) -> Response:
+        """Follow the forge's redirect to a signed download URL on one of its own domains, without any credential.
+
+        A job can choose other targets, for example as the external URL of a release asset, and this machine may be in
+        a network that the job cannot reach.
+        """
         location = response.headers.get("location", "")
-        if request.method != "GET" or response.status != HTTPStatus.FOUND or not location.startswith("https://"):
+        if request.method != "GET" or response.status != HTTPStatus.FOUND or not _is_download_url(location, host):
             return response
         return await self._send("GET", location, {"accept-encoding": "identity"}, None)
 
@@ -93,14 +102,29 @@ class Upstream:
         return Response(response.status_code, received, _RawBody(response))
 
 
-async def read_json(response: Response) -> dict[str, Any]:
-    """Parse the JSON object in a forwarded response. Raise RelayError if it has none."""
+def _is_download_url(url: str, host: Host) -> bool:
+    server = urlsplit(host.web).netloc.lower()
+    domains = (server, _GITHUB_CONTENT) if host.kind == "github" else (server,)
+    match = _HTTPS_SERVER.match(url)
+    return match is not None and any(f".{match[1]}".endswith(f".{domain}") for domain in domains)
+
+
+async def read_body(response: Response) -> bytes:
+    """Return the body of a response. Raise RelayError if it is too large."""
+    if isinstance(response.body, bytes):
+        return response.body
     assert isinstance(response.body, _RawBody)
     data = bytearray()
     async for chunk in response.body:
         data += chunk
         if len(data) > JSON_BYTES_MAX:
-            raise RelayError(f"the forge's answer exceeds {JSON_BYTES_MAX} bytes", 502)
+            raise RelayError(f"the forge's answer exceeds {JSON_BYTES_MAX} bytes; request a smaller page", 502)
+    return bytes(data)
+
+
+async def read_json(response: Response) -> dict[str, Any]:
+    """Parse the JSON object in a forwarded response. Raise RelayError if it has none."""
+    data = await read_body(response)
     with suppress(ValueError, RecursionError):
         if isinstance(document := json.loads(data), dict):
             return document

@@ -53,7 +53,7 @@ class HttpRequest:
         """Parse the body as a JSON object, allowing unknown keys. Raise ToolkitHttpError if it is invalid."""
         try:
             value: object = json.loads(await self.read_body() or b"{}")
-        except ValueError as error:
+        except (ValueError, RecursionError) as error:
             raise ToolkitHttpError(400, "malformed", f"the request body is not valid JSON: {error}") from None
         if not isinstance(value, dict):
             raise ToolkitHttpError(400, "malformed", "the request body is not a JSON object")

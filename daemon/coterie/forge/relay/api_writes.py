@@ -1,0 +1,155 @@
+"""Checks a job's API writes, and builds the fields that the forge receives from the checked values.
+
+A forge resolves names by rules of its own, and knows refs that the relay does not, such as those of forks. It therefore
+gets commit IDs and plain names, never the job's text.
+"""
+
+from collections.abc import Mapping
+from dataclasses import dataclass
+from typing import Any, Final
+from urllib.parse import quote
+
+from coterie.cluster.repository_records import OPENED_PULL
+from coterie.forge.relay.api_routes import RouteKind
+from coterie.forge.relay.git_protocol import RefUpdate
+from coterie.forge.relay.grant import RelayError
+from coterie.forge.relay.imitation import reject_reserved_comment, reject_reserved_name
+from coterie.forge.relay.issue_rules import authorize_issue_write
+from coterie.forge.relay.push_checks import WORKFLOW_DIRS, Quarantine
+from coterie.forge.relay.ref_names import BRANCH, TAG, find_own_branch, is_plain_name, is_valid_ref, require_plain_name
+from coterie.forge.relay.ref_rules import WORKFLOWS_DENIED, RefRules
+
+Fields = Mapping[str, Any]
+
+_REVIEW_EVENTS: Final = ("", "COMMENT", "REQUEST_CHANGES", "PENDING")
+_FILE_KEYS: Final = ("message", "content", "sha", "author", "committer", "dates", "signoff")
+
+
+@dataclass(frozen=True, slots=True)
+class WriteChecker:
+    """The checks of one job's writes. Its methods raise RelayError, GitFailed or UserError to deny one."""
+
+    rules: RefRules
+
+    async def check(self, kind: RouteKind, method: str, path: str, fields: Fields) -> Fields:
+        """Return the fields to forward to `path` within the repository."""
+        match kind:
+            case "file":
+                return await self._check_file(path.removeprefix("/contents/"), fields)
+            case "ref":
+                return await self._check_ref(method, path, fields)
+            case "release":
+                return await self._check_release(path, fields)
+            case "pull":
+                return await self._check_pull_request(fields)
+            case "review":
+                return _check_review(fields)
+            case "status":
+                stored = await self._fetch(path) if method == "PATCH" else {}
+                for name in (_get_text(fields, "context"), _get_text(fields, "name"), _get_text(stored, "name")):
+                    reject_reserved_name(name)
+            case "issue":
+                await authorize_issue_write(self.rules, path, fields)
+            case _:
+                pass
+        return fields
+
+    async def _fetch(self, path: str) -> Fields:
+        return (
+            await self.rules.create_api().get(f"/repos/{self.rules.grant.repository.full_name}{path}")
+        ).json_object()
+
+    async def _check_file(self, file: str, fields: Fields) -> Fields:
+        if any(fields.get(key) for key in ("from_path", "new_branch", "force_push")):
+            raise RelayError("the job's token can only create, update or delete a file on an existing branch")
+        normalized = "".join(f"{part.strip().lower()}/" for part in file.split("/") if part.strip())
+        if any(normalized.startswith(f"{name}/") or f"{name}/".startswith(normalized) for name in WORKFLOW_DIRS):
+            raise RelayError(WORKFLOWS_DENIED)
+        branch = _get_text(fields, "branch").removeprefix(BRANCH) or self.rules.grant.repository.default_branch
+        await self.rules.require_unprotected(RefUpdate(BRANCH + require_plain_name(branch, "branch"), "-", "-"))
+        return {**{key: fields[key] for key in _FILE_KEYS if key in fields}, "branch": branch}
+
+    async def _check_ref(self, method: str, path: str, fields: Fields) -> Fields:
+        ref = _get_text(fields, "ref") if method == "POST" else path.removeprefix("/git/")
+        if not is_valid_ref(ref):
+            raise RelayError(f"invalid ref {ref[:200]!r}", 422)
+        require_plain_name(ref.split("/", 2)[-1], "ref")
+        async with self.rules.open_copy() as copy:
+            new = "" if method == "DELETE" else await _require_commit(copy, _get_text(fields, "sha"))
+            await self.rules.authorize([RefUpdate(ref, await copy.read_ref(ref), new)], copy)
+        if method == "POST":
+            return {"ref": ref, "sha": new}
+        return {"sha": new, "force": _get_flag(fields, "force", False)} if new else {}
+
+    async def _check_release(self, path: str, fields: Fields) -> Fields:
+        """Check the tag that the forge creates if it is missing, which even an unrelated edit can cause.
+
+        An edit keeps the stored value of each field that it omits.
+        """
+        stored = {} if path == "/releases" else await self._fetch(path)
+        is_draft = _get_flag(fields, "draft", bool(stored.get("draft")))
+        checked = {key: value for key, value in fields.items() if key not in ("tag_name", "target_commitish")}
+        given_tag, given_target = _get_text(fields, "tag_name"), _get_text(fields, "target_commitish")
+        tag = given_tag or _get_text(stored, "tag_name")
+        if not given_tag and not given_target and (is_draft or not tag):
+            return checked
+        if tag:
+            checked["tag_name"] = require_plain_name(tag, "tag")
+        target = given_target or _get_text(stored, "target_commitish") or self.rules.grant.repository.default_branch
+        async with self.rules.open_copy() as copy:
+            if tag and await copy.read_ref(TAG + tag):
+                pinned = await _require_commit(copy, TAG + tag) if given_target else ""
+            else:
+                pinned = await _require_commit(copy, target)
+                check = self.rules.check if is_draft else self.rules.authorize  # a draft has no tag yet
+                await check([RefUpdate(TAG + (tag or "untagged"), "", pinned)], copy)
+                # A draft follows its branch until it is published.
+                branch = target.removeprefix(BRANCH)
+                if is_draft and await copy.read_ref(BRANCH + branch):
+                    pinned = target if is_plain_name(branch) and "/" not in branch else BRANCH + branch
+        return {**checked, "target_commitish": pinned} if pinned else checked
+
+    async def _check_pull_request(self, fields: Fields) -> Fields:
+        grant, name = self.rules.grant, self.rules.grant.repository.full_name
+        branch, head_repository = find_own_branch(_get_text(fields, "head"), name), _get_text(fields, "head_repo")
+        if branch is None or head_repository.lower() not in ("", name.lower(), name.lower().partition("/")[2]):
+            raise RelayError(f"the job's token can open pull requests only from branches of {name}, not from forks")
+        checked = {key: value for key, value in fields.items() if key != "head_repo"}
+        checked["head"] = branch = require_plain_name(branch.removeprefix(BRANCH), "branch")
+        if base := _get_text(fields, "base"):
+            checked["base"] = require_plain_name((find_own_branch(base, name) or base).removeprefix(BRANCH), "branch")
+        with (await self.rules.create_api().get(f"/repos/{name}/branches/{quote(branch)}")).read() as document:
+            head = document["commit"].get("sha") or document["commit"]["id"]
+        await grant.record_push(RefUpdate(OPENED_PULL + branch, "", head))
+        return checked
+
+
+def _check_review(fields: Fields) -> Fields:
+    event, comments = _get_text(fields, "event").upper(), fields.get("comments")
+    if event not in _REVIEW_EVENTS:
+        raise RelayError("the job's token cannot approve pull requests; use the event COMMENT or REQUEST_CHANGES")
+    for item in (fields, *(comments if isinstance(comments, list) else ())):
+        for key, text in item.items() if isinstance(item, Mapping) else ():
+            if key.lower() == "body":
+                reject_reserved_comment(str(text))
+    return {**fields, "event": event} if event else {key: value for key, value in fields.items() if key != "event"}
+
+
+async def _require_commit(copy: Quarantine, name: str) -> str:
+    if commit := await copy.find_commit(name):
+        return commit
+    raise RelayError(f"{name[:200]!r} is not a commit on one of the repository's branches or tags", 422)
+
+
+def _get_text(fields: Fields, key: str) -> str:
+    value = fields.get(key) or ""
+    if not isinstance(value, str):
+        raise RelayError(f"`{key}` must be a string", 422)
+    return value.strip()
+
+
+def _get_flag(fields: Fields, key: str, default: bool) -> bool:
+    value = fields.get(key)
+    if not isinstance(value, bool | None):
+        raise RelayError(f"`{key}` must be true or false", 422)
+    return default if value is None else value

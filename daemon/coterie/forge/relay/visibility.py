@@ -1,0 +1,140 @@
+"""Reduces the forge's answers, which show what the credential's owner may see, to what the job may see."""
+
+import json
+import re
+from collections.abc import Mapping
+from dataclasses import dataclass
+from typing import Any, Final
+
+from coterie.forge.relay.api_routes import RouteKind
+from coterie.forge.relay.grant import RelayError
+from coterie.forge.relay.ref_rules import RefRules
+from coterie.forge.relay.upstream import read_body
+from coterie.runner.service.http import Response
+from coterie_protocols.workflow.token_permissions import has_permission
+
+_CREDENTIALS: Final = ("temp_clone_token",)
+_ACCOUNT_DETAILS: Final = ("email", "login_name", "source_id", "is_admin", "last_login", "language")
+"""Gitea shows these fields of an account to its owner and to administrators, even if they are private."""
+_RELATED_REPOSITORIES: Final = ("parent", "source", "template_repository")
+_REPOSITORY_IDENTITY: Final = ("id", "node_id", "name", "full_name", "owner", "fork", "private")
+_OWN_EVENTS: Final = frozenset(
+    """
+    assigned assignees auto_merge_disabled auto_merge_enabled auto_rebase_enabled auto_squash_enabled base_ref_changed
+    base_ref_force_pushed change_issue_ref change_target_branch change_title close closed code comment commented
+    commit-commented committed convert_to_draft delete_branch demilestoned deployed dismiss_review head_ref_deleted
+    head_ref_force_pushed head_ref_restored label labeled line-commented lock locked mentioned merge_pull merged
+    milestone milestoned pin pinned pull_cancel_scheduled_merge pull_push pull_scheduled_merge ready_for_review renamed
+    reopen reopened review review_dismissed review_request review_request_removed review_requested reviewed subscribed
+    unassigned unlabeled unlock unlocked unpin unpinned unsubscribed added_to_merge_queue removed_from_merge_queue
+    added_deadline modified_deadline removed_deadline
+    """.split()  # noqa: SIM905
+)
+"""The timeline events of GitHub and Gitea that describe only the issue itself."""
+_PARENT: Final = re.compile(r"(/releases/\d+)/assets.*|(/pulls/\d+/reviews/\d+)/comments")
+_ASSET: Final = re.compile(r"/releases/assets/(\d{1,18})")
+
+
+@dataclass(frozen=True, slots=True)
+class AnswerFilter:
+    """The view of one job. Its methods raise RelayError with status 404 for an item that the job may not see."""
+
+    rules: RefRules
+
+    async def require_visible_parent(self, path: str) -> None:
+        """Deny reading the assets of a draft release and the comments of a pending review. May raise ApiError."""
+        api, prefix = self.rules.create_api(), f"/repos/{self.rules.grant.repository.full_name}"
+        kind: RouteKind = "release" if path.startswith("/releases") else "review"
+        if self._may_see_unpublished(kind):
+            return
+        if parent := _PARENT.fullmatch(path):
+            self._require(self._is_visible(kind, (await api.get(prefix + (parent[1] or parent[2]))).json_object()))
+        elif asset := _ASSET.fullmatch(path):
+            drafts = await api.list_all(
+                f"{prefix}/releases", lambda item: [file["id"] for file in item["assets"]] if item.get("draft") else []
+            )
+            self._require(not any(int(asset[1]) in ids for ids in drafts))
+
+    async def apply(self, kind: RouteKind, response: Response) -> Response:
+        """Return a forwarded response without what the job may not see. Only JSON can contain any of that."""
+        if kind == "content" or "json" not in response.headers.get("content-type", "json"):
+            return response
+        data = await read_body(response)
+        if not data.strip():
+            return Response(response.status, response.headers, data)
+        try:
+            document = json.loads(data)
+            if response.status < 300:
+                document = self._select(kind, document)
+            body = json.dumps(self._redact(document)).encode()
+        except (ValueError, RecursionError):
+            status = response.status if response.status >= 400 else 502
+            raise RelayError(f"the forge answered with status {response.status} and no JSON", status) from None
+        return Response(response.status, response.headers, body)
+
+    def _select(self, kind: RouteKind, document: object) -> object:
+        if isinstance(document, list):
+            return [item for item in document if not isinstance(item, dict) or self._is_visible(kind, item)]
+        self._require(not isinstance(document, dict) or self._is_visible(kind, document))
+        return document
+
+    def _is_visible(self, kind: RouteKind, item: Mapping[str, Any]) -> bool:
+        if kind in ("release", "review"):
+            is_unpublished = item.get("draft") or str(item.get("state")).upper() == "PENDING"
+            return not is_unpublished or self._may_see_unpublished(kind)
+        if kind == "events":
+            return self._is_own_event(item)
+        return kind != "linked" or self._is_own_issue(item)
+
+    def _may_see_unpublished(self, kind: RouteKind) -> bool:
+        scope = "contents" if kind == "release" else "pull-requests"
+        return has_permission(self.rules.grant.permissions, scope, "write")
+
+    def _is_own_event(self, event: Mapping[str, Any]) -> bool:
+        """Return whether an event has a known type, and refers to no other repository."""
+        source, name = event.get("source") or {}, event.get("event") or event.get("type")
+        if issue := event.get("ref_issue") or event.get("dependent_issue") or source.get("issue"):
+            return self._is_own_issue(issue)
+        if name == "commit_ref":  # Gitea names the commit's repository only in the link that is the event's body
+            link = re.match(r'<a href="[^"]*?/([^/"]+/[^/"]+)/commit/[0-9a-f]+"', str(event.get("body")))
+            return link is not None and self._is_own(link[1])
+        if url := event.get("commit_url"):
+            return self._is_own_url(url) and (name == "referenced" or name in _OWN_EVENTS)
+        return name in _OWN_EVENTS and self._is_visible("review", event)
+
+    def _is_own_issue(self, issue: Mapping[str, Any]) -> bool:
+        repository = issue.get("repository") or {}
+        return self._is_own(repository.get("full_name")) or self._is_own_url(issue.get("repository_url"))
+
+    def _is_own_url(self, url: object) -> bool:
+        return self._is_own("/".join(str(url).partition("/repos/")[2].split("/")[:2]))
+
+    def _is_own(self, full_name: object) -> bool:
+        return str(full_name).lower() == self.rules.grant.repository.full_name.lower()
+
+    def _is_hidden_repository(self, value: object) -> bool:
+        if not isinstance(value, dict) or "private" not in value or self._is_own(value.get("full_name")):
+            return False
+        owner = value.get("owner")
+        is_owner_hidden = isinstance(owner, dict) and owner.get("visibility", "public") != "public"
+        return bool(value["private"] or value.get("internal") or is_owner_hidden)
+
+    def _redact(self, value: object) -> object:
+        """Remove credentials, private details of accounts, and other private repositories, at any depth."""
+        if isinstance(value, list):
+            return [self._redact(item) for item in value]
+        if not isinstance(value, dict):
+            return value
+        if self._is_hidden_repository(value):  # the head of a pull request, which already shows the name
+            value = {key: value[key] for key in _REPOSITORY_IDENTITY if key in value}
+        removed = (*_CREDENTIALS, *(_ACCOUNT_DETAILS if "login" in value else ()))
+        return {
+            key: None if key in _RELATED_REPOSITORIES and self._is_hidden_repository(item) else self._redact(item)
+            for key, item in value.items()
+            if key not in removed
+        }
+
+    @staticmethod
+    def _require(is_visible: bool) -> None:
+        if not is_visible:
+            raise RelayError("Not Found", 404)

@@ -1,0 +1,132 @@
+"""What a job learns from the forge's answers, which show everything that the credential's owner may see."""
+
+import json
+from contextlib import asynccontextmanager
+
+import httpx
+import pytest
+
+from coterie.forge.hosts import parse_host
+from coterie.monitoring.notifications.pull_request_comments import MARKER, format_comment
+from coterie_protocols.workflow.token_permissions import READ_ALL, WRITE_ALL
+from support.relay_harness import open_relayed_job
+
+HOST = parse_host("github.com", {})
+PREFIX = "/repos/acme/app"
+OWN_ISSUE = {"title": "own", "repository": {"full_name": "acme/app"}}
+OTHER_ISSUE = {"title": "SECRET", "repository_url": f"{HOST.api}/repos/acme/app-two"}
+HIDDEN = {"full_name": "hidden/app", "private": False, "owner": {"visibility": "private"}, "description": "SECRET"}
+DRAFT = {"id": 2, "draft": True, "body": "SECRET", "assets": [{"id": 7}]}
+PENDING = {"state": "PENDING", "body": "SECRET"}
+ANSWERS = {
+    "": {"name": "own", "parent": {"full_name": "SECRET/app", "private": True}},
+    "/issues/1/timeline": [
+        {"type": "comment", "body": "own", "user": {"login": "ada", "email": "SECRET"}},
+        {"type": "issue_ref", "ref_issue": OTHER_ISSUE},
+        {"type": "commit_ref", "body": '<a href="/acme/vault/commit/abc">SECRET /acme/app/commit/abc"</a>'},
+        {"event": "cross-referenced", "source": {"issue": OTHER_ISSUE}},
+        {"event": "closed", "commit_url": f"{HOST.api}/repos/acme/SECRET/commits/abc"},
+        {"event": "added_in_a_later_version", "detail": "SECRET"},
+    ],
+    "/issues/2/timeline": [{"type": "issue_ref", "ref_issue": OWN_ISSUE}],
+    "/issues/1/dependencies": [OWN_ISSUE, OTHER_ISSUE],
+    "/issues/1/parent": OTHER_ISSUE,
+    "/pulls/1": {"title": "own", "head": {"repo": HIDDEN}, "base": {"repo": {"temp_clone_token": "SECRET"}}},
+    "/pulls/1/reviews": [{"state": "COMMENTED", "body": "own"}, PENDING],
+    "/pulls/1/reviews/2": PENDING,
+    "/pulls/1/reviews/2/comments": [{"body": "SECRET"}],
+    "/releases": [{"id": 1, "draft": False, "body": "own", "assets": []}, DRAFT],
+    "/releases/2": DRAFT,
+    "/releases/tags/v2": DRAFT,
+    "/releases/2/assets": [{"name": "SECRET"}],
+    "/releases/assets/7": "SECRET",
+}
+
+
+@asynccontextmanager
+async def open_job(tmp_path, permissions, answers=ANSWERS, location=""):
+    received = []
+
+    def respond(request):
+        received.append(request)
+        if location and request.url.host == "api.github.com":
+            return httpx.Response(302, headers={"location": location}, stream=httpx.ByteStream(b""))
+        body = answers.get(request.url.path.removeprefix(PREFIX), {})
+        return httpx.Response(200, stream=httpx.ByteStream(json.dumps(body).encode()))
+
+    options = {"host": HOST, "credential": "credential", "transport": httpx.MockTransport(respond)}
+    async with open_relayed_job(tmp_path, f"{HOST.web}/acme/app", permissions, **options) as job:
+        yield job, received
+
+
+async def test_a_read_only_token_sees_neither_other_repositories_nor_drafts(tmp_path):
+    async with open_job(tmp_path, READ_ALL) as (job, received):
+        for path, answer in ANSWERS.items():
+            response = await job.call_api("GET", f"{PREFIX}{path}?callback=f", Range="bytes=1-")
+            assert "SECRET" not in response.text, path
+            assert ('"own"' in response.text) if '"own"' in json.dumps(answer) else response.status_code == 404, path
+    assert not any("range" in request.headers or "callback" in request.url.params for request in received)
+
+
+async def test_a_token_that_may_write_releases_sees_drafts_and_files_stay_unchanged(tmp_path):
+    file = {"login": "x", "email": "y", "draft": True}
+    async with open_job(tmp_path, WRITE_ALL, {**ANSWERS, "/raw/a.json": file}) as (job, _):
+        assert (await job.call_api("GET", f"{PREFIX}/releases/2")).json() == DRAFT
+        assert (await job.call_api("GET", f"{PREFIX}/raw/a.json")).json() == file
+
+
+async def test_graphql_hides_draft_releases_from_a_read_only_token(tmp_path):
+    query = """{ repository(owner: "acme", name: "app") { release(tagName: "v2") { name } releases { ...f } } }
+        fragment f on ReleaseConnection { nodes { name } }"""
+    draft, published = ({"name": name, "coterieIsDraft": name == "draft"} for name in ("draft", "v1"))
+    answer = {"release": draft, "releases": {"nodes": [draft, published]}}
+    async with open_job(tmp_path, READ_ALL, {"/graphql": answer}) as (job, received):
+        response = await job.call_api("POST", "/graphql", {"query": query})
+    assert response.json() == {"release": None, "releases": {"nodes": [{"name": "v1"}]}}
+    assert received[0].content.count(b"coterieIsDraft: isDraft") == 2
+
+
+async def test_unlisted_routes_and_forks_never_get_the_credential(tmp_path):
+    async with open_job(tmp_path, WRITE_ALL) as (job, received):
+        for path in ("issues/1/times", "issues/1/subscriptions", "pulls/1/new", "git/hooks", "commits/hidden:fix"):
+            assert (await job.call_api("GET", f"{PREFIX}/{path}")).status_code == 403, path
+        for fields in ({"head": "hidden:fix"}, {"head": "acme/fork:fix"}, {"head": "fix", "head_repo": "fork"}):
+            assert (await job.call_api("POST", f"{PREFIX}/pulls", fields)).status_code == 403, fields
+        for path in ("main...hidden:fix", "acme:fork:fix..main", "Acme:main...acme:fix"):
+            await job.call_api("GET", f"{PREFIX}/compare/{path}")
+    assert ["authorization" in request.headers for request in received] == [False, False, True]
+    assert received[-1].url.path == f"{PREFIX}/compare/main...fix"
+
+
+async def test_a_job_cannot_imitate_coterie_for_a_reader(tmp_path):
+    names = ("\u200bcoterie: x", "\uff43oterie\uff1a x", "c\u043eterie : x", "\u3164Coterie: x")
+    unmarked = format_comment("abc", (), is_finished=True).replace(MARKER, "<!-- x -->")
+    calls = [
+        *(("POST", "statuses/abc", {"context": name}) for name in names),
+        ("PATCH", "check-runs/1", {"conclusion": "success"}),
+        ("POST", "issues/1/comments", {"body": unmarked}),
+        ("POST", "pulls/1/reviews", {"body": MARKER, "event": "COMMENT"}),
+        ("POST", "pulls/1/reviews", {"comments": [{"Body": unmarked}]}),
+        ("POST", "pulls/1/comments", {"body": unmarked}),
+    ]
+    async with open_job(tmp_path, WRITE_ALL, {"/check-runs/1": {"name": "coterie: ci.yml / test"}}) as (job, _):
+        for method, path, fields in calls:
+            assert (await job.call_api(method, f"{PREFIX}/{path}", fields)).status_code == 403, fields
+        assert (await job.call_api("POST", f"{PREFIX}/statuses/abc", {"context": "coterie-docs: x"})).is_success
+        assert (await job.call_api("POST", f"{PREFIX}/pulls/1/comments", {"body": "coterie: ci.yml failed"})).is_success
+
+
+@pytest.mark.parametrize(
+    ("location", "status"),
+    [
+        ("https://objects.githubusercontent.com/a", 200),
+        ("https://codeload.github.com/a", 200),
+        ("https://intranet.test/a", 302),
+        ("https://notgithub.com/a", 302),
+        ("https://github.com@intranet.test/a", 302),
+    ],
+)
+async def test_redirects_are_followed_only_to_the_forges_domains(tmp_path, location, status):
+    async with open_job(tmp_path, READ_ALL, location=location) as (job, _):
+        response = await job.call_api("GET", f"{PREFIX}/tarball", **{"User-Agent": "GitHub CLI"})
+    assert response.status_code == status
