@@ -11,6 +11,7 @@ from typing import Final, Literal, cast, get_args
 import trio
 
 from coterie.cluster.debugging.pause_views import list_pauses
+from coterie.cluster.diagnosis.authority import describe_unsafe_members
 from coterie.cluster.interface import Values
 from coterie.cluster.members.invitations import InvitationTerms, make_invitation, select_contacts
 from coterie.cluster.members.lagging_members import describe_outdated_members, describe_pruning_blocker
@@ -151,6 +152,7 @@ class DaemonService:
             missing_voters=tuple(map(replica.members.get_name, replica.finality.missing_voters)),
             pauses=tuple(view for _, view in list_pauses(replica)),
             to_upgrade=tuple(map(replica.members.get_name, replica.members.outdated)),
+            unsafe_members=describe_unsafe_members(replica) if any(replica.coterie.repositories) else "",
             old_runs=describe_pruning_blocker(replica) or "",
         )
 

@@ -5,6 +5,7 @@ from dataclasses import replace
 from typing import Final
 
 from coterie.cluster.debugging.pause_views import describe_pauses, list_task_pauses
+from coterie.cluster.diagnosis.authority import explain_authority, list_authority_warnings
 from coterie.cluster.diagnosis.finality import explain_finality
 from coterie.cluster.diagnosis.scheduling import explain_placement, explain_queued, find_rejections, format_limits
 from coterie.cluster.runs.artifacts import find_artifact_conflicts
@@ -78,7 +79,8 @@ def build_run_view(replica: Replica, run: Run, steps: Mapping[Cid, str], now: fl
         finality=replica.finality.get_state(run),
         finality_note=explain_finality(replica, run),
         missing_voters=replica.finality.get_missing_voters(run),
-        warnings=tuple(map(str, find_artifact_conflicts(run, replica.runs))),
+        warnings=(*map(str, find_artifact_conflicts(run, replica.runs)), *list_authority_warnings(replica, run)),
+        authority=explain_authority(replica, run),
         is_trial=run.origin is not None and run.origin.is_trial,
         is_debug=submission.op.is_debug,
         cancelled_by=cancel[0].author if cancel else None,

@@ -142,6 +142,8 @@ class RunView:
     cancel_reason: str = ""
     conclusion: Conclusion = field(default="queued", init=False)
     """The status, or `skipped` if the run skipped all its jobs. The status of such a run is `success`."""
+    authority: str = ""
+    """A sentence about what the run's jobs may do, and who requested it."""
     schema: Literal["coterie.run/1"] = "coterie.run/1"
 
     def __post_init__(self) -> None:
@@ -374,6 +376,7 @@ class StatusView:
     - `dashboard`: the address of the dashboard, while it is being served.
     - `twin`: another machine that uses this machine's key.
     - `outdated`: a message for each member that needs a newer release.
+    - `unsafe_members`: a message about the older members that do not restrict untrusted code in a repository.
     - `old_runs`: the reason why history pruning is blocked.
     - `is_excerpt`: whether older runs are still being synchronized.
     """
@@ -411,6 +414,7 @@ class StatusView:
     """Why the `pause` setting stops this machine from taking new jobs, if it does."""
     twin: str = ""
     outdated: tuple[str, ...] = ()
+    unsafe_members: str = ""
     old_runs: str = ""
     is_excerpt: bool = False
     """Whether this machine joined recently and is still synchronizing older runs."""

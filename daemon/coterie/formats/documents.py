@@ -515,6 +515,7 @@ class RunDocument(TypedDict):
     cancelled_at: NotRequired[str | None]
     cancel_reason: NotRequired[str]
     conclusion: NotRequired[Literal["queued", "running", "success", "failure", "cancelled", "skipped"]]
+    authority: NotRequired[str]
     schema: Literal["coterie.run/1"]
 
 
@@ -689,6 +690,7 @@ class StatusDocument(TypedDict):
     paused: NotRequired[str]
     twin: NotRequired[str]
     outdated: NotRequired[list[str]]
+    unsafe_members: NotRequired[str]
     old_runs: NotRequired[str]
     is_excerpt: NotRequired[bool]
     voters: NotRequired[list[str]]

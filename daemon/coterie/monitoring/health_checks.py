@@ -65,6 +65,9 @@ class HealthChecks:
         yield from check_draining(members)
         yield check_members(members)
         yield from check_voters(status)
+        if status.unsafe_members:
+            fix = "upgrade them, or remove their `work` and `submit` roles"
+            yield CheckView("untrusted code", "warn", status.unsafe_members, fix)
         yield from check_time_sync(members)
         if self.triggers is not None:
             yield from self._check_secrets(self.triggers)

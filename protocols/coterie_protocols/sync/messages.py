@@ -50,6 +50,8 @@ FINALITY_VERSION: Final = 5
 """The first announcement version whose senders follow version 3 of the rules, and vote."""
 TRANSITIONS_VERSION: Final = 6
 """The announcement version of release 0.4.0, whose members have the events of repositories confirmed."""
+UNTRUSTED_CODE_VERSION: Final = 6
+"""The first version that restricts Dependabot's runs and has the strict sandbox."""
 VERSION: Final = 6
 GROUP_KEY_BYTES: Final = 16
 DISK: Final = "disk"

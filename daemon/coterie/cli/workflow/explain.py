@@ -41,6 +41,10 @@ def explain(socket: Path | None, as_json: bool, run: str, step: str | None) -> N
         print_explanation(document["steps"])
         if note := document.get("finality_note"):
             print_text(wrap_to_terminal(flatten_line(str(note)), 2))
+        if authority := document.get("authority"):
+            print_text(wrap_to_terminal(f"authority: {flatten_line(str(authority))}", 2))
+        for warning in document.get("warnings", ()):
+            print_text(f"{colorize('warning:', 'yellow')} {wrap_to_terminal(flatten_line(warning), 2)}")
 
 
 def explain_run(run: RunDocument, members: MembersDocument, job_name: str | None) -> Document:
@@ -63,6 +67,8 @@ def explain_run(run: RunDocument, members: MembersDocument, job_name: str | None
         "steps": steps,
         "finality": run.get("finality"),
         "finality_note": run.get("finality_note", ""),
+        "authority": run.get("authority", ""),
+        "warnings": run.get("warnings", []),
     }
 
 

@@ -1,0 +1,40 @@
+"""Describes a run's authority, and the members whose release would not enforce it."""
+
+from coterie.formats.humanize import format_names
+from coterie_protocols.replica.replica import Replica
+from coterie_protocols.scheduling.run import Run
+from coterie_protocols.scheduling.task_facts import list_requesters
+from coterie_protocols.scheduling.trust import get_declared_origin
+from coterie_protocols.sync.messages import UNTRUSTED_CODE_VERSION
+from coterie_protocols.workflow.job_authority import get_declared_authority
+
+
+def explain_authority(replica: Replica, run: Run) -> str:
+    """Return what the jobs of a run may do, and who asked for them."""
+    assert run.submission is not None, "only submitted runs are shown"
+    op, submitter = run.submission.op, run.submission.header.author
+    authority = get_declared_authority(op, replica.coterie.repositories.get_provenance(run))
+    requesters = format_names([replica.members.get_name(peer) for peer in list_requesters(op) or (submitter,)])
+    return f"{authority.describe()}; requested by {requesters}"
+
+
+def list_authority_warnings(replica: Replica, run: Run) -> tuple[str, ...]:
+    """Return a warning for an untrusted run while older members could take its jobs or start it again."""
+    is_untrusted = run.submission is not None and get_declared_origin(run.submission.op.facts)
+    return (warning,) if is_untrusted and (warning := describe_unsafe_members(replica)) else ()
+
+
+def describe_unsafe_members(replica: Replica) -> str:
+    """Name the older members that can run or start the jobs of forks and Dependabot. Return "" if there are none."""
+    members = replica.members
+    older = members.find_older_than(UNTRUSTED_CODE_VERSION)
+    risks = {
+        "run code from forks and Dependabot outside the strict sandbox": [
+            peer for peer in older if members.may(peer, "work")
+        ],
+        "start Dependabot's runs with all secrets": [peer for peer in older if members.may(peer, "submit")],
+    }
+    problems = [
+        f"{format_names(sorted(map(members.get_name, peers)))} can {risk}" for risk, peers in risks.items() if peers
+    ]
+    return f"until they are upgraded to 0.4.0, {', and '.join(problems)}" if problems else ""

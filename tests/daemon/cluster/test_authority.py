@@ -1,0 +1,51 @@
+"""What a coterie shows and enforces about a run's requester and about older members."""
+
+from dataclasses import replace
+from pathlib import Path
+
+import pytest
+from trio.testing import MockClock
+
+from coterie.cli.workflow.explain import explain_run
+from coterie.cluster.repository_records import save_repository
+from coterie.cluster.requests import RerunRequest
+from coterie.monitoring.health_checks import HealthChecks
+from coterie_protocols.policy import ALLOW_ALL, Policy, find_policy_violation
+from coterie_protocols.scheduling.task_facts import collect_task_facts
+from coterie_protocols.sync.messages import FINALITY_VERSION, VERSION
+from daemon.cluster.test_shared_values import ADMIN, APP, FETCHED, PUSH, SUBMITTER, WORKER, Team
+from protocols.builders import key
+
+
+async def test_a_dispatch_and_its_rerun_count_as_their_requesters(tmp_path: Path, autojump_clock: MockClock) -> None:
+    poller, request = key(ADMIN).peer_id, replace(PUSH, git=PUSH.git.with_requester(key(SUBMITTER).peer_id))
+    async with Team(tmp_path).start(ADMIN) as admin:
+        service, runs = admin.harness.service, admin.harness.peer_harness.replica.runs
+        dispatched, claimed_by_a_client = await admin.submit(request, FETCHED), await admin.submit(request)
+        await service.peer.cancel(dispatched, "")
+        rerun = (await service.rerun(dispatched, RerunRequest())).run
+        for run, is_requested in ((dispatched, True), (rerun, True), (claimed_by_a_client, False)):
+            op = runs.get(run).submission.op
+            facts = collect_task_facts(op, (poller,), op.tasks[0])
+            assert bool(find_policy_violation(Policy(submitters=(poller,)), facts)) == is_requested
+            assert service.run(run).authority.endswith(f"requested by peer {SUBMITTER}") == is_requested
+
+
+@pytest.mark.parametrize("version", [FINALITY_VERSION, VERSION])
+async def test_older_members_are_named_while_they_could_run_untrusted_code(
+    tmp_path: Path, version: int, autojump_clock: MockClock
+) -> None:
+    team = Team(tmp_path)
+    team.version = VERSION
+    async with team.start(ADMIN) as admin:
+        service = admin.harness.service
+        admin.receive_announcement(SUBMITTER, ALLOW_ALL, VERSION)
+        admin.receive_announcement(WORKER, ALLOW_ALL, version)
+        await save_repository(service.peer, APP)
+        fork = service.run(await admin.submit(replace(PUSH, event="pull_request"), replace(FETCHED, is_fork=True)))
+        assert service.run(await admin.submit(provenance=FETCHED)).warnings == ()
+        checks = [check.value for check in HealthChecks(service).run_checks().checks if check.name == "untrusted code"]
+    assert checks == list(fork.warnings)
+    assert [f"peer {WORKER} can run code from forks" in check for check in checks] == [True] * (version < VERSION)
+    document = {"run": fork.run, "jobs": [], "priority": 3.0, "authority": fork.authority}
+    assert "untrusted code from a fork" in explain_run(document, {"members": []}, None)["authority"]
