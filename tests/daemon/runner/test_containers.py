@@ -286,6 +286,27 @@ async def test_cancellation_signals_reach_the_container(harness: RunnerHarness, 
     assert not list_leftovers(engine)
 
 
+@pytest.mark.parametrize("in_job", [True, False])
+async def test_a_killed_job_sends_no_signals_and_leaves_no_container(
+    harness: RunnerHarness, engine: Engine, in_job: bool
+) -> None:
+    script = "trap 'echo signalled' INT TERM; echo started; while :; do sleep 0.1; done"
+    if in_job:
+        steps, job = f"- run: |\n    {script}\n- if: always()\n  run: echo last", f"container: {IMAGE}"
+    else:
+        steps, job = f'- uses: docker://{IMAGE}\n  with:\n    args: |\n      sh -c "{script}"\n', ""
+    task = harness.make_task(make_single_job_workflow(steps, job=job))
+    async with trio.open_nursery() as nursery:
+        nursery.start_soon(harness.run, task, TIMEOUT_S)
+        with trio.fail_after(TIMEOUT_S):
+            while "started" not in harness.log.lines:  # noqa: ASYNC110
+                await trio.sleep(0.05)
+        harness.runner.skip_grace(task.claim)
+        nursery.cancel_scope.cancel()
+    assert {"signalled", "last"}.isdisjoint(harness.log.lines)
+    assert not list_leftovers(engine)
+
+
 async def test_sandboxed_job_rejects_a_privileged_container(tmp_path: Path, engine: Engine) -> None:
     job = f"container: {{image: {IMAGE}, options: --privileged}}"
     result = await run(make_harness(tmp_path, "bwrap"), "- run: echo ran", job)
