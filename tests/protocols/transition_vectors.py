@@ -4,7 +4,8 @@ from dataclasses import replace
 
 from coterie_protocols.clock.decisions import COTERIE_SEQUENCE, Confirmation, Slot
 from coterie_protocols.clock.ops import RULES_V3, TriggerKey
-from coterie_protocols.clock.transitions import ForgeOrder, Observe, Transition, build_transition, derive_chain_id
+from coterie_protocols.clock.submission import ForgeOrder
+from coterie_protocols.clock.transitions import Observe, Transition, build_transition, derive_chain_id
 from protocols.builders import key, run_of, submit
 from protocols.finality_vectors import History, Json
 

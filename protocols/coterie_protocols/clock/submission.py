@@ -2,11 +2,10 @@
 
 from collections.abc import Mapping
 from dataclasses import dataclass, field
-from typing import Final, Literal
+from typing import Final, Literal, NamedTuple
 
 from coterie_protocols.clock.placement import LargeInput
 from coterie_protocols.clock.provenance import Provenance
-from coterie_protocols.clock.transitions import ForgeOrder
 from coterie_protocols.names import RELEASE_LABEL, Cid, Placement, RunId
 
 ExecutionGuarantee = Literal["normal", "careful", "at-most-once"]
@@ -140,6 +139,28 @@ class RunFacts:
     """For a debug run, how long a failed job stays paused. Otherwise 0."""
     untrusted: UntrustedOrigin = ""
     """Read this through `get_declared_origin`, which also understands the facts of older releases."""
+
+
+class TransitionRef(NamedTuple):
+    """A transition, with enough of its context to tell that it has lost even if it never arrives."""
+
+    chain: str
+    parent: str
+    id: str
+
+
+@dataclass(frozen=True, slots=True)
+class ForgeOrder:
+    """The place of a run in the history of its ref, and the transitions that must be confirmed for it to count.
+
+    `chain` is empty if the run has no such place. `lacks_quorum` is set if the submitter had been waiting for a quorum
+    for so long that ordinary jobs need not wait again.
+    """
+
+    chain: str = ""
+    position: int = 0
+    awaited: tuple[TransitionRef, ...] = ()
+    lacks_quorum: bool = False
 
 
 @dataclass(frozen=True, slots=True)

@@ -7,8 +7,9 @@ transitions form a tree, of which the voters confirm one branch. See SPEC.md sec
 import hashlib
 from collections.abc import Mapping
 from dataclasses import dataclass
-from typing import Final, NamedTuple
+from typing import Final
 
+from coterie_protocols.clock.submission import ForgeOrder, TransitionRef
 from coterie_protocols.encoding import Value, encode
 from coterie_protocols.errors import BadMessage
 from coterie_protocols.fields import Fields
@@ -25,14 +26,6 @@ HASH_CHARS: Final = 24
 def derive_chain_id(topic: str, subject: str) -> str:
     """Return the short name of a subject's transitions. `topic` is that of the repository's cursors."""
     return _hash([topic, subject])
-
-
-class TransitionRef(NamedTuple):
-    """A transition, with enough of its context to tell that it has lost even if it never arrives."""
-
-    chain: str
-    parent: str
-    id: str
 
 
 @dataclass(frozen=True, slots=True)
@@ -69,20 +62,6 @@ class Observe:
     """A poller's statement that it has seen these transitions, and has submitted all of their runs."""
 
     transitions: tuple[Transition, ...]
-
-
-@dataclass(frozen=True, slots=True)
-class ForgeOrder:
-    """The place of a run in the history of its ref, and the transitions that must be confirmed for it to count.
-
-    `chain` is empty if the run has no such place. `lacks_quorum` is set if the submitter had been waiting for a quorum
-    for so long that ordinary jobs need not wait again.
-    """
-
-    chain: str = ""
-    position: int = 0
-    awaited: tuple[TransitionRef, ...] = ()
-    lacks_quorum: bool = False
 
 
 def measure_transition(transition: Transition) -> int:

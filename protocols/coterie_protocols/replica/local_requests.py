@@ -19,7 +19,8 @@ from coterie_protocols.clock.ops import (
     Submit,
     Unregister,
 )
-from coterie_protocols.clock.transitions import AWAITED_MAX, HASH_CHARS, ForgeOrder, Observe, Transition, TransitionRef
+from coterie_protocols.clock.submission import ForgeOrder, TransitionRef
+from coterie_protocols.clock.transitions import AWAITED_MAX, HASH_CHARS, Observe, Transition
 from coterie_protocols.effects import Reply
 from coterie_protocols.encoding import Cid
 from coterie_protocols.errors import NotAllowed, NotFound, TryLater, UserError

@@ -26,12 +26,12 @@ from typing import Literal, NamedTuple
 from coterie_protocols.clock.decisions import CONFIRMED_EVENTS_MAX, COTERIE_SEQUENCE, Confirmation
 from coterie_protocols.clock.event import Header
 from coterie_protocols.clock.ops import RunId
+from coterie_protocols.clock.submission import TransitionRef
 from coterie_protocols.clock.transitions import (
     TRANSITIONS_BYTES_MAX,
     TRANSITIONS_PER_OP_MAX,
     Observe,
     Transition,
-    TransitionRef,
     derive_chain_id,
     measure_transition,
 )

@@ -5,7 +5,7 @@ from collections.abc import Sequence
 from typing import Final
 
 from coterie_protocols.clock.ops import TaskSpec
-from coterie_protocols.clock.transitions import ForgeOrder
+from coterie_protocols.clock.submission import ForgeOrder
 from coterie_protocols.scheduling.run import Run
 
 _PREFIX: Final = "REF "

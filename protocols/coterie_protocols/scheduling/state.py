@@ -41,7 +41,8 @@ from coterie_protocols.clock.ops import (
     get_entry_prefix,
     get_referenced_blobs,
 )
-from coterie_protocols.clock.transitions import Observe, TransitionRef
+from coterie_protocols.clock.submission import TransitionRef
+from coterie_protocols.clock.transitions import Observe
 from coterie_protocols.consensus.certificates import DecisionRecord
 from coterie_protocols.consensus.sequence import CoterieSequence, Epoch
 from coterie_protocols.encoding import Cid, Value, encode

@@ -25,7 +25,8 @@ from coterie.forge.repositories.cursors import (
     group_by_subject,
 )
 from coterie_protocols.clock.ops import Submit, TriggerKey
-from coterie_protocols.clock.transitions import ForgeOrder, Transition
+from coterie_protocols.clock.submission import ForgeOrder
+from coterie_protocols.clock.transitions import Transition
 from coterie_protocols.scheduling.chains import OutdatedTransition
 
 FORGE_LAG_S: Final = 3.0

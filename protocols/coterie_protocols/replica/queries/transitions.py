@@ -3,7 +3,8 @@
 from collections.abc import Iterator, Mapping
 from dataclasses import dataclass, replace
 
-from coterie_protocols.clock.transitions import ForgeOrder, Transition, derive_chain_id
+from coterie_protocols.clock.submission import ForgeOrder
+from coterie_protocols.clock.transitions import Transition, derive_chain_id
 from coterie_protocols.replica.versions import MemberVersions
 from coterie_protocols.scheduling.run import Run
 from coterie_protocols.scheduling.state import State
