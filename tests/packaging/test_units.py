@@ -15,7 +15,15 @@ from coterie.app.init_and_join import MEMBERSHIP_FILE
 
 UNITS = Path(__file__).resolve().parents[2] / "systemd"
 EXPOSURE_MAX = 3.7  # rated "OK"; 0.7 of it comes from the namespaces that job sandboxes need
-SANDBOX_SYSCALLS = {"capset", "mount", "unshare", "pivot_root", "landlock_create_ruleset", "landlock_restrict_self"}
+SANDBOX_SYSCALLS = {
+    "capset",
+    "mount",
+    "setns",
+    "unshare",
+    "pivot_root",
+    "landlock_create_ruleset",
+    "landlock_restrict_self",
+}
 STEP_SYSCALLS = {"ptrace", "perf_event_open", "chown", "execve", "io_uring_setup", "setresuid"}
 HARMFUL_OPTIONS = {
     "LockPersonality": "programs with a thread sanitizer do not start",
@@ -131,6 +139,10 @@ def test_unit_sets_no_harmful_hardening_options() -> None:
     settings = dict(_read_options("coterie.service"))
     assert [reason for key, reason in HARMFUL_OPTIONS.items() if settings.get(key, "no") != "no"] == []
     assert settings["ProtectProc"] == "default"
+
+
+def test_unit_provides_the_device_for_private_networks() -> None:
+    assert {("BindPaths", "-/dev/net/tun"), ("DeviceAllow", "/dev/net/tun rw")} <= set(_read_options("coterie.service"))
 
 
 def test_service_uses_its_account_and_requires_membership() -> None:
