@@ -107,6 +107,7 @@ pause:
 #   tags: [web-scraping]                    # only workflows with one of these tags; see `coterie workflow tags`
 #   network: none                           # only jobs without network access: `runs-on: [self-hosted, offline]`
 #   shells: false                           # no debug runs, whose failed jobs accept a `coterie shell`
+#   untrusted: false                        # no jobs from forks or Dependabot
 # `limits` restricts how much of this machine each other member can use. When a member reaches a limit, its tasks wait
 # or run on other machines. The defaults guard against a member that floods the coterie; normal use does not reach them.
 #   limits:
@@ -165,6 +166,16 @@ isolation: auto
 # Directories inside a home directory that sandboxed steps can read. Directories in the daemon's PATH are always
 # readable, as are the toolchains of version managers, such as ~/.rustup and ~/.nvm. `coterie doctor` lists them.
 isolation_shows: []
+# Isolation of jobs from forks and Dependabot. To refuse such jobs, use `untrusted: false` in `policy`.
+# strict: the bwrap level, without your files, local networks or containers (apt install slirp4netns nftables). A machine
+#   that cannot provide this declines the jobs.
+# standard: the same as for other jobs. Use it only on a disposable machine.
+untrusted_isolation: strict
+# Directories that jobs in the strict sandbox can read, in addition to the system directories and toolchains.
+untrusted_shows: []
+# Local hosts and networks that jobs in the strict sandbox can reach, in addition to name servers and package mirrors,
+# such as [10.1.0.0/16, db.lan:5432, localhost:8080].
+untrusted_reaches: []
 # Network access for steps. A job can always opt out of network access with `runs-on: [self-hosted, offline]`.
 # true: steps share this machine's network, including the servers on its 127.0.0.1.
 # own: each job has a private network, with outbound access through slirp4netns (apt install slirp4netns). Requires the
@@ -174,7 +185,8 @@ job_network: true
 # Further variables of the daemon's environment that steps inherit, such as [CCACHE_DIR, "SCCACHE_*"]. Proxies,
 # certificates and package mirrors are always inherited. Every job can read these values, and logs do not mask them.
 job_env: []
-# Whether steps also get the passwords and tokens of this machine's package mirrors. Every job can then read them.
+# Whether steps also get the passwords and tokens of this machine's package mirrors. Every job can then read them,
+# except in the strict sandbox.
 job_mirror_credentials: false
 # Whether sandboxed jobs without a `gpu` label can open /dev/dri, for video encoding or rendering. See docs/machines.md.
 job_graphics: true

@@ -25,6 +25,11 @@ MS_MAX: Final = 2**53
 
 OFFLINE_LABEL: Final = "offline"
 """A job with this label in `runs-on` has no network access. Only peers that can block the network offer the label."""
+CONTAINERS_LABEL: Final = "containers"
+"""The label added to jobs that have a container, services or `docker://` steps.
+
+Peers with a container engine offer it.
+"""
 RELEASE_LABEL: Final = "coterie-0.3"
 """The label of tasks that older releases would execute incorrectly. Every newer member offers it implicitly."""
 CALL_SEPARATOR: Final = " / "

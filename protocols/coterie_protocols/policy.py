@@ -4,14 +4,14 @@ All peers evaluate a policy identically.
 """
 
 import re
-from collections.abc import Callable, Iterable
+from collections.abc import Callable, Iterable, Mapping
 from dataclasses import asdict, dataclass
 from functools import lru_cache
 from typing import TYPE_CHECKING, Final, Literal, cast
 
 from coterie_protocols.errors import UserError
 from coterie_protocols.fields import Fields
-from coterie_protocols.names import OFFLINE_LABEL, PeerId
+from coterie_protocols.names import CONTAINERS_LABEL, OFFLINE_LABEL, PeerId
 from coterie_protocols.workflow.action_reference import IMAGE_PREFIX
 
 if TYPE_CHECKING:
@@ -26,6 +26,15 @@ _IMAGE_DIGEST: Final = re.compile(r".*@sha256:[0-9a-f]{64}", re.DOTALL)
 
 Allowlist = tuple[str, ...] | None
 """A list of allowed patterns, in which `*` matches any text. None allows everything."""
+SandboxGap = Literal["", "packages", "tun", "kernel", "containers"]
+"""What a machine lacks for the strict sandbox. With `containers`, it can run only the jobs that use none."""
+_GAP_REASONS: Final[Mapping[SandboxGap, str]] = {
+    "packages": "which is not installed there: run `apt install slirp4netns nftables` and restart its daemon",
+    "tun": "which needs /dev/net/tun: give its daemon access (for the system service: `sudo coterie service install`)",
+    "kernel": "which needs namespaces and nftables: `coterie doctor` on that machine says how to enable them",
+    "containers": "which cannot confine containers: run the job without `container`, `services` and container actions",
+}
+STANDARD_ISOLATION_HINT: Final = "on a disposable machine, `untrusted_isolation: standard` lifts the requirement"
 
 
 @dataclass(frozen=True, slots=True)
@@ -35,7 +44,8 @@ class Policy:
     `submitters` are peer ids. `repositories` have the form host/owner/name and `actions` the form owner/name@ref, both
     lowercase except for the ref. A task satisfies `labels` if it requests at least one of them, and `tags` if it has at
     least one of them. `pinned` allows only actions that are pinned to a full commit hash. If `network` is `none`, only
-    jobs without network access are allowed. Without `shells`, the jobs of debug runs are denied.
+    jobs without network access are allowed. Without `shells`, the jobs of debug runs are denied. Without
+    `untrusted`, runs of untrusted code are denied. `sandbox_gap` is detected by the machine, not set by its owner.
     """
 
     submitters: Allowlist = None
@@ -48,6 +58,8 @@ class Policy:
     network: Literal["any", "none"] = "any"
     tags: Allowlist = None
     shells: bool = True
+    untrusted: bool = True
+    sandbox_gap: SandboxGap = ""
 
 
 ALLOW_ALL: Final = Policy()
@@ -82,6 +94,7 @@ class TaskFacts:
     for_worker: bool = False
     tags: tuple[str, ...] = ()
     is_debug: bool = False
+    is_untrusted: bool = False
 
 
 @lru_cache(maxsize=8192)  # the scheduler checks every waiting task repeatedly
@@ -209,6 +222,20 @@ def _check_shells(policy: Policy, facts: TaskFacts) -> str:
     return "it belongs to a debug run, and `shells` is false" if facts.is_debug and not policy.shells else ""
 
 
+def _check_untrusted(policy: Policy, facts: TaskFacts) -> str:
+    if not facts.is_untrusted:
+        return ""
+    if not policy.untrusted:
+        return "it runs code from a fork or Dependabot, and `untrusted` is false"
+    is_affected = facts.steps and (policy.sandbox_gap != "containers" or CONTAINERS_LABEL in facts.labels)
+    return describe_sandbox_gap(policy.sandbox_gap) if policy.sandbox_gap and is_affected else ""
+
+
+def describe_sandbox_gap(gap: SandboxGap) -> str:
+    """Return why a machine declines an untrusted job, and what its owner can do about it."""
+    return f"code from a fork or Dependabot requires the strict sandbox, {_GAP_REASONS[gap]}; {STANDARD_ISOLATION_HINT}"
+
+
 def _is_denied(allowed: Allowlist, name: str) -> bool:
     return allowed is not None and not any(matches_pattern(pattern, name) for pattern in allowed)
 
@@ -223,6 +250,7 @@ _CHECKS: Final[tuple[Callable[[Policy, TaskFacts], str], ...]] = (
     _check_tags,
     _check_network,
     _check_shells,
+    _check_untrusted,
 )
 
 
@@ -243,6 +271,7 @@ def parse_policy_untrusted(value: object) -> Policy:
     def names(key: str) -> Allowlist:
         return fields.strings(key, PATTERNS_MAX) if fields.has(key) else None
 
+    gap = fields.optional_text("sandbox_gap") or ""
     return Policy(
         submitters=names("submitters"),
         repositories=names("repositories"),
@@ -253,6 +282,8 @@ def parse_policy_untrusted(value: object) -> Policy:
         events=names("events"),
         tags=names("tags"),
         shells=not fields.has("shells") or fields.flag("shells"),
+        untrusted=not fields.has("untrusted") or fields.flag("untrusted"),
+        sandbox_gap=gap if gap in _GAP_REASONS else "kernel" if gap else "",
         network=cast(Literal["any", "none"], fields.choice("network", frozenset({"any", "none"})))
         if fields.has("network")
         else "any",

@@ -164,3 +164,28 @@ def test_unknown_keys_are_ignored_and_invalid_ones_rejected() -> None:
     for spoilt in ({"refs": "a"}, {"refs": ["a"] * 65}, {"pinned": 1}, {"network": "some"}, []):
         with pytest.raises(BadMessage):
             parse_policy_untrusted(spoilt)
+
+
+@pytest.mark.parametrize(
+    ("policy", "changes", "expected"),
+    [
+        (ALLOW_ALL, {}, ""),
+        (Policy(untrusted=False), {}, "`untrusted` is false"),
+        (Policy(untrusted=False), {"steps": False}, "`untrusted` is false"),
+        (Policy(sandbox_gap="packages"), {}, "apt install slirp4netns nftables"),
+        (Policy(sandbox_gap="tun"), {}, "/dev/net/tun"),
+        (Policy(sandbox_gap="kernel"), {}, "`untrusted_isolation: standard`"),
+        (Policy(sandbox_gap="kernel"), {"steps": False}, ""),
+        (Policy(sandbox_gap="containers"), {}, ""),
+        (Policy(sandbox_gap="containers"), {"labels": frozenset({"containers"})}, "cannot confine containers"),
+    ],
+)
+def test_untrusted_code_needs_consent_and_the_strict_sandbox(policy: Policy, changes: dict, expected: str) -> None:
+    announced, facts = parse_policy_untrusted(policy_to_value(policy)), replace(FACTS, **changes)
+    reason = find_policy_violation(announced, replace(facts, is_untrusted=True))
+    assert expected in reason if expected else not reason
+    assert not find_policy_violation(announced, facts)
+
+
+def test_a_sandbox_gap_from_a_newer_release_still_declines() -> None:
+    assert find_policy_violation(parse_policy_untrusted({"sandbox_gap": "new"}), replace(FACTS, is_untrusted=True))

@@ -56,7 +56,7 @@ def run_offline_daemon(directory: Path) -> Generator[DaemonProcess]:
     """Run a daemon that contacts no other machine."""
     init_coterie(directory / "one", "home")
     settings = {"public_network": False, "local_discovery": False, "port_mapping": False}
-    daemon = DaemonProcess(directory / "one", settings=settings)
+    daemon = DaemonProcess(directory / "one", settings={**settings, "untrusted_isolation": "standard"})
     with kill_on_exit(daemon):
         daemon.start().wait_until_ready()
         yield daemon

@@ -13,7 +13,7 @@ from support.git_repository import WorkTree
 from support.gitea import GiteaServer, serve_gitea
 from support.real_daemon import START_S_MAX, DaemonProcess, kill_on_exit, until
 
-pytestmark = [pytest.mark.daemons, pytest.mark.needs_tool("gitea")]
+pytestmark = [pytest.mark.daemons, *map(pytest.mark.needs_tool, ("gitea", "slirp4netns", "nft"))]
 
 WAIT_S_MAX = 120.0
 SCRAPER_RUNS = 10
@@ -194,6 +194,7 @@ def check_fork(gitea: GiteaServer, one: DaemonProcess, directory: Path) -> None:
     log = read_ci_log(one, 4)
     for expected in ("pull_request by bob, secrets 0 0, files a c.", "cache [ada]", "pushed no, API 403"):
         assert expected in log
+    assert "Isolation: bwrap, strict" in log
     push(fork, {"d": "1"})
     run(one, "workflow", "trigger", "workflow_dispatch", "--workflow", "ci.yml")
     assert "cache [ada]" in read_ci_log(one, 5)  # the fork's cache did not reach the base branch

@@ -41,3 +41,21 @@ def test_auto_runs_jobs_without_a_sandbox_and_warns(tmp_path: Path) -> None:
         assert "Isolation: host; bwrap is not available: " in log
         assert "Fix: " in log
         assert "jobs are not isolated" in daemon.stop().stderr
+
+
+def test_a_forks_job_waits_until_the_owner_lifts_the_strict_sandbox(tmp_path: Path) -> None:
+    init_coterie(tmp_path / "a", "home")
+    daemon = DaemonProcess(tmp_path / "a", wrapper=WITHOUT_SANDBOX, settings={"isolation": "auto"})
+    sides = {"head": {"repo": {"full_name": "someone/app"}}, "base": {"repo": {"full_name": "acme/app"}}}
+    request = {"file": "ci.yml", "text": FLOW.replace("push", "pull_request"), "event": "pull_request"}
+    with kill_on_exit(daemon):
+        status = daemon.start().wait_until_ready()
+        assert "jobs from forks and Dependabot are declined" in status["isolation"]["meaning"]
+        run = daemon.client.submit({**request, "payload": {"pull_request": sides}})["run"]
+        explanation = " ".join(daemon.run_command("explain", run).stdout.split())
+        assert "requires the strict sandbox" in explanation
+        assert "`untrusted_isolation: standard`" in explanation
+        daemon.stop()
+        daemon.settings = {**daemon.settings, "untrusted_isolation": "standard"}
+        daemon.start().wait_until_ready()
+        assert daemon.wait_until_finished(run)["status"] == "success"

@@ -38,6 +38,7 @@ from coterie.peer.fetch_server import create_fetch_handler, create_log_finder
 from coterie.runner.containers.engine import Engine, NoEngine
 from coterie.runner.job_helpers.runner_program import detect_runner_labels
 from coterie.runner.jobs.job_runner import JobRunner
+from coterie.sandbox.isolation.strict import StrictUnavailable
 from coterie.settings.reloader import SettingsReloader
 from coterie.settings.settings import Settings
 from coterie.store.blobs.blob_store import BlobStore
@@ -47,7 +48,7 @@ from coterie.system.disk import record_version
 from coterie.system.exception_groups import find_user_error
 from coterie.system.wall_clock import unix_ms
 from coterie_protocols.identity import SigningKey
-from coterie_protocols.workflow.parser import CONTAINERS_LABEL
+from coterie_protocols.names import CONTAINERS_LABEL
 
 log = structlog.get_logger(__name__)
 
@@ -113,12 +114,15 @@ async def _run(settings: Settings, key: SigningKey, membership: MembershipRecord
         async with jobs.prepare() as isolation:
             engine = await _find_engine(jobs)
             log.info("job isolation", by=str(isolation), containers=str(engine or "none"))
-            isolation_status = build_isolation_view(isolation, settings.slots)
+            strict = await jobs.find_strict_isolation()
+            if isinstance(strict, StrictUnavailable):
+                log.info("jobs from forks and Dependabot are declined", reason=strict.reason, remedy=strict.remedy)
+            isolation_status = build_isolation_view(isolation, strict, settings.slots)
             if isolation_status.problem:
                 log.warning(isolation_status.problem, remedy=isolation_status.remedy)
             runner_labels = detect_runner_labels(settings.github.runner_dir)
             labels = (*isolation.labels, *((CONTAINERS_LABEL,) if engine else ()), *runner_labels)
-            machine = MachineProfile(membership, isolation, labels)
+            machine = MachineProfile(membership, isolation, labels, strict)
             components = build_components(settings, key, machine, store, blobs, jobs)
             await _open_resources(
                 settings, key, membership, components, DaemonControl(notify, stop_requested, reloader)

@@ -77,7 +77,7 @@ def build_components(
     missing_events = [event for event in membership.events if store.header(event.cid) is None]
     store.append(missing_events)
     store_invitation_contacts(membership, store)
-    submitters = SubmitterResolver(settings.policy.to_policy(), store, settings.name)
+    submitters = SubmitterResolver(machine.build_policy(settings), store, settings.name)
     days = resolve_retention_days(settings, store, len(membership.events))
     replica_config = replace(
         build_replica_settings(settings, machine, submitters.policy),

@@ -19,6 +19,7 @@ CAPACITY_SETTINGS: Final = ("machine_cpus", "machine_memory", "pause", "job_cpus
 JOB_SETTINGS: Final = (
     *("job_env", "job_mirror_credentials", "job_processes", "job_files", "job_graphics", "log_bytes_max"),
     *("action_overrides", "action_mirrors", "action_url", "action_cache", "skip_actions", "skip_other_platforms"),
+    "untrusted_reaches",
 )
 
 
@@ -46,12 +47,12 @@ def _apply_job_settings(
     job_settings = build_daemon_runner_settings(settings, machine.membership, audit_log)
     components.jobs.configure(job_settings)
     components.logs.log_bytes_max = settings.log_bytes_max
-    components.submitters.set_policy(settings.policy.to_policy())
+    components.submitters.set_policy(machine.build_policy(settings))
     components.quotas.set_limit(settings.policy.limits.disk)
     components.launcher.skips_other_platforms = settings.skip_other_platforms
     daemon.submitter.skips_other_platforms = settings.skip_other_platforms
     daemon.submitter.sources = job_settings.actions
-    daemon.isolation = build_isolation_view(machine.isolation, settings.slots)
+    daemon.isolation = build_isolation_view(machine.isolation, machine.strict, settings.slots)
 
 
 async def _announce_offer(components: DaemonComponents, settings: Settings) -> None:

@@ -8,7 +8,7 @@ import structlog
 
 from coterie.app.init_and_join import MembershipRecord
 from coterie.app.machine_monitor import measure_machine
-from coterie.app.runner_settings import build_runner_settings
+from coterie.app.runner_settings import build_runner_settings, build_strict_settings
 from coterie.cluster.audit_log import JobAuditLog
 from coterie.engine.service.service import ExecutionsSettings
 from coterie.network.adapter import Libp2pNetwork
@@ -18,6 +18,7 @@ from coterie.retention.eviction import RetentionLimits
 from coterie.retention.inventory import LEGACY_RUNS_KEY, PRUNE, RETAIN
 from coterie.runner.jobs.job_runner import RunnerSettings, filter_environment
 from coterie.sandbox.isolation.isolation import Isolation
+from coterie.sandbox.isolation.strict import StrictUnavailable
 from coterie.sandbox.processes.client import STEP_NICENESS
 from coterie.settings.job_defaults import compute_default_job_disk
 from coterie.settings.settings import IPFS_NODES, SLOTS_MAX, Settings
@@ -26,7 +27,8 @@ from coterie.store.sqlite import SqliteStore
 from coterie_protocols.effects import Aliases
 from coterie_protocols.errors import UserError
 from coterie_protocols.membership.group_key import derive_alias
-from coterie_protocols.policy import Policy
+from coterie_protocols.names import CONTAINERS_LABEL
+from coterie_protocols.policy import Policy, SandboxGap
 from coterie_protocols.presence.announcer import LABELS_BYTES_MAX
 from coterie_protocols.replica.settings import ReplicaSettings
 from coterie_protocols.scheduling.settings import SchedulerSettings
@@ -56,12 +58,23 @@ def apply_join_defaults(settings: Settings, membership: MembershipRecord) -> Set
 class MachineProfile:
     """The facts that determine, with the settings, which jobs this machine can run.
 
-    `detected_labels` come from the software on this machine.
+    `detected_labels` come from the software on this machine. `strict` is None if untrusted jobs do not need the strict
+    sandbox here.
     """
 
     membership: MembershipRecord
     isolation: Isolation
     detected_labels: tuple[str, ...]
+    strict: Isolation | StrictUnavailable | None
+
+    def build_policy(self, settings: Settings) -> Policy:
+        """Return the policy to announce: the owner's, and what this machine lacks for untrusted jobs."""
+        gap: SandboxGap = ""
+        if isinstance(self.strict, StrictUnavailable):
+            gap = self.strict.gap
+        elif self.strict is not None and CONTAINERS_LABEL in self.detected_labels:
+            gap = "containers"
+        return replace(settings.policy.to_policy(), sandbox_gap=gap)
 
     def list_labels(self, settings: Settings) -> frozenset[str]:
         """Return all labels in lowercase. Raise UserError if they do not fit in an announcement."""
@@ -79,6 +92,7 @@ def build_daemon_runner_settings(
 ) -> RunnerSettings:
     return replace(
         build_runner_settings(settings),
+        strict=build_strict_settings(settings),
         niceness=STEP_NICENESS,
         policy=settings.policy.to_policy(),
         on_job=audit_log.record,

@@ -17,6 +17,7 @@ from coterie.runner.jobs.tool_cache import list_tool_caches
 from coterie.sandbox.isolation.isolation import Isolation, IsolationSettings, ResourceLimits, build_confinement
 from coterie.sandbox.isolation.job_processes import Grace
 from coterie.sandbox.isolation.probe import find_isolation
+from coterie.sandbox.isolation.strict import StrictSettings, StrictUnavailable, find_strict_isolation
 from coterie.sandbox.isolation.supervisors import Supervisors
 from coterie.sandbox.isolation.toolchains import find_toolchains, get_user_homes
 from coterie.sandbox.processes.tracking import make_tracking_prefix
@@ -70,26 +71,40 @@ def build_runner_settings(settings: "Settings | JobSettings") -> RunnerSettings:
     )
 
 
-def probe_isolation(settings: "Settings") -> Isolation:
+def build_strict_settings(settings: "Settings") -> StrictSettings | None:
+    """Return the settings of the strict sandbox, or None if untrusted jobs run like any other."""
+    is_strict = settings.untrusted_isolation == "strict"
+    return StrictSettings(settings.untrusted_shows, settings.untrusted_reaches) if is_strict else None
+
+
+def probe_isolation(settings: "Settings") -> "IsolationView":
     """Probe the configured isolation as this user's daemon would. Raise IsolationFailed if it is unavailable."""
 
-    async def find(directory: Path) -> Isolation:
-        job_settings = build_runner_settings(settings)
+    async def find(directory: Path) -> "IsolationView":
+        job_settings, strict_settings = build_runner_settings(settings), build_strict_settings(settings)
         confinement = build_confinement(job_settings.isolation, directory, job_settings.env.get("PATH", ""))
         supervisors = Supervisors(make_tracking_prefix(directory))
         async with supervisors.hold():
-            return await find_isolation(job_settings.isolation, confinement, supervisors, directory)
+            isolation = await find_isolation(job_settings.isolation, confinement, supervisors, directory)
+            strict = strict_settings and await find_strict_isolation(
+                job_settings.isolation, strict_settings, job_settings.env, supervisors, directory
+            )
+        return build_isolation_view(isolation, strict, settings.slots)
 
     with tempfile.TemporaryDirectory(prefix="coterie-") as directory:
         return trio.run(find, Path(directory))
 
 
-def build_isolation_view(isolation: Isolation, slots: int) -> "IsolationView":
+def build_isolation_view(
+    isolation: Isolation, strict: Isolation | StrictUnavailable | None, slots: int
+) -> "IsolationView":
     """Describe the isolation for the control API. No problem is reported for a machine without slots."""
     from coterie.cluster.views import IsolationView
 
     level = isolation.level if isolation.accepts_jobs else "none"
     meaning = isolation.description if isolation.accepts_jobs else "this machine runs no jobs"
+    if isolation.accepts_jobs and isinstance(strict, StrictUnavailable):
+        meaning += f"; jobs from forks and Dependabot are declined, because {strict.reason} (fix: {strict.remedy})"
     problem = isolation.problem if slots else ""
     return IsolationView(level, meaning, dict(isolation.rejected.items()), problem, isolation.remedy)
 

@@ -325,7 +325,7 @@ def _build_service(
         started_at=trio.current_time(),
         get_network_counters=network.counters,
         find_peer=network.find_peer,
-        isolation=build_isolation_view(components.machine.isolation, settings.slots),
+        isolation=build_isolation_view(components.machine.isolation, components.machine.strict, settings.slots),
         get_legacy_bytes=legacy_bytes,
         uploads=components.uploads,
         get_dashboard_address=lambda: dashboard.address,

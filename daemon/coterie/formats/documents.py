@@ -429,6 +429,7 @@ class RepositoryDocument(TypedDict):
     unserved_events: NotRequired[list[str]]
     pull_requests: NotRequired[list[int]]
     default_permissions: NotRequired[str]
+    is_public: NotRequired[bool]
     schema: Literal["coterie.repository/1"]
 
 

@@ -14,9 +14,9 @@ from coterie.runner.jobs.environment import build_base_environment
 from coterie.runner.jobs.hosted_tools import DOWNLOAD_PAGES, PACKAGES
 from coterie.runner.jobs.job_runner import RunnerSettings
 from coterie.source.requirements import expand_local_actions
+from coterie_protocols.names import CONTAINERS_LABEL
 from coterie_protocols.workflow.action_reference import RepositoryAction, read_reference
 from coterie_protocols.workflow.model import PlannedJob, Step, Submission
-from coterie_protocols.workflow.parser import CONTAINERS_LABEL
 from coterie_protocols.workflow.run_options import is_other_platform
 from coterie_protocols.workflow.token_permissions import requests_identity
 
@@ -112,10 +112,10 @@ def _inspect_job(job: InspectedJob, capabilities: Capabilities, root: Path) -> I
     steps = [
         step for step in expand_local_actions(root, own_steps) if not _is_skipped(step, capabilities.skipped_actions)
     ]
-    for action in filter(None, map(_get_action, steps)):
-        if find_matching_pattern(REPORTING_ACTIONS, action):
+    for step in steps:
+        if (action := _get_action(step)) and find_matching_pattern(REPORTING_ACTIONS, action):
             name = action.repository.lower()
-            fix = f"provide its token, or {format_skip_hint([name])}"
+            fix = f"provide its token, or {format_skip_hint(action, step.with_)}"
             yield Obstacle("service", f"{name} reports to an outside service", fix)
     if job.planned.container is None:
         yield from _find_missing_tools(steps, capabilities.search_path)

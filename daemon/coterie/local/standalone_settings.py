@@ -32,10 +32,9 @@ from coterie.system.locations import (
     list_default_config_files,
 )
 from coterie.system.machine import count_cpus, get_architecture, get_default_labels, parse_label_architecture
-from coterie_protocols.names import OFFLINE_LABEL
+from coterie_protocols.names import CONTAINERS_LABEL, OFFLINE_LABEL
 from coterie_protocols.resources import Resources, parse_resource_label
 from coterie_protocols.workflow.model import PlannedJob
-from coterie_protocols.workflow.parser import CONTAINERS_LABEL
 from coterie_protocols.workflow.run_options import is_other_platform
 
 _JOB_SETTING_PREFIXES: Final = ("ISOLATION", "JOB_", "ACTION_", "CONTAINER_", "SKIP_")

@@ -34,6 +34,7 @@ from coterie_protocols.scheduling.long_outputs import resolve_long_outputs, spli
 from coterie_protocols.scheduling.step_records import JobSteps, decode_steps_untrusted
 from coterie_protocols.scheduling.task_facts import get_job_tags
 from coterie_protocols.stimuli import TaskResult
+from coterie_protocols.workflow.job_authority import get_planned_authority
 from coterie_protocols.workflow.model import Expr, Submission
 from coterie_protocols.workflow.repository_scope import scope_tasks
 from coterie_protocols.workflow.secret_usage import ScopedValues
@@ -136,6 +137,7 @@ class LocalRunner:
             steps=False,
             tags=tags,
             is_debug=plan_facts.pause_s > 0,
+            is_untrusted=not get_planned_authority(plan.submission).is_trusted,
         )
         if reason := find_policy_violation(self._jobs.settings.policy, facts):
             raise DeniedByPolicy(reason)

@@ -93,6 +93,7 @@ class PolicyConfig(BaseModel):
     tags: Names = Field(default=None, max_length=PATTERNS_MAX)
     network: Annotated[Literal["any", "none"], BeforeValidator(_parse_network)] = "any"
     shells: bool = True
+    untrusted: bool = True
     allow: Annotated[tuple[Name, ...], BeforeValidator(_coerce_to_list)] = Field(default=(), max_length=ALLOWED_MAX)
     limits: LimitsConfig = LimitsConfig()
 

@@ -42,6 +42,7 @@ from coterie.settings.settings_fields import (
     Cores,
     Days,
     DeniedPeers,
+    Destinations,
     Directories,
     DnsServer,
     GitAddress,
@@ -160,6 +161,9 @@ class Settings(BaseSettings):
 
     isolation: Literal["auto", "walled", "bwrap", "landlock", "host"] = "auto"
     isolation_shows: Directories = ()
+    untrusted_isolation: Literal["strict", "standard"] = "strict"
+    untrusted_shows: Directories = ()
+    untrusted_reaches: Destinations = ()
     job_network: JobNetwork = True
     job_env: VariablePatterns = ()
     job_mirror_credentials: bool = False

@@ -11,6 +11,7 @@ from urllib.parse import urlsplit
 from pydantic import AfterValidator, BaseModel, BeforeValidator, Field, TypeAdapter, ValidationError
 from pydantic_settings import NoDecode
 
+from coterie.formats.hosts import is_loopback_host, parse_destination
 from coterie.formats.quantities import parse_duration_s, parse_size_bytes
 from coterie.system.locations import SOCKET_PATH_BYTES_MAX
 
@@ -240,6 +241,13 @@ def _validate_git_url(text: str) -> str:
     return text.rstrip("/")
 
 
+def _validate_destination(text: str) -> str:
+    host, port = parse_destination(text)
+    if is_loopback_host(host.partition("/")[0]) and not (port and host in ("localhost", "127.0.0.1/32")):
+        raise ValueError(f"invalid destination `{text}`: list each loopback port, as in localhost:5432")
+    return text
+
+
 def deduplicate(items: tuple[str, ...]) -> tuple[str, ...]:
     """Remove duplicates, preserving order."""
     return tuple(dict.fromkeys(items))
@@ -250,6 +258,12 @@ AbsolutePath = Annotated[Path, AfterValidator(_make_absolute)]
 Directories = Annotated[tuple[AbsolutePath, ...], NoDecode, BeforeValidator(_split), Field(max_length=ITEMS_MAX)]
 VariablePatterns = Annotated[
     tuple[Annotated[str, AfterValidator(_validate_variable_pattern)], ...],
+    NoDecode,
+    BeforeValidator(_split),
+    Field(max_length=ITEMS_MAX),
+]
+Destinations = Annotated[
+    tuple[Annotated[str, AfterValidator(_validate_destination)], ...],
     NoDecode,
     BeforeValidator(_split),
     Field(max_length=ITEMS_MAX),

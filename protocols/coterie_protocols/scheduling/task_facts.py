@@ -5,6 +5,7 @@ from typing import Final
 from coterie_protocols.clock.ops import RunFacts, Submit, TaskSpec
 from coterie_protocols.names import PeerId
 from coterie_protocols.policy import TaskFacts
+from coterie_protocols.scheduling.trust import get_declared_origin
 
 PARENT_RUN_INPUT: Final = "coterie/parent-run"
 """The input of a worker task that names the run whose job submitted it."""
@@ -33,6 +34,7 @@ def collect_task_facts(run: Submit, owners: tuple[PeerId, ...], task: TaskSpec) 
         steps=not task.deferred,
         tags=get_job_tags(run_facts, job),
         is_debug=run.is_debug,
+        is_untrusted=bool(get_declared_origin(run.facts)),
     )
 
 

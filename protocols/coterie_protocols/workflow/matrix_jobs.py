@@ -5,7 +5,7 @@ from collections.abc import Mapping
 from dataclasses import dataclass, replace
 from typing import Final
 
-from coterie_protocols.names import GROUP_CHARS_MAX, LABELS_MAX, PENDING_MAX
+from coterie_protocols.names import CONTAINERS_LABEL, GROUP_CHARS_MAX, LABELS_MAX, PENDING_MAX
 from coterie_protocols.workflow import availability
 from coterie_protocols.workflow.action_reference import IMAGE_PREFIX
 from coterie_protocols.workflow.diagnostics import Diagnostics
@@ -14,7 +14,7 @@ from coterie_protocols.workflow.expressions.values import format_unexpected, to_
 from coterie_protocols.workflow.matrix import MatrixCombination, MatrixError, expand_matrix
 from coterie_protocols.workflow.model import Concurrency, Expr, Json, PlannedJob, Strategy
 from coterie_protocols.workflow.node_values import has_expression
-from coterie_protocols.workflow.parser import CONTAINERS_LABEL, JobFile
+from coterie_protocols.workflow.parser import JobFile
 from coterie_protocols.workflow.static_contexts import build_strategy_context
 from coterie_protocols.workflow.static_values import EvaluationFailed, NeedsUnavailable, StaticEvaluator
 from coterie_protocols.workflow.tags import strip_routing_tags

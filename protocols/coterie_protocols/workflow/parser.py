@@ -45,11 +45,6 @@ from coterie_protocols.workflow.yaml_text import offset_to_position
 NO_DEFAULTS: Final = Defaults()
 _NOT_UTF_8: Final = "the file is not valid UTF-8, so this character was lost; save the file as UTF-8"
 
-CONTAINERS_LABEL: Final = "containers"
-"""The label added to jobs that have a container, services or `docker://` steps.
-
-Peers with a container engine offer it.
-"""
 _CONTAINER_READERS: Final[Readers] = {
     "image": ("image", read_template),
     "env": ("env", read_template_map),

@@ -53,3 +53,13 @@ def test_only_github_script_gets_a_placeholder_token(
 ) -> None:
     files = {"action.yml": NEEDS_TOKEN, "main.js": 'process.exit(process.env["INPUT_GITHUB-TOKEN"] ? 0 : 1)'}
     assert run_action(tmp_path, capsys, uses, files).code == code
+
+
+def test_advice_to_skip_harden_runner_says_that_egress_is_not_blocked(
+    tmp_path: Path, capsys: pytest.CaptureFixture[str], monkeypatch: pytest.MonkeyPatch
+) -> None:
+    uses, action = "step-security/harden-runner@v2", "runs: {using: composite, steps: [{shell: sh, run: exit 1}]}"
+    assert "nothing enforces" in run_action(tmp_path, capsys, uses, {"action.yml": action}).out
+    monkeypatch.setenv("COTERIE_SKIP_ACTIONS", "step-security/*")
+    (skipped := tmp_path / "skipped").mkdir()
+    assert "nothing enforces" in run_action(skipped, capsys, uses, {}).out

@@ -5,6 +5,7 @@ import json
 from collections.abc import Generator
 from dataclasses import replace
 from pathlib import Path
+from typing import Any
 
 import pytest
 
@@ -178,3 +179,16 @@ def test_a_clone_is_submitted_under_the_recorded_name_of_its_local_origin(
     triggers.directories["shop"] = replace(APP, repository="acme/store", bound_names=("/srv/git/shop.git",))
     cli("submit", file)
     assert [request.git.repository for request in fake_daemon.submitted] == ["shop", "acme/store"]
+
+
+@pytest.mark.parametrize("is_public", [True, False])
+def test_adding_a_public_repository_names_the_policy_key_for_forks(
+    cli: Cli, triggers: FakeTriggers, monkeypatch: pytest.MonkeyPatch, is_public: bool
+) -> None:
+    add = triggers.add
+
+    async def add_with_visibility(*arguments: Any, **options: Any) -> object:
+        return replace(await add(*arguments, **options), is_public=is_public)
+
+    monkeypatch.setattr(triggers, "add", add_with_visibility)
+    assert ("untrusted: false" in cli("repository", "add", "https://git.example.org/acme/hub").err) == is_public

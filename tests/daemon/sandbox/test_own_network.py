@@ -5,11 +5,8 @@ import shutil
 import socket
 import subprocess
 import sys
-from collections.abc import Generator
-from contextlib import contextmanager
 from dataclasses import replace
 from pathlib import Path
-from threading import Thread
 
 import pytest
 import trio
@@ -25,12 +22,11 @@ from coterie.sandbox.isolation.isolation import (
 from coterie.sandbox.isolation.job_processes import CannotStart, Grace, JobCommand, job_processes
 from coterie.sandbox.isolation.supervisors import Supervisors
 from coterie.sandbox.processes.private_network import build_resolv_conf
-from coterie.sandbox.processes.system_calls import CLONE_NEWNET, LIBC
 from coterie.sandbox.workspace import Workspace, make_workspace
-from namespaces.lab import Lab, Machine, require_lab
+from namespaces.lab import Lab, require_lab
+from support.greeting_server import GREETING, enter_network, serve_greeting
 from support.runner_harness import SHORT_GRACE, RunnerHarness, make_single_job_workflow
 
-GREETING = "hello"
 PYTHON = "/usr/bin/python3"
 
 needs_tun = pytest.mark.skipif(not os.access("/dev/net/tun", os.R_OK | os.W_OK), reason="needs /dev/net/tun")
@@ -48,36 +44,6 @@ def make_harness(directory: Path, level: str = "bwrap") -> RunnerHarness:
 def make_client_command(address: str, port: int) -> str:
     """Return a command that prints what a server sends."""
     return f"{PYTHON} -c 'import socket; print(socket.create_connection((\"{address}\", {port}), 5).recv(99))'"
-
-
-@contextmanager
-def serve_greeting(listener: socket.socket) -> Generator[None]:
-    """Send a greeting to every client while the context is active."""
-    with listener:
-        Thread(target=greet, args=(listener,), daemon=True).start()
-        yield
-        listener.shutdown(socket.SHUT_RDWR)
-
-
-def greet(listener: socket.socket) -> None:
-    while True:
-        try:
-            connection, _ = listener.accept()
-        except OSError:
-            return
-        with connection:
-            connection.sendall(GREETING.encode())
-
-
-@contextmanager
-def enter_network(machine: Machine) -> Generator[None]:
-    """Move this thread, and the processes that it starts, into a machine's network namespace."""
-    with open("/proc/thread-self/ns/net") as original, open(f"/run/netns/{machine.namespace.name}") as target:
-        assert LIBC.setns(target.fileno(), CLONE_NEWNET) == 0
-        try:
-            yield
-        finally:
-            assert LIBC.setns(original.fileno(), CLONE_NEWNET) == 0
 
 
 @needs_tun

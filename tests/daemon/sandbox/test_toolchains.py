@@ -146,3 +146,38 @@ def test_base_python_is_the_fallback(tmp_path: Path) -> None:
     write_program(venv / "bin/python3", "")
     assert remove_coterie_venv(f"{venv}/bin:/none", str(venv), str(base)) == f"/none:{base}/bin"
     assert remove_coterie_venv(f"{venv}/bin:/none", str(venv), str(venv)) == f"{venv}/bin:/none"
+
+
+TOKEN_FILES = {
+    "miniconda3/.condarc": "channels: [https://conda.example.org/t/s3cr3t/main]",
+    "miniconda3/envs/app/condarc.d/team.yaml": "channels: [https://conda.example.org/s3cr3t/main]",
+    ".nvm/versions/node/v20/etc/npmrc": "//registry.example.org/:_authToken=s3cr3t",
+    ".nvm/.npmrc": "_auth=s3cr3t",
+    ".pyenv/versions/3.12.0/pip.conf": "[global]\nindex-url = https://me:s3cr3t@pypi.example.org",
+    ".sdkman/candidates/maven/3.9.0/conf/settings.xml": "<server><password>s3cr3t</password></server>",
+    "project/.venv/pip.conf": "[global]\nindex-url = https://me:s3cr3t@pypi.example.org",
+}
+PLAIN_FILES = {
+    "miniconda3/envs/app/.condarc": "channels: [conda-forge]",
+    ".sdkman/candidates/maven/3.8.0/conf/settings.xml": "<!-- <password>example</password> --><settings/>",
+    "project/.venv/pyvenv.cfg": "home = /usr/bin",
+}
+
+
+@pytest.mark.parametrize("level", ["bwrap", "bwrap without overlays", "landlock"])
+async def test_token_files_in_toolchains_are_hidden(
+    tmp_path: Path, home: Path, level: str, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    if level == "bwrap without overlays":
+        monkeypatch.setattr(isolation, "_SYSTEM_DIRS", ("/proc",))
+    files = {**TOKEN_FILES, **PLAIN_FILES}
+    for name, text in files.items():
+        (home / name).parent.mkdir(parents=True, exist_ok=True)
+        (home / name).write_text(f"{text}\n")
+    harness = make_harness(tmp_path, f"{home}/project/.venv/bin", level.split()[0])
+    paths = " ".join(str(home / name) for name in files)
+    result = await harness.run_steps(f"- run: cat {paths} $NVM_DIR/.npmrc || ls {home}/.nvm/versions/node")
+    assert result.status == "success", harness.log.text
+    assert "s3cr3t" not in harness.log.text
+    assert set(PLAIN_FILES.values()) <= set(harness.log.lines)
+    assert all((home / name).read_text() == f"{text}\n" for name, text in files.items())

@@ -109,11 +109,11 @@ def _measure_fsync_ms(directory: Path) -> float:
 
 def check_job_isolation(settings: Settings) -> Check:
     """Probe the isolation level that a daemon would give its jobs."""
-    from coterie.app.runner_settings import build_isolation_view, probe_isolation
+    from coterie.app.runner_settings import probe_isolation
     from coterie.monitoring.health_checks import check_isolation as rate_isolation
 
     try:
-        return Check(**asdict(rate_isolation(build_isolation_view(probe_isolation(settings), settings.slots))))
+        return Check(**asdict(rate_isolation(probe_isolation(settings))))
     except UserError as error:
         return Check("isolation", "fail", error.message, error.hint)
 

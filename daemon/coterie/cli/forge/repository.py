@@ -75,6 +75,11 @@ def add(
         print_message("no forge was found there, so it gets no statuses or pull requests; for those, add its web URL")
     if document.get("host_type") != "directory" and len(document.get("pollers", ())) == 1:
         print_message("only this machine can poll it; run the same command on another so that it can take over")
+    if document.get("is_public"):
+        print_message(
+            "it is public: approved pull requests from forks run on any member, in the strict sandbox; "
+            "a machine refuses them with `policy: {untrusted: false}`"
+        )
     _print_warnings(document)
     _print_readable_secrets(client, document)
 

@@ -115,6 +115,8 @@ class RepositoryView:
     """The numbers of the open pull requests."""
     default_permissions: str = "read"
     """The access of the token of a job without `permissions`: `read` or `write`."""
+    is_public: bool = False
+    """Whether the forge shows it to everyone, so that anyone can open a pull request from a fork."""
     schema: Literal["coterie.repository/1"] = "coterie.repository/1"
 
 

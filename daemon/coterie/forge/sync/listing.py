@@ -52,6 +52,7 @@ def build_repository_view(
         problems=problems,
         unserved_events=tuple(unserved.split()),
         default_permissions=repository.default_permissions or "read",
+        is_public=repository.visibility == "public",
         pull_requests=tuple(
             sorted(int(match[1]) for key in cursors.read() if (match := _OPEN_PULL_REQUEST.fullmatch(key)))
         ),

@@ -13,7 +13,7 @@ from typing import Final
 import trio
 
 from coterie.runner.actions.action_sources import ActionNotFound, ActionSources, ActionUnreachable
-from coterie.runner.actions.reporting_actions import find_matching_pattern
+from coterie.runner.actions.reporting_actions import find_matching_pattern, format_skip_caveat
 from coterie.runner.built_in import is_built_in, load_built_in
 from coterie.runner.steps.step_use import JobStepFailed, ResolvedAction, StepInstance
 from coterie.sandbox.untrusted_files import move_directory_into, read_guarded
@@ -103,7 +103,8 @@ class ActionFinder:
         if not isinstance(reference, RepositoryAction):
             return StepInstance(step)
         if find_matching_pattern(self.sources.skipped, reference):
-            return StepInstance(step, skip_reason=f"{reference.key} is listed in the setting skip_actions")
+            caveat = format_skip_caveat(reference, step.with_)
+            return StepInstance(step, skip_reason=f"{reference.key} is listed in the setting skip_actions{caveat}")
         try:
             action = await self._resolve_remote(reference)
         except _ActionUnavailable as error:

@@ -25,6 +25,7 @@ from coterie.sandbox.kill_switch import KillSwitch
 from coterie.sandbox.processes.limits import suggest_memory_label
 from coterie.sandbox.untrusted_files import open_directory, remove_tree
 from coterie.sandbox.workspace import Workspace
+from coterie_protocols.policy import describe_sandbox_gap
 from coterie_protocols.workflow.model import Json
 
 if TYPE_CHECKING:  # imported lazily, because most jobs use no containers
@@ -43,6 +44,7 @@ class ContainerJobConfig:
     """The directories, log, limits and network access of the job that the containers belong to.
 
     `variables` are the machine's defaults for steps in containers. `tools` are the installations in its tool cache.
+    The `token_files` in those are hidden. A job that `is_strict` cannot have containers.
     """
 
     repository: str
@@ -56,6 +58,8 @@ class ContainerJobConfig:
     gpus: GpuAccess = NO_GPU_ACCESS
     variables: Mapping[str, str] = field(default_factory=dict[str, str])
     tools: Sequence[Path] = ()
+    token_files: Sequence[str] = ()
+    is_strict: bool = False
     kill_switch: KillSwitch = field(default_factory=KillSwitch)
 
 
@@ -98,6 +102,8 @@ class JobContainers:
             from coterie.runner.containers.rules import ContainerRules
 
             setup = self._setup
+            if setup.is_strict:  # the engine creates a container's network outside the job's firewall
+                raise JobStepFailed(describe_sandbox_gap("containers"))
             try:
                 engine = await self._engines.find()
             except NoEngine as error:
@@ -166,12 +172,20 @@ class JobContainers:
             write(f"##[group]Starting job container {job.image} ({engine})")
             paths = map_job_paths(rules.workspace, self._setup.repository)
             # The job's tool cache links to these paths.
-            mounts = (word for tool in self._setup.tools for word in ("--volume", f"{tool}:{tool}:ro"))
+            mounts = (word for volume in self._list_tool_volumes() for word in ("--volume", volume))
             options = (*self.build_network_options(), *mounts)
             self.job = await start_job_container(factory, self._setup.exchange, paths, options, job, self.variables)
             write("##[endgroup]")
         for name, spec in services.items():
             await service_containers.wait_until_healthy(name, spec)
+
+    def _list_tool_volumes(self) -> list[str]:
+        volumes: list[str] = []
+        for tool in self._setup.tools:
+            target = tool.resolve()
+            files = (file for file in map(Path, self._setup.token_files) if file.is_relative_to(target))
+            volumes += (f"{tool}:{tool}:ro", *(f"{os.devnull}:{tool / file.relative_to(target)}:ro" for file in files))
+        return volumes
 
     async def close(self) -> None:
         """Remove the job's engine resources. Any that cannot be removed now are cleaned up after the next start."""

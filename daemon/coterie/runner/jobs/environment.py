@@ -14,7 +14,7 @@ from typing import Final
 
 from coterie.runner.job_helpers import as_root
 from coterie.runner.jobs.hosted_tools import ON_DEMAND, PYTHON_SHIMS_DIR
-from coterie.runner.jobs.package_mirrors import NPM_FILE, PackageMirrors
+from coterie.runner.jobs.package_mirrors import NPM_FILE, PackageMirrors, extract_npm_registries
 from coterie.sandbox.isolation.isolation import Confinement
 from coterie.sandbox.isolation.toolchains import (
     append_toolchain_bins,
@@ -72,12 +72,14 @@ def prepare_job_environment(
         "GRADLE_USER_HOME": f"{home}/.gradle",
         **env,
         "PATH": f"{user_path}:{system_path}:{workspace.to_job(workspace.tools)}/{PYTHON_SHIMS_DIR}:{on_demand}",
-        "NPM_CONFIG_GLOBALCONFIG": str(_write_npm_settings(workspace, mirrors.files.get(NPM_FILE, ""))),
+        "NPM_CONFIG_GLOBALCONFIG": str(
+            _write_npm_settings(workspace, mirrors.files.get(NPM_FILE, ""), confinement.is_strict)
+        ),
     }
     if level != "host" or os.geteuid() != 0:
         job_env["PIP_BREAK_SYSTEM_PACKAGES"] = "1"  # safe: pip installs for the job's user only
     if level != "host" and not confinement.overlay_dirs:
-        job_env |= _link_toolchains(workspace)
+        job_env |= _link_toolchains(workspace, confinement.token_files)
     for name, text in {**_HOME_FILES, **mirrors.files}.items():
         if name != NPM_FILE:
             _write_readable(workspace.home, name, text)
@@ -109,7 +111,7 @@ def _write_readable(directory: Path, name: str, text: str) -> Path:
     return file
 
 
-def _link_toolchains(workspace: Workspace) -> dict[str, str]:
+def _link_toolchains(workspace: Workspace, token_files: tuple[str, ...]) -> dict[str, str]:
     """Give the job writable version manager directories that link to the user's read-only installed versions.
 
     Return the variables that point to them.
@@ -120,16 +122,18 @@ def _link_toolchains(workspace: Workspace) -> dict[str, str]:
             job_dir = workspace.support / "toolchains" / toolchain.name
             variables[toolchain.variable] = str(workspace.to_job(job_dir))
             job_dir.parent.mkdir(exist_ok=True)
-            _create_link_tree(location, job_dir, toolchain.depth)
+            _create_link_tree(location, job_dir, toolchain.depth, token_files)
     return variables
 
 
-def _create_link_tree(directory: str, dest: Path, depth: int) -> None:
+def _create_link_tree(directory: str, dest: Path, depth: int, token_files: tuple[str, ...]) -> None:
     """Recreate `depth` levels of directories at `dest`, copying small settings files and linking everything else."""
     dest.mkdir()
     for entry in os.scandir(directory):
+        if token_files and os.path.realpath(entry.path) in token_files:
+            continue
         if depth > 1 and entry.is_dir(follow_symlinks=False):
-            _create_link_tree(entry.path, dest / entry.name, depth - 1)
+            _create_link_tree(entry.path, dest / entry.name, depth - 1, token_files)
         elif entry.is_file(follow_symlinks=False) and entry.stat().st_size <= _SETTING_BYTES_MAX:
             shutil.copy(entry.path, dest / entry.name)
         else:
@@ -147,7 +151,7 @@ def _create_shims(workspace: Workspace, directory_name: str, names: Iterable[str
     return workspace.to_job(directory)
 
 
-def _write_npm_settings(workspace: Workspace, registries: str) -> Path:
+def _write_npm_settings(workspace: Workspace, registries: str, is_strict: bool) -> Path:
     """Write the host's npm settings with a per-job prefix, so that `npm install --global` works.
 
     Setting the prefix through an environment variable would break nvm.
@@ -155,6 +159,7 @@ def _write_npm_settings(workspace: Workspace, registries: str) -> Path:
     lines: list[str] = []
     with suppress(StopIteration, OSError):
         text = next(file for file in _NPM_SETTINGS if file.is_file()).read_text(encoding="utf-8", errors="replace")
+        text = extract_npm_registries(text) if is_strict else text
         lines = [line for line in text.splitlines() if not line.startswith("prefix")]
     file = workspace.support / "npmrc"
     file.write_text(

@@ -56,13 +56,15 @@ from coterie.sandbox.isolation.job_processes import CannotStart, Grace, JobProce
 from coterie.sandbox.isolation.probe import find_isolation
 from coterie.sandbox.isolation.probe_cache import ProbeCache
 from coterie.sandbox.isolation.rootless_overlay import RootlessOverlay
+from coterie.sandbox.isolation.strict import StrictSettings, StrictUnavailable, find_strict_isolation
 from coterie.sandbox.isolation.supervisors import Supervisors
+from coterie.sandbox.isolation.token_files import find_token_files
 from coterie.sandbox.kill_switch import KillSwitch
 from coterie.sandbox.processes.tracking import kill_orphans, make_tracking_prefix
 from coterie.sandbox.workspace import Workspace, WorkspaceCleaner, Workspaces, link_repository_name, make_workspace
 from coterie.system.disk import translate_disk_errors
 from coterie_protocols.names import OFFLINE_LABEL, Status
-from coterie_protocols.policy import ALLOW_ALL, Policy
+from coterie_protocols.policy import ALLOW_ALL, DeniedByPolicy, Policy, describe_sandbox_gap
 from coterie_protocols.resources import parse_request
 from coterie_protocols.workflow.expressions import ExpressionError
 from coterie_protocols.workflow.job_access import FULL_CACHE_ACCESS, CacheAccess
@@ -99,6 +101,8 @@ class RunnerSettings:
     keep_failed: bool = False
     jobs_max: int = 2
     isolation: IsolationSettings = field(default_factory=IsolationSettings)
+    strict: StrictSettings | None = None
+    """The sandbox for untrusted jobs. Without it, they run like other jobs, as they do in `coterie run`."""
     job_limits: ResourceLimits = field(default_factory=ResourceLimits)
     actions: ActionSources = field(default_factory=ActionSources)
     containers: EngineChoice = "auto"
@@ -168,6 +172,7 @@ class JobRunner:
         self.engines = EngineProvider(settings.containers)
         self._detection_lock = trio.Lock()
         self._isolation: Isolation | None = None
+        self._strict: Isolation | StrictUnavailable | None = None
         self._probe_cache = probe_cache
         self._overlay = RootlessOverlay()
         self._gpus = GpuPool()
@@ -216,6 +221,26 @@ class JobRunner:
                 )
         return self._isolation
 
+    async def find_strict_isolation(self) -> Isolation | StrictUnavailable | None:
+        """Return the sandbox for untrusted jobs, detecting it on first use, or None if they do not need one."""
+        async with self._detection_lock:
+            settings = self.settings
+            if self._strict is None and settings.strict is not None:
+                self._strict = await find_strict_isolation(
+                    settings.isolation, settings.strict, settings.env, self.supervisors, self._work_dir
+                )
+        return self._strict
+
+    async def _select_isolation(self, submission: Submission) -> Isolation:
+        """Return the isolation for a run's jobs. Raise DeniedByPolicy if this machine cannot provide it."""
+        if self.settings.strict is None or get_planned_authority(submission).is_trusted:
+            return await self.find_isolation()
+        strict = await self.find_strict_isolation()
+        assert strict is not None, "the strict sandbox is configured"
+        if isinstance(strict, StrictUnavailable):
+            raise DeniedByPolicy(describe_sandbox_gap(strict.gap))
+        return strict
+
     def build_config(self, task: JobAttempt, submission: Submission) -> JobConfig:
         """Return the configuration for an attempt. Its workspace is a placeholder until `run` allocates one."""
         return JobConfig(
@@ -227,8 +252,11 @@ class JobRunner:
         )
 
     async def run(self, request: JobRequest) -> JobOutcome:
-        """Run the job. No process or file remains after it returns or is cancelled. Raise DiskFailed on disk errors."""
-        isolation = await self.find_isolation()
+        """Run the job. No process or file remains after it returns or is cancelled.
+
+        Raise DiskFailed on disk errors, and DeniedByPolicy if the job needs a sandbox that this machine lacks.
+        """
+        isolation = await self._select_isolation(request.config.submission)
         with self._workspaces.allocate() as workspace:
             if isolation.level == "bwrap" and request.job.container is None:  # a container has its own fixed paths
                 workspace = workspace.with_fixed_paths(request.config.submission.git.repository)
@@ -265,20 +293,25 @@ class JobRunner:
             request.source,
             request.config.submission.plan.file,
         )
-        isolation = await self.find_isolation()
+        isolation = await self._select_isolation(request.config.submission)
         isolation = await self._overlay.apply_to(isolation, self.supervisors, self._work_dir, log.handle_line)
         if request.config.task.owners:  # without a daemon, a job has whatever its user gives it
             caches = " and ".join(sorted(request.cache_access)) or "no access"
             log.handle_line(
                 f"Authority: {get_planned_authority(request.config.submission).describe()}; caches: {caches}"
             )
-        log.handle_line(f"Isolation: {isolation}")
+        online = settings.policy.network == "any" and OFFLINE_LABEL not in map(str.lower, request.job.labels)
+        isolation = await _complete_isolation(isolation, settings, self._env.get("PATH", ""), online)
+        is_strict = isolation.confinement.is_strict
+        log.handle_line(f"Isolation: {isolation}{', strict' if is_strict else ''}")
         if isolation.problem:
             log.handle_line(
                 f"Not isolated: steps have all the privileges of the user who runs coterie. Fix: {isolation.remedy}"
             )
         repository = request.config.submission.git.repository
         workspace, mirrors = request.config.workspace, settings.mirrors
+        if is_strict:
+            mirrors = mirrors.without_credentials()
         if request.job.container is not None:  # it shares HOME, while built-in actions still run on the host
             mirrors = replace(mirrors, files=mirrors.select_for_containers().files)
         env = prepare_job_environment(workspace, request.config.base_env, isolation.confinement, mirrors)
@@ -292,7 +325,6 @@ class JobRunner:
         link_repository_name(request.config.workspace, repository)
         store = GuardedArtifactStore(request.store, request.config.masker, request.cache_access, request.debugger)
         request = replace(request, config=replace(request.config, base_env=env), store=store)
-        online = settings.policy.network == "any" and OFFLINE_LABEL not in map(str.lower, request.job.labels)
         confinement = isolation.build_job_confinement(request.config.workspace, settings.job_limits, network=online)
         log.handle_line(f"Network: {confinement.network_description}")
         with (
@@ -317,6 +349,8 @@ class JobRunner:
                 gpus=gpus,
                 variables={**prepare_container_environment(workspace, mirrors), **_select_added(settings.env)},
                 tools=installations,
+                token_files=confinement.token_files,
+                is_strict=is_strict,
                 kill_switch=request.kill_switch,
             )
             async with (
@@ -331,6 +365,8 @@ class JobRunner:
                     partial(_open_port, processes),
                 ) as containers,
             ):
+                for port in confinement.loopback_ports:
+                    await _open_port(processes, port)
                 tools = JobResources(
                     processes=processes,
                     containers=containers,
@@ -387,6 +423,24 @@ class JobRunner:
                 granted = "those of the secret GITHUB_TOKEN" if token.is_supplied else granted or "none"
                 write(f"##[warning]{token.problem}" if token.problem else f"Token permissions: {granted}")
             yield gateway
+
+
+async def _complete_isolation(
+    isolation: Isolation, settings: RunnerSettings, search_path: str, online: bool
+) -> Isolation:
+    """Add what can change between jobs: the token files to hide, and the exceptions to the firewall."""
+    confinement, mirrors = isolation.confinement, settings.mirrors
+    if isolation.level == "host":
+        return isolation
+    files = await trio.to_thread.run_sync(find_token_files, settings.isolation, search_path, confinement.is_strict)
+    confinement = replace(confinement, token_files=files)
+    if settings.strict is not None and confinement.firewall_program and online:
+        from coterie.sandbox.isolation.destinations import resolve_destinations  # local runs do not need it
+
+        mirror_settings = (*mirrors.variables.values(), *mirrors.files.values())
+        reachable = await resolve_destinations(settings.strict.reachable, mirror_settings)
+        confinement = replace(confinement, reachable=reachable)
+    return replace(isolation, confinement=confinement)
 
 
 async def _open_port(processes: JobProcesses, port: int, job_port: int = 0) -> None:

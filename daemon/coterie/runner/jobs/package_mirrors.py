@@ -50,6 +50,12 @@ class PackageMirrors:
         )
         return PackageMirrors(variables, files, self.credentials)
 
+    def without_credentials(self) -> "PackageMirrors":
+        return PackageMirrors(
+            {name: _remove_credentials(value) for name, value in self.variables.items()},
+            {name: _remove_credentials(text) for name, text in self.files.items()},
+        )
+
 
 def read_package_mirrors(environ: Mapping[str, str], home: Path, keep_credentials: bool = False) -> PackageMirrors:
     """Collect the mirror settings from the user's environment and configuration files."""
@@ -59,10 +65,12 @@ def read_package_mirrors(environ: Mapping[str, str], home: Path, keep_credential
         return PackageMirrors(
             variables, files, tuple(_find_credentials("\n".join((*variables.values(), *files.values()))))
         )
-    return PackageMirrors(
-        {name: _remove_credentials(value) for name, value in variables.items()},
-        {name: _remove_credentials(text) for name, text in files.items()},
-    )
+    return PackageMirrors(variables, files).without_credentials()
+
+
+def extract_npm_registries(text: str) -> str:
+    """Return only the registries of an npmrc file, without credentials."""
+    return _remove_credentials(_filter_npm(text))
 
 
 def _find_credentials(text: str) -> Iterator[str]:

@@ -108,7 +108,7 @@ def _suggest_skipping(step: StepContext) -> None:
     if isinstance(action, RepositoryAction) and find_matching_pattern(REPORTING_ACTIONS, action):
         step.output.warning(
             f"{action.key} reports to an outside service, which usually requires a token. To skip it, "
-            f"{format_skip_hint([action.repository.lower()])}"
+            f"{format_skip_hint(action, step.use.step.with_)}"
         )
 
 

@@ -17,6 +17,11 @@ _MOVED_SCRIPT_HINT: Final = (
     "If the script comes from a cache or an artifact, it may refer to another job's workspace, because paths differ "
     "between jobs unless the isolation level is `bwrap`. Add `${{ github.workspace }}` to the cache key."
 )
+_CONNECTION_ERRORS: Final = ("Connection refused", "ECONNREFUSED", "Couldn't connect to server")
+_STRICT_HINT: Final = (
+    "Code from a fork or Dependabot cannot reach this machine or local networks, including proxies. The machine's "
+    "owner can allow a host with `untrusted_reaches`."
+)
 _DOCKER_HINT: Final = (
     "Isolated jobs cannot access the host's Docker daemon. To allow it, set `isolation: host` (--isolation host)."
 )
@@ -29,6 +34,8 @@ def build_failure_hints(confinement: Confinement, docker_socket: str = DOCKER_SO
         hints |= dict.fromkeys(_PORT_ERRORS, _PORT_HINT)
     if confinement.level != "bwrap":
         hints |= dict.fromkeys(_MOVED_SCRIPT_ERRORS, _MOVED_SCRIPT_HINT)
-    if confinement.level != "host" and os.path.exists(docker_socket):
+    if confinement.is_strict:
+        hints |= dict.fromkeys(_CONNECTION_ERRORS, _STRICT_HINT)
+    elif confinement.level != "host" and os.path.exists(docker_socket):
         hints["connect to the Docker daemon"] = _DOCKER_HINT
     return hints

@@ -14,6 +14,7 @@ import coterie_protocols
 from coterie.sandbox.hosted_paths import HOSTED_TOOL_CACHE, SHADOWED_TOOL_CACHE
 from coterie.sandbox.isolation.toolchains import find_installation_root, find_toolchain_dirs, get_user_homes
 from coterie.sandbox.processes.landlock import can_scope_abstract_sockets
+from coterie.sandbox.processes.private_network import Destination
 from coterie.sandbox.workspace import Workspace
 from coterie.system.locations import SYSTEM_DATA_DIR, get_user_data_dir
 from coterie_protocols.errors import UserError
@@ -46,7 +47,7 @@ _SYSCTLS: Final = (
 )
 """Sysctls that can deny namespaces to unprivileged users, as (name, value that denies, value that allows)."""
 NAMESPACE_SYSCTLS: Final = tuple(switch for switch, _, _ in _SYSCTLS)
-_TUN_HINT: Final = "give the daemon access to /dev/net/tun (for the systemd service: PrivateDevices=no)"
+_TUN_HINT: Final = "give the daemon access to /dev/net/tun (for the system service: sudo coterie service install)"
 _FALLBACK_HINT: Final = "use Linux 5.12 or later and, in a container, allow namespaces and mounting /proc"
 
 
@@ -89,7 +90,11 @@ class Confinement:
     not needed. `overlay_dirs` lists the directories that get a private writable overlay. `skeleton_dir` is the
     directory that holds user-owned copies of the system directories. `subordinate` holds the subordinate IDs for the
     job's other users. `aliases` pairs directories with additional paths at which they are mounted. `devices`
-    has the device nodes that the job may open in addition to the standard ones.
+    has the device nodes that the job may open in addition to the standard ones. `token_files` are hidden even in shown
+    directories.
+
+    With `is_strict`, the job sees only the system directories and the shown paths. `firewall_program` is the path of
+    nft, in the same form as `slirp_program`, and `reachable` has the exceptions to the firewall.
     """
 
     level: Level = "host"
@@ -106,6 +111,10 @@ class Confinement:
     groups: tuple[str, ...] = ()
     events: tuple[str, ...] = ()
     devices: tuple[str, ...] = ()
+    token_files: tuple[str, ...] = ()
+    is_strict: bool = False
+    firewall_program: str | None = None
+    reachable: tuple[Destination, ...] = ()
     limits: ResourceLimits = ResourceLimits()
 
     def to_arguments(self) -> tuple[object, ...]:
@@ -113,10 +122,17 @@ class Confinement:
         return (*(getattr(self, definition.name) for definition in fields(self)[:-1]), astuple(self.limits))
 
     @property
+    def loopback_ports(self) -> list[int]:
+        """The reachable ports on the host's 127.0.0.1, which must be forwarded into the job's network."""
+        return sorted({port for network, port in self.reachable if port and network == "127.0.0.1/32"})
+
+    @property
     def network_description(self) -> str:
         """A description of the steps' network, including whether the host's abstract sockets are reachable."""
         if not self.network:
             return "none"
+        if self.firewall_program is not None:
+            return "private to the job; only public addresses, package mirrors and `untrusted_reaches` are reachable"
         if self.slirp_program is not None:
             return f"private to the job, with outbound access through {SLIRP_PROGRAM}"
         has_scoped_sockets = self.level != "host" and can_scope_abstract_sockets()
@@ -252,18 +268,17 @@ def build_confinement(settings: IsolationSettings, work_dir: Path, search_path: 
         *map(str, (*settings.shown, *settings.tool_caches)),
         *(find_installation_root(path) for path in search_path.split(":") if path.startswith("/")),
         *(*toolchains, *read_only_paths),
-        *(sys.prefix, sys.base_prefix),
-        *(str(Path(module.__path__[0]).parent) for module in (coterie, coterie_protocols)),
+        *list_runtime_paths(),
         os.path.dirname(os.path.realpath("/etc/resolv.conf")),
     )
     covered = hidden | _PRIVATE_DIRS
-    shown = {path for path in map(os.path.realpath, needed) if _is_below(path, covered) and path not in covered}
+    shown = {path for path in map(os.path.realpath, needed) if is_below(path, covered) and path not in covered}
     overlay_dirs = {path for path in map(os.path.realpath, toolchains) if os.stat(path).st_uid == os.geteuid()}
-    overlay_dirs = {path for path in overlay_dirs if not _is_below(path, overlay_dirs)}
-    shown -= {path for path in shown if _is_below(path, overlay_dirs)}  # exposed through the enclosing overlay
+    overlay_dirs = {path for path in overlay_dirs if not is_below(path, overlay_dirs)}
+    shown -= {path for path in shown if is_below(path, overlay_dirs)}  # exposed through the enclosing overlay
     if os.geteuid() == 0:
         system_dirs = {path for path in _SYSTEM_DIRS if os.path.isdir(path) and not os.path.islink(path)}
-        overlay_dirs = {path for path in overlay_dirs if not _is_below(path, system_dirs)} | system_dirs
+        overlay_dirs = {path for path in overlay_dirs if not is_below(path, system_dirs)} | system_dirs
     # A tool cache may be created later, and it needs an overlay of its own even if a system directory contains it.
     tool_caches = {str(path) for path in settings.tool_caches if not os.path.isdir(path) or os.access(path, os.W_OK)}
     overlay_dirs |= tool_caches - covered
@@ -275,6 +290,12 @@ def build_confinement(settings: IsolationSettings, work_dir: Path, search_path: 
         network=bool(settings.network),
         slirp_program=shutil.which(SLIRP_PROGRAM, path=search_path) or "" if settings.network == "own" else None,
     )
+
+
+def list_runtime_paths() -> tuple[str, ...]:
+    """Return the directories of Python and Coterie, which run the built-in actions inside the sandbox."""
+    packages = (str(Path(module.__path__[0]).parent) for module in (coterie, coterie_protocols))
+    return sys.prefix, sys.base_prefix, *packages
 
 
 def _find_data_dirs() -> Iterator[Path]:
@@ -292,7 +313,7 @@ def _find_data_dirs() -> Iterator[Path]:
         yield from (base / name for name in _DATA_DIRS)
 
 
-def _is_below(path: str, directories: Iterable[str]) -> bool:
+def is_below(path: str, directories: Iterable[str]) -> bool:
     return any(path.startswith(directory + "/") for directory in directories)
 
 

@@ -25,8 +25,9 @@ from collections.abc import Callable
 
 from coterie.sandbox.processes.landlock import apply_landlock, scope_abstract_sockets
 from coterie.sandbox.processes.limits import LimitEnforcer
+from coterie.sandbox.processes.masking import list_private_paths
 from coterie.sandbox.processes.namespaces import enter_sandbox
-from coterie.sandbox.processes.private_network import PrivateNetwork
+from coterie.sandbox.processes.private_network import Destination, PrivateNetwork
 from coterie.sandbox.processes.process_table import (
     READ_BYTES,
     UNKNOWN,
@@ -190,6 +191,10 @@ def confine(
     cgroup_files: list[str],
     oom_event_files: list[str],
     devices: tuple[str, ...],
+    token_files: tuple[str, ...],
+    is_strict: bool,
+    firewall_program: str | None,
+    reachable: tuple[Destination, ...],
     limits: tuple[float, int, int, int, int],
 ) -> tuple[LimitEnforcer, PrivateNetwork | None]:
     """Apply the resource limits and enter the sandbox for `level`: "bwrap", "landlock" or "host" (no sandbox).
@@ -197,7 +202,8 @@ def confine(
     All of the job's files are under `job_dir`, including the directory that becomes its /tmp. `overlay_dirs`,
     `skeleton_dir` and `aliases` apply only to "bwrap". `cgroup_files` are the `cgroup.procs` files to join. For
     `oom_event_files` and `limits`, see `LimitEnforcer`. `slirp_program` connects the job's private network, or is None
-    to use the host's network. `devices` are additional device nodes that the job may open. Raise OSError on failure.
+    to use the host's network. `devices` are additional device nodes that the job may open. For the remaining
+    arguments, see `Confinement`. Raise OSError on failure.
     """
     os.umask(0o022)  # as on GitHub; the service's stricter umask would end up in packages and container images
     for cgroup_file in cgroup_files:
@@ -205,7 +211,8 @@ def confine(
             file.write("0")
     _, memory, *_ = limits
     enforcer = LimitEnforcer(*limits, [job_dir], oom_event_files)
-    private_network = PrivateNetwork(slirp_program, shown, hidden) if slirp_program and network else None
+    firewall = None if firewall_program is None else (firewall_program, reachable)
+    private_network = PrivateNetwork(slirp_program, shown, hidden, firewall) if slirp_program and network else None
     match level:
         case "bwrap":
             enter_sandbox(
@@ -221,11 +228,12 @@ def confine(
                 subordinate,
                 aliases,
                 devices,
+                (*token_files, *(list_private_paths() if is_strict else ())),
             )
             scope_abstract_sockets()
         case "landlock":
             isolate_shared_memory(memory)
-            apply_landlock([job_dir, *devices], shown, hidden)
+            apply_landlock([job_dir, *devices], shown, hidden, token_files)
         case "host":
             pass
         case _:

@@ -34,11 +34,13 @@ def get_landlock_abi() -> int:
     )
 
 
-def apply_landlock(writable: list[str], shown: list[str], hidden: list[str]) -> None:
+def apply_landlock(
+    writable: list[str], shown: list[str], hidden: list[str], hidden_files: tuple[str, ...] = ()
+) -> None:
     """Restrict this process to writing `writable`, and to reading paths that are `shown` or not `hidden`.
 
-    A hidden directory inside a shown one stays hidden. Paths must be absolute and free of symlinks. Raise OSError if
-    Landlock is unavailable or too old.
+    A hidden directory inside a shown one stays hidden. `hidden_files` can be listed but not read. Paths must be
+    absolute and free of symlinks. Raise OSError if Landlock is unavailable or too old.
     """
     abi = get_landlock_abi()
     if abi < ABI_MIN:
@@ -48,7 +50,9 @@ def apply_landlock(writable: list[str], shown: list[str], hidden: list[str]) -> 
     excluded = {*hidden, "/dev"}
     for root in ("/", *shown):
         for path in _find_visible_trees(root, excluded):
-            _allow(ruleset, path, rights & _READ)
+            _allow(ruleset, path, _READ_DIR)
+            for readable_path in _find_visible_trees(path, set(hidden_files)):
+                _allow(ruleset, readable_path, rights & _READ)
     for path in (*writable, "/dev/shm", "/dev/pts", "/dev/ptmx", *(f"/dev/{name}" for name in DEVICES)):
         _allow(ruleset, path, rights)
     drop_privileges(ROOT_CAPABILITIES if os.geteuid() == 0 else ())
@@ -109,6 +113,7 @@ def _allow(ruleset: int, path: str, rights: int) -> None:
             rights &= _FILE_RIGHTS
         # struct landlock_path_beneath_attr is packed: 8 bytes for the rights, 4 for the descriptor.
         rule = rights.to_bytes(8, "little") + descriptor.to_bytes(4, "little")
-        syscall(LANDLOCK_ADD_RULE, path, ruleset, ctypes.c_uint(_RULE_PATH_BENEATH), rule, ctypes.c_uint(0))
+        if rights:
+            syscall(LANDLOCK_ADD_RULE, path, ruleset, ctypes.c_uint(_RULE_PATH_BENEATH), rule, ctypes.c_uint(0))
     finally:
         os.close(descriptor)

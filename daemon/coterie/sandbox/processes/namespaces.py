@@ -14,6 +14,7 @@ import fcntl
 import os
 import struct
 
+from coterie.sandbox.processes.masking import Masks
 from coterie.sandbox.processes.overlayfs import (
     attach_overlay,
     clone_submounts,
@@ -84,6 +85,7 @@ def enter_sandbox(
     subordinate: SubordinateIds = (),
     aliases: tuple[tuple[str, str], ...] = (),
     extra_devices: tuple[str, ...] = (),
+    masked: tuple[str, ...] = (),
 ) -> None:
     """Enter the sandbox and continue as PID 1 of its namespace. Raise OSError if the kernel denies it.
 
@@ -94,7 +96,8 @@ def enter_sandbox(
     `memory` is the job's memory limit. Without a `private_network`, the job shares the host's network. `overlay_dirs`
     are writable, but only the job sees its changes. For `skeleton_dir`, see `create_overlay`. `subordinate` IDs let an
     unprivileged user's job have other users. `aliases` pairs directories with additional paths to mount them on.
-    `extra_devices` are device nodes that appear in /dev in addition to the standard ones.
+    `extra_devices` are device nodes that appear in /dev in addition to the standard ones. `masked` files are missing
+    or empty. `masked` directories are writable, and empty except for the `shown` paths inside them.
     """
     is_root = os.geteuid() == 0
     flags = (
@@ -124,6 +127,7 @@ def enter_sandbox(
         aliases,
         (overlay_dirs, skeleton_dir),
         build_shm_options(memory),
+        Masks([path for path in masked if path not in hidden], f"{job_dir}/layers/masks"),
         **features,
     )
     _fork_init(is_root, subordinate)
@@ -138,6 +142,7 @@ def _build_mounts(
     aliases: tuple[tuple[str, str], ...],
     overlay_config: tuple[tuple[str, ...], str],
     shared_memory: str,
+    masks: Masks,
     has_gateway: bool,
     has_users: bool,
 ) -> None:
@@ -152,6 +157,8 @@ def _build_mounts(
         except FileNotFoundError:
             if os.path.exists(path):  # otherwise the host has removed the directory since it was listed
                 raise
+    for path, overlay in overlays.items():
+        masks.delete_from_overlay(overlay, path)
     system_overlays = [path for path in system_dirs if path in overlays]
     submounts = clone_submounts(system_overlays) if system_overlays else {}
     mount_points = {path: os.path.isdir(path) for path in sorted({job_dir, *shown, *devices}) if os.path.exists(path)}
@@ -165,6 +172,7 @@ def _build_mounts(
     for path, tree in private:
         attach_tree(tree, path)
         os.close(tree)
+    masks.cover_directories()
     covers = [path for path in sorted({*hidden, "/dev"}) if _mount_tmpfs(path, _EMPTY_TMPFS_OPTIONS)]
     for path, is_dir in mount_points.items():
         _create_mount_point(path, is_dir)
@@ -175,6 +183,7 @@ def _build_mounts(
             for hidden_path in sorted(hidden)
             if hidden_path.startswith(f"{path}/") and _mount_tmpfs(hidden_path, _EMPTY_TMPFS_OPTIONS)
         ]
+    masks.cover_files()
     covers += _mount_aliases(aliases, list(mount_points))
     _populate_dev(shared_memory)
     if has_users:

@@ -2,7 +2,8 @@
 
 slirp4netns(1) forwards traffic that leaves the job's network namespace, without needing privileges. This process
 proxies connections to ports on the host's 127.0.0.1, for service containers and for the servers that Coterie provides
-to the job. Both processes are in the job's cgroups and exit with the supervisor.
+to the job. In the strict sandbox, it also maintains the firewall. Both processes are in the job's cgroups and exit with
+the supervisor.
 
 The supervisor first sends descriptors for its user and network namespaces. The reply is `connected` or an error
 message. The supervisor then sends sockets that listen in the job's network, each with the host port to forward to.
@@ -15,7 +16,9 @@ import socket
 import subprocess
 import threading
 
+from coterie.sandbox.processes.firewall import Firewall
 from coterie.sandbox.processes.landlock import apply_landlock
+from coterie.sandbox.processes.private_network import TUN_DEVICE, FirewallConfig
 from coterie.sandbox.processes.system_calls import CLONE_NEWNS, MS_PRIVATE, MS_REC, mount, unshare
 
 READY_S_MAX = 10
@@ -24,18 +27,28 @@ CONNECTIONS_MAX = 400
 
 Each connection uses two of the process's 1024 file descriptors.
 """
-_TUN_DEVICE = "/dev/net/tun"
 _MESSAGE_BYTES_MAX = 4096
 _CHUNK_BYTES = 256 * 1024
 
 
-def serve(channel: int, program: str, shown: list[str], hidden: list[str]) -> None:
+def serve(
+    channel: int, program: str, shown: list[str], hidden: list[str], firewall_config: FirewallConfig | None
+) -> None:
     """Serve the supervisor on `channel` until it disconnects."""
     supervisor = socket.socket(fileno=channel)
     message, namespaces, _, _ = socket.recv_fds(supervisor, _MESSAGE_BYTES_MAX, 2)
     if not message:
         return
+    try:
+        firewall = Firewall(*firewall_config, namespaces) if firewall_config else None
+        if firewall:
+            firewall.update()
+    except OSError as error:
+        supervisor.send(f"cannot set up the firewall: {error.strerror}".encode())
+        return
     running, reply = _start_slirp(program, namespaces, shown, hidden)
+    if firewall:
+        threading.Thread(target=firewall.follow_changes, daemon=True).start()
     supervisor.send(reply.encode())
     slots = threading.BoundedSemaphore(CONNECTIONS_MAX)
     while running:
@@ -93,7 +106,7 @@ def _unshare_mounts() -> None:
 def _hide_files(shown: list[str], hidden: list[str]) -> None:
     """Restrict slirp4netns to the files that steps can see, because it runs as this user and handles job traffic."""
     try:
-        apply_landlock([_TUN_DEVICE], shown, hidden)
+        apply_landlock([TUN_DEVICE], shown, hidden)
     except OSError:
         return  # the kernel does not support Landlock
 

@@ -11,6 +11,11 @@ from coterie.sandbox.processes.system_calls import close_descriptors
 
 NAME_SERVER = "10.0.2.3"
 """The address at which slirp4netns forwards DNS queries to the host's resolver, even a loopback resolver."""
+TUN_DEVICE = "/dev/net/tun"
+Destination = tuple[str, int]
+"""A network in CIDR notation, and a port or 0 for all ports."""
+FirewallConfig = tuple[str, tuple[Destination, ...]]
+"""The path of nft, and the destinations that the firewall allows although they are not public."""
 _MESSAGE_BYTES_MAX = 4096
 _FIRST_NONSTANDARD_FD = 3
 _UNPRIVILEGED_PORT_SYSCTL = "/proc/sys/net/ipv4/ip_unprivileged_port_start"
@@ -22,11 +27,13 @@ class PrivateNetwork:
     Create it before entering the sandbox, with the same `shown` and `hidden` paths.
     """
 
-    def __init__(self, program: str, shown: list[str], hidden: list[str]) -> None:
+    def __init__(
+        self, program: str, shown: list[str], hidden: list[str], firewall: FirewallConfig | None = None
+    ) -> None:
         self._program = program
         self._channel, helper_socket = socket.socketpair(socket.AF_UNIX, socket.SOCK_SEQPACKET)
         if os.fork() == 0:
-            _run_network_helper(helper_socket.detach(), program, shown, hidden)
+            _run_network_helper(helper_socket.detach(), program, shown, hidden, firewall)
         helper_socket.close()
 
     def connect(self) -> None:
@@ -61,14 +68,16 @@ def build_resolv_conf(text: str) -> str:
     return "\n".join([f"nameserver {NAME_SERVER}", *lines, ""])
 
 
-def _run_network_helper(channel: int, program: str, shown: list[str], hidden: list[str]) -> None:
+def _run_network_helper(
+    channel: int, program: str, shown: list[str], hidden: list[str], firewall: FirewallConfig | None
+) -> None:
     """Run the network helper in the forked child until the supervisor exits. Never returns."""
     try:
         close_descriptors(_FIRST_NONSTANDARD_FD, channel - 1)
         close_descriptors(channel + 1)
         from coterie.sandbox.processes.network_helper import serve  # lazy: its imports slow down forks
 
-        serve(channel, program, shown, hidden)
+        serve(channel, program, shown, hidden, firewall)
     except BaseException as error:  # noqa: BLE001 - a forked child must not return into its parent's code
         sys.excepthook(type(error), error, error.__traceback__)
     finally:

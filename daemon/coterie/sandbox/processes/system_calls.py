@@ -20,6 +20,7 @@ _MNT_DETACH, _UMOUNT_NOFOLLOW = 2, 8
 _AT_FDCWD, _AT_EMPTY_PATH, _AT_RECURSIVE = -100, 0x1000, 0x8000
 _OPEN_TREE_CLONE, _MOVE_MOUNT_F_EMPTY_PATH = 1, 4
 _PR_SET_PDEATHSIG, _PR_SET_DUMPABLE, _PR_CAPBSET_DROP, _PR_SET_CHILD_SUBREAPER, _PR_SET_NO_NEW_PRIVS = 1, 4, 24, 36, 38
+_PR_CAP_AMBIENT, _PR_CAP_AMBIENT_RAISE = 47, 2
 _IPC_RMID = 0
 _CAPABILITY_VERSION_3 = 0x20080522
 _CAPABILITIES = 64
@@ -53,6 +54,11 @@ def close_descriptors(first: int, last: int = DESCRIPTOR_MAX) -> None:
 def unshare(flags: int) -> None:
     """Move this process into new namespaces. See unshare(2)."""
     check_result(LIBC.unshare(flags), "unshare")
+
+
+def enter_namespace(descriptor: int) -> None:
+    """Move this process into an existing namespace. See setns(2)."""
+    check_result(LIBC.setns(descriptor, 0), "setns")
 
 
 def mount(kind: str, target: str, flags: int, options: str = "") -> None:
@@ -120,6 +126,15 @@ def drop_privileges(retained: tuple[int, ...] = ()) -> None:
     header = (ctypes.c_uint32 * 2)(_CAPABILITY_VERSION_3, 0)
     sets = (ctypes.c_uint32 * 6)(halves[0], halves[0], 0, halves[1], halves[1], 0)  # effective, permitted, inheritable
     check_result(LIBC.capset(header, sets), "capset")
+
+
+def keep_capability_on_exec(number: int) -> None:
+    """Pass a capability to the programs that this process starts, although it is not root. See capabilities(7)."""
+    header, sets = (ctypes.c_uint32 * 2)(_CAPABILITY_VERSION_3, 0), (ctypes.c_uint32 * 6)()
+    check_result(LIBC.capget(header, sets), "capget")
+    sets[2] |= 1 << number  # inheritable
+    check_result(LIBC.capset(header, sets), "capset")
+    check_result(LIBC.prctl(_PR_CAP_AMBIENT, _PR_CAP_AMBIENT_RAISE, number, 0, 0), "prctl(PR_CAP_AMBIENT)")
 
 
 def open_sigchld_fd() -> int:

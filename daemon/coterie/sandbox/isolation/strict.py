@@ -1,0 +1,101 @@
+"""The strict sandbox, in which untrusted jobs run: `bwrap`, none of the owner's files, and a firewall."""
+
+import os
+import shutil
+from collections.abc import Mapping
+from dataclasses import dataclass, replace
+from pathlib import Path
+from typing import Final
+
+from coterie.sandbox.isolation.isolation import (
+    Confinement,
+    Isolation,
+    IsolationFailed,
+    IsolationSettings,
+    build_confinement,
+    format_slirp_hint,
+    is_below,
+    list_runtime_paths,
+)
+from coterie.sandbox.isolation.probe import find_isolation
+from coterie.sandbox.isolation.supervisors import Supervisors
+from coterie.sandbox.isolation.toolchains import find_installation_root, find_toolchain_dirs, get_user_homes
+from coterie.sandbox.processes.masking import PROGRAM_DIRS
+from coterie.sandbox.processes.private_network import TUN_DEVICE
+from coterie_protocols.policy import SandboxGap
+
+FIREWALL_PROGRAM: Final = "nft"
+_CERTIFICATE_VARIABLES: Final = (
+    *("SSL_CERT_FILE", "SSL_CERT_DIR", "NODE_EXTRA_CA_CERTS", "REQUESTS_CA_BUNDLE", "CURL_CA_BUNDLE"),
+    *("GIT_SSL_CAINFO", "PIP_CERT", "AWS_CA_BUNDLE"),
+)
+_OPT_DIR: Final = "/opt"
+
+
+@dataclass(frozen=True, slots=True)
+class StrictSettings:
+    """What the owner allows in the strict sandbox: `shown` directories, and `reachable` hosts and networks."""
+
+    shown: tuple[Path, ...] = ()
+    reachable: tuple[str, ...] = ()
+
+
+@dataclass(frozen=True, slots=True)
+class StrictUnavailable:
+    """Why this machine cannot provide the strict sandbox. Other members learn only the `gap`."""
+
+    gap: SandboxGap
+    reason: str
+    remedy: str
+
+
+async def find_strict_isolation(
+    settings: IsolationSettings,
+    strict: StrictSettings,
+    env: Mapping[str, str],
+    supervisors: Supervisors,
+    work_dir: Path,
+) -> Isolation | StrictUnavailable:
+    """Probe the strict sandbox. It does not depend on the level that is configured for other jobs."""
+    settings = replace(settings, level="bwrap", shown=strict.shown, network="own" if settings.network else False)
+    confinement = build_strict_confinement(settings, work_dir, env)
+    if confinement.slirp_program == "" or confinement.firewall_program == "":
+        return StrictUnavailable("packages", "slirp4netns or nft is not installed", "apt install slirp4netns nftables")
+    if confinement.network and not os.access(TUN_DEVICE, os.R_OK | os.W_OK):
+        remedy = f"give the daemon access to {TUN_DEVICE} (for the system service: sudo coterie service install)"
+        return StrictUnavailable("tun", f"the daemon cannot open {TUN_DEVICE}", remedy)
+    try:
+        return await find_isolation(settings, confinement, supervisors, work_dir)
+    except IsolationFailed as error:
+        return StrictUnavailable("kernel", error.message, format_slirp_hint(None))
+
+
+def build_strict_confinement(settings: IsolationSettings, work_dir: Path, env: Mapping[str, str]) -> Confinement:
+    """Build the confinement of untrusted jobs. Besides the system directories, they see only its `shown` paths."""
+    search_path, homes = env.get("PATH", ""), get_user_homes()
+    base = build_confinement(settings, work_dir, search_path)
+    programs = (find_installation_root(entry) for entry in search_path.split(":") if entry.startswith("/"))
+    certificates = (env[name] for name in _CERTIFICATE_VARIABLES if env.get(name, "").startswith("/"))
+    # A PATH directory in a home has the owner's own scripts, unless it is part of a toolchain.
+    shared = {
+        path
+        for path in (*map(_find_package_dir, map(os.path.realpath, programs)), *map(os.path.realpath, certificates))
+        if os.path.dirname(path) != "/" and not is_below(path, base.hidden)
+    }
+    toolchains, read_only_paths = find_toolchain_dirs(homes)
+    needed = (*settings.shown, *settings.tool_caches, *toolchains, *read_only_paths, *list_runtime_paths())
+    paths = {*shared, *map(os.path.realpath, (*map(str, needed), "/etc/resolv.conf"))}
+    paths -= {"/", "/tmp", "/var/tmp", *base.hidden, *PROGRAM_DIRS}
+    # The system directories are visible anyway, and showing a part of one would make that part read-only.
+    shown = {path for path in paths if path in base.shown or not is_below(path, PROGRAM_DIRS)}
+    overlays = shown & set(base.overlay_dirs)
+    shown = overlays | {path for path in shown if not is_below(path, overlays)}
+    firewall_program = shutil.which(FIREWALL_PROGRAM, path=f"{search_path}:/usr/sbin:/sbin") or ""
+    return replace(
+        base, shown=tuple(sorted(shown)), is_strict=True, firewall_program=firewall_program if base.network else None
+    )
+
+
+def _find_package_dir(path: str) -> str:
+    """Return the directory of the package in /opt that contains `path`, or else `path`."""
+    return "/".join(path.split("/")[:3]) if is_below(path, (_OPT_DIR,)) else path

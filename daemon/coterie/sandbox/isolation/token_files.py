@@ -1,0 +1,85 @@
+"""Finds the files in toolchain directories that may contain tokens, so that the sandbox can hide them.
+
+Commands such as `npm config set --global` and `conda config --system` write into the installation itself.
+"""
+
+import os
+import re
+from collections.abc import Iterator
+from glob import escape, glob
+from typing import Final
+
+from coterie.sandbox.isolation.isolation import IsolationSettings
+from coterie.sandbox.isolation.toolchains import find_toolchains, get_user_homes
+
+SETTINGS_BYTES_MAX: Final = 1024 * 1024
+"""A larger file is hidden without being read."""
+_INSTALLATIONS: Final = (
+    *("*", "envs/*", "versions/*", "versions/node/*", "node-versions/*/installation", "installs/*/*"),
+    *("tools/image/node/*", "nodejs/*", "rubies/*", "candidates/*/*"),
+)
+"""Where version managers keep their installations, relative to their root."""
+_ANYTHING: Final = re.compile(r"")
+_URL_OR_LOGIN: Final = re.compile(
+    r"//(?!(?:conda\.anaconda\.org|prefix\.dev)/conda-forge/?\s)|auth(?!or)|token|passw|secret|key|credential",
+    re.IGNORECASE,
+)
+"""Any part of a URL can be a token. The exception is the default of Miniforge, which does not work without it."""
+_LOGIN_IN_URL: Final = re.compile(r"://[^/\s]+@|://\S+/t/|extraheader", re.IGNORECASE)
+_MAVEN_LOGIN: Final = re.compile(r"<(?:password|passphrase|httpHeaders)>|://[^/\s]+@")
+_XML_COMMENT: Final = re.compile(r"<!--.*?-->", re.DOTALL)
+_FILES: Final = {
+    **dict.fromkeys(("credentials", "credentials.toml", "credentials.json", "auth.json", ".netrc"), _ANYTHING),
+    **dict.fromkeys((".pypirc", ".git-credentials"), _ANYTHING),
+    **dict.fromkeys((".condarc", "condarc", ".mambarc", "condarc.d", "conda-meta/state"), _URL_OR_LOGIN),
+    **dict.fromkeys((".npmrc", "etc/npmrc", "lib/node_modules/npm/npmrc", "etc/yarnrc"), _URL_OR_LOGIN),
+    **dict.fromkeys(("bunfig.toml", ".bunfig.toml", "pip.conf", "etc/pip.conf", "uv.toml"), _URL_OR_LOGIN),
+    **dict.fromkeys(("etc/gemrc", ".gemrc", "gradle.properties"), _URL_OR_LOGIN),
+    **dict.fromkeys((".git/config", "pkgs/urls.txt", "pkgs/urls", "conda-meta/history", "go.env"), _LOGIN_IN_URL),
+    **dict.fromkeys(("pipx_metadata.json", "uv-receipt.toml", "hooks.json"), _LOGIN_IN_URL),
+    "conf/settings.xml": _MAVEN_LOGIN,
+}
+"""Paths in an installation, each with the content that makes it a token file. For a directory, its files count."""
+_SYSTEM_PREFIXES: Final = frozenset({"", "/", "/usr", "/usr/local"})
+
+
+def find_token_files(settings: IsolationSettings, search_path: str, is_strict: bool) -> tuple[str, ...]:
+    """Return the token files of version managers, tool caches and the installations on the search path.
+
+    Trusted jobs keep those of the system's own tools, and those that the owner has listed by name.
+    """
+    prefixes = {os.path.dirname(entry.rstrip("/")) for entry in search_path.split(":") if entry.startswith("/")}
+    installations = prefixes if is_strict else prefixes - _SYSTEM_PREFIXES
+    patterns = [f"{escape(prefix)}/envs/*" for prefix in installations]
+    patterns += (f"{escape(str(cache))}/*/*/*" for cache in settings.tool_caches)
+    for _, root in find_toolchains(get_user_homes()):
+        installations.add(root)
+        patterns += (f"{escape(root)}/{pattern}" for pattern in _INSTALLATIONS)
+    installations.update(path for pattern in patterns for path in glob(pattern))
+    files = {os.path.realpath(file) for path in installations for file in _list_token_files(path)}
+    return tuple(sorted(files if is_strict else files - set(map(os.path.realpath, settings.shown))))
+
+
+def _list_token_files(installation: str) -> Iterator[str]:
+    """Yield the token files of one installation."""
+    try:
+        names = set(os.listdir(installation))
+    except OSError:
+        return
+    for name, pattern in _FILES.items():
+        if name.partition("/")[0] in names:
+            path = f"{installation}/{name}"
+            files = glob(f"{escape(path)}/*", include_hidden=True) if os.path.isdir(path) else [path]
+            yield from (file for file in files if os.path.isfile(file) and _contains(file, pattern))
+
+
+def _contains(file: str, pattern: re.Pattern[str]) -> bool:
+    try:
+        with open(file, "rb") as stream:
+            content = stream.read(SETTINGS_BYTES_MAX + 1)
+    except OSError:
+        return False  # a job cannot read it either
+    text = content.replace(b"\0", b"").decode("latin-1") + "\n"  # UTF-16 pads ASCII with NUL bytes
+    if pattern is _MAVEN_LOGIN:  # the file that Maven ships has examples of logins in comments
+        text = _XML_COMMENT.sub("", text)
+    return len(content) > SETTINGS_BYTES_MAX or pattern.search(text) is not None

@@ -1,0 +1,99 @@
+"""Removes single files and directories from a job's view, and selects those that the strict sandbox removes.
+
+This module may only import the standard library; see supervisor.py.
+"""
+
+import os
+import stat
+
+from coterie.sandbox.processes.system_calls import attach_tree, clone_tree
+
+PROGRAM_DIRS = ("/usr", "/etc", "/bin", "/sbin", "/lib", "/lib32", "/lib64", "/libx32", "/nix/store", "/gnu/store")
+"""The system directories that the strict sandbox shows."""
+_PACKAGE_STATE = (
+    *(f"/var/lib/{name}" for name in ("dpkg", "apt", "ucf", "pam", "rpm", "dnf", "pacman", "alternatives")),
+    *(f"/var/lib/{name}" for name in ("ca-certificates", "gems", "ghc", "texmf", "locales", "xkb", "sgml-base")),
+    *(f"/var/cache/{name}" for name in ("apt", "debconf", "fontconfig")),
+)
+_VISIBLE = frozenset((*PROGRAM_DIRS, *_PACKAGE_STATE, "/dev", "/proc", "/sys", "/tmp", "/var/tmp"))
+_FILTERED_DIRS = ("/", "/nix", "/gnu", "/var", "/var/lib", "/var/cache", "/var/log")
+"""The directories of which only the `_VISIBLE` entries are shown. Installers expect the others to exist, if empty."""
+_CONFIG_DIRS = ("/etc", "/usr/etc", "/usr/local/etc", "/var/cache/debconf")
+"""The visible directories in which only file permissions protect keys and passwords."""
+_ALWAYS_MASKED = (
+    *("/etc/coterie", "/usr/local/src", "/sys/firmware", "/sys/fs/bpf", "/sys/fs/pstore"),
+    *("/sys/kernel/debug", "/sys/kernel/tracing"),
+)
+
+
+def list_private_paths() -> list[str]:
+    """Return everything except the system directories, and the settings in those that not every user can read."""
+    paths = [os.path.realpath(path) for path in _ALWAYS_MASKED if os.path.exists(path)]
+    for directory in _FILTERED_DIRS:
+        if os.path.isdir(directory) and not os.access(directory, os.R_OK):
+            paths.append(directory)
+        paths += (
+            entry.path
+            for entry in _scan(directory)
+            if not entry.is_symlink() and entry.path not in _VISIBLE and entry.path not in _FILTERED_DIRS
+        )
+    pending = list(_CONFIG_DIRS)
+    while pending:
+        for entry in _scan(pending.pop()):
+            try:
+                mode = entry.stat(follow_symlinks=False).st_mode
+            except (FileNotFoundError, PermissionError):
+                continue  # the job cannot open it either
+            public = stat.S_IROTH | stat.S_IXOTH if stat.S_ISDIR(mode) else stat.S_IROTH
+            if mode & public != public:
+                if os.access(entry.path, os.X_OK if stat.S_ISDIR(mode) else os.R_OK):
+                    paths.append(entry.path)
+            elif stat.S_ISDIR(mode):
+                pending.append(entry.path)
+    return paths
+
+
+def _scan(directory: str) -> list[os.DirEntry[str]]:
+    try:
+        return list(os.scandir(directory))
+    except (FileNotFoundError, NotADirectoryError, PermissionError):
+        return []
+
+
+class Masks:
+    """Replaces directories by empty, writable ones, and deletes or empties files. The host's are never modified.
+
+    The replacements are in `scratch_dir`. Create this object while that is still writable.
+    """
+
+    def __init__(self, paths: list[str], scratch_dir: str) -> None:
+        self._files = [path for path in paths if not os.path.isdir(path)]
+        self._empty_file = f"{scratch_dir}/file"
+        self._directories: dict[str, int] = {}
+        for number, path in enumerate(sorted(set(paths) - set(self._files))):
+            os.makedirs(replacement := f"{scratch_dir}/{number}")
+            self._directories[path] = clone_tree(replacement)
+        if self._files:
+            os.makedirs(scratch_dir, exist_ok=True)
+            os.close(os.open(self._empty_file, os.O_CREAT | os.O_CLOEXEC, 0o644))
+
+    def delete_from_overlay(self, overlay: int, directory: str) -> None:
+        """Delete the files from the overlay for `directory`. Unlike a mount point, a deleted file can be replaced."""
+        for path in self._files:
+            if path.startswith(f"{directory}/"):
+                try:
+                    os.unlink(path[len(directory) + 1 :], dir_fd=overlay)
+                except OSError:
+                    continue  # `cover_files` masks it
+
+    def cover_directories(self) -> None:
+        for path, tree in self._directories.items():
+            if os.path.isdir(path):
+                attach_tree(tree, path)
+            os.close(tree)
+
+    def cover_files(self) -> None:
+        """Mount an empty file on each file that is still visible. Call this when `scratch_dir` is mounted again."""
+        for path in filter(os.path.exists, self._files):
+            attach_tree(tree := clone_tree(self._empty_file), path)
+            os.close(tree)

@@ -1,0 +1,245 @@
+"""Tests the strict sandbox of untrusted jobs. Every job runs in a lab network, and meets only the lab's servers."""
+
+import socket
+import subprocess
+import sys
+from collections.abc import Iterator
+from contextlib import ExitStack
+from dataclasses import dataclass, replace
+from pathlib import Path
+
+import pytest
+import trio
+
+from coterie.runner.jobs.job_runner import SEARCH_PATH, RunnerSettings
+from coterie.runner.jobs.package_mirrors import PackageMirrors
+from coterie.sandbox.isolation.isolation import IsolationSettings
+from coterie.sandbox.isolation.strict import StrictSettings
+from coterie.sandbox.processes import masking
+from coterie_protocols.policy import DeniedByPolicy, Policy
+from coterie_protocols.stimuli import TaskResult
+from coterie_protocols.workflow.document import decode_submission_untrusted, encode_submission
+from namespaces.lab import Lab, Machine, require_lab
+from support.greeting_server import enter_network, serve_greeting
+from support.runner_harness import SHORT_GRACE, RunnerHarness, make_single_job_workflow
+
+pytestmark = [pytest.mark.needs_tool("slirp4netns"), pytest.mark.needs_tool("nft")]
+
+FORK = {"pull_request": {"head": {"repo": {"full_name": "stranger/it"}}, "base": {"repo": {"full_name": "me/it"}}}}
+PORT, OTHER_PORT = 7001, 7002
+PUBLIC = ("203.0.113.7", "2001:db8:ffff::7")
+ROUTED = ("10.9.8.7", "172.20.0.7", "192.168.7.7", "100.64.0.7", "169.254.7.7", "fd07::7")
+NEIGHBORS = ("198.51.100.2", "2001:db8:1::2")
+OWN = ("198.51.100.1", "2001:db8:1::1", "127.0.0.1")
+OWNER_DIRS = ("/mnt", "/srv", "/var/log")
+CLIENT = """
+import socket, sys
+
+def reaches(host, port, device):
+    with socket.socket(socket.AF_INET6 if ":" in host else socket.AF_INET) as client:
+        client.settimeout(20)
+        client.setsockopt(socket.SOL_SOCKET, socket.SO_BINDTODEVICE, device)
+        try:
+            client.connect((host, int(port)))
+            return bool(client.recv(9))
+        except OSError:
+            return False
+
+for target in sys.argv[1:]:
+    host, port = target.rsplit(":", 1)
+    if reaches(host, port, b"") or (host != "127.0.0.1" and reaches(host, port, b"tap0")):
+        print("reached", target)
+"""
+AWAIT_IPV6 = "until ip -6 route | grep -q default && ! ip -6 address | grep -q tentative; do sleep 0.1; done"
+
+
+@dataclass
+class Site:
+    """The machine that runs jobs, and its gateway, which also stands in for every address behind it."""
+
+    here: Machine
+    gateway: Machine
+
+
+@pytest.fixture
+def site() -> Iterator[Site]:
+    require_lab()
+    with Lab() as lab, ExitStack() as servers:
+        switch = lab.switch("lan", "198.51.100.0/24")
+        here, gateway = lab.machine("here", switch), lab.machine("gateway", switch)
+        for machine, address in ((here, OWN[1]), (gateway, NEIGHBORS[1])):
+            machine.run("ip", "address", "add", f"{address}/64", "dev", "eth0", "nodad")
+            for port in (PORT, OTHER_PORT):
+                with enter_network(machine):
+                    listener = socket.create_server(("::", port), family=socket.AF_INET6, dualstack_ipv6=True)
+                servers.enter_context(serve_greeting(listener))
+        for address in (*PUBLIC, *ROUTED):
+            gateway.run("ip", "address", "add", address, "dev", "lo")
+        for address in NEIGHBORS:
+            here.run("ip", "route", "add", "default", "via", address)
+        yield Site(here, gateway)
+
+
+@pytest.fixture(autouse=True)
+def _no_system_mirrors(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr("coterie.sandbox.isolation.destinations._SYSTEM_MIRROR_FILES", ())
+
+
+def make_harness(directory: Path, **changes: object) -> RunnerHarness:
+    """Return a runner whose trusted jobs have no sandbox at all."""
+    directory.mkdir(exist_ok=True)
+    settings = RunnerSettings(env={"PATH": SEARCH_PATH}, grace=SHORT_GRACE, strict=StrictSettings())
+    return RunnerHarness(directory, replace(settings, **changes))
+
+
+async def run_fork(
+    harness: RunnerHarness, steps: str, job: str = "", files: dict[str, str] | None = None
+) -> TaskResult:
+    workflow = make_single_job_workflow(f"- uses: actions/checkout@v5\n{steps}", job=job)
+    task = harness.make_task(workflow, source=harness.store_tree({"client.py": CLIENT, **(files or {})}))
+    submission = decode_submission_untrusted(harness.blobs.read_bytes(task.plan))
+    plan = harness.blobs.put(encode_submission(replace(submission, event="pull_request", payload=FORK)))
+    return await harness.run(replace(task, plan=plan, event="pull_request"), seconds=120)
+
+
+def make_probe_step(*targets: str) -> str:
+    return f"- run: |\n    {AWAIT_IPV6}\n    /usr/bin/python3 client.py {' '.join(targets)}\n"
+
+
+def list_reached(harness: RunnerHarness) -> list[str]:
+    return [line.removeprefix("reached ") for line in harness.log.lines if line.startswith("reached ")]
+
+
+async def check_network(directory: Path) -> None:
+    """Assert that a fork's job reaches public addresses and the exceptions, and nothing else."""
+    listed = (f"{ROUTED[0]}:{PORT}", "fd07::/64")
+    mirrors = {"PIP_INDEX_URL": f"http://{NEIGHBORS[0]}:{PORT}/simple", "GOPROXY": f"http://localhost:{PORT},direct"}
+    harness = make_harness(directory, strict=StrictSettings(reachable=listed), mirrors=PackageMirrors(mirrors))
+    allowed = [f"{host}:{PORT}" for host in (*PUBLIC, ROUTED[0], ROUTED[-1], NEIGHBORS[0], "127.0.0.1")]
+    blocked = [f"{host}:{OTHER_PORT}" for host in (*ROUTED[:-1], *NEIGHBORS, *OWN, "10.0.2.2", f"::ffff:{OWN[0]}")]
+    flush = "- run: nft flush ruleset || sudo nft flush ruleset || true\n"
+    result = await run_fork(harness, flush + make_probe_step(*allowed, *blocked))
+    assert result.status == "success", harness.log.text
+    assert list_reached(harness) == allowed
+    assert "Isolation: bwrap, strict" in harness.log.lines
+
+
+async def test_only_public_addresses_and_exceptions_are_reachable(site: Site, tmp_path: Path) -> None:
+    with enter_network(site.here):
+        for host in (*ROUTED, *NEIGHBORS, *OWN):  # the machine itself reaches them all
+            socket.create_connection((host, OTHER_PORT), 20).close()
+        await check_network(tmp_path)
+
+
+async def check_files(directory: Path) -> None:
+    """Assert that a fork's job can use a toolchain and a listed directory, and none of the owner's other files."""
+    home, outside = directory.with_name("home"), Path(OWNER_DIRS[0])
+    visible = (home / ".nvm/versions/node/v1/bin/node", outside / "listed/file", outside / "tools/bin/tool")
+    private = (home / "bin/script", home / "shown/file", home / ".nvm/versions/node/v1/etc/npmrc")
+    private += tuple(Path(owner_dir, name) for owner_dir in OWNER_DIRS for name in ("file", "directory/file"))
+    for file in (*visible, *private):
+        file.parent.mkdir(parents=True, exist_ok=True)
+        file.write_text("visible content\n" if file in visible else "token=private content\n")
+    harness = make_harness(
+        directory,
+        env={"PATH": f"{home}/bin:{outside}/tools/bin:{SEARCH_PATH}"},
+        isolation=IsolationSettings(shown=(home / "shown",)),
+        strict=StrictSettings(shown=(outside / "listed",)),
+        mirrors=PackageMirrors({"PIP_INDEX_URL": f"http://me:private-content@{PUBLIC[0]}/"}),
+    )
+    script = f"cat {' '.join(map(str, (*visible, *private)))} || true; printenv PIP_INDEX_URL"
+    result = await run_fork(harness, f"- run: {script}")
+    assert result.status == "success", harness.log.text
+    assert harness.log.lines.count("visible content") == len(visible)
+    assert "private content" not in harness.log.text
+    assert f"http://{PUBLIC[0]}/" in harness.log.lines
+
+
+async def test_root_cannot_read_system_secrets_but_can_change_the_system(site: Site, tmp_path: Path) -> None:
+    harness = make_harness(tmp_path)
+    script = "test ! -s /etc/shadow && useradd builder && mkdir -p /var/log/apt /opt/it && touch /var/log/apt/it"
+    with enter_network(site.here):
+        result = await run_fork(harness, f"- run: {script}\n- run: dpkg-query --show dpkg")
+    assert result.status == "success", harness.log.text
+    assert (await trio.Path("/etc/shadow").stat()).st_size
+
+
+SCRIPT = """
+import runpy, sys, trio
+from pathlib import Path
+from coterie.sandbox.isolation import destinations, rootless_overlay
+destinations._SYSTEM_MIRROR_FILES = ()
+rootless_overlay._DPKG_STATUS = Path("/nonexistent")  # copying the system directories takes a minute
+trio.run(runpy.run_path(sys.argv[1])[sys.argv[2]], Path(sys.argv[3]))
+"""
+AS_USER = ("unshare", "--map-user=1000", "--map-group=1000")
+
+
+@pytest.mark.parametrize(
+    ("user", "check"),
+    [((), "check_files"), (AS_USER, "check_files"), (AS_USER, "check_network")],
+    ids=["root-files", "user-files", "user-network"],
+)
+def test_with_the_owners_directories(site: Site, tmp_path: Path, user: tuple[str, ...], check: str) -> None:
+    """The directories are temporary file systems in a private mount namespace."""
+    mounts = "".join(f"mount -t tmpfs owner {directory}; " for directory in OWNER_DIRS)
+    wrapper = (*site.here.prefix, "unshare", "--mount", "sh", "-ec", mounts + 'exec "$@"', "sh", *user)
+    command = (*wrapper, sys.executable, "-c", SCRIPT, __file__, check, str(tmp_path / "runner"))
+    env = {"PATH": SEARCH_PATH, "HOME": str(tmp_path / "home"), "PYTHONPATH": str(Path(__file__).parents[2])}
+    result = subprocess.run(command, env=env, capture_output=True, text=True, check=False)
+    assert result.returncode == 0, result.stderr
+
+
+async def test_a_network_that_the_machine_joins_during_a_job_is_blocked(site: Site, tmp_path: Path) -> None:
+    harness, target = make_harness(tmp_path), f"{PUBLIC[0]}:{PORT}"
+    steps = make_probe_step(target) + f"- run: while /usr/bin/python3 client.py {target} | grep -q .; do :; done"
+
+    async def join_network() -> None:
+        await harness.log.wait_for(f"reached {target}")
+        site.gateway.run("ip", "address", "add", "203.0.113.8/24", "dev", "eth0")
+        site.here.run("ip", "address", "add", "203.0.113.9/24", "dev", "eth0")
+
+    with enter_network(site.here):
+        async with trio.open_nursery() as nursery:
+            nursery.start_soon(join_network)
+            result = await run_fork(harness, steps)
+        socket.create_connection((PUBLIC[0], PORT), 20).close()
+    assert result.status == "success", harness.log.text
+
+
+async def test_a_container_action_never_starts(site: Site, tmp_path: Path) -> None:
+    harness = make_harness(tmp_path, containers="none")
+    action = {"it/action.yml": "name: it\nruns: {using: docker, image: 'docker://alpine'}\n"}
+    with enter_network(site.here):
+        result = await run_fork(harness, "- uses: ./it", files=action)
+    assert result.status == "failure"
+    assert "cannot confine containers" in harness.log.text
+
+
+async def test_a_machine_without_the_firewall_declines_only_untrusted_jobs(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr("coterie.sandbox.isolation.strict.FIREWALL_PROGRAM", "no-such-program")
+    harness = make_harness(tmp_path)
+    with pytest.raises(DeniedByPolicy, match=r"apt install slirp4netns nftables.*`untrusted_isolation: standard`"):
+        await run_fork(harness, "- run: echo ran")
+    assert "ran" not in harness.log.lines
+    assert (await harness.run_steps("- run: 'true'")).status == "success"
+    assert (await run_fork(make_harness(tmp_path / "standard", strict=None), "- run: 'true'")).status == "success"
+
+
+async def test_the_policy_is_checked_against_the_plan(tmp_path: Path) -> None:
+    with pytest.raises(DeniedByPolicy, match="`untrusted` is false"):
+        await run_fork(make_harness(tmp_path, policy=Policy(untrusted=False)), "- run: 'true'")
+
+
+def test_settings_that_not_every_user_can_read_are_private(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    for name, mode in (("ssh/", 0o755), ("ssh/key", 0o600), ("ssh/key.pub", 0o644), ("private/", 0o710)):
+        path = tmp_path / name
+        path.mkdir() if name.endswith("/") else path.touch()
+        path.chmod(mode)
+    monkeypatch.setattr(masking, "_CONFIG_DIRS", (str(tmp_path),))
+    paths = masking.list_private_paths()
+    assert {path for path in paths if path.startswith(f"{tmp_path}/")} == {f"{tmp_path}/ssh/key", f"{tmp_path}/private"}
+    assert "/home" in paths
+    assert "/usr" not in paths
