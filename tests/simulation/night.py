@@ -1,6 +1,6 @@
 """Simulates many seeds on all CPUs, and reports each failure with a command to reproduce it.
 
-Each seed determines three scenarios: a swarm with all kinds of faults, protected deployments, and lost machines.
+Each seed determines a swarm with all kinds of faults, protected deployments, lost machines and commit statuses.
 
 python tests/simulation/night.py --seeds 10000 [--first N] [--processes N]
 python tests/simulation/night.py --seed N [--peers 20]
@@ -28,6 +28,7 @@ from simulation.checkers import CheckFailed
 from simulation.deployments import simulate_deployments
 from simulation.machine_loss import simulate_machine_loss
 from simulation.scenario import Outcome, simulate_seed
+from simulation.statuses import simulate_statuses
 from simulation.swarm import innermost
 
 NIGHTLY_SEEDS: Final = 10_000
@@ -58,6 +59,7 @@ def simulate_scenarios(seed: int, peers: int) -> Outcome:
     """Simulate all scenarios of a seed, and return the outcome of its swarm."""
     simulate_machine_loss(seed)
     simulate_deployments(seed)
+    simulate_statuses(seed)
     return simulate_seed(seed, peers)
 
 

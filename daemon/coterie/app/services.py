@@ -43,7 +43,7 @@ from coterie.forge.app_key import AppKey, read_app_key
 from coterie.forge.relay.handshake import RELAY_SERVICE
 from coterie.forge.relay.issuer import RelayTokenIssuer
 from coterie.forge.relay.server import RelayServer
-from coterie.forge.reporting.reporter import CommitReportingService, ReportingSettings
+from coterie.forge.reporting.service import CommitReportingService, ReportingSettings
 from coterie.forge.repositories.commit_workflows import RunStarter
 from coterie.forge.runners.runner_queues import RunnerQueues
 from coterie.forge.status import ForgeStatus

@@ -3,7 +3,7 @@
 from dataclasses import dataclass, replace
 
 from coterie.cluster.triggers.polling_views import DiscoveryView
-from coterie.forge.reporting.reporter import CommitReportingService
+from coterie.forge.reporting.service import CommitReportingService
 from coterie.forge.runners.runner_queues import RunnerQueues
 from coterie.forge.sync.service import RepositoryService
 

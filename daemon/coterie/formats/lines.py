@@ -2,6 +2,7 @@
 
 import codecs
 import io
+import re
 from collections.abc import Iterator
 from typing import Final, Protocol
 
@@ -110,3 +111,8 @@ TERMINAL_CONTROLS: Final = (
 """Escape sequences, control strings (up to the end of the line) and control characters. Source: ECMA-48."""
 BIDI_CONTROLS: Final = r"[\u202a-\u202e\u2066-\u2069]"
 """Bidirectional control characters, which reorder the rest of a line. Source: Unicode Standard Annex 9."""
+
+
+def strip_control_characters(text: str) -> str:
+    """Remove terminal escape sequences and bidirectional controls, and replace unpaired surrogates."""
+    return re.sub(f"{TERMINAL_CONTROLS}|{BIDI_CONTROLS}", "", text).encode("utf-8", "replace").decode()

@@ -1,17 +1,18 @@
 from contextlib import asynccontextmanager
 from dataclasses import replace
 
+import pytest
 import trio
 import trio.testing
 
-from coterie.cluster.singleton_tasks import STEP_DOWN_S
-from coterie.forge.reporting.reporter import (
-    RECENT_MS,
-    RETRY_S,
-    CommitReporter,
-    CommitReportingService,
-    ReportingSettings,
-)
+from coterie.forge.hosts import parse_owner
+from coterie.forge.reporting.commit_runs import find_commit
+from coterie.forge.reporting.duties import OwnerDuty
+from coterie.forge.reporting.reconciler import RETRY_S_MAX
+from coterie.forge.reporting.reporter import RECENT_MS, TICK_S, CommitReporter
+from coterie.forge.reporting.reports import select_updates
+from coterie.forge.reporting.service import CommitReportingService, ReportingSettings
+from coterie.forge.reporting.wanted import compute_wanted
 from coterie.forge.responses import ApiError, ApiResponse, RateLimited
 from coterie_protocols.clock.ops import Rerun, RunFacts, TriggerKey
 from coterie_protocols.errors import UserError
@@ -45,24 +46,15 @@ class FakeSender:
 
 
 @asynccontextmanager
-async def run_reporter(harness, sender, later_ms=0, singletons=None):
+async def run_reporter(harness, sender, later_ms=0, owner="acme"):
     async def sender_for(commit):
         await trio.lowlevel.checkpoint()
         return sender
 
-    runs = harness.peer_harness.replica.runs
-    wall_ms = lambda: max(run.submission.header.time_ms for run in runs.all) + later_ms  # noqa: E731
-    reporter = CommitReporter(
-        runs,
-        harness.peer_harness.replica.coterie.repositories,
-        harness.service,
-        harness.peer_harness.peer.changes.watch,
-        singletons or LocalSingletonTasks(),
-        "report",
-        sender_for,
-        dict,
-        wall_ms=wall_ms,
-    )
+    member = harness.peer_harness
+    member.wall_ms = max(run.submission.header.time_ms for run in member.replica.runs.all) + later_ms
+    duty = OwnerDuty(member.peer, parse_owner(owner, {}))
+    reporter = CommitReporter(member.peer, harness.service, duty, LocalSingletonTasks(), sender_for)
     async with trio.open_nursery() as nursery:
         nursery.start_soon(reporter.run)
         yield reporter
@@ -86,29 +78,77 @@ async def test_the_run_of_a_pushed_commit_is_reported_once(tmp_path, autojump_cl
     assert sender.reports == [("github.com", "acme/app", SHA, {"coterie: ci.yml / t": "success"})]
 
 
-async def test_a_failed_report_is_retried(tmp_path, autojump_clock):
+async def test_a_rate_limit_delays_the_retry(tmp_path, autojump_clock):
     history, run = make_pushed_run(tmp_path)
-    sender = FakeSender(ApiError("is down"), RateLimited("too many requests", 1000.0))
+    sender = FakeSender(RateLimited("too many requests", 1000.0))
     async with run_reporter(ServiceHarness(tmp_path, history), sender) as reporter:
-        await trio.sleep(RETRY_S / 2)
-        assert reporter.problems == {run: "is down"}
-        await trio.sleep(RETRY_S)
-        assert reporter.problems == {run: "too many requests"}
         await trio.sleep(900)
-        assert not sender.reports
+        assert (reporter.problems, sender.reports) == ({run: "too many requests"}, [])
         await trio.sleep(200)
-    assert len(sender.reports) == 1
-    assert reporter.problems == {}
+    assert (reporter.problems, len(sender.reports)) == ({}, 1)
 
 
-async def test_a_malformed_token_affects_only_the_report(tmp_path, autojump_clock):
+@pytest.mark.parametrize(
+    "error", [UserError("the token is invalid"), ApiError("absent", response=ApiResponse(404, ""))]
+)
+async def test_a_long_outage_does_not_delay_the_retry(tmp_path, autojump_clock, error):
     history, run = make_pushed_run(tmp_path)
-    sender = FakeSender(UserError("GH_TOKEN is not a valid token", "copy the token again"))
+    sender = FakeSender(*[error] * 100)
     async with run_reporter(ServiceHarness(tmp_path, history), sender) as reporter:
-        await trio.sleep(RETRY_S / 2)
-        assert reporter.problems == {run: "GH_TOKEN is not a valid token"}
-        await trio.sleep(RETRY_S)
+        await trio.sleep(1000)
+        assert reporter.problems == {run: error.message}
+        sender.errors.clear()
+        await trio.sleep(RETRY_S_MAX + TICK_S)
     assert len(sender.reports) == 1
+
+
+async def test_an_invalid_status_is_retried_rarely(tmp_path, autojump_clock):
+    history, _ = make_pushed_run(tmp_path)
+    sender = FakeSender(*[ApiError("no such commit", response=ApiResponse(422, ""))] * 10)
+    async with run_reporter(ServiceHarness(tmp_path, history), sender):
+        await trio.sleep(600)
+    assert len(sender.errors) == 5
+
+
+async def test_a_pause_between_reading_and_writing_starts_the_comparison_again(tmp_path, autojump_clock):
+    history, _ = make_pushed_run(tmp_path)
+    harness, permissions = ServiceHarness(tmp_path, history), []
+
+    class PausingSender:
+        async def send(self, report):
+            if not permissions:
+                autojump_clock.jump(60)
+            permissions.append(report.may_write(report.reports[0], None))
+
+    async with harness.peer_harness.start(), run_reporter(harness, PausingSender()):
+        await trio.sleep(120)
+    assert permissions == [False, True]
+
+
+async def test_other_owners_are_not_reported_to(tmp_path, autojump_clock):
+    history, _ = make_pushed_run(tmp_path)
+    sender = FakeSender()
+    async with run_reporter(ServiceHarness(tmp_path, history), sender, owner="bee"):
+        await trio.sleep(60)
+    assert sender.reports == []
+
+
+@pytest.mark.parametrize("has_valid_run", [True, False])
+async def test_an_invalidated_run_only_ends_its_own_pending_statuses(tmp_path, autojump_clock, has_valid_run):
+    history = make_pushed_run(tmp_path)[0] if has_valid_run else EventBuilder()
+    key = replace(PUSHED["trigger_key"], key=f"push/refs/heads/main/{SHA}/another")
+    duplicate = run_of(history.write(1, replace(submit(), trigger_key=key, facts=PUSHED["facts"])))
+    harness = ServiceHarness(tmp_path, history, slots=0)
+    replica = harness.peer_harness.replica
+    replica.runs.get(duplicate).invalidation = "a duplicate"
+    commit = find_commit(replica.runs.get(duplicate), replica.runs, replica.coterie.repositories)
+    reports = compute_wanted(commit, replica, harness.service).reports
+
+    def get_updates(state):
+        return [report.state for report in select_updates(reports, {"coterie: ci.yml / t": state}, commit)]
+
+    expected = [["success"], ["success"]] if has_valid_run else [["error"], []]
+    assert [get_updates("pending"), get_updates("success")] == expected
 
 
 async def test_an_unusable_proxy_stops_reporting_but_not_the_daemon(tmp_path, monkeypatch):
@@ -126,11 +166,11 @@ async def test_an_unusable_proxy_stops_reporting_but_not_the_daemon(tmp_path, mo
     assert run_reporter.problems() == {}
 
 
-async def test_members_with_different_owners_report_concurrently(tmp_path, monkeypatch):
+async def test_members_with_different_owners_report_concurrently(tmp_path, monkeypatch, autojump_clock):
     monkeypatch.setenv("GH_TOKEN", "two words")  # Causes an error before anything is sent.
-    monkeypatch.setattr("coterie.forge.reporting.reporter.RECENT_MS", float("inf"))
     history, run = make_pushed_run(tmp_path)
     harness, singletons = ServiceHarness(tmp_path, history), LocalSingletonTasks()
+    harness.peer_harness.wall_ms = 1_000
     others, ours = (
         CommitReportingService(
             ReportingSettings((owner,), None), harness.peer_harness.peer, harness.service, singletons, find_no_access
@@ -141,23 +181,9 @@ async def test_members_with_different_owners_report_concurrently(tmp_path, monke
         nursery.start_soon(others.run)
         await trio.testing.wait_all_tasks_blocked()
         nursery.start_soon(ours.run)
-        await trio.testing.wait_all_tasks_blocked()
+        await trio.sleep(1.5 * TICK_S)
         assert (list(others.problems()), list(ours.problems())) == ([], [run])
         nursery.cancel_scope.cancel()
-
-
-async def test_a_member_with_a_rejected_token_steps_down(tmp_path, autojump_clock):
-    history, run = make_pushed_run(tmp_path)
-    harness, singletons = ServiceHarness(tmp_path, history), LocalSingletonTasks()
-    rejected_sender, sender = FakeSender(*[ApiError("no token", response=ApiResponse(401, ""))] * 100), FakeSender()
-    async with run_reporter(harness, rejected_sender, singletons=singletons) as first:
-        await trio.testing.wait_all_tasks_blocked()
-        async with run_reporter(harness, sender, singletons=singletons):
-            await trio.sleep(STEP_DOWN_S)
-            assert len(sender.reports) == 1
-            assert first.problems == {run: "no token"}
-            await trio.sleep(STEP_DOWN_S)
-            assert first.problems == {}, "the other member has taken over"
 
 
 async def test_runs_without_a_push_trigger_are_not_reported(tmp_path, autojump_clock):

@@ -143,3 +143,11 @@ def test_a_provisional_result_is_labelled(finality, is_labelled):
     run = replace(RUN, finality=finality)
     [report] = build_reports(run, COMMIT, {})
     assert report.description.startswith("(provisional) success") == is_labelled
+
+
+def test_escape_sequences_do_not_reach_the_forge():
+    job = replace(JOB, id="\x1b[1mtest", status="failure", reason="step \x1b]0;title\x07\x1b[31mred\u202e\x00 failed")
+    run = replace(RUN, jobs=(job,))
+    (report,) = build_reports(run, COMMIT, {})
+    assert (report.context, ": step red failed;" in report.description) == ("coterie: ci.yml / test", True)
+    assert "| `test` | failure | `step red failed` |" in format_summary(run, (), COMMIT, GITHUB)

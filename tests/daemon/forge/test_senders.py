@@ -167,6 +167,20 @@ async def test_a_missing_app_installation_is_reported(github, repo, app, autojum
             await send(context, make_report())
 
 
-async def test_other_owners_are_not_reported_to(github, autojump_clock):
-    async with open_accounts(github) as (context, owner):
-        assert await context.get_sender(owner, Commit("github.com", "stranger/app", SHA, "x")) is None
+@pytest.mark.parametrize("as_app", [False, True])
+async def test_a_write_needs_permission(github, repo, app, autojump_clock, as_app):
+    asked = []
+    async with open_accounts(github, app if as_app else None) as context:
+        await send(context, make_report())
+        await send(context, replace(make_report(FAILED), may_write=lambda _, shown: asked.append(shown.state)))
+    assert (asked, len(repo.checks if as_app else repo.statuses), repo.comments) == (["success"], 1, [])
+
+
+async def test_a_duplicate_leaves_no_cancelled_status_for_a_job_that_the_valid_run_lacks(github, repo, autojump_clock):
+    async with open_accounts(github) as context:
+        await send(context, make_report(replace(JOB, id="test", status="cancelled")))
+        await send(context, replace(make_report(), has_duplicate=True))
+    assert {status["context"]: status["state"] for status in repo.statuses} == {
+        "coterie: ci.yml / test": "success",
+        "coterie: ci.yml / test (3.12)": "success",
+    }

@@ -28,14 +28,8 @@ class ReportingAccounts:
     _hosts: dict[str, Host] = field(default_factory=dict[str, Host])
     _apis: BoundedCache[tuple[str, str], GitHubApi] = field(default_factory=lambda: BoundedCache(TOKENS_MAX, lru=False))
 
-    async def get_sender(self, owner: Owner, commit: Commit) -> ReportSender | None:
-        """Return the sender for a commit, or None if `owner` does not own the commit's repository.
-
-        Raise UserError on failure.
-        """
-        name = commit.repository.partition("/")[0].lower()
-        if (commit.host, name) != (owner.host.name, owner.name.lower()):
-            return None
+    async def get_sender(self, owner: Owner, commit: Commit) -> ReportSender:
+        """Return the sender for a commit in one of an owner's repositories. Raise UserError on failure."""
         return await self.get_host_sender(await self._detect_host(owner.host), commit)
 
     async def get_host_sender(self, host: Host, commit: Commit, token: Token | None = None) -> ReportSender:

@@ -55,13 +55,16 @@ def find_commit(run: Run, runs: RunQueries, repositories: RepositoryQueries) -> 
 
 
 def list_commit_runs(commit: Commit, runs: RunQueries, repositories: RepositoryQueries) -> list[Run]:
-    """Return the runs of a workflow for a commit, oldest first. A rerun replaces the run that it repeats."""
+    """Return the runs of a workflow for a commit, oldest first, including invalidated ones.
+
+    A rerun replaces the run that it repeats.
+    """
     latest: dict[str, tuple[tuple[int, str], tuple[int, int, str], Run]] = {}
     for run in runs.all:
         original = runs.get_original(run) if run.origin and run.origin.rerun else run
         if not run.origin or not original.origin or not (trigger_key := original.origin.trigger_key):
             continue
-        if commit.sha not in trigger_key.key or run.invalidation:
+        if commit.sha not in trigger_key.key:
             continue
         other = find_commit(run, runs, repositories)
         if other is None or (other.host, other.repository, other.sha, other.file) != (

@@ -1,47 +1,45 @@
-"""Reporting of run progress. One member reports for the whole coterie and retries until the forge accepts."""
+"""Keeps a forge's statuses equal to the clock: compares the two, and writes the difference.
 
-import os
-from collections.abc import Awaitable, Callable, Mapping, Sequence
-from contextlib import AbstractContextManager
+Forges have no conditional write, so a member that pauses before a write can always overwrite a newer status. The
+reporter therefore reads the statuses back whenever another member may have written.
+"""
+
+from collections.abc import Awaitable, Callable, Iterable, Mapping, Sequence
 from dataclasses import dataclass, field
 from functools import partial
 from math import inf
-from typing import Final, Protocol
+from typing import Final
 
 import structlog
 import trio
 
-from coterie.cluster.singleton_tasks import REJECTIONS_MAX, STEP_DOWN_S, SingletonTasks
-from coterie.cluster.views import JobStepsView, RunView
-from coterie.forge.api import GitHubApi, http_client
-from coterie.forge.app_key import AppKey
-from coterie.forge.hosts import Owner, parse_owner
-from coterie.forge.reporting.accounts import ReportingAccounts
-from coterie.forge.reporting.commit_runs import Commit, find_commit, list_commit_runs
-from coterie.forge.reporting.problems import publish_report_problems
-from coterie.forge.reporting.reports import build_reports, merge_reports
-from coterie.forge.reporting.senders import CommitReport, ReportSender
-from coterie.forge.repositories.access import RepositoryAccess
-from coterie.forge.responses import RateLimited, is_access_error
+from coterie.cluster.singleton_tasks import SingletonTasks
+from coterie.cluster.views import JobStepsView
+from coterie.forge.api import GitHubApi
+from coterie.forge.reporting.catch_up import CatchUpTracker
+from coterie.forge.reporting.commit_runs import Commit, find_commit
+from coterie.forge.reporting.duties import FAILING, REPORTED_UNTIL, Duty, Election
+from coterie.forge.reporting.reconciler import Reconciler, TrackedCommit
+from coterie.forge.reporting.reports import JobReport
+from coterie.forge.reporting.senders import CommitReport, ReportSender, ShownStatus
+from coterie.forge.reporting.wanted import RunViews, WantedStatuses, compute_wanted, get_ended_ms
+from coterie.forge.responses import ApiError, RateLimited
 from coterie.peer.peer import Peer
-from coterie.system.changes import Watcher
-from coterie.system.wall_clock import unix_ms
-from coterie_protocols.backoff import compute_backoff
+from coterie.system.changes import ChangeNotifier, Watcher
 from coterie_protocols.clock.ops import RunId
 from coterie_protocols.errors import UserError
-from coterie_protocols.replica.queries.repositories import RepositoryQueries
-from coterie_protocols.replica.queries.runs import RunQueries
 from coterie_protocols.scheduling.run import Run
 
-DEBOUNCE_S: Final = 2.0
-"""The delay between two reports on a run, which coalesces bursts of changes."""
-RETRY_S: Final = 30.0
-"""The delay before the first retry of a failed report. It doubles with each further retry."""
-RETRY_S_MAX: Final = 3600.0
+TICK_S: Final = 2.0
+"""The interval at which the reporter looks at the clock and the election. It coalesces bursts of changes."""
+STALL_S: Final = 10.0
+"""How long an attempt may make no progress before this member counts as failing. The attempt itself continues."""
+TASK_WAIT_S: Final = 20.0
+"""How long an elected member waits for a singleton task that nobody holds. It may lack the role to acquire it."""
 RECENT_MS: Final = 24 * 3600 * 1000
-"""How long after its end a run is reported. Retries also stop then."""
-REPOSITORY_CHECK_S: Final = 2.0
-"""The interval at which the service looks for added and removed repositories."""
+"""How long a run is reconciled after its end. The runs of an added repository remain until the forge shows them."""
+EXPIRY_INTERVAL_MS: Final = 3600 * 1000
+INVALID_REQUEST: Final = (400, 422)
 
 CommentUpdater = Callable[[GitHubApi, Run], Awaitable[None]]
 """Updates the comment on the pull request that a run belongs to, if any. May raise UserError."""
@@ -49,232 +47,251 @@ CommentUpdater = Callable[[GitHubApi, Run], Awaitable[None]]
 log = structlog.get_logger(__name__)
 
 
-class RunViews(Protocol):
-    """The part of `DaemonService` that provides views of runs."""
-
-    def run(self, prefix: str) -> RunView:
-        """Return the view of a run."""
-        ...
-
-    async def fetch_steps(self, prefix: str, summaries: bool) -> tuple[JobStepsView, ...]:
-        """Return the steps of the run's finished jobs."""
-        ...
-
-
 @dataclass(slots=True)
-class PendingReport:
-    """A report that is due at time `at`. `failures` counts consecutive failed attempts."""
+class Attempt:
+    """One comparison of a commit with the forge, and the writes that follow from it."""
 
-    at: float
-    failures: int = 0
+    commit: Commit
+    tracked: TrackedCommit
+    wanted: WantedStatuses
+    resumed_at: float
+    started_at: float
+    progress_at: float
+    written: set[tuple[str, str]] = field(default_factory=set[tuple[str, str]])
+    is_stalled: bool = False
+    is_deferred: bool = False
+    is_outdated: bool = False
 
 
 @dataclass(slots=True)
 class CommitReporter:
-    """The reporter for the runs of pushes and pull requests.
+    """This member's reporter for one duty. `get_sender` returns None if this member has no credentials for it."""
 
-    `get_sender` returns None for repositories that are not reported to. `duty` is the name of the singleton task that
-    ensures only one member reports.
-    """
-
-    queries: RunQueries
-    repositories: RepositoryQueries
-    runs: RunViews
-    watch: Callable[[], AbstractContextManager[Watcher[RunId | None]]]
-    duties: SingletonTasks
-    duty: str
+    peer: Peer
+    views: RunViews
+    duty: Duty
+    singleton_tasks: SingletonTasks
     get_sender: Callable[[Commit], Awaitable[ReportSender | None]]
-    names: Callable[[], dict[str, str]]
     get_run_url: Callable[[str], str] = lambda _: ""
-    wall_ms: Callable[[], int] = unix_ms
     update_comment: CommentUpdater | None = None
-    problems: dict[RunId, str] = field(default_factory=dict[RunId, str])
-    """The last error of each run whose report is waiting for a retry."""
-    _due: dict[RunId, PendingReport] = field(default_factory=dict[RunId, PendingReport])
-    _access_errors: int = 0
+    is_active: bool = False
+    _reconciler: Reconciler = field(default_factory=Reconciler)
+    _catch_up: CatchUpTracker = field(default_factory=CatchUpTracker)
+    _election: Election = field(default_factory=Election)
+    _ticks: ChangeNotifier[None] = field(default_factory=ChangeNotifier[None])
+    _attempt: Attempt | None = None
+    _is_failing: bool = False
+    _holds_task: bool = False
+    _task_free_since: float = inf
+    _late_write_ms: int = 0
+    _resumed_at: float = -inf
+    _scanned: tuple[object, object] = (None, None)
+
+    @property
+    def problems(self) -> Mapping[RunId, str]:
+        """The last error of each run whose statuses are waiting for a retry by this member."""
+        return self._reconciler.problems if self.is_active else {}
 
     async def run(self) -> None:
-        """Report whenever this machine holds the singleton task, until cancelled."""
+        """Take part in the election, and report whenever it is this member's turn, until cancelled."""
+        with self.peer.changes.watch() as changes, self._ticks.watch() as work, self._ticks.watch() as turns:
+            async with trio.open_nursery() as nursery:
+                nursery.start_soon(self._reconcile_forever, work)
+                nursery.start_soon(self._hold_task_forever, turns)
+                while True:
+                    self._tick(changes.take(len(changes.pending)))
+                    self._ticks.notify()
+                    await self._publish()
+                    await trio.sleep(TICK_S)
+
+    # -- whose turn it is -------------------------------------------------------------------------------------------
+
+    def _tick(self, changed: Iterable[RunId | None]) -> None:
+        now, previous, was_active = self.peer.now(), self._election, self.is_active
+        self._catch_up.update(self.peer.replica, now)
+        if self._attempt is not None and now.monotonic - self._attempt.progress_at > STALL_S:
+            self._attempt.is_stalled = self._is_failing = True
+        election = self._election = self.duty.elect(is_failing=self._is_failing)
+        is_taken = election.other_holder is not None or not election.needs_task
+        self._task_free_since = inf if is_taken else min(self._task_free_since, now.monotonic)
+        self.is_active = self._is_my_turn(now.monotonic)
+        has_paused, self._resumed_at = self._resumed_at != self._catch_up.resumed_at, self._catch_up.resumed_at
+        if not self.is_active:
+            return
+        self._track_runs(changed, is_takeover=not was_active)
+        if not was_active or (has_paused and election.is_shared):
+            self._reconciler.take_over(now.monotonic, is_shared=election.is_shared)
+        elif election.rivals.items() - previous.rivals.items():
+            self._reconciler.read_back(now.monotonic)
+        if previous.rivals.keys() - election.rivals.keys():
+            self._reconciler.contest_unfinished()
+        if self._is_current:
+            self._reconciler.resume_deferred(now.monotonic)
+
+    def _is_my_turn(self, now: float) -> bool:
+        election = self._election
+        if election.is_vacant:
+            return election.other_holder is None
+        has_task = self._holds_task or now - self._task_free_since >= TASK_WAIT_S
+        return election.is_elected and (has_task or not election.needs_task)
+
+    @property
+    def _is_current(self) -> bool:
+        """Whether no status on the forge can come from a clock that is ahead of this member's."""
+        return self._catch_up.is_caught_up or (self._catch_up.has_waited and not self._election.is_shared)
+
+    async def _hold_task_forever(self, ticks: Watcher[None]) -> None:
+        async def wait_until(is_wanted: bool) -> None:
+            while (self._election.is_elected and self._election.needs_task) != is_wanted:
+                await ticks.wait()
+
         while True:
-            async with self.duties.hold(self.duty):
-                with self.watch() as changes:
-                    self._due = {run.id: PendingReport(-inf) for run in self.queries.all}
-                    await self._report_until_denied(changes)
-            if self._access_errors:
-                await trio.sleep(STEP_DOWN_S)
-            self._access_errors = 0
-            self.problems.clear()  # the next holder of the task reports its own errors
+            await wait_until(True)
+            async with trio.open_nursery() as nursery:
+                nursery.start_soon(self._hold_task)
+                await wait_until(False)
+                nursery.cancel_scope.cancel()
 
-    async def _report_until_denied(self, changes: Watcher[RunId | None]) -> None:
-        while self._access_errors < REJECTIONS_MAX:
-            now = trio.current_time()
-            for run in [run for run, due in self._due.items() if due.at <= now]:
-                await self._report(run)
-            with trio.move_on_at(min((due.at for due in self._due.values()), default=inf)):
-                await changes.wait()
-            for changed in changes.take(len(changes.pending)):
-                if changed is not None:
-                    self._due.setdefault(changed, PendingReport(trio.current_time() + DEBOUNCE_S))
+    async def _hold_task(self) -> None:
+        while True:
+            async with self.singleton_tasks.hold(self.duty.name):
+                self._holds_task = True
+                try:
+                    await trio.sleep_forever()
+                finally:
+                    self._holds_task = False
 
-    async def _report(self, id_: RunId) -> None:
-        due = self._due.pop(id_)
-        run = self.queries.get(id_)
-        self.problems.pop(id_, None)
-        if run is None or run.origin is None:
-            return
-        # A run that ends long after its submission, as after an approval, must not stay pending.
-        ended_ms = self.queries.get_ended_ms(run) or run.origin.submitted_ms
-        if self.queries.has_ended(run) and self.wall_ms() - ended_ms > RECENT_MS:
-            return
-        commit = find_commit(run, self.queries, self.repositories)
-        if commit is None:
-            return
+    async def _publish(self) -> None:
+        """Share this member's state. Any change of its note makes the reporter read the statuses back."""
+        words = (
+            FAILING if self._is_failing else "",
+            f"late-write {self._late_write_ms}" if self._late_write_ms else "",
+        )
+        notes: dict[str, str] = {self.peer.replica.me: " ".join(filter(None, words))}
+        if self.is_active and self._is_current and self._reconciler.is_settled:
+            until_ms, is_recorded = self.peer.now().wall_ms - RECENT_MS, bool(self.duty.read_note(REPORTED_UNTIL))
+            expired_ms = until_ms - EXPIRY_INTERVAL_MS if is_recorded else inf
+            if any(tracked.ended_ms <= expired_ms for tracked in self._reconciler.commits.values()):
+                notes[REPORTED_UNTIL] = str(until_ms)
         try:
-            if sender := await self.get_sender(commit):
-                await sender.send(self._build_report(commit))
-                if self.update_comment is not None:
-                    await self.update_comment(sender.api, run)
-                self._access_errors = 0
-        except UserError as error:
-            wait = (
-                error.wait_s if isinstance(error, RateLimited) else compute_backoff(due.failures, RETRY_S, RETRY_S_MAX)
-            )
-            self._due[id_] = PendingReport(trio.current_time() + wait, due.failures + 1)
-            self.problems[id_] = error.message
-            self._access_errors += is_access_error(error)
-            log.warning("cannot report run", run=id_, reason=error.message, retry_s=round(wait))
+            await self.duty.write_notes(notes)
+        except UserError as error:  # the next tick tries again
+            log.warning("cannot publish the reporter's state", duty=self.duty.name, reason=error.message)
 
-    def _build_report(self, commit: Commit) -> CommitReport:
-        """Combine all runs of a workflow for a commit, so that the order of reporting does not matter."""
-        names, steps = self.names(), dict[str, Sequence[JobStepsView]]()
+    # -- which commits count ----------------------------------------------------------------------------------------
+
+    def _track_runs(self, changed: Iterable[RunId | None], *, is_takeover: bool) -> None:
+        replica, since_ms = self.peer.replica, self._get_since_ms()
+        # These can change the wanted statuses without a change to any run.
+        inputs = self._election.record, bool(replica.finality.missing_voters), since_ms // EXPIRY_INTERVAL_MS
+        if is_takeover or self._scanned[0] is not replica.runs.epoch or self._scanned[1] != inputs:
+            self._scanned = replica.runs.epoch, inputs
+            self._reconciler.retain(self._track(replica.runs.all, since_ms, is_urgent=False))
+        self._track(filter(None, map(replica.runs.get, filter(None, changed))), since_ms, is_urgent=True)
+
+    def _track(self, runs: Iterable[Run], since_ms: int, *, is_urgent: bool) -> set[Commit]:
+        replica, commits = self.peer.replica, set[Commit]()
+        for run in runs:
+            if run.origin is None or get_ended_ms(run, replica.runs) < since_ms:
+                continue
+            commit = find_commit(run, replica.runs, replica.coterie.repositories)
+            if commit is not None and self.duty.covers(commit):
+                self._reconciler.track(commit, run.id, is_urgent=is_urgent)
+                commits.add(commit)
+        return commits
+
+    def _get_since_ms(self) -> int:
+        """Return the Unix time before which ended runs are left alone."""
+        recent_ms, recorded = self.peer.now().wall_ms - RECENT_MS, self.duty.read_note(REPORTED_UNTIL)
+        return min(recent_ms, int(recorded)) if recorded.isdecimal() else recent_ms
+
+    # -- comparing and writing --------------------------------------------------------------------------------------
+
+    async def _reconcile_forever(self, ticks: Watcher[None]) -> None:
+        while True:
+            await ticks.wait()
+            while self.is_active and (commit := self._reconciler.find_due(trio.current_time())) is not None:
+                wanted, now = compute_wanted(commit, self.peer.replica, self.views), trio.current_time()
+                if self._reconciler.begin(commit, wanted.fingerprint, wanted.ended_ms, now):
+                    tracked = self._reconciler.commits[commit]
+                    self._attempt = Attempt(commit, tracked, wanted, self._catch_up.resumed_at, now, now)
+                    await self._reconcile(self._attempt)
+                    self._attempt = None
+                await trio.lowlevel.checkpoint()
+
+    async def _reconcile(self, attempt: Attempt) -> None:
+        commit, tracked = attempt.commit, attempt.tracked
+        try:
+            if (sender := await self.get_sender(commit)) is None:
+                self._is_failing = True
+                self._reconciler.record_failure(commit, "", trio.current_time())  # the poller reports a missing token
+                return
+            await sender.send(self._build_report(attempt))
+            if self.update_comment is not None and not (attempt.is_deferred or attempt.is_outdated):
+                for run in attempt.wanted.runs:
+                    await self.update_comment(sender.api, run)
+        except UserError as error:
+            self._record_error(attempt, error)
+        else:
+            self._record_success(attempt)
+        tracked.shown |= attempt.written
+        now = self.peer.now()
+        has_paused = self.peer.replica.get_resume_time(now) > attempt.resumed_at
+        if attempt.written and (attempt.is_stalled or has_paused or not self.is_active):
+            self._late_write_ms = now.wall_ms
+
+    def _record_success(self, attempt: Attempt) -> None:
+        tracked, wanted, now = attempt.tracked, attempt.wanted, trio.current_time()
+        self._is_failing = attempt.is_stalled
+        self._reconciler.record_success(attempt.commit, wanted.fingerprint, now, has_written=bool(attempt.written))
+        tracked.is_deferred = attempt.is_deferred
+        if attempt.is_outdated:
+            tracked.confirmed, tracked.is_stale = None, True
+        elif not attempt.is_deferred:
+            tracked.shown = {(report.context, report.description) for report in wanted.reports}
+
+    def _record_error(self, attempt: Attempt, error: UserError) -> None:
+        commit, now = attempt.commit, trio.current_time()
+        if error.message != attempt.tracked.problem:
+            log.warning("cannot report statuses", repository=commit.repository, commit=commit.sha, reason=error.message)
+        status = error.status if isinstance(error, ApiError) else 0
+        self._is_failing = status not in INVALID_REQUEST
+        if not self._is_failing:
+            self._reconciler.record_rejection(commit, error.message, now)
+            return
+        # Without a response, or with one from a proxy, the forge may still process the write.
+        attempt.tracked.is_contested |= bool(attempt.written) and not 400 <= status <= 500
+        wait_s = error.wait_s if isinstance(error, RateLimited) else 0.0
+        self._reconciler.record_failure(commit, error.message, now, wait_s)
+
+    def _build_report(self, attempt: Attempt) -> CommitReport:
+        steps = dict[str, Sequence[JobStepsView]]()
 
         async def fetch_steps(run: str) -> Sequence[JobStepsView]:
             if run not in steps:
-                steps[run] = await self.runs.fetch_steps(run, summaries=False)
+                steps[run] = await self.views.fetch_steps(run, summaries=False)
             return steps[run]
 
-        reports = merge_reports(
-            ((origin.event, origin.ref), report)
-            for run in list_commit_runs(commit, self.queries, self.repositories)
-            if (origin := self.queries.get_original(run).origin)
-            for report in build_reports(self.runs.run(run.id), commit, names)
+        wanted, may_write = attempt.wanted, partial(self._may_write, attempt)
+        return CommitReport(
+            attempt.commit, wanted.reports, fetch_steps, self.get_run_url, wanted.has_duplicate, may_write
         )
-        return CommitReport(commit, reports, fetch_steps, self.get_run_url)
 
-
-@dataclass(frozen=True, slots=True)
-class ReportingSettings:
-    """The reporting settings. `owners` are as written by the user. `app` is set to report as a GitHub App."""
-
-    owners: tuple[str, ...]
-    app: AppKey | None
-
-
-@dataclass(slots=True)
-class CommitReportingService:
-    """The daemon component that runs one reporter per configured owner and per added repository.
-
-    Each has a separate singleton task, because members may have access to different repositories.
-    """
-
-    settings: ReportingSettings
-    peer: Peer
-    runs: RunViews
-    duties: SingletonTasks
-    find_access: Callable[[str], Awaitable[RepositoryAccess | None]]
-    get_run_url: Callable[[str], str] = lambda _: ""
-    update_comment: CommentUpdater | None = None
-    _added: set[str] = field(default_factory=set[str])
-    _retry_at: dict[str, float] = field(default_factory=dict[str, float])
-    _reporters: dict[str, CommitReporter] = field(default_factory=dict[str, CommitReporter])
-
-    async def run(self) -> None:
-        """Report until cancelled. Log a warning and return if the configured proxy is unusable."""
-        if not self.settings.owners:  # creating an HTTP client is slow, and most daemons need none
-            while not await self._list_added():  # noqa: ASYNC110 - access changes without an event in the clock
-                await trio.sleep(REPOSITORY_CHECK_S)
-        try:
-            async with http_client() as http:
-                await self._run_reporters(ReportingAccounts(http, os.environ, self.settings.app))
-        except UserError as error:
-            log.warning("commit reporting is disabled", reason=error.message, hint=error.hint)
-
-    async def _run_reporters(self, accounts: ReportingAccounts) -> None:
-        owners = {
-            str(owner).lower(): owner for owner in (parse_owner(name, os.environ) for name in self.settings.owners)
-        }
-        scopes: dict[str, trio.CancelScope] = {}
-        async with trio.open_nursery() as nursery:
-            for name, owner in owners.items():
-                get_sender = partial(_get_owner_sender, accounts, owner)
-                nursery.start_soon(self._run_reporter, f"reports to {name}", get_sender, trio.CancelScope())
-            while True:
-                added = await self._list_added()
-                for id_ in scopes.keys() - added:
-                    scopes.pop(id_).cancel()
-                for id_ in added - scopes.keys():
-                    scopes[id_], get_sender = trio.CancelScope(), partial(self._get_added_sender, accounts, id_)
-                    nursery.start_soon(self._run_reporter, f"reports to repository {id_}", get_sender, scopes[id_])
-                await publish_report_problems(self.peer, self.problems())
-                await trio.sleep(REPOSITORY_CHECK_S)
-
-    async def _list_added(self) -> set[str]:
-        """Return the IDs of the added repositories on forges to which this member can report."""
-        recorded = {
-            repository.id
-            for repository in self.peer.replica.coterie.repositories
-            if repository.mode == "added" and repository.host_type not in ("git", "directory")
-        }
-        self._added &= recorded
-        self._retry_at = {id_: at for id_, at in self._retry_at.items() if at > trio.current_time()}
-        for id_ in recorded - self._added - self._retry_at.keys():  # checking the access may cost a request
-            try:
-                access = await self.find_access(id_)
-            except UserError as error:
-                log.warning("cannot report to repository", repository=id_, reason=error.message, retry_s=RETRY_S)
-                self._retry_at[id_] = trio.current_time() + RETRY_S
-                continue
-            if access is not None and (access.token or self.settings.app):
-                self._added.add(id_)
-            elif access is not None:
-                self._retry_at[id_] = trio.current_time() + RETRY_S
-        return set(self._added)
-
-    async def _get_added_sender(self, accounts: ReportingAccounts, id_: str, commit: Commit) -> ReportSender | None:
-        if commit.added_id != id_:
-            return None
-        access = await self.find_access(id_)
-        if access is None or access.host is None:
-            self._added.discard(id_)  # this ends the reporter, so that another member takes over
-            return None
-        if access.repository.full_name.lower() != commit.repository.lower():  # any poller can rewrite the record
-            raise UserError(f"this machine has not yet seen that the repository is now named {commit.repository}")
-        return await accounts.get_host_sender(access.host, commit, access.token)
-
-    async def _run_reporter(
-        self, duty: str, get_sender: Callable[[Commit], Awaitable[ReportSender | None]], scope: trio.CancelScope
-    ) -> None:
-        replica = self.peer.replica
-        reporter = self._reporters[duty] = CommitReporter(
-            replica.runs,
-            replica.coterie.repositories,
-            self.runs,
-            self.peer.changes.watch,
-            self.duties,
-            duty,
-            get_sender,
-            replica.members.get_names,
-            self.get_run_url,
-            update_comment=self.update_comment,
+    def _may_write(self, attempt: Attempt, report: JobReport, shown: ShownStatus | None) -> bool:
+        """Return whether a status may be written now over the one that the forge showed at the start of the attempt."""
+        replica, now = self.peer.replica, self.peer.now()
+        self._catch_up.update(replica, now)
+        attempt.progress_at = now.monotonic
+        attempt.is_outdated |= attempt.resumed_at < self._catch_up.resumed_at or (
+            now.monotonic - attempt.started_at > STALL_S
+            and compute_wanted(attempt.commit, replica, self.views).fingerprint != attempt.wanted.fingerprint
         )
-        with scope:
-            await reporter.run()
-        reporter.problems.clear()
-
-    def problems(self) -> Mapping[str, str]:
-        """Return the last error of each run whose report is waiting for a retry."""
-        return {str(run): reason for reporter in self._reporters.values() for run, reason in reporter.problems.items()}
-
-
-async def _get_owner_sender(accounts: ReportingAccounts, owner: Owner, commit: Commit) -> ReportSender | None:
-    return None if commit.added_id else await accounts.get_sender(owner, commit)
+        if attempt.is_outdated:
+            return False
+        is_finished = shown is not None and shown.state != "pending"
+        is_own = shown is not None and (report.context, shown.description) in attempt.tracked.shown
+        if is_finished and not is_own and not self._is_current:
+            attempt.is_deferred = True
+            return False
+        attempt.written.add((report.context, report.description))
+        return True

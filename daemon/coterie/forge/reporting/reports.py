@@ -11,6 +11,7 @@ from coterie.cluster.views import RUN_CHARS_SHOWN, JobStepsView, JobView, RunVie
 from coterie.forge.hosts import Host
 from coterie.forge.reporting.commit_runs import Commit
 from coterie.formats.humanize import format_duration, truncate_to_line
+from coterie.formats.lines import strip_control_characters
 from coterie_protocols.results import is_failed_job
 from coterie_protocols.scheduling.step_records import Annotation
 from coterie_protocols.workflow.task_specs import GATE_SUFFIX, format_placeholder_id
@@ -57,6 +58,9 @@ class JobReport:
     def severity(self) -> int:
         return -1 if self.status == "skipped" else _SEVERITIES.index(self.state)
 
+    def as_unannounced(self) -> "JobReport":
+        return replace(self, is_announced=False)
+
 
 def build_reports(run: RunView, commit: Commit, names: Mapping[str, str]) -> tuple[JobReport, ...]:
     """Return the commit statuses for a run. `names` maps peer IDs to member names."""
@@ -87,17 +91,21 @@ def merge_reports(reports: Iterable[tuple[Hashable, JobReport]]) -> tuple[JobRep
     return tuple(sorted(worst.values(), key=lambda report: -report.severity))
 
 
-def select_updates(reports: Sequence[JobReport], current: Mapping[str, str], commit: Commit) -> tuple[JobReport, ...]:
+def select_updates(
+    reports: Sequence[JobReport], current: Mapping[str, str], commit: Commit, has_duplicate: bool = False
+) -> tuple[JobReport, ...]:
     """Return the reports that the forge should show, given the state that it has for each context.
 
     A context that no job has any longer, such as that of a matrix before its expansion, follows the jobs that replaced
-    it. A failure of a run that has been pruned stays until a rerun or another result replaces it.
+    it. A failure of a run that has been pruned stays until a rerun or another result replaces it. With
+    `has_duplicate`, an invalidated run may have left cancelled statuses, which are treated like pending ones.
     """
+    open_states = ("pending", "error", "cancelled") if has_duplicate else ("pending",)
     has_rerun = any(report.run.rerun_of for report in reports)
     updates = [
         report
         for report in reports
-        if current.get(report.context) == "pending"
+        if current.get(report.context) in open_states
         or (
             report.is_announced
             and (report.status != "skipped" or has_rerun or current.get(report.context) != "failure")
@@ -105,7 +113,7 @@ def select_updates(reports: Sequence[JobReport], current: Mapping[str, str], com
     ]
     workflow = format_context(commit, "")
     for context in sorted(current.keys() - {report.context for report in reports}):
-        if reports and f"{context} / ".startswith(f"{workflow} / ") and (current[context] == "pending" or has_rerun):
+        if reports and f"{context} / ".startswith(f"{workflow} / ") and (current[context] in open_states or has_rerun):
             successors = [report for report in reports if report.context.startswith(f"{context} (")] or reports
             updates.append(replace(max(successors, key=lambda report: report.severity), context=context))
     return tuple(updates)
@@ -141,6 +149,7 @@ def format_context(commit: Commit, job: str) -> str:
 
 def _format_line(text: str, chars_max: int) -> str:
     """Shorten text for a status. GitHub rejects characters that take four bytes in UTF-8, such as emoji."""
+    text = strip_control_characters(text)
     return truncate_to_line(re.sub("[\U00010000-\U0010ffff]", "\N{REPLACEMENT CHARACTER}", text), chars_max)
 
 
@@ -186,6 +195,7 @@ def _format_cell(text: str) -> str:
 
 def _format_code(text: str) -> str:
     """Format text as inline code, so that it is not interpreted as markup or @mentions."""
+    text = strip_control_characters(text)
     return f"`{' '.join(text.replace('`', chr(39)).split())}`" if text.strip() else ""
 
 
@@ -200,5 +210,6 @@ def _truncate(text: str) -> str:
 
 
 def _format_code_block(text: str) -> list[str]:
+    text = strip_control_characters(text)
     fence = "`" * (max([2, *map(len, re.findall("`+", text))]) + 1)
     return [fence, *text.splitlines(), fence]

@@ -23,6 +23,7 @@ from coterie.forge.reporting.reports import (
     truncate_to_bytes,
 )
 from coterie.forge.responses import ApiError
+from coterie.formats.lines import strip_control_characters
 from coterie_protocols.scheduling.step_records import Annotation
 
 CHECK_ANNOTATIONS_MAX: Final = 50
@@ -36,17 +37,27 @@ _CONCLUSIONS: Final = {"success": "success", "skipped": "skipped", "failure": "f
 log = structlog.get_logger(__name__)
 
 
+class ShownStatus(NamedTuple):
+    """The status or check run that the forge shows for a context."""
+
+    state: str
+    description: str
+
+
 @dataclass(frozen=True, slots=True)
 class CommitReport:
     """The results of a workflow for a commit.
 
     `fetch_steps` returns the steps of a run's finished jobs, and `get_run_url` a link to a run or an empty string.
+    `has_duplicate` says whether the commit also has an invalidated run. `may_write` is asked before each write.
     """
 
     commit: Commit
     reports: Sequence[JobReport]
     fetch_steps: Callable[[str], Awaitable[Sequence[JobStepsView]]]
     get_run_url: Callable[[str], str] = lambda _: ""
+    has_duplicate: bool = False
+    may_write: Callable[[JobReport, ShownStatus | None], bool] = lambda _report, _shown: True
 
 
 class ReportSender(Protocol):
@@ -70,18 +81,20 @@ class CommitStatusSender:
         commit = commit_report.commit
         path = f"/repos/{commit.repository}/commits/{commit.sha}/statuses"
         # Gitea sorts by time in whole seconds, so only the ID shows which status is the newest.
-        current = {status.context: status for status in sorted(await self.api.list_all(path, _parse_status))}
+        current = {context: shown for _, context, shown in sorted(await self.api.list_all(path, _parse_status))}
         states = {context: status.state for context, status in current.items()}
         changed = [
             report
-            for report in select_updates(commit_report.reports, states, commit)
-            if not (status := current.get(report.context))
-            or (status.state, status.description) != (report.state, report.description)
+            for report in select_updates(commit_report.reports, states, commit, commit_report.has_duplicate)
+            if current.get(report.context) != (report.state, report.description)
+            and commit_report.may_write(report, current.get(report.context))
         ]
         if not changed:
             return
         comment_url = await self._write_summary_comment(commit_report)
         for report in changed:
+            if not commit_report.may_write(report, current.get(report.context)):
+                continue
             body = {"state": report.state, "context": report.context, "description": report.description}
             if url := commit_report.get_run_url(report.run.run) or comment_url:
                 body["target_url"] = url
@@ -138,9 +151,12 @@ class CheckRunSender:
         )
         existing = {name: item for _, name, item in sorted(check_runs, key=lambda entry: entry[0])}
         states = {name: item.get("conclusion") or "pending" for name, item in existing.items()}
-        for report in select_updates(commit_report.reports, states, commit):
+        for report in select_updates(commit_report.reports, states, commit, commit_report.has_duplicate):
             body, previous = await self._build_check_run(commit_report, report), existing.get(report.context)
             if previous and _summarize_check_run(previous) == _summarize_check_run(body):
+                continue
+            shown = ShownStatus(states[report.context], _get_title(previous)) if previous else None
+            if not commit_report.may_write(report, shown):
                 continue
             if previous is None or previous.get("status") == "completed":  # GitHub cannot reopen a check run
                 await self._write("POST", f"/repos/{commit.repository}/check-runs", {**body, "head_sha": commit.sha})
@@ -190,20 +206,17 @@ class CheckRunSender:
 
 def _summarize_check_run(check_run: Mapping[str, Any]) -> tuple[object, ...]:
     """Return the parts of a check run whose change is worth a request."""
-    title: str = check_run.get("output", {}).get("title") or ""
-    return *map(check_run.get, ("status", "conclusion", "external_id")), title.startswith(PROVISIONAL_LABEL)
+    is_provisional = _get_title(check_run).startswith(PROVISIONAL_LABEL)
+    return *map(check_run.get, ("status", "conclusion", "external_id")), is_provisional
 
 
-class _Status(NamedTuple):
-    id: int
-    context: str
-    state: str
-    description: str
+def _get_title(check_run: Mapping[str, Any]) -> str:
+    return str(check_run.get("output", {}).get("title") or "")
 
 
-def _parse_status(status: Mapping[str, Any]) -> _Status:
+def _parse_status(status: Mapping[str, Any]) -> tuple[int, str, ShownStatus]:
     state = status.get("state") or status["status"]
-    return _Status(int(status["id"]), status["context"], state, status["description"] or "")
+    return int(status["id"]), status["context"], ShownStatus(state, status["description"] or "")
 
 
 def _belongs_to(steps: JobStepsView, job: JobView) -> bool:
@@ -212,15 +225,16 @@ def _belongs_to(steps: JobStepsView, job: JobView) -> bool:
 
 
 def _encode_annotation(annotation: Annotation) -> dict[str, object]:
+    message, title = strip_control_characters(annotation.message), strip_control_characters(annotation.title)
     value: dict[str, object] = {
         "path": annotation.file,
         "start_line": annotation.line,
         "end_line": annotation.end_line or annotation.line,
         "annotation_level": _LEVELS[annotation.level],
-        "message": truncate_to_bytes(annotation.message or annotation.title or annotation.level, MARKDOWN_BYTES_MAX),
+        "message": truncate_to_bytes(message or title or annotation.level, MARKDOWN_BYTES_MAX),
     }
-    if annotation.title:
-        value["title"] = annotation.title[:ANNOTATION_TITLE_CHARS_MAX]
+    if title:
+        value["title"] = title[:ANNOTATION_TITLE_CHARS_MAX]
     if annotation.column and annotation.end_line in (None, annotation.line):
         value |= {"start_column": annotation.column, "end_column": annotation.end_column or annotation.column}
     return value

@@ -14,7 +14,7 @@ from coterie.cluster.interface import Daemon
 from coterie.cluster.overview.commits import CommitInfo, read_commit
 from coterie.cluster.views import RUN_CHARS_SHOWN, RunView
 from coterie.formats.humanize import truncate_to_fit
-from coterie.formats.lines import BIDI_CONTROLS, TERMINAL_CONTROLS
+from coterie.formats.lines import strip_control_characters
 from coterie.monitoring.notifications.notification import JOBS_MAX, ChangeSummary, FailedJob
 from coterie.monitoring.notifications.result_changes import ResultChange, WorkflowSubject, build_subject
 from coterie.peer.blob_fetcher import BlobFetcher
@@ -36,7 +36,6 @@ LOG_WAIT_S: Final = 5.0
 LOG_TAIL_BYTES: Final = 64 * 1024
 """The number of bytes at the end of a log that are searched."""
 _LOG_MARKER: Final = re.compile(r"##\[\w+\]")
-_CONTROL_SEQUENCES: Final = re.compile(f"{TERMINAL_CONTROLS}|{BIDI_CONTROLS}")
 
 
 @dataclass(frozen=True, slots=True)
@@ -140,11 +139,6 @@ class ChangeSummarizer:
             for line in output
         ]
         return tuple(line for line in lines if line.strip() and line != failure.message)
-
-
-def strip_control_characters(text: str) -> str:
-    """Remove terminal escape sequences and bidirectional controls, and replace unpaired surrogates."""
-    return _CONTROL_SEQUENCES.sub("", text).encode("utf-8", "replace").decode()
 
 
 def sanitize_line(text: str) -> str:

@@ -1,5 +1,6 @@
 """Queries about the event log."""
 
+from collections.abc import Iterable
 from dataclasses import dataclass
 
 from coterie_protocols.clock.clock import Clock
@@ -52,6 +53,10 @@ class LogQueries:
     def size_bytes(self) -> int:
         """The total size of all events."""
         return self._clock.bytes_by_author.total()
+
+    def has_events(self, cids: Iterable[Cid]) -> bool:
+        """Return whether all of these events have been accepted, and therefore their ancestors too."""
+        return all(map(self._clock.has_event, cids))
 
     def get_author_bytes(self, author: PeerId) -> int:
         """Return the total size of one author's events."""

@@ -4,6 +4,7 @@ from collections.abc import Iterator, Mapping
 from dataclasses import dataclass
 
 from coterie_protocols.clock.ops import Join, Role
+from coterie_protocols.encoding import Cid
 from coterie_protocols.identity import PeerId
 from coterie_protocols.membership.authority import FormerMember
 from coterie_protocols.membership.entries import Member
@@ -109,6 +110,11 @@ class MemberQueries(Mapping[PeerId, Member]):
     def is_online(self, peer: PeerId) -> bool:
         """Return whether a peer is this peer or is considered alive."""
         return peer == self._me or self.is_alive(peer)
+
+    def get_heads(self, peer: PeerId) -> tuple[Cid, ...]:
+        """Return the heads in a peer's last announcement."""
+        announcement = self._presence.get_status(peer).announcement
+        return announcement.heads if announcement else ()
 
     def get_status(self, peer: PeerId) -> PeerStatus:
         """Return the local view of a peer."""

@@ -1,0 +1,124 @@
+"""The daemon component that reports commit statuses."""
+
+import os
+from collections.abc import Awaitable, Callable, Mapping
+from dataclasses import dataclass, field
+from functools import partial
+from typing import Final
+
+import structlog
+import trio
+
+from coterie.cluster.singleton_tasks import SingletonTasks
+from coterie.forge.api import http_client
+from coterie.forge.app_key import AppKey
+from coterie.forge.hosts import parse_owner
+from coterie.forge.reporting.accounts import ReportingAccounts
+from coterie.forge.reporting.commit_runs import Commit
+from coterie.forge.reporting.duties import Duty, OwnerDuty, RepositoryDuty
+from coterie.forge.reporting.problems import publish_report_problems
+from coterie.forge.reporting.reporter import CommentUpdater, CommitReporter
+from coterie.forge.reporting.senders import ReportSender
+from coterie.forge.reporting.wanted import RunViews
+from coterie.forge.repositories.access import RepositoryAccess
+from coterie.forge.sync.added import FORGE_TYPES
+from coterie.forge.sync.added_poller import read_pollers
+from coterie.peer.peer import Peer
+from coterie_protocols.errors import UserError
+
+REPOSITORY_CHECK_S: Final = 2.0
+"""The interval at which the service looks for added and removed repositories."""
+
+log = structlog.get_logger(__name__)
+
+
+@dataclass(frozen=True, slots=True)
+class ReportingSettings:
+    """The reporting settings. `owners` are as written by the user. `app` is set to report as a GitHub App."""
+
+    owners: tuple[str, ...]
+    app: AppKey | None
+
+
+@dataclass(slots=True)
+class CommitReportingService:
+    """Runs one reporter per configured owner and per added repository.
+
+    Each has a separate election, because members may have access to different repositories.
+    """
+
+    settings: ReportingSettings
+    peer: Peer
+    runs: RunViews
+    singleton_tasks: SingletonTasks
+    find_access: Callable[[str], Awaitable[RepositoryAccess | None]]
+    get_run_url: Callable[[str], str] = lambda _: ""
+    update_comment: CommentUpdater | None = None
+    _reporters: list[CommitReporter] = field(default_factory=list[CommitReporter])
+
+    async def run(self) -> None:
+        """Report until cancelled. Log a warning and return if the configured proxy is unusable."""
+        # Creating an HTTP client is slow, and most daemons need none.
+        while not self.settings.owners and not self._list_added():  # noqa: ASYNC110 - cheaper than waking for each event
+            await trio.sleep(REPOSITORY_CHECK_S)
+        try:
+            async with http_client() as http:
+                await self._run_reporters(ReportingAccounts(http, os.environ, self.settings.app))
+        except UserError as error:
+            log.warning("commit reporting is disabled", reason=error.message, hint=error.hint)
+
+    async def _run_reporters(self, accounts: ReportingAccounts) -> None:
+        owners = {
+            str(owner).lower(): owner for owner in (parse_owner(name, os.environ) for name in self.settings.owners)
+        }
+        scopes: dict[str, trio.CancelScope] = {}
+        async with trio.open_nursery() as nursery:
+            for owner in owners.values():
+                get_sender = partial(accounts.get_sender, owner)
+                nursery.start_soon(self._run_reporter, OwnerDuty(self.peer, owner), get_sender, trio.CancelScope())
+            while True:
+                added = self._list_added()
+                for id_ in scopes.keys() - added:
+                    scopes.pop(id_).cancel()
+                for id_ in added - scopes.keys():
+                    scopes[id_], get_added_sender = trio.CancelScope(), partial(self._get_added_sender, accounts)
+                    nursery.start_soon(
+                        self._run_reporter, RepositoryDuty(self.peer, id_), get_added_sender, scopes[id_]
+                    )
+                await publish_report_problems(self.peer, self.problems())
+                await trio.sleep(REPOSITORY_CHECK_S)
+
+    def _list_added(self) -> set[str]:
+        """Return the IDs of the added repositories on forges to which this member has access."""
+        return {
+            repository.id
+            for repository in self.peer.replica.coterie.repositories
+            if repository.mode == "added"
+            and repository.host_type in FORGE_TYPES
+            and self.peer.replica.me in read_pollers(self.peer, repository)
+        }
+
+    async def _get_added_sender(self, accounts: ReportingAccounts, commit: Commit) -> ReportSender | None:
+        access = await self.find_access(commit.added_id)
+        if access is None or access.host is None:
+            return None
+        if access.token is None and (self.settings.app is None or access.host.kind != "github"):
+            return None
+        if access.repository.full_name.lower() != commit.repository.lower():  # any poller can rewrite the record
+            raise UserError(f"this machine has not yet seen that the repository is now named {commit.repository}")
+        return await accounts.get_host_sender(access.host, commit, access.token)
+
+    async def _run_reporter(
+        self, duty: Duty, get_sender: Callable[[Commit], Awaitable[ReportSender | None]], scope: trio.CancelScope
+    ) -> None:
+        reporter = CommitReporter(
+            self.peer, self.runs, duty, self.singleton_tasks, get_sender, self.get_run_url, self.update_comment
+        )
+        self._reporters.append(reporter)
+        with scope:
+            await reporter.run()
+        self._reporters = [other for other in self._reporters if other is not reporter]
+
+    def problems(self) -> Mapping[str, str]:
+        """Return the last error of each run whose statuses are waiting for a retry."""
+        return {str(run): reason for reporter in self._reporters for run, reason in reporter.problems.items()}

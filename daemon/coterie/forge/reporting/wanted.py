@@ -1,0 +1,65 @@
+"""The statuses that a commit should have, as a function of the clock."""
+
+from collections.abc import Hashable
+from dataclasses import dataclass
+from math import inf
+from typing import Protocol
+
+from coterie.cluster.views import JobStepsView, RunView
+from coterie.forge.reporting.commit_runs import Commit, list_commit_runs
+from coterie.forge.reporting.reports import JobReport, build_reports, merge_reports
+from coterie_protocols.replica.queries.runs import RunQueries
+from coterie_protocols.replica.replica import Replica
+from coterie_protocols.scheduling.run import Run
+
+
+class RunViews(Protocol):
+    """The part of `DaemonService` that provides views of runs."""
+
+    def run(self, prefix: str) -> RunView:
+        """Return the view of a run."""
+        ...
+
+    async def fetch_steps(self, prefix: str, summaries: bool) -> tuple[JobStepsView, ...]:
+        """Return the steps of the run's finished jobs."""
+        ...
+
+
+@dataclass(frozen=True, slots=True)
+class WantedStatuses:
+    """The statuses of a workflow on a commit. `fingerprint` changes whenever the forge may need an update."""
+
+    runs: tuple[Run, ...]
+    reports: tuple[JobReport, ...]
+    has_duplicate: bool
+    ended_ms: float
+    fingerprint: Hashable
+
+
+def get_ended_ms(run: Run, runs: RunQueries) -> float:
+    """Return the Unix time at which a run ended, or infinity if it has not."""
+    ended_ms = runs.get_ended_ms(run)
+    return inf if ended_ms is None else ended_ms
+
+
+def compute_wanted(commit: Commit, replica: Replica, views: RunViews) -> WantedStatuses:
+    """Combine all runs of a workflow for a commit, so that the order of reporting does not matter.
+
+    Invalidated runs count only if there is no other run, and then only to end the statuses that they left pending.
+    """
+    queries, names = replica.runs, replica.members.get_names()
+    every_run = list_commit_runs(commit, queries, replica.coterie.repositories)
+    valid = tuple(run for run in every_run if not run.invalidation)
+    reports = [
+        ((origin.event, origin.ref), report if valid else report.as_unannounced())
+        for run in valid or every_run
+        if (origin := queries.get_original(run).origin)
+        for report in build_reports(views.run(run.id), commit, names)
+    ]
+    has_duplicate = 0 < len(valid) < len(every_run)
+    fingerprint = tuple(
+        (report.run.run, report.run.status, report.context, report.status, report.description, report.is_announced)
+        for _, report in reports
+    )
+    ended_ms = max((get_ended_ms(run, queries) for run in every_run), default=0)
+    return WantedStatuses(valid, merge_reports(reports), has_duplicate, ended_ms, (fingerprint, has_duplicate))

@@ -1,0 +1,207 @@
+"""Tests that the forge's statuses converge to the clock, and that each mechanism behind this is needed."""
+
+from dataclasses import replace
+
+import pytest
+import trio
+
+from coterie.cluster.repository_records import save_repository, update_notes
+from coterie.cluster.singleton_tasks import ClusterSingletonTasks
+from coterie.forge.reporting.duties import RepositoryDuty
+from coterie.forge.reporting.reconciler import READ_BACK_INTERVAL_S, Reconciler
+from coterie.forge.reporting.reporter import RECENT_MS, CommitReporter
+from coterie.forge.sync.added_poller import POLLERS, READY
+from coterie.peer.peer import Peer
+from coterie_protocols.scheduling.repositories import build_topic
+from coterie_protocols.sync.messages import FINALITY_VERSION
+from simulation.checkers import CheckFailed
+from simulation.statuses import (
+    MEMBERS,
+    REFUSED,
+    REPOSITORY,
+    SILENT,
+    WITH_ACCESS,
+    ReportingSwarm,
+    pause_reporter,
+    simulate_statuses,
+)
+from simulation.swarm import Member, Swarm
+
+
+@pytest.mark.parametrize("seed", range(4))
+def test_statuses_converge_despite_random_faults(seed: int) -> None:
+    simulate_statuses(seed)
+
+
+def overwrite_a_result(ending: str) -> None:
+    world = ReportingSwarm(0)
+
+    async def scene(_: Swarm) -> None:
+        await world.add_repository()
+        await pause_reporter(world, 0, 90, ending)
+        await trio.sleep(0.01)
+        assert [write.state == "pending" for write in world.forge.writes[-2:]] == [False, True]
+        await world.check_convergence()
+
+    world.swarm.run(scene)
+
+
+@pytest.mark.parametrize("ending", ["returns", "dies", "stalls"])
+def test_an_outdated_write_is_repaired(ending: str) -> None:
+    overwrite_a_result(ending)
+
+
+@pytest.mark.parametrize("ending", ["dies", "stalls"])
+def test_the_invariant_fails_without_the_repair(monkeypatch: pytest.MonkeyPatch, ending: str) -> None:
+    monkeypatch.setattr("coterie.forge.reporting.reconciler.CONTESTED_S", 0.0)
+    monkeypatch.setattr(Reconciler, "read_back", lambda *_: None)
+    with pytest.raises(CheckFailed, match=r"the forge shows .*pending"):
+        overwrite_a_result(ending)
+
+
+def test_a_write_after_the_contested_period_is_repaired(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr("coterie.forge.reporting.reconciler.CONTESTED_S", 0.0)
+    overwrite_a_result("stalls")
+
+
+def cut_off_the_reporter(outage: int) -> None:
+    world = ReportingSwarm(0)
+
+    async def scene(_: Swarm) -> None:
+        await world.add_repository()
+        world.forge.outages[world.find_reporter()] = outage
+        world.push()
+        await world.check_convergence()
+
+    world.swarm.run(scene)
+
+
+@pytest.mark.parametrize("outage", [REFUSED, SILENT, 403])
+def test_a_member_that_reaches_the_forge_takes_over(outage: int) -> None:
+    cut_off_the_reporter(outage)
+
+
+def test_the_invariant_fails_without_failover(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr("coterie.forge.reporting.duties.FAILING", "another word")
+    with pytest.raises(CheckFailed, match=r"the forge shows \{\}"):
+        cut_off_the_reporter(REFUSED)
+
+
+def test_one_member_reports_and_an_idle_repository_costs_nothing() -> None:
+    world = ReportingSwarm(0)
+
+    async def scene(_: Swarm) -> None:
+        await world.add_repository()
+        await trio.sleep(READ_BACK_INTERVAL_S)  # the members have only just met
+        world.push()
+        await trio.sleep(30)
+        assert set(world.forge.requests) == {world.find_reporter()}
+        world.forge.requests.clear()
+        await world.check_convergence()
+        assert world.forge.requests == []
+
+    world.swarm.run(scene)
+
+
+def test_nothing_is_discarded_while_the_repository_counts_as_deleted_for_days() -> None:
+    world = ReportingSwarm(0)
+
+    async def scene(swarm: Swarm) -> None:
+        await world.add_repository()
+        world.push()
+        await trio.sleep(30)
+        world.forge.outages = dict.fromkeys(WITH_ACCESS, 404)
+        world.push()
+        await trio.sleep(20)
+        assert world.founder.peer is not None
+        await save_repository(world.founder.peer, replace(REPOSITORY, state="deleted"))
+        await trio.sleep(5)
+        for machine in swarm.machines.values():
+            machine.skew_s += 3 * RECENT_MS / 1000
+        await trio.sleep(20)
+        world.forge.outages.clear()
+        await save_repository(world.founder.peer, REPOSITORY)
+        await world.check_convergence()
+        commits = world.reporters[world.find_reporter()]._reconciler.commits
+        assert not commits, "old commits are left alone once the forge shows them"
+
+    world.swarm.run(scene)
+
+
+def return_with_an_old_clock() -> None:
+    world = ReportingSwarm(0)
+
+    async def scene(swarm: Swarm) -> None:
+        await world.add_repository()
+        name, sha = world.find_reporter(), world.push()
+        await trio.sleep(2.5)
+        swarm.machines[name].kill()
+        await world.check_convergence()
+        finished = len(world.forge.writes)
+        world.forge.requests.clear()
+        world.isolate(name, 40)
+        swarm.machines[name].allow_start()
+        await trio.sleep(35)
+        assert name in world.forge.requests
+        if len(world.forge.writes) > finished:
+            raise CheckFailed(f"a finished status was replaced: {world.forge.get_states(sha)}")
+        await world.check_convergence()
+
+    world.swarm.run(scene)
+
+
+def test_a_member_that_has_not_caught_up_leaves_finished_statuses_alone() -> None:
+    return_with_an_old_clock()
+
+
+def test_finished_statuses_are_replaced_without_that_rule(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(CommitReporter, "_is_current", True)
+    with pytest.raises(CheckFailed, match="a finished status was replaced"):
+        return_with_an_old_clock()
+
+
+def test_an_older_member_keeps_reporting_alone_until_it_loses_the_forge() -> None:
+    world = ReportingSwarm(0, (*MEMBERS[:2], Member("old", slots=0, version=FINALITY_VERSION)))
+    old, topic = world.swarm.machines["old"], build_topic(REPOSITORY.id, POLLERS)
+
+    async def hold_task(peer: Peer) -> None:
+        await trio.sleep(1)
+        await update_notes(peer, topic, {old.peer_id: READY})
+        async with ClusterSingletonTasks(peer, old.files).hold(RepositoryDuty(peer, REPOSITORY.id).name):
+            await trio.sleep_forever()
+
+    async def scene(_: Swarm) -> None:
+        await world.add_repository()
+        world.push()
+        await trio.sleep(40)
+        assert world.forge.requests == []
+        assert old.peer is not None
+        await update_notes(old.peer, topic, {old.peer_id: "cannot reach the forge"})
+        await world.check_convergence()
+
+    old.companions.append(hold_task)
+    world.swarm.run(scene)
+
+
+def test_a_reporter_keeps_older_members_from_reporting() -> None:
+    world = ReportingSwarm(0, (*MEMBERS[:2], Member("old", slots=0, version=FINALITY_VERSION)))
+    old = world.swarm.machines["old"]
+
+    async def scene(_: Swarm) -> None:
+        await world.add_repository()
+        assert old.peer is not None
+        await update_notes(old.peer, build_topic(REPOSITORY.id, POLLERS), {old.peer_id: READY})
+        world.push()
+        await world.check_convergence()
+        tasks, name = ClusterSingletonTasks(old.peer, old.files), RepositoryDuty(old.peer, REPOSITORY.id).name
+        with trio.move_on_after(20):
+            async with tasks.hold(name):
+                pytest.fail("both members report")
+        world.forge.outages["a"] = 403
+        world.push()
+        with trio.fail_after(30):
+            async with tasks.hold(name):
+                await trio.sleep(5)
+                assert not world.reporters["a"].is_active
+
+    world.swarm.run(scene)
