@@ -74,6 +74,8 @@ class ModelForge:
     swarm: Swarm
     writes: list[Write] = field(default_factory=list[Write])
     outages: dict[str, int] = field(default_factory=dict[str, int])
+    is_read_only: bool = False
+    latency_s: float = 0.05
     pause: Pause | None = None
     requests: list[str] = field(default_factory=list[str])
     """The machine that sent each request."""
@@ -83,7 +85,7 @@ class ModelForge:
 
     async def handle(self, machine: str, request: httpx.Request) -> httpx.Response:
         self.requests.append(machine)
-        await trio.sleep(0.05)
+        await trio.sleep(self.latency_s)
         outage = self.outages.get(machine)
         if outage in (REFUSED, SILENT):
             await trio.sleep(REQUEST_S_MAX if outage == SILENT else 0)
@@ -98,6 +100,8 @@ class ModelForge:
                 if write.sha == sha
             ]
             return httpx.Response(200, json=statuses)
+        if self.is_read_only:
+            return httpx.Response(403)
         write, pause = Write(machine, request.url.path.split("/")[-1], **json.loads(request.content)), self.pause
         if pause is not None and pause.skipped == 0:
             self.pause, pause.machine = None, machine

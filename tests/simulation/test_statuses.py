@@ -8,7 +8,7 @@ import trio
 from coterie.cluster.repository_records import save_repository, update_notes
 from coterie.cluster.singleton_tasks import ClusterSingletonTasks
 from coterie.forge.reporting.duties import RepositoryDuty
-from coterie.forge.reporting.reconciler import READ_BACK_INTERVAL_S, Reconciler
+from coterie.forge.reporting.reconciler import READ_BACK_INTERVAL_S, RETRY_S_MAX, Reconciler
 from coterie.forge.reporting.reporter import RECENT_MS, CommitReporter
 from coterie.forge.sync.added_poller import POLLERS, READY
 from coterie.peer.peer import Peer
@@ -99,6 +99,26 @@ def test_one_member_reports_and_an_idle_repository_costs_nothing() -> None:
         world.forge.requests.clear()
         await world.check_convergence()
         assert world.forge.requests == []
+
+    world.swarm.run(scene)
+
+
+def test_members_that_may_only_read_do_not_keep_handing_over() -> None:
+    world = ReportingSwarm(0)
+
+    async def scene(_: Swarm) -> None:
+        await world.add_repository()
+        for _commit in range(5):
+            world.push()
+        await trio.sleep(60)
+        world.forge.is_read_only, world.forge.latency_s = True, 1.0
+        world.push()
+        await trio.sleep(150)
+        world.forge.requests.clear()
+        await trio.sleep(3 * RETRY_S_MAX)
+        assert len(world.forge.requests) <= 3 * 2 * len(WITH_ACCESS)  # a retry is one read and one write
+        world.forge.is_read_only = False
+        await world.check_convergence()
 
     world.swarm.run(scene)
 

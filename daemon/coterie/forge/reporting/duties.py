@@ -20,7 +20,7 @@ from coterie_protocols.scheduling.repositories import Repository, build_topic
 from coterie_protocols.sync.messages import TRANSITIONS_VERSION
 
 FAILING: Final = "failing"
-"""The first word of the note of a member whose last report failed."""
+"""The first word of the note of a member that has failed to report a commit and has not yet succeeded with it."""
 REPORTED_UNTIL: Final = "reported-until"
 """The key of the Unix time, in milliseconds, before which all ended runs have their statuses on the forge."""
 

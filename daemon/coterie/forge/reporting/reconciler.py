@@ -151,6 +151,7 @@ class Reconciler:
         self._retries[commit.repository] = failures + 1, now + wait_s
         if (tracked := self.commits.get(commit)) is not None:
             tracked.read_at, tracked.failures, tracked.problem = now, tracked.failures + 1, problem
+            tracked.rejected_until = -inf
 
     def record_rejection(self, commit: Commit, problem: str, now: float) -> None:
         """Record that the forge works, but does not accept this commit's statuses."""
@@ -158,6 +159,11 @@ class Reconciler:
         if (tracked := self.commits.get(commit)) is not None:
             tracked.rejected_until = now + compute_backoff(tracked.failures, REJECTED_RETRY_S, REJECTED_RETRY_S_MAX)
             tracked.read_at, tracked.failures, tracked.problem = now, tracked.failures + 1, problem
+
+    @property
+    def has_failures(self) -> bool:
+        """Whether a commit is waiting for a retry for a reason that another member may not share."""
+        return any(tracked.failures and tracked.rejected_until == -inf for tracked in self.commits.values())
 
     @property
     def is_settled(self) -> bool:

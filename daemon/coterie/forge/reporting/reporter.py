@@ -235,6 +235,8 @@ class CommitReporter:
         else:
             self._record_success(attempt)
         tracked.shown |= attempt.written
+        # If any success counted, members whose tokens can only read would hand over to each other forever.
+        self._is_failing = attempt.is_stalled or self._reconciler.has_failures
         now = self.peer.now()
         has_paused = self.peer.replica.get_resume_time(now) > attempt.resumed_at
         if attempt.written and (attempt.is_stalled or has_paused or not self.is_active):
@@ -242,7 +244,6 @@ class CommitReporter:
 
     def _record_success(self, attempt: Attempt) -> None:
         tracked, wanted, now = attempt.tracked, attempt.wanted, trio.current_time()
-        self._is_failing = attempt.is_stalled
         self._reconciler.record_success(attempt.commit, wanted.fingerprint, now, has_written=bool(attempt.written))
         tracked.is_deferred = attempt.is_deferred
         if attempt.is_outdated:
@@ -255,8 +256,7 @@ class CommitReporter:
         if error.message != attempt.tracked.problem:
             log.warning("cannot report statuses", repository=commit.repository, commit=commit.sha, reason=error.message)
         status = error.status if isinstance(error, ApiError) else 0
-        self._is_failing = status not in INVALID_REQUEST
-        if not self._is_failing:
+        if status in INVALID_REQUEST:
             self._reconciler.record_rejection(commit, error.message, now)
             return
         # Without a response, or with one from a proxy, the forge may still process the write.
