@@ -40,7 +40,8 @@ status = json.loads(json.dumps(other.get_status()))
 for clock, missing in ((status["merkle_clock"], 1), (status, 1), (other.merkle_clock.to_dict(), 0), (status, 0)):
     assert p2p_update_peer_state("worker-3", clock) == dict(success=True, peer_id="worker-3", missing_entries=missing)
 assert p2p_update_peer_state("self", p2p_scheduler_status()["merkle_clock"])["success"]
-assert "not a clock" in p2p_update_peer_state("worker-3", {"colour": "red"})["error"]
+for wrong in ({"colour": "red"}, "text", [1]):
+    assert "not a clock" in p2p_update_peer_state("worker-3", wrong)["error"]
 scheduler.update_peer_state("worker-3", status["merkle_clock"])
 assert not scheduler.check_peer_failure("worker-3")
 assert not MerkleClock.from_dict(status["merkle_clock"]).verify_chain()
