@@ -15,9 +15,11 @@ from typing import Final, Literal
 
 import structlog
 
+from coterie.cluster.views import RunView
 from coterie.peer.peer import Peer
 from coterie_protocols.errors import LOST_ADMIN_HINT, BadMessage, NotAllowed, UserError
 from coterie_protocols.identity import SigningKey, verify_untrusted
+from coterie_protocols.names import RunId
 from coterie_protocols.scheduling.notes import ALL_RUNS, LINK_GENERATIONS_TOPIC, LINK_REVOKED, LINK_URLS_TOPIC
 
 _PUBLISHED_URL: Final = re.compile(r"https?://[^\s<>\x00-\x1f\x7f]+", re.IGNORECASE)
@@ -72,6 +74,21 @@ class RunLinks:
         except (BadMessage, ValueError):
             return False
         return True
+
+    def list_withheld_jobs(self, view: RunView) -> set[str]:
+        """Return the jobs of a rerun that reuse the output of an earlier run whose links have ever been revoked."""
+        runs, notes = self.peer.replica.runs, self.peer.replica.coterie.get_notes(LINK_GENERATIONS_TOPIC)
+        run, revoked_all_ms = runs.get(RunId(view.run)), notes[ALL_RUNS].time_ms if ALL_RUNS in notes else -1
+        withheld, is_revoked = set[str](), False
+        while run is not None and run.origin is not None and run.origin.rerun is not None:
+            earlier_id = run.origin.rerun.run
+            run = runs.get(earlier_id)
+            is_revoked = is_revoked or earlier_id in notes
+            if run is None or run.origin is None:  # it has been pruned, so it is unknown which jobs it ran
+                return {job.id for job in view.jobs} if is_revoked else withheld
+            if is_revoked or run.origin.submitted_ms <= revoked_all_ms:
+                withheld |= {job.id for job in view.jobs if job.kept_from == earlier_id}
+        return withheld
 
     def _build_message(self, run: str) -> bytes | None:
         """Return the signed message of a run's links, or None if they are revoked."""

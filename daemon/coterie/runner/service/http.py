@@ -71,11 +71,15 @@ class FilePart:
 
 @dataclass(frozen=True, slots=True)
 class Response:
-    """An HTTP response. The body is bytes, part of a file, or a stream that raises ConnectionError if it fails."""
+    """An HTTP response. The body is bytes, part of a file, or a stream that raises ConnectionError if it fails.
+
+    `on_close` is called once the response has been sent or abandoned.
+    """
 
     status: int = 200
     headers: Mapping[str, str] = field(default_factory=dict[str, str])
     body: bytes | FilePart | AsyncIterator[bytes] = b""
+    on_close: Callable[[], None] = lambda: None
 
 
 RequestHandler = Callable[[HttpRequest], Awaitable[Response]]
@@ -180,8 +184,17 @@ async def _handle_request(
         response = await handler(request)
     except ToolkitHttpError as error:
         response = build_json_response({"code": error.code, "msg": str(error)}, error.status)
-    async for _ in body:  # drain the unread body
-        pass
+    try:
+        async for _ in body:  # drain the unread body
+            pass
+        await _send_response(connection, stream, request, response)
+    finally:
+        response.on_close()
+
+
+async def _send_response(
+    connection: h11.Connection, stream: trio.abc.Stream, request: HttpRequest, response: Response
+) -> None:
     head = dict(response.headers)
     if isinstance(response.body, bytes | FilePart):
         length = response.body.length if isinstance(response.body, FilePart) else len(response.body)
@@ -196,7 +209,8 @@ async def _send_body(
     connection: h11.Connection, stream: trio.abc.Stream, body: bytes | FilePart | AsyncIterator[bytes]
 ) -> None:
     if isinstance(body, bytes):
-        await _send(connection, stream, h11.Data(data=body))
+        for offset in range(0, len(body), CHUNK_BYTES):  # h11 copies what it sends
+            await _send(connection, stream, h11.Data(data=body[offset : offset + CHUNK_BYTES]))
         return
     if not isinstance(body, FilePart):
         async for chunk in body:
