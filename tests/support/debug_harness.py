@@ -42,6 +42,7 @@ class DebugHarness:
         self.steps: list[StepResult] = []
         self.statuses: dict[str, str] = {}
         self.pause_count = 0
+        self.admitted: list[Request] = []
         self.job_finished = trio.Event()
         self.latest_pause: PausedJob
         self.run: WorkflowRun
@@ -63,6 +64,7 @@ class DebugHarness:
 
     def _admit(self, request: Request) -> None:
         self.is_touched |= touches_job(request)
+        self.admitted.append(request)
 
     def on_paused(self, job: PausedJob) -> None:
         self.pause_count += 1

@@ -34,8 +34,9 @@ class PausedJob(Protocol):
     async def serve(self, stream: trio.abc.Stream, admit: Callable[[Request], None]) -> None:
         """Serve one request of `formats.debug_protocol`. The caller authenticates the client and closes the stream.
 
-        `admit` is called before the request has any effect, and may raise UserError to refuse it. A broken stream or an
-        invalid request raises no exception. Calls may be concurrent, and they return when the pause ends.
+        `admit` is called before the request has any effect, and may raise UserError to refuse it. It sees a command
+        with its secrets masked. A broken stream or an invalid request raises no exception. Calls may be concurrent, and
+        they return when the pause ends.
         """
         ...
 

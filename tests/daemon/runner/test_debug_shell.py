@@ -127,6 +127,7 @@ async def test_command_has_separate_streams_and_an_exit_code(tmp_path: Path) -> 
         assert await run_script(client, f"printf $TOKEN # {SECRET}", masked=True) == (0, "***\n")
         await client.resume("fail")
     assert "ran sh -c 'printf $TOKEN # ***'" in harness.log.text
+    assert "printf $TOKEN # ***" in str(harness.admitted), "the audit log gets the masked command"
 
 
 async def test_command_stops_when_its_client_leaves(tmp_path: Path) -> None:

@@ -17,6 +17,7 @@ import trio
 
 from coterie.cluster.audit_log import JobAuditLog
 from coterie.formats.debug_protocol import OpenShell, Request, Resume, RunCommand, touches_job
+from coterie.formats.humanize import truncate_to_fit
 from coterie.peer.peer import Peer
 from coterie.ports.debugger import Debugger, PausedJob, PauseRules
 from coterie_protocols.clock.ops import RULES_V3, RunId
@@ -28,7 +29,7 @@ from coterie_protocols.scheduling.notes import PAUSES_TOPIC
 from coterie_protocols.scheduling.pauses import CLAIM_CHARS, PauseNote, encode_pause, format_pause_key, read_pauses
 
 PAUSE_ID_BYTES: Final = 8
-ACTION_CHARS_MAX: Final = 200
+ACTION_CHARS_MAX: Final = 2000
 
 log = structlog.get_logger(__name__)
 
@@ -117,7 +118,7 @@ class PausedJobs:
     def _admit(self, member: PeerId, entry: _Entry, request: Request) -> None:
         self.authorize(member, entry.note.id)
         if touches_job(request):
-            action = _describe_request(request)[:ACTION_CHARS_MAX]
+            action = truncate_to_fit(_describe_request(request), ACTION_CHARS_MAX)
             self.audit_log.record_shell(entry.task.run, entry.note.job, member, action)
 
     async def run(self) -> None:

@@ -141,7 +141,10 @@ class PausedStep:
             raise SessionEnded(self.end_reason)
         if len(self._requests) > REQUESTS_MAX:
             raise UserError(f"the job is already serving {REQUESTS_MAX} requests", "wait for one of them to finish")
-        admit(request)
+        if isinstance(request, RunCommand):  # the audit log records the command
+            admit(RunCommand(tuple(map(self._job.masker.mask, request.argv)), request.masked))
+        else:
+            admit(request)
         match request:
             case Describe():
                 return self.describe()
