@@ -272,6 +272,8 @@ blob_bytes_max: 2147483648
 #                  # files already use. Above the limit, the oldest and largest files are deleted first
 # `keep: all` keeps everything indefinitely.
 keep: {}
+# Whether trusted jobs on this machine may download the artifacts of other repositories' runs.
+artifacts_across_repositories: false
 # Maximum total size in bytes of the caches on this machine (10 GiB). The least recently used caches are evicted first.
 cache_bytes_max: 10737418240
 # Maximum size in bytes of the stored output of one attempt of a task (1 GiB). Must not exceed blob_bytes_max.
@@ -285,8 +287,13 @@ log_bytes_max: 1073741824
 action_overrides: {}
 # Directory that contains Git repositories, bare or not, named OWNER/NAME or OWNER/NAME.git. null: no mirrors.
 action_mirrors: null
+# Whether jobs from forks and Dependabot may use the overrides and mirrors too. They can then read all of their files.
+action_mirrors_public: false
 # Base URL for fetching actions with Git. /OWNER/NAME is appended to it. An empty value disables fetching.
 action_url: https://github.com
+# Whether to fetch the actions of trusted jobs with this user's Git credentials, such as helpers and SSH keys.
+# Their workflows can then read every repository on that server that the user can read.
+action_credentials: false
 # Directory in which fetched actions are cached for reuse and for offline use. null: actions/ in data_dir.
 action_cache: null
 # Actions that this machine skips, in any version, such as [codecov/*, github/codeql-action]. `*` matches any text.

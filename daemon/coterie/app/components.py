@@ -98,7 +98,11 @@ def build_components(
     )
     logs = FileLogs(settings.data_dir / "logs", settings.log_bytes_max, unix_ms)
     launcher = WorkflowLauncher(blobs, key, settings.skip_other_platforms)
-    peer_settings = PeerSettings(inbox_max=settings.inbox_max, keep_days=days)
+    peer_settings = PeerSettings(
+        inbox_max=settings.inbox_max,
+        keep_days=days,
+        artifacts_across_repositories=settings.artifacts_across_repositories,
+    )
     checks = SubprocessVerifier()
     peer = Peer(replica, store, blobs, logs, unix_ms, peer_settings, checks, unfinished)
     executions, tracing = _build_executions(settings, blobs, peer)

@@ -52,6 +52,8 @@ def build_runner_settings(settings: "Settings | JobSettings") -> RunnerSettings:
             cache=settings.action_cache or settings.data_dir / "actions",
             runner_dir=settings.github.runner_dir,
             skipped=settings.skip_actions,
+            uses_credentials=settings.action_credentials,
+            are_mirrors_public=settings.action_mirrors_public,
         ),
         isolation=IsolationSettings(
             level=settings.isolation,

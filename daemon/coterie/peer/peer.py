@@ -110,6 +110,7 @@ class PeerSettings:
     stop_timeout_s: float = 8.0
     finish_timeout_s: float = 3.0
     """The grace period for tasks. The rest of `stop_timeout_s` is for killing them and notifying other peers."""
+    artifacts_across_repositories: bool = False
 
 
 class Peer:
@@ -150,6 +151,7 @@ class Peer:
             self._get_name,
             self.workers,
             unfinished,
+            settings.artifacts_across_repositories,
         )
         self.history = HistoryRetention(replica, store, self.deliver, wall_ms, settings.keep_days, settings.known_days)
         self.removal = ""

@@ -56,6 +56,7 @@ class RunningTasks:
     get_name: Callable[[PeerId], str]
     workers: WorkerTasks
     unfinished: UnfinishedTasks | None = None
+    artifacts_across_repositories: bool = False
     steps: dict[Cid, str] = field(default_factory=dict[Cid, str])
     """The current step of each task."""
     _scopes: dict[Cid, trio.CancelScope] = field(default_factory=dict[Cid, trio.CancelScope])
@@ -163,7 +164,7 @@ class RunningTasks:
         return BlobArtifactStore(
             self.blobs,
             task.run,
-            self._find_artifacts,
+            lambda name: self._find_artifacts(task.run, name),
             caches=lambda: self.replica.coterie.caches,
             fetch=lambda blob, depends: blob_fetcher.require(
                 (blob,), (), RETURN_S_MAX if depends else 0.0, task.account
@@ -171,11 +172,10 @@ class RunningTasks:
             put_file=lambda path: blob_fetcher.quotas.put_file(self.blobs, path, task.account),
         )
 
-    def _find_artifacts(self, run: str) -> tuple[Artifact, ...]:
-        """Return the artifacts of a run, given its ID or the numeric ID that its steps see."""
-        exact = self.replica.runs.get(RunId(run))
-        matches = [exact] if exact is not None else self.replica.runs.find(run) if run.isdecimal() else []
-        return self.replica.runs.get_artifacts(matches[0]) if len(matches) == 1 else ()
+    def _find_artifacts(self, reader: RunId, name: str) -> tuple[Artifact, ...]:
+        """Return the artifacts of a run that `reader` may read, given its ID or the numeric ID that its steps see."""
+        run = self.replica.runs.find_for_job(reader, name, crosses_repositories=self.artifacts_across_repositories)
+        return () if run is None else self.replica.runs.get_artifacts(run)
 
     async def _execute(
         self, task: StartTask, runner: Runner, blob_fetcher: BlobFetcher, store: BlobArtifactStore

@@ -63,7 +63,9 @@ class JobSettings(NamedTuple):
     container_engine: Literal["auto", "podman", "docker", "none"]
     action_overrides: Mapping[str, Path]
     action_mirrors: Path | None
+    action_mirrors_public: bool
     action_url: str
+    action_credentials: bool
     action_cache: Path | None
     skip_actions: tuple[str, ...]
     skip_other_platforms: bool | None

@@ -187,12 +187,15 @@ class Settings(BaseSettings):
     inbox_max: Integer = Field(default=1024, ge=16, le=1_000_000)
     blob_bytes_max: Size = Field(default=2 * 1024**3, ge=1024**2, le=1024**4)
     keep: KeepSetting = KeepConfig()
+    artifacts_across_repositories: bool = False
     cache_bytes_max: Size = Field(default=10 * 1024**3, ge=0, le=1024**5)
     log_bytes_max: Size = Field(default=1024**3, ge=64 * 1024, le=64 * 1024**3)
 
     action_overrides: ActionDirectories = Field(default_factory=dict[str, Path])
     action_mirrors: AbsolutePath | None = None
+    action_mirrors_public: bool = False
     action_url: GitAddress = ACTION_URL
+    action_credentials: bool = False
     action_cache: AbsolutePath | None = None
     skip_actions: ActionPatterns = ()
     skip_other_platforms: bool | None = None

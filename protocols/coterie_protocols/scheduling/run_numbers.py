@@ -34,8 +34,13 @@ def find_runs(name: str, runs: "Iterable[Run]") -> "list[Run]":
     """Return the runs whose ids start with `name` or, if there are none, the newest attempt with that numeric id."""
     runs = tuple(runs)
     matches = [run for run in runs if run.id.startswith(name)] if name else []
-    if matches or not (name.isascii() and name.isdecimal()):
-        return matches
+    return matches or find_by_numeric_id(name, runs)
+
+
+def find_by_numeric_id(name: str, runs: "Iterable[Run]") -> "list[Run]":
+    """Return the newest attempt with this numeric id, if any."""
+    if not (name.isascii() and name.isdecimal()) or len(name) > len(str(_ID_LIMIT)):
+        return []
     attempts = [run for run in runs if to_numeric_id(get_first_run(run)) == int(name)]
     return sorted(attempts, key=_get_attempt_order)[-1:]
 

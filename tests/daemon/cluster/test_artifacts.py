@@ -1,5 +1,6 @@
 """Tests that artifacts uploaded by an attempt reach the user and later jobs."""
 
+from dataclasses import replace
 from pathlib import Path
 
 import pytest
@@ -8,7 +9,9 @@ from trio.testing import MockClock
 from coterie.formats.artifact_file import compute_artifact_id
 from coterie_protocols.clock.ops import Artifact, Cache
 from coterie_protocols.errors import NotFound, TryLater
+from coterie_protocols.scheduling.run_numbers import to_numeric_id
 from coterie_protocols.stimuli import TaskResult
+from coterie_protocols.workflow.run_metadata import RunMetadata
 from support.service_harness import REQUEST, ServiceHarness
 
 
@@ -54,6 +57,30 @@ async def test_later_jobs_see_the_artifacts_of_earlier_jobs(harness: ServiceHarn
         [later] = [store for task, store in harness.peer_harness.runner.stores.items() if task != "build"]
         assert [artifact.name for artifact in later.list_artifacts()] == ["built"]
         assert [artifact.name for artifact in later.list_run_artifacts(run)] == ["built"]
+
+
+async def test_a_job_finds_only_runs_of_its_repository_by_their_exact_ids(
+    harness: ServiceHarness, autojump_clock: MockClock
+) -> None:
+    async def submit(name: str) -> str:
+        git = RunMetadata(sha="a" * 40, origin=f"git.example.org/acme/{name}")
+        return (await harness.service.submit(replace(REQUEST, git=git))).run
+
+    runner = harness.peer_harness.runner
+    async with harness.peer_harness.start():
+        run = await submit("vault")
+        await runner.wait_until_started(1)
+        runner.stores["build"].add_artifact(Artifact("built", harness.blobs.put(b"zipped"), 6))
+        runner.finish("build", TaskResult("failure"))
+        await harness.wait_for_status(run, "failure")
+        for started, (name, count) in enumerate((("vault", 1), ("app", 0)), 2):
+            reader = await submit(name)
+            await runner.wait_until_started(started)
+            names = (run, str(to_numeric_id(run)), run[:-1], "9" * 5000)
+            assert [len(runner.stores["build"].list_run_artifacts(name)) for name in names] == [count, count, 0, 0]
+            runner.finish("build", TaskResult("failure"))
+            await harness.wait_for_status(reader, "failure")
+        assert harness.peer_harness.replica.runs.find_for_job(reader, run, crosses_repositories=True)
 
 
 async def test_an_unavailable_artifact_is_reported_immediately(

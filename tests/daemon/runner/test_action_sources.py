@@ -2,6 +2,8 @@
 
 import os
 import subprocess
+from contextlib import asynccontextmanager
+from dataclasses import replace
 from pathlib import Path
 
 import pytest
@@ -9,8 +11,11 @@ import trio
 
 from coterie.runner.actions.action_sources import FETCH_S_MAX, ActionNotFound, ActionSources
 from coterie.runner.jobs.job_runner import RunnerSettings, filter_environment
+from coterie_protocols.clock.provenance import Provenance
 from coterie_protocols.workflow.action_reference import RepositoryAction, read_reference
-from support.runner_harness import SHORT_GRACE, RunnerHarness
+from coterie_protocols.workflow.document import decode_submission_untrusted, encode_submission
+from support.fake_web_server import Reply, serve_fake_web
+from support.runner_harness import SHORT_GRACE, RunnerHarness, make_single_job_workflow
 
 HELLO = "runs: {using: composite, steps: [{run: 'echo %s', shell: bash}]}"
 
@@ -217,3 +222,102 @@ def test_mirror_lookup_rejects_path_traversal(hub: Path) -> None:
     assert sources.find_mirror("..", "me/hello") is None
     assert sources.find_mirror(".", "hello") is None
     assert ActionSources(mirrors=hub / "other").find_mirror("..", "hello") is None
+
+
+@asynccontextmanager
+async def serve_hub(hub: Path, status: dict[str, int]):
+    """Serve `me/hello` over HTTP. A request without credentials gets `status["anonymous"]`."""
+
+    def respond(request) -> Reply:
+        if "authorization" not in request.headers and status["anonymous"] != 200:
+            return Reply(status["anonymous"], {"WWW-Authenticate": 'Basic realm="hub"'})
+        command = ["git", "upload-pack", "--stateless-rpc", str(hub / "me/hello")]
+        is_discovery = request.method == "GET"
+        command[2:2] = ["--advertise-refs"] if is_discovery else []
+        output = subprocess.run(command, input=request.body, capture_output=True, check=True).stdout
+        prefix, kind = (b"001e# service=git-upload-pack\n0000", "advertisement") if is_discovery else (b"", "result")
+        return Reply(200, {"Content-Type": f"application/x-git-upload-pack-{kind}"}, (prefix + output,))
+
+    async with serve_fake_web(respond) as web:
+        yield web
+
+
+@pytest.mark.parametrize("kind", ["helper", "header", "rewrite", "netrc", "variables"])
+async def test_actions_are_fetched_without_the_users_credentials(hub: Path, tmp_path: Path, monkeypatch, kind) -> None:
+    async with serve_hub(hub, {"anonymous": 401}) as web:
+        config = {
+            "helper": '[credential]\nhelper = "!f() { echo username=me; echo password=pw; }; f"',
+            "header": "[http]\nextraHeader = Authorization: token pw",
+            "rewrite": f'[url "{hub.as_uri()}"]\ninsteadOf = {web.url}',
+        }
+        (tmp_path / ".gitconfig").write_text(config.get(kind, ""))
+        (tmp_path / ".netrc").write_text("machine 127.0.0.1 login me password pw" if kind == "netrc" else "")
+        monkeypatch.setenv("HOME", str(tmp_path))
+        monkeypatch.setenv("GIT_CONFIG_GLOBAL", str(tmp_path / ".gitconfig"))
+        if kind == "variables":
+            monkeypatch.setenv("GIT_CONFIG_PARAMETERS", "'http.extraHeader=Authorization: token pw'")
+        sources, commit = (
+            ActionSources(url=web.url, cache=tmp_path / "cache"),
+            git(hub / "me/hello", "rev-parse", "main"),
+        )
+        allowed = replace(sources, uses_credentials=True)
+        assert "two" in await download_action_file(allowed, tmp_path / "a", "me/hello@main")
+        web.requests.clear()
+        for ref in ("main", commit):  # both are in the cache now
+            with pytest.raises(ActionNotFound, match="action_credentials: true"):
+                await download_action_file(sources, tmp_path / "b", f"me/hello@{ref}")
+        with pytest.raises(ActionNotFound, match="Jobs from forks"):
+            await download_action_file(allowed.for_untrusted(), tmp_path / "b", "me/hello@main")
+    assert {request.headers.get("authorization") for request in web.requests} <= {None, "Basic Og=="}  # empty
+
+
+async def test_anonymous_fetches_use_the_users_proxy(hub: Path, tmp_path: Path, monkeypatch) -> None:
+    async with serve_hub(hub, {"anonymous": 200}) as proxy:
+        (tmp_path / "config").write_text(f"[http]\nproxy = {proxy.url}")
+        monkeypatch.setenv("GIT_CONFIG_GLOBAL", str(tmp_path / "config"))
+        for name in ("no_proxy", "NO_PROXY"):
+            monkeypatch.delenv(name, raising=False)
+        sources = ActionSources(url="http://127.0.0.1:1", cache=tmp_path / "cache")
+        assert "two" in await download_action_file(sources, tmp_path / "a", "me/hello@main")
+
+
+async def test_during_an_outage_untrusted_jobs_get_only_public_cache_entries(hub: Path, tmp_path: Path) -> None:
+    async with serve_hub(hub, status := {"anonymous": 401}) as web:
+        sources = ActionSources(url=web.url.replace("://", "://me:pw@"), cache=tmp_path / "cache")
+        await download_action_file(sources, tmp_path / "a", "me/hello@main")
+        status["anonymous"] = 503
+        with pytest.raises(ActionNotFound):
+            await download_action_file(sources.for_untrusted(), tmp_path / "b", "me/hello@main")
+        for status["anonymous"] in (200, 503):
+            directory = tmp_path / str(status["anonymous"])
+            assert "two" in await download_action_file(sources.for_untrusted(), directory, "me/hello@main")
+
+
+async def test_untrusted_jobs_get_local_sources_only_if_they_are_public(hub: Path, tmp_path: Path) -> None:
+    local_sources = (
+        ActionSources(mirrors=hub),
+        ActionSources(overrides={"me/hello@main": hub / "me/hello"}),
+        ActionSources(url=hub.as_uri(), cache=tmp_path / "cache"),
+    )
+    for index, sources in enumerate(local_sources):
+        with pytest.raises(ActionNotFound, match="action_mirrors_public: true"):
+            await download_action_file(sources.for_untrusted(), tmp_path / "denied", "me/hello@main")
+        public = replace(sources, are_mirrors_public=True).for_untrusted()
+        assert "two" in await download_action_file(public, tmp_path / str(index), "me/hello@main")
+
+
+@pytest.mark.parametrize(
+    "step",
+    [
+        "- uses: me/hello@main",
+        "- {uses: actions/checkout@v4, with: {repository: me/hello, github-server-url: 'file:///nonexistent'}}",
+    ],
+)
+async def test_a_forks_job_cannot_read_a_mirror(hub: Path, tmp_path: Path, step: str) -> None:
+    settings = RunnerSettings(env=filter_environment({}), grace=SHORT_GRACE, actions=ActionSources(mirrors=hub))
+    harness = RunnerHarness(tmp_path / "harness", settings)
+    task = harness.make_task(make_single_job_workflow(step))
+    submission = decode_submission_untrusted(harness.blobs.get_path(task.plan).read_bytes())
+    fork = replace(submission, git=submission.git.with_provenance(Provenance("id", "git", is_fork=True)))
+    result = await harness.run(replace(task, plan=harness.blobs.put(encode_submission(fork))), 60)
+    assert (result.status, "action_mirrors_public: true" in harness.log.text) == ("failure", True), harness.log.text

@@ -32,6 +32,8 @@ action_overrides: {acme/build@v1: /opt/build}
 action_mirrors: /opt/mirrors
 action_url: https://git.example/
 action_cache: /opt/actions
+action_mirrors_public: true
+action_credentials: true
 skip_actions: [Codecov/*]
 skip_other_platforms: true
 github: {runner_dir: /opt/runner}

@@ -136,10 +136,10 @@ class Submitter:
         if WORKFLOWS_DIR not in request.text and not request.files:
             return replace(request, files={})
         self._work_dir.mkdir(parents=True, exist_ok=True)
+        is_trusted = derive_authority(request.event, request.payload, request.git).is_trusted
+        sources = self.sources if is_trusted else self.sources.for_untrusted()
         with tempfile.TemporaryDirectory(dir=self._work_dir) as staging_dir:
-            files = await load_called_workflows(
-                request.text, request.files.get, self.sources, Path(staging_dir), log.info
-            )
+            files = await load_called_workflows(request.text, request.files.get, sources, Path(staging_dir), log.info)
         return replace(request, files=files)
 
     @property

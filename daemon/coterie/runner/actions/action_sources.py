@@ -4,6 +4,9 @@ Fetched actions are stored under `cache`, in one bare repository per commit:
 
     cache/owner/name/<commit>.git    created atomically and never modified
     cache/owner/name/refs/<ref>      the last known commit of a tag or branch, for offline use
+    cache/owner/name/refs/@public    the URL from which the repository was last read without credentials
+
+Without the last file, the commits may be private: they were fetched with credentials, or by an older release.
 """
 
 import os
@@ -12,7 +15,7 @@ import shutil
 import tempfile
 from collections.abc import Callable, Generator, Mapping
 from contextlib import contextmanager
-from dataclasses import dataclass, field
+from dataclasses import dataclass, field, replace
 from pathlib import Path
 from typing import Final
 from urllib.parse import quote
@@ -20,6 +23,7 @@ from urllib.parse import quote
 import trio
 
 from coterie.sandbox.untrusted_files import move_directory_into
+from coterie.source.git.anonymous import build_anonymous_environment
 from coterie.source.git.git_command import GitFailed, git
 from coterie.source.git.git_view import LOCAL_CONFIG_ONLY_ENV, git_view
 from coterie_protocols.workflow.action_reference import RepositoryAction
@@ -37,6 +41,20 @@ _NO_NETWORK: Final = re.compile(
     "|No route to host|git timed out after",
 )
 """Git errors that indicate a network failure rather than a server error."""
+_ACCESS_DENIED: Final = re.compile(
+    "Authentication failed|could not read (?:Username|Password)|repository '.*' not found|returned error: 40[134]"
+    "|transport '.*' not allowed"
+)
+_USER_INFO: Final = re.compile(r"(?<=://)[^/]*@")
+_PUBLIC_MARKER: Final = "refs/@public"
+_CREDENTIALS_HINT: Final = (
+    "Actions are fetched without this machine's Git credentials. For a private action, set action_mirrors, or set "
+    "action_credentials: true to use the credentials for trusted jobs"
+)
+WITHHELD_HINT: Final = (
+    "Jobs from forks and Dependabot cannot use this machine's mirrors, overrides or credentials. If its mirrors and "
+    "overrides contain nothing private, set action_mirrors_public: true"
+)
 _STAGING_PREFIX: Final = ".fetch-"
 
 
@@ -64,6 +82,9 @@ class ActionSources:
     owner/name.git. `url` is the base URL to which `/owner/name` is appended; nothing is fetched unless both `url` and
     `cache` are set. `runner_dir` contains the runner program for `coterie/runner`. Steps whose action matches a pattern
     in `skipped` do not run.
+
+    Fetches are anonymous unless `uses_credentials` is set. `are_mirrors_public` gives the mirrors, the overrides and a
+    `file://` URL to untrusted jobs too. Only `for_untrusted` clears `is_trusted`, and sets `has_withheld`.
     """
 
     overrides: Mapping[str, Path] = field(default_factory=dict[str, Path])
@@ -72,6 +93,18 @@ class ActionSources:
     cache: Path | None = None
     runner_dir: Path | None = None
     skipped: tuple[str, ...] = ()
+    uses_credentials: bool = False
+    are_mirrors_public: bool = False
+    is_trusted: bool = True
+    has_withheld: bool = False
+
+    def for_untrusted(self) -> "ActionSources":
+        """Return the sources for a job that may read only what is public."""
+        public = replace(self, url=_USER_INFO.sub("", self.url), uses_credentials=False, is_trusted=False)
+        is_remote = self.url.startswith(("https://", "http://", "git://", "ssh://"))
+        if self.are_mirrors_public or not (self.overrides or self.mirrors or (self.url and not is_remote)):
+            return public
+        return replace(public, overrides={}, mirrors=None, url=public.url if is_remote else "", has_withheld=True)
 
     def find_override(self, action: RepositoryAction) -> Path | None:
         """Return the directory that overrides the action's repository, if any."""
@@ -132,7 +165,7 @@ class ActionSources:
         if not self.url or self.cache is None:
             raise ActionNotFound(
                 f"Unable to resolve action `{action}`: it is not built in, this peer has no mirror of it, and "
-                f"fetching actions is disabled. {_format_hint(action)}"
+                f"fetching actions is disabled. {self._format_hint(action)}"
             )
         return await self._fetch_cached(action, self.cache / action.owner.lower() / action.name.lower(), write)
 
@@ -150,24 +183,51 @@ class ActionSources:
 
     async def _fetch_cached(self, action: RepositoryAction, cache_dir: Path, write: Callable[[str], None]) -> _Commit:
         url = f"{self.url.rstrip('/')}/{action.repository}"
-        ref_file = cache_dir / "refs" / quote(action.ref, safe="")
+        ref_file, marker = cache_dir / "refs" / quote(action.ref, safe=""), cache_dir / _PUBLIC_MARKER
+        plain_url, pinned = _USER_INFO.sub("", url), action.ref if _COMMIT.fullmatch(action.ref) else ""
+        is_public = marker.exists() and marker.read_text() == plain_url
+        has_credentials = self.uses_credentials or url != plain_url
+        commit = pinned if is_public or has_credentials else ""
         try:
-            commit = await _resolve_remote_ref(url, action)
+            if not commit:
+                commit = await _resolve_remote_ref(url, action, await self._build_environment())
+                if not is_public and not has_credentials:
+                    _write_atomically(marker, plain_url)
         except GitFailed as error:
-            if not ref_file.exists():
-                raise _build_fetch_error(f"Unable to resolve action `{action}`: {error}", action) from None
-            commit = ref_file.read_text().strip()
-            write(f"##[warning]cannot reach {url} ({error}); using the last fetched version of '{action}'")
+            commit = pinned or (ref_file.read_text().strip() if ref_file.exists() else "")
+            if is_denied := _ACCESS_DENIED.search(str(error)):
+                marker.unlink(missing_ok=True)
+            if is_denied or not (is_public or self.is_trusted) or not (cache_dir / f"{commit}.git").exists():
+                raise self._build_fetch_error(f"Unable to resolve action `{action}`: {error}", action) from None
+            if not pinned:
+                write(f"##[warning]cannot reach {plain_url} ({error}); using the last fetched version of '{action}'")
         git_dir = cache_dir / f"{commit}.git"
         if not git_dir.exists():
             try:
-                await _fetch(url, commit, git_dir)
+                await _fetch(url, commit, git_dir, await self._build_environment())
             except GitFailed as error:
-                raise _build_fetch_error(f"Unable to fetch action `{action}`: {error}", action) from None
+                raise self._build_fetch_error(f"Unable to fetch action `{action}`: {error}", action) from None
             _prune_unused(cache_dir)
         os.utime(git_dir)
-        _save_ref(ref_file, commit)
+        _write_atomically(ref_file, commit)
         return _Commit(git_dir, commit)
+
+    async def _build_environment(self) -> Mapping[str, str] | None:
+        return None if self.uses_credentials else await build_anonymous_environment()
+
+    def _build_fetch_error(self, message: str, action: RepositoryAction) -> ActionNotFound:
+        error_class = ActionUnreachable if _NO_NETWORK.search(message) else ActionNotFound
+        needs_credentials = self.is_trusted and not self.uses_credentials and _ACCESS_DENIED.search(message)
+        hint = f"{_CREDENTIALS_HINT}. " if needs_credentials else ""
+        return error_class(f"{message}. {hint}{self._format_hint(action)}")
+
+    def _format_hint(self, action: RepositoryAction) -> str:
+        if not self.is_trusted:
+            return WITHHELD_HINT
+        return (
+            "To use a local directory instead, pass `workflow run --action "
+            f"{action.repository}@{action.ref}=DIRECTORY` or set action_overrides in the daemon's settings"
+        )
 
     def clean(self, now_s: float) -> None:
         """Remove the leftovers of interrupted fetches. `now_s` is Unix time.
@@ -179,18 +239,6 @@ class ActionSources:
         for leftover in self.cache.glob(f"*/*/{_STAGING_PREFIX}*"):
             if leftover.stat().st_mtime < now_s - 2 * FETCH_S_MAX:
                 shutil.rmtree(leftover)
-
-
-def _build_fetch_error(message: str, action: RepositoryAction) -> ActionNotFound:
-    error_class = ActionUnreachable if _NO_NETWORK.search(message) else ActionNotFound
-    return error_class(f"{message}. {_format_hint(action)}")
-
-
-def _format_hint(action: RepositoryAction) -> str:
-    return (
-        "To use a local directory instead, pass `workflow run --action "
-        f"{action.repository}@{action.ref}=DIRECTORY` or set action_overrides in the daemon's settings"
-    )
 
 
 async def _resolve(git_dir: Path, action: RepositoryAction) -> str:
@@ -222,13 +270,12 @@ def _require_full_sha(action: RepositoryAction, commit: str) -> None:
         )
 
 
-async def _resolve_remote_ref(url: str, action: RepositoryAction) -> str:
-    """Resolve the action's ref to a commit in the repository at `url`."""
-    if _COMMIT.fullmatch(action.ref):
-        await trio.lowlevel.checkpoint()
-        return action.ref
+async def _resolve_remote_ref(url: str, action: RepositoryAction, env: Mapping[str, str] | None) -> str:
+    """Resolve the action's ref to a commit in the repository at `url`. Raise GitFailed if that cannot be read."""
     names = [f"refs/tags/{action.ref}^{{}}", f"refs/tags/{action.ref}", f"refs/heads/{action.ref}"]
-    output = await git("ls-remote", url, *names, timeout_s=QUERY_S_MAX)
+    output = await git("ls-remote", url, *names, timeout_s=QUERY_S_MAX, base_env=env)
+    if _COMMIT.fullmatch(action.ref):
+        return action.ref
     commits = {name: commit for commit, name in (line.split("\t", 1) for line in output.splitlines())}
     ref_commit = next((commits[name] for name in names if name in commits), None)
     if ref_commit is not None:
@@ -241,11 +288,12 @@ async def _resolve_remote_ref(url: str, action: RepositoryAction) -> str:
     raise GitFailed(f"unable to find version `{action.ref}`")
 
 
-async def _fetch(url: str, commit: str, git_dir: Path) -> None:
+async def _fetch(url: str, commit: str, git_dir: Path, env: Mapping[str, str] | None) -> None:
     """Fetch `commit` into a new `git_dir` atomically. If several processes race, the first to finish wins."""
     with _stage_directory(git_dir) as staging_dir:
-        await git("init", "--quiet", "--bare", str(staging_dir), timeout_s=QUERY_S_MAX)
-        await git("--git-dir", str(staging_dir), "fetch", "--quiet", "--depth=1", url, commit, timeout_s=FETCH_S_MAX)
+        await git("init", "--quiet", "--bare", str(staging_dir), timeout_s=QUERY_S_MAX, base_env=env)
+        fetch = ("fetch", "--quiet", "--depth=1", url, commit)
+        await git("--git-dir", str(staging_dir), *fetch, timeout_s=FETCH_S_MAX, base_env=env)
 
 
 @contextmanager
@@ -273,10 +321,10 @@ def _prune_unused(cache_dir: Path) -> None:
             shutil.rmtree(git_dir)
 
 
-def _save_ref(file: Path, commit: str) -> None:
-    file.parent.mkdir(exist_ok=True)
+def _write_atomically(file: Path, text: str) -> None:
+    file.parent.mkdir(parents=True, exist_ok=True)
     temp_file = file.with_name(f"{_STAGING_PREFIX}{os.getpid()}-{file.name}")
-    temp_file.write_text(commit)
+    temp_file.write_text(text)
     temp_file.replace(file)
 
 

@@ -140,6 +140,7 @@ async def run_built_in(step: StepContext, action: BuiltInAction, inputs: Mapping
         warn=step.output.warning,
         submission=job.config.submission,
         find_mirror=job.resources.actions.sources.find_mirror,
+        withholds_mirrors=job.resources.actions.sources.has_withheld,
         runner_dir=job.resources.actions.sources.runner_dir,
         attempt=job.config.task.attempt,
         on_checkout=step.debugger.record_checkout if step.debugger else None,

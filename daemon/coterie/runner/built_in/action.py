@@ -45,6 +45,7 @@ class ActionCall:
     write: Callable[[str], None]
     warn: Callable[[str], None]
     find_mirror: Callable[[str, str], Path | None] = _find_no_mirror
+    withholds_mirrors: bool = False
     runner_dir: Path | None = None
     attempt: int = 1
     on_checkout: "Callable[[ActionCall, str], Awaitable[None]] | None" = None

@@ -11,6 +11,7 @@ from typing import Final
 
 import trio
 
+from coterie.runner.actions.action_sources import WITHHELD_HINT
 from coterie.runner.built_in.action import (
     ActionCall,
     ActionFailed,
@@ -40,6 +41,8 @@ async def _check_out(call: ActionCall) -> None:
         raise ActionFailed("cannot check out: the run was submitted without a source tree")
     url, ref = "" if is_run_repository else _build_url(call, repository), get_input(call, "ref")
     mirror = None if is_run_repository else call.find_mirror(*repository.split("/"))
+    if call.withholds_mirrors and not is_run_repository:
+        call.write(f"Fetching {repository} from its host. {WITHHELD_HINT}")
     if call.source is not None and is_run_repository:
         archive = await copy_to_job(call, call.source, "source")
     else:

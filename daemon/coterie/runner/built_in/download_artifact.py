@@ -77,6 +77,11 @@ def _select_artifacts(call: ActionCall) -> Sequence[Artifact]:
     run = get_input(call, "run-id")
     is_current_run = run in ("", str(call.github.get("run_id") or ""))
     available = call.store.list_artifacts() if is_current_run else call.store.list_run_artifacts(run)
+    if not available and not is_current_run:
+        call.write(
+            f"No artifacts of run {run} were found. A job can read only the runs of its own repository, unless it is "
+            "trusted and its machine sets artifacts_across_repositories: true"
+        )
     if name and ids:
         raise ActionFailed("Inputs 'name' and 'artifact-ids' cannot be used together. Please specify only one.")
     if name:

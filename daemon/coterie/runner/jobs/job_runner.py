@@ -285,8 +285,9 @@ class JobRunner:
         self.settings.on_job(request)
         settings, log = self.settings, MaskedLog(request.log, request.config.masker)
         log.handle_line(f"Job {request.job.id} on {settings.name} ({platform.system()} {platform.machine()})")
+        authority = get_planned_authority(request.config.submission)
         actions = ActionFinder(
-            settings.actions,
+            settings.actions if authority.is_trusted else settings.actions.for_untrusted(),
             request.config.workspace,
             log.handle_line,
             settings.policy,
@@ -297,9 +298,7 @@ class JobRunner:
         isolation = await self._overlay.apply_to(isolation, self.supervisors, self._work_dir, log.handle_line)
         if request.config.task.owners:  # without a daemon, a job has whatever its user gives it
             caches = " and ".join(sorted(request.cache_access)) or "no access"
-            log.handle_line(
-                f"Authority: {get_planned_authority(request.config.submission).describe()}; caches: {caches}"
-            )
+            log.handle_line(f"Authority: {authority.describe()}; caches: {caches}")
         online = settings.policy.network == "any" and OFFLINE_LABEL not in map(str.lower, request.job.labels)
         isolation = await _complete_isolation(isolation, settings, self._env.get("PATH", ""), online)
         is_strict = isolation.confinement.is_strict

@@ -37,14 +37,23 @@ class GitFailed(Exception):
     """A git command failed. The message is git's error output."""
 
 
-async def git(*arguments: str, timeout_s: float, env: Mapping[str, str] | None = None, stdin: str = "") -> str:
-    """Run git for the daemon and return its output. Raise GitFailed with the relevant line of the error."""
+async def git(
+    *arguments: str,
+    timeout_s: float,
+    env: Mapping[str, str] | None = None,
+    stdin: str = "",
+    base_env: Mapping[str, str] | None = None,
+) -> str:
+    """Run git for the daemon and return its output. Raise GitFailed with the relevant line of the error.
+
+    `env` is added to the daemon's environment, or to `base_env` if that is given.
+    """
     import trio
 
     command = ["git", *(word for setting in _SAFE_CONFIG for word in ("-c", setting)), *arguments]
     try:
         with trio.fail_after(timeout_s):
-            result = await _run(command, {**_build_environment(), **(env or {})}, stdin)
+            result = await _run(command, {**_build_environment(base_env), **(env or {})}, stdin)
     except trio.TooSlowError:
         raise GitFailed(f"git timed out after {timeout_s:g} s") from None
     if result is None:
@@ -141,11 +150,12 @@ def run_git_if_repository(directory: Path, *arguments: str) -> str | None:
         return None
 
 
-def _build_environment() -> dict[str, str]:
+def _build_environment(base_env: Mapping[str, str] | None = None) -> dict[str, str]:
+    environ = os.environ if base_env is None else base_env
     return {
-        **{name: value for name, value in os.environ.items() if name not in _REPOSITORY_VARIABLES},
+        **{name: value for name, value in environ.items() if name not in _REPOSITORY_VARIABLES},
         **_NON_INTERACTIVE_ENV,
-        "GIT_SSH_COMMAND": f"{os.environ.get('GIT_SSH_COMMAND') or 'ssh'} -o BatchMode=yes",
+        "GIT_SSH_COMMAND": f"{environ.get('GIT_SSH_COMMAND') or 'ssh'} -o BatchMode=yes",
     }
 
 

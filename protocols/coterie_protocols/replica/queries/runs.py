@@ -10,7 +10,8 @@ from coterie_protocols.results import NeedResult, get_conclusion
 from coterie_protocols.scheduling import reruns
 from coterie_protocols.scheduling.approval import Gate, get_approval, get_pending_approvals
 from coterie_protocols.scheduling.run import Run, RunStatus
-from coterie_protocols.scheduling.run_numbers import compute_next_number, find_runs
+from coterie_protocols.scheduling.run_access import may_read_run
+from coterie_protocols.scheduling.run_numbers import compute_next_number, find_by_numeric_id, find_runs
 from coterie_protocols.scheduling.run_summary import Conclusion
 from coterie_protocols.scheduling.state import State
 from coterie_protocols.scheduling.task import ClaimRecord, DoneRecord, TaskAttemptState, TaskView
@@ -50,6 +51,12 @@ class RunQueries:
     def find(self, name: str) -> list[Run]:
         """Return the runs whose IDs start with `name`, or else those with that numeric ID."""
         return find_runs(name, self.all)
+
+    def find_for_job(self, reader: RunId, name: str, *, crosses_repositories: bool = False) -> Run | None:
+        """Return the run with exactly this ID or numeric ID, if the jobs of the run `reader` may read it."""
+        own, run = self.get(reader), self.get(RunId(name)) or next(iter(find_by_numeric_id(name, self.all)), None)
+        is_allowed = own and run and may_read_run(own, run, crosses_repositories=crosses_repositories)
+        return run if is_allowed else None
 
     def find_by_trigger(self, key: TriggerKey) -> Run | None:
         """Return the winning run for a trigger key."""
