@@ -91,6 +91,7 @@ DAEMON_COMMANDS = {
     "peer heir": "laptop",
     "peer drain": "",
     "recovery new": "",
+    "recovery status": "",
     "leave": "--yes",
     "disk": "",
     "disk free": "1GiB",
