@@ -18,8 +18,9 @@ import trio
 from coterie.cluster.interface import Daemon
 from coterie.cluster.runs.links import RunLinks
 from coterie.cluster.views import RunView
+from coterie.formats.lines import strip_control_characters
 from coterie.monitoring.notifications.notification import ChangeSummary, format_error
-from coterie.monitoring.notifications.summarizer import ChangeSummarizer, sanitize_line, strip_control_characters
+from coterie.monitoring.notifications.summarizer import ChangeSummarizer, sanitize_line
 from coterie.network.transport.admission import RateLimiter
 from coterie.runner.service.http import CHUNK_BYTES, HttpRequest, Response, serve_untrusted
 from coterie_protocols.clock.ops import RunId
