@@ -7,6 +7,7 @@ from dataclasses import dataclass, field, replace
 import trio
 
 from coterie.forge.repositories.cursors import ALL_REFS, SharedCursors, mark_applied
+from coterie.forge.repositories.repository_sync import RepositorySync
 from coterie.forge.repositories.watcher import RepositoryWatcher
 from coterie.forge.sync.added_poller import POLLERS, READY, REPORTERS, AddedPoller
 from coterie.forge.sync.locations import locate
@@ -65,6 +66,9 @@ class RepositoryCommands:
                 await subscription.cursors.update(
                     {key: text for key, text in cursors.items() if key not in mark_applied(ALL_REFS)}
                 )
+            elif recorded is None:  # a member that had the record but no cursors would take pushes for existing commits
+                unrecorded = replace(subscription, is_removed=lambda: False)
+                await RepositorySync(sync.starter, sync.lag_s).sync(unrecorded, is_leader=False)
             await sync.record(sync.track_renames(subscription).repository, sets_options=True)
             await self.poller.publish(repository, READY)
             state = await sync.sync(subscription, is_leader=self.poller.is_leader(repository))
