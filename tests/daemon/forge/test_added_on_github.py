@@ -10,6 +10,7 @@ import httpx
 import pytest
 
 from coterie.cluster.repository_records import EDIT_PENDING, record_job_edit, save_repository
+from coterie.forge.api import GitHubApi
 from coterie.forge.hosts import parse_host
 from coterie.forge.reporting.problems import publish_report_problems
 from coterie.forge.repositories.forge_queries import RECENT_ITEMS
@@ -213,6 +214,24 @@ async def test_merge_queues_and_new_releases_run(harness: RepositoryHarness, git
     await harness.poll()
     events = [(plan.event, plan.git.sha) for plan in harness.list_plans()]
     assert events == [("merge_group", queued), ("release", released)]
+
+
+async def test_a_404_for_the_list_of_releases_publishes_none_again(
+    harness: RepositoryHarness, github: FakeForge, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    push(github, "refs/tags/v1", {"b": "1"})
+    github.state.repos["acme/app"].releases.append({"id": 1, "tag_name": "v1"})
+    await harness.service.add(f"{github.url}/acme/app", "", "", None)
+    get = GitHubApi.get
+
+    async def lose_releases(api: GitHubApi, path: str, params=None):
+        return await get(api, path.replace("/app/releases", "/gone/releases"), params)
+
+    with monkeypatch.context() as patch:
+        patch.setattr(GitHubApi, "get", lose_releases)
+        await harness.poll()
+    await harness.poll()
+    assert harness.list_plans() == []
 
 
 @pytest.mark.parametrize("count", [1, RECENT_ITEMS + 1])

@@ -52,7 +52,8 @@ class EditRecorder:
         if match := _PULL_REQUEST.fullmatch(path):
             affected.append(await fetch_pull_request(api, name, int(match[1])))  # None if the number is an issue's
         elif match := _LABEL_OR_MILESTONE.fullmatch(path):
-            affected += (pull for pull in await list_pull_requests(api, name) if _has_item(pull, *match.groups()))
+            pulls = await list_pull_requests(api, name) or ()
+            affected += (pull for pull in pulls if _has_item(pull, *match.groups()))
         return await self._edit_pull_requests([pull for pull in affected if pull], forward)
 
     @asynccontextmanager
@@ -88,7 +89,7 @@ class EditRecorder:
         grant, api = self.rules.grant, self.rules.create_api()
 
         async def read_states() -> dict[int, str]:
-            releases = await list_releases(api, grant.repository.full_name)
+            releases = await list_releases(api, grant.repository.full_name) or ()
             selected = (item for item in releases if item["id"] == release_id or item["tag_name"] == tag)
             return {int(item["id"]): describe_release(item) for item in selected}
 

@@ -122,15 +122,17 @@ def _parse_node(node: Document) -> RepositoryStatus:
     return RepositoryStatus(*names, bool(node["isPrivate"]), bool(node["isArchived"]), version=repr(node))
 
 
-async def list_pull_requests(api: GitHubApi, full_name: str) -> list[Document]:
-    """Return the open pull requests and the most recently updated closed ones. Raise ApiError on failure."""
+async def list_pull_requests(api: GitHubApi, full_name: str) -> list[Document] | None:
+    """Return the open pull requests and the most recently updated closed ones, or None after a 404.
+
+    Raise ApiError on any other failure.
+    """
     path = f"/repos/{full_name}/pulls"
     newest = {"sort": "updated", "direction": "desc"} if api.host.kind == "github" else {"sort": "recentupdate"}
     pages = OPEN_PULL_REQUESTS_MAX // PAGE_ITEMS[api.host.kind]
-    return [
-        *await _list(api, path, {"state": "open", **newest}, pages),
-        *await _list(api, path, {"state": "closed", **newest, **_limit_page(api)}),
-    ]
+    opened = await _list(api, path, {"state": "open", **newest}, pages)
+    closed = await _list(api, path, {"state": "closed", **newest, **_limit_page(api)})
+    return None if opened is None or closed is None else [*opened, *closed]
 
 
 async def fetch_pull_request(api: GitHubApi, full_name: str, number: int) -> Document | None:
@@ -143,8 +145,8 @@ async def fetch_pull_request(api: GitHubApi, full_name: str, number: int) -> Doc
         return None
 
 
-async def list_releases(api: GitHubApi, full_name: str) -> list[Document]:
-    """Return the newest releases. Raise ApiError on failure."""
+async def list_releases(api: GitHubApi, full_name: str) -> list[Document] | None:
+    """Return the newest releases, or None after a 404. Raise ApiError on any other failure."""
     return await _list(api, f"/repos/{full_name}/releases", _limit_page(api))
 
 
@@ -152,8 +154,13 @@ def _limit_page(api: GitHubApi) -> dict[str, int]:
     return {"per_page" if api.host.kind == "github" else "limit": RECENT_ITEMS}
 
 
-async def _list(api: GitHubApi, path: str, params: Mapping[str, str | int], pages_max: int = 1) -> list[Document]:
-    """Return the first pages of a list. Gitea responds with 404 if the repository is empty or disables the feature."""
+async def _list(
+    api: GitHubApi, path: str, params: Mapping[str, str | int], pages_max: int = 1
+) -> list[Document] | None:
+    """Return the first pages of a list, or None after a 404, which does not mean that the items are gone.
+
+    Gitea responds with 404 if the repository is empty or disables the feature, and some proxies while a forge restarts.
+    """
     items: list[Document] = []
     try:
         async with aclosing(api.iter_pages(path, params)) as pages:
@@ -165,4 +172,5 @@ async def _list(api: GitHubApi, path: str, params: Mapping[str, str | int], page
     except ApiError as error:
         if error.status != NOT_FOUND:
             raise
+        return None
     return items

@@ -55,9 +55,11 @@ class PullRequestSync:
         """Handle every change since the cursors. Pull requests that exist at the first sync trigger nothing yet."""
         recorder, cursors = self.recorder, self.recorder.snapshot.values
         name, states = self.workflows.repository.full_name, _parse_states(cursors)
-        listed: dict[int, Document | None] = {
-            int(item["number"]): item for item in await list_pull_requests(self.api, name)
-        }
+        items = await list_pull_requests(self.api, name)
+        recorder.is_incomplete |= items is None
+        if items is None and NEWEST_KEY in cursors:
+            return
+        listed: dict[int, Document | None] = {int(item["number"]): item for item in items or ()}
         for number in sorted(states.keys() - listed.keys()):
             listed[number] = await fetch_pull_request(self.api, name, number)
         newest, changes = int(cursors[NEWEST_KEY]) if NEWEST_KEY in cursors else None, dict[str, State]()

@@ -62,6 +62,8 @@ class ChangeRecorder:
         """When to poll again for the changes that this poll leaves behind."""
         self.is_outdated = False
         """Whether another member has recorded one of the same changes in the meantime."""
+        self.is_incomplete = False
+        """Whether the forge has not shown a list, which the next poll must therefore ask for again."""
         self.deferred: set[str] = set()
         memory.learn(self.snapshot)
         self.read_at = trio.current_time()

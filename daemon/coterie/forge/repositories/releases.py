@@ -30,7 +30,11 @@ async def sync_releases(
 ) -> None:
     """Handle every change since the cursors. Releases that exist at the first sync trigger nothing."""
     cursors = recorder.snapshot.values
-    listed = {int(item["id"]): item for item in await list_releases(api, workflows.repository.full_name)}
+    items = await list_releases(api, workflows.repository.full_name)
+    recorder.is_incomplete |= items is None
+    if items is None and NEWEST_KEY in cursors:
+        return
+    listed = {int(item["id"]): item for item in items or ()}
     states = {int(key.removeprefix(_PREFIX)): state for key, state in cursors.items() if key.startswith(_PREFIX)}
     newest = int(cursors[NEWEST_KEY]) if NEWEST_KEY in cursors else None
     # Gitea assigns the ID when the tag is pushed, so a new release can have a low one. An old release can only enter

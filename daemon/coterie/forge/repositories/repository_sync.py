@@ -146,7 +146,7 @@ class RepositorySync:
         if problem and problem != state.problem:
             log.warning("cannot sync repository", repository=subscription.repository.name, reason=problem)
         state.problem, state.at_ms, state.approvals = problem, unix_ms(), progress.approvals
-        is_complete = not problem and recorder.repeat_at == inf
+        is_complete = not problem and not recorder.is_incomplete and recorder.repeat_at == inf
         is_settled = is_complete and state.version == version and recorder.read_at >= state.version_seen_at + lag_s
         if state.version != version or not is_complete:
             state.version, state.version_seen_at = version if is_complete else "", recorder.read_at
