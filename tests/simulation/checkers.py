@@ -105,6 +105,10 @@ class Checkers:
             if machine.name not in self._log_replaced:
                 require_none(machine.name, self.finality.check_saved(machine.name, machine.replica))
 
+    def paused(self, machine: Machine, until_s: float) -> None:
+        """Record that a machine is suspended."""
+        self.finality.record_pause(machine.name, self._now(), until_s)
+
     def frame(self, sender: PeerId, receiver: PeerId, data: bytes) -> None:
         """Check a sent frame, to detect peers that send each other sync requests in a loop."""
         if sender in self.honest and data.endswith(_REQUEST_ENDS):

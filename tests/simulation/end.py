@@ -5,6 +5,7 @@ from random import Random
 from coterie_protocols.clock.clock import Clock
 from coterie_protocols.clock.event import Event, Header, decode_event_untrusted
 from coterie_protocols.encoding import Cid, compute_event_cid
+from coterie_protocols.scheduling.run import Run
 from coterie_protocols.scheduling.state import State
 from simulation.checkers import require, require_none
 from simulation.machine import Machine
@@ -62,12 +63,17 @@ def _check_no_leftovers(machine: Machine, liars: bool) -> None:
 def _check_one_run_per_trigger_key(swarm: Swarm) -> None:
     state = next(iter(swarm.machines.values())).replica.state
     submissions = [(run, run.submission.op.trigger_key) for run in state.runs if run.submission is not None]
-    trigger_keys = {trigger_key for _, trigger_key in submissions if trigger_key is not None}
+    # A repository's event can lose to a later one. The delivery scenario checks that the newest has its runs.
+    trigger_keys = {key for run, key in submissions if key is not None and not _has_forge_order(run)}
     valid = [(run, trigger_key) for run, trigger_key in submissions if trigger_key is not None and not run.invalidation]
-    require({key for _, key in valid} == trigger_keys, "swarm", "a trigger key has no valid run")
+    require({key for _, key in valid} >= trigger_keys, "swarm", "a trigger key has no valid run")
     # Two runs can both be sealed before either side knows of the other. A final result then takes precedence.
     unsealed = [key for run, key in valid if run.get_decisions(state.authority).seal is None]
     require(len(unsealed) == len(set(unsealed)), "swarm", "a trigger key has several valid runs")
+
+
+def _has_forge_order(run: Run) -> bool:
+    return run.submission is not None and run.submission.op.forge_order is not None
 
 
 def _check_group_exclusion(swarm: Swarm, calm_from_s: float) -> None:

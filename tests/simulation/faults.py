@@ -118,8 +118,22 @@ class Skew:
     by_s: float
 
 
+@dataclass(frozen=True, slots=True)
+class Pause:
+    """Suspends the daemon and its jobs for `for_s`, once its tasks have taken `steps` more steps.
+
+    It then continues with its old state. Its connections stay open unless `disconnects` is set.
+    """
+
+    machine: str
+    at_s: float
+    for_s: float
+    steps: int = 0
+    disconnects: bool = False
+
+
 NetworkFault = MessageLoss | Duplicate | Delay | Slow | Partition
-MachineFault = Crash | Restart | DiskFull | LoseTail | Skew
+MachineFault = Crash | Restart | DiskFull | LoseTail | Skew | Pause
 Fault = NetworkFault | MachineFault
 
 

@@ -9,7 +9,7 @@ from coterie_protocols.encoding import Cid
 from coterie_protocols.replica.replica import Replica
 from coterie_protocols.results import NeedResult
 from coterie_protocols.scheduling.run import Run
-from simulation.runner import Attempt, Journal
+from simulation.runner import KILL_S_MAX, Attempt, Journal
 
 
 @dataclass(frozen=True, slots=True)
@@ -32,6 +32,14 @@ class FinalityChecker:
         self._changed: dict[str, set[RunId]] = {}
         self._inputs: dict[Cid, object] = {}
         self._protected: dict[Cid, ProtectedStart] = {}
+        self._pauses: list[tuple[str, float, float]] = []
+
+    def record_pause(self, machine: str, from_s: float, to_s: float) -> None:
+        self._pauses.append((machine, from_s, to_s))
+
+    def is_suspended(self, machine: str, at_s: float) -> bool:
+        """Return whether a daemon is suspended, or has had no time to kill its jobs since. Only tokens fence those."""
+        return any(name == machine and from_s <= at_s <= to_s + KILL_S_MAX for name, from_s, to_s in self._pauses)
 
     def forget(self, machine: str) -> None:
         """Record that a machine has lost events."""
@@ -66,7 +74,10 @@ class FinalityChecker:
             return
         holders: dict[str, tuple[str, ...]] = {spec.group.name: (run.id, spec.id)} if spec.group else {}
         holders |= dict.fromkeys(run.get_enclosing_groups(spec), (run.id,))
-        self._protected[start.claim] = ProtectedStart(start.fencing_token, (op.order, run.id), op.trigger_key, holders)
+        # A force push reuses the key of a pruned run. The delivery scenario checks such events against the forge.
+        is_reusable = op.forge_order is not None and op.event not in ("schedule", "workflow_run")
+        trigger = (op.trigger_key, op.forge_order) if is_reusable else op.trigger_key
+        self._protected[start.claim] = ProtectedStart(start.fencing_token, (op.order, run.id), trigger, holders)
 
     def check_result(self, machine: str, replica: Replica, run: Run) -> Iterator[str]:
         """Compare a run with what any machine has ever reported as its final result."""
@@ -101,7 +112,7 @@ class FinalityChecker:
             if start.trigger is not None and start.trigger == other.trigger and earlier.run != attempt.run:
                 yield f"3: {pair} started for the same trigger"
             if any(other.holders.get(group, holder) != holder for group, holder in start.holders.items()):
-                if earlier.ended_s is None:
+                if earlier.ended_s is None and not self.is_suspended(earlier.machine, attempt.started_s):
                     yield f"3: {pair} overlap in their group"
                 if other.order > start.order:
                     yield f"3: {pair}: the older run started after the newer one"

@@ -11,6 +11,7 @@ import trio
 from coterie.network.connections.address_book import AddressBook
 from coterie.peer.blob_fetcher import BlobFetcher
 from coterie.peer.peer import PROMISES_KEY, Peer, PeerSettings
+from coterie.ports.tasks import Launcher
 from coterie.store.errors import StoreFailed
 from coterie_protocols.clock.clock import EventReader
 from coterie_protocols.clock.event import Event, decode_event_untrusted
@@ -23,6 +24,8 @@ from coterie_protocols.replica.finality.promises import FORGOTTEN_PROMISES
 from coterie_protocols.replica.replica import Replica
 from coterie_protocols.replica.settings import ReplicaSettings
 from coterie_protocols.stimuli import Instant, Stimulus
+from simulation.faults import Pause
+from simulation.freezer import freeze
 from simulation.launcher import build_launcher
 from simulation.memory_files import MemoryFiles, UnlimitedQuotas, make_request_handler
 from simulation.memory_store import MemoryStore
@@ -111,6 +114,10 @@ class MachineObserver(Protocol):
         """Observe events that became durable."""
         ...
 
+    def paused(self, machine: "Machine", until_s: float) -> None:
+        """Observe the start of a suspension."""
+        ...
+
 
 class Machine:
     """Runs and restarts a simulated daemon until `run` is cancelled."""
@@ -130,6 +137,8 @@ class Machine:
         self.asking = 0
         self.companions: list[Callable[[Peer], Awaitable[None]]] = []
         """Tasks that run alongside the daemon for the lifetime of its process."""
+        self.build_launcher: Callable[[Peer, BlobFetcher], Launcher] = build_launcher
+        self.is_paused = False
         self.killed_during: frozenset[Cid] = frozenset()
         self.network: MemoryNetwork | None = None
         self.blob_fetcher: BlobFetcher | None = None
@@ -189,7 +198,7 @@ class Machine:
             async with trio.open_nursery() as self._nursery:
                 self._nursery.start_soon(network.run)
                 self._nursery.start_soon(copies.run)
-                self._nursery.start_soon(peer.run, network, copies, runner, build_launcher(peer, copies))
+                self._nursery.start_soon(peer.run, network, copies, runner, self.build_launcher(peer, copies))
                 for companion in self.companions:
                     self._nursery.start_soon(companion, peer)
         except* StoreFailed:
@@ -239,6 +248,20 @@ class Machine:
     def _end_life_of(self, nursery: trio.Nursery) -> None:
         nursery.cancel_scope.cancel()
         self._journal.kill(self.name, self._medium.now())
+
+    async def pause(self, fault: Pause) -> None:
+        """Suspend the process, if it is up, and return once it continues."""
+        network = self.network
+        if self.is_paused or self._nursery is None or network is None:
+            return
+        self.is_paused = True
+        async with freeze(self._nursery, fault.steps):
+            network.is_frozen = True
+            self._watch.paused(self, self._medium.now() + fault.for_s)
+            for wire in network.wires() if fault.disconnects else ():
+                self._medium.kill(wire)
+            await trio.sleep(fault.for_s)
+        self.is_paused = network.is_frozen = False
 
     def fill_disk(self, repair_s: float) -> None:
         """Fail the next write, which kills the daemon. It restarts after `repair_s`."""

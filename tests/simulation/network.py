@@ -110,7 +110,7 @@ class Medium:
     def dial(self, caller: "MemoryNetwork", peer: PeerId, addresses: Iterable[str]) -> bool:
         """Connect two peers if possible, and return whether it succeeded."""
         called = self.up.get(peer)
-        if called is None or not set(addresses) & set(called.addresses()):
+        if called is None or called.is_frozen or not set(addresses) & set(called.addresses()):
             return False
         if self.weather.severed(caller.name, called.name, self.now()):
             return False
@@ -150,7 +150,12 @@ class Medium:
                 self._drop_in(author, receiver, data, due, now)
 
     def _passes(self, relay: "MemoryNetwork", receiver: "MemoryNetwork", author: PeerId, now: float) -> bool:
-        if not receiver.up or not receiver.is_member(author) or not relay.is_member(receiver.peer_id):
+        if (
+            relay.is_frozen
+            or not receiver.up
+            or not receiver.is_member(author)
+            or not relay.is_member(receiver.peer_id)
+        ):
             return False
         return self.weather.severed_until(relay.name, receiver.name, now) is None
 
@@ -182,6 +187,7 @@ class MemoryNetwork:
         self.is_member = is_member
         self.aliases = aliases
         self.up = False
+        self.is_frozen = False
         self.serve = serve
         self._medium = medium
         self._deliver = deliver
@@ -286,6 +292,9 @@ class MemoryNetwork:
     async def _travel(self, wire: SimulatedConnection, sender: "MemoryNetwork", receiver: "MemoryNetwork") -> None:
         now = self._medium.now()
         await trio.sleep(self._medium.weather.delay_s(sender.name, receiver.name, now))
+        if sender.is_frozen:
+            await trio.sleep(SEND_TIMEOUT_S)
+            raise Unreachable("the peer does not respond")
         if not wire.alive or self._medium.weather.severed(sender.name, receiver.name, self._medium.now()):
             raise Unreachable("the connection was interrupted")
 

@@ -1,6 +1,7 @@
 """Simulates many seeds on all CPUs, and reports each failure with a command to reproduce it.
 
-Each seed determines a swarm with all kinds of faults, protected deployments, lost machines and commit statuses.
+Each seed determines a swarm with all kinds of faults, protected deployments, lost machines, commit statuses and
+pushes to a polled repository.
 
 python tests/simulation/night.py --seeds 10000 [--first N] [--processes N]
 python tests/simulation/night.py --seed N [--peers 20]
@@ -25,6 +26,7 @@ if __name__ == "__main__":
 
 from nightly.progress import Recorder
 from simulation.checkers import CheckFailed
+from simulation.delivery.scenario import simulate_delivery
 from simulation.deployments import simulate_deployments
 from simulation.machine_loss import simulate_machine_loss
 from simulation.scenario import Outcome, simulate_seed
@@ -59,6 +61,7 @@ def simulate_scenarios(seed: int, peers: int) -> Outcome:
     """Simulate all scenarios of a seed, and return the outcome of its swarm."""
     simulate_machine_loss(seed)
     simulate_deployments(seed)
+    simulate_delivery(seed)
     simulate_statuses(seed)
     return simulate_seed(seed, peers)
 

@@ -32,6 +32,7 @@ from simulation.faults import (
     MessageLoss,
     NetworkConditions,
     Partition,
+    Pause,
     Restart,
     Skew,
     Slow,
@@ -225,8 +226,10 @@ class Swarm:
         match fault:
             case MessageLoss() | Duplicate() | Delay() | Slow() | Partition():
                 return  # handled by Weather
-            case Crash() | Restart() | DiskFull() | LoseTail() | Skew():
+            case Crash() | Restart() | DiskFull() | LoseTail() | Skew() | Pause():
                 await self.until(fault.at_s)
+                while self.machines[fault.machine].is_paused:  # noqa: ASYNC110 - the fault strikes soon after the pause
+                    await trio.sleep(1.0)
                 await self._strike(fault, self.machines[fault.machine])
             case _:
                 assert_never(fault)
@@ -235,6 +238,9 @@ class Swarm:
         match fault:
             case Skew():
                 machine.skew_s += fault.by_s
+                return
+            case Pause():
+                await machine.pause(fault)
                 return
             case Crash():
                 machine.kill(silently=fault.notice_s > 0)
@@ -310,7 +316,7 @@ class Swarm:
 
     def describe_pending_work(self) -> str | None:
         """Describe some unfinished work, or return None if the swarm has settled."""
-        down = [machine.name for machine in self.machines.values() if machine.peer is None]
+        down = [machine.name for machine in self.machines.values() if machine.peer is None or machine.is_paused]
         if down:
             return f"{down[0]} is down"
         fingerprints = {machine.replica.clock.fingerprint for machine in self.machines.values()}

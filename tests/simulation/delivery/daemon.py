@@ -1,0 +1,133 @@
+"""Runs the real repository service on a simulated machine. Only Git, HTTP, archives and threads are replaced."""
+
+import itertools
+import random
+from collections.abc import Callable, Generator, Mapping, Sequence
+from contextlib import ExitStack, contextmanager
+from functools import partial
+from pathlib import Path
+from typing import Any, Final, TypeVar
+from unittest.mock import patch
+
+import httpx
+import trio
+
+from coterie.cluster.runs import submission
+from coterie.cluster.runs.submission import Submitter
+from coterie.cluster.secrets.value_store import ValueStores
+from coterie.cluster.triggers.automatic_runs import AutomaticSubmitter, TriggerLauncher
+from coterie.cluster.triggers.launcher import WorkflowLauncher
+from coterie.cluster.triggers.registry import WorkflowRegistry
+from coterie.forge.repositories import commit_files
+from coterie.forge.repositories.commit_workflows import CommitWorkflows, RunStarter
+from coterie.forge.repositories.git import GitRepository
+from coterie.forge.sync import added_list
+from coterie.forge.sync.mirrors import Mirrors
+from coterie.forge.sync.service import RepositoryService, RepositorySettings
+from coterie.peer.blob_fetcher import BlobFetcher
+from coterie.peer.peer import Peer
+from coterie.runner.actions.action_sources import ActionSources
+from coterie_protocols.bounded_cache import BoundedCache
+from coterie_protocols.encoding import Cid
+from simulation.delivery.forge import URL, Document
+from simulation.delivery.git import Mirror
+from simulation.machine import Machine
+from simulation.swarm import Swarm
+from support.local_singleton_tasks import LocalSingletonTasks
+
+T = TypeVar("T")
+
+POLL_INTERVAL_S: Final = 5.0
+
+
+class RepositoryDaemon:
+    """The repository service of a machine, which restarts with it. Its mirror and `directory` persist."""
+
+    def __init__(self, swarm: Swarm, machine: Machine, mirror: Mirror, directory: Path) -> None:
+        self.machine, self.mirror = machine, mirror
+        self._swarm, self._directory = swarm, directory
+        self._service: RepositoryService
+        self._nursery: trio.Nursery | None = None
+        machine.build_launcher, machine.companions = self._build_launcher, [self._run]
+
+    def _build_launcher(self, peer: Peer, fetcher: BlobFetcher) -> TriggerLauncher:
+        machine, directory, key = self.machine, self._directory, self.machine.settings.key
+        values = ValueStores.in_directory(directory, machine.wall_ms)
+        submitter = Submitter(peer.replica, machine.files, values, ActionSources(), directory / "called", key)
+        registry = WorkflowRegistry(peer, machine.files, fetcher, submitter)
+        automatic = AutomaticSubmitter(peer, self._copy_blobs)
+        starter = RunStarter(peer, registry, automatic, machine.files, directory / "commits")
+        settings = RepositorySettings(directory, POLL_INTERVAL_S)
+        service = self._service = RepositoryService(settings, starter, fetcher, LocalSingletonTasks(), environment={})
+        transport = httpx.MockTransport(partial(self.mirror.forge.handle_request, machine.name))
+        service.clients.http = httpx.AsyncClient(transport=transport, trust_env=False)
+        prepare = WorkflowLauncher(machine.files, key).prepare
+        return TriggerLauncher(automatic, fetcher, prepare, service.refresh_workflow)
+
+    async def _run(self, peer: Peer) -> None:
+        try:
+            async with trio.open_nursery() as self._nursery:
+                await self._service.run()
+        finally:
+            self._nursery = None
+
+    async def add_repository(self) -> None:
+        """Do what `coterie repository add` does."""
+        await self._service.add(URL, "", "token", None)
+
+    def deliver(self, payload: Document) -> None:
+        """Deliver a webhook, unless the machine is down."""
+        if self._nursery is not None:
+            self._nursery.start_soon(self._service.handle_delivery, payload)
+
+    async def _copy_blobs(self, blobs: Sequence[Cid]) -> None:
+        await trio.sleep(0.02)
+        for other in list_reachable(self._swarm, self.machine)[:1]:
+            for blob in filter(self.machine.files.has, blobs):
+                other.files.put(self.machine.files.read_bytes(blob))
+
+
+def list_reachable(swarm: Swarm, machine: Machine) -> list[Machine]:
+    """Return the other machines that would answer a message now."""
+    connected = machine.network.connected() if machine.network else frozenset()
+    return [
+        other
+        for other in swarm.machines.values()
+        if other.peer_id in connected
+        and other.network is not None
+        and other.network.up
+        and not other.network.is_frozen
+        and not swarm.medium.weather.severed(machine.name, other.name, swarm.medium.now())
+    ]
+
+
+@contextmanager
+def replace_edges(mirrors: Mapping[str, Mirror], seed: int) -> Generator[None]:
+    """Replace what the service does outside of trio's scheduler. A machine's directory must have its name."""
+
+    async def fetch(
+        owner: Mirrors, _repository: Any, _host: Any, _token: Any, refspecs: Sequence[str]
+    ) -> GitRepository:
+        return await mirrors[owner.directory.parent.name].fetch(refspecs)
+
+    async def archive(workflows: CommitWorkflows, commit: str, ref: str) -> Cid:
+        await trio.lowlevel.checkpoint()
+        return workflows.starter.blobs.put(f"{ref} {commit}".encode())
+
+    async def run_inline(function: Callable[..., T], *arguments: Any, **_options: Any) -> T:
+        await trio.lowlevel.checkpoint()
+        return function(*arguments)
+
+    with ExitStack() as stack:
+        for owner, name, replacement in (
+            (Mirrors, "fetch_record", fetch),
+            (CommitWorkflows, "_archive_commit", archive),
+            (commit_files, "_blob_texts", BoundedCache(max_weight=commit_files.CACHED_CHARS_MAX)),
+            (trio.to_thread, "run_sync", run_inline),
+            (added_list, "write_file_durably", Path.write_bytes),
+            (submission, "_generate_placeholder_run_id", map(str, itertools.count()).__next__),
+        ):
+            stack.enter_context(patch.object(owner, name, replacement))
+        stack.callback(random.setstate, random.getstate())
+        random.seed(seed)  # the jitter of HTTP retries
+        yield

@@ -1,0 +1,188 @@
+"""A model of one repository on a forge. It keeps the true history, and answers from replicas that lag behind it."""
+
+import hashlib
+from collections.abc import Callable, Mapping
+from dataclasses import dataclass, replace
+from random import Random
+from typing import Any, Final, Literal
+
+import httpx
+import trio
+
+from coterie.source.git.changes import NULL_SHA
+
+URL: Final = "https://forge.test/acme/app"
+MAIN: Final = "refs/heads/main"
+RETRY_AFTER_S: Final = 5
+_REPOSITORY: Final = {"id": 7, "full_name": "acme/app", "default_branch": "main", "private": True}
+
+Document = dict[str, Any]
+
+
+@dataclass(frozen=True, slots=True)
+class Outage:
+    """Makes a `share` of the requests of one machine, or by default of all machines, fail with `status`.
+
+    With a `path`, only the API's resources under it fail.
+    """
+
+    status: Literal[404, 429, 500]
+    from_s: float
+    to_s: float
+    machine: str = ""
+    share: float = 1.0
+    path: str = ""
+
+
+@dataclass(frozen=True, slots=True)
+class PullRequest:
+    branch: str
+    head: str
+    is_open: bool = True
+
+
+@dataclass(frozen=True, slots=True)
+class Revision:
+    """The whole repository from `at_s` on."""
+
+    at_s: float
+    refs: Mapping[str, str]
+    pulls: Mapping[int, PullRequest]
+
+
+@dataclass(frozen=True, slots=True)
+class Change:
+    """The new commit of a ref or pull request. It is empty after a deletion or closure."""
+
+    at_s: float
+    commit: str
+
+
+class ModelForge:
+    """The repository starts with one commit on MAIN. Each answer is up to `lag_s` old."""
+
+    def __init__(self, kind: str, now: Callable[[], float], chance: Random) -> None:
+        self.kind, self.lag_s = kind, 0.0
+        self.outages: list[Outage] = []
+        self.parents: dict[str, tuple[str, ...]] = {}
+        self.names: dict[str, str] = {}
+        """A short name for each commit, in the order of their creation."""
+        self.on_change: Callable[[Document], None] = lambda payload: None
+        self._now, self._chance = now, chance
+        first = self.commit()
+        self.history: dict[str, list[Change]] = {MAIN: [Change(0.0, first)]}
+        """The changes of each ref, and of each pull request as `pull/NUMBER`."""
+        self._revisions = [Revision(0.0, {MAIN: first}, {})]
+
+    @property
+    def newest(self) -> Revision:
+        return self._revisions[-1]
+
+    # -- users ----------------------------------------------------------------------------------------------------
+
+    def commit(self, *parents: str) -> str:
+        name = f"v{len(self.names)}"
+        commit = hashlib.sha256(name.encode()).hexdigest()[:40]
+        self.parents[commit], self.names[commit] = parents, name
+        return commit
+
+    def push(self, ref: str = MAIN, commit: str = "") -> str:
+        """Move or create a ref, by default with a new commit, and return its commit."""
+        refs = self.newest.refs
+        commit = commit or self.commit(refs.get(ref, refs[MAIN]))
+        if refs.get(ref) != commit:
+            self._move(ref, commit)
+        return commit
+
+    def delete(self, ref: str) -> None:
+        """Delete a branch, which closes its pull requests."""
+        self._move(ref, "")
+
+    def _move(self, ref: str, commit: str) -> None:
+        before = self.newest.refs.get(ref, NULL_SHA)
+        refs = {name: value for name, value in {**self.newest.refs, ref: commit}.items() if value}
+        self._revisions.append(replace(self.newest, at_s=self._now(), refs=refs))
+        self.history.setdefault(ref, []).append(Change(self._now(), commit))
+        for number, pull in self.newest.pulls.items():
+            if pull.is_open and pull.branch == ref:
+                self.set_pull_request(number, ref, is_open=bool(commit))
+        self._announce({"ref": ref, "before": before, "after": commit or NULL_SHA})
+
+    def set_pull_request(self, number: int, branch: str, *, is_open: bool = True) -> None:
+        """Open, update, close or reopen a pull request."""
+        head = self.newest.refs[branch] if is_open else self.newest.pulls[number].head
+        pulls = {**self.newest.pulls, number: PullRequest(branch, head, is_open)}
+        self._revisions.append(replace(self.newest, at_s=self._now(), pulls=pulls))
+        self.history.setdefault(f"pull/{number}", []).append(Change(self._now(), head if is_open else ""))
+        self._announce({"number": number})
+
+    def _announce(self, payload: Document) -> None:
+        self.on_change({**payload, "repository": _REPOSITORY, "sender": {"login": "ada"}})
+
+    # -- members --------------------------------------------------------------------------------------------------
+
+    async def read(self, machine: str, path: str = "") -> Revision | int:
+        """Return what a replica answers to one request: its view of the repository, or the status of an error."""
+        await trio.sleep(self._chance.uniform(0.005, 0.05))
+        now = self._now()
+        for outage in self.outages:
+            is_due = outage.from_s <= now < outage.to_s and outage.machine in ("", machine)
+            if is_due and path.startswith(outage.path) and self._chance.random() < outage.share:
+                return outage.status
+        at_s = max(0.0, now - self.lag_s * self._chance.choice((0.0, self._chance.random(), 1.0)))
+        return next(revision for revision in reversed(self._revisions) if revision.at_s <= at_s)
+
+    async def handle_request(self, machine: str, request: httpx.Request) -> httpx.Response:
+        """Answer a request to the API."""
+        path = request.url.path.removeprefix("/api/v1").removeprefix("/api/v3").removeprefix("/repos/acme/app")
+        if path == "/version":
+            return httpx.Response(404 if self.kind == "github" else 200, json={"version": "1.24.0"})
+        revision = await self.read(machine, path)
+        if isinstance(revision, int):
+            return httpx.Response(revision, headers={"retry-after": str(RETRY_AFTER_S)})
+        document = self._build_document(path, request.url.params, revision)
+        return httpx.Response(404) if document is None else httpx.Response(200, json=document)
+
+    def _build_document(self, path: str, params: Mapping[str, str], revision: Revision) -> object:
+        pulls = {number: _describe(number, pull) for number, pull in revision.pulls.items()}
+        match path.split("/")[1:]:
+            case [] | ["repositories", "7"]:
+                return _REPOSITORY
+            case ["api", "graphql"]:
+                node = {"databaseId": 7, "nameWithOwner": "acme/app", "isPrivate": True, "isArchived": False}
+                return {"data": {"r0": {**node, "defaultBranchRef": {"name": "main"}, "pushedAt": revision.at_s}}}
+            case ["pulls"]:
+                return [pull for pull in pulls.values() if pull["state"] == params["state"]]
+            case ["pulls", number]:
+                return pulls.get(int(number))
+            case ["releases"]:
+                return []
+            case ["activity"]:
+                return [_log_push(params["ref"], change) for change in reversed(self.history[params["ref"]])]
+            case ["activities", "feeds"]:
+                pushes = ((ref, change) for ref, changes in self.history.items() for change in reversed(changes))
+                return [_log_push(ref, change) for ref, change in pushes]
+            case _:
+                raise AssertionError(f"the model forge does not serve {path}")
+
+
+def _describe(number: int, pull: PullRequest) -> Document:
+    return {
+        "number": number,
+        "state": "open" if pull.is_open else "closed",
+        "user": {"login": "ada"},
+        "head": {"ref": pull.branch.removeprefix("refs/heads/"), "sha": pull.head, "repo": _REPOSITORY},
+        "base": {"ref": "main", "repo": _REPOSITORY},
+    }
+
+
+def _log_push(ref: str, change: Change) -> Document:
+    """Return an entry of the activity log with the keys of both GitHub and Gitea."""
+    return {
+        "after": change.commit or NULL_SHA,
+        "actor": {"login": "ada"},
+        "ref_name": ref,
+        "op_type": "commit_repo" if change.commit else "delete_branch",
+        "content": f'{{"HeadCommit":{{"Sha1":"{change.commit}"}}}}',
+        "act_user": {"login": "ada"},
+    }

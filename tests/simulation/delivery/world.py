@@ -1,0 +1,119 @@
+"""A swarm whose members poll the model forge."""
+
+import tempfile
+from collections.abc import Awaitable, Callable, Sequence
+from pathlib import Path
+from random import Random
+from typing import Final
+
+import trio
+
+from coterie.forge.repositories.recorder import BACKLOG_S_MAX
+from coterie.forge.sync.added_poller import elect_leader
+from simulation.checkers import CheckFailed, require, require_none
+from simulation.delivery.daemon import POLL_INTERVAL_S, RepositoryDaemon, replace_edges
+from simulation.delivery.forge import MAIN, Document, ModelForge
+from simulation.delivery.git import Mirror
+from simulation.delivery.invariants import DeliveryChecker
+from simulation.delivery.workflows import IGNORED, build_files
+from simulation.end import check_final_state
+from simulation.faults import Pause
+from simulation.machine import Machine
+from simulation.swarm import Swarm
+
+READY_S: Final = 15.0
+"""The time by which all pollers have added the repository. Faults and pushes come later."""
+CATCH_UP_S_MAX: Final = 150.0
+"""How long the newest states may lack their runs once the swarm has settled."""
+BACKLOG_REFS: Final = 40
+BACKLOG_COMMAND_S: Final = 0.2
+PUSH_DELAY_S_MAX: Final = 2 * BACKLOG_S_MAX + 2 * POLL_INTERVAL_S
+"""How long a push may wait for its run during a backlog, which takes about a minute."""
+
+
+class World:
+    """The machines in `pollers` have access to a repository with these `workflows`."""
+
+    def __init__(self, swarm: Swarm, pollers: Sequence[str], workflows: tuple[str, ...], kind: str = "gitea") -> None:
+        self.swarm, self.pollers = swarm, pollers
+        self.forge = ModelForge(kind, swarm.medium.now, Random(f"{swarm.settings.seed}/forge"))
+        self.checker = DeliveryChecker(swarm, self.forge, workflows)
+        self.mirrors = {name: Mirror(self.forge, name, build_files(workflows)) for name in swarm.machines}
+        self.daemons: dict[str, RepositoryDaemon] = {}
+
+    def run(self, scene: Callable[["World"], Awaitable[None]]) -> None:
+        """Run `scene` from READY_S on, and check the starts of jobs. Raise CheckFailed on a violation."""
+
+        async def run_scene(swarm: Swarm) -> None:
+            swarm.start(self.checker.watch_quorum)
+            await swarm.until(3.0)
+            for name in self.pollers:
+                await self.daemons[name].add_repository()
+                await trio.sleep(1.0)
+            await swarm.until(READY_S)
+            await scene(self)
+            self.check_starts()
+
+        with tempfile.TemporaryDirectory() as directory, replace_edges(self.mirrors, self.swarm.settings.seed):
+            for name, machine in self.swarm.machines.items():
+                self.daemons[name] = RepositoryDaemon(self.swarm, machine, self.mirrors[name], Path(directory, name))
+            self.swarm.run(run_scene)
+
+    def find_leader(self) -> Machine:
+        """Return the machine that polls, in the view of the first poller."""
+        peer = self.swarm.machines[self.pollers[0]].peer
+        assert peer is not None
+        [repository] = peer.replica.coterie.repositories
+        return next(item for item in self.swarm.machines.values() if item.peer_id == elect_leader(peer, repository))
+
+    def pause_after_fetch(self, fault: Pause) -> None:
+        """Suspend a machine once it has next fetched a change."""
+        mirror = self.mirrors[fault.machine]
+
+        def pause() -> None:
+            mirror.on_news = lambda: None
+            self.swarm.start(self.swarm.machines[fault.machine].pause, fault)
+
+        mirror.on_news = pause
+
+    def deliver_to_all(self, payload: Document) -> None:
+        for daemon in self.daemons.values():
+            daemon.deliver(payload)
+
+    async def wait_until(self, condition: Callable[[], bool], every_s: float = 0.1) -> None:
+        for _ in range(int(CATCH_UP_S_MAX / every_s)):
+            if condition():
+                return
+            await trio.sleep(every_s)
+        raise CheckFailed("the scene cannot continue")
+
+    def check_starts(self) -> None:
+        checker = self.checker
+        for check in (checker.check_protected_once, checker.check_order, checker.check_one_run):
+            require_none("swarm", check())
+
+    async def settle(self) -> None:
+        """Wait until the newest states have had their runs, and check everything."""
+        swarm = self.swarm
+        await swarm.wait_for_quiescence()
+        founder, deadline = next(iter(swarm.machines.values())), swarm.medium.now() + CATCH_UP_S_MAX
+        is_behind = True
+        while is_behind and swarm.medium.now() < deadline:
+            is_behind = any(self.checker.check_newest(founder))
+            await trio.sleep(2 * POLL_INTERVAL_S)  # time for a missing run or a duplicate to appear
+        await swarm.wait_for_quiescence()
+        self.check_starts()
+        require_none("swarm", self.checker.check_newest(founder))
+        check_final_state(swarm)
+
+    async def check_backlog(self) -> None:
+        """Check that a push does not wait for the branches that were pushed before it."""
+        for mirror in self.mirrors.values():
+            mirror.command_s = BACKLOG_COMMAND_S
+        for number in range(BACKLOG_REFS):
+            self.forge.push(f"{IGNORED}{number}")
+        await trio.sleep(2 * POLL_INTERVAL_S)
+        commit = self.forge.push(MAIN)
+        await trio.sleep(PUSH_DELAY_S_MAX)
+        has_started = any(start.trigger.commit == commit for start in self.checker.starts)
+        require(has_started, "swarm", "a new push waits behind a backlog")

@@ -1,0 +1,304 @@
+"""Tests for the guarantees about a repository's events, with the real pollers and a model forge."""
+
+from collections.abc import Awaitable, Callable, Sequence
+from dataclasses import replace
+from typing import Final
+
+import pytest
+import trio
+
+from coterie.forge.repositories import recorder
+from coterie.forge.repositories.recorder import FORGE_LAG_S, ChangeRecorder
+from coterie.peer import event_streams
+from coterie_protocols.replica import partial_snapshots, pruning
+from coterie_protocols.scheduling import proposals
+from coterie_protocols.scheduling.confirmations import CONFIRMATION_WAIT_S, ConfirmationGate
+from coterie_protocols.sync.messages import TRANSITIONS_VERSION
+from simulation.checkers import CheckFailed
+from simulation.delivery.forge import MAIN, Outage
+from simulation.delivery.scenario import simulate_delivery
+from simulation.delivery.world import READY_S, World
+from simulation.faults import Partition, Pause
+from simulation.machine import Machine
+from simulation.runner import Work
+from simulation.swarm import Member, Swarm, SwarmSettings
+from support.nightly import mark_nightly
+
+LABELS: Final = frozenset({"ubuntu-latest"})
+MEMBERS: Final = tuple(Member(name, labels=LABELS, slots=4) for name in ("founder", "a", "b"))
+TOPIC: Final = "refs/heads/topic"
+
+Scene = Callable[[World], Awaitable[None]]
+
+
+def simulate(scene: Scene, *workflows: str, members: Sequence[Member] = MEMBERS, kind: str = "gitea") -> World:
+    """Run a scene in which `a` and `b` have access, and every job takes one second."""
+    world = World(Swarm(SwarmSettings(work=Work(sigma=0)), members), ("a", "b"), workflows, kind)
+    world.run(scene)
+    return world
+
+
+def list_started(world: World, task: str) -> list[str]:
+    return [world.forge.names[start.trigger.commit] for start in world.checker.starts if start.attempt.task == task]
+
+
+def isolate(world: World, machine: Machine, for_s: float) -> None:
+    """Cut a machine off from the other members, but not from the forge."""
+    medium, others = world.swarm.medium, frozenset(world.swarm.machines) - {machine.name}
+    medium.weather.cuts.append(Partition(frozenset({machine.name}), others, medium.now(), medium.now() + for_s))
+    assert machine.network is not None
+    for wire in machine.network.wires():
+        medium.kill(wire)
+
+
+@pytest.mark.parametrize("seed", [39, *mark_nightly((97, *range(10)))])
+def test_the_guarantees_hold_under_random_faults(seed: int) -> None:
+    simulate_delivery(seed)
+
+
+@pytest.mark.nightly
+def test_a_seed_is_reproducible() -> None:
+    assert len({simulate_delivery(39).swarm.checkers.trace.hexdigest() for _ in range(2)}) == 1
+
+
+async def _wake_with_an_old_commit(world: World) -> None:
+    world.pause_after_fetch(Pause(world.find_leader().name, 0, 55))
+    world.forge.push()
+    await trio.sleep(10)
+    world.forge.push()
+    await world.settle()
+
+
+def test_a_woken_poller_does_not_deploy_the_commit_that_it_had_fetched() -> None:
+    assert list_started(simulate(_wake_with_an_old_commit, "production"), "deploy") == ["v2"]
+
+
+async def _wake_after_pushes(world: World) -> None:
+    world.pause_after_fetch(Pause(world.find_leader().name, 0, 55))
+    for number in range(3):
+        world.forge.push(f"{TOPIC}{number}")
+    await world.settle()
+
+
+def test_a_woken_poller_does_not_repeat_the_runs_of_another_member() -> None:
+    assert list_started(simulate(_wake_after_pushes, "ci"), "test") == ["v1", "v2", "v3"]
+
+
+async def _return_with_an_old_cursor(world: World) -> None:
+    leader = world.find_leader()
+    isolate(world, leader, 60)
+    assert leader.peer is not None
+    for number in range(40):  # its notes get the highest Lamport times
+        await leader.peer.write_notes("busy", {"number": str(number)})
+    world.forge.push()
+    await trio.sleep(8)
+    leader.kill()
+    await trio.sleep(40)
+    world.forge.push()
+    await trio.sleep(15)
+    leader.allow_start()
+    await trio.sleep(30)
+    world.forge.push(TOPIC)
+    await world.settle()
+
+
+def test_a_returning_member_does_not_deploy_the_newest_push_again() -> None:
+    assert list_started(simulate(_return_with_an_old_cursor, "production"), "deploy") == ["v1", "v2"]
+
+
+async def _send_webhooks_to_all(world: World) -> None:
+    world.forge.on_change = world.deliver_to_all
+    for _ in range(3):
+        world.forge.push()
+        await trio.sleep(5)
+    await world.settle()
+
+
+def test_simultaneous_webhooks_start_one_run() -> None:
+    assert list_started(simulate(_send_webhooks_to_all, "ci"), "test") == ["v1", "v2", "v3"]
+
+
+async def _read_from_lagging_replicas(world: World) -> None:
+    world.forge.lag_s = 0.99 * FORGE_LAG_S
+    for _ in range(3):
+        world.forge.push()
+        for _ in range(6):
+            world.daemons["a"].deliver({"repository": {"id": 7, "full_name": "acme/app"}})
+            await trio.sleep(0.5)
+        await trio.sleep(10)
+    await world.settle()
+
+
+def test_a_lagging_replica_is_not_taken_for_a_force_push() -> None:
+    assert list_started(simulate(_read_from_lagging_replicas, "staging"), "deploy") == ["v1", "v2", "v3"]
+
+
+def test_a_force_push_to_an_earlier_commit_is_deployed_again() -> None:
+    async def scene(world: World) -> None:
+        good = world.forge.push()
+        for commit in ("", good):
+            await trio.sleep(10)
+            world.forge.push(MAIN, commit)
+        await trio.sleep(10)
+        await world.settle()
+
+    assert list_started(simulate(scene, "ci", "follower"), "deploy") == ["v1", "v2", "v1"]
+
+
+async def _overtake_a_build(world: World) -> None:
+    """The machine that builds v1 fails, so that v2 is ready first."""
+    world.forge.push()
+    await world.wait_until(lambda: bool(world.checker.starts))
+    world.swarm.machines[world.checker.starts[0].attempt.machine].kill(silently=True)
+    world.forge.on_change = world.deliver_to_all
+    world.forge.push()
+    await trio.sleep(30)
+    await world.settle()
+
+
+def test_a_slow_run_does_not_deploy_over_a_later_commit() -> None:
+    assert list_started(simulate(_overtake_a_build, "staging"), "deploy") == ["v2"]
+
+
+def test_without_a_quorum_ordinary_jobs_start_late_and_deployments_wait() -> None:
+    async def scene(world: World) -> None:
+        isolate(world, world.find_leader(), 70)
+        for machine in world.swarm.machines.values():
+            if machine is not world.find_leader():
+                machine.kill()
+        world.forge.push()
+        await trio.sleep(CONFIRMATION_WAIT_S + 15)
+        assert list_started(world, "build") == ["v1"]
+        world.forge.push()
+        await trio.sleep(10)  # the second run does not wait again
+        assert (list_started(world, "build"), list_started(world, "deploy")) == (["v1", "v2"], [])
+        await world.settle()
+
+    assert list_started(simulate(scene, "production"), "deploy")[-1] == "v2"
+
+
+@pytest.mark.parametrize("kind", ["gitea", "github"])
+def test_a_404_for_the_list_of_pull_requests_closes_none(kind: str) -> None:
+    async def scene(world: World) -> None:
+        world.forge.push(TOPIC)
+        world.forge.set_pull_request(1, TOPIC)
+        await trio.sleep(10)
+        world.forge.outages.append(Outage(404, 0, READY_S + 40, path="/pulls"))
+        world.forge.set_pull_request(2, TOPIC)
+        await trio.sleep(30)
+        await world.settle()
+
+    assert list_started(simulate(scene, "staging", kind=kind), "deploy") == ["v1", "v1"]
+
+
+def test_a_push_does_not_wait_behind_a_backlog() -> None:
+    assert list_started(simulate(World.check_backlog, "ci"), "test") == ["v41"]
+
+
+def test_a_rolling_upgrade_loses_and_repeats_nothing() -> None:
+    async def push_regularly(world: World) -> None:
+        for number in range(9):
+            world.forge.push()
+            world.forge.push(f"{TOPIC}{number}")
+            await trio.sleep(7)
+
+    async def scene(world: World) -> None:
+        async with trio.open_nursery() as nursery:
+            nursery.start_soon(push_regularly, world)
+            for machine in world.swarm.machines.values():
+                await trio.sleep(11)
+                machine.terminate(finish=True)
+                await trio.sleep(4)
+                upgraded = replace(machine.settings.replica, version=TRANSITIONS_VERSION)
+                machine.settings = replace(machine.settings, replica=upgraded)
+                machine.allow_start()
+        await world.settle()
+        runs = world.swarm.machines["a"].replica.runs.all
+        assert {run.submission.op.forge_order is None for run in runs if run.submission} == {True, False}
+
+    members = [replace(member, version=TRANSITIONS_VERSION - 1) for member in MEMBERS]
+    assert list_started(simulate(scene, "ci", "staging", members=members), "deploy")[-1] == "v17"
+
+
+def _join_and_roll_back(is_ready: Callable[[Machine], bool], keep_s: float, joins_at_s: float) -> World:
+    """A new member is cut off as soon as it `is_ready`, and is the first to see a force push."""
+
+    async def scene(world: World) -> None:
+        late, first = world.swarm.machines["late"], world.forge.push()
+        world.forge.push(TOPIC)
+        for _ in range(2):
+            await trio.sleep(10)
+            world.forge.push()
+        await world.swarm.until(joins_at_s)
+        await world.wait_until(lambda: late.peer is not None and is_ready(late), every_s=0.005)
+        isolate(world, late, 10)
+        await world.daemons["late"].add_repository()
+        world.forge.on_change = world.daemons["late"].deliver
+        world.forge.push(MAIN, first)
+        await trio.sleep(60)
+
+    members = (*MEMBERS, Member("late", labels=LABELS, joins_at_s=joins_at_s))
+    return simulate(scene, "ci", "staging", members=[replace(item, keep_s=keep_s, known_s=30) for item in members])
+
+
+def test_a_member_that_joins_after_pruning_continues_from_the_cursors(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(pruning, "PRUNED_EVENTS_MIN", 20)
+    world = _join_and_roll_back(lambda late: bool(late.replica.clock.horizon), 60, 240)
+    assert list_started(world, "deploy") == ["v1", "v3", "v4", "v1"]
+    assert sorted(list_started(world, "test")) == ["v1", "v1", "v2", "v3", "v4"]
+
+
+def test_a_member_with_a_partial_snapshot_continues_from_the_cursors(monkeypatch: pytest.MonkeyPatch) -> None:
+    for name, value in (("EVENTS_MIN", 10), ("SIZE_RATIO_MIN", 0), ("ENDED_RUNS", 1)):
+        monkeypatch.setattr(partial_snapshots, name, value)
+    monkeypatch.setattr(event_streams, "PART_FRAMES", 1)
+    monkeypatch.setattr(event_streams, "EVENTS_FRAME_BYTES", 1_000)
+    world = _join_and_roll_back(lambda late: late.replica.state.is_partial and bool(late.replica.runs.all), 3600, 60)
+    assert list_started(world, "deploy") == ["v1", "v3", "v4", "v1"]
+    assert sorted(list_started(world, "test")) == ["v1", "v1", "v2", "v3", "v4"]
+
+
+# Each invariant fails without its mechanism.
+
+
+def test_without_the_wait_for_replicas_a_commit_is_deployed_twice(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(ChangeRecorder, "may_record", lambda *_, **__: True)
+    with pytest.raises(CheckFailed, match="a deployment started twice"):
+        simulate(_read_from_lagging_replicas, "staging")
+
+
+def test_without_ref_groups_an_earlier_commit_is_deployed_last(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(proposals, "list_ref_groups", lambda *_: ())
+    with pytest.raises(CheckFailed, match="after one of a later state"):
+        simulate(_overtake_a_build, "staging")
+
+
+def test_without_the_wait_for_confirmation_two_runs_start(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(ConfirmationGate, "holds", lambda *_: False)
+    with pytest.raises(CheckFailed, match="a second run of an event started"):
+        simulate(_send_webhooks_to_all, "ci")
+
+
+def test_without_priorities_a_push_waits_behind_a_backlog(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(recorder, "BACKLOG_S_MAX", float("inf"))
+    with pytest.raises(CheckFailed, match="behind a backlog"):
+        simulate(World.check_backlog, "ci")
+
+
+def test_a_cursor_that_is_saved_before_its_runs_loses_the_newest_push(monkeypatch: pytest.MonkeyPatch) -> None:
+    record = ChangeRecorder.record
+
+    async def scene(world: World) -> None:
+        async def crash_after_saving(self: ChangeRecorder, subject: str, state, runs=()) -> None:
+            monkeypatch.setattr(ChangeRecorder, "record", record)
+            await record(self, subject, state)
+            await self.finish(has_errors=False)
+            world.find_leader().kill()
+
+        world.forge.push()
+        monkeypatch.setattr(ChangeRecorder, "record", crash_after_saving)
+        await trio.sleep(10)
+        await world.settle()
+
+    with pytest.raises(CheckFailed, match="the newest state has no run"):
+        simulate(scene, "ci")
