@@ -5,7 +5,7 @@ The files are read from git's object store, which has better locality than the w
 
 import os
 import tarfile
-from collections.abc import Iterator, Mapping
+from collections.abc import Iterable, Iterator, Mapping, Sequence
 from pathlib import Path
 from tempfile import TemporaryFile
 from typing import IO, Final, NamedTuple
@@ -45,10 +45,22 @@ def add_plain_files(out: Path, tree: WorkTree, environment: Mapping[str, str]) -
 
     `environment` lets git find the objects.
     """
-    files = sorted(_list_files(tree, environment, ""), key=lambda file: os.fsencode(file.name))
+    _add_files(out, tree, environment, _list_files(tree, environment, _CONVERTED_PATHSPECS))
+
+
+def add_large_files(out: Path, tree: WorkTree, environment: Mapping[str, str]) -> None:
+    """Like `add_plain_files`, but add only the Git LFS files, for which git has only pointers."""
+    _add_files(
+        out, tree, environment, (file for file in _list_files(tree, environment, (LFS_PATHSPEC,)) if file.disk_path)
+    )
+
+
+def _add_files(out: Path, tree: WorkTree, environment: Mapping[str, str], unsorted: Iterable[_File]) -> None:
+    files = sorted(unsorted, key=lambda file: os.fsencode(file.name))
     if len(files) > FILES_MAX:
         raise build_file_count_error(tree.directory, FILES_MAX, [file.name for file in files])
-    sizes: dict[str, int] = {}
+    sizes = {file.name: file.disk_path.lstat().st_size for file in files if file.disk_path}
+    _check_size(tree, sizes)  # before copying, because Git LFS files can fill the disk
     with TemporaryFile(dir=out.parent) as blobs, tarfile.open(out, "a", format=tarfile.PAX_FORMAT) as archive:
         object_ids = "".join(f"{file.id}\n" for file in files)
         query_work_tree(tree.directory, environment, "cat-file", "--batch", "--buffer", stdin=object_ids, out=blobs)
@@ -58,12 +70,20 @@ def add_plain_files(out: Path, tree: WorkTree, environment: Mapping[str, str]) -
             end = blobs.tell() + size + 1
             sizes[file.name] = _add(archive, file, size, blobs)
             blobs.seek(end)
+    _check_size(tree, sizes)
+
+
+def _check_size(tree: WorkTree, sizes: Mapping[str, int]) -> None:
     if sum(sizes.values()) > BYTES_MAX:
         raise build_size_error(tree.directory, BYTES_MAX, sizes)
 
 
-def _list_files(tree: WorkTree, environment: Mapping[str, str], prefix: str) -> Iterator[_File]:
-    converted = {*query_work_tree(tree.directory, environment, "ls-files", "-z", *_CONVERTED_PATHSPECS).split("\0")}
+def _list_files(
+    tree: WorkTree, environment: Mapping[str, str], pathspecs: Sequence[str], prefix: str = ""
+) -> Iterator[_File]:
+    """Yield the files of a tree and its submodules. Those that match `pathspecs` are to be read from disk."""
+    listing = ("ls-files", "--cached", "--others", "--exclude-standard", "-z", *pathspecs)
+    converted = {*query_work_tree(tree.directory, environment, *listing).split("\0")}
     converted -= tree.value_files
     number = 0
     for entry in query_work_tree(tree.directory, environment, "ls-tree", "-r", "-z", tree.files).split("\0")[:-1]:
@@ -71,10 +91,11 @@ def _list_files(tree: WorkTree, environment: Mapping[str, str], prefix: str) -> 
         mode, _, id_ = metadata.split()
         if mode != _GITLINK:
             disk_path = tree.directory / name
-            yield _File(prefix + name, mode, id_, disk_path if name in converted and disk_path.is_file() else None)
+            is_on_disk = name in converted and disk_path.is_file() and os.access(disk_path, os.R_OK)
+            yield _File(prefix + name, mode, id_, disk_path if is_on_disk else None)
             continue
         if module := tree.modules.get(number):
-            yield from _list_files(module, environment, f"{prefix}{name}/")
+            yield from _list_files(module, environment, pathspecs, f"{prefix}{name}/")
         number += 1
 
 

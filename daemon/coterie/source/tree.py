@@ -10,8 +10,8 @@ from typing import Final, Literal
 
 from coterie.source.extraction import stays_inside
 from coterie.source.git.git_command import query_git, run_git_if_repository
-from coterie.source.history import LFS_PATHSPEC, append_history, is_small_and_unpublished
-from coterie.source.plain_files import add_plain_files
+from coterie.source.history import append_history, is_small_and_unpublished
+from coterie.source.plain_files import add_large_files, add_plain_files
 from coterie.source.requirements import find_requirements
 from coterie.source.value_files import EXCLUSION_REASON, find_value_files
 from coterie.source.work_tree import BYTES_MAX, FILES_MAX, SUBMODULE_DEPTH_MAX, build_file_count_error, build_size_error
@@ -47,18 +47,10 @@ def pack_for_run(
     excluded = find_value_files(root, value_files)
     if for_others or required.plain_files:
         history = append_history(out, root, full_history, add_extra=add_plain_files, value_files=excluded)
+    elif required.lfs_files:
+        history = append_history(out, root, full_history, add_extra=add_large_files, value_files=excluded)
     else:
         history = append_history(out, root, full_history, value_files=excluded)
-        if history and history.has_files and required.lfs_files:
-            lfs_files = run_git_if_repository(root, "ls-files", "-z", LFS_PATHSPEC) or ""
-            _pack(
-                root,
-                (name for name in lfs_files.split("\0") if (root / name).is_file() and name not in excluded),
-                out,
-                FILES_MAX,
-                BYTES_MAX,
-                "a",
-            )
     if history is None or not history.has_files:
         return pack_source(root, out, mode="a", value_files=value_files).skipped
     return history.skipped

@@ -22,6 +22,7 @@ from coterie.runner.job_helpers.git_program import (
     remove_token,
     to_ssh_url,
 )
+from coterie.runner.job_helpers.large_files import check_out_large_files
 from coterie.runner.job_helpers.submitted_source import (
     check_out_submodules,
     compute_depth_to_remote,
@@ -35,7 +36,7 @@ from coterie.runner.job_helpers.submitted_source import (
     write_files,
 )
 from coterie.source.extraction import unpack_history, unpack_source
-from coterie.source.history import COTERIE_REFS, FILES, LFS_PATHSPEC, REMOTE, HistoryFacts, read_facts
+from coterie.source.history import COTERIE_REFS, FILES, REMOTE, HistoryFacts, read_facts
 from coterie_protocols.errors import BadMessage, UserError
 
 _COMMIT: Final = re.compile(r"[0-9a-fA-F]{40}|[0-9a-fA-F]{64}")
@@ -161,16 +162,13 @@ def _check_out_submitted(archive: Path, dest: Path, pack: Path, facts: HistoryFa
         missing = check_out_submodules(git, refs, facts.shallow, options.depth, options.submodules)
         if missing and options.submodules:
             update_submodules(git, missing, options.depth, options.submodules)
-        if options.lfs:
-            lfs_files = {*git.run("ls-files", "-z", LFS_PATHSPEC).split("\0")}
-            unpack_source(archive, dest, only=lfs_files)
     else:  # releases before 2027 submitted the files separately from the Git objects
         unpack_source(archive, dest)
         git.run("reset", "--quiet")
         _empty_submodules(git, options)
     if options.sparse:
         _make_sparse(git, options)
-    return _finish(git, options)
+    return _finish(git, options, archive)
 
 
 def _fetch_missing_history(git: Git, commit: str, options: _CheckoutOptions) -> None:
@@ -330,25 +328,15 @@ def _resolve_remote_ref(git: Git, requested: str) -> tuple[str, str]:
     raise UserError(f"A branch or tag with the name '{requested}' could not be found")
 
 
-def _finish(git: Git, options: _CheckoutOptions) -> str:
-    if not options.persist:
-        for url in (git.query("ls-remote", "--get-url", "origin"), os.environ.get(LFS_URL_VARIABLE, "")):
-            remove_token(git, url)
-    if options.lfs:
-        for repository in (git, *(_list_submodules(git) if options.submodules else ())):
-            _fetch_large_files(repository)
+def _finish(git: Git, options: _CheckoutOptions, archive: Path | None = None) -> str:
+    """Complete the checkout and return its commit. `archive` is given if its work tree is the one checked out."""
+    try:
+        if options.lfs:
+            check_out_large_files(git, bool(options.submodules), archive)
+    finally:
+        if not options.persist:
+            for url in (git.query("ls-remote", "--get-url", "origin"), os.environ.get(LFS_URL_VARIABLE, "")):
+                remove_token(git, url)
     commit = git.run("rev-parse", "HEAD").strip()
     log_line(f"HEAD is now at {git.run('log', '-1', '--format=%h %s').strip()}")
     return commit
-
-
-def _list_submodules(git: Git) -> list[Git]:
-    paths = git.run("submodule", "foreach", "--quiet", "--recursive", 'printf "%s\\0" "$displaypath"')
-    return [Git(git.directory / path) for path in paths.split("\0")[:-1]]
-
-
-def _fetch_large_files(git: Git) -> None:
-    """Download the Git LFS files for which the tree has only pointers."""
-    git.run("lfs", "install", "--local")
-    if any(" - " in line for line in git.run("lfs", "ls-files").splitlines()):  # `-` marks a pointer, `*` the content
-        git.run("lfs", "pull")

@@ -1,0 +1,62 @@
+"""Replaces the Git LFS pointers in a checkout with their content.
+
+Source: git-lfs, docs/spec.md; git-update-index(1).
+"""
+
+import re
+from collections.abc import Iterable
+from pathlib import Path
+from typing import Final
+
+from coterie.runner.job_helpers.git_program import Git
+from coterie.source.extraction import unpack_source
+from coterie.source.history import LFS_PATHSPEC
+
+_POINTER_BYTES_MAX: Final = 1024
+_POINTER: Final = re.compile(rb"version https?://\S+\s+(?:ext-.*\s+)*oid sha256:")
+
+
+def check_out_large_files(root: Git, with_submodules: bool, archive: Path | None) -> None:
+    """Take the content from `archive`, if the submitted work tree is checked out, and download what it lacks.
+
+    The archive comes first, because no remote has the content of uncommitted or unpushed files.
+    """
+    files = [(git, _list_large_files(git)) for git in (root, *(_list_submodules(root) if with_submodules else ()))]
+    if archive is not None:
+        names = {path.relative_to(root.directory).as_posix() for _, paths in files for path in paths}
+        unpack_source(archive, root.directory, only=names)
+    for git, paths in files:
+        git.run("lfs", "install", "--local")
+        if archive is not None and paths:
+            _refresh_index(git, paths)
+        if any(map(_is_pointer, paths)):
+            git.run("lfs", "pull")
+
+
+def _list_submodules(git: Git) -> list[Git]:
+    paths = git.run("submodule", "foreach", "--quiet", "--recursive", 'printf "%s\\0" "$displaypath"')
+    return [Git(git.directory / path) for path in paths.split("\0")[:-1]]
+
+
+def _list_large_files(git: Git) -> set[Path]:
+    """Return the Git LFS files that exist in the work tree, including untracked ones."""
+    names = git.run("ls-files", "--cached", "--others", "-z", LFS_PATHSPEC).split("\0")[:-1]
+    return {path for name in names if (path := git.directory / name).is_file() and not path.is_symlink()}
+
+
+def _refresh_index(git: Git, paths: Iterable[Path]) -> None:
+    """Make git compare the files by content, which also adds them to the Git LFS object store.
+
+    The index has the size of each pointer, and git reports a file of another size as modified without reading it.
+    Writing an entry again discards that size.
+    """
+    names = {path.relative_to(git.directory).as_posix() for path in paths}
+    entries = git.run("ls-files", "--stage", "-z", LFS_PATHSPEC).split("\0")
+    lines = "".join(f"{entry}\0" for entry in entries if entry.partition("\t")[2] in names)
+    git.run("update-index", "-z", "--index-info", stdin=lines)
+    git.run("update-index", "-q", "--refresh")
+
+
+def _is_pointer(path: Path) -> bool:
+    with path.open("rb") as file:
+        return _POINTER.match(file.read(_POINTER_BYTES_MAX)) is not None
