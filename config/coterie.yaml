@@ -296,6 +296,8 @@ action_url: https://github.com
 action_credentials: false
 # Directory in which fetched actions are cached for reuse and for offline use. null: actions/ in data_dir.
 action_cache: null
+# Whether jobs run without pins if .github/workflows/actions.lock has an unknown version. false: they fail.
+action_lock_ignore_unknown: false
 # Actions that this machine skips, in any version, such as [codecov/*, github/codeql-action]. `*` matches any text.
 skip_actions: []
 # Whether runs that start on this machine skip the Windows and macOS jobs that no member can run. null: only runs of

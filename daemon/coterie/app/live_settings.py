@@ -19,6 +19,7 @@ CAPACITY_SETTINGS: Final = ("machine_cpus", "machine_memory", "pause", "job_cpus
 JOB_SETTINGS: Final = (
     *("job_env", "job_mirror_credentials", "job_processes", "job_files", "job_graphics", "log_bytes_max"),
     *("action_overrides", "action_mirrors", "action_url", "action_cache", "skip_actions", "skip_other_platforms"),
+    "action_lock_ignore_unknown",
     *("action_mirrors_public", "action_credentials"),
     "untrusted_reaches",
 )

@@ -52,6 +52,7 @@ def build_runner_settings(settings: "Settings | JobSettings") -> RunnerSettings:
             cache=settings.action_cache or settings.data_dir / "actions",
             runner_dir=settings.github.runner_dir,
             skipped=settings.skip_actions,
+            ignores_unknown_lock=settings.action_lock_ignore_unknown,
             uses_credentials=settings.action_credentials,
             are_mirrors_public=settings.action_mirrors_public,
         ),

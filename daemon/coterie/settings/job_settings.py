@@ -67,6 +67,7 @@ class JobSettings(NamedTuple):
     action_url: str
     action_credentials: bool
     action_cache: Path | None
+    action_lock_ignore_unknown: bool
     skip_actions: tuple[str, ...]
     skip_other_platforms: bool | None
     github: GitHubJobSettings

@@ -197,6 +197,7 @@ class Settings(BaseSettings):
     action_url: GitAddress = ACTION_URL
     action_credentials: bool = False
     action_cache: AbsolutePath | None = None
+    action_lock_ignore_unknown: bool = False
     skip_actions: ActionPatterns = ()
     skip_other_platforms: bool | None = None
 

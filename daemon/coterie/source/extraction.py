@@ -72,6 +72,18 @@ def unpack_source(
     return count
 
 
+def read_source_file(tar: Path, name: str, bytes_max: int) -> bytes | None:
+    """Return one file of the tree, or None if it is absent. Raise BadMessage unless it is a small regular file."""
+    with tar.open("rb") as file:
+        for entry in _read_entries(file):
+            if entry.name == name:
+                if entry.kind != "0" or entry.size > bytes_max:
+                    raise BadMessage(f"it is not a regular file of at most {bytes_max} bytes")
+                return file.read(entry.size)
+            _skip(file, entry)
+    return None
+
+
 def unpack_history(tar: Path, directory: Path) -> None:
     """Extract the `facts` and `pack` entries, if present, into the new `directory`. Raise BadMessage if invalid."""
     extracted: set[str] = set()

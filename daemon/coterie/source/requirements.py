@@ -4,6 +4,7 @@ The result only selects what is packed in advance. A checkout that needs more, s
 action, fetches the rest from the remote.
 """
 
+import os
 from collections.abc import Iterable, Iterator
 from contextlib import suppress
 from dataclasses import dataclass
@@ -14,6 +15,7 @@ from typing import Final
 from coterie.system.input_files import read_workflow_in_tree
 from coterie_protocols.errors import UserError
 from coterie_protocols.workflow.action_file import Composite, read_action_untrusted
+from coterie_protocols.workflow.action_lock import LOCK_FILE
 from coterie_protocols.workflow.action_reference import LocalAction, RepositoryAction, SelfAction, read_reference
 from coterie_protocols.workflow.calls import LOCAL_PREFIXES
 from coterie_protocols.workflow.model import Step
@@ -29,7 +31,8 @@ _CHECKOUT: Final = "actions/checkout"
 class SourceRequirements:
     """What steps need in addition to the latest commit.
 
-    `plain_files` is true if a step uses an action as `$/path`, which is read from the archive without git.
+    `plain_files` is true if a step uses an action as `$/path`, or if the tree has a lockfile for actions. Both are
+    read from the archive without git.
     """
 
     full_history: bool = False
@@ -52,8 +55,13 @@ def find_requirements(root: Path, workflows: Iterable[str]) -> SourceRequirement
             for inputs in checkouts
         ),
         lfs_files=any(inputs.get("lfs", "false") != "false" for inputs in checkouts),
-        plain_files=any(isinstance(action, SelfAction) for action, _ in actions),
+        plain_files=has_action_lock(root) or any(isinstance(action, SelfAction) for action, _ in actions),
     )
+
+
+def has_action_lock(root: Path) -> bool:
+    """Return whether the tree has a lockfile, which every job that uses an action must read."""
+    return os.path.lexists(root / LOCK_FILE)
 
 
 def uses_actions(workflows: Iterable[str]) -> bool:

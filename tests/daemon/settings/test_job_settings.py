@@ -34,6 +34,7 @@ action_url: https://git.example/
 action_cache: /opt/actions
 action_mirrors_public: true
 action_credentials: true
+action_lock_ignore_unknown: true
 skip_actions: [Codecov/*]
 skip_other_platforms: true
 github: {runner_dir: /opt/runner}

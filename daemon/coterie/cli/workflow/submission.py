@@ -62,6 +62,7 @@ def build_submission(
     from coterie.cli.workflow.trial_runs import find_trial_changes, warn_if_workflow_pushes
     from coterie.client.request import upload_tree
     from coterie.source.git.git_command import find_source_root, query_git
+    from coterie.source.requirements import has_action_lock, uses_actions
     from coterie.system.input_files import read_workflow_text
     from coterie_protocols.workflow.run_metadata import RunMetadata
     from coterie_protocols.workflow.run_options import check_matrix
@@ -110,7 +111,8 @@ def build_submission(
     request |= {name: value for name, value in selection.items() if value}
     request |= {} if skip_other_platforms is None else {"skip_other_platforms": skip_other_platforms}
     request |= pause
-    if needs_source(workflow.plan, called.values()) and not no_source:
+    is_locked = has_action_lock(root) and uses_actions((workflow.text,))
+    if (is_locked or needs_source(workflow.plan, called.values())) and not no_source:
         warn_if_workflow_pushes((workflow.text, *called.values()), changes)
         request["source"] = upload_tree(client, root, print_message, workflow.text, value_files)
     return request

@@ -23,6 +23,13 @@ from coterie.system.input_files import read_workflow_in_tree
 from coterie_protocols.errors import BadMessage, UserError
 from coterie_protocols.policy import ALLOW_ALL, DeniedByPolicy, Policy, find_action_violation
 from coterie_protocols.workflow.action_file import ActionFile, Composite, Docker, read_action_untrusted
+from coterie_protocols.workflow.action_lock import (
+    LOCK_FILE,
+    REGENERATE_HINT,
+    ActionLock,
+    UnknownLockVersion,
+    read_action_lock_untrusted,
+)
 from coterie_protocols.workflow.action_reference import (
     ActionReference,
     ImageAction,
@@ -76,7 +83,9 @@ class ActionFinder:
         self._write = write
         self._resolved: dict[RepositoryAction, ResolvedAction] = {}
         self._source = source
-        self._file = read_reference(file)
+        self._file, self._path = read_reference(file), file
+        self._lock: ActionLock | None = None
+        self._has_read_lock = False
 
     async def prepare(self, steps: Sequence[Step]) -> tuple[StepInstance, ...]:
         """Resolve the repository actions of `steps`. Raise JobStepFailed or DeniedByPolicy on failure.
@@ -102,6 +111,7 @@ class ActionFinder:
             reference = replace(parent, path=reference.path)
         if not isinstance(reference, RepositoryAction):
             return StepInstance(step)
+        await self._require_locked(reference, parent, depth)
         if find_matching_pattern(self.sources.skipped, reference):
             caveat = format_skip_caveat(reference, step.with_)
             return StepInstance(step, skip_reason=f"{reference.key} is listed in the setting skip_actions{caveat}")
@@ -111,6 +121,33 @@ class ActionFinder:
             self._write(f"##[warning]{error}")
             return StepInstance(step, missing=str(error))
         return StepInstance(step, action, inner=await self._prepare_nested(action, depth))
+
+    async def _require_locked(self, action: RepositoryAction, parent: ActionReference | None, depth: int) -> None:
+        """Raise JobStepFailed if the lockfile lists the workflow, but not this action.
+
+        The lockfile covers neither the steps of the repository's own actions nor a workflow from another repository.
+        """
+        if not self._has_read_lock and self._source is not None and not isinstance(self._file, RepositoryAction):
+            self._lock, self._has_read_lock = await self._read_lock(self._source), True
+        if self._lock is None or self._lock.find_commit(action) is not None:
+            return
+        is_own_step = depth > 0 and not (isinstance(parent, RepositoryAction) and self._lock.find_commit(parent))
+        if not is_own_step:
+            raise JobStepFailed(f"{LOCK_FILE} does not list {action} for this workflow; {REGENERATE_HINT}")
+
+    async def _read_lock(self, source: Path) -> ActionLock | None:
+        from coterie.source.extraction import read_source_file
+
+        try:
+            data = await trio.to_thread.run_sync(read_source_file, source, LOCK_FILE, FILE_BYTES_MAX)
+            return None if data is None else read_action_lock_untrusted(data, self._path)
+        except BadMessage as error:
+            raise JobStepFailed(f"cannot read {LOCK_FILE}: {error}") from None
+        except UserError as error:
+            if not (isinstance(error, UnknownLockVersion) and self.sources.ignores_unknown_lock):
+                raise JobStepFailed(f"{error.message}; {error.hint}") from None
+            self._write(f"##[warning]{error.message}, so no action is pinned")
+            return None
 
     async def resolve_deferred(self, use: StepInstance, depth: int) -> None:
         """Resolve the action of a step that is starting. Raise JobStepFailed on failure."""
@@ -158,12 +195,15 @@ class ActionFinder:
         return self._resolved[reference]
 
     async def _load_remote(self, reference: RepositoryAction) -> ResolvedAction:
-        built_in_action = load_built_in(reference.key) if self.sources.find_override(reference) is None else None
+        is_overridden = self.sources.find_override(reference) is not None
+        built_in_action = None if is_overridden else load_built_in(reference.key)
         if built_in_action is not None:
             return ResolvedAction(reference, built_in_action)
+        commit = None if is_overridden or self._lock is None else self._lock.find_commit(reference)
+        pinned = replace(reference, ref=commit or reference.ref)
         try:
             with translate_disk_errors(self._actions_dir):
-                root = await self.sources.download(reference, self._actions_dir, self._write, self._staging_dir)
+                root = await self.sources.download(pinned, self._actions_dir, self._write, self._staging_dir)
         except ActionUnreachable as error:
             raise _ActionUnavailable(str(error)) from None
         except ActionNotFound as error:

@@ -93,6 +93,8 @@ class ActionSources:
     cache: Path | None = None
     runner_dir: Path | None = None
     skipped: tuple[str, ...] = ()
+    ignores_unknown_lock: bool = False
+    """Whether a job runs without pins if its lockfile has an unknown version."""
     uses_credentials: bool = False
     are_mirrors_public: bool = False
     is_trusted: bool = True
@@ -251,7 +253,7 @@ async def _resolve(git_dir: Path, action: RepositoryAction) -> str:
     output = await git("--git-dir", str(git_dir), "for-each-ref", *format_options, *names, timeout_s=QUERY_S_MAX)
     commits = dict(line.split(" ", 1) for line in output.splitlines())
     ref_commit = next((commits[name] for name in names if name in commits), None)
-    if ref_commit is not None:
+    if ref_commit is not None and not _COMMIT.fullmatch(action.ref):  # a tag must not pose as a pinned commit
         return ref_commit
     if not (_COMMIT.fullmatch(action.ref) or _SHORT_COMMIT.fullmatch(action.ref)):
         raise GitFailed(f"unable to find version `{action.ref}`")

@@ -1,0 +1,97 @@
+"""`.github/workflows/actions.lock` decides which commit of an action runs."""
+
+import os
+from dataclasses import replace
+from pathlib import Path
+
+import pytest
+
+from coterie.runner.actions.action_sources import ActionSources
+from coterie.runner.jobs.job_runner import RunnerSettings, filter_environment
+from coterie.source.extraction import read_source_file
+from coterie.source.tree import pack_for_run
+from coterie_protocols.errors import UserError
+from coterie_protocols.workflow.action_lock import LOCK_FILE, read_action_lock_untrusted
+from daemon.runner.test_action_sources import HELLO, git
+from support.runner_harness import SHORT_GRACE, RunnerHarness, make_single_job_workflow
+
+LOCK = """version: 'v0.0.3'
+workflows:
+    'test.yml': ['Me/outer@v1']
+dependencies:
+    'me/outer@v1': {commit: 'sha1-%(outer)s', uses: ['me/inner@v1']}
+    'me/inner@v1': {commit: 'sha1-%(inner)s', uses: ['me/outer@v1']}
+    'me/inner@main': {commit: 'sha1-%(inner)s'}
+"""
+
+
+@pytest.fixture(scope="module")
+def mirrors(tmp_path_factory: pytest.TempPathFactory) -> tuple[Path, str]:
+    """The mirrors of two actions whose tags have moved, and the lockfile from before that."""
+    root, commits = tmp_path_factory.mktemp("mirrors"), dict[str, str]()
+    for name, locked in (
+        ("inner", HELLO % "ran-locked"),
+        ("outer", "runs: {using: composite, steps: [uses: me/inner@v1]}"),
+    ):
+        (repository := root / "me" / name).mkdir(parents=True)
+        git(repository, "init", "-q", "-b", "main")
+        for text in (locked, HELLO % "ran-moved"):
+            (repository / "action.yml").write_text(text)
+            git(repository, "add", "-A")
+            git(repository, "commit", "-q", "-m", "change")
+        commits[name] = git(repository, "rev-parse", "HEAD^")
+        git(repository, "tag", "v1")
+        git(repository, "tag", commits[name])  # a tag cannot pose as the locked commit
+    return root, LOCK % commits
+
+
+@pytest.mark.parametrize(
+    ("uses", "edit", "ignores_unknown", "status", "expected"),
+    [
+        ("me/outer@v1", ("\n", "\r\n"), False, "success", "ran-locked"),
+        ("me/inner@main", ("", ""), False, "failure", "does not list me/inner@main"),
+        ("me/outer@v1", (", uses: ['me/inner@v1']", ""), False, "failure", "does not list me/inner@v1"),
+        ("me/outer@v1", ("test.yml", "other.yml"), False, "success", "ran-moved"),
+        ("me/outer@v1", ("v0.0.3", "v9"), False, "failure", "action_lock_ignore_unknown"),
+        ("me/outer@v1", ("v0.0.3", "v9"), True, "success", "ran-moved"),
+    ],
+)
+async def test_the_lockfile_is_enforced(
+    tmp_path: Path,
+    mirrors: tuple[Path, str],
+    uses: str,
+    edit: tuple[str, str],
+    ignores_unknown: bool,
+    status: str,
+    expected: str,
+) -> None:
+    settings = RunnerSettings(name="here", env=filter_environment(os.environ), grace=SHORT_GRACE)
+    sources = ActionSources(mirrors=mirrors[0], ignores_unknown_lock=ignores_unknown)
+    harness = RunnerHarness(tmp_path, replace(settings, actions=sources))
+    source = harness.store_tree({LOCK_FILE: mirrors[1].replace(*edit)})
+    result = await harness.run(harness.make_task(make_single_job_workflow(f"- uses: {uses}"), source=source))
+    assert (result.status, expected in harness.log.text) == (status, True)
+    assert ("ran-moved" in harness.log.text) == (expected == "ran-moved")
+
+
+@pytest.mark.parametrize(
+    "text",
+    [
+        "version: v0.0.3\nworkflows: [",
+        "version: v0.0.3\nworkflows: [test.yml]",
+        "version: v0.0.3\nworkflows: {test.yml: [a/b@v1]}",
+        "version: v0.0.3\nworkflows: {test.yml: [a/b@v1]}\ndependencies: {a/b@v1: {commit: main}}",
+    ],
+)
+def test_a_damaged_lockfile_is_an_error(text: str) -> None:
+    with pytest.raises(UserError, match=r"actions\.lock"):
+        read_action_lock_untrusted(text.encode(), "test.yml")
+
+
+def test_a_committed_lockfile_is_readable_in_the_archive_of_a_local_run(tmp_path: Path) -> None:
+    (file := tmp_path / "tree" / LOCK_FILE).parent.mkdir(parents=True)
+    file.write_text(LOCK)
+    for arguments in (("init", "-q"), ("add", "-A"), ("commit", "-q", "-m", "lock")):
+        git(tmp_path / "tree", *arguments)
+    pack_for_run(tmp_path / "tree", tmp_path / "tree.tar", (), for_others=False)
+    assert read_source_file(tmp_path / "tree.tar", LOCK_FILE, len(LOCK)) == LOCK.encode()
