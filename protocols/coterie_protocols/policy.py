@@ -283,7 +283,7 @@ def parse_policy_untrusted(value: object) -> Policy:
         tags=names("tags"),
         shells=not fields.has("shells") or fields.flag("shells"),
         untrusted=not fields.has("untrusted") or fields.flag("untrusted"),
-        sandbox_gap=gap if gap in _GAP_REASONS else "kernel" if gap else "",
+        sandbox_gap=next((known for known in _GAP_REASONS if known == gap), "kernel" if gap else ""),
         network=cast(Literal["any", "none"], fields.choice("network", frozenset({"any", "none"})))
         if fields.has("network")
         else "any",

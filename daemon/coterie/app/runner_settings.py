@@ -89,9 +89,11 @@ def probe_isolation(settings: "Settings") -> "IsolationView":
         supervisors = Supervisors(make_tracking_prefix(directory))
         async with supervisors.hold():
             isolation = await find_isolation(job_settings.isolation, confinement, supervisors, directory)
-            strict = strict_settings and await find_strict_isolation(
-                job_settings.isolation, strict_settings, job_settings.env, supervisors, directory
-            )
+            strict = None
+            if strict_settings is not None:
+                strict = await find_strict_isolation(
+                    job_settings.isolation, strict_settings, job_settings.env, supervisors, directory
+                )
         return build_isolation_view(isolation, strict, settings.slots)
 
     with tempfile.TemporaryDirectory(prefix="coterie-") as directory:

@@ -27,7 +27,7 @@ from coterie_protocols.workflow.token_permissions import (
 )
 
 if TYPE_CHECKING:
-    from coterie_protocols.workflow.environments import EnvironmentRules, Rules
+    from coterie_protocols.workflow.environment_rules import EnvironmentRules, Rules
     from coterie_protocols.workflow.shared_values import SharedSelection
 
 CACHE_WRITING_EVENTS: Final = frozenset(

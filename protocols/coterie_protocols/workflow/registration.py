@@ -8,7 +8,7 @@ from typing import Final, cast
 from coterie_protocols.clock.ops import EXECUTION_GUARANTEES, INPUTS_MAX, PLACEMENTS, ExecutionGuarantee, Placement
 from coterie_protocols.errors import BadMessage, UserError
 from coterie_protocols.fields import Fields
-from coterie_protocols.workflow.environments import EnvironmentRules, Rules, parse_rules_untrusted, serialize_rules
+from coterie_protocols.workflow.environment_rules import EnvironmentRules, Rules, parse_rules_untrusted, serialize_rules
 from coterie_protocols.workflow.run_metadata import RunMetadata
 
 FORMAT: Final = "coterie.registration/1"

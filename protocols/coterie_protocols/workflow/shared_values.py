@@ -15,7 +15,7 @@ from coterie_protocols.clock.provenance import Provenance
 from coterie_protocols.errors import BadMessage
 from coterie_protocols.fields import Fields
 from coterie_protocols.identity import PeerId, SigningKey
-from coterie_protocols.workflow.environments import EnvironmentRules, Rules, parse_rules_untrusted, serialize_rules
+from coterie_protocols.workflow.environment_rules import EnvironmentRules, Rules, parse_rules_untrusted, serialize_rules
 from coterie_protocols.workflow.sealed_secrets import RANDOM_BYTES, SEALED_CHARS_MAX, open_sealed_untrusted, seal
 from coterie_protocols.workflow.secret_usage import ALL, RUNNER_DEBUG_NAMES, SecretUsage
 from coterie_protocols.workflow.secret_validation import DEPENDABOT_SCOPE

@@ -14,7 +14,7 @@ from coterie_protocols.clock.provenance import Provenance
 from coterie_protocols.errors import NotAllowed, NotFound, UserError
 from coterie_protocols.identity import PeerId
 from coterie_protocols.workflow.document import decode_submission_untrusted
-from coterie_protocols.workflow.environments import EnvironmentRules
+from coterie_protocols.workflow.environment_rules import EnvironmentRules
 from coterie_protocols.workflow.model import Submission
 from coterie_protocols.workflow.run_metadata import RunMetadata
 from coterie_protocols.workflow.sealed_secrets import open_sealed_untrusted

@@ -16,7 +16,7 @@ from coterie_protocols.clock.ops import Artifact, Status
 from coterie_protocols.errors import NotFound
 from coterie_protocols.stimuli import TaskResult
 from coterie_protocols.workflow.document import decode_submission_untrusted
-from coterie_protocols.workflow.environments import EnvironmentRules
+from coterie_protocols.workflow.environment_rules import EnvironmentRules
 from coterie_protocols.workflow.model import Submission
 from coterie_protocols.workflow.run_metadata import RunMetadata
 from coterie_protocols.workflow.sealed_secrets import open_sealed_untrusted

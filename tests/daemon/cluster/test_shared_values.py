@@ -36,7 +36,7 @@ from coterie_protocols.stimuli import GossipReceived, TaskResult
 from coterie_protocols.sync.message_encoding import encode_message
 from coterie_protocols.sync.messages import FINALITY_VERSION, HORIZON_PARTS_VERSION, Announcement
 from coterie_protocols.workflow.document import decode_submission_untrusted
-from coterie_protocols.workflow.environments import EnvironmentRules
+from coterie_protocols.workflow.environment_rules import EnvironmentRules
 from coterie_protocols.workflow.model import Submission
 from coterie_protocols.workflow.run_metadata import RunMetadata
 from coterie_protocols.workflow.sealed_secrets import (

@@ -17,7 +17,7 @@ from coterie_protocols.names import RELEASE_LABEL
 from coterie_protocols.results import NO_MACHINE, WITHHELD
 from coterie_protocols.sync.messages import HORIZON_PARTS_VERSION, VERSION
 from coterie_protocols.workflow.document import decode_submission_untrusted
-from coterie_protocols.workflow.environments import EnvironmentRules
+from coterie_protocols.workflow.environment_rules import EnvironmentRules
 from coterie_protocols.workflow.trigger_filters import get_string_at
 from support.differential_run import WorkflowCase, build_request, open_cluster, run_distributed, run_standalone
 

@@ -7,14 +7,8 @@ from coterie_protocols.identity import PeerId
 from coterie_protocols.scheduling.approval import Gate
 from coterie_protocols.scheduling.trust import is_from_fork
 from coterie_protocols.workflow.document import decode_submission_untrusted, encode_submission
-from coterie_protocols.workflow.environments import (
-    EnvironmentRules,
-    build_gates,
-    get_denial_reason,
-    parse_rules_untrusted,
-    restrict_environments,
-    serialize_rules,
-)
+from coterie_protocols.workflow.environment_rules import EnvironmentRules, parse_rules_untrusted, serialize_rules
+from coterie_protocols.workflow.environments import build_gates, get_denial_reason, restrict_environments
 from coterie_protocols.workflow.job_authority import JobAuthority, derive_authority
 from coterie_protocols.workflow.model import Submission
 from coterie_protocols.workflow.plan import plan_workflow

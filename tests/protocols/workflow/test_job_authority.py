@@ -8,7 +8,7 @@ import pytest
 
 from coterie_protocols.clock.provenance import Provenance
 from coterie_protocols.workflow.deferred_jobs import plan_call
-from coterie_protocols.workflow.environments import EnvironmentRules
+from coterie_protocols.workflow.environment_rules import EnvironmentRules
 from coterie_protocols.workflow.job_authority import JobAuthority, confirm_provenance, derive_authority
 from coterie_protocols.workflow.model import Json, Submission
 from coterie_protocols.workflow.plan import plan_workflow

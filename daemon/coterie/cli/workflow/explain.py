@@ -2,7 +2,7 @@
 
 from collections.abc import Callable, Mapping, Sequence
 from pathlib import Path
-from typing import Any
+from typing import Any, cast
 
 import click
 
@@ -43,7 +43,7 @@ def explain(socket: Path | None, as_json: bool, run: str, step: str | None) -> N
             print_text(wrap_to_terminal(flatten_line(str(note)), 2))
         if authority := document.get("authority"):
             print_text(wrap_to_terminal(f"authority: {flatten_line(str(authority))}", 2))
-        for warning in document.get("warnings", ()):
+        for warning in cast(list[str], document.get("warnings", [])):
             print_text(f"{colorize('warning:', 'yellow')} {wrap_to_terminal(flatten_line(warning), 2)}")
 
 

@@ -10,7 +10,7 @@ from coterie_protocols.errors import NotAllowed, NotFound, UserError
 from coterie_protocols.identity import PeerId
 from coterie_protocols.replica.replica import Replica
 from coterie_protocols.scheduling.run import Run
-from coterie_protocols.workflow.environments import EnvironmentRules
+from coterie_protocols.workflow.environment_rules import EnvironmentRules
 
 
 @dataclass(frozen=True, slots=True)

@@ -11,7 +11,7 @@ from coterie.system.disk import require_known_format, translate_disk_errors, wri
 from coterie_protocols.errors import BadMessage, NotFound, UserError
 from coterie_protocols.fields import Fields
 from coterie_protocols.scheduling.approval import APPROVERS_MAX
-from coterie_protocols.workflow.environments import (
+from coterie_protocols.workflow.environment_rules import (
     PATTERNS_MAX,
     EnvironmentRules,
     Rules,

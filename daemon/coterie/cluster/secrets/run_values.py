@@ -9,7 +9,7 @@ from coterie.cluster.requests import SubmitRequest
 from coterie.cluster.secrets.shared_store import SharedStore
 from coterie.cluster.secrets.value_store import apply_overrides, seal_for_members
 from coterie_protocols.replica.replica import Replica
-from coterie_protocols.workflow.environments import EnvironmentRules, Rules
+from coterie_protocols.workflow.environment_rules import EnvironmentRules, Rules
 from coterie_protocols.workflow.job_authority import JobAuthority, derive_authority
 from coterie_protocols.workflow.registration import BOUND_TO_REPOSITORY, PASSED_EXPLICITLY, build_precedence_key
 from coterie_protocols.workflow.secret_usage import ALL, ScopedValues, SecretUsage

@@ -19,7 +19,7 @@ from coterie.source.git.repository_names import normalize_repository_name
 from coterie.system.wall_clock import format_rfc3339
 from coterie_protocols.errors import LOST_ADMIN_HINT, NotAllowed, NotFound, UserError
 from coterie_protocols.scheduling.repositories import Repository
-from coterie_protocols.workflow.environments import EnvironmentRules
+from coterie_protocols.workflow.environment_rules import EnvironmentRules
 from coterie_protocols.workflow.secret_validation import BadValue, validate_environment, validate_name, validate_value
 from coterie_protocols.workflow.shared_values import (
     SECRET_RANDOM_BYTES,

@@ -14,7 +14,7 @@ import trio
 
 from coterie.formats.hosts import parse_destination
 from coterie.sandbox.processes.firewall import DNS_PORT
-from coterie.sandbox.processes.private_network import Destination
+from coterie.sandbox.processes.network_config import Destination
 
 LOOKUP_S_MAX: Final = 3.0
 _URL: Final = re.compile(r"https?://[^\s\"',|;]+")

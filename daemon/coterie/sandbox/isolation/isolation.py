@@ -14,7 +14,7 @@ import coterie_protocols
 from coterie.sandbox.hosted_paths import HOSTED_TOOL_CACHE, SHADOWED_TOOL_CACHE
 from coterie.sandbox.isolation.toolchains import find_installation_root, find_toolchain_dirs, get_user_homes
 from coterie.sandbox.processes.landlock import can_scope_abstract_sockets
-from coterie.sandbox.processes.private_network import Destination
+from coterie.sandbox.processes.network_config import Destination
 from coterie.sandbox.workspace import Workspace
 from coterie.system.locations import SYSTEM_DATA_DIR, get_user_data_dir
 from coterie_protocols.errors import UserError

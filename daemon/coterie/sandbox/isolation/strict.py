@@ -21,7 +21,7 @@ from coterie.sandbox.isolation.probe import find_isolation
 from coterie.sandbox.isolation.supervisors import Supervisors
 from coterie.sandbox.isolation.toolchains import find_installation_root, find_toolchain_dirs, get_user_homes
 from coterie.sandbox.processes.masking import PROGRAM_DIRS
-from coterie.sandbox.processes.private_network import TUN_DEVICE
+from coterie.sandbox.processes.network_config import TUN_DEVICE
 from coterie_protocols.policy import SandboxGap
 
 FIREWALL_PROGRAM: Final = "nft"

@@ -18,7 +18,7 @@ _IFA_ADDRESS, _IFA_LOCAL = 1, 2
 _RTA_DST, _RTA_GATEWAY, _RTA_MULTIPATH, _RTA_VIA = 1, 5, 9, 18
 _CHANGE_GROUPS = 0x10 | 0x40 | 0x100 | 0x400  # addresses and routes, of IPv4 and IPv6
 _READ_BYTES = 64 * 1024
-_ROUTE_PREFIX_MIN = {socket.AF_INET: 8, socket.AF_INET6: 16}
+_ROUTE_PREFIX_MIN: dict[int, int] = {socket.AF_INET: 8, socket.AF_INET6: 16}
 """A wider route without a gateway is a tunnel to the Internet, such as 0.0.0.0/1, and not an attached network."""
 _IPV6_LINK_PREFIX = 64
 """DHCPv6 assigns an address with the prefix length 128, although its neighbors share the first 64 bits."""

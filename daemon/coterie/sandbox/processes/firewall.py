@@ -16,7 +16,7 @@ from coterie.sandbox.processes.attached_networks import (
     subscribe_to_changes,
     wait_for_change,
 )
-from coterie.sandbox.processes.private_network import NAME_SERVER, Destination
+from coterie.sandbox.processes.network_config import NAME_SERVER, Destination
 from coterie.sandbox.processes.system_calls import enter_namespace, keep_capability_on_exec
 
 UPDATE_S_MAX = 10

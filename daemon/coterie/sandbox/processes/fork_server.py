@@ -27,7 +27,8 @@ from coterie.sandbox.processes.landlock import apply_landlock, scope_abstract_so
 from coterie.sandbox.processes.limits import LimitEnforcer
 from coterie.sandbox.processes.masking import list_private_paths
 from coterie.sandbox.processes.namespaces import enter_sandbox
-from coterie.sandbox.processes.private_network import Destination, PrivateNetwork
+from coterie.sandbox.processes.network_config import Destination
+from coterie.sandbox.processes.private_network import PrivateNetwork
 from coterie.sandbox.processes.process_table import (
     READ_BYTES,
     UNKNOWN,

@@ -18,7 +18,7 @@ import threading
 
 from coterie.sandbox.processes.firewall import Firewall
 from coterie.sandbox.processes.landlock import apply_landlock
-from coterie.sandbox.processes.private_network import TUN_DEVICE, FirewallConfig
+from coterie.sandbox.processes.network_config import TUN_DEVICE, FirewallConfig
 from coterie.sandbox.processes.system_calls import CLONE_NEWNS, MS_PRIVATE, MS_REC, mount, unshare
 
 READY_S_MAX = 10

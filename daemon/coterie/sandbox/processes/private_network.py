@@ -7,15 +7,9 @@ import marshal
 import os
 import sys
 
+from coterie.sandbox.processes.network_config import NAME_SERVER, FirewallConfig
 from coterie.sandbox.processes.system_calls import close_descriptors
 
-NAME_SERVER = "10.0.2.3"
-"""The address at which slirp4netns forwards DNS queries to the host's resolver, even a loopback resolver."""
-TUN_DEVICE = "/dev/net/tun"
-Destination = tuple[str, int]
-"""A network in CIDR notation, and a port or 0 for all ports."""
-FirewallConfig = tuple[str, tuple[Destination, ...]]
-"""The path of nft, and the destinations that the firewall allows although they are not public."""
 _MESSAGE_BYTES_MAX = 4096
 _FIRST_NONSTANDARD_FD = 3
 _UNPRIVILEGED_PORT_SYSCTL = "/proc/sys/net/ipv4/ip_unprivileged_port_start"
