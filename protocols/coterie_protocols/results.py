@@ -24,9 +24,12 @@ ARTIFACT_UNAVAILABLE: Final = "Unable to download the artifact"
 """The start of the error of a step that needs an artifact that no reachable member has."""
 _TIMEOUT: Final = re.compile(r"the job (?:timed out after|took more than its) \S+ minutes\Z")
 """Releases before 0.3.0 wrote the second wording. A call or a whole run puts the ID of the job in front."""
+_DEADLOCK: Final = re.compile(r"(?:\A|: )deadlock: concurrency group ")
+"""The start of the reasons in `scheduling/group_rules.py`. A call or a whole run puts the ID of the job in front."""
 
-Cause = Literal["timeout", "no-machine", "withheld", "artifact-unavailable"]
+Cause = Literal["timeout", "deadlock", "no-machine", "withheld", "artifact-unavailable"]
 RunState = TypeVar("RunState", bound=str)
+Job = TypeVar("Job")
 
 
 def format_timeout(minutes: float) -> str:
@@ -43,6 +46,8 @@ def classify(status: str | None, reason: str) -> Cause | None:
     """Return the cause of an outcome, or None if its status says all that a program needs to know."""
     if status == "cancelled" and _TIMEOUT.search(reason):
         return "timeout"
+    if status == "cancelled" and _DEADLOCK.search(reason):
+        return "deadlock"
     if status == "skipped" and reason in OMISSIONS:
         return "no-machine" if reason == NO_MACHINE else "withheld"
     if status == "failure" and ARTIFACT_UNAVAILABLE in reason:
@@ -56,6 +61,18 @@ def is_failed_job(status: str | None, reason: str) -> bool:
     This includes a job that timed out. As on GitHub, scheduling and expressions see only its status, `cancelled`.
     """
     return status == "failure" or classify(status, reason) == "timeout"
+
+
+def select_culprits(jobs: Iterable[Job], get_outcome: Callable[[Job], tuple[str | None, str]]) -> list[Job]:
+    """Return the jobs that explain why a run did not succeed: those that failed, then those that deadlocked."""
+    outcomes = [(job, get_outcome(job)) for job in jobs]
+    failed = [job for job, outcome in outcomes if is_failed_job(*outcome)]
+    return failed + [job for job, outcome in outcomes if classify(*outcome) == "deadlock"]
+
+
+def is_failed_run(status: str, outcomes: Iterable[tuple[str | None, str]]) -> bool:
+    """Return whether a run is reported to users as failed. This includes a run that a timeout left `cancelled`."""
+    return status == "failure" or (status == "cancelled" and any(classify(*job) == "timeout" for job in outcomes))
 
 
 @dataclass(frozen=True, slots=True)

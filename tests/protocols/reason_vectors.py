@@ -23,6 +23,8 @@ OUTCOMES = (
     ("cancelled", "the job took more than its 5 minutes"),
     ("cancelled", f"{format_timeout(5)}, or so"),
     ("skipped", format_timeout(5)),
+    ("cancelled", "deadlock: concurrency group a is held by the job's own run or caller"),
+    ("cancelled", "x / job: deadlock: concurrency group y is held by y, which is waiting for x"),
     ("cancelled", RUN_CANCELLED),
     ("cancelled", format_fail_fast("test (1)")),
     ("failure", f"step 'Download': {ARTIFACT_UNAVAILABLE} 'dist'"),

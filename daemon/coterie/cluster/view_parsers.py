@@ -5,7 +5,7 @@ from dataclasses import fields
 from typing import TYPE_CHECKING, Any, TypeVar
 
 from coterie.cluster.views import JobStepsView, JobView, ObstacleView, RunView, StepView
-from coterie_protocols.scheduling.step_records import Annotation
+from coterie_protocols.scheduling.step_records import Annotation, LineRange
 
 if TYPE_CHECKING:
     from _typeshed import DataclassInstance
@@ -19,6 +19,7 @@ _ITEM_TYPES: Mapping[str, "type[DataclassInstance]"] = {
     "refused_by": ObstacleView,
     "steps": StepView,
     "annotations": Annotation,
+    "line_ranges": LineRange,
 }
 """The view type of the items in each list of nested documents, by key."""
 

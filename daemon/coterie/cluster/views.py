@@ -12,7 +12,7 @@ from coterie_protocols.replica.queries.finality import Finality
 from coterie_protocols.results import get_conclusion, is_failed_job
 from coterie_protocols.scheduling.run import RunStatus
 from coterie_protocols.scheduling.run_summary import Conclusion
-from coterie_protocols.scheduling.step_records import Annotation
+from coterie_protocols.scheduling.step_records import Annotation, LineRange
 
 JobStatus = Literal["waiting", "queued", "running"] | Status
 AttemptStatus = Literal["running", "released", "lost"] | Status
@@ -178,7 +178,8 @@ class StepView:
 
     `summary` is Markdown. It is null if the step has a summary that was not requested. `cpu_s` is the CPU time of its
     processes, and `peak_memory` is in bytes. Both are null if they were not measured. `cause` is the line of output
-    that best explains a failure.
+    that best explains a failure. `line_ranges` are the log lines of a step that did not succeed and ran concurrently
+    with another.
     """
 
     __module__ = "coterie.views"  # Determines the schema's name in /v1/openapi.json, and must never change.
@@ -195,6 +196,7 @@ class StepView:
     cpu_s: float | None = None
     peak_memory: int | None = None
     cause: str = ""
+    line_ranges: tuple[LineRange, ...] = ()
 
 
 @dataclass(frozen=True, slots=True)

@@ -536,6 +536,11 @@ class AnnotationDocument(TypedDict):
     end_column: NotRequired[int | None]
 
 
+class LineRangeDocument(TypedDict):
+    first: int
+    last: int
+
+
 class StepDocument(TypedDict):
     number: int
     name: str
@@ -549,6 +554,7 @@ class StepDocument(TypedDict):
     cpu_s: NotRequired[float | None]
     peak_memory: NotRequired[int | None]
     cause: NotRequired[str]
+    line_ranges: NotRequired[list[LineRangeDocument]]
 
 
 class JobStepsDocument(TypedDict):

@@ -62,6 +62,11 @@ def select_error(annotations: "Iterable[Annotation]", reason: str) -> "Annotatio
     return next(located, None) or next((error for error in errors if error.message != reason), None)
 
 
+def explain_step_failure(title: str, reason: str, cause: str) -> str:
+    """Explain a job's failure by its first failed step. The job's own reason may name a step that waited for it."""
+    return f"step '{title}': {explain_exit_code(reason, cause)}"
+
+
 def explain_exit_code(reason: str, cause: str) -> str:
     """Replace the exit code at the end of a failure reason with `cause`, unless that is empty."""
     return _EXIT_CODE.sub(lambda match: cause or match[0], reason)

@@ -5,7 +5,7 @@ event wakes the tasks that follow the log.
 """
 
 import os
-from collections.abc import Callable
+from collections.abc import Callable, Iterator
 from contextlib import suppress
 from pathlib import Path
 from typing import Final
@@ -33,6 +33,16 @@ def open_log(path: Path, bytes_max: int, wall_ms: Callable[[], int], append: boo
     return LogFile(os.open(path, os.O_WRONLY | os.O_CREAT | os.O_CLOEXEC | mode, 0o600), bytes_max, wall_ms)
 
 
+def split_long_text(text: str) -> Iterator[str]:
+    """Yield parts of at most LINE_CHARS_MAX characters, split at line ends if possible. Each begins a log line."""
+    start = 0
+    while len(text) - start > LINE_CHARS_MAX:
+        end = text.rfind("\n", start, start + LINE_CHARS_MAX + 1)
+        yield text[start : start + LINE_CHARS_MAX if end < 0 else end]
+        start = start + LINE_CHARS_MAX if end < 0 else end + 1
+    yield text[start:]
+
+
 class LogFile:
     """An open log file. Implements `ports.tasks.LogWriter`."""
 
@@ -53,12 +63,8 @@ class LogFile:
 
     def handle_line(self, text: str) -> None:
         """Append a line with the current time. Multi-line or very long text is written as several lines."""
-        start = 0
-        while len(text) - start > LINE_CHARS_MAX:
-            end = text.rfind("\n", start, start + LINE_CHARS_MAX + 1)
-            self._add(text[start : start + LINE_CHARS_MAX if end < 0 else end])
-            start = start + LINE_CHARS_MAX if end < 0 else end + 1
-        self._add(text[start:])
+        for part in split_long_text(text):
+            self._add(part)
 
     def _add(self, text: str) -> None:
         """Append lines that are within the length limit, all with the same timestamp."""

@@ -3,7 +3,11 @@
 from collections import deque
 from collections.abc import Iterable, Iterator, Sequence
 from dataclasses import dataclass, field
-from typing import Final, Generic, Protocol, TypeVar
+from itertools import islice
+from typing import TYPE_CHECKING, Final, Generic, Protocol, TypeVar
+
+if TYPE_CHECKING:
+    from coterie_protocols.scheduling.step_records import LineRange
 
 TIMESTAMP_CHARS: Final = len("2026-11-21T14:31:00.123Z ")
 GROUP: Final = "##[group]"
@@ -26,6 +30,8 @@ class LoggedStep(Protocol):
     def started_at(self) -> str: ...
     @property
     def ended_at(self) -> str: ...
+    @property
+    def line_ranges(self) -> "Sequence[LineRange]": ...
 
 
 Step = TypeVar("Step", bound=LoggedStep)
@@ -40,10 +46,28 @@ def select_job_lines(log: Iterable[str], job: str) -> Iterator[str]:
 
 
 def select_step_lines(log: Iterable[str], steps: Sequence[LoggedStep], selected: Sequence[LoggedStep]) -> Iterator[str]:
-    """Yield the lines of the `selected` failed steps, which are among the job's `steps`. `log` may lack its start.
+    """Yield the lines of the `selected` failed steps, which are among the job's `steps`.
 
-    A step's lines run from its heading to its end time. Lines do not name their step, so the output of concurrent steps
-    is included too, except for their headers: showing too much is better than losing the error.
+    A step with `line_ranges` must be selected alone, and needs the log from its start. Other steps do not.
+    """
+    if len(selected) == 1 and selected[0].line_ranges:
+        return _select_by_number(iter(log), selected[0].line_ranges)
+    return _select_by_time(log, steps, selected)
+
+
+def _select_by_number(log: Iterator[str], ranges: "Iterable[LineRange]") -> Iterator[str]:
+    consumed = 0
+    for lines in ranges:
+        if lines.first > consumed:  # the ranges come from another machine, and might not ascend
+            yield from islice(log, lines.first - 1 - consumed, lines.last - consumed)
+            consumed = lines.last
+
+
+def _select_by_time(log: Iterable[str], steps: Sequence[LoggedStep], selected: Sequence[LoggedStep]) -> Iterator[str]:
+    """Yield each step's lines from its heading to its end time.
+
+    Releases before 0.4.0 recorded no line ranges. The output of their concurrent steps is included too, except for the
+    headers: showing too much is better than losing the error.
     """
     headings = StepHeadings(steps)
     selections = [_Selection(step) for step in selected]

@@ -2,7 +2,7 @@
 
 import json
 from collections.abc import Iterable, Mapping
-from dataclasses import dataclass, field
+from dataclasses import asdict, dataclass, field
 from typing import Final, Literal, cast
 
 from coterie_protocols.errors import BadMessage
@@ -22,6 +22,15 @@ MESSAGE_CHARS_MAX: Final = 4096
 NAME_CHARS_MAX: Final = 4096
 LOCATION_CHARS_MAX: Final = 1024
 NUMBER_MAX: Final = 2**31 - 1
+LINE_RANGES_MAX: Final = 1_000
+
+
+@dataclass(frozen=True, slots=True)
+class LineRange:
+    """Consecutive lines of a job's log, including `last`. Lines start at 1, and those of other jobs do not count."""
+
+    first: int
+    last: int
 
 
 @dataclass(frozen=True, slots=True)
@@ -43,7 +52,8 @@ class StepRecord:
     """One step of a job. Times are Unix milliseconds; `conclusion` is the outcome after `continue-on-error`.
 
     `cpu_ms` is the CPU time of its processes, and `peak_memory` is in bytes. Both are 0 if they were not measured.
-    `cause` is the line of output that best explains a failure.
+    `cause` is the line of output that best explains a failure. `line_ranges` are the lines of a step that did not
+    succeed and ran concurrently with another.
     """
 
     number: int
@@ -58,6 +68,7 @@ class StepRecord:
     cpu_ms: int = 0
     peak_memory: int = 0
     cause: str = ""
+    line_ranges: tuple[LineRange, ...] = ()
 
 
 @dataclass(frozen=True, slots=True)
@@ -94,6 +105,7 @@ def _encode_step(step: StepRecord) -> dict[str, object]:
         "ended": step.ended_ms,
         **({"reason": step.reason} if step.reason else {}),
         **({"cause": step.cause} if step.cause else {}),
+        **({"line_ranges": [asdict(lines) for lines in step.line_ranges]} if step.line_ranges else {}),
         **(
             {"annotations": [_encode_annotation(annotation) for annotation in step.annotations]}
             if step.annotations
@@ -145,7 +157,14 @@ def _decode_step(value: object) -> StepRecord:
         cpu_ms=fields.integer("cpu_ms", 0, AMOUNT_MAX) if fields.has("cpu_ms") else 0,
         peak_memory=fields.integer("peak_memory", 0, AMOUNT_MAX) if fields.has("peak_memory") else 0,
         cause=fields.optional_text("cause", MESSAGE_CHARS_MAX) or "",
+        line_ranges=fields.items("line_ranges", LINE_RANGES_MAX, _decode_line_range),
     )
+
+
+def _decode_line_range(value: object) -> LineRange:
+    fields = Fields(value, "line range")
+    first = fields.integer("first", 1, AMOUNT_MAX)
+    return LineRange(first, fields.integer("last", first, AMOUNT_MAX))
 
 
 def _decode_annotation(value: object) -> Annotation:

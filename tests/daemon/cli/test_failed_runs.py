@@ -7,7 +7,7 @@ from pathlib import Path
 
 import pytest
 
-from coterie_protocols.results import format_timeout
+from coterie_protocols.results import RUN_CANCELLED, format_timeout
 from support.cli_runner import Cli, run_command
 from support.fake_daemon import RUN_2, FakeDaemon, make_run_view
 from support.git_repository import WorkTree
@@ -56,6 +56,7 @@ def test_the_error_is_shown_despite_concurrent_steps(coterie: Command, tmp_path:
     [path] = (tmp_path / "state").rglob("run.jsonl")
     entries = [json.loads(line) for line in path.read_text().splitlines()]
     assert any(entry.pop("times", None) for entry in entries)  # as saved by 0.3.0
+    assert any(entry.pop("line_ranges", None) for entry in entries)
     path.write_text("".join(f"{json.dumps(entry)}\n" for entry in entries))
     output = coterie("logs", "last", "--log-failed")
     assert "got 41" in output
@@ -82,6 +83,25 @@ def test_a_timeout_is_a_failure(coterie: Command, keys: str, status: str) -> Non
     assert (run["status"], run["jobs"][0]["has_failed"]) == (status, True)
     assert "timed out after 0.005 minutes" in run["failure"]
     assert "0.005 minutes" in coterie("logs", "last", "--log-failed")
+    for name in ("failure", "cancelled", "success"):
+        assert len(json.loads(coterie("list", "-s", name, "--json"))["local"]) == (name in ("failure", status))
+
+
+def test_a_quiet_run_shows_only_the_output_of_the_failed_step(coterie: Command) -> None:
+    noise = "{background: true, run: 'until test -e go; do sleep 0.02; done; seq -f noise%g 400; touch done'}"
+    test = "{run: 'echo got $((40 + 1)); touch go; until test -e done; do sleep 0.02; done; exit 1'}"
+    output = run_job(coterie, f"steps: [{noise}, {test}]")
+    assert "got 41" in output
+    assert "noise400" not in output
+
+
+def test_watch_suggests_logs_only_if_a_job_has_failed(cli: Cli, fake_daemon: FakeDaemon) -> None:
+    run = make_run_view(RUN_2)
+    for reason, has_logs in ((RUN_CANCELLED, False), (format_timeout(5), True)):
+        job = replace(run.jobs[0], status="cancelled", reason=reason)
+        fake_daemon.run_views[RUN_2] = replace(run, status="cancelled", ended_at=run.submitted_at, jobs=(job,))
+        result = cli("watch", RUN_2)
+        assert (result.code, "--log-failed" in result.err) == (1, has_logs)
 
 
 def test_json_list_has_the_failure_of_a_cluster_run(cli: Cli, fake_daemon: FakeDaemon) -> None:

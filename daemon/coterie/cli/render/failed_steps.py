@@ -8,12 +8,12 @@ from typing import TYPE_CHECKING, Final
 from coterie.cli.render.log_blocks import split_lines
 from coterie.cli.render.log_text import format_log_line
 from coterie.cli.render.output import colorize, print_text
-from coterie.formats.failure_summary import explain_exit_code
+from coterie.formats.failure_summary import explain_exit_code, explain_step_failure
 from coterie_protocols.errors import UserError
 
 if TYPE_CHECKING:
     from coterie.client.calls.client import Client
-    from coterie.formats.documents import JobStepsDocument, RunDocument
+    from coterie.formats.documents import JobDocument, JobStepsDocument, RunDocument, StepDocument
 
 FAILURE_LINES: Final = 20
 FAILURES_MAX: Final = 8
@@ -31,14 +31,17 @@ class FailedStep:
 
 def explain_failures(run: "RunDocument", jobs: "Sequence[JobStepsDocument]") -> "RunDocument":
     """Return the run with the output that explains each failure instead of the exit code, for display."""
-    causes = {
-        job["id"]: next((step.get("cause", "") for step in job["steps"] if step["conclusion"] == "failure"), "")
-        for job in jobs
-    }
-    return {
-        **run,
-        "jobs": [{**job, "reason": explain_exit_code(job["reason"], causes.get(job["id"], ""))} for job in run["jobs"]],
-    }
+    steps = {job["id"]: job["steps"] for job in jobs}
+    return {**run, "jobs": [{**job, "reason": _explain_job(job, steps.get(job["id"], ()))} for job in run["jobs"]]}
+
+
+def _explain_job(job: "JobDocument", steps: "Sequence[StepDocument]") -> str:
+    step = next((step for step in steps if step["conclusion"] == "failure"), None)
+    if step is None or not step["reason"]:
+        return job["reason"]
+    if job["status"] != "failure":
+        return explain_exit_code(job["reason"], step.get("cause", ""))
+    return explain_step_failure(step["name"], step["reason"], step.get("cause", ""))
 
 
 def print_failures(failed: Mapping[str, FailedStep]) -> None:
@@ -69,7 +72,8 @@ def fetch_failed_steps(
         if failure.step is None:
             continue
         with suppress(UserError):
-            log = split_lines(client.log(view.run, job.id, None, False, -LOG_TAIL_BYTES))
+            offset = 0 if failure.step.line_ranges else -LOG_TAIL_BYTES  # lines are numbered from the start
+            log = split_lines(client.log(view.run, job.id, None, False, offset))
             output = map(format_log_line, extract_step_output(view, failure, log))
             if lines := [f"  {text}" for text in output if text is not None]:
                 failed_steps[job.id] = FailedStep(failure.step_name, tuple(lines[-FAILURE_LINES:]))

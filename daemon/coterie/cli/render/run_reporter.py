@@ -81,8 +81,7 @@ class LineReporter:
         state = self._jobs[job]
         state.depth, state.in_header, state.between_steps, state.in_group = depth, True, False, False
         state.running_steps += not depth
-        if state.running_steps == 1:  # otherwise the tail may hold the error of a concurrent step
-            state.tail.clear()
+        state.tail.clear()
         if not self._quiet:
             self._print(job, colorize(f"▸ {title}", "bold"))
 
@@ -118,6 +117,9 @@ class LineReporter:
             if self._verbose:
                 self._print(job, colorize(f"– {end.title}: {end.reason}", "dim"))
             return
+        if end.last_lines is not None:  # the tail also has the output of concurrent steps
+            state.tail.clear()
+            state.tail.extend(INDENT + text for line in end.last_lines if line and (text := format_log_line(line)))
         if end.conclusion == "failure":
             self.failed.setdefault(job, FailedStep(end.title, tuple(state.tail)[-FAILURE_LINES:]))
         if self._quiet and end.conclusion == "success":

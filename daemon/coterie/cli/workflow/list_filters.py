@@ -15,6 +15,7 @@ from coterie.cli.workflow.targets import get_creation_time, is_execution
 from coterie.formats.documents import RunOrExecutionDocument
 from coterie.formats.short_names import matches_path, matches_status, matches_tail
 from coterie_protocols.errors import UserError
+from coterie_protocols.results import is_failed_run
 
 STATUSES: Final = ("queued", "running", "completed", "success", "failure", "cancelled")
 _SYNONYMS: Final = {
@@ -118,11 +119,18 @@ def matches_filters(document: RunOrExecutionDocument, filters: Mapping[str, Any]
     created_ms = datetime.fromisoformat(get_creation_time(document)).timestamp() * 1000
     return (
         _matches_source(document, filters)
-        and matches_status(filters.get("status", ""), status)
+        and (
+            matches_status(filters.get("status", ""), status)
+            or (filters["status"] == "failure" and is_failed_run(status, _list_outcomes(document)))
+        )
         and filters.get("event", event).lower() == event
         and ("workflow" not in filters or matches_path(filters["workflow"], document["workflow"]))
         and filters.get("since_ms", created_ms) <= created_ms < filters.get("until_ms", created_ms + 1)
     )
+
+
+def _list_outcomes(document: RunOrExecutionDocument) -> list[tuple[str, str]]:
+    return [] if is_execution(document) else [(job["status"], job["reason"]) for job in document["jobs"]]
 
 
 def _matches_source(document: RunOrExecutionDocument, filters: Mapping[str, Any]) -> bool:

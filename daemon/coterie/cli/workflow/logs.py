@@ -100,7 +100,7 @@ def print_failed_logs(
 ) -> None:
     """Print the logs of the failed steps of a run or an execution, or only those of `job`."""
     from coterie.cli.workflow.failed_logs import print_failed_steps
-    from coterie.cluster.diagnosis.failures import list_failed_jobs
+    from coterie.cluster.diagnosis.failures import list_culprits
 
     if is_execution(document):
         steps = (step for step in client.all_steps(document["id"]) if job in (None, step["id"]))
@@ -110,7 +110,7 @@ def print_failed_logs(
         show = make_log_printer(document["id"], as_json, timestamps, _measure_names(parts))
         _print_all(StepLogSource(client, document), parts, show)
         return
-    names = [failed["id"] for failed in list_failed_jobs(document)] if job is None else find_jobs(document, job)
+    names = [failed["id"] for failed in list_culprits(document)] if job is None else find_jobs(document, job)
     show = make_log_printer(document["run"], as_json, timestamps, _measure_names(names))
     if exit_code := print_failed_steps(client, document, names, show):
         raise SystemExit(exit_code)

@@ -225,8 +225,12 @@ def watch_run(client: Client, run: str, as_json: bool, final_only: bool = False,
     except KeyboardInterrupt:
         return _report_detached("the run", run)
     if code == EXIT_FAILED and not as_json:
-        print_message(f"to see the logs: coterie workflow logs {shorten_run_id(run)} --log-failed")
-        print_message(f"to rerun the failed jobs: {format_rerun_command(client.run(run))}")
+        document = client.run(run)
+        if list_failed_jobs(document):
+            print_message(f"to see the logs: coterie workflow logs {shorten_run_id(run)} --log-failed")
+            print_message(f"to rerun the failed jobs: {format_rerun_command(document)}")
+        else:
+            print_message(f"to rerun the cancelled jobs: {format_rerun_command(document)}")
     return code
 
 

@@ -2,11 +2,12 @@
 
 from collections.abc import Iterable, Sequence
 from dataclasses import dataclass
+from operator import attrgetter, itemgetter
 from typing import TYPE_CHECKING
 
 from coterie.formats.failure_summary import select_error
 from coterie.formats.log_lines import select_job_lines, select_step_lines, strip_header
-from coterie_protocols.results import classify, is_failed_job
+from coterie_protocols.results import classify, is_failed_job, select_culprits
 
 if TYPE_CHECKING:
     from coterie.cluster.views import JobStepsView, JobView, RunView, StepView
@@ -59,6 +60,16 @@ def find_failed_jobs(run: "RunView") -> "list[JobView]":
 def find_decisive_failures(run: "RunView") -> "list[JobView]":
     """Return the failed jobs that explain the run's result: those without `continue-on-error`."""
     return [job for job in find_failed_jobs(run) if not job.is_tolerated]
+
+
+def find_culprits(run: "RunView") -> "list[JobView]":
+    """Like `find_decisive_failures`, followed by the jobs that were cancelled because of a deadlock."""
+    return select_culprits((job for job in run.jobs if not job.is_tolerated), attrgetter("status", "reason"))
+
+
+def list_culprits(run: "RunDocument") -> "list[JobDocument]":
+    """Return the jobs that `--log-failed` reports: those that failed, timed out or deadlocked."""
+    return select_culprits(run["jobs"], itemgetter("status", "reason"))
 
 
 def list_failed_jobs(run: "RunDocument") -> "list[JobDocument]":

@@ -5,7 +5,7 @@ from typing import Final, NamedTuple
 
 import trio
 
-from coterie.cluster.diagnosis.failures import JobFailure, diagnose_failure, find_decisive_failures
+from coterie.cluster.diagnosis.failures import JobFailure, diagnose_failure, find_culprits
 from coterie.cluster.interface import Daemon
 from coterie.cluster.overview.log_pages import LogPages
 from coterie.cluster.overview.views import FailureView
@@ -66,18 +66,18 @@ class FailureCache:
 
     def is_resolved(self, run: RunView) -> bool:
         """Return whether the run's failure is cached or the run has no failed job."""
-        return run.run in self._cache or not find_decisive_failures(run)
+        return run.run in self._cache or not find_culprits(run)
 
     def get(self, run: RunView) -> FailureView | None:
         """Return the available information about the run's first failure, or None if no job failed."""
-        failed = find_decisive_failures(run)
+        failed = find_culprits(run)
         if not failed:
             return None
         return self._cache.get(run.run) or _to_view(JobFailure(failed[0]))
 
     async def _fetch_failure(self, run: RunView) -> None:
         records = await self._daemon.fetch_steps(run.run, False)
-        failure = diagnose_failure(find_decisive_failures(run)[0], records)
+        failure = diagnose_failure(find_culprits(run)[0], records)
         if failure.step is not None:
             self._cache.put(run.run, _to_view(failure, await self._find_log_line(run, failure.job, failure.step)))
         elif run.ended_at is not None and not any(record.missing for record in records):

@@ -57,6 +57,7 @@ class LogIndex:
     def __init__(self, prefix: str = "") -> None:
         pattern = rb"^(.{10}T.{12}Z) %b##\[(group|endgroup|error)\](.*)$" % re.escape(prefix.encode())
         self._marker_pattern = re.compile(pattern, re.MULTILINE)
+        self.is_shared = bool(prefix)
         self.size_bytes = 0
         self.errors: list[Mark] = []
         self.folds: list[Fold] = []
@@ -131,11 +132,19 @@ class _StartedStep(NamedTuple):
 
 def build_groups(index: LogIndex, steps: Iterable[StepView], folds_max: int) -> tuple[LogGroup, ...]:
     """Return the steps and folds of a log, ordered by first line. A step precedes the fold that starts with it."""
-    headings = StepHeadings(steps)
+    steps, fold_lines = tuple(steps), {fold.heading.line for fold in index.folds}
+    # Concurrent steps can have the same heading and start time.
+    by_line = {
+        step.line_ranges[0].first: step
+        for step in steps
+        if step.line_ranges and not index.is_shared and step.line_ranges[0].first in fold_lines
+    }
+    located = {step.number for step in by_line.values()}
+    headings = StepHeadings(step for step in steps if step.number not in located)
     started = [
         _StartedStep(fold.heading, step.number, step.conclusion)
         for fold in index.folds
-        if (step := headings.claim(fold.heading.text, fold.heading.time))
+        if (step := by_line.get(fold.heading.line) or headings.claim(fold.heading.text, fold.heading.time))
     ]
     return _merge_groups(index, started, folds_max)
 
@@ -170,5 +179,7 @@ def _merge_groups(index: LogIndex, started: Sequence[_StartedStep], folds_max: i
 def find_failure_line(index: LogIndex, step: StepView) -> int | None:
     """Return the line of the step's first error, or else of its heading."""
     errors = (mark.line for mark in index.errors if step.started_at <= mark.time <= step.ended_at)
+    if step.line_ranges and not index.is_shared:
+        errors = (line for line in errors if any(lines.first <= line <= lines.last for lines in step.line_ranges))
     heading_lines = (group.start for group in build_groups(index, [step], 0))
     return next(chain(errors, heading_lines), None)

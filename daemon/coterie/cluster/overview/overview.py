@@ -177,6 +177,11 @@ class OverviewService:
         newest = list(islice(candidates, COMMITS_SEARCHED_MAX))
         await self._rows.fetch_plans(entry for entry in newest if entry.needs_commit(run_filter))
         for number, entry in enumerate(chain(newest, candidates)):
+            if entry.needs_results(run_filter):
+                if entry.reported_status is None:  # the run's records have to be loaded
+                    await trio.lowlevel.checkpoint()
+                if self._index.get_reported_status(entry) != "failure":
+                    continue
             is_recent, needs_commit = number < COMMITS_SEARCHED_MAX, entry.needs_commit(run_filter)
             if (
                 not needs_commit or (is_recent and entry.matches_commit(run_filter, self._rows.get_commit(entry)))

@@ -110,6 +110,10 @@ class IndexEntry:
         """Return whether the filter depends on the run's plan."""
         return bool(filter_.actor or filter_.commit or (filter_.ref and self.pull_request))
 
+    def needs_results(self, filter_: RunFilter) -> bool:
+        """Return whether the filter depends on the results of the run's jobs, because one may have timed out."""
+        return filter_.status == "failure" and self.status == "cancelled"
+
     def matches_commit(self, filter_: RunFilter, commit: CommitInfo) -> bool:
         """Return whether the run matches the filters that depend on its plan."""
         return (
@@ -119,10 +123,13 @@ class IndexEntry:
         )
 
     def matches(self, filter_: RunFilter) -> bool:
-        """Return whether the run matches all filters, except for `text` and those that depend on its plan."""
+        """Return whether the run matches all filters, except for `text` and those that depend on its plan.
+
+        A cancelled run may match `failure`. `RunIndex.get_reported_status` decides that.
+        """
         origin = self.origin
         return (
-            matches_status(filter_.status, self.status)
+            (matches_status(filter_.status, self.status) or self.needs_results(filter_))
             and (filter_.ref in ("", self.branch, self.tag) or self.pull_request > 0)
             and filter_.event.lower() in ("", origin.event)
             and (not filter_.repository or matches_tail(filter_.repository, self.repository))

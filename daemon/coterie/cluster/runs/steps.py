@@ -70,6 +70,7 @@ def _build_step_view(step: StepRecord) -> StepView:
         cpu_s=step.cpu_ms / 1000 if step.peak_memory else None,
         peak_memory=step.peak_memory or None,
         cause=step.cause,
+        line_ranges=step.line_ranges,
     )
 
 

@@ -11,14 +11,14 @@ from itertools import chain, repeat
 from pathlib import Path
 from typing import Any, Final
 
-from coterie.formats.failure_summary import LINE_CHARS_MAX, explain_exit_code, select_error
+from coterie.formats.failure_summary import LINE_CHARS_MAX, explain_step_failure, select_error
 from coterie.local.request import RunRequest, request_from_json, request_to_json
 from coterie.local.store.directories import LOGS, RUN_FILE
 from coterie.runner.output.step_records import StepResult
 from coterie.system.disk import append_lines, require_known_format, translate_disk_errors
 from coterie_protocols.errors import NotFound, UserError
 from coterie_protocols.names import Status
-from coterie_protocols.scheduling.step_records import Annotation
+from coterie_protocols.scheduling.step_records import Annotation, LineRange
 
 SCHEMA: Final = "coterie.local-run/1"
 _STEP_KEYS: Final = ("path", "stage", "title", "outcome", "conclusion", "seconds", "reason", "annotations", "summary")
@@ -65,7 +65,10 @@ class SavedJob:
     def explain(self) -> str:
         """Return the first line of the reason, with the output that explains a failure instead of the exit code."""
         failed = (step for step in self.steps if len(step.path) == 1 and step.conclusion == "failure")
-        return explain_exit_code(self.reason.partition("\n")[0], next(map(self._explain_step, failed), ""))
+        reason = self.reason
+        if self.status == "failure" and (step := next(failed, None)):
+            reason = explain_step_failure(step.title, step.reason.partition("\n")[0], self._explain_step(step))
+        return reason.partition("\n")[0]
 
     def _explain_step(self, step: StepResult) -> str:
         error = select_error(step.annotations, step.reason)
@@ -124,7 +127,8 @@ class SavedRun:
         causes = [step.cause for step in job.steps]
         usage = [(step.cpu_ms, step.peak_memory) for step in job.steps]
         times = [(step.started_ms, step.ended_ms) for step in job.steps]
-        details = {"causes": causes, "usage": usage, "times": times}
+        line_ranges = [[(lines.first, lines.last) for lines in step.line_ranges] for step in job.steps]
+        details = {"causes": causes, "usage": usage, "times": times, "line_ranges": line_ranges}
         self._append({"job": _encode_job(job), **details, **self._describe_definition(job.id)})
 
     def add_result(self, job: SavedJob) -> None:
@@ -231,14 +235,17 @@ def _encode_job(job: SavedJob) -> dict[str, Any]:
 
 def _parse_job(entry: Mapping[str, Any]) -> SavedJob:
     """Parse a job's record and the details of its steps, which earlier releases did not save."""
-    defaults = {"causes": "", "usage": (0, 0), "times": (0, 0)}
+    defaults = {"causes": "", "usage": (0, 0), "times": (0, 0), "line_ranges": ()}
     details = (chain(entry.get(key, ()), repeat(default)) for key, default in defaults.items())
     steps = zip(entry["job"]["steps"], *details, strict=False)
     return replace(SavedJob(**entry["job"]), steps=[_parse_step(*step) for step in steps])
 
 
-def _parse_step(values: Mapping[str, Any], cause: str, usage: Sequence[int], times: Sequence[int]) -> StepResult:
+def _parse_step(
+    values: Mapping[str, Any], cause: str, usage: Sequence[int], times: Sequence[int], ranges: Sequence[Sequence[int]]
+) -> StepResult:
     (cpu_ms, peak_memory), (started_ms, ended_ms) = usage, times
     annotations = tuple(Annotation(**annotation) for annotation in values.get("annotations", ()))
-    step = replace(StepResult(**values), path=tuple(values["path"]), annotations=annotations)
+    line_ranges = tuple(LineRange(*lines) for lines in ranges)
+    step = replace(StepResult(**values), path=tuple(values["path"]), annotations=annotations, line_ranges=line_ranges)
     return replace(step, cause=cause, cpu_ms=cpu_ms, peak_memory=peak_memory, started_ms=started_ms, ended_ms=ended_ms)

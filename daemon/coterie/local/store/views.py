@@ -11,6 +11,7 @@ from collections.abc import Iterable, Iterator
 from contextlib import suppress
 from dataclasses import asdict
 from datetime import UTC, datetime, timedelta
+from operator import attrgetter
 from pathlib import Path
 from typing import TYPE_CHECKING, Final, TypedDict, cast
 
@@ -18,7 +19,7 @@ from coterie.formats.log_lines import GROUP, TIMESTAMP_CHARS, format_heading
 from coterie.local.store.directories import LOGS, RUN_FILE, LocalRun
 from coterie.local.store.run_file import JobDefinition, SavedJob, StartedJob, load_run
 from coterie.system.wall_clock import format_rfc3339
-from coterie_protocols.results import is_failed_job
+from coterie_protocols.results import is_failed_job, select_culprits
 
 if TYPE_CHECKING:
     from coterie.formats.documents import AnnotationDocument, JobDocument, RunDocument, RunStepsDocument, StepDocument
@@ -63,14 +64,16 @@ def describe_run(run: LocalRun) -> LocalRunDocument:
     definitions = {job: stored.definitions.get(job, JobDefinition()) for job in jobs}
     # As in a coterie, the jobs are in the order of the plan, and a calling job follows the jobs that it calls.
     jobs = {job: jobs[job] for job in sorted(jobs, key=lambda job: (*definitions[job].position, math.inf))}
-    failed = (job for job in jobs.values() if isinstance(job, SavedJob) and is_failed_job(job.status, job.reason))
+    finished = (job for job in jobs.values() if isinstance(job, SavedJob) and not job.tolerated)
     return {
         **document,
         "status": status,
         "is_trial": stored.is_trial,
         "is_debug": stored.is_debugged,
         "source": {**document["source"], "directory": stored.request.tree},
-        "failure": next((f"{job.id}: {job.explain()}" for job in failed if not job.tolerated), ""),
+        "failure": next(
+            (f"{job.id}: {job.explain()}" for job in select_culprits(finished, attrgetter("status", "reason"))), ""
+        ),
         "workflow": document["workflow"] or Path(stored.request.file).name,
         "event": document["event"] or stored.request.event or "push",
         "submitted_at": _read_start_time(run, f"{stored.attempt}-1.log") or format_rfc3339(int(run.id)),
@@ -136,6 +139,7 @@ def _describe_job(
         "step": None,
         "reason": result.reason if result else "",
         "has_failed": result is not None and is_failed_job(result.status, result.reason),
+        "is_tolerated": result is not None and result.tolerated,
         "log": None,
         "outputs": dict(result.outputs) if result else {},
     }
@@ -158,6 +162,7 @@ def _describe_steps(run: LocalRun, job: SavedJob, summaries: bool) -> Iterator[S
             "ended_at": ended_at,
             "reason": step.reason,
             "cause": job.get_cause(step) if step.conclusion == "failure" else "",
+            "line_ranges": [{"first": lines.first, "last": lines.last} for lines in step.line_ranges],
             "annotations": [cast("AnnotationDocument", asdict(annotation)) for annotation in step.annotations],
             "summary": step.summary if summaries or not step.summary else None,
             "cpu_s": sum(part.cpu_ms for part in measured) / 1000 if measured else None,

@@ -4,7 +4,7 @@ import re
 import shlex
 from collections.abc import Callable
 from contextlib import suppress
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from typing import Final
 
 import trio
@@ -33,6 +33,8 @@ STEP_CHARS_MAX: Final = 60
 """The limit for step names. An unnamed step is named after its script, which can be long."""
 LOG_WAIT_S: Final = 5.0
 """The timeout for fetching a log from another machine. After that, the notification is sent without log lines."""
+LOG_BYTES_MAX: Final = 8 * 1024 * 1024
+"""The longest log in which the lines of a concurrent step are found by number. Otherwise, only the tail is read."""
 LOG_TAIL_BYTES: Final = 64 * 1024
 """The number of bytes at the end of a log that are searched."""
 _LOG_MARKER: Final = re.compile(r"##\[\w+\]")
@@ -125,14 +127,21 @@ class ChangeSummarizer:
         )
 
     async def _read_lines(self, run: RunView, failure: JobFailure) -> tuple[str, ...]:
-        log = bytearray()
+        log, step = bytearray(), failure.step
+        offset = 0 if step and step.line_ranges else -LOG_TAIL_BYTES  # lines are numbered from the start
         with trio.move_on_after(LOG_WAIT_S):
             try:
-                async with self.daemon.open_log(run.run, failure.job.id, None, -LOG_TAIL_BYTES, follow=False) as chunks:
+                async with self.daemon.open_log(run.run, failure.job.id, None, offset, follow=False) as chunks:
                     async for chunk in chunks:
                         log += chunk
+                        if len(log) > LOG_BYTES_MAX:
+                            break
             except UserError:
                 return ()  # the log's holder is offline; `coterie logs` reports the details
+        if step and step.line_ranges and len(log) > LOG_BYTES_MAX:
+            by_time = replace(step, line_ranges=())
+            steps = tuple(by_time if other is step else other for other in failure.steps)
+            return await self._read_lines(run, replace(failure, step=by_time, steps=steps))
         output = extract_step_output(run, failure, log.decode(errors="replace").split("\n"))
         lines = [
             truncate_to_fit(_LOG_MARKER.sub("", strip_control_characters(line), count=1), LINE_CHARS_MAX)

@@ -115,7 +115,7 @@ def _report_unused_inputs(step: StepContext, action: BuiltInAction, inputs: Mapp
             step.output.warning(f"Input '{name}' is not supported: {reason}.")
     for name, reason in action.unneeded.items():
         if name.lower() in supplied:
-            step.job.write(f"Input '{name}' has no effect: {reason}.")
+            step.write(f"Input '{name}' has no effect: {reason}.")
 
 
 async def run_built_in(step: StepContext, action: BuiltInAction, inputs: Mapping[str, str]) -> None:
@@ -136,7 +136,7 @@ async def run_built_in(step: StepContext, action: BuiltInAction, inputs: Mapping
         masker=job.masker,
         source=job.resources.source,
         store=job.resources.store,
-        write=job.write,
+        write=step.write,
         warn=step.output.warning,
         submission=job.config.submission,
         find_mirror=job.resources.actions.sources.find_mirror,

@@ -64,7 +64,7 @@ async def run_javascript(step: StepContext, action: JavaScript, directory: Path,
     preload = ("--require", env[NODE_HOOK_VARIABLE]) if NODE_HOOK_VARIABLE in env else ()
     workspace = step.job.config.workspace
     command = JobCommand((node, *preload, str(workspace.to_job(script))), env, workspace.job_source)
-    await run_process(step, files, command, step.job.write)  # the action reports its own errors
+    await run_process(step, files, command, step.write)  # the action reports its own errors
 
 
 def build_input_variables(inputs: Mapping[str, str]) -> dict[str, str]:
@@ -109,7 +109,7 @@ async def run_docker(step: StepContext, action: Docker, directory: Path, inputs:
         arguments=tuple(arguments or split_command(lowercase_inputs.get("args", ""))),
     )
     command = JobCommand((), env, step.job.config.workspace.job_source)
-    await run_process(step, files, command, step.job.write, container.run)
+    await run_process(step, files, command, step.write, container.run)
 
 
 @dataclass(frozen=True, slots=True)

@@ -8,7 +8,7 @@ from typing import TYPE_CHECKING
 
 import trio
 
-from coterie.ports.tasks import ArtifactStore, LogWriter
+from coterie.ports.tasks import ArtifactStore
 from coterie.runner.actions.action_finder import ActionFinder
 from coterie.runner.containers.job_containers import JobContainers
 from coterie.runner.files.exchange import ExchangeDirectory
@@ -21,8 +21,9 @@ from coterie.runner.jobs.contexts import (
     build_default_variables,
     build_fixed_variables,
 )
-from coterie.runner.output.masks import Masker
+from coterie.runner.output.masks import MaskedLog, Masker
 from coterie.runner.output.problem_matchers import ProblemMatchers
+from coterie.runner.output.step_lines import StepLines
 from coterie.runner.output.step_records import StepResult, ignore_step_result
 from coterie.runner.steps.background_steps import BackgroundSteps
 from coterie.runner.steps.conditions import Progress, build_status_functions
@@ -58,7 +59,7 @@ class JobResources:
     containers: JobContainers
     service: "ToolkitService | None"
     source: Path | None
-    log: LogWriter
+    log: MaskedLog
     report: Callable[[str, int], None]
     on_step: Callable[[StepResult], None] = ignore_step_result
     cancellation: Cancellation = field(default_factory=Cancellation)
@@ -90,6 +91,7 @@ class JobRuntimeState:
         self.background: BackgroundSteps
         """The job's background steps. Set only while steps are running."""
         self.timeouts = Timeouts()
+        self.step_lines = StepLines()
         self._path: list[str] = []
         self._defaults = _sanitize_variables(build_default_variables(config))
         self._fixed = _sanitize_variables(build_fixed_variables(config, job.job))
@@ -107,6 +109,12 @@ class JobRuntimeState:
     def write(self, line: str) -> None:
         """Write a line to the job's log, with secrets masked."""
         self.resources.log.handle_line(line)
+
+    def write_for_step(self, step: str, line: str) -> None:
+        """Like `write`, for a line that belongs to the top-level step with this ID."""
+        first = self.resources.log.line_count + 1
+        self.write(line)
+        self.step_lines.add(step, first, self.resources.log.line_count)
 
     def error(self, message: str) -> None:
         """Write an error to the job's log."""

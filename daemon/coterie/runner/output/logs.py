@@ -12,7 +12,7 @@ from pathlib import Path
 import trio
 
 from coterie.formats.lines import resolve_log_offset
-from coterie.formats.log_file import LogFile, open_log
+from coterie.formats.log_file import LogFile, open_log, split_long_text
 from coterie.ports.tasks import LogWriter
 from coterie.system.disk import translate_disk_errors
 from coterie_protocols.clock.ops import RunId
@@ -132,4 +132,5 @@ class PrefixedJobLog:
         self._prefix = f"{job} | "
 
     def handle_line(self, text: str) -> None:
-        self._log.handle_line(self._prefix + text.replace("\n", f"\n{self._prefix}"))
+        for part in split_long_text(text):  # so that the job has as many lines as in a log of its own
+            self._log.handle_line(self._prefix + part.replace("\n", f"\n{self._prefix}"))

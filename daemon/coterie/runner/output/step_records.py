@@ -22,12 +22,15 @@ from coterie_protocols.scheduling.step_records import (
     Annotation,
     JobSteps,
     Level,
+    LineRange,
     StepRecord,
     encode_steps,
 )
 
 LEVEL_MAX: Final = 10
 """The maximum number of annotations per level that are stored for a step."""
+LAST_LINES_MAX: Final = 50
+"""The maximum length of `StepResult.last_lines`."""
 
 
 def mask_annotation(annotation: Annotation, mask: Callable[[str], str]) -> Annotation:
@@ -150,6 +153,9 @@ class StepResult:
     skipped or failed, and `summary` is its Markdown summary. A `pre` or `post` stage has the ID of the step that uses
     the action. `cpu_ms` and `peak_memory` (bytes) exclude nested steps. `cause` is the line of output that best
     explains a failure. `started_ms` and `ended_ms` are Unix times, and are 0 until a `StepTimer` has set them.
+
+    If the step did not succeed and ran concurrently with another, `line_ranges` locates a top-level step in the log,
+    and `last_lines` is the end of the step's own output, which is not saved.
     """
 
     path: tuple[str, ...]
@@ -166,6 +172,8 @@ class StepResult:
     cause: str = ""
     started_ms: int = 0
     ended_ms: int = 0
+    line_ranges: tuple[LineRange, ...] = ()
+    last_lines: tuple[str, ...] | None = None
 
 
 class StepTimer:
@@ -258,6 +266,7 @@ class StepRecords:
                 cpu_ms=pending.cpu_ms,
                 peak_memory=pending.peak_memory,
                 cause=pending.cause if result.conclusion == "failure" else "",
+                line_ranges=result.line_ranges,
             )
         )
 

@@ -65,7 +65,7 @@ class BackgroundSteps:
             await entry.finished.wait()
         failed = [entry.use for entry in waited if _collect(entry)]
         if failed:
-            names = ", ".join(f"'{use.step.name or use.step.id}'" for use in failed)
+            names = ", ".join(f"'{_get_name(use)}'" for use in failed)
             raise JobStepFailed(
                 f"background steps failed: {names}", already_logged=True
             )  # each step logged its own error
@@ -79,6 +79,11 @@ class BackgroundSteps:
         started.scope.cancel()
         await started.finished.wait()
         _collect(started)
+
+
+def _get_name(use: StepInstance) -> str:
+    """Return the step's title, or its ID if the workflow gives it an ID but no name."""
+    return use.title if use.step.name or use.step.id.startswith("__") else use.step.id
 
 
 def _collect(started: _BackgroundStep) -> bool:

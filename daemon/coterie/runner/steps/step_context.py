@@ -56,7 +56,8 @@ class StepContext:
         self.title = ""
         self.has_started = False
         self.effects = StepEffects()
-        self.output = StepOutput(job.write)
+        self.top_level_id = scope.path[0] if scope.path else use.step.id
+        self.output = StepOutput(self.write)
         self.step_env: dict[str, str] = {}
         self.github: dict[str, Json] = {**scope.github, "api_url": job.api_url}
         if not scope.path:
@@ -72,6 +73,10 @@ class StepContext:
             "job": {**build_job_context(job.config, job.progress), **job.resources.containers.build_context()},
             "steps": scope.steps,
         }
+
+    def write(self, line: str) -> None:
+        """Write a line of this step to the job's log. Unlike `output`, it is not searched for a failure's cause."""
+        self.job.write_for_step(self.top_level_id, line)
 
     def set_env(self, templates: Mapping[str, str]) -> None:
         """Evaluate the step's `env` and overlay it on the inherited environment.
@@ -128,7 +133,7 @@ class StepContext:
         self.has_started = True
         yielder = TimeSlicer()
         for number, line in enumerate((f"##[group]{self.title}", *lines, "##[endgroup]")):
-            self.job.write(line)
+            self.write(line)
             if number >= UNINTERRUPTED_HEADER_LINES:
                 await yielder.yield_if_due()
 
@@ -161,6 +166,8 @@ def _split_title(step: Step) -> tuple[str, str]:
     if step.name:
         return "", step.name
     if step.wait is not None:
+        if any(id_.startswith("__") for id_ in step.wait):  # only a `parallel` block waits for generated IDs
+            return "Wait for ", "parallel steps"
         return "Wait for ", ", ".join(step.wait) or "all background steps"
     if step.cancel is not None:
         return "Cancel ", step.cancel

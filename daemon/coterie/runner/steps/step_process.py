@@ -79,7 +79,7 @@ async def run_process(
         is_on_host = run is None and job.resources.containers.job is None
         hints = (*reader.explanations, *(reader.missing_programs if is_on_host else ()))
         for hint in hints:
-            job.write(hint)
+            step.write(hint)
         raise JobStepFailed(" ".join((_describe_exit(exit_), *hints)), already_logged=True)
     if (failure := reader.failure or failure) is not None:
         raise JobStepFailed(failure, already_logged=True)

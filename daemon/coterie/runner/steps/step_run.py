@@ -15,7 +15,7 @@ import trio
 from coterie.formats.failure_summary import summarize_failure
 from coterie.runner.actions.reporting_actions import REPORTING_ACTIONS, find_matching_pattern, format_skip_hint
 from coterie.runner.jobs.job_state import JobRuntimeState
-from coterie.runner.output.step_records import StepResult, mask_annotation
+from coterie.runner.output.step_records import LAST_LINES_MAX, StepResult, mask_annotation
 from coterie.runner.steps.conditions import Decision, decide_step
 from coterie.runner.steps.script_step import run_script
 from coterie.runner.steps.step_context import StepContext, StepDebugger, evaluate_title, format_raw_title
@@ -51,6 +51,8 @@ async def run_step(
     If a debugger retries the stage, only the last attempt has a result.
     """
     step, state = StepContext(job, scope, use, stage, debugger), _StageState()
+    if not scope.path:
+        job.step_lines.start(use.step.id)
     try:
         await _run_attempt(step, state)
         while await _consult_debugger(step, state):
@@ -116,6 +118,9 @@ def _build_result(step: StepContext, state: _StageState, conclusion: Status) -> 
     mask, output = step.job.masker.mask, step.output
     cpu_ms, peak_memory = step.job.resources.processes.take_usage()
     container_cpu_ms, container_memory = step.job.resources.containers.take_usage()
+    lines, is_unsuccessful = step.job.step_lines, state.outcome in ("failure", "cancelled")
+    needs_own_lines = is_unsuccessful and lines.is_concurrent(step.top_level_id)
+    line_ranges = () if step.scope.path else lines.finish(step.top_level_id, step.job.resources.log.line_count)
     return StepResult(
         path=(*step.scope.path, step.use.step.id),
         stage=step.stage,
@@ -129,6 +134,8 @@ def _build_result(step: StepContext, state: _StageState, conclusion: Status) -> 
         cpu_ms=cpu_ms + container_cpu_ms,
         peak_memory=peak_memory + container_memory,
         cause=summarize_failure(map(mask, output.tail.list_lines())) if conclusion == "failure" else "",
+        line_ranges=line_ranges if needs_own_lines else (),
+        last_lines=tuple(map(mask, output.tail.list_lines()[-LAST_LINES_MAX:])) if needs_own_lines else None,
     )
 
 
@@ -144,7 +151,7 @@ async def _decide_and_run(step: StepContext, state: _StageState) -> None:
     if not decision.holds:
         state.outcome, state.reason = "skipped", decision.reason
         if step.job.progress == "success":
-            step.job.write(f"Skipped {step.title}: {decision.reason}")
+            step.write(f"Skipped {step.title}: {decision.reason}")
         return
     if step.use.skip_reason:
         state.outcome, state.reason = "skipped", step.use.skip_reason
@@ -223,7 +230,7 @@ def _conclude(step: StepContext, state: _StageState) -> Status:
         conclusion = "success"
     publish = partial(_publish_results, step, state.outcome, conclusion)
     if _is_in_background(step):
-        step.use.publish_results, step.use.conclusion = publish, conclusion
+        step.use.publish_results, step.use.conclusion, step.use.title = publish, conclusion, step.title
         return conclusion
     publish()
     scope, reason = step.scope, f"step '{step.title}': {state.reason}"

@@ -112,7 +112,8 @@ class StepInstance:
     machine's settings leave the action out. `image` is the image of a Docker action, once it has been pulled or built.
     `post_due` is set when the action starts, because an action that never started needs no cleanup.
 
-    For a background step, `publish_results` makes its results visible to other steps, and `conclusion` is its status.
+    For a background step, `publish_results` makes its results visible to other steps, `conclusion` is its status, and
+    `title` is its evaluated title.
     """
 
     step: Step
@@ -126,6 +127,7 @@ class StepInstance:
     image: str = ""
     publish_results: Callable[[], None] | None = None
     conclusion: Status = "skipped"
+    title: str = ""
 
     @property
     def is_docker(self) -> bool:

@@ -33,6 +33,9 @@ function Row({ run, job, steps, label, getPeerName }) {
 function getJobNote(job, steps) {
   if (job.kept_from) return "reused from the original run";
   if (job.status === "running") return job.reason || job.step;
-  if (job.status === "failure") return explainExitCode(job.reason, steps?.find((step) => step.conclusion === "failure")?.cause);
+  if (job.status === "failure") {
+    const step = steps?.find((candidate) => candidate.conclusion === "failure"); // the job's reason may name a step that waited for it
+    return step?.reason ? `step '${step.name}': ${explainExitCode(step.reason, step.cause)}` : job.reason;
+  }
   return job.status === "success" ? job.approval : job.reason || job.approval;
 }
