@@ -369,6 +369,13 @@ async def test_runs_are_filtered_by_repository_file_and_time(history: RunHistory
     assert [row.run for row in (await overview.list_rows(RunFilter(since_ms=history.time_ms), "", 9)).rows] == [queued]
 
 
+async def test_a_full_repository_name_does_not_match_longer_names(history: RunHistory) -> None:
+    app, other = (history.run(replace(submit(), facts=RunFacts(name))) for name in ("app", "other/app"))
+    overview = history.overview()
+    assert await list_run_ids(overview, repository="App") == [app]
+    assert await list_run_ids(overview, repository="other/app") == [other]
+
+
 async def test_a_repository_is_summarized_by_its_default_branch(history: RunHistory) -> None:
     history.run(make_branch_submit("main"), "success")
     failed = history.run(make_branch_submit("main"), "failure")

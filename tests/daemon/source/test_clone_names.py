@@ -45,6 +45,12 @@ async def test_every_spelling_of_a_local_origin_gives_the_name_of_its_pushes(tmp
         assert await derive_repository_name(await open_repository(directory)) == "Shop"
 
 
+def test_a_tilde_in_an_origin_is_the_home_directory(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    work = make_clone(tmp_path, "~/link")
+    monkeypatch.setenv("HOME", str(tmp_path))
+    assert find_repository_names(work.directory)[0] == str(tmp_path / "git/Shop.git")
+
+
 @pytest.mark.parametrize(
     ("origin", "name"),
     [

@@ -6,6 +6,7 @@ from pathlib import Path
 
 from coterie.cli.options import get_client, is_engine_workflow
 from coterie.cli.workflow.file import read_called_workflows, read_git_facts, read_workflow
+from coterie.cli.workflow.recorded_names import load_recorded_names
 from coterie.settings.settings import Settings
 from coterie.source.git.git_command import find_source_root
 from coterie.source.git.repository_names import normalize_repository_name
@@ -66,7 +67,7 @@ def check_workflow_file(
 
 
 def _read_git_facts(file: Path, repository: str | None, ref: str | None) -> RunMetadata:
-    git = read_git_facts(file.absolute().parent)
+    git = read_git_facts(file.absolute().parent, load_recorded_names)
     if repository is not None:
         git |= RunMetadata(origin=normalize_repository_name(repository) if "/" in repository else repository.lower())
     if ref is not None:

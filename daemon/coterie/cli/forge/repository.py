@@ -11,6 +11,7 @@ from coterie.cli.lazy import CommandGroup
 from coterie.cli.options import AdvisedCommand, daemon_options, get_client
 from coterie.cli.render.formatting import format_age
 from coterie.cli.render.output import colorize, print_json, print_message, print_raw, print_table, print_text
+from coterie.cli.workflow.recorded_names import refresh_recorded_names
 from coterie.client.calls.client import Client
 from coterie.formats.documents import RepositoryDocument
 from coterie_protocols.errors import UserError
@@ -66,6 +67,7 @@ def add(
     }
     client = get_client(socket)
     document = client.add_repository(request)
+    refresh_recorded_names(client)
     if as_json:
         print_json(document)
         return
@@ -134,7 +136,9 @@ def remove(socket: Path | None, as_json: bool, name: str, local: bool) -> None:
     REPOSITORY is a name from `coterie repository list`, a URL or a path. Past runs are kept.
     """
     target = _resolve_location(name) if name.startswith((".", "~")) else name
-    document = get_client(socket).remove_repository(target, local=local)
+    client = get_client(socket)
+    document = client.remove_repository(target, local=local)
+    refresh_recorded_names(client)
     if as_json:
         print_json(document)
     else:
@@ -164,6 +168,7 @@ def watch(socket: Path | None, as_json: bool, directory: Path, branches: tuple[s
     request = {"directory": str(directory.absolute()), "branches": branches, "name": name}
     client = get_client(socket)
     document = client.watch_repository(request)
+    refresh_recorded_names(client)
     if as_json:
         print_json(document)
         return
@@ -205,7 +210,9 @@ def _print_readable_secrets(client: Client, repository: RepositoryDocument) -> N
 @click.argument("directory", type=click.Path(path_type=Path))
 def unwatch(socket: Path | None, as_json: bool, directory: Path) -> None:
     """Stop watching the repository in DIRECTORY and unregister its workflows."""
-    document = get_client(socket).unwatch_repository(str(directory.absolute()))
+    client = get_client(socket)
+    document = client.unwatch_repository(str(directory.absolute()))
+    refresh_recorded_names(client)
     if as_json:
         print_json(document)
     else:

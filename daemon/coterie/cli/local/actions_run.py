@@ -14,6 +14,7 @@ from coterie.cli.render.output import colorize, print_json, print_message
 from coterie.cli.render.run_reporter import LineReporter, SilentReporter, print_summary
 from coterie.cli.workflow.file import read_git_facts
 from coterie.cli.workflow.job_options import parse_matrix_values, read_environment
+from coterie.cli.workflow.recorded_names import load_recorded_names
 from coterie.cli.workflow.secret_options import (
     SecretsAndVariables,
     read_payload,
@@ -173,7 +174,7 @@ def run_request(
     """
     if run is None and not request.as_act:
         request = replace(request, git=RunMetadata(run_number=str(get_next_run_number(request.file))) | request.git)
-    git = read_git_facts(Path(request.tree)) | request.git
+    git = read_git_facts(Path(request.tree), load_recorded_names) | request.git
     changes = find_trial_changes(Path(request.tree), map(Path, request.value_files)) if git.sha else []
     if changes:
         request = replace(request, git=request.git.with_uncommitted_changes())

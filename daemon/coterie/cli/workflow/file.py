@@ -2,7 +2,7 @@
 
 import os
 import re
-from collections.abc import Collection, Mapping
+from collections.abc import Callable, Collection, Mapping, Sequence
 from concurrent.futures import ThreadPoolExecutor
 from dataclasses import dataclass
 from functools import partial
@@ -15,6 +15,7 @@ from coterie.source.git.repository_names import (
     EXPLICIT_BARE_ONLY,
     build_host_facts,
     build_repository_facts,
+    choose_recorded_name,
     derive_full_name,
     list_repository_names,
 )
@@ -120,11 +121,11 @@ def read_called_workflows(root: Path, text: str) -> dict[str, str]:
     return called.sources
 
 
-def read_git_facts(directory: Path) -> RunMetadata:
+def read_git_facts(directory: Path, get_recorded: Callable[[], Mapping[str, Sequence[str]]] = dict) -> RunMetadata:
     """Query git for sha, ref, ref_name, ref_type, repository, origin (or `folder`), default_branch and actor.
 
     Also return the title and base_sha that a pull request for the commit would have. Outside a working tree, only
-    `folder` is returned.
+    `folder` is returned. A repository that has no host is named according to `get_recorded`, which is called only then.
     """
     queries = dict(_GIT_QUERIES)
     root = os.path.realpath(directory)
@@ -136,7 +137,8 @@ def read_git_facts(directory: Path) -> RunMetadata:
     root = results.get("folder") or root
     config = dict(line.partition(" ")[::2] for line in results["config"].splitlines())  # the last value of a key wins
     url = config.get("remote.origin.url", "") if os.path.exists(os.path.join(root, ".git")) else ""
-    names = build_repository_facts(list_repository_names(root, url)) | build_host_facts(url)
+    paths = list_repository_names(root, url)
+    names = build_repository_facts(paths) | build_host_facts(url)
     if not results["commit"]:
         return names.drop_empty()
     sha, parents, title = (*results["commit"].split("\n"), "", "")[:3]
@@ -148,7 +150,7 @@ def read_git_facts(directory: Path) -> RunMetadata:
         ref=ref or (f"refs/tags/{tag}" if tag else ""),
         ref_name=ref.removeprefix("refs/heads/") or tag,
         ref_type="branch" if ref else "tag" if tag else "",
-        repository=derive_full_name(root, url),
+        repository=choose_recorded_name(paths, get_recorded()) if names.folder else derive_full_name(root, url),
     )
     details = RunMetadata(
         default_branch=default,

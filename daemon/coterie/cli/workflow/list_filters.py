@@ -25,6 +25,8 @@ _SYNONYMS: Final = {
     "canceled": "cancelled",
 }
 _EXECUTION_STATUSES: Final = {"completed": "success", "paused": "running", **_SYNONYMS}
+IS_FULL_NAME: Final = "is_full_name"
+"""The filter that makes `repository` match only whole names. It is not sent to the daemon."""
 _SOURCE_FILTERS: Final = frozenset({"repository", "ref", "commit", "actor"})
 _CREATED: Final = re.compile(r"(>=|<=|>|<)?\s*(.*)", re.DOTALL)
 _DATE_CHARS: Final = len("2026-01-31")
@@ -34,7 +36,14 @@ def filter_options(command: Command) -> Command:
     """Add the filter options."""
     option = partial(click.option, callback=reject_empty)
     options = (
-        option("-R", "--repo", "--repository", "repository", metavar="REPO", help="Only this repository."),
+        option(
+            "-R",
+            "--repo",
+            "--repository",
+            "repository",
+            metavar="REPO",
+            help="Only this repository.",
+        ),
         option("-b", "--branch", help="Only this branch or tag, and its pull requests."),
         option("-w", "--workflow", metavar="NAME", help="Only this workflow, by its name or file."),
         option("-s", "--status", help=f"Only this status: {', '.join(STATUSES)}."),
@@ -51,7 +60,7 @@ def filter_options(command: Command) -> Command:
 def parse_filters(options: Mapping[str, str | None]) -> dict[str, Any]:
     """Return the query parameters for the options that are set. Raise UserError for an invalid value."""
     filters: dict[str, Any] = {name: value.strip() for name, value in options.items() if value is not None}
-    parsers = {"status": _parse_status, "commit": _resolve_commit, "repository": _parse_repository}
+    parsers = {"status": _parse_status, "commit": _resolve_commit}
     filters |= {name: parse(filters[name]) for name, parse in parsers.items() if name in filters}
     if "branch" in filters:
         filters["ref"] = re.sub("^refs/(heads|tags)/", "", filters.pop("branch"))
@@ -75,12 +84,6 @@ def _resolve_commit(text: str) -> str:
     if commit := query_git(Path(), "rev-parse", "--verify", "-q", "--end-of-options", f"{text}^{{commit}}"):
         return commit
     raise UserError(f"{text[:40]!r} is not a commit", "pass at least four characters of a commit's SHA")
-
-
-def _parse_repository(text: str) -> str:
-    from coterie.source.git.repository_names import normalize_repository_name
-
-    return normalize_repository_name(text) if "://" in text or "@" in text else text.rstrip("/").removesuffix(".git")
 
 
 def _parse_created(text: str) -> dict[str, int]:
@@ -133,11 +136,17 @@ def _list_outcomes(document: RunOrExecutionDocument) -> list[tuple[str, str]]:
     return [] if is_execution(document) else [(job["status"], job["reason"]) for job in document["jobs"]]
 
 
+def matches_repository(name: str, filters: Mapping[str, Any]) -> bool:
+    """Return whether the name of a run's repository matches."""
+    wanted: str = filters.get("repository", name)
+    return name == wanted if filters.get(IS_FULL_NAME) else matches_tail(wanted, name)
+
+
 def _matches_source(document: RunOrExecutionDocument, filters: Mapping[str, Any]) -> bool:
     if (source := get_local_source(document)) is None:
         return _SOURCE_FILTERS.isdisjoint(filters)
     return (
-        matches_tail(filters.get("repository", source["repository"]), source["repository"])
+        matches_repository(source["repository"], filters)
         and filters.get("ref", source["branch"]) == source["branch"]
         and source["commit"].startswith(filters.get("commit", ""))
         and filters.get("actor", source["actor"]).casefold() == source["actor"].casefold()

@@ -18,7 +18,13 @@ from coterie.cli.render.run_list import (
     get_local_source,
     print_runs,
 )
-from coterie.cli.workflow.list_filters import filter_options, matches_filters, parse_filters
+from coterie.cli.workflow.list_filters import (
+    IS_FULL_NAME,
+    filter_options,
+    matches_filters,
+    matches_repository,
+    parse_filters,
+)
 from coterie.cli.workflow.targets import HTTP_NOT_FOUND, is_execution, list_executions
 from coterie.client.calls.client import Client, DaemonNotRunning, RequestRejected
 from coterie.formats.documents import RunOrExecutionDocument, RunRowDocument
@@ -46,13 +52,15 @@ def list_(socket: Path | None, as_json: bool, limit: int, web: bool, **options: 
     even without a daemon. With --json, executions are in `executions`, and local runs and executions in `local`.
     """
     filters, client = parse_filters(options), get_client(socket)
+    searched = LIMIT_MAX if filters else limit
+    all_local = LocalClient().list_newest(searched)
+    if all_local or "repository" in filters:
+        filters |= _resolve_repositories(client, all_local, filters)
     if web:
         from coterie.cli.cluster.dashboard import open_page
 
-        open_page(client, f"/runs?{urlencode(filters)}".rstrip("?"), as_json)
+        open_page(client, f"/runs?{urlencode(_build_query(filters))}".rstrip("?"), as_json)
         return
-    searched = LIMIT_MAX if filters else limit
-    all_local = LocalClient().list_newest(searched)
     local = [document for document in all_local if matches_filters(document, filters)][:limit]
     own_local = [_describe(document) for document in local if _is_from_working_directory(document)]
     other_local = [_describe(document) for document in local if not _is_from_working_directory(document)]
@@ -72,6 +80,25 @@ def list_(socket: Path | None, as_json: bool, limit: int, web: bool, **options: 
         return
     own, others = _describe_runs(client, limit, filters)
     _print_list([*own, *own_local], [*others, *map(_describe, executions), *other_local], limit, filters)
+
+
+def _resolve_repositories(
+    client: Client, local: Sequence[RunOrExecutionDocument], filters: Mapping[str, Any]
+) -> dict[str, Any]:
+    """Update the repository names of the `local` runs, and return the filters for `--repo`."""
+    from coterie.cli.workflow.list_repositories import name_local_runs, resolve_repository
+    from coterie.cli.workflow.recorded_names import refresh_recorded_names
+
+    recorded = refresh_recorded_names(client)
+    local_names = name_local_runs(local, recorded)
+    if "repository" not in filters:
+        return {}
+    name, is_full_name = resolve_repository(client, filters["repository"], recorded, local_names)
+    return {"repository": name, IS_FULL_NAME: is_full_name}
+
+
+def _build_query(filters: Mapping[str, Any]) -> dict[str, Any]:
+    return {name: value for name, value in filters.items() if name != IS_FULL_NAME}
 
 
 def _fetch_runs(client: Client, limit: int, filters: Mapping[str, Any]) -> dict[str, Any]:
@@ -96,10 +123,12 @@ def _fetch_rows(client: Client, limit: int, filters: Mapping[str, Any]) -> list[
     rows: list[RunRowDocument] = []
     before: str | None = ""
     while before is not None and len(rows) < limit:
-        page = client.run_rows(min(limit - len(rows), PAGE_ROWS), before=before, **filters)
+        page = client.run_rows(min(limit - len(rows), PAGE_ROWS), before=before, **_build_query(filters))
         if filters and "repositories" not in page:
             raise UserError("the running daemon is too old to filter runs", "restart it: coterie restart")
-        rows, before = rows + page["rows"], page["next"]
+        matches = [row for row in page["rows"] if matches_repository(row.get("repository", ""), filters)]
+        # The daemon returns longer names only if none of its runs has the full name, so later pages have none either.
+        rows, before = rows + matches, page["next"] if matches else None
     return rows
 
 

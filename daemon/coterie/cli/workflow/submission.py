@@ -59,6 +59,7 @@ def build_submission(
     """
     from coterie.cli.cluster.secrets import load_workflow_variables
     from coterie.cli.workflow.file import needs_source, read_called_workflows, read_git_facts, read_workflow
+    from coterie.cli.workflow.recorded_names import fetch_recorded_names
     from coterie.cli.workflow.trial_runs import find_trial_changes, warn_if_workflow_pushes
     from coterie.client.request import upload_tree
     from coterie.source.git.git_command import find_source_root, query_git
@@ -69,7 +70,7 @@ def build_submission(
     from coterie_protocols.workflow.static_contexts import merge_git_metadata
 
     input_values = parse_pairs(inputs, "--input ")
-    git = _apply_recorded_name(client, file.absolute().parent, read_git_facts(file.absolute().parent))
+    git = read_git_facts(file.absolute().parent, lambda: fetch_recorded_names(client))
     values = read_value_options(secret, secret_file, var, var_file)
     stored_variables, repositories = load_workflow_variables(
         client, file.absolute().parent, read_workflow_text(file), values
@@ -116,17 +117,6 @@ def build_submission(
         warn_if_workflow_pushes((workflow.text, *called.values()), changes)
         request["source"] = upload_tree(client, root, print_message, workflow.text, value_files)
     return request
-
-
-def _apply_recorded_name(client: Client, directory: Path, git: "RunMetadata") -> "RunMetadata":
-    """Name a repository that has no host as the coterie does, which may have recorded it under any name."""
-    from coterie.source.git.repository_names import choose_recorded_name, find_repository_names
-    from coterie_protocols.workflow.run_metadata import RunMetadata
-
-    if not (git.sha and git.folder) or not (repositories := client.repositories()["repositories"]):
-        return git
-    recorded = {item["repository"]: item.get("bound_names", ()) for item in repositories}
-    return git | RunMetadata(repository=choose_recorded_name(find_repository_names(directory), recorded))
 
 
 def _build_payload(

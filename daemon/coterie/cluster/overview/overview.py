@@ -173,7 +173,7 @@ class OverviewService:
     async def _find_runs(self, run_filter: RunFilter, before: str, count: int) -> list[IndexEntry]:
         matches: list[IndexEntry] = []
         text = run_filter.text.casefold()
-        candidates = (entry for entry in self._index.iter_newest(before) if entry.matches(run_filter))
+        candidates = self._index.iter_matches(run_filter, before)
         newest = list(islice(candidates, COMMITS_SEARCHED_MAX))
         await self._rows.fetch_plans(entry for entry in newest if entry.needs_commit(run_filter))
         for number, entry in enumerate(chain(newest, candidates)):

@@ -46,7 +46,7 @@ class RunFilter(NamedTuple):
     tag: str = ""
     text: str = ""
     repository: str = ""
-    """A repository's name, or its last components."""
+    """A repository's name or, if no run has that name, its last components."""
     ref: str = ""
     """A tag, a branch, or the source branch of a pull request."""
     event: str = ""
@@ -192,6 +192,13 @@ class RunIndex:
         end = bisect_left(order, _get_sort_key(self.get_entry(before).run)) if before else len(order)
         snapshot = [entries[id_] for _, id_ in order[:end]]  # Copy, because the index may change during iteration.
         return reversed(snapshot)
+
+    def iter_matches(self, filter_: RunFilter, before: str) -> Iterator[IndexEntry]:
+        """Like `iter_newest`, but only the runs for which `IndexEntry.matches` holds. A full repository name wins."""
+        entries, name = self.iter_newest(before), filter_.repository.lower()
+        if name and any(entry.repository == name for entry in self._runs.entries.values()):
+            entries = (entry for entry in entries if entry.repository == name)
+        return (entry for entry in entries if entry.matches(filter_))
 
     def get_filter_options(self) -> FilterOptions:
         """Return the workflows, branches, tags and repositories of the newest runs."""

@@ -12,6 +12,7 @@ from pathlib import Path
 from typing import Final
 
 from coterie.sandbox.untrusted_files import FILE_SYSTEM_ROOT, read_guarded
+from coterie.source.git.repository_names import resolve_origin
 
 LOCAL_CONFIG_ONLY_ENV: Final[Mapping[str, str]] = {
     "GIT_CONFIG_NOSYSTEM": "1",
@@ -43,7 +44,7 @@ def git_view(git_dir: Path, origin: str = "") -> Generator[Path]:
         (view / "HEAD").write_bytes(_read_small_file(git_dir / "HEAD"))
         has_sha256 = _SHA256.search(_read_small_file(common / "config")) is not None
         (view / "config").write_text(
-            _build_config(has_sha256, (common / "reftable").exists(), _resolve_origin(git_dir, origin))
+            _build_config(has_sha256, (common / "reftable").exists(), resolve_origin(git_dir, origin))
         )
         yield view
 
@@ -51,11 +52,6 @@ def git_view(git_dir: Path, origin: str = "") -> Generator[Path]:
 def _read_small_file(path: Path) -> bytes:
     """Return the content of a small file in the repository, or empty bytes if it is missing."""
     return (read_guarded(path, FILE_SYSTEM_ROOT, FILE_BYTES_MAX) or b"")[:FILE_BYTES_MAX]
-
-
-def _resolve_origin(git_dir: Path, origin: str) -> str:
-    is_path = origin and ":" not in origin.partition("/")[0]
-    return str((git_dir / origin).resolve()) if is_path else origin
 
 
 def _build_config(has_sha256: bool, has_reftable: bool, origin: str) -> str:

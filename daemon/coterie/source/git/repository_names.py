@@ -69,15 +69,20 @@ def _strip_credentials(text: str) -> str:
     return re.sub(r"//[^/]*@", "//", text)
 
 
+def resolve_origin(directory: str | Path, origin: str) -> str:
+    """Return the URL of a remote of the repository in `directory`. A path is made absolute as git would read it."""
+    is_path = origin and ":" not in origin.partition("/")[0]
+    return os.path.realpath(os.path.join(directory, os.path.expanduser(origin))) if is_path else origin
+
+
 def list_repository_names(directory: str, origin: str) -> tuple[str, ...]:
     """Return the names to which secrets and variables for `directory` can be bound, most specific last.
 
     `origin` is the URL or path of its remote. It is ignored if it does not identify a repository.
     """
     local_name = _normalize_directory(directory)
-    is_path = ":" not in origin.partition("/")[0]
     try:
-        remote = normalize_repository_name(os.path.join(local_name, origin) if is_path else origin)
+        remote = normalize_repository_name(resolve_origin(local_name, origin))
     except BadValue:
         remote = local_name
     return tuple(name for name in dict.fromkeys((remote, local_name)) if _is_valid_name(name))
