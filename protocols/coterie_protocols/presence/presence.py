@@ -157,7 +157,9 @@ class Presence:
         """Record an announcement. Return False if it is not newer than the previous one."""
         status = self.get_status(peer)
         last = status.announcement
-        if last and (announcement.boot_ms, announcement.number) <= (last.boot_ms, last.number):
+        # A machine that was restored from a backup, and whose system time was set back, has an earlier start time.
+        has_returned = last and _is_leaving(status) and status.connected and announcement.boot_ms < last.boot_ms
+        if last and not has_returned and (announcement.boot_ms, announcement.number) <= (last.boot_ms, last.number):
             return False
         if last and announcement.boot_ms > last.boot_ms:
             status.older_daemon_version = last.boot_ms, last.number

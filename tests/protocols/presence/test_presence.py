@@ -93,6 +93,15 @@ def test_peer_that_announced_shutdown_is_offline_until_it_restarts() -> None:
     assert presence.is_alive(PEER)
 
 
+def test_peer_that_announced_shutdown_can_return_with_an_earlier_start_time() -> None:
+    presence, restored = make_presence(), replace(HELLO, boot_ms=9)
+    presence.record_announcement(PEER, replace(HELLO, leaving=True), 1.0)
+    assert not presence.record_announcement(PEER, restored, 2.0)  # without a connection, it may be a replay
+    presence.connect(PEER, 3.0)
+    assert presence.record_announcement(PEER, restored, 3.0)
+    assert presence.is_alive(PEER)
+
+
 def test_stale_announcements_are_ignored() -> None:
     presence = make_presence()
     second = replace(HELLO, number=2, slots=9)
