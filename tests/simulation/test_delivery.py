@@ -1,6 +1,7 @@
 """Tests for the guarantees about a repository's events, with the real pollers and a model forge."""
 
 from collections.abc import Awaitable, Callable, Sequence
+from contextlib import asynccontextmanager
 from dataclasses import replace
 from typing import Final
 
@@ -20,6 +21,7 @@ from simulation.delivery.scenario import simulate_delivery
 from simulation.delivery.world import READY_S, World
 from simulation.faults import Partition, Pause
 from simulation.machine import Machine
+from simulation.memory_files import MemoryFiles
 from simulation.runner import Work
 from simulation.swarm import Member, Swarm, SwarmSettings
 from support.nightly import mark_nightly
@@ -51,7 +53,7 @@ def isolate(world: World, machine: Machine, for_s: float) -> None:
         medium.kill(wire)
 
 
-@pytest.mark.parametrize("seed", [39, *mark_nightly((97, *range(10)))])
+@pytest.mark.parametrize("seed", [39, *mark_nightly((97, 123, *range(10)))])
 def test_the_guarantees_hold_under_random_faults(seed: int) -> None:
     simulate_delivery(seed)
 
@@ -158,6 +160,32 @@ async def _overtake_a_build(world: World) -> None:
 
 def test_a_slow_run_does_not_deploy_over_a_later_commit() -> None:
     assert list_started(simulate(_overtake_a_build, "staging"), "deploy") == ["v2"]
+
+
+def test_a_deployment_that_was_suspended_before_its_start_yields_to_a_later_one(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
+    async def scene(world: World) -> None:
+        open_log, machines = MemoryFiles.open, world.swarm.machines.values()
+
+        @asynccontextmanager
+        async def pause_and_open(files: MemoryFiles, run, task: str, attempt: int):
+            if task == "deploy":
+                monkeypatch.setattr(MemoryFiles, "open", open_log)
+                [machine] = (machine for machine in machines if machine.files is files)
+                world.swarm.start(machine.pause, Pause(machine.name, 0, 70))
+                with trio.CancelScope(shield=True):
+                    await trio.sleep(0.001)
+            async with open_log(files, run, task, attempt) as log:
+                yield log
+
+        monkeypatch.setattr(MemoryFiles, "open", pause_and_open)
+        world.forge.push()
+        await trio.sleep(10)
+        world.forge.push()
+        await world.settle()
+
+    assert list_started(simulate(scene, "production"), "deploy") == ["v2"]
 
 
 def test_without_a_quorum_ordinary_jobs_start_late_and_deployments_wait() -> None:

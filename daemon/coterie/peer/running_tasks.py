@@ -200,6 +200,9 @@ class RunningTasks:
             self.changes.notify(task.run)
 
         async with self.logs.open(task.run, task.task, task.attempt) as writer:
+            # After a suspension, this can run before the timer that kills the task, and after the next deployment.
+            if self.replica.local.has_lost_lease(task.claim, trio.current_time()):
+                raise TryLater("the lease expired before the job could start")
             return await runner.run(task, writer, report, store)
 
     def _describe_missing_input(self, task: StartTask, blob: Cid, error: TryLater) -> str:

@@ -65,6 +65,11 @@ class LocalQueries:
         """Return whether this peer still holds a claim."""
         return claim in self._scheduler.held
 
+    def has_lost_lease(self, claim: Cid, now: float) -> bool:
+        """Return whether the lease of a protected task has expired at a monotonic time."""
+        held = self._scheduler.held.get(claim)
+        return held is not None and held.is_protected and held.lease_until <= now
+
     def has_task_for(self, worker: int, tags: Tags) -> bool:
         """Return whether a task has been assigned to a worker, or is open for its tags."""
         workers = self._scheduler.claimer.workers
