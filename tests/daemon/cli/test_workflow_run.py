@@ -44,6 +44,7 @@ steps:
 def cli(tmp_path: Path, capsys: pytest.CaptureFixture[str], monkeypatch: pytest.MonkeyPatch) -> Generator[Cli]:
     monkeypatch.setenv("XDG_STATE_HOME", str(tmp_path / "state"))
     monkeypatch.setattr("sys.stdin.isatty", lambda: False, raising=False)
+    monkeypatch.chdir(tmp_path)  # this repository has workflows of its own
     with open_cli(serve_fake_execution_api(FakeExecutionApi(), tmp_path), capsys, monkeypatch) as call:
         yield call
 
