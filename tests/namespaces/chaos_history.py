@@ -15,7 +15,7 @@ START_DELAY_S_MAX: Final = 5.0
 class Execution:
     """One execution of a job's step, according to the ledger. Times are Unix seconds.
 
-    `value` is the output of `build`, or the output of `build` that `deploy` received.
+    `value` is the output of `build`, or the output of `build` that `deploy` received. For a push, it is the commit.
     """
 
     run: int
@@ -59,12 +59,11 @@ class History:
     """The runs that became final before the first fault."""
     pauses: list[Pause] = field(default_factory=list[Pause])
 
-    def was_paused(self, execution: Execution) -> bool:
-        """Return whether the daemon was unable to stop an execution, or to prevent its start."""
-        start, end = execution.started_at - START_DELAY_S_MAX, execution.last_seen_at
-        return any(
-            pause.machine == execution.machine and pause.start <= end and start <= pause.end for pause in self.pauses
-        )
+
+def was_paused(execution: Execution, pauses: Sequence[Pause]) -> bool:
+    """Return whether the daemon was unable to stop an execution, or to prevent its start."""
+    start, end = execution.started_at - START_DELAY_S_MAX, execution.last_seen_at
+    return any(pause.machine == execution.machine and pause.start <= end and start <= pause.end for pause in pauses)
 
 
 def get_run_number(document: Mapping[str, Any]) -> int:
@@ -137,7 +136,7 @@ def _check_deployments(history: History) -> Iterator[str]:
             yield f"two deployments have the same fencing token: {earlier} and {later}"
         if later.run in history.older_runs[earlier.run]:
             yield f"an older run was deployed after a newer one: {earlier}, then {later}"
-        if earlier.last_seen_at > later.started_at and not history.was_paused(earlier):
+        if earlier.last_seen_at > later.started_at and not was_paused(earlier, history.pauses):
             yield f"a deployment was still running when the next one started: {earlier} and {later}"
 
 

@@ -1,9 +1,10 @@
 """Tests that results stay final and deployments run once while real daemons are partitioned, paused and killed."""
 
+import json
 import os
 from collections import Counter
 from collections.abc import Callable
-from dataclasses import replace
+from dataclasses import asdict, replace
 from pathlib import Path
 from typing import Any
 
@@ -12,6 +13,8 @@ import pytest
 from namespaces.chaos import ChaosTest
 from namespaces.chaos_history import Execution, History, Observation, Pause, find_violations
 from namespaces.lab import Lab, require_lab
+from namespaces.push_chaos import PushChaosTest
+from namespaces.push_history import find_push_violations
 
 NIGHTLY_S = 60 * float(os.environ.get("CHAOS_MINUTES", "30"))
 NIGHTLY_SEED = int(os.environ.get("CHAOS_SEED", "2"))
@@ -33,8 +36,26 @@ def test_guarantees_hold_under_random_faults(tmp_path: Path, seed: int, duration
     history = test.history
     starts = Counter(execution.job for execution in history.executions)
     print(f"{len(history.acknowledged)} runs, {len(history.observations)} observations, starts: {dict(starts)}")
-    assert find_violations(history, test.peers) == []
+    assert find_violations(history, test.cluster.peers) == []
     assert starts["deploy"]
+
+
+@pytest.mark.daemons
+@pytest.mark.nightly
+@pytest.mark.needs_tool("gitea")
+def test_pushes_survive_random_faults(tmp_path: Path) -> None:
+    require_lab()
+    with Lab() as lab:
+        test = PushChaosTest(lab, tmp_path, NIGHTLY_SEED)
+        # Some faults outlast the 20 s after which ordinary jobs start without the voters' confirmation.
+        test.run(NIGHTLY_S, fault_s_max=25.0)
+    history = test.history
+    starts = Counter(execution.job for execution in history.executions)
+    (tmp_path / "history.json").write_text(json.dumps(asdict(history)))  # for diagnosing a failure
+    print(f"pushes: {dict(Counter(push.kind for push in history.pushes))}, faults: {test.cluster.applied_faults}")
+    print(f"runs: {dict(Counter(run['status'] for run in history.runs))}, starts: {dict(starts)}")
+    assert find_push_violations(history) == []
+    assert starts["deploy"] > 1, "nothing was deployed after the healthy phase"
 
 
 def make_document(run: int, status: str = "success", finality: str = "final") -> dict[str, Any]:

@@ -31,6 +31,8 @@ STOP_S_MAX: Final = 20.0
 WORK_S_MIN: Final = 10.0
 CHAOS_OVERHEAD_S: Final = 120.0
 """The time that the chaos test needs to start its daemons, and to let them recover after the last fault."""
+REPOSITORY_CHAOS_OVERHEAD_S: Final = CHAOS_OVERHEAD_S + 90.0
+"""The repository scenario also starts Gitea, and waits up to a minute for its statuses."""
 CHAOS_TEST: Final = "tests/namespaces/test_chaos.py"
 _MARKER: Final = re.compile(rb"mark[._]nightly")
 PYTEST: Final = (sys.executable, "-m", "pytest", "-q", "-rfEs")
@@ -75,9 +77,12 @@ def list_parts(seed: int, pythons: Sequence[str]) -> list[Part]:
     fresh = {"HYPOTHESIS_PROFILE": "explore", "PYTEST_ADDOPTS": f"--hypothesis-seed={seed} --shuffle={seed}"}
     long_tests = (*PYTEST, "-m", "nightly", "-n", "auto", "--dist", "worksteal", *find_long_test_files())
 
-    def build_chaos(seconds: float) -> Command:
-        env = {"CHAOS_SEED": str(seed), "CHAOS_MINUTES": f"{(seconds - CHAOS_OVERHEAD_S) / 60:.2f}"}
-        return Command((*PYTEST, "-m", "nightly", CHAOS_TEST), env)
+    def make_chaos_part(name: str, share: int, test: str, overhead_s: float) -> Part:
+        def build(seconds: float) -> Command:
+            env = {"CHAOS_SEED": str(seed), "CHAOS_MINUTES": f"{(seconds - overhead_s) / 60:.2f}"}
+            return Command((*PYTEST, "-m", "nightly", f"{CHAOS_TEST}::{test}"), env)
+
+        return Part(name, share, build, work_s_min=overhead_s + WORK_S_MIN)
 
     def make_fuzz_part(name: str, *options: str) -> Part:
         command = (sys.executable, "tests/fuzz/run.py", *options, f"--seed={seed}")
@@ -91,7 +96,8 @@ def list_parts(seed: int, pythons: Sequence[str]) -> list[Part]:
     simulation = Command((sys.executable, "tests/simulation/night.py", f"--first={seed}"))
     return [
         Part("long tests", 30, lambda _: Command(long_tests, fresh)),
-        Part("chaos", 12, build_chaos, work_s_min=CHAOS_OVERHEAD_S + WORK_S_MIN),
+        make_chaos_part("chaos", 12, "test_guarantees_hold_under_random_faults", CHAOS_OVERHEAD_S),
+        make_chaos_part("repository chaos", 12, "test_pushes_survive_random_faults", REPOSITORY_CHAOS_OVERHEAD_S),
         make_fuzz_part("messages"),
         make_fuzz_part("engine files", "--engine"),
         make_fuzz_part("workflows", "--workflow"),

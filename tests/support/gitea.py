@@ -1,4 +1,4 @@
-"""A real Gitea server on loopback. Tests that use it need the marker `@pytest.mark.needs_tool("gitea")`."""
+"""A real Gitea server. Tests that use it need the marker `@pytest.mark.needs_tool("gitea")`."""
 
 import os
 import re
@@ -27,9 +27,9 @@ REQUEST_S_MAX = 60.0
 CONFIG = """\
 WORK_PATH = {directory}
 [server]
-HTTP_ADDR = 127.0.0.1
+HTTP_ADDR = {address}
 HTTP_PORT = {port}
-ROOT_URL = http://127.0.0.1:{port}/
+ROOT_URL = http://{address}:{port}/
 OFFLINE_MODE = true
 DISABLE_SSH = true
 LFS_START_SERVER = true
@@ -119,24 +119,27 @@ class GiteaServer:
 
 
 @contextmanager
-def serve_gitea() -> Generator[GiteaServer]:
-    """Run an empty Gitea within the context. It takes a few seconds to start, so share it among a module's tests."""
+def serve_gitea(address: str = "127.0.0.1") -> Generator[GiteaServer]:
+    """Run an empty Gitea within the context. It takes a few seconds to start, so share it among a module's tests.
+
+    Pass an `address` only inside a network namespace of the test.
+    """
     program, port = require_tool("gitea"), _find_free_port()
     # Gitea refuses to run as root, and no other user can enter pytest's temporary directories.
     directory = Path(tempfile.mkdtemp(prefix="gitea-"))
     try:
-        (directory / "app.ini").write_text(CONFIG.format(directory=directory, port=port))
+        (directory / "app.ini").write_text(CONFIG.format(directory=directory, address=address, port=port))
         options: dict[str, Any] = {"cwd": directory, "env": {"HOME": str(directory), "PATH": os.environ["PATH"]}}
         if os.geteuid() == 0:
             options |= {"user": NOBODY, "group": NOBODY, "extra_groups": []}
             for path in (directory, directory / "app.ini"):
                 os.chown(path, NOBODY, NOBODY)
         command = [program, "--config", str(directory / "app.ini"), "--work-path", str(directory)]
-        server = GiteaServer(f"http://127.0.0.1:{port}", {ADMIN: _create_admin(command, options)})
+        server = GiteaServer(f"http://{address}:{port}", {ADMIN: _create_admin(command, options)})
         with (directory / "web.log").open("wb") as log:
             process = subprocess.Popen([*command, "web"], stdout=log, stderr=log, **options)
         try:
-            until(lambda: _is_listening(port) or process.poll() is not None, bool, START_S_MAX)
+            until(lambda: _is_listening(address, port) or process.poll() is not None, bool, START_S_MAX)
             assert process.poll() is None, (directory / "web.log").read_text()
             server.request("POST", "/orgs", {"username": ORGANIZATION})
             yield server
@@ -165,6 +168,6 @@ def _find_free_port() -> int:
         return port
 
 
-def _is_listening(port: int) -> bool:
+def _is_listening(address: str, port: int) -> bool:
     with socket.socket() as client:
-        return client.connect_ex(("127.0.0.1", port)) == 0
+        return client.connect_ex((address, port)) == 0
