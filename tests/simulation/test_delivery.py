@@ -53,7 +53,7 @@ def isolate(world: World, machine: Machine, for_s: float) -> None:
         medium.kill(wire)
 
 
-@pytest.mark.parametrize("seed", [39, *mark_nightly((97, 123, *range(10)))])
+@pytest.mark.parametrize("seed", [39, 97, 123, 192, *mark_nightly(range(10))])
 def test_the_guarantees_hold_under_random_faults(seed: int) -> None:
     simulate_delivery(seed)
 

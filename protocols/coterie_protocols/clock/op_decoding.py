@@ -237,7 +237,7 @@ def _parse_unregister(fields: Fields) -> Unregister:
 
 
 def _parse_register_shared(fields: Fields) -> Register:
-    return replace(_parse_register(fields), shared=True)
+    return replace(_parse_register(fields), shared=True, listening_since_ms=fields.lenient_integer("since", 0, MS_MAX))
 
 
 def _parse_unregister_shared(fields: Fields) -> Unregister:

@@ -145,6 +145,7 @@ def op_to_value(op: Op) -> dict[str, Value]:
                 "schedules": [list(pair) for pair in op.schedules],
                 "missed": op.missed,
                 "overlap": op.overlap,
+                **({"since": op.listening_since_ms} if op.listening_since_ms else {}),
             }
         case Unregister():
             return {"op": "unregister_shared" if op.shared else "unregister", "name": op.name}

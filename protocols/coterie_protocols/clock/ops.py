@@ -277,6 +277,8 @@ class Register:
     missed: MissedRunPolicy = "latest"
     overlap: OverlapPolicy = "allow"
     shared: bool = False
+    listening_since_ms: int = field(default=0, compare=False)
+    """Since when earlier registrations of a shared workflow have had a `workflow_run` trigger without a gap, or 0."""
 
 
 @dataclass(frozen=True, slots=True)

@@ -28,6 +28,11 @@ class Registration:
     header: Header
     op: Register
 
+    @property
+    def listening_since_ms(self) -> int:
+        """The time from which the activities of other runs trigger the workflow."""
+        return min(self.op.listening_since_ms or self.header.time_ms, self.header.time_ms)
+
 
 class RegistrationIndex:
     """All `register` and `unregister` ops, evaluated against the authority passed to each call."""

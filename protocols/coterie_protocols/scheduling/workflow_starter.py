@@ -318,7 +318,7 @@ class WorkflowStarter:
                 continue
             for action, at_ms in self._get_activities(run):
                 for registration in self._listeners:
-                    since_ms = max(registration.header.time_ms, self.state.horizon_ms)
+                    since_ms = max(registration.listening_since_ms, self.state.horizon_ms)
                     if at_ms >= since_ms and now.wall_ms - at_ms < TRIGGER_AGE_MS_MAX:
                         trigger_key = TriggerKey(registration.op.name, f"{WORKFLOW_RUN}/{id}/{action}")
                         author = registration.header.author

@@ -1,6 +1,7 @@
 """Registers, lists and reads the workflows that start automatically."""
 
 from collections.abc import Collection, Mapping
+from dataclasses import replace
 from pathlib import Path
 from typing import Final
 
@@ -29,6 +30,7 @@ from coterie_protocols.encoding import Cid
 from coterie_protocols.errors import BadMessage, NotFound, UserError, format_truncated_list
 from coterie_protocols.scheduling.cron import find_next_time
 from coterie_protocols.scheduling.registrations import Registration
+from coterie_protocols.scheduling.workflow_starter import WORKFLOW_RUN
 from coterie_protocols.workflow.calls import CALL
 from coterie_protocols.workflow.inputs import resolve_inputs
 from coterie_protocols.workflow.model import InputSpec, Plan
@@ -114,6 +116,9 @@ class WorkflowRegistry:
         blob = self._blobs.put(encode_registration(self.submitter.build_registration(submit)))
         op = Register(name, blob, source, plan.events, schedules, missed, overlap, shared)
         existing = self._peer.replica.coterie.registrations.get(name)
+        if shared and existing is not None and existing.op.shared and WORKFLOW_RUN in existing.op.events:
+            # A run may have ended before this takeover or commit, without anyone having seen that yet.
+            op = replace(op, listening_since_ms=existing.listening_since_ms)
         if existing is None or existing.op != op or (shared and existing.header.author != self._peer.replica.me):
             await self._peer.register(op)
         return name
