@@ -226,6 +226,7 @@ class ChainIndex:
             if not chain.decided and not chain.children:
                 del self._chains[id_]
                 self._unsettled.pop(id_, None)
+                self._waiting.pop(id_, None)
 
 
 def _get_decision_order(item: tuple[DecisionRecord, Transition]) -> tuple[int, Cid]:
