@@ -5,7 +5,7 @@ one's conclusion. A workflow can narrow the result with `permissions` and `cache
 """
 
 from collections.abc import Collection, Mapping
-from dataclasses import dataclass, field, replace
+from dataclasses import dataclass, field
 from typing import TYPE_CHECKING, Final, Literal
 
 from coterie_protocols.clock.provenance import Provenance
@@ -152,7 +152,7 @@ def derive_authority(
 
 
 def get_planned_authority(submission: Submission) -> JobAuthority:
-    """Return the authority of a run according to its plan."""
+    """Return the authority of a run according to its plan. Before a job starts, the clock must confirm the fetch."""
     return derive_authority(submission.event, submission.payload, submission.git)
 
 
@@ -164,8 +164,7 @@ def get_declared_authority(op: Submit, provenance: Provenance | None) -> JobAuth
 
 def confirm_provenance(git: RunMetadata, confirmed: Provenance | None) -> RunMetadata:
     """Replace a plan's provenance with the one that the clock confirms. If there is none, the run is not fetched."""
-    claimed = git.provenance
-    return git.with_provenance(confirmed or (claimed and replace(claimed, is_fetched=False)))
+    return git.with_provenance(confirmed) if confirmed else git.without_fetch()
 
 
 def is_protected(rule: "EnvironmentRules | None", provenance: Provenance | None) -> bool:

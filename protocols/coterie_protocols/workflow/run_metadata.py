@@ -13,6 +13,7 @@ from coterie_protocols.clock.submission import PAUSE_S_MAX
 
 _PROVENANCE_KEY: Final = "provenance"
 _UNCOMMITTED_KEY: Final = "uncommitted"
+_UNCONFIRMED_KEY: Final = "unconfirmed_fetch"
 _PAUSE_KEY: Final = "pause_s"
 _PAUSE_CHARS_MAX: Final = 256
 
@@ -142,6 +143,19 @@ class RunMetadata(_StringMap):
             return self._replace(_PROVENANCE_KEY, None)
         text = json.dumps(provenance_to_value(provenance), sort_keys=True, separators=(",", ":"))
         return self._replace(_PROVENANCE_KEY, text)
+
+    def without_fetch(self) -> Self:
+        """Return the metadata of a run that has the files of this one, but not the authority of a fetched commit."""
+        provenance = self.provenance
+        if provenance is None or not provenance.is_fetched:
+            return self
+        return self.with_provenance(replace(provenance, is_fetched=False))._replace(_UNCONFIRMED_KEY, "true")
+
+    @property
+    def is_packed_by_poller(self) -> bool:
+        """Whether the source tree is said to be a poller's archive. This describes its layout and grants nothing."""
+        provenance = self.provenance
+        return (provenance is not None and provenance.is_fetched) or _UNCONFIRMED_KEY in self._entries
 
     def with_requester(self, member: str) -> Self:
         return self._replace("requester", member or None)

@@ -32,7 +32,7 @@ from coterie_protocols.workflow.sealed_secrets import (
     parse_recipients_untrusted,
 )
 from coterie_protocols.workflow.secret_usage import ALL, SecretUsage, find_secret_usage
-from coterie_protocols.workflow.secret_validation import TOKEN_NAME
+from coterie_protocols.workflow.secret_validation import TOKEN_NAME, validate_name
 
 MEMBERS_NAMED_MAX = 5
 
@@ -98,12 +98,14 @@ class RerunPlanner:
         rerun = Rerun(run.id, attempt, request.failed, job, get_first_run(run) if has_rules_v3 else None)
         self._require_jobs(run, rerun)
         original, submission = submission, replace(submission, git=submission.git.with_pause(request.pause_s))
+        if not self._keeps_fetch(run, request):
+            submission = replace(submission, git=submission.git.without_fetch())
         if request.pause_s:
             submission = restrict_to_requester(submission, op, request, self.submitter)
             op = replan_for_debugging(op, submission)
         if not request.pause_s or self._is_own_submission(run):
             secrets = self._reseal_secrets(original, author, request)
-            submission = replace(submission, secrets=secrets, shared_secrets=original.shared_secrets)
+            submission = replace(submission, secrets=secrets, shared_secrets=_list_shared_secrets(original, request))
         # Other peers already have an unchanged plan, so the rerun does not need this machine to stay online.
         plan = op.plan if submission == original else self.blobs.put(encode_submission(submission))
         rerun_op = replace(
@@ -115,6 +117,23 @@ class RerunPlanner:
         )
         rerun_op = attach_facts(self.submitter.protect_rerun(rerun_op, submission), submission)
         return attach_large_inputs(rerun_op, submission, self.blobs, self.replica)
+
+    def _keeps_fetch(self, run: Run, request: RerunRequest) -> bool:
+        """Return whether the rerun's plan may still say that a poller fetched the commit.
+
+        A poller's rerun confirms that claim, so it must not adopt another member's plan, secrets or results. Any other
+        member's rerun is never confirmed, and leaves the plan as it is unless it has new secrets.
+        """
+        repositories, original = self.replica.coterie.repositories, self.replica.runs.get_original(run)
+        if not repositories.is_poller(self.key.peer_id):
+            return not request.secrets
+
+        def is_fetched(candidate: Run) -> bool:
+            provenance = repositories.get_provenance(candidate)
+            return provenance is not None and provenance.is_fetched
+
+        files = {(item.submission.op.plan, item.submission.op.source) for item in (run, original) if item.submission}
+        return is_fetched(run) or (is_fetched(original) and len(files) == 1 and not (request.failed or request.job))
 
     def _is_own_submission(self, run: Run) -> bool:
         """Return whether this machine's user submitted the run by hand, and so has obtained its secrets already."""
@@ -232,6 +251,8 @@ class RerunPlanner:
             if scope not in protected
         }
         available = {name.upper() for name in request.secrets}.union(*stored.values())
+        if ALL not in used.secrets or available:  # the machine that runs a job supplies the shared secrets
+            available = available.union(*submission.shared_secrets.values())
         missing = (used.secrets | (repository_scoped if ALL in used.secrets else set())) - available - {ALL, TOKEN_NAME}
         if missing or not available:
             raise self._build_missing_error(submission, missing)
@@ -247,6 +268,16 @@ class RerunPlanner:
             f"cannot decrypt the run's secrets{missing_names}: they were sealed before this machine could run jobs",
             f"{rerun_hint}or provide them again: {options}".removeprefix("or "),
         )
+
+
+def _list_shared_secrets(submission: Submission, request: RerunRequest) -> dict[str, tuple[str, ...]]:
+    """Return the `shared_secrets` of a plan without those that the request overrides."""
+    passed = set(map(validate_name, request.secrets))
+    return {
+        environment: kept
+        for environment, names in submission.shared_secrets.items()
+        if (kept := tuple(name for name in names if name not in passed))
+    }
 
 
 def list_reused_blobs(run: Run, runs: RunQueries) -> list[Cid]:

@@ -48,12 +48,16 @@ class JobValueResolver:
     def resolve(self, task: StartTask, submission: Submission, sealed: ScopedValues) -> tuple[Submission, ScopedValues]:
         """Return the submission with the restrictions of the shared rules, and the task's current secrets.
 
+        The submission counts as fetched only if the clock confirms it, because the runner derives cache scopes from it.
         `sealed` are the secrets that the submitter sent. Raise NotARecipient if another machine must run the task.
         """
         records, run = self.shared.records.read_all().values(), self.peer.replica.runs.get(task.run)
+        provenance = None if run is None else self._get_provenance(run)
+        if provenance is None or not provenance.is_fetched:
+            submission = replace(submission, git=submission.git.without_fetch())
         if run is None:
             return submission, sealed
-        git = confirm_provenance(submission.git, provenance := self._get_provenance(run))
+        git = confirm_provenance(submission.git, provenance)
         is_rerun = run.origin is not None and run.origin.rerun is not None
         if provenance and provenance.is_fetched and not is_rerun:  # an older poller gives Dependabot its own secrets
             sealed = derive_authority(submission.event, submission.payload, git).filter_secrets(sealed)

@@ -48,7 +48,7 @@ async def _check_out(call: ActionCall) -> None:
     else:
         archive = await _export_mirror(call, mirror, url, ref) if mirror is not None else ""
     provenance = call.submission.git.provenance
-    is_fetched = provenance is not None and provenance.is_fetched
+    is_fetched = call.submission.git.is_packed_by_poller
     options = _build_options(call, "" if is_run_repository and _is_submitted(call, ref, is_fetched) else ref)
     if is_run_repository:
         hosted_url = provenance.url if provenance and provenance.host_type != "directory" and is_fetched else ""

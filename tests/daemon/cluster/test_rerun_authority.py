@@ -1,0 +1,95 @@
+"""What a rerun keeps of a fetched run's authority and secrets, depending on who requests it."""
+
+import shutil
+from dataclasses import replace
+from pathlib import Path
+
+import pytest
+from trio.testing import MockClock, wait_all_tasks_blocked
+
+from coterie.cluster.repository_records import save_repository
+from coterie.cluster.requests import RerunRequest
+from coterie.cluster.runs.reruns import SecretsMissing
+from coterie.cluster.secrets.job_values import JobValueResolver
+from coterie_protocols.clock.ops import RunId
+from coterie_protocols.effects import StartTask
+from coterie_protocols.encoding import Cid
+from coterie_protocols.sync.messages import FINALITY_VERSION
+from coterie_protocols.workflow.job_authority import JobAuthority, get_planned_authority
+from daemon.cluster.test_debug_runs import PLAIN, poll
+from daemon.cluster.test_shared_values import ADMIN, APP, SUBMITTER, WORKER, Member, Team
+from protocols.builders import key
+
+
+async def poll_in_new_team(directory: Path, secrets: dict[str, str]) -> tuple[Team, RunId]:
+    """Return a team with the shared secret TOKEN, and a fetched run that has ended."""
+    team = Team(directory)
+    team.version = FINALITY_VERSION
+    for number in (WORKER, SUBMITTER):
+        async with team.start(number):
+            await wait_all_tasks_blocked()
+    async with team.start(ADMIN) as admin:
+        await save_repository(admin.harness.service.peer, APP)
+        await admin.shared.set_value("secret", APP.name, "", "TOKEN", "shared")
+        run = await poll(admin, replace(PLAIN, secrets=secrets))
+    copy_blobs(directory, ADMIN, SUBMITTER)
+    return team, run
+
+
+def copy_blobs(directory: Path, source: int, target: int) -> None:
+    shutil.copytree(directory / str(source) / "blobs", directory / str(target) / "blobs", dirs_exist_ok=True)
+
+
+async def rerun(member: Member, run: str, **secrets: str) -> str:
+    """Rerun a run, and cancel the rerun."""
+    started = await member.harness.service.rerun(run, RerunRequest(secrets=secrets))
+    await member.harness.service.cancel(started.run, "")
+    return started.run
+
+
+def resolve_authority(member: Member, run: str) -> JobAuthority:
+    """Return the authority that the run's job would have on `member`."""
+    peer, author = member.harness.peer_harness.peer, key(ADMIN).peer_id
+    task = StartTask(RunId(run), "deploy", "deploy", 1, Cid(""), "job", "", "push", author, Cid(""), None, {}, {})
+    return get_planned_authority(JobValueResolver(member.store, peer).resolve(task, member.read_plan(run), {})[0])
+
+
+@pytest.mark.parametrize("secrets", [{}, {"KEY": "injected"}, {"KEY": "injected", "TOKEN": "injected"}])
+async def test_only_a_pollers_rerun_has_the_caches_of_a_fetched_run(
+    tmp_path: Path, secrets: dict[str, str], autojump_clock: MockClock
+) -> None:
+    team, first = await poll_in_new_team(tmp_path, {})
+    async with team.start(SUBMITTER) as submitter:
+        by_submitter = await rerun(submitter, first, **secrets)
+    copy_blobs(tmp_path, SUBMITTER, ADMIN)
+    async with team.start(ADMIN) as admin:
+        fetched, reduced = resolve_authority(admin, first), resolve_authority(admin, by_submitter)
+        assert (fetched.is_fetched, reduced.is_fetched) == (True, False)
+        assert set(reduced.cache_scopes).isdisjoint(fetched.cache_scopes)
+        assert resolve_authority(admin, await rerun(admin, first, **secrets)) == fetched
+        assert resolve_authority(admin, await rerun(admin, by_submitter)) == (reduced if secrets else fetched)
+
+
+async def test_an_admins_rerun_does_not_confirm_a_false_claim(tmp_path: Path, autojump_clock: MockClock) -> None:
+    team, _ = await poll_in_new_team(tmp_path, {})
+    async with team.start(SUBMITTER) as submitter:
+        op = await submitter.harness.submitter.build_op(
+            PLAIN, None, provenance=replace(APP.build_provenance(), is_fetched=True)
+        )
+        forged = await submitter.harness.service.peer.submit(op)
+        await submitter.harness.service.cancel(forged, "")
+    copy_blobs(tmp_path, SUBMITTER, ADMIN)
+    async with team.start(ADMIN) as admin:
+        assert not resolve_authority(admin, await rerun(admin, forged)).is_fetched
+
+
+async def test_a_rerun_overrides_a_shared_secret_and_never_asks_for_one(
+    tmp_path: Path, autojump_clock: MockClock
+) -> None:
+    team, first = await poll_in_new_team(tmp_path, {"KEY": "own"})
+    async with team.start(ADMIN) as admin:
+        assert admin.start_job(await rerun(admin, first, token="new"))[1] == {"KEY": "own", "TOKEN": "new"}
+        assert admin.start_job(await rerun(admin, first, KEY="new"))[1] == {"KEY": "new", "TOKEN": "shared"}
+    async with team.start(SUBMITTER) as submitter:
+        with pytest.raises(SecretsMissing, match=r"\(KEY\)"):
+            await rerun(submitter, first)
