@@ -74,6 +74,9 @@ def _is_from_dependabot(event: str, payload: Mapping[str, object], git: "RunMeta
     """The actor can only add to the evidence: whoever updates Dependabot's branch becomes the actor."""
     if _DEPENDABOT_BRANCH.match(git.ref):
         return True
+    if event == "pull_request_target" and git.ref.startswith("refs/pull/"):
+        # A poller runs the default branch under its own ref. A member that simulates the event submits the head.
+        return bool(_DEPENDABOT_BRANCH.match(str(_get(payload, "pull_request", "head", "ref"))))
     if event not in FORK_EVENTS:
         is_pushed = event in ("push", "create") and git.ref != f"refs/heads/{git.default_branch}"
         return is_pushed and git.actor == DEPENDABOT_LOGIN

@@ -35,6 +35,8 @@ def pull(author: str = "ada", head: str = "fix", repository: str = "acme/app", *
         ("pull_request", MAIN, "ada", pull(author=BOT, head=BUMP, merged=True), ""),
         ("pull_request", MERGE, "ada", pull(head=BUMP, repository="eve/app"), "fork"),
         ("pull_request_target", MAIN, BOT, pull(author=BOT, head=BUMP), ""),
+        ("pull_request_target", MERGE, "ada", pull(head=BUMP), "dependabot"),  # submitted from that branch
+        ("pull_request_target", MERGE, "ada", pull(author=BOT), ""),
         ("pull_request_target", MAIN, "eve", pull(repository="eve/app"), ""),
     ],
 )
