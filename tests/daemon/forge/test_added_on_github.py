@@ -18,6 +18,7 @@ from coterie.forge.sync.absences import ABSENT_ANSWERS_MIN
 from coterie.forge.sync.poller import DiscoveryRules
 from coterie.runner.caches import get_cache_scopes
 from coterie_protocols.policy import Policy
+from coterie_protocols.scheduling.trust import get_declared_origin, get_planned_origin
 from support.fake_forge.forge import FakeForge
 from support.fake_forge.server import serve_forge
 from support.git_repository import WorkTree
@@ -114,6 +115,23 @@ async def test_a_fork_waits_for_approval_and_pull_request_target_is_opt_in(
     _, target = harness.list_plans()
     assert (target.event, target.git.sha) == ("pull_request_target", github.state.repos["acme/app"].commit)
     assert get_cache_scopes(target)[0].endswith("@refs/pull/2/merge")
+
+
+async def test_the_request_to_approve_a_fork_needs_no_machine_for_untrusted_code(
+    harness: RepositoryHarness, github: FakeForge
+) -> None:
+    github.state.push("bob/app", {"a": "1"})
+    await harness.service.add(f"{github.url}/acme/app", "", "", None)
+    first = open_pull_request(github, {"b": "1"}, fork="bob/app")
+    open_pull_request(github, {"b": "2"}, fork="bob/app")["head"]["ref"] = "dependabot/pip/trio"
+    await harness.poll()
+    first["head"]["sha"] = push(github, "refs/pull/1/head", {"b": "3"})
+    await harness.poll()
+    ops, plans = harness.list_submits(), harness.list_plans()
+    assert [(get_declared_origin(op.facts), op.source) for op in ops] == [("", None)] * 3
+    assert [(get_planned_origin(plan), list(plan.files)) for plan in plans] == [("", ["fork-approval"])] * 3
+    groups = {(plan.git.provenance.pull_request, op.group.name) for op, plan in zip(ops, plans, strict=True)}
+    assert len(groups) == len({name for _, name in groups}) == 2
 
 
 async def test_a_head_outside_the_branches_needs_approval_even_once_closed(

@@ -49,9 +49,14 @@ async def _submit_request(workflows: CommitWorkflows, event: RepositoryEvent, he
     members = peer.replica.members
     admins = [member for member in members.find_with_role("admin") if members.may(member, "work")]
     gate = Gate((FORK_GATE,), tuple(dict.fromkeys((peer.replica.me, *admins)))[:APPROVERS_MAX])
-    payload: dict[str, Json] = {**event.payload, "action": "opened"}
-    event = replace(event, name="pull_request", ref=f"refs/pull/{number}/merge", payload=payload, is_fork=True)
-    request = workflows.build_request(APPROVAL_FILE, {APPROVAL_FILE: build_approval_workflow(number, head)}, event)
+    # The run has no source tree and executes only a generated step, so it is trusted and needs no strict sandbox.
+    # Its payload omits the head's repository, branch and author, which would mark it as untrusted.
+    details: dict[str, Json] = {key: get_string_at(event.payload, "pull_request", key) for key in ("title", "html_url")}
+    payload: dict[str, Json] = {"number": number, "pull_request": {**details, "head": {"sha": head}}}
+    event = replace(event, name="pull_request", ref=f"refs/pull/{number}/merge", is_fork=False)
+    text = build_approval_workflow(workflows.repository.id, number, head)
+    request = workflows.build_request(APPROVAL_FILE, {APPROVAL_FILE: text}, event)
+    request = replace(request, payload={"repository": request.payload["repository"], **payload})
     trigger_key = _build_trigger_key(workflows, number, head)
     op = await workflows.starter.registry.submitter.build_op(
         request, None, trigger_key, workflows.build_provenance(event)

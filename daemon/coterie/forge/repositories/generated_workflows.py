@@ -34,13 +34,13 @@ def build_failing_workflow(path: str, text: str, event: str, error: UserError) -
     return _serialize(workflow, (tag.name for tag in read_tags_untrusted(text).tags))
 
 
-def build_approval_workflow(number: int, head: str) -> str:
+def build_approval_workflow(repository_id: str, number: int, head: str) -> str:
     """Return the workflow whose only job stands for the approval of one head commit of a pull request."""
     step = {"shell": "sh", "run": "echo The workflows of this commit may run."}
     workflow = {
         "name": f"Approve pull request #{number} at {head[:7]}",
         "on": "pull_request",
-        "concurrency": {"group": APPROVAL_FILE, "cancel-in-progress": True},
+        "concurrency": {"group": f"{APPROVAL_FILE}/{repository_id}/{number}", "cancel-in-progress": True},
         "jobs": {APPROVAL_JOB: _build_job(step)},
     }
     return _serialize(workflow, ())
