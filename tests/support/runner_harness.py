@@ -67,8 +67,8 @@ async def _keep_values(task, submission, secrets):
     return submission, secrets
 
 
-NO_SERVICES = TaskServices(_keep_values, lambda task, pause_s: None, None, None)
-"""The services of a machine that has no shared values, debugger, job API or tokens."""
+NO_SERVICES = TaskServices(_keep_values, lambda task, pause_s: None, None, None, lambda task: "ada")
+"""The services of a machine that has no shared values, debugger, job API or tokens. Ada requests every run."""
 
 
 class RunnerHarness:

@@ -19,6 +19,7 @@ from coterie.cluster.audit_log import JobAuditLog
 from coterie.cluster.daemon_service import DaemonService
 from coterie.cluster.debugging.paused_jobs import PausedJobs
 from coterie.cluster.debugging.tunnels import SHELL_SERVICE, ShellTunnels
+from coterie.cluster.diagnosis.authority import name_requesters
 from coterie.cluster.members.membership import MembershipService
 from coterie.cluster.members.older_releases import OldReleaseTracker
 from coterie.cluster.members.secret_resealer import SecretResealer
@@ -156,6 +157,7 @@ def build_services(
         paused_jobs.create_debugger,
         job_api,
         RelayTokenIssuer(relay, network.streams),
+        lambda task: name_requesters(peer.replica, task.run),
     )
     runner = LocalRunner(components.jobs, components.blobs, unix_ms, key, task_services)
     shells = ShellTunnels(paused_jobs, network.streams)

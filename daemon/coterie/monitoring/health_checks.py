@@ -1,5 +1,6 @@
 """Health checks of a daemon and its coterie, with suggested fixes, for the dashboard and `coterie doctor`."""
 
+import shlex
 from collections.abc import Callable, Iterator, Sequence
 from dataclasses import dataclass
 from statistics import median_high, median_low
@@ -9,7 +10,7 @@ from coterie.cluster.interface import Daemon
 from coterie.cluster.secrets.shared_service import SharedValueService, format_share_command
 from coterie.cluster.triggers.polling_views import DiscoveryView
 from coterie.cluster.triggers.views import TriggerServices
-from coterie.cluster.views import ClockView, IsolationView, MemberView, StatusView
+from coterie.cluster.views import ClockView, IsolationView, MemberView, StatusView, ValueView
 from coterie.formats.humanize import format_binary_size, format_count, format_duration, format_names
 from coterie.monitoring.notifications.views import NotificationsApi, NotificationsView, PingView, TargetView
 from coterie.network.report import NetworkReport
@@ -128,16 +129,15 @@ class HealthChecks:
         secrets = [item for item in self.daemon.get_value_store("secrets").list() if not item.repository]
         environments = (item for item in self.daemon.environments.list() if not item.repository)
         restricted = {item.name for item in environments if item.branches or item.tags or item.approvers}
-        exposed = {item.name for item in secrets if item.environment not in restricted}
+        exposed = [item for item in secrets if item.environment not in restricted]
         if self.sharing is not None:
             shared_rules = {item.name for item in self.sharing.list_environments() if not item.repository}
             shared = self.sharing.list_values("secret")
-            exposed |= {item.name for item in shared if not item.repository and item.environment not in shared_rules}
-        names = sorted(exposed)
+            exposed += [item for item in shared if not item.repository and item.environment not in shared_rules]
+        names = sorted({item.name for item in exposed})
         if watched and names:
             message = f"{', '.join(names)}: readable by anyone who can push to {', '.join(watched)}"
-            fix = "run `coterie secret set NAME --repository REPO`, then `coterie secret remove NAME`"
-            yield CheckView("secrets", "warn", message, fix)
+            yield CheckView("secrets", "warn", message, format_restriction_fix(exposed))
         elif watched:
             yield CheckView("secrets", "ok", "no secret is available to all repositories and branches")
 
@@ -149,6 +149,16 @@ class HealthChecks:
         if names := sorted({item.name for item in secrets if item.repository in bound_names}):
             message = f"{', '.join(names)}: stored only on this machine, and empty whenever another machine polls"
             yield CheckView("local secrets", "warn", message, "run `coterie secret share NAME --repository REPO`")
+
+
+def format_restriction_fix(secrets: Sequence[ValueView]) -> str:
+    """Return how to restrict secrets to one repository without changing which of its jobs get them."""
+    fixes = ["run `coterie secret set NAME --repository REPO`, then `coterie secret remove NAME`"]
+    for scope in sorted({item.environment for item in secrets} - {""}):
+        names = ", ".join(sorted({item.name for item in secrets if item.environment == scope}))
+        option = "--dependabot" if scope == DEPENDABOT_SCOPE else f"--environment {shlex.quote(scope)}"
+        fixes.append(f"for {names}, add `{option}` to both commands")
+    return "; ".join(fixes)
 
 
 def check_isolation(isolation: IsolationView) -> CheckView:

@@ -52,6 +52,8 @@ class TaskServices:
     """Returns the debugger of a task, given the pause that its plan asks for."""
     api: JobApi | None
     tokens: TokenIssuer | None
+    name_requesters: Callable[[StartTask], str]
+    """Returns the names of the members that asked for a task's run."""
 
 
 class LocalRunner:
@@ -87,7 +89,7 @@ class LocalRunner:
             observer = _TaskObserver(log, report, self._wall_ms, is_single_job=task.placement == "job")
             source = self._get_source_path(task)
             request = RunExecutionRequest(
-                JobAttempt.from_task(task),
+                JobAttempt.from_task(task, self._services.name_requesters(task)),
                 workflow,
                 source,
                 store,
@@ -149,7 +151,7 @@ class LocalRunner:
         task = _verify_approver(replace(task, needs=needs), workflow.submission)
         if task.role == "lock":
             return TaskResult("success")
-        request = replace(request, task=JobAttempt.from_task(task))
+        request = replace(request, task=JobAttempt.from_task(task, request.task.requesters))
         try:
             job_task = JobTask(task, workflow, WorkflowRun(request, self._jobs, observer))
             result = job_task.evaluate()

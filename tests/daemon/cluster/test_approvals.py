@@ -13,6 +13,7 @@ from coterie_protocols.clock.ops import RunId
 from coterie_protocols.clock.provenance import Provenance
 from coterie_protocols.errors import NotAllowed, NotFound, UserError
 from coterie_protocols.identity import PeerId
+from coterie_protocols.scheduling.approval import APPROVAL_FILE
 from coterie_protocols.workflow.document import decode_submission_untrusted
 from coterie_protocols.workflow.environment_rules import EnvironmentRules
 from coterie_protocols.workflow.model import Submission
@@ -142,15 +143,16 @@ async def test_a_machine_can_name_itself_as_approver(tmp_path: Path) -> None:
         assert harness.service.environments.set(environment).approvers == (key(1).peer_id,)
 
 
-async def test_only_listed_approvers_can_approve(tmp_path: Path) -> None:
+@pytest.mark.parametrize(("file", "subject"), [(PUSH.file, "deploy"), (APPROVAL_FILE, "this pull request from a fork")])
+async def test_only_listed_approvers_can_approve(tmp_path: Path, file: str, subject: str) -> None:
     _, harness = make_two_member_harness(tmp_path)
     populate_stores(harness).environments.set("prod", "", EnvironmentRules(approvers=(key(2).peer_id,)))
     async with harness.peer_harness.start():
-        view = await harness.service.submit(PUSH)
+        view = await harness.service.submit(replace(PUSH, file=file))
         (job,) = view.jobs
         assert (job.status, job.approvers, job.labels) == ("waiting", (key(2).peer_id,), ())
         assert job.reason == f"waiting for approval by peer 2 for prod: coterie approve {view.run[:12]}"
-        with pytest.raises(NotAllowed, match="can approve or reject deploy"):
+        with pytest.raises(NotAllowed, match=f"can approve or reject {subject}"):
             await harness.service.approve(view.run, None, False, "")
         with pytest.raises(UserError, match="is not waiting for approval"):
             await harness.service.approve(view.run, "other", False, "")

@@ -20,7 +20,7 @@ from coterie.cluster.secrets.record_notes import RecordNotes
 from coterie.cluster.secrets.shared_service import SharedValueService
 from coterie.cluster.secrets.shared_store import SharedStore
 from coterie.cluster.views import EnvironmentView
-from coterie.monitoring.health_checks import HealthChecks
+from coterie.monitoring.health_checks import HealthChecks, format_restriction_fix
 from coterie.runner.plans import decrypt_run_values
 from coterie_protocols.clock.event import decode_event_untrusted
 from coterie_protocols.clock.ops import Note, RunId
@@ -410,9 +410,68 @@ async def test_rules_and_secrets_cannot_be_shared_separately_in_any_order(
                 await http.delete(url, params={"repository": of_rules})
 
 
+async def test_doctors_fix_keeps_the_audience_of_a_secret(team: Team, autojump_clock: MockClock) -> None:
+    async with team.start(ADMIN) as admin:
+        await admin.shared.set_value("secret", "", DEPENDABOT_SCOPE, "NPM", "value")
+        await admin.shared.set_value("secret", "", "prod", "KEY", "value")
+        fix = format_restriction_fix(admin.shared.list_values("secret"))
+    assert "for NPM, add `--dependabot`" in fix
+    assert "for KEY, add `--environment prod`" in fix
+
+
+async def test_a_forks_container_job_is_not_said_to_lack_only_an_engine(team: Team, autojump_clock: MockClock) -> None:
+    text = "on: pull_request\njobs: {a: {runs-on: self-hosted, container: alpine, steps: [{run: make}]}}"
+    async with team.start(ADMIN) as admin:
+        for is_fork in (False, True):
+            run = await admin.submit(replace(PUSH, text=text, event="pull_request"), replace(FETCHED, is_fork=is_fork))
+            (job,) = admin.harness.service.run(run).jobs
+            reasons = (job.reason, *(obstacle.why for obstacle in job.refused_by))
+            assert {"cannot confine containers" in reason for reason in reasons} == {is_fork}
+
+
+async def test_a_simulated_pull_request_target_on_dependabots_branch_is_untrusted(
+    team: Team, autojump_clock: MockClock
+) -> None:
+    git = RunMetadata(sha="1" * 40, ref="refs/heads/dependabot/pip/z", ref_name="dependabot/pip/z")
+    text = DEPLOY.replace("pull_request", "pull_request_target")
+    async with team.start(ADMIN) as admin:
+        run = await admin.submit(replace(PUSH, text=text, event="pull_request_target", git=git))
+        assert admin.start_job(run)[1] == {}
+
+
 async def test_doctor_reports_local_rules_for_shared_secrets(team: Team, autojump_clock: MockClock) -> None:
     async with team.start(ADMIN) as admin:
         await admin.shared.set_value("secret", APP.name, "prod", "KEY", "protected")
         admin.harness.service.values.environments.set("prod", "", EnvironmentRules(("main",)))  # as 0.3.0 allowed
         checks = HealthChecks(admin.harness.service, sharing=admin.shared).run_checks().checks
     assert [check.fix for check in checks if check.level == "fail"] == ["run `coterie environment share prod`"]
+
+
+async def test_local_rules_of_a_repository_that_is_not_added_yet_are_not_left_behind(
+    team: Team, autojump_clock: MockClock
+) -> None:
+    later = "git.example.org/acme/later"
+    async with team.start(ADMIN) as admin:
+        local = admin.harness.service.values.environments
+        local.set("prod", later, EnvironmentRules(("main",)))
+        await admin.shared.set_value("secret", APP.name, "prod", "KEY", "of another repository")
+        with pytest.raises(UserError, match="stored only on this machine"):
+            await admin.shared.set_value("secret", "", "prod", "KEY", "protected")
+        local.remove("prod", later)
+        await admin.shared.set_value("secret", "", "prod", "KEY", "protected")
+        assert admin.shared.should_share_rules(later, "prod")
+        with pytest.raises(UserError, match="would not protect"):
+            admin.shared.require_local_rules_allowed(later, "prod")
+
+
+async def test_a_member_that_cannot_protect_a_shared_secret_is_sent_to_an_admin(
+    team: Team, autojump_clock: MockClock
+) -> None:
+    async with team.start(ADMIN) as admin:
+        await admin.shared.set_value("secret", "", "prod", "KEY", "protected")
+    async with team.start(WORKER) as worker:
+        with pytest.raises(NotAllowed) as shared:
+            await worker.shared.set_environment(EnvironmentView("prod", "", ("main",), (), ()))
+        with pytest.raises(UserError) as local:
+            worker.shared.require_local_rules_allowed("", "prod")
+    assert all("an admin" in error.value.hint and "--local" not in error.value.hint for error in (shared, local))

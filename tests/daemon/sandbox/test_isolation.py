@@ -71,6 +71,7 @@ async def test_daemon_key_and_other_workspaces_are_unreadable(tmp_path: Path, le
         )
         assert SECRET not in log
     assert f"Isolation: {level}" in harness.log.lines
+    assert any(line.startswith("Authority: ") and line.endswith("; requested by ada") for line in harness.log.lines)
 
 
 @sandbox_levels

@@ -1,6 +1,7 @@
 """Describes a run's authority, and the members whose release would not enforce it."""
 
 from coterie.formats.humanize import format_names
+from coterie_protocols.clock.ops import RunId
 from coterie_protocols.replica.replica import Replica
 from coterie_protocols.scheduling.run import Run
 from coterie_protocols.scheduling.task_facts import list_requesters
@@ -12,10 +13,17 @@ from coterie_protocols.workflow.job_authority import get_declared_authority
 def explain_authority(replica: Replica, run: Run) -> str:
     """Return what the jobs of a run may do, and who asked for them."""
     assert run.submission is not None, "only submitted runs are shown"
-    op, submitter = run.submission.op, run.submission.header.author
-    authority = get_declared_authority(op, replica.coterie.repositories.get_provenance(run))
-    requesters = format_names([replica.members.get_name(peer) for peer in list_requesters(op) or (submitter,)])
-    return f"{authority.describe()}; requested by {requesters}"
+    authority = get_declared_authority(run.submission.op, replica.coterie.repositories.get_provenance(run))
+    return f"{authority.describe()}; requested by {name_requesters(replica, run.id)}"
+
+
+def name_requesters(replica: Replica, run_id: RunId) -> str:
+    """Return the names of the members that asked for a run, or an empty string if the run is unknown."""
+    run = replica.runs.get(run_id)
+    if run is None or run.submission is None:
+        return ""
+    requesters = list_requesters(run.submission.op) or (run.submission.header.author,)
+    return format_names([replica.members.get_name(peer) for peer in requesters])
 
 
 def list_authority_warnings(replica: Replica, run: Run) -> tuple[str, ...]:

@@ -8,12 +8,14 @@ from coterie.cluster.views import ObstacleView
 from coterie.formats.humanize import NAMES_MAX, format_binary_size, format_names
 from coterie_protocols.clock.ops import TaskSpec
 from coterie_protocols.identity import PeerId
-from coterie_protocols.policy import TaskFacts
+from coterie_protocols.names import CONTAINERS_LABEL
+from coterie_protocols.policy import TaskFacts, describe_sandbox_gap
 from coterie_protocols.replica.replica import Replica
 from coterie_protocols.resources import NO_RESOURCES, Resources, parse_resource_label
 from coterie_protocols.scheduling.approval import get_gate
 from coterie_protocols.scheduling.run import Run
 from coterie_protocols.scheduling.task import ClaimRecord, TaskView
+from coterie_protocols.scheduling.trust import get_declared_origin
 from coterie_protocols.scheduling.workers import Tags, get_worker_tags, is_for_workers
 from coterie_protocols.sync.messages import DISK, RUNNING, MemberUsage
 
@@ -138,6 +140,8 @@ def _explain_rejection(peer: PeerId, spec: TaskSpec, facts: TaskFacts | None, re
     if missing_labels:
         has_status = peer == replica.me or replica.members.get_status(peer).version is not None
         reason = f"{'does not offer' if has_status else 'is offline and joined without'} {', '.join(missing_labels)}"
+        if CONTAINERS_LABEL in missing_labels and (gap := _explain_container_gap(run)):
+            return f"{reason}, and {gap}"
         machine, request = capacity.get_machine(peer), capacity.get_request(peer, missing_labels)
         if machine is None or not request:
             return reason
@@ -147,6 +151,12 @@ def _explain_rejection(peer: PeerId, spec: TaskSpec, facts: TaskFacts | None, re
     reason = capacity.get_policy_rejection(peer, facts)
     reached_limits = capacity.get_reached_limits(peer, run.submission.header.author, DISK)
     return f"policy: {reason}" if reason else format_limits(reached_limits)
+
+
+def _explain_container_gap(run: Run) -> str:
+    """Return why installing a container engine is not enough for a run's jobs, or an empty string if it is."""
+    is_untrusted = run.submission is not None and get_declared_origin(run.submission.op.facts)
+    return describe_sandbox_gap("containers") if is_untrusted else ""
 
 
 def format_limits(reached: Iterable[MemberUsage]) -> str:
@@ -176,7 +186,9 @@ def explain_queued(view: TaskView, replica: Replica, run: Run, *, is_rejected: b
     if not any(replica.capacity.offers(peer, view.spec.labels) for peer in workers):
         if any(replica.capacity.offers(peer, view.spec.requested_labels) for peer in workers):
             return "the members that offer its labels run an older release: upgrade one of them"
-        return f"no member offers the labels {', '.join(view.spec.requested_labels)}"
+        reason = f"no member offers the labels {', '.join(view.spec.requested_labels)}"
+        gap = _explain_container_gap(run) if CONTAINERS_LABEL in view.spec.requested_labels else ""
+        return f"{reason}, and {gap}" if gap else reason
     if is_rejected:
         return f"no member may run it: see `coterie workflow explain {run.id}`"
     eligible = [peer for peer, reason in _check_workers(view.spec, replica, run) if not reason]

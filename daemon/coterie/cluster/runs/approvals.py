@@ -9,6 +9,7 @@ from coterie.cluster.views import EnvironmentView
 from coterie_protocols.errors import NotAllowed, NotFound, UserError
 from coterie_protocols.identity import PeerId
 from coterie_protocols.replica.replica import Replica
+from coterie_protocols.scheduling.approval import APPROVAL_FILE
 from coterie_protocols.scheduling.run import Run
 from coterie_protocols.workflow.environment_rules import EnvironmentRules
 
@@ -87,6 +88,6 @@ def find_tasks_to_approve(replica: Replica, run: Run, job: str | None) -> tuple[
         dict.fromkeys(replica.members.get_name(peer) for _, gate in waiting for peer in gate.approvers)
     )
     command = format_run_command("approve", run)
-    raise NotAllowed(
-        f"only {approver_names} can approve or reject {waiting[0][0].job}", f"on that machine, run: {command}"
-    )
+    facts = run.submission.op.facts if run.submission else None
+    subject = "this pull request from a fork" if facts and facts.workflow == APPROVAL_FILE else waiting[0][0].job
+    raise NotAllowed(f"only {approver_names} can approve or reject {subject}", f"on that machine, run: {command}")

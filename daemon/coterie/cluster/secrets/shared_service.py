@@ -31,6 +31,7 @@ from coterie_protocols.workflow.shared_values import (
 )
 
 RECORDS_MAX: Final = 2_000
+ASK_ADMIN_HINT: Final = f"a shared secret needs shared rules: set them on an admin's machine; {LOST_ADMIN_HINT}"
 
 
 @dataclass(slots=True)
@@ -109,6 +110,8 @@ class SharedValueService:
         return await self._set_rules(repository, name, rules)
 
     async def _set_rules(self, repository: str, name: str, rules: EnvironmentRules) -> EnvironmentView:
+        if not self.peer.replica.local.may("admin") and self.should_share_rules(repository, name):
+            raise NotAllowed("only an admin can change shared environment rules", ASK_ADMIN_HINT)
         record = self._create_record("environment", repository, validate_rules(name, rules), "")
         record = replace(record, content=encode_rules(rules))
         await self._write(record)
@@ -176,7 +179,7 @@ class SharedValueService:
                 raise UserError(
                     f"the secret {secret.name} of the environment {name} is shared, so local rules would not protect "
                     "it on other machines",
-                    "set the rules without --local, on an admin's machine",
+                    "set the rules without --local" if self.peer.replica.local.may("admin") else ASK_ADMIN_HINT,
                 )
 
     def list_unshared_rules(self) -> list[tuple[str, str]]:
@@ -251,9 +254,12 @@ def format_share_command(repository: str, name: str) -> str:
 
 
 def _is_unguarded(secret: SharedRecord, environment: str, scope: str | None, rules: Iterable[SharedRecord]) -> bool:
-    """Return whether rules for `environment` in `scope` concern a secret to which none of the shared `rules` apply."""
+    """Return whether rules for `environment` in `scope` concern a secret to which none of the shared `rules` apply.
+
+    `scope` is None for a repository that is not recorded. Once it is added, it gets the secrets for all repositories.
+    """
     repositories = {secret.repository_id, scope} - {""}
-    if scope is None or secret.environment != environment or len(repositories) > 1:
+    if secret.environment != environment or len(repositories) > 1:
         return False
     return not any(rule.environment == environment and rule.repository_id in ("", *repositories) for rule in rules)
 

@@ -67,9 +67,11 @@ class JobAttempt:
     """The run that this one repeats, if it keeps that run's `github.run_id`."""
     fencing_token: int | None = None
     """The position of the grant under which a protected job runs."""
+    requesters: str = ""
+    """The names of the members that asked for the run."""
 
     @classmethod
-    def from_task(cls, task: "StartTask") -> "JobAttempt":
+    def from_task(cls, task: "StartTask", requesters: str = "") -> "JobAttempt":
         return cls(
             run=task.run,
             task=task.task,
@@ -82,6 +84,7 @@ class JobAttempt:
             owners=task.owners or (task.submitter,),
             first_run=task.first_run,
             fencing_token=task.fencing_token,
+            requesters=requesters,
         )
 
 

@@ -298,7 +298,8 @@ class JobRunner:
         isolation = await self._overlay.apply_to(isolation, self.supervisors, self._work_dir, log.handle_line)
         if request.config.task.owners:  # without a daemon, a job has whatever its user gives it
             caches = " and ".join(sorted(request.cache_access)) or "no access"
-            log.handle_line(f"Authority: {authority.describe()}; caches: {caches}")
+            requested = f"; requested by {names}" if (names := request.config.task.requesters) else ""
+            log.handle_line(f"Authority: {authority.describe()}; caches: {caches}{requested}")
         online = settings.policy.network == "any" and OFFLINE_LABEL not in map(str.lower, request.job.labels)
         isolation = await _complete_isolation(isolation, settings, self._env.get("PATH", ""), online)
         is_strict = isolation.confinement.is_strict
