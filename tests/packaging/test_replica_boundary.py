@@ -9,7 +9,7 @@ import pytest
 import coterie
 
 DAEMON = Path(coterie.__path__[0])
-QUERIES = {"runs", "members", "coterie", "capacity", "finality", "local", "log"}
+QUERIES = {"runs", "members", "coterie", "capacity", "finality", "local", "log", "transitions"}
 INTERFACE = QUERIES | {"me", "settings", "persistence", "load", "start", "handle", "deadline", "announce_shutdown"}
 COMPONENTS = {"State", "Authority", "Clock", "Scheduler", "Candidates", "Claimer", "Presence", "EventLog"}
 IMPORT_EXEMPTIONS = {

@@ -77,7 +77,6 @@ from coterie_protocols.replica.settings import ReplicaSettings
 from coterie_protocols.replica.state_transfer import StateTransfer
 from coterie_protocols.replica.versions import MemberVersions
 from coterie_protocols.scheduling.blob_replication import BlobReplication
-from coterie_protocols.scheduling.confirmations import PAUSE_S_MIN
 from coterie_protocols.scheduling.idle_runs import IdleRunCanceller
 from coterie_protocols.scheduling.run import Run
 from coterie_protocols.scheduling.scheduler import Scheduler
@@ -342,7 +341,7 @@ class Replica:
         """Process a stimulus and return its effects."""
         reaction = Reaction(now, isinstance(stimulus, DeadlineReached))
         self.presence.suspicions.health.record_wakeup(self._due, now.monotonic)
-        self.scheduler.confirmations.record_wakeup(self._due, now.monotonic)
+        self.scheduler.confirmations.record_wakeup(now.monotonic)
         match stimulus:
             case PeerConnected():
                 self._contacts.on_connected(stimulus.peer, reaction)
@@ -520,11 +519,8 @@ class Replica:
             times.append(float("inf") if self.scheduler.stopping else self.starter.deadline(now))
             times.append(now.monotonic if self._decisions else float("inf"))
         self._due = min(times)  # used to detect late timers
+        self.scheduler.confirmations.wakeup_due = max(self._due, now.monotonic)  # a deadline may have passed long ago
         return self._due
-
-    def get_resume_time(self, now: Instant) -> float:
-        """Return the monotonic time at which this machine last woke up, even if it has handled no stimulus since."""
-        return now.monotonic if now.monotonic - self._due >= PAUSE_S_MIN else self.scheduler.confirmations.resumed_at
 
     def announce_shutdown(self, now: Instant) -> list[Effect]:
         """Send the final announcement, so that other peers stop waiting for this one."""

@@ -25,7 +25,9 @@ class ConfirmationGate:
 
     quorum: Quorum
     can_confirm: Callable[[PeerId], bool]
-    resumed_at: float = float("-inf")
+    wakeup_due: float = float("inf")
+    """The replica's latest deadline."""
+    _resumed_at: float = float("-inf")
     _without_quorum_since: float | None = None
     _due: dict[RunId, float] = field(default_factory=dict[RunId, float])
     _overdue: set[RunId] = field(default_factory=set[RunId])
@@ -40,10 +42,14 @@ class ConfirmationGate:
         """Whether all voters can confirm. Otherwise, the runs follow the rules of 0.3.0."""
         return all(map(self.can_confirm, self._voters))
 
-    def record_wakeup(self, due: float, now: float) -> None:
+    def get_resume_time(self, now: float) -> float:
+        """Return when this machine last woke up, even if it has handled no stimulus since."""
+        return now if now - self.wakeup_due >= PAUSE_S_MIN else self._resumed_at
+
+    def record_wakeup(self, now: float) -> None:
         """Start all waits again after a pause, because its duration says nothing about the voters."""
-        if now - due >= PAUSE_S_MIN:
-            self.resumed_at, self._without_quorum_since = now, None
+        if now - self.wakeup_due >= PAUSE_S_MIN:
+            self._resumed_at, self._without_quorum_since = now, None
             self._due = dict.fromkeys((*self._due, *self._overdue), now + CONFIRMATION_WAIT_S)
             self._overdue = set()
 

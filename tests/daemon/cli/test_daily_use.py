@@ -15,6 +15,7 @@ from coterie.cli.workflow import head_runs
 from coterie.cli.workflow.clone import Clone
 from coterie.cli.workflow.head_runs import HeadRuns
 from coterie.cli.workflow.list_filters import parse_filters
+from coterie.cli.workflow.list_repositories import resolve_repository
 from coterie.client.calls.client import Client
 from coterie_protocols.errors import NotFound, UserError
 from support.cli_runner import run_command
@@ -99,8 +100,9 @@ def test_a_commit_identifies_a_clone_whose_remote_has_another_name(clone: Clone)
 
 
 def test_filters_accept_the_values_of_gh() -> None:
-    options = {"status": " In_Progress", "branch": "refs/heads/x", "repository": "git@Example.org:acme/app.git"}
-    assert parse_filters(options) == {"status": "running", "ref": "x", "repository": "example.org/acme/app"}
+    options = {"status": " In_Progress", "branch": "refs/heads/x"}
+    assert parse_filters(options) == {"status": "running", "ref": "x"}
+    assert resolve_repository(None, "git@Example.org:acme/app.git", {}, set()) == ("example.org/acme/app", False)
     day = parse_filters({"created": "2026-01-15"})
     assert day["until_ms"] - day["since_ms"] == 86_400_000
     assert parse_filters({"created": ">2026-01-15"}) == {"since_ms": day["until_ms"]}

@@ -104,7 +104,7 @@ def test_a_failed_background_step_explains_its_job(tmp_path: Path, placement: st
     run = run_workflow(tmp_path, placement, f"a: {{{LINUX}, steps: [{steps}]}}, b: {{{LINUX}, steps: [{unnamed}]}}")
     reasons = {job["id"]: job["reason"] for job in explain_failures(run.document, run.steps)["jobs"]}
     assert reasons["a"] == "step 'Server': real"
-    assert run.failure.endswith(("real", "exit code 4"))
+    assert run.failure.endswith(("real", "exit code 4."))
     [reason] = [job["reason"] for job in run.document["jobs"] if job["id"] == "b"]
     assert reason == "step 'Wait for parallel steps': background steps failed: 'Run exit 4'"
 
@@ -145,4 +145,4 @@ async def test_the_overview_counts_timeouts_but_not_tolerated_failures(tmp_path:
             await cluster.wait_until(run, lambda view: view.ended_at)
         for status, expected in (("failure", [timed_out]), ("cancelled", [timed_out, cancelled])):
             rows = (await overview.list_rows(RunFilter(status=status), "", 10)).rows
-            assert [(row.run, row.status) for row in rows] == [(run, "cancelled") for run in expected]
+            assert sorted((row.run, row.status) for row in rows) == sorted((run, "cancelled") for run in expected)

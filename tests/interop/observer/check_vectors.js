@@ -157,6 +157,15 @@ const CHECKS = {
     }
   ],
 
+  // The same holds for transitions and their confirmations.
+  transitions: ({ coterie, topic, subject, chain, histories }) => [
+    ...Object.entries(histories).map(([name, { events }]) => () => {
+      const clock = new Clock(coterie)
+      for (const data of events) assert.equal(clock.insert(decodeEvent(bytes(data))).length, 1, name)
+    }),
+    () => assert.equal(Buffer.from(sha256(encode([topic, subject]))).toString('hex').slice(0, 24), chain)
+  ],
+
   sealed: ({ seeds, submitter, values, sealed }) => Object.entries(seeds).map(([peer, seed]) => () => {
     const { box, keys } = JSON.parse(sealed)
     const { publicKey, privateKey } = sodium.crypto_sign_seed_keypair(bytes(seed))

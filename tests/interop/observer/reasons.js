@@ -4,6 +4,7 @@ const CAUSES = [
   ['no-machine', 'skipped', /^no Windows or macOS machine$/],
   ['withheld', 'skipped', /^it could publish an incomplete release$/],
   ['timeout', 'cancelled', /the job (timed out after|took more than its) \S+ minutes$/],
+  ['deadlock', 'cancelled', /(^|: )deadlock: concurrency group /],
   ['artifact-unavailable', 'failure', /Unable to download the artifact/]
 ]
 

@@ -23,7 +23,7 @@ class CatchUpTracker:
     _quorum_since: float = inf
 
     def update(self, replica: Replica, now: Instant) -> None:
-        if (resumed_at := replica.get_resume_time(now)) > self.resumed_at:
+        if (resumed_at := replica.local.get_resume_time(now)) > self.resumed_at:
             self.resumed_at = resumed_at
             self._awake_since = self._quorum_since = inf
         self._awake_since = min(self._awake_since, now.monotonic)

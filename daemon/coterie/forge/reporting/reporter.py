@@ -238,7 +238,7 @@ class CommitReporter:
         # If any success counted, members whose tokens can only read would hand over to each other forever.
         self._is_failing = attempt.is_stalled or self._reconciler.has_failures
         now = self.peer.now()
-        has_paused = self.peer.replica.get_resume_time(now) > attempt.resumed_at
+        has_paused = self.peer.replica.local.get_resume_time(now) > attempt.resumed_at
         if attempt.written and (attempt.is_stalled or has_paused or not self.is_active):
             self._late_write_ms = now.wall_ms
 

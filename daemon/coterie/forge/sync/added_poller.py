@@ -87,7 +87,7 @@ class AddedPoller:
         After a start or a pause, it first waits for the cursors that another member may have saved in the meantime.
         """
         peer = self.added.peer
-        awake_since = max(self._started_at, peer.replica.get_resume_time(peer.now()))
+        awake_since = max(self._started_at, peer.replica.local.get_resume_time(peer.now()))
         is_catching_up = trio.current_time() < awake_since + SYNC_GRACE_PERIOD_S
         if is_catching_up and read_pollers(peer, repository).keys() - {peer.replica.me}:
             return False

@@ -12,6 +12,7 @@ from coterie_protocols.scheduling.permissions import may_change
 from coterie_protocols.scheduling.scheduler import Scheduler
 from coterie_protocols.scheduling.state import State
 from coterie_protocols.scheduling.workers import Tags
+from coterie_protocols.stimuli import Instant
 
 
 @dataclass(frozen=True, slots=True)
@@ -26,6 +27,10 @@ class LocalQueries:
     def may(self, role: Role) -> bool:
         """Return whether this peer may act in a role."""
         return self._state.authority.has_role(self._me, role)
+
+    def get_resume_time(self, now: Instant) -> float:
+        """Return the monotonic time at which this machine last woke up from a pause."""
+        return self._scheduler.confirmations.get_resume_time(now.monotonic)
 
     def may_change(self, owners: Collection[PeerId]) -> bool:
         """Return whether this peer may cancel or replace something that belongs to `owners`."""
