@@ -74,12 +74,12 @@ async def test_checkout_stays_in_the_workspace(harness: RunnerHarness, path: str
     assert "is not under" in result.reason
 
 
-async def test_invalid_source_blob_fails_checkout(harness: RunnerHarness) -> None:
+async def test_invalid_source_blob_fails_the_job(harness: RunnerHarness) -> None:
     blob = harness.blobs.put(b"garbage")
     result = await harness.run(harness.make_task(make_single_job_workflow("- uses: actions/checkout@v4"), source=blob))
     assert (result.status, result.reason) == (
         "failure",
-        "step 'Run actions/checkout@v4': source tree: not a ustar archive",
+        "cannot read .github/workflows/actions.lock: source tree: not a ustar archive",
     )
 
 
