@@ -170,6 +170,9 @@ def compare_documents(standalone: RunOutcome, distributed: RunOutcome) -> None:
         | {"failure": re.sub(r": step '.*?': ", ": ", row.failure)}  # only a local row names the step
         for row in (standalone.row, distributed.row)
     )
+    job, _, reason = cluster_row["failure"].partition(": ")
+    if reason.startswith("deadlock: ") and job not in listed:  # the call was cancelled through one of its jobs
+        cluster_row["failure"] = f"{job.rpartition(' / ')[0]}: {reason}"
     assert cluster_row == local_row
 
 
