@@ -193,11 +193,12 @@ def _assert_recovers(path: Path, acknowledged: int) -> None:
 
 
 def _scenario_limit(path: Path) -> None:
-    resource.setrlimit(resource.RLIMIT_FSIZE, (600_000, resource.RLIM_INFINITY))
+    limits = resource.getrlimit(resource.RLIMIT_FSIZE)
+    resource.setrlimit(resource.RLIMIT_FSIZE, (600_000, limits[1]))
     with closing(SqliteStore(path)) as store:
         failure, acknowledged = _fill_until_it_fails(store)
     assert "disk I/O error" in failure.message, failure.message
-    resource.setrlimit(resource.RLIMIT_FSIZE, (resource.RLIM_INFINITY, resource.RLIM_INFINITY))
+    resource.setrlimit(resource.RLIMIT_FSIZE, limits)
     _assert_recovers(path, acknowledged)
     print("the disk failed; nothing lost; recovered")
 
