@@ -73,7 +73,7 @@ class RootGroup(LazyGroup):
         return [*super().list_summaries(), *((word, summaries[ALIASES[word]]) for word in words)]
 
     def format_commands(self, ctx: click.Context, formatter: click.HelpFormatter) -> None:
-        """List the everyday commands, the others by topic, the shortcuts, and the names of the rare commands."""
+        """List the everyday commands, the others by topic, the shortcuts, and the rare commands."""
         summaries = dict(self.list_summaries())
         others = {
             heading: names
@@ -86,5 +86,5 @@ class RootGroup(LazyGroup):
                 formatter.write_dl([(name.ljust(width), summaries[name]) for name in listed])
         with formatter.section("Shortcuts"):
             formatter.write_dl(list(self.shortcuts.items()), col_max=max(map(len, self.shortcuts)))
-        with formatter.section("Rarely needed (see `coterie COMMAND --help`)"):
-            formatter.write_text(", ".join(RARE))
+        with formatter.section("Rarely needed"):
+            formatter.write_dl([(name, summaries[name]) for name in RARE])
