@@ -19,6 +19,7 @@ def speed_up_relaying(patch: pytest.MonkeyPatch) -> None:
     """Shorten the delays of reachability checks, relay discovery and connection upgrades; treat loopback as public."""
     patch.setattr(monitor, "is_on_local_network", _is_never_local)
     patch.setattr(monitor, "SETTLE_S", 0.05)
+    patch.setattr(monitor, "RETRY_S", 0.5)
     patch.setattr(service, "SETTLE_S", 0.5)
     patch.setattr(service, "GRACE_S", 0.2)
     for module in (monitor, reservations, service):

@@ -3,6 +3,7 @@
 import os
 from collections.abc import AsyncGenerator
 from dataclasses import replace
+from ipaddress import ip_network
 from math import inf
 
 import pytest
@@ -21,6 +22,8 @@ from contracts.relay_helpers import (
     speed_up_relaying,
 )
 from coterie.network.messaging.framing import StreamBroken, close_stream, open_stream, read_message, write_message
+from coterie.network.reachability import monitor, observed
+from coterie.network.reachability.autonat import AutoNat
 from coterie.network.relaying.circuits import HOP_PROTOCOL, build_hop_connect, decode_limit
 from coterie.network.transport import connection
 from coterie.peer import blob_download
@@ -212,3 +215,42 @@ async def test_relay_address_is_withdrawn_when_the_relay_disconnects() -> None:
         relay.network.drop(hidden.peer, "a test")
         await hidden.wait_until(lambda: PeerDisconnected(relay.peer) in hidden.stimuli)
         await poll_until(lambda: "p2p-circuit" not in " ".join(hidden.network.addresses()))
+
+
+async def test_relay_is_kept_while_reachability_is_rechecked_on_another_network(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
+    """A job's container network is such a change too, and leaves all connections and advertised addresses intact."""
+    async with (
+        open_libp2p_node(1) as relay,
+        open_libp2p_node(2, UNDIALABLE_SETTINGS) as hidden,
+        open_libp2p_node(3, UNDIALABLE_SETTINGS) as other,
+    ):
+        await reserve(hidden, relay)
+        addresses_changed = hidden.libp2p.components.addresses.changed
+        may_answer = trio.Event()
+        request_dial_back = AutoNat.request_dial_back
+
+        async def answer_late(*arguments: object) -> object:
+            await may_answer.wait()
+            return await request_dial_back(*arguments)
+
+        monkeypatch.setattr(AutoNat, "request_dial_back", answer_late)
+        monkeypatch.setattr(monitor, "get_local_networks", lambda: [ip_network("192.0.2.0/24")])
+        await poll_until(lambda: hidden.libp2p.report().nat.reachable == "unknown")
+        await connect_to(other, hidden)
+        may_answer.set()
+        await poll_until(lambda: hidden.libp2p.report().nat.reachable == "no")
+        assert not addresses_changed.is_set()
+
+
+async def test_surviving_connections_are_asked_for_the_observed_address_again(monkeypatch: pytest.MonkeyPatch) -> None:
+    endpoint = observed.Endpoint("127.0.0.1", 9)
+    monkeypatch.setattr(monitor.ReachabilityMonitor, "_is_observer", lambda *_: True)
+    monkeypatch.setattr(observed, "parse_endpoint_untrusted", lambda _: endpoint)
+    async with open_libp2p_node(1) as observer, open_libp2p_node(2) as node:
+        await connect_to(node, observer)
+        await poll_until(lambda: node.libp2p.report().nat.observed == ("127.0.0.1:9",))
+        endpoint = observed.Endpoint("127.0.0.1", 7)
+        monkeypatch.setattr(monitor, "get_local_networks", lambda: [ip_network("192.0.2.0/24")])
+        await poll_until(lambda: node.libp2p.report().nat.observed == ("127.0.0.1:7",))

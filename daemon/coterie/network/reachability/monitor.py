@@ -58,6 +58,8 @@ class ReachabilityMonitor:
         self._dial_backs = DialBackResults()
         self._networks = get_local_networks()
         self._probes: dict[PeerId, _Probe] = {}
+        self._needed_relay = False
+        """Whether this peer needed a relay before the local networks last changed."""
         self.changed = trio.Event()
         """Set, then replaced, when `reachable` changes."""
         self.port_reuse_dialer = PortReuseDialer(node.host, node.swarm)
@@ -75,9 +77,12 @@ class ReachabilityMonitor:
 
     @property
     def needs_relay(self) -> bool:
-        """Whether this peer is unreachable, or is behind a NAT and has not been probed yet."""
+        """Whether this peer is unreachable, or has not been probed yet and is probably unreachable.
+
+        A change of the local networks, such as a new container bridge, must not cost a reservation that still works.
+        """
         behind_gateway = bool(self._observations.get_endpoints(1)) and self._nat != "open"
-        return self.reachable == "no" or (self.reachable == "unknown" and behind_gateway)
+        return self.reachable == "no" or (self.reachable == "unknown" and (behind_gateway or self._needed_relay))
 
     def get_candidates(self) -> tuple[str, ...]:
         """Return the candidate external addresses. Observed ones come first, because peers read only the first few."""
@@ -107,8 +112,8 @@ class ReachabilityMonitor:
 
     async def _run_probes(self) -> None:
         while True:
-            self._check_networks()
             previous = self.reachable
+            self._check_networks()
             async with trio.open_nursery() as nursery:
                 for link in self._get_due_links()[:CONCURRENT_PROBES_MAX]:
                     nursery.start_soon(self._probe, link)
@@ -120,12 +125,15 @@ class ReachabilityMonitor:
             await trio.sleep(POLL_INTERVAL_S)
 
     def _check_networks(self) -> None:
-        """Discard all observations and results if the local networks have changed."""
+        """Discard all observations and results if the local networks have changed, and request new ones."""
         networks = get_local_networks()
         if networks != self._networks:
             self._networks = networks
+            self._needed_relay = self.needs_relay
             self._observations.clear()
             self._dial_backs.clear()
+            self._probes.clear()
+            self._observers.query_all()
 
     def _get_due_links(self) -> list[Link]:
         """Return the links to probe, members first. A probe is repeated periodically and after address changes."""

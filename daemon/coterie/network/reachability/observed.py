@@ -132,6 +132,7 @@ class AddressObservers:
         should_query: Callable[[Link], bool],
         on_observed: Callable[[Link, Endpoint], None],
     ) -> None:
+        self._connections = connections
         self._should_query = should_query
         self._on_observed = on_observed
         self._send, self._links = trio.open_memory_channel[Link](QUEUED_MAX)
@@ -143,6 +144,12 @@ class AddressObservers:
             async for link in self._links:
                 if self._should_query(link):
                     nursery.start_soon(self._query, link)
+
+    def query_all(self) -> None:
+        """Query the existing connections again."""
+        for session in self._connections:
+            for link in filter(self._should_query, session.links):
+                self._enqueue(link)
 
     def _enqueue(self, link: Link) -> None:
         try:
