@@ -10,11 +10,11 @@ import httpx
 import pytest
 
 from coterie.cluster.repository_records import EDIT_PENDING, record_job_edit, save_repository
-from coterie.forge.api import GitHubApi
+from coterie.forge.api import PAGE_ITEMS, GitHubApi
 from coterie.forge.hosts import parse_host
 from coterie.forge.reporting.problems import publish_report_problems
+from coterie.forge.repositories.absences import ABSENT_ANSWERS_MIN
 from coterie.forge.repositories.forge_queries import RECENT_ITEMS
-from coterie.forge.sync.absences import ABSENT_ANSWERS_MIN
 from coterie.forge.sync.poller import DiscoveryRules
 from coterie.runner.caches import get_cache_scopes
 from coterie_protocols.policy import Policy
@@ -234,22 +234,74 @@ async def test_merge_queues_and_new_releases_run(harness: RepositoryHarness, git
     assert events == [("merge_group", queued), ("release", released)]
 
 
-async def test_a_404_for_the_list_of_releases_publishes_none_again(
-    harness: RepositoryHarness, github: FakeForge, monkeypatch: pytest.MonkeyPatch
+@pytest.mark.parametrize("is_first_poll", [False, True])
+async def test_a_404_for_the_lists_repeats_no_release_or_pull_request(
+    harness: RepositoryHarness, github: FakeForge, monkeypatch: pytest.MonkeyPatch, is_first_poll: bool
 ) -> None:
     push(github, "refs/tags/v1", {"b": "1"})
     github.state.repos["acme/app"].releases.append({"id": 1, "tag_name": "v1"})
-    await harness.service.add(f"{github.url}/acme/app", "", "", None)
-    get = GitHubApi.get
+    open_pull_request(github, {"b": "2"})
+    add, get = partial(harness.service.add, f"{github.url}/acme/app", "", "", None), GitHubApi.get
 
-    async def lose_releases(api: GitHubApi, path: str, params=None):
-        return await get(api, path.replace("/app/releases", "/gone/releases"), params)
+    async def lose_lists(api: GitHubApi, path: str, params=None):
+        return await get(api, path.replace("/app/", "/gone/"), params)
 
+    if not is_first_poll:
+        await add()
     with monkeypatch.context() as patch:
-        patch.setattr(GitHubApi, "get", lose_releases)
-        await harness.poll()
+        patch.setattr(GitHubApi, "get", lose_lists)
+        await (add() if is_first_poll else harness.poll())
     await harness.poll()
     assert harness.list_plans() == []
+
+
+async def test_a_pull_request_counts_as_deleted_only_if_it_stays_missing(
+    harness: RepositoryHarness, github: FakeForge, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr("coterie.forge.repositories.absences.ABSENT_S_MIN", 0.0)
+    open_pull_request(github, {"b": "1"})
+    await harness.service.add(f"{github.url}/acme/app", "", "", None)
+    github.state.repos["acme/app"].pulls.clear()
+    for _ in range(ABSENT_ANSWERS_MIN):
+        assert harness.service.list_repositories()[0].pull_requests == (1,)
+        await harness.poll()
+    assert harness.service.list_repositories()[0].pull_requests == ()
+
+
+async def test_an_event_waits_for_a_ref_that_git_does_not_serve_yet(
+    harness: RepositoryHarness, github: FakeForge
+) -> None:
+    await harness.service.add(f"{github.url}/acme/app", "", "", None)
+    github.state.repos["acme/app"].releases.append({"id": 1, "tag_name": "v1"})
+    open_pull_request(github, {"b": "1"})["base"]["ref"] = "next"
+    await harness.poll()
+    for ref in ("refs/tags/v1", "refs/heads/next"):
+        push(github, ref, {"c": "1"})
+    await harness.poll()
+    assert [plan.event for plan in harness.list_plans()] == ["pull_request", "release"]
+
+
+async def test_a_repository_that_one_full_listing_omits_is_looked_for_again(
+    harness: RepositoryHarness, github: FakeForge
+) -> None:
+    for number in range(PAGE_ITEMS["github"] + 1):  # an incremental scan does not get as far as acme/app
+        github.state.repos[f"acme/{number}"] = replace(
+            github.state.repos["acme/app"],
+            id=1000 + number,
+            name=str(number),
+            files={},
+            pushed_at=2_000_000_000 + number,
+        )
+    rules = DiscoveryRules((f"{github.url.removeprefix('http://')}/acme/app",), pull_requests=True)
+    harness.restart(owners=(f"{github.url}/acme",), rules=rules)
+    await harness.poll()
+    repo = github.state.repos.pop("acme/app")
+    await harness.poll()
+    assert len(harness.list_registered()) == 1
+    github.state.repos["acme/app"] = repo
+    open_pull_request(github, {"b": "1"})
+    await harness.poll()
+    assert [plan.event for plan in harness.list_plans()] == ["pull_request"]
 
 
 @pytest.mark.parametrize("count", [1, RECENT_ITEMS + 1])
@@ -270,7 +322,7 @@ async def test_a_release_is_new_whatever_its_id_unless_it_only_moved_up_the_list
 async def test_an_idle_poll_is_cheap_and_still_notices_archiving(
     harness: RepositoryHarness, github: FakeForge, mode: str, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr("coterie.forge.sync.absences.ABSENT_S_MIN", 0.0)
+    monkeypatch.setattr("coterie.forge.repositories.absences.ABSENT_S_MIN", 0.0)
     library = github.state.push("acme/lib", {CI: WORKFLOW})
     open_pull_request(github, {"b": "1"})
     for name in {"added": ("app", "lib"), "discovered": (), "both": ("app",)}[mode]:

@@ -1,6 +1,7 @@
 """Tests for polling owners: changed repositories are fetched, and one failure does not block the others."""
 
 from collections.abc import AsyncGenerator, Sequence
+from dataclasses import replace
 from pathlib import Path
 from typing import Literal
 
@@ -11,6 +12,7 @@ import trio.testing
 
 from coterie.forge.api import GitHubApi
 from coterie.forge.hosts import Host, Owner, detect_forge, parse_host
+from coterie.forge.repositories.absences import ABSENT_ANSWERS_MIN
 from coterie.forge.repositories.repository_sync import SyncState
 from coterie.forge.responses import ApiError, ApiResponse, RateLimited
 from coterie.forge.sync.lister import RepositoryLister, RepositorySummary
@@ -41,7 +43,7 @@ class PollingHarness(RepositoryHarness):
         forge = httpx.MockTransport(lambda _: httpx.Response(404))
         self.service.clients.http = httpx.AsyncClient(transport=forge)
 
-    async def list_repositories(self, _: GitHubApi, owner: Owner, _is_allowed: object) -> Sequence[RepositorySummary]:
+    async def list_repositories(self, _: GitHubApi, owner: Owner, *_options: object) -> Sequence[RepositorySummary]:
         self.requests.append(owner.name)
         result = self.lists.get(owner.name, [])
         if isinstance(result, ApiError):
@@ -109,17 +111,41 @@ async def test_the_push_that_adds_the_first_tag_starts_a_run(harness: PollingHar
     assert harness.list_pushed_commits() == [tagged]
 
 
-async def test_workflows_are_unregistered_while_their_repository_is_missing(harness: PollingHarness) -> None:
+@pytest.mark.parametrize("is_empty", [False, True], ids=["unlisted", "listed as empty"])
+async def test_workflows_are_unregistered_while_their_repository_stays_missing(
+    harness: PollingHarness, monkeypatch: pytest.MonkeyPatch, is_empty: bool
+) -> None:
+    monkeypatch.setattr("coterie.forge.repositories.absences.ABSENT_S_MIN", 0.0)
     work = WorkTree.create(harness.tmp_path / "acme" / "app.git")
     nightly = WORKFLOW.replace("on: push", "on: {schedule: [{cron: '0 5 * * *'}]}")
     listed = harness.make_summary("app", work.commit({".github/workflows/a.yml": nightly}))
-    for lists in ([listed], [listed], [], [listed]):
+    missing = [replace(listed, commit="", is_tagged=False, is_empty=True)] if is_empty else []
+    too_few = [(missing, 1)] * (ABSENT_ANSWERS_MIN - 1)
+    for lists, count in (([listed], 1), *too_few, ([listed], 1), *too_few, (missing, 0), ([listed], 1)):
         harness.lists["acme"] = lists
         await harness.poll()
-        assert list(harness.node.peer_harness.replica.state.registrations) == [
-            "acme/app:.github/workflows/a.yml"
-        ] * len(lists)
-        assert len(harness.states) == len(lists)
+        assert list(harness.list_registered()) == ["acme/app:.github/workflows/a.yml"] * count
+        assert len(harness.states) == count
+
+
+async def test_a_repository_is_released_at_once_if_another_one_has_its_name(harness: PollingHarness) -> None:
+    commit = WorkTree.create(harness.tmp_path / "acme" / "app.git").commit({".github/workflows/a.yml": WORKFLOW})
+    for host_id in ("7", "8"):
+        harness.lists["acme"] = [harness.make_summary("app", commit, host_id=host_id)]
+        await harness.poll()
+        assert [item.host_id for item in harness.replica.coterie.repositories] == [host_id]
+
+
+async def test_pull_requests_are_still_polled_if_the_workflow_directory_is_not_found(harness: PollingHarness) -> None:
+    work = WorkTree.create(harness.tmp_path / "acme" / "app.git")
+    listed = harness.make_summary("app", work.commit({".github/workflows/a.yml": WORKFLOW}))
+    harness.pollers["acme"].rules = DiscoveryRules(("github.com/acme/*",), pull_requests=True)
+    forge = httpx.MockTransport(lambda _: httpx.Response(200, json=[]))
+    harness.service.clients.http = httpx.AsyncClient(transport=forge)
+    for has_tags in (True, False):
+        harness.lists["acme"] = [replace(listed, has_tags=has_tags)]
+        await harness.poll()
+    assert harness.states["github.com/acme/app"].subscription.pull_requests
 
 
 async def test_a_renamed_repository_keeps_its_cursors_and_run_numbers(harness: PollingHarness) -> None:

@@ -7,7 +7,7 @@ import pytest
 
 from coterie.cluster.repository_records import EDIT_PENDING, build_job_push_key, record_job_edit, record_job_push
 from coterie.cluster.requests import SubmitRequest, TriggerRequest
-from coterie.forge.sync.absences import ABSENT_ANSWERS_MIN
+from coterie.forge.repositories.absences import ABSENT_ANSWERS_MIN
 from coterie_protocols.errors import UserError
 from support.git_repository import WorkTree
 from support.repository_harness import JOBS, WORKFLOWS_DIR, RepositoryHarness
@@ -139,7 +139,7 @@ async def test_a_client_cannot_claim_that_its_commit_was_fetched(harness: Reposi
 
 
 async def test_schedules_end_while_the_directory_is_missing(harness: RepositoryHarness, monkeypatch) -> None:
-    monkeypatch.setattr("coterie.forge.sync.absences.ABSENT_S_MIN", 0.0)
+    monkeypatch.setattr("coterie.forge.repositories.absences.ABSENT_S_MIN", 0.0)
     work = await add(harness, NIGHTLY)
     moved = work.directory.rename(harness.tmp_path / "moved")
     for _ in range(ABSENT_ANSWERS_MIN - 1):
@@ -150,6 +150,29 @@ async def test_schedules_end_while_the_directory_is_missing(harness: RepositoryH
     moved.rename(work.directory)
     await harness.poll()
     assert (len(harness.list_registered()), harness.service.list_repositories()[0].problems) == (1, ())
+
+
+async def test_a_watched_directory_keeps_its_schedules_until_it_stays_missing(
+    harness: RepositoryHarness, monkeypatch
+) -> None:
+    monkeypatch.setattr("coterie.forge.repositories.absences.ABSENT_S_MIN", 0.0)
+    work = WorkTree.create(harness.tmp_path / "site")
+    work.commit({f"{WORKFLOWS_DIR}/nightly.yml": NIGHTLY})
+    await harness.service.watch(str(work.directory), "", ())
+    work.directory.rename(harness.tmp_path / "moved")
+    for _ in range(ABSENT_ANSWERS_MIN):
+        assert len(harness.list_registered()) == 1
+        await harness.poll()
+    assert harness.list_registered() == {}
+
+
+async def test_a_repository_that_briefly_has_no_refs_repeats_no_push(harness: RepositoryHarness) -> None:
+    work = await add(harness, f"on: push\n{JOBS}")
+    ref, commit = work.git("symbolic-ref", "HEAD").strip(), work.git("rev-parse", "HEAD").strip()
+    for arguments in (("-d", ref), (ref, commit)):
+        work.git("update-ref", *arguments)
+        await harness.poll()
+    assert harness.list_submits() == []
 
 
 @pytest.mark.parametrize("command", ["add", "watch"])

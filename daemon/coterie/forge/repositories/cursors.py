@@ -172,11 +172,16 @@ class RefChanges:
     cursors: Mapping[str, str]
 
 
+def list_recorded_refs(cursors: Mapping[str, str]) -> Refs:
+    """Return the commit of each ref that has a cursor."""
+    return {key: commit for key, commit in cursors.items() if key.startswith(_REF)}
+
+
 def compare_refs(
     cursors: Mapping[str, str], refs: Refs, allowed: Collection[str], repository: str, default: str
 ) -> RefChanges:
     """Compare the refs that match the `allowed` patterns with the cursors. Refs with overlong names are ignored."""
-    seen = {key: commit for key, commit in cursors.items() if key.startswith(_REF)}
+    seen = list_recorded_refs(cursors)
     applied = [pattern for pattern in allowed if mark_applied([pattern]).keys() <= cursors.keys()]
     after = {
         ref: commit

@@ -57,11 +57,13 @@ class PullRequestSync:
         name, states = self.workflows.repository.full_name, _parse_states(cursors)
         items = await list_pull_requests(self.api, name)
         recorder.is_incomplete |= items is None
-        if items is None and NEWEST_KEY in cursors:
+        if items is None and (self.refs or NEWEST_KEY in cursors):  # an empty repository has no pull requests
             return
         listed: dict[int, Document | None] = {int(item["number"]): item for item in items or ()}
         for number in sorted(states.keys() - listed.keys()):
-            listed[number] = await fetch_pull_request(self.api, name, number)
+            found = await fetch_pull_request(self.api, name, number)
+            if found is not None or recorder.confirm_absence(f"{PULL_PREFIX}{number}"):
+                listed[number] = found
         newest, changes = int(cursors[NEWEST_KEY]) if NEWEST_KEY in cursors else None, dict[str, State]()
         for number, pull_request in sorted(listed.items()):
             subject = f"{PULL_PREFIX}{number}"
@@ -85,7 +87,7 @@ class PullRequestSync:
         await recorder.record(NEWEST_KEY, {NEWEST_KEY: str(max((newest or 0, *listed)))})
 
     async def _handle(self, number: int, old: State, pull_request: Document) -> list[RepositoryEvent] | None:
-        """Return the events of a pull request's activities, or None if they have to wait for a person."""
+        """Return the events of a pull request's activities, or None if they have to wait."""
         activities = list_pull_request_activities(old, pull_request)
         is_fork, head = _is_from_fork(pull_request), _get_commit(pull_request["head"]["sha"])
         branch = BRANCH + str(pull_request["head"]["ref"])
@@ -99,8 +101,11 @@ class PullRequestSync:
         if activities and not _is_merged(pull_request):
             by_jobs = self.job_pushes.find_edits(number)
             activities = [item for item in activities if not compute_fingerprints(item, pull_request) <= by_jobs]
-        if not activities or not self.workflows.subscription.allows(BRANCH + str(pull_request["base"]["ref"])):
+        base_ref = BRANCH + str(pull_request["base"]["ref"])
+        if not activities or not self.workflows.subscription.allows(base_ref):
             return []
+        if base_ref not in self.refs:  # it may be newer than the fetch
+            return [] if self.recorder.confirm_absence(f"base of {PULL_PREFIX}{number}") else None
         if _is_merged(pull_request):  # a list of pull requests does not say who merged them
             name = self.workflows.repository.full_name
             pull_request = await fetch_pull_request(self.api, name, number) or pull_request
@@ -137,9 +142,7 @@ class PullRequestSync:
         """Return the events for the activities, or None if an open pull request has merge conflicts."""
         git, subscription = self.workflows.git, self.workflows.subscription
         head, base_ref = await self._fetch_head(number, pull_request), BRANCH + str(pull_request["base"]["ref"])
-        base, is_merged = self.refs.get(base_ref), _is_merged(pull_request)
-        if base is None:  # the base branch was deleted, and the forge will close or retarget the pull request
-            return []
+        base, is_merged = self.refs[base_ref], _is_merged(pull_request)
         if is_merged:
             ref, commit = base_ref, await self._require_commit(number, pull_request.get("merge_commit_sha") or base)
             base = await git.query_line("rev-parse", "--verify", "-q", f"{commit}^") or base

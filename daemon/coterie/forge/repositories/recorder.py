@@ -16,6 +16,7 @@ from typing import Final
 import trio
 
 from coterie.cluster.triggers.automatic_runs import AutomaticSubmitter
+from coterie.forge.repositories.absences import Absences
 from coterie.forge.repositories.cursors import (
     SYNCED_KEY,
     CursorSnapshot,
@@ -44,6 +45,7 @@ class PollMemory:
     """For each subject, its recorded state and a time by which this machine knew that state."""
     unrecorded: dict[str, tuple[State, bool]] = field(default_factory=dict[str, tuple[State, bool]])
     """The changes that the previous poll left behind, each with whether it has been tried."""
+    absences: Absences = field(default_factory=Absences)
 
     def learn(self, snapshot: CursorSnapshot) -> None:
         now, states, heads = trio.current_time(), group_by_subject(snapshot.values), snapshot.heads or {}
@@ -63,9 +65,10 @@ class ChangeRecorder:
         self.is_outdated = False
         """Whether another member has recorded one of the same changes in the meantime."""
         self.is_incomplete = False
-        """Whether the forge has not shown a list, which the next poll must therefore ask for again."""
+        """Whether the forge has not shown something, which the next poll must therefore ask for again."""
         self.deferred: set[str] = set()
         memory.learn(self.snapshot)
+        memory.absences.begin_poll()
         self.read_at = trio.current_time()
         self._submitter, self._store, self._memory, self._lag_s = submitter, store, memory, lag_s
         self._shared = store if isinstance(store, SharedCursors) and self.snapshot.heads is not None else None
@@ -76,6 +79,12 @@ class ChangeRecorder:
     def is_known(self, subject: str) -> bool:
         """Return whether a subject has been recorded, even if it no longer exists."""
         return subject in self._states or self.snapshot.get_current_head(subject) is not None
+
+    def confirm_absence(self, key: str) -> bool:
+        """Record that the forge does not show something, and return whether it counts as deleted by now."""
+        is_deleted = self._memory.absences.record(key, self.read_at)
+        self.is_incomplete |= not is_deleted
+        return is_deleted
 
     def may_record(self, subject: str, state: State, *, is_reported: bool = False) -> bool:
         """Return whether `state` is certainly newer than the subject's cursors. If not, ask for another poll.

@@ -32,8 +32,8 @@ async def sync_releases(
     cursors = recorder.snapshot.values
     items = await list_releases(api, workflows.repository.full_name)
     recorder.is_incomplete |= items is None
-    if items is None and NEWEST_KEY in cursors:
-        return
+    if items is None and (NEWEST_KEY in cursors or any(ref.startswith(TAG) for ref in refs)):
+        return  # only a repository without tags certainly has no releases
     listed = {int(item["id"]): item for item in items or ()}
     states = {int(key.removeprefix(_PREFIX)): state for key, state in cursors.items() if key.startswith(_PREFIX)}
     newest = int(cursors[NEWEST_KEY]) if NEWEST_KEY in cursors else None
@@ -42,6 +42,7 @@ async def sync_releases(
     order = list(listed)
     last_known = max((order.index(id_) for id_ in states.keys() & listed.keys()), default=0)
     recent = order if len(states) < RECENT_ITEMS else order[:last_known]
+    is_waiting = False
     for id_ in sorted(listed.keys() | states.keys()):
         release, old = listed.get(id_), states.get(id_, "")
         new = describe_release(release) if release else ""
@@ -53,15 +54,19 @@ async def sync_releases(
         is_known = not is_displaced and (bool(old) or (newest is not None and (id_ > newest or id_ in recent)))
         if is_known and (actions := list_release_activities(old, new)):
             release = release or {"id": id_, "tag_name": old.split(" ", 2)[2]}
-            if new and TAG + release["tag_name"] not in refs:  # publishing created the tag after the fetch
+            ref = TAG + release["tag_name"]
+            if new and ref not in refs:  # publishing created the tag after the fetch
                 refs = await read_refs(await workflows.subscription.fetch(()))
+            if "published" in actions and ref not in refs and not recorder.confirm_absence(f"tag of {subject}"):
+                is_waiting = True
+                continue
             before, after = (build_release_version(id_, state) for state in (old, new))
             is_by_job = job_pushes.rewind(RELEASES, before, after) == before
-            ref = TAG + release["tag_name"]
             if not is_by_job and ref in refs and workflows.subscription.allows(ref):
                 events = [_build_event(action, release, new, ref, refs[ref]) for action in actions]
         await recorder.record(subject, state, await workflows.build_runs(events))
-    await recorder.record(NEWEST_KEY, {NEWEST_KEY: str(max((newest or 0, *listed)))})
+    if not is_waiting:  # the waiting release must still count as new at the next poll
+        await recorder.record(NEWEST_KEY, {NEWEST_KEY: str(max((newest or 0, *listed)))})
 
 
 def _build_event(action: str, release: Document, state: str, ref: str, commit: str) -> RepositoryEvent:

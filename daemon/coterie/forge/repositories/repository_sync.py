@@ -14,7 +14,7 @@ import trio
 
 from coterie.cluster.repository_records import delete_repository, read_notes, save_repository, update_notes
 from coterie.forge.repositories.commit_workflows import CommitWorkflows, RunStarter
-from coterie.forge.repositories.cursors import CursorSnapshot, compare_refs
+from coterie.forge.repositories.cursors import CursorSnapshot, compare_refs, list_recorded_refs
 from coterie.forge.repositories.generated_workflows import APPROVAL_JOB
 from coterie.forge.repositories.git import GitReadError
 from coterie.forge.repositories.job_pushes import JobPushes
@@ -189,6 +189,8 @@ class RepositorySync:
             recorder.repeat_at = -inf  # without transitions, nothing would stop the runs of an outdated poll
             return
         progress.notices["token"] = subscription.notice
+        if not state.refs and list_recorded_refs(cursors) and not recorder.confirm_absence("refs"):
+            return  # otherwise every ref would count as a new push when it returns
         workflows = CommitWorkflows(self.starter, subscription, git, recorder.snapshot.synced)
         job_pushes, logins = (
             JobPushes(self.starter.peer, repository.id),

@@ -11,6 +11,7 @@ from typing import Any
 
 import trio
 
+from coterie.forge.repositories.absences import Absences
 from coterie.forge.repositories.access import RepositoryAccess
 from coterie.forge.repositories.commit_workflows import CommitWorkflows
 from coterie.forge.repositories.cursors import ALL_REFS, SYNCED_KEY, CursorSnapshot, mark_applied
@@ -56,6 +57,7 @@ class RepositoryWatcher:
         self._job_tokens = job_tokens
         self._me = sync.replica.me
         self._save_lock = trio.Lock()
+        self._absences = Absences()
         self.problems: dict[str, str] = {}
 
     @property
@@ -74,6 +76,7 @@ class RepositoryWatcher:
 
     async def poll_all(self) -> None:
         """Poll every directory once."""
+        self._absences.begin_poll()
         async with trio.open_nursery() as nursery:
             for repository_id in self.entries:
                 nursery.start_soon(self._poll, repository_id)
@@ -81,7 +84,8 @@ class RepositoryWatcher:
     async def _poll(self, repository_id: str) -> None:
         try:
             entry = self.entries.get(repository_id)
-            if entry is not None and not await trio.Path(entry.directory).exists():
+            is_missing = entry is not None and not await trio.Path(entry.directory).exists()
+            if entry and is_missing and self._absences.record(repository_id, trio.current_time()):
                 await self._sync.suspend(self.describe(entry))
             async with self._sync.limit:
                 subscription = await self.subscribe(self.describe(entry)) if entry else None

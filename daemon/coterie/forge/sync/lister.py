@@ -35,7 +35,7 @@ class RepositorySummary:
 
 
 ListRepositories = Callable[
-    [GitHubApi, Owner, Callable[[RemoteRepository], bool]], Awaitable[Sequence[RepositorySummary]]
+    [GitHubApi, Owner, Callable[[RemoteRepository], bool], bool], Awaitable[Sequence[RepositorySummary]]
 ]
 
 
@@ -47,18 +47,18 @@ class RepositoryLister:
     _scanners: dict[str, RepositoryScanner] = field(default_factory=dict[str, RepositoryScanner])
 
     async def list(
-        self, api: GitHubApi, owner: Owner, is_allowed: Callable[[RemoteRepository], bool]
+        self, api: GitHubApi, owner: Owner, is_allowed: Callable[[RemoteRepository], bool], is_full: bool = False
     ) -> Sequence[RepositorySummary]:
         """Return all unarchived repositories that are visible to the token. Raise ApiError on failure.
 
         An incremental scan misses renamed, archived and deleted repositories. With GraphQL, the same request checks
-        those that were allowed and tagged at the last scan. Otherwise every scan is a full one.
+        those that were allowed and tagged at the last scan. Otherwise, or with `is_full`, the scan is a full one.
         """
         scanner = self._scanners.get(str(owner))
         if scanner is None or scanner.api is not api:
             scanner = self._scanners[str(owner)] = RepositoryScanner(api, owner.name, self.tag_cache)
         query = next(iter(build_status_queries(api, _map_names(_list_active(scanner, is_allowed)))), None)
-        await scanner.scan(full=not scanner.uses_graphql, extra=query)
+        await scanner.scan(full=is_full or not scanner.uses_graphql, extra=query)
         summaries = [_summarize(api, result) for result in scanner.results.values()]
         if not scanner.uses_graphql:
             return summaries

@@ -1,7 +1,7 @@
 """Owner-wide discovery. One member polls an owner for the whole coterie, and another takes over if it fails."""
 
 from collections.abc import Collection, Mapping, Sequence
-from dataclasses import dataclass, replace
+from dataclasses import dataclass, field, replace
 from functools import partial
 from math import inf
 from typing import Any, Final
@@ -14,6 +14,8 @@ from coterie.cluster.singleton_tasks import REJECTIONS_MAX, STEP_DOWN_S, Singlet
 from coterie.forge.api import GitHubApi
 from coterie.forge.clients import ForgeClients
 from coterie.forge.hosts import Owner
+from coterie.forge.repositories import pull_requests
+from coterie.forge.repositories.absences import Absences
 from coterie.forge.repositories.cursors import SharedCursors, mark_applied
 from coterie.forge.repositories.names import build_name_prefix
 from coterie.forge.repositories.pushers import Pushers
@@ -69,6 +71,9 @@ class OwnerPoller:
     problem: str = ""
     access_errors: int = 0
     repositories: int = 0
+    _absences: Absences = field(default_factory=Absences)
+    _missing: Sequence[Repository] = ()
+    """The recorded repositories that the last listing lacked, and that do not count as deleted yet."""
 
     @property
     def singleton_name(self) -> str:
@@ -109,6 +114,7 @@ class OwnerPoller:
                 finally:
                     self.is_leader, self.next_at, self.api = False, inf, None
                     self._drop_states(())  # another member may poll in the meantime
+                    self._absences = Absences()
             if self.access_errors:
                 await trio.sleep(STEP_DOWN_S)
                 self.access_errors = 0
@@ -161,11 +167,14 @@ class OwnerPoller:
 
     def _build_subscription(self, api: GitHubApi, remote: RemoteRepository, has_tags: bool = True) -> Subscription:
         repository = remote.build_record("discovered")
+        cursors = build_cursors(self._peer, repository.name)
+        # A 404 for the workflow directory looks like a repository without tags, until its next push.
+        has_tags = has_tags or pull_requests.NEWEST_KEY in read_notes(self._peer, cursors.topic)
         return Subscription(
             repository,
             (repository.name,),
             partial(self.mirrors.fetch_record, repository, api.host, api.token),
-            build_cursors(self._peer, repository.name),
+            cursors,
             api,
             allow=self.rules.match_patterns(repository.name),
             pull_requests=self.rules.pull_requests and has_tags,
@@ -195,19 +204,30 @@ class OwnerPoller:
             await self.sync.sync(subscription, is_leader=self.is_leader and is_known, pushers=pushers)
 
     async def _poll_repositories(self) -> None:
+        self._absences.begin_poll()
         api = self.api = await self.clients.get(self.owner.host)
-        summaries = await self.lister(api, self.owner, self._is_discoverable)
+        summaries = await self.lister(api, self.owner, self._is_discoverable, bool(self._missing))
+        self._missing = self._find_missing(summaries)
         self.repositories = sum(bool(summary.repository.default_branch) for summary in summaries)
         allowed = [summary for summary in summaries if self._is_discoverable(summary.repository)]
         await self._prepare_cursors(summaries, allowed)
         tagged = [summary for summary in allowed if summary.is_tagged]
-        await self._release_others([summary.repository.build_record("discovered") for summary in tagged])
+        await self._release_others([*(item.repository.build_record("discovered") for item in tagged), *self._missing])
         async with trio.open_nursery() as nursery:
             for summary in tagged:
                 subscription = self._build_subscription(api, summary.repository, summary.has_tags)
                 version = "" if subscription.pull_requests and not summary.has_activity else summary.version
                 if not self.sync.is_current(subscription, version):
                     nursery.start_soon(partial(self.sync.sync, subscription, version=version))
+
+    def _find_missing(self, listed: Sequence[RepositorySummary]) -> list[Repository]:
+        """Record which allowed repositories are unlisted or empty, and return those that may still exist."""
+        found, now = {summary.repository.id for summary in listed if not summary.is_empty}, trio.current_time()
+        ids = {summary.repository.hosted_name: summary.repository.id for summary in listed}
+        owned = filter(self.owns, self._peer.replica.coterie.repositories)
+        recorded = (item for item in owned if ids.get(item.name, item.id) == item.id)  # or another one has its name
+        absent = (item for item in recorded if item.id not in found and self.rules.match_patterns(item.name))
+        return [repository for repository in absent if not self._absences.record(repository.id, now)]
 
     async def _prepare_cursors(self, listed: Sequence[RepositorySummary], allowed: Sequence[RepositorySummary]) -> None:
         """Record what is known about repositories before their first fetch, so that their next push starts runs."""
