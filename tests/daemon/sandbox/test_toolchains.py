@@ -156,8 +156,14 @@ TOKEN_FILES = {
     ".pyenv/versions/3.12.0/pip.conf": "[global]\nindex-url = https://me:s3cr3t@pypi.example.org",
     ".sdkman/candidates/maven/3.9.0/conf/settings.xml": "<server><password>s3cr3t</password></server>",
     "project/.venv/pip.conf": "[global]\nindex-url = https://me:s3cr3t@pypi.example.org",
+    "miniconda3/etc/conda/activate.d/env_vars.sh": "export API_TOKEN=s3cr3t",
+    "miniconda3/envs/app/etc/conda/activate.d/db.fish": "set -x DATABASE_URL postgres://me:s3cr3t@db",
+    ".rbenv/vars": "ANY=s3cr3t",
+    "project/.venv/bin/postactivate": "export OPENAI_API_KEY=s3cr3t",
+    "project/.venv/.env": "ANY=s3cr3t",
 }
 PLAIN_FILES = {
+    "miniconda3/etc/conda/activate.d/lib.sh": "export TOKENIZERS_PARALLELISM=0 # see https://example.org/key",
     "miniconda3/envs/app/.condarc": "channels: [conda-forge]",
     ".sdkman/candidates/maven/3.8.0/conf/settings.xml": "<!-- <password>example</password> --><settings/>",
     "project/.venv/pyvenv.cfg": "home = /usr/bin",

@@ -26,17 +26,21 @@ _URL_OR_LOGIN: Final = re.compile(
 )
 """Any part of a URL can be a token. The exception is the default of Miniforge, which does not work without it."""
 _LOGIN_IN_URL: Final = re.compile(r"://[^/\s]+@|://\S+/t/|extraheader", re.IGNORECASE)
+_SECRET_VARIABLE: Final = re.compile(r"TOKEN(?!IZ)|SECRET|PASSW|CREDENTIAL|APIKEY|_(?:KEY|PASS|PAT|AUTH)\b|://[^/\s]+@")
+"""Packages install activation scripts too, and need them. A user's additions are recognized by their names."""
 _MAVEN_LOGIN: Final = re.compile(r"<(?:password|passphrase|httpHeaders)>|://[^/\s]+@")
 _XML_COMMENT: Final = re.compile(r"<!--.*?-->", re.DOTALL)
 _FILES: Final = {
     **dict.fromkeys(("credentials", "credentials.toml", "credentials.json", "auth.json", ".netrc"), _ANYTHING),
-    **dict.fromkeys((".pypirc", ".git-credentials"), _ANYTHING),
+    **dict.fromkeys((".pypirc", ".git-credentials", ".env", "vars", ".rbenv-vars"), _ANYTHING),
     **dict.fromkeys((".condarc", "condarc", ".mambarc", "condarc.d", "conda-meta/state"), _URL_OR_LOGIN),
     **dict.fromkeys((".npmrc", "etc/npmrc", "lib/node_modules/npm/npmrc", "etc/yarnrc"), _URL_OR_LOGIN),
     **dict.fromkeys(("bunfig.toml", ".bunfig.toml", "pip.conf", "etc/pip.conf", "uv.toml"), _URL_OR_LOGIN),
     **dict.fromkeys(("etc/gemrc", ".gemrc", "gradle.properties"), _URL_OR_LOGIN),
     **dict.fromkeys((".git/config", "pkgs/urls.txt", "pkgs/urls", "conda-meta/history", "go.env"), _LOGIN_IN_URL),
     **dict.fromkeys(("pipx_metadata.json", "uv-receipt.toml", "hooks.json"), _LOGIN_IN_URL),
+    **dict.fromkeys(("etc/conda/activate.d", "etc/conda/deactivate.d", "etc/conda/env_vars.d"), _SECRET_VARIABLE),
+    **dict.fromkeys(("bin/activate", "bin/activate.fish", "bin/preactivate", "bin/postactivate"), _SECRET_VARIABLE),
     "conf/settings.xml": _MAVEN_LOGIN,
 }
 """Paths in an installation, each with the content that makes it a token file. For a directory, its files count."""
