@@ -37,7 +37,7 @@ def get_declared_origin(facts: RunFacts | None) -> UntrustedOrigin:
         return ""
     if facts.untrusted or facts.provenance is None:
         return facts.untrusted
-    return "fork" if facts.provenance.is_fork else "dependabot" if _DEPENDABOT_BRANCH.match(facts.ref) else ""
+    return "fork" if facts.provenance.is_fork else "dependabot" if is_dependabot_branch(facts.ref) else ""
 
 
 def get_planned_origin(submission: "Submission") -> UntrustedOrigin:
@@ -61,6 +61,11 @@ def describe_origin(origin: UntrustedOrigin) -> str:
     return "Dependabot" if origin == "dependabot" else "a fork"
 
 
+def is_dependabot_branch(name: str) -> bool:
+    """Return whether a branch name or a full ref is one of Dependabot's."""
+    return _DEPENDABOT_BRANCH.match(name) is not None
+
+
 def is_from_fork(event: str, payload: Mapping[str, object]) -> bool:
     """Return whether the event runs code from a pull request that was opened from another repository."""
     head = _get(payload, "pull_request", "head")
@@ -72,11 +77,11 @@ def is_from_fork(event: str, payload: Mapping[str, object]) -> bool:
 
 def _is_from_dependabot(event: str, payload: Mapping[str, object], git: "RunMetadata") -> bool:
     """The actor can only add to the evidence: whoever updates Dependabot's branch becomes the actor."""
-    if _DEPENDABOT_BRANCH.match(git.ref):
+    if is_dependabot_branch(git.ref) or git.dependabot_ref:
         return True
     if event == "pull_request_target" and git.ref.startswith("refs/pull/"):
         # A poller runs the default branch under its own ref. A member that simulates the event submits the head.
-        return bool(_DEPENDABOT_BRANCH.match(str(_get(payload, "pull_request", "head", "ref"))))
+        return is_dependabot_branch(str(_get(payload, "pull_request", "head", "ref")))
     if event not in FORK_EVENTS:
         is_pushed = event in ("push", "create") and git.ref != f"refs/heads/{git.default_branch}"
         return is_pushed and git.actor == DEPENDABOT_LOGIN
@@ -84,7 +89,7 @@ def _is_from_dependabot(event: str, payload: Mapping[str, object], git: "RunMeta
         return False
     branches = (_get(payload, "pull_request", side, "ref") for side in ("head", "base"))
     return _get(payload, "pull_request", "user", "login") == DEPENDABOT_LOGIN or any(
-        isinstance(branch, str) and _DEPENDABOT_BRANCH.match(branch) for branch in branches
+        isinstance(branch, str) and is_dependabot_branch(branch) for branch in branches
     )
 
 

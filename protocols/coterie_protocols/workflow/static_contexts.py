@@ -6,6 +6,7 @@ Source: docs.github.com, "Webhook events and payloads". Fields that only GitHub'
 from collections.abc import Mapping
 from typing import Final
 
+from coterie_protocols.scheduling.trust import is_dependabot_branch
 from coterie_protocols.workflow.expressions.values import to_text
 from coterie_protocols.workflow.inputs import DISPATCH, stringify_inputs
 from coterie_protocols.workflow.model import Json, Strategy, Submission
@@ -127,6 +128,8 @@ def merge_git_metadata(event: str, payload: Mapping[str, Json], git: RunMetadata
     overrides |= RunMetadata(
         actor=get_string_at(payload, "sender", "login"), repository=get_string_at(payload, "repository", "full_name")
     )
+    if overrides.ref and is_dependabot_branch(git.ref):  # the payload changes the ref, but not the files
+        overrides |= RunMetadata(dependabot_ref=git.ref)
     git |= overrides.drop_empty()
     return git | parse_ref_metadata(git.ref)
 

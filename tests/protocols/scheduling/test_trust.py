@@ -7,7 +7,9 @@ import pytest
 from coterie_protocols.clock.provenance import Provenance
 from coterie_protocols.clock.submission import RunFacts
 from coterie_protocols.scheduling.trust import find_untrusted_origin, get_declared_origin
+from coterie_protocols.workflow.model import Json
 from coterie_protocols.workflow.run_metadata import RunMetadata
+from coterie_protocols.workflow.static_contexts import merge_git_metadata
 
 FETCHED = Provenance("r1", "github", is_added=True, is_fetched=True)
 MAIN, MERGE, BUMP = "refs/heads/main", "refs/pull/1/merge", "dependabot/pip/trio-1"
@@ -46,6 +48,25 @@ def test_the_origin_follows_the_code_and_survives_debugging(
     git = RunMetadata(ref=ref, actor=actor, default_branch="main").with_provenance(FETCHED)
     assert find_untrusted_origin(event, payload, git) == origin
     assert find_untrusted_origin(event, payload, git.with_pause(60)) == origin
+
+
+@pytest.mark.parametrize(
+    ("event", "payload"),
+    [
+        ("push", {"ref": MAIN}),
+        ("pull_request", {"number": 1, **pull()}),
+        ("pull_request", {"number": 1, **pull(head=BUMP, merged=True)}),
+        ("pull_request_target", {"number": 1, **pull()}),
+    ],
+)
+@pytest.mark.parametrize(("branch", "origin"), [(BUMP, "dependabot"), ("fix", "")])
+def test_a_payload_cannot_hide_the_branch_that_was_submitted(
+    event: str, payload: dict[str, Json], branch: str, origin: str
+) -> None:
+    checkout = RunMetadata(ref=f"refs/heads/{branch}", default_branch="main")
+    sent = RunMetadata.from_map(merge_git_metadata(event, payload, checkout).to_map())  # the client merges first
+    git = merge_git_metadata(event, payload, sent.with_provenance(replace(FETCHED, is_fetched=False)))
+    assert find_untrusted_origin(event, payload, git) == origin
 
 
 def test_a_local_run_on_a_dependabot_branch_is_trusted() -> None:
