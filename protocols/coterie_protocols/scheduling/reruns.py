@@ -8,10 +8,11 @@ otherwise the peer that claims the task writes them.
 from collections.abc import Iterable, Mapping
 from dataclasses import replace
 
-from coterie_protocols.clock.ops import Done, Rerun, TaskSpec
+from coterie_protocols.clock.ops import Done, Rerun, Submit, TaskSpec
 from coterie_protocols.membership.authority import Authority
 from coterie_protocols.results import expand_with_dependents
 from coterie_protocols.scheduling.approval import get_gate
+from coterie_protocols.scheduling.notes import is_authorized_poller
 from coterie_protocols.scheduling.reserved_tasks import reserve_tasks
 from coterie_protocols.scheduling.run import Run
 from coterie_protocols.scheduling.state import State
@@ -117,6 +118,34 @@ def get_original_run(run: Run, state: State) -> Run:
             break
         run = previous
     return run
+
+
+def is_faithful_rerun(run: Run, state: State) -> bool:
+    """Return whether a run's result can stand for that of its original run. An original run is faithful.
+
+    Any submitter can write a rerun with other files, jobs or secrets, so each rerun in the chain must either come from
+    an authorized poller or repeat the previous run unchanged.
+    """
+    while run.origin is not None and run.origin.rerun is not None:
+        previous = state.run(run.origin.rerun.run)
+        if previous is None:
+            break
+        if run.submission is None or previous.submission is None:
+            return False
+        is_vouched_for = is_authorized_poller(run.submission.header, state.authority)
+        if not is_vouched_for and _describe_work(run.submission.op) != _describe_work(previous.submission.op):
+            return False
+        run = previous
+    return True
+
+
+def _describe_work(op: Submit) -> tuple[object, ...]:
+    """Return what determines the results of a run. A rerun may change how its tasks are scheduled and protected."""
+    tasks = [
+        (task.id, task.job, task.needs, task.role, task.conditional, task.continue_on_error, task.omitted)
+        for task in op.tasks
+    ]
+    return op.plan, op.source, op.placement, tasks
 
 
 def _to_task_result(op: Done) -> TaskResult:

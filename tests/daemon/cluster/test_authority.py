@@ -9,10 +9,13 @@ from trio.testing import MockClock
 from coterie.cli.workflow.explain import explain_run
 from coterie.cluster.repository_records import save_repository
 from coterie.cluster.requests import RerunRequest
+from coterie.forge.reporting.commit_runs import find_commit, list_commit_runs
 from coterie.monitoring.health_checks import HealthChecks
+from coterie_protocols.clock.ops import Rerun, RunId
 from coterie_protocols.policy import ALLOW_ALL, Policy, find_policy_violation
 from coterie_protocols.scheduling.task_facts import collect_task_facts
 from coterie_protocols.sync.messages import FINALITY_VERSION, VERSION
+from daemon.cluster.test_debug_runs import PLAIN, poll
 from daemon.cluster.test_shared_values import ADMIN, APP, FETCHED, PUSH, SUBMITTER, WORKER, Team
 from protocols.builders import key
 
@@ -49,3 +52,38 @@ async def test_older_members_are_named_while_they_could_run_untrusted_code(
     assert [f"peer {WORKER} can run code from forks" in check for check in checks] == [True] * (version < VERSION)
     document = {"run": fork.run, "jobs": [], "priority": 3.0, "authority": fork.authority}
     assert "untrusted code from a fork" in explain_run(document, {"members": []}, None)["authority"]
+
+
+@pytest.mark.parametrize("change", ["", "secret", "source", "tasks"])
+async def test_a_submitters_rerun_is_reported_only_if_it_changes_nothing(
+    tmp_path: Path, change: str, autojump_clock: MockClock
+) -> None:
+    team = Team(tmp_path)
+    team.version = VERSION
+    async with team.start(ADMIN) as admin:
+        await save_repository(admin.harness.service.peer, APP)
+        await admin.shared.set_value("secret", APP.name, "", "token", "shared")
+        first = await poll(admin, PLAIN)
+        op = admin.harness.peer_harness.replica.runs.get(first).submission.op
+        plan = admin.harness.blobs.read_bytes(op.plan)
+    async with team.start(SUBMITTER) as submitter:
+        service = submitter.harness.service
+        submitter.harness.blobs.put(plan)
+        if change in ("", "secret"):
+            rerun = (await service.rerun(first, RerunRequest(secrets={"TOKEN": "mine"} if change else {}))).run
+        else:  # as a modified release could
+            excused = tuple(replace(task, continue_on_error=True) for task in op.tasks)
+            forged = replace(op, source=op.plan) if change == "source" else replace(op, tasks=excused)
+            rerun = await service.peer.submit(replace(forged, trigger_key=None, rerun=Rerun(first, 2)))
+        await service.cancel(rerun, "")
+        replica = submitter.harness.peer_harness.replica
+        plan = submitter.harness.blobs.read_bytes(replica.runs.get(RunId(rerun)).submission.op.plan)
+        assert any("not reported" in warning for warning in service.run(rerun).warnings) == bool(change)
+    async with team.start(ADMIN) as admin:
+        admin.harness.blobs.put(plan)
+        replica = admin.harness.peer_harness.replica
+        queries = replica.runs, replica.coterie.repositories
+        commit = find_commit(replica.runs.get(first), *queries)
+        assert [run.id for run in list_commit_runs(commit, *queries)] == [first if change else rerun]
+        again = (await admin.harness.service.rerun(rerun, RerunRequest(failed=True))).run
+        assert [run.id for run in list_commit_runs(commit, *queries)] == [first if change else again]

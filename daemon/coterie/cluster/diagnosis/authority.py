@@ -27,9 +27,18 @@ def name_requesters(replica: Replica, run_id: RunId) -> str:
 
 
 def list_authority_warnings(replica: Replica, run: Run) -> tuple[str, ...]:
-    """Return a warning for an untrusted run while older members could take its jobs or start it again."""
+    """Warn if older members could take the jobs of an untrusted run, or if a rerun does not count for its commit."""
+    warnings: list[str] = []
     is_untrusted = run.submission is not None and get_declared_origin(run.submission.op.facts)
-    return (warning,) if is_untrusted and (warning := describe_unsafe_members(replica)) else ()
+    if is_untrusted and (warning := describe_unsafe_members(replica)):
+        warnings.append(warning)
+    original = replica.runs.get_original(run)
+    if original.origin and original.origin.trigger_key and not replica.runs.is_faithful_rerun(run):
+        warnings.append(
+            "this rerun is not reported to the forge, because a member with only the `submit` role changed the run's "
+            f"secrets or files; rerun {original.id} without changes, or on an admin's or a poller's machine"
+        )
+    return tuple(warnings)
 
 
 def describe_unsafe_members(replica: Replica) -> str:

@@ -33,12 +33,12 @@ class Commit:
 
 
 def find_commit(run: Run, runs: RunQueries, repositories: RepositoryQueries) -> Commit | None:
-    """Return the commit that a poller started the run for, or None. A rerun has the commit of its original run."""
+    """Return the commit that a poller started the run for, or None. A faithful rerun has that of its original run."""
     original = runs.get_original(run)
     origin = original.origin
     if origin is None or origin.trigger_key is None or origin.event not in REPORTED_EVENTS:
         return None
-    if origin.is_trial or (run.origin is not None and run.origin.is_trial):
+    if origin.is_trial or (run.origin is not None and run.origin.is_trial) or not runs.is_faithful_rerun(run):
         return None
     # The key is EVENT/REF/SHA, and may continue. A long ref is shortened in it.
     key = origin.trigger_key.key.removeprefix(f"{origin.event}/")

@@ -96,7 +96,7 @@ class PullRequestCommenter:
             candidates, key=lambda run: (_get_time(runs.get_original(run)), _get_time(run)), reverse=True
         ):
             assert run.origin is not None, "candidates have been submitted"
-            if (key := (run.origin.file[1], run.origin.event)) in newest:
+            if (key := (run.origin.file[1], run.origin.event)) in newest or not runs.is_faithful_rerun(run):
                 continue
             provenance = self.replica.coterie.repositories.get_provenance(runs.get_original(run))
             if provenance and provenance.is_fetched and _identify(provenance) == _identify(pull_request):

@@ -173,6 +173,10 @@ class RunQueries:
         """Return the first run in a chain of reruns."""
         return reruns.get_original_run(run, self._state)
 
+    def is_faithful_rerun(self, run: Run) -> bool:
+        """Return whether a run's result can stand for that of its original run."""
+        return reruns.is_faithful_rerun(run, self._state)
+
     def find_result_source(self, run: Run, task: str) -> Run | None:
         """Return the earlier run that executed a task whose result this rerun reuses."""
         return reruns.find_result_source(run, task, self._state)
