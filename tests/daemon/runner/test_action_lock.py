@@ -75,6 +75,28 @@ async def test_the_lockfile_is_enforced(
 
 
 @pytest.mark.parametrize(
+    ("uses", "status", "expected"),
+    [
+        ("me/outer@v1", "success", "ran-locked"),
+        ("me/inner@main", "failure", "actions.lock of me/shared@v1 does not list me/inner@main"),
+    ],
+)
+async def test_a_called_workflow_follows_the_lockfile_of_its_own_repository(
+    tmp_path: Path, mirrors: tuple[Path, str], uses: str, status: str, expected: str
+) -> None:
+    path, shared = ".github/workflows/build.yml", tmp_path / "shared"
+    (shared / LOCK_FILE).parent.mkdir(parents=True)
+    (shared / LOCK_FILE).write_text(mirrors[1].replace("test.yml", path))
+    sources = ActionSources(mirrors=mirrors[0], overrides={"me/shared@v1": shared})
+    settings = RunnerSettings(name="here", env=filter_environment(os.environ), grace=SHORT_GRACE, actions=sources)
+    harness, name = RunnerHarness(tmp_path, settings), f"me/shared/{path}@v1"
+    caller = f"on: push\njobs:\n  a:\n    uses: {name}"
+    called = make_single_job_workflow(f"- uses: {uses}").replace("on: push", "on: workflow_call")
+    result = await harness.run(harness.make_task(caller, placement="run", files={name: called}))
+    assert (result.status, expected in harness.log.text, "ran-moved" in harness.log.text) == (status, True, False)
+
+
+@pytest.mark.parametrize(
     "text",
     [
         "version: v0.0.3\nworkflows: [",

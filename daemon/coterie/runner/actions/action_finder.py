@@ -125,29 +125,54 @@ class ActionFinder:
     async def _require_locked(self, action: RepositoryAction, parent: ActionReference | None, depth: int) -> None:
         """Raise JobStepFailed if the lockfile lists the workflow, but not this action.
 
-        The lockfile covers neither the steps of the repository's own actions nor a workflow from another repository.
+        The lockfile is that of the workflow's own repository. It does not cover the steps of local actions.
         """
-        if not self._has_read_lock and self._source is not None and not isinstance(self._file, RepositoryAction):
-            self._lock, self._has_read_lock = await self._read_lock(self._source), True
+        if not self._has_read_lock:
+            self._lock, self._has_read_lock = await self._read_lock(), True
         if self._lock is None or self._lock.find_commit(action) is not None:
             return
         is_own_step = depth > 0 and not (isinstance(parent, RepositoryAction) and self._lock.find_commit(parent))
-        if not is_own_step:
-            raise JobStepFailed(f"{LOCK_FILE} does not list {action} for this workflow; {REGENERATE_HINT}")
+        if not is_own_step and not (isinstance(self._file, RepositoryAction) and _is_beside(action, self._file)):
+            raise JobStepFailed(f"{self._lock_name} does not list {action} for this workflow; {REGENERATE_HINT}")
 
-    async def _read_lock(self, source: Path) -> ActionLock | None:
-        from coterie.source.extraction import read_source_file
+    @property
+    def _lock_name(self) -> str:
+        file = self._file
+        return f"{LOCK_FILE} of {file.repository}@{file.ref}" if isinstance(file, RepositoryAction) else LOCK_FILE
 
+    async def _read_lock(self) -> ActionLock | None:
         try:
-            data = await trio.to_thread.run_sync(read_source_file, source, LOCK_FILE, FILE_BYTES_MAX)
-            return None if data is None else read_action_lock_untrusted(data, self._path)
+            if isinstance(self._file, RepositoryAction):
+                path, data = self._file.path, await self._download_lock(self._file)
+            elif self._source is not None:
+                from coterie.source.extraction import read_source_file
+
+                path = self._path
+                data = await trio.to_thread.run_sync(read_source_file, self._source, LOCK_FILE, FILE_BYTES_MAX)
+            else:
+                return None
+            return None if data is None else read_action_lock_untrusted(data, path)
         except BadMessage as error:
-            raise JobStepFailed(f"cannot read {LOCK_FILE}: {error}") from None
+            raise JobStepFailed(f"cannot read {self._lock_name}: {error}") from None
         except UserError as error:
+            message = error.message.replace(LOCK_FILE, self._lock_name, 1)
             if not (isinstance(error, UnknownLockVersion) and self.sources.ignores_unknown_lock):
-                raise JobStepFailed(f"{error.message}; {error.hint}") from None
-            self._write(f"##[warning]{error.message}, so no action is pinned")
+                raise JobStepFailed(f"{message}; {error.hint}") from None
+            self._write(f"##[warning]{message}, so no action is pinned")
             return None
+
+    async def _download_lock(self, workflow: RepositoryAction) -> bytes | None:
+        """Return the lockfile beside a workflow of another repository, without showing that repository to the job."""
+        with (
+            translate_disk_errors(self._staging_dir),
+            tempfile.TemporaryDirectory(prefix=".lock-", dir=self._staging_dir, ignore_cleanup_errors=True) as temp_dir,
+        ):
+            try:
+                root = await self.sources.download(workflow, Path(temp_dir), self._write)
+            except ActionNotFound as error:  # only the submitter needs access to a called workflow
+                self._write(f"##[warning]cannot look for {self._lock_name}, so no action is pinned: {error}")
+                return None
+            return read_guarded(root / LOCK_FILE, root, FILE_BYTES_MAX)
 
     async def resolve_deferred(self, use: StepInstance, depth: int) -> None:
         """Resolve the action of a step that is starting. Raise JobStepFailed on failure."""
@@ -222,6 +247,11 @@ class ActionFinder:
                 "Did you forget to run actions/checkout before running your local action?"
             )
         return action
+
+
+def _is_beside(action: RepositoryAction, workflow: RepositoryAction) -> bool:
+    """Return whether an action has the repository and ref of a workflow, as `$/path` does. It needs no pin."""
+    return (action.repository.lower(), action.ref) == (workflow.repository.lower(), workflow.ref)
 
 
 def may_use_toolkit(uses: str, sources: ActionSources) -> bool:
