@@ -32,7 +32,10 @@ _GAP_REASONS: Final[Mapping[SandboxGap, str]] = {
     "packages": "which is not installed there: run `apt install slirp4netns nftables` and restart its daemon",
     "tun": "which needs /dev/net/tun: give its daemon access (for the system service: `sudo coterie service install`)",
     "kernel": "which needs namespaces and nftables: `coterie doctor` on that machine says how to enable them",
-    "containers": "which cannot confine containers: run the job without `container`, `services` and container actions",
+    "containers": (
+        "which cannot confine containers: instead of `container`, `services` or a container action, install and start "
+        "the program in a step, or push the reviewed commit to a branch of your own"
+    ),
 }
 STANDARD_ISOLATION_HINT: Final = "on a disposable machine, `untrusted_isolation: standard` lifts the requirement"
 
