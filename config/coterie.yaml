@@ -213,6 +213,9 @@ job_files: 65536
 # are isolated, containers are unprivileged and cannot mount this machine's directories. However, anyone who can use
 # Docker can still become root with a specially crafted image.
 container_engine: auto
+# Whether the images of sandboxed jobs are pulled with this user's registry logins (`docker login`). Trusted jobs can
+# then read every image that the user can. Jobs from forks and Dependabot never get the logins.
+container_credentials: false
 
 # Gossip
 

@@ -20,7 +20,7 @@ JOB_SETTINGS: Final = (
     *("job_env", "job_mirror_credentials", "job_processes", "job_files", "job_graphics", "log_bytes_max"),
     *("action_overrides", "action_mirrors", "action_url", "action_cache", "skip_actions", "skip_other_platforms"),
     "action_lock_ignore_unknown",
-    *("action_mirrors_public", "action_credentials"),
+    *("action_mirrors_public", "action_credentials", "container_credentials"),
     "untrusted_reaches",
 )
 

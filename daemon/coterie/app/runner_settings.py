@@ -71,6 +71,7 @@ def build_runner_settings(settings: "Settings | JobSettings") -> RunnerSettings:
             files=settings.job_files,
         ),
         containers=settings.container_engine,
+        uses_registry_logins=settings.container_credentials,
     )
 
 

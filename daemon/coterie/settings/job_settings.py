@@ -61,6 +61,7 @@ class JobSettings(NamedTuple):
     job_processes: int
     job_files: int
     container_engine: Literal["auto", "podman", "docker", "none"]
+    container_credentials: bool
     action_overrides: Mapping[str, Path]
     action_mirrors: Path | None
     action_mirrors_public: bool

@@ -175,6 +175,7 @@ class Settings(BaseSettings):
     job_processes: Integer = Field(default=JOB_PROCESSES, ge=8, le=4_194_304)
     job_files: Integer = Field(default=JOB_FILES, ge=64, le=1_048_576)
     container_engine: Literal["auto", "podman", "docker", "none"] = "auto"
+    container_credentials: bool = False
 
     announce_interval_s: Seconds = Field(default=0.1, ge=0.1, le=60.0)
     anti_entropy_interval_s: Seconds = Field(default=30.0, ge=0.5, le=3600.0)

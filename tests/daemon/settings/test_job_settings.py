@@ -28,6 +28,7 @@ job_disk: 2GiB
 job_processes: 100
 job_files: 200
 container_engine: none
+container_credentials: true
 action_overrides: {acme/build@v1: /opt/build}
 action_mirrors: /opt/mirrors
 action_url: https://git.example/

@@ -72,6 +72,9 @@ def build_input_variables(inputs: Mapping[str, str]) -> dict[str, str]:
     return {f"INPUT_{name.replace(' ', '_').upper()}": value for name, value in inputs.items()}
 
 
+_PULL_DENIED: Final = re.compile(
+    r"unauthorized|denied:|pull access denied|authentication|basic auth|toomanyrequests", re.I
+)
 _DOCKERFILE: Final = re.compile(r"dockerfile\..*|.*dockerfile", re.IGNORECASE)
 
 
@@ -185,20 +188,29 @@ async def _build_image(step: StepContext, factory: ContainerFactory, dockerfile:
     context, id_file = client.allocate_path("context"), client.allocate_path("image")
     repository = step.job.config.submission.git.repository
     name = hashlib.sha256(f"{repository} {step.use.step.uses} {dockerfile.name}".encode()).hexdigest()[:16]
+    is_denied = False
+
+    def write(line: str) -> None:
+        nonlocal is_denied
+        is_denied = is_denied or _PULL_DENIED.search(line) is not None
+        factory.write(line)
+
     factory.write(f"##[group]Building the image of {step.use.step.uses} ({client.engine})")
     try:
         await trio.to_thread.run_sync(copy_context, dockerfile.parent, root, context)
-        exit_status = await client.run(
-            *("build", "--label", f"{ACTION_LABEL}=1", "--tag", f"coterie-action:{name}", "--iidfile", str(id_file)),
-            *factory.rules.get_build_options(),
-            *("--file", str(context / dockerfile.name), str(context)),
-            listener=factory.write,
-        )
+        with factory.select_logins() as env:
+            exit_status = await client.run(
+                *("build", "--label", f"{ACTION_LABEL}=1", "--tag", f"coterie-action:{name}"),
+                *("--iidfile", str(id_file), *factory.rules.get_build_options()),
+                *("--file", str(context / dockerfile.name), str(context)),
+                env=env,
+                listener=write,
+            )
     finally:
         factory.write("##[endgroup]")
         await trio.to_thread.run_sync(remove_tree, context)
     if not exit_status.ok:
-        raise JobStepFailed(f"cannot build the action's image: {exit_status}")
+        raise JobStepFailed(f"cannot build the action's image: {exit_status}{factory.logins_hint if is_denied else ''}")
     image = id_file.read_text().strip()
     factory.images.append(image)
     return image

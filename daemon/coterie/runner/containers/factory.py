@@ -3,33 +3,28 @@
 Source: actions/runner, DockerCommandManager.cs.
 """
 
-import base64
-import json
 import os
 import re
 import shlex
 import stat
 from collections.abc import Callable, Mapping, Sequence
+from contextlib import AbstractContextManager, nullcontext
 from dataclasses import dataclass, field
 from pathlib import Path
 from typing import Final
 
-from coterie.runner.containers.engine import Engine, EngineClient, EngineFailed
+from coterie.runner.containers.engine import NO_VARIABLES, Engine, EngineClient, EngineFailed
 from coterie.runner.containers.engines import OWNER_LABEL, ContainerInfo, inspect
+from coterie.runner.containers.logins import HUB, LOGINS_HINT, encode_login, replace_logins
 from coterie.runner.containers.rules import ContainerRules, format_port_option
 from coterie.runner.containers.spec import ContainerSpec
 from coterie.runner.containers.usage import ContainerUsage
 from coterie.runner.steps.step_use import JobStepFailed
-from coterie.sandbox.untrusted_files import remove_tree
 
 _REFERENCE: Final = re.compile(
     r"([\w.-]+(:\d+)?/)?[\w][\w.-]*(/[\w][\w.-]*)*(:[\w][\w.-]{0,127})?(@sha256:[0-9a-f]{64})?", re.ASCII
 )
 """Matches a valid image reference. It excludes options and local files, which Podman would otherwise accept."""
-_HUB: Final = "docker.io"
-_HUB_KEY: Final = "https://index.docker.io/v1/"
-
-
 CI_VARIABLES: Final[Mapping[str, str]] = {"CI": "true", "GITHUB_ACTIONS": "true"}
 _LINE_BYTES_MAX: Final = 60_000
 """The maximum line length that Docker accepts in an env file."""
@@ -47,6 +42,7 @@ class ContainerFactory:
     client: EngineClient
     rules: ContainerRules
     write: Callable[[str], None]
+    uses_machine_logins: bool = False
     images: list[str] = field(default_factory=list[str])
     usage: ContainerUsage = field(default_factory=ContainerUsage)
 
@@ -62,14 +58,15 @@ class ContainerFactory:
         image = await self.ensure_image(spec)
         env_options, client_env = build_env_options({**CI_VARIABLES, **spec.env, **env}, client.allocate_path("env"))
         id_file = client.allocate_path("id")
-        await client.run_checked(
-            *("create", *options),
-            *(word for port in spec.ports for word in ("--publish", format_port_option(port))),
-            *(word for volume in spec.volumes for word in ("--volume", rules.resolve_volume(volume))),
-            *(*workflow_options, *env_options, *self.build_enforced_options(workflow_options)),
-            *("--cidfile", str(id_file), image, *arguments),
-            env=client_env,
-        )
+        with self.select_logins(spec) as logins_env:  # `--pull` and `--platform` can cause another pull
+            await client.run_checked(
+                *("create", *options),
+                *(word for port in spec.ports for word in ("--publish", format_port_option(port))),
+                *(word for volume in spec.volumes for word in ("--volume", rules.resolve_volume(volume))),
+                *(*workflow_options, *env_options, *self.build_enforced_options(workflow_options)),
+                *("--cidfile", str(id_file), image, *arguments),
+                env={**client_env, **logins_env},
+            )
         id_ = id_file.read_text().strip()
         await client.run_checked("start", id_)
         try:
@@ -94,16 +91,25 @@ class ContainerFactory:
         return image
 
     async def _pull(self, spec: ContainerSpec) -> None:
-        directory = self.client.allocate_path("pull")
-        directory.mkdir(mode=0o700)
-        try:
-            exit_status = await self.client.run(
-                *build_pull_command(self.client.engine, spec, directory), listener=self.write
-            )
-        finally:
-            remove_tree(directory)  # it contains the registry credentials
+        with self.select_logins(spec) as env:
+            exit_status = await self.client.run("pull", qualify_image_name(spec.image), env=env, listener=self.write)
         if not exit_status.ok:
-            raise JobStepFailed(f"image {spec.image} is not available locally and cannot be pulled")
+            hint = "" if spec.username else self.logins_hint
+            raise JobStepFailed(f"image {spec.image} is not available locally and cannot be pulled{hint}")
+
+    def select_logins(self, spec: ContainerSpec | None = None) -> AbstractContextManager[Mapping[str, str]]:
+        """Provide the variables for a client that may pull images. A container's own `credentials` take precedence."""
+        logins: Mapping[str, object] = {}
+        if spec is not None and spec.username:
+            logins = encode_login(qualify_image_name(spec.image).partition("/")[0], spec.username, spec.password)
+        elif self.uses_machine_logins:
+            return nullcontext(NO_VARIABLES)
+        return replace_logins(self.client.allocate_path("logins"), logins)
+
+    @property
+    def logins_hint(self) -> str:
+        """The text to append to the error of a pull that had no `credentials`."""
+        return "" if self.uses_machine_logins else f". {LOGINS_HINT}"
 
 
 def split_command(text: str) -> list[str]:
@@ -155,7 +161,7 @@ def qualify_image_name(image: str) -> str:
     registry, slash, _ = image.partition("/")
     if slash and (registry == "localhost" or "." in registry or ":" in registry):
         return image
-    return f"{_HUB}/{image}" if slash else f"{_HUB}/library/{image}"
+    return f"{HUB}/{image}" if slash else f"{HUB}/library/{image}"
 
 
 async def has_image(engine: Engine, image: str) -> bool:
@@ -164,25 +170,6 @@ async def has_image(engine: Engine, image: str) -> bool:
     except EngineFailed:
         return False
     return True
-
-
-def build_pull_command(engine: Engine, spec: ContainerSpec, directory: Path) -> list[str]:
-    """Return the arguments that pull an image.
-
-    Credentials are written to a file in `directory`, which the caller removes after the pull.
-    """
-    name = qualify_image_name(spec.image)
-    if not spec.username:
-        return ["pull", name]
-    registry = name.partition("/")[0]
-    secret = base64.b64encode(f"{spec.username}:{spec.password}".encode()).decode()
-    config = {"auths": {_HUB_KEY if registry == _HUB else registry: {"auth": secret}}}
-    file = directory / "config.json"
-    file.touch(0o600)
-    file.write_text(json.dumps(config), encoding="utf-8")
-    if engine.is_podman:
-        return ["pull", "--authfile", str(file), name]
-    return ["--config", str(directory), "pull", name]
 
 
 def copy_context(source: Path, root: Path, dest: Path) -> None:

@@ -60,6 +60,7 @@ class ContainerJobConfig:
     tools: Sequence[Path] = ()
     token_files: Sequence[str] = ()
     is_strict: bool = False
+    uses_machine_logins: bool = False
     kill_switch: KillSwitch = field(default_factory=KillSwitch)
 
 
@@ -118,7 +119,7 @@ class JobContainers:
             rules = ContainerRules(
                 engine, generate_owner_id(), setup.workspace, setup.level, setup.limits, setup.network, setup.gpus
             )
-            self._factory = ContainerFactory(client, rules, setup.write)
+            self._factory = ContainerFactory(client, rules, setup.write, setup.uses_machine_logins)
             self._nursery.start_soon(self._sample_usage, self._factory)
         return self._factory
 

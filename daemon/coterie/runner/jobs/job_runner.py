@@ -106,6 +106,8 @@ class RunnerSettings:
     job_limits: ResourceLimits = field(default_factory=ResourceLimits)
     actions: ActionSources = field(default_factory=ActionSources)
     containers: EngineChoice = "auto"
+    uses_registry_logins: bool = False
+    """Whether the images of trusted, sandboxed jobs are pulled with the logins of this process's user."""
     niceness: int = 0
     """The niceness increment of steps, relative to this process."""
     policy: Policy = ALLOW_ALL
@@ -351,6 +353,9 @@ class JobRunner:
                 tools=installations,
                 token_files=confinement.token_files,
                 is_strict=is_strict,
+                # A job without a sandbox can read the logins itself.
+                uses_machine_logins=authority.is_trusted
+                and (settings.uses_registry_logins or isolation.level == "host"),
                 kill_switch=request.kill_switch,
             )
             async with (
