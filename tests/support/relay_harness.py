@@ -82,6 +82,7 @@ async def open_relayed_job(
     permissions: Mapping[str, str],
     *,
     full_name: str = "acme/app",
+    visibility: str = "",
     host: Host | None = None,
     credential: str = "",
     transport: httpx.AsyncBaseTransport | None = None,
@@ -92,7 +93,7 @@ async def open_relayed_job(
     workspace = Workspace(directory / "job")
     make_workspace(workspace)
     job = RelayedJob(workspace.source)
-    repository = Repository("id", full_name, "added", "git", full_name, default_branch="main")
+    repository = Repository("id", full_name, "added", "git", full_name, default_branch="main", visibility=visibility)
     git_dir = Path(url) if url.startswith("/") else directory / "mirror"  # the mirror may be missing
     token = Token(credential, "the test") if credential else None
     grant = Grant(

@@ -44,7 +44,7 @@ ANSWERS = {
 
 
 @asynccontextmanager
-async def open_job(tmp_path, permissions, answers=ANSWERS, location=""):
+async def open_job(tmp_path, permissions, answers=ANSWERS, location="", **options):
     received = []
 
     def respond(request):
@@ -54,7 +54,7 @@ async def open_job(tmp_path, permissions, answers=ANSWERS, location=""):
         body = answers.get(request.url.path.removeprefix(PREFIX), {})
         return httpx.Response(200, stream=httpx.ByteStream(json.dumps(body).encode()))
 
-    options = {"host": HOST, "credential": "credential", "transport": httpx.MockTransport(respond)}
+    options |= {"host": HOST, "credential": "credential", "transport": httpx.MockTransport(respond)}
     async with open_relayed_job(tmp_path, f"{HOST.web}/acme/app", permissions, **options) as job:
         yield job, received
 
@@ -66,6 +66,58 @@ async def test_a_read_only_token_sees_neither_other_repositories_nor_drafts(tmp_
             assert "SECRET" not in response.text, path
             assert ('"own"' in response.text) if '"own"' in json.dumps(answer) else response.status_code == 404, path
     assert not any("range" in request.headers or "callback" in request.url.params for request in received)
+
+
+@pytest.mark.parametrize("visibility", ["private", "public"])
+@pytest.mark.parametrize(("scope", "hidden"), [("issues", "pull"), ("pull-requests", "issue")])
+async def test_reading_private_issues_and_pull_requests_needs_their_own_permissions(
+    tmp_path, scope, hidden, visibility
+):
+    items = [{**OWN_ISSUE, "number": 1, "title": "an issue"}, {**OWN_ISSUE, "number": 2, "title": "a pull"}]
+    items[1]["pull_request"] = {"merged_at": None}
+    comments = [
+        {"body": item["title"], "issue_url": f"/issues/{item['number']}", "html_url": f"/{path}/{item['number']}#c"}
+        for item, path in zip(items, ("issues", "pull"), strict=True)
+    ]
+    answers = {"/issues": items, "/issues/comments": comments}
+    answers["/issues/events"] = [{"event": "closed", "issue": item} for item in items]
+    for number, (item, comment) in enumerate(zip(items, comments, strict=True), 1):
+        answers |= {f"/issues/{number}": item, f"/issues/{number}/comments": [comment]}
+        answers |= {f"/issues/comments/{number}": comment, f"/issues/{number}/dependencies": items}
+        answers[f"/issues/{number}/timeline"] = [{"type": "issue_ref", "ref_issue": other} for other in items]
+    async with open_job(tmp_path, {scope: "read"}, answers, visibility=visibility) as (job, _):
+        texts = [(await job.call_api("GET", f"{PREFIX}{path}")).text for path in answers]
+    counts = {kind: sum(f' {kind}"' in text for text in texts) for kind in ("issue", "pull")}
+    assert counts == ({"issue": 10, "pull": 10} if visibility == "public" else {"issue": 8, "pull": 8, hidden: 0})
+
+
+async def test_graphql_hides_the_kind_of_item_that_a_job_may_not_read(tmp_path):
+    query = """{ repository(owner: "acme", name: "app") { issueOrPullRequest(number: 1) { ... on Comment { body } } }
+        search(type: ISSUE, query: "repo:acme/app") { edges { node { ... on Comment { body } } } } }"""
+    answers = {"/graphql": {"issueOrPullRequest": {"body": "SECRET", "coterieIsHidden": "Issue"}}}
+    async with open_job(tmp_path, {"pull-requests": "read"}, answers, visibility="private") as (job, received):
+        response = await job.call_api("POST", "/graphql", {"query": query})
+    assert response.json() == {"issueOrPullRequest": None}
+    sent = " ".join(json.loads(received[0].content)["query"].split())
+    assert sent.count("... on Issue { coterieIsHidden: __typename }") == 2
+
+
+@pytest.mark.parametrize(("permissions", "can_push"), [(READ_ALL, False), (WRITE_ALL, True)])
+async def test_a_repository_shows_the_permissions_of_the_job(tmp_path, permissions, can_push):
+    answers = {"": {"full_name": "acme/app", "permissions": dict.fromkeys(("admin", "push", "pull"), True)}}
+    async with open_job(tmp_path, permissions, answers) as (job, _):
+        shown = (await job.call_api("GET", PREFIX)).json()["permissions"]
+    assert shown == {"admin": False, "push": can_push, "pull": True}
+
+
+async def test_edits_of_issues_and_pull_requests_need_plain_names(tmp_path):
+    calls = [("PATCH", "pulls/2", "base"), ("PATCH", "issues/1", "ref"), ("POST", "issues", "ref")]
+    answers = {"/pulls/2": {"number": 2, "state": "closed"}}
+    async with open_job(tmp_path, WRITE_ALL, answers) as (job, _):
+        for method, path, key in calls:
+            for name, status in (("heads/x", 422), ("refs/pull/3/head", 422), ("pull/3/head", 422), ("fix/x", 200)):
+                response = await job.call_api(method, f"{PREFIX}/{path}", {key: name})
+                assert response.status_code == status, (method, path, name)
 
 
 async def test_a_token_that_may_write_releases_sees_drafts_and_files_stay_unchanged(tmp_path):

@@ -8,11 +8,12 @@ from functools import partial
 from typing import Any, Final
 from urllib.parse import quote
 
-from coterie.forge.relay.api_routes import ApiRoute, find_route
+from coterie.forge.relay.api_routes import ApiRoute, RouteKind, find_route
 from coterie.forge.relay.api_writes import Fields, WriteChecker
 from coterie.forge.relay.edit_recording import EditRecorder
 from coterie.forge.relay.git_protocol import RefUpdate
 from coterie.forge.relay.grant import RelayError, build_permission_error
+from coterie.forge.relay.issue_rules import authorize_issue_read
 from coterie.forge.relay.ref_names import BRANCH, find_own_branch
 from coterie.forge.relay.ref_rules import RefRules
 from coterie.forge.relay.upstream import Upstream
@@ -45,7 +46,10 @@ class ApiRelay:
         route = self._require_route(request.method, path)
         if route.level == "read":
             await answers.require_visible_parent(path)
-        return await answers.apply(route.kind, await self._send(request, route, url, path))
+            await authorize_issue_read(self.rules, path)
+        # A write to an issue is authorized by its item, and its answer may be a comment or a list of labels.
+        kind: RouteKind = "plain" if route.kind == "issue" and route.level == "write" else route.kind
+        return await answers.apply(kind, await self._send(request, route, url, path))
 
     async def _send(self, request: HttpRequest, route: ApiRoute, url: str, path: str) -> Response:
         host, headers = self.rules.grant.host, None if route.kind == "content" else _WHOLE_ANSWER

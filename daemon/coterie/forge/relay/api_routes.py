@@ -14,12 +14,24 @@ from typing import Final, Literal
 from coterie_protocols.workflow.token_permissions import Permissions, has_permission
 
 RouteKind = Literal[
-    "plain", "file", "ref", "pull", "issue", "review", "release", "asset", "status", "content", "events", "linked"
+    "plain",
+    "file",
+    "ref",
+    "pull",
+    "issue",
+    "comments",
+    "review",
+    "release",
+    "asset",
+    "status",
+    "content",
+    "events",
+    "linked",
 ]
 """Selects the checks of a write (`api_writes.py`), and what is removed from an answer (`visibility.py`)."""
 
 _ISSUES: Final = ("issues", "pull-requests")
-"""Pull requests share the routes of issues. For writes, `issue_rules.py` requires the scope that fits the item."""
+"""Pull requests share the routes of issues. `issue_rules.py` requires the scope that fits the item."""
 _PULLS: Final = ("pull-requests",)
 _READ: Final = "GET HEAD"
 _REF: Final = "[^:]+"
@@ -62,7 +74,9 @@ ROUTES: Final = (
     ApiRoute(_READ, r"/pulls/(?:\d+/(?:reviews/\d+/)?comments|comments(?:/\d+(?:/reactions)?)?)", _PULLS),
     ApiRoute(_READ, r"/pulls/\d+/reviews(?:/\d+)?", _PULLS, "review"),
     ApiRoute(_READ, rf"/pulls/(?!\d+/|comments/)[^/:]+/{_REF}", _PULLS),  # Gitea's lookup by base and head
-    ApiRoute(_READ, r"/issues(?:/pinned|/comments|/\d+/(?:comments|labels|assignees/[^/]+))?", _ISSUES),
+    ApiRoute(_READ, "/issues(?:/pinned)?", _ISSUES, "issue"),
+    ApiRoute(_READ, "/issues/comments", _ISSUES, "comments"),
+    ApiRoute(_READ, r"/issues/\d+/(?:comments|labels|assignees/[^/]+)", _ISSUES),
     ApiRoute(_READ, r"/issues/(?:comments/)?\d+(?:/reactions|/assets(?:/\d+)?)?", _ISSUES),
     ApiRoute(_READ, r"/issues/(?:\d+/(?:timeline|events)|events(?:/\d+)?)", _ISSUES, "events"),
     ApiRoute(_READ, r"/issues/\d+/(?:dependencies(?:/blocked_by|/blocking)?|blocks)", _ISSUES, "linked"),
@@ -77,11 +91,11 @@ ROUTES: Final = (
     ApiRoute("POST", r"/releases/\d+/assets", ("contents",), "asset"),
     ApiRoute("PATCH DELETE", r"/releases/\d+|/releases(?:/\d+)?/assets/\d+", ("contents",)),
     ApiRoute("POST", "/pulls", ("pull-requests",), "pull"),
-    ApiRoute("PATCH", r"/pulls/\d+", ("pull-requests",)),
+    ApiRoute("PATCH", r"/pulls/\d+", ("pull-requests",), "pull"),
     ApiRoute("POST", r"/pulls/\d+/reviews", ("pull-requests",), "review"),
     ApiRoute("POST DELETE", r"/pulls/\d+/requested_reviewers", ("pull-requests",)),
     ApiRoute("POST PATCH DELETE", r"/pulls/(?:\d+/comments(?:/\d+/replies)?|comments/\d+)", _PULLS, "review"),
-    ApiRoute("POST", "/issues", ("issues",)),
+    ApiRoute("POST", "/issues", ("issues",), "issue"),
     ApiRoute("PATCH", r"/issues/\d+", _ISSUES, "issue"),
     ApiRoute("POST PUT DELETE", r"/issues/\d+/(?:comments|assignees|reactions|labels(?:/.+)?)", _ISSUES, "issue"),
     ApiRoute("POST PATCH DELETE", r"/issues/comments/\d+(?:/reactions)?", _ISSUES, "issue"),

@@ -41,7 +41,7 @@ class WriteChecker:
             case "release":
                 return await self._check_release(path, fields)
             case "pull":
-                return await self._check_pull_request(fields)
+                return await self._check_pull_request(fields) if method == "POST" else self._check_base(fields)
             case "review":
                 return _check_review(fields)
             case "status":
@@ -49,7 +49,10 @@ class WriteChecker:
                 for name in (_get_text(fields, "context"), _get_text(fields, "name"), _get_text(stored, "name")):
                     reject_reserved_name(name)
             case "issue":
-                await authorize_issue_write(self.rules, path, fields)
+                if ref := _get_text(fields, "ref"):  # Gitea links an issue to a branch or tag
+                    require_plain_name(ref.removeprefix(TAG if ref.startswith(TAG) else BRANCH), "ref")
+                if path != "/issues":
+                    await authorize_issue_write(self.rules, path, fields)
             case _:
                 pass
         return fields
@@ -114,14 +117,18 @@ class WriteChecker:
         branch, head_repository = find_own_branch(_get_text(fields, "head"), name), _get_text(fields, "head_repo")
         if branch is None or head_repository.lower() not in ("", name.lower(), name.lower().partition("/")[2]):
             raise RelayError(f"the job's token can open pull requests only from branches of {name}, not from forks")
-        checked = {key: value for key, value in fields.items() if key != "head_repo"}
+        checked = {key: value for key, value in self._check_base(fields).items() if key != "head_repo"}
         checked["head"] = branch = require_plain_name(branch.removeprefix(BRANCH), "branch")
-        if base := _get_text(fields, "base"):
-            checked["base"] = require_plain_name((find_own_branch(base, name) or base).removeprefix(BRANCH), "branch")
         with (await self.rules.create_api().get(f"/repos/{name}/branches/{quote(branch)}")).read() as document:
             head = document["commit"].get("sha") or document["commit"]["id"]
         await grant.record_push(RefUpdate(OPENED_PULL + branch, "", head))
         return checked
+
+    def _check_base(self, fields: Fields) -> Fields:
+        if not (base := _get_text(fields, "base")):
+            return fields
+        branch = find_own_branch(base, self.rules.grant.repository.full_name) or base
+        return {**fields, "base": require_plain_name(branch.removeprefix(BRANCH), "branch")}
 
 
 def _check_review(fields: Fields) -> Fields:

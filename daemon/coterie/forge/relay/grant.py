@@ -6,6 +6,7 @@ import hmac
 from collections.abc import Awaitable, Callable
 from dataclasses import dataclass, field
 from pathlib import Path
+from typing import Literal
 
 from coterie.forge.hosts import Host
 from coterie.forge.relay.git_protocol import RefUpdate
@@ -55,6 +56,17 @@ class Grant:
             except binascii.Error:
                 return False
         return any(hmac.compare_digest(candidate, self.job_token.encode()) for candidate in candidates)
+
+    @property
+    def unreadable_items(self) -> Literal["", "issues", "pull-requests"]:
+        """The scope that the job lacks, if it may read only one of the two kinds of items that share routes.
+
+        Anyone can read both kinds in a public repository.
+        """
+        issues, pulls = (has_permission(self.permissions, scope, "read") for scope in ("issues", "pull-requests"))
+        if issues == pulls or self.repository.visibility == "public":
+            return ""
+        return "pull-requests" if issues else "issues"
 
     def require(self, scope: str, level: str) -> None:
         if not has_permission(self.permissions, scope, level):

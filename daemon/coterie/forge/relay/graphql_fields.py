@@ -14,6 +14,7 @@ from graphql import (
     FragmentDefinitionNode,
     FragmentSpreadNode,
     InlineFragmentNode,
+    NamedTypeNode,
     NameNode,
     SelectionSetNode,
 )
@@ -21,9 +22,12 @@ from graphql import (
 from coterie.forge.relay.grant import RelayError, build_permission_error
 from coterie_protocols.workflow.token_permissions import Permissions, has_permission
 
-Scope = Literal["repository", "identity", "releases", "release"]
-"""The last two are parts of the repository scope: a list of releases and one release, of which drafts are removed."""
+Scope = Literal["repository", "identity", "releases", "release", "items", "item"]
+"""The last four are the parts of the repository scope whose answers are filtered: a list of releases or one release,
+and a list or one item that can be either an issue or a pull request."""
+_ELEMENT_SCOPES: Final[Mapping[Scope, Scope]] = {"releases": "release", "items": "item"}
 _DRAFT_MARK: Final = "coterieIsDraft"
+_HIDDEN_MARK: Final = "coterieIsHidden"
 
 
 def _split(names: str) -> frozenset[str]:
@@ -75,8 +79,10 @@ class SelectionChecker:
 
     permissions: Permissions
     fragments: Mapping[str, FragmentDefinitionNode]
-    marks_drafts: bool = False
-    """Whether the document has been changed so that its answer must pass through `remove_drafts`."""
+    unreadable_items: str = ""
+    """See `Grant.unreadable_items`."""
+    has_marks: bool = False
+    """Whether the document has been changed so that its answer must pass through `remove_marked`."""
     _checked: set[tuple[str, Scope]] = field(default_factory=set[tuple[str, Scope]])
 
     def check(self, selections: SelectionSetNode | None, scope: Scope) -> None:
@@ -92,15 +98,26 @@ class SelectionChecker:
             if isinstance(selection, FieldNode):
                 inner = self._enter(selection, scope)
                 self.check(selection.selection_set, inner)
-                if inner == "release" and selection.selection_set is not None:
-                    mark = FieldNode(alias=NameNode(value=_DRAFT_MARK), name=NameNode(value="isDraft"), arguments=())
+                if selection.selection_set is not None and (mark := self._build_mark(inner)) is not None:
                     selection.selection_set.selections = (*selection.selection_set.selections, mark)
-                    self.marks_drafts = True
+                    self.has_marks = True
             elif isinstance(selection, InlineFragmentNode):
                 self.check(selection.selection_set, scope)
             elif isinstance(selection, FragmentSpreadNode) and (selection.name.value, scope) not in self._checked:
                 self._checked.add((selection.name.value, scope))
                 self.check(self.fragments[selection.name.value].selection_set, scope)
+
+    def _build_mark(self, scope: Scope) -> FieldNode | InlineFragmentNode | None:
+        """Return a selection whose value is truthy for the objects that the job may not see."""
+        if scope == "release":
+            return FieldNode(alias=NameNode(value=_DRAFT_MARK), name=NameNode(value="isDraft"), arguments=())
+        if scope != "item" or not self.unreadable_items:
+            return None
+        mark = FieldNode(alias=NameNode(value=_HIDDEN_MARK), name=NameNode(value="__typename"), arguments=())
+        kind = NameNode(value="Issue" if self.unreadable_items == "issues" else "PullRequest")
+        return InlineFragmentNode(
+            type_condition=NamedTypeNode(name=kind), selection_set=SelectionSetNode(selections=(mark,))
+        )
 
     def _enter(self, node: FieldNode, scope: Scope) -> Scope:
         """Return the scope of a field's own selections."""
@@ -111,25 +128,31 @@ class SelectionChecker:
                 return scope
         elif name in _REPOSITORY_FIELDS:
             require_read(self.permissions, *_REPOSITORY_FIELDS[name])
+            if name == "issueOrPullRequest":
+                return "item"
             if has_permission(self.permissions, "contents", "write"):
                 return "repository"
             return _RELEASE_SCOPES.get(name, "repository")
         elif name in _LINKS:
             return "identity"
         elif name not in _SECRET_VALUES if is_value else name in _PAGING_FIELDS:
-            return "release" if scope == "releases" and name in ("node", "nodes") else scope
+            return _ELEMENT_SCOPES.get(scope, scope) if name in ("node", "nodes") else scope
         raise build_unsupported_error(f"the field `{name}`")
 
 
-def remove_drafts(value: object) -> object:
-    """Return an answer without the releases that are marked as drafts, and without the marks."""
+def remove_marked(value: object) -> object:
+    """Return an answer without the objects that are marked as hidden from the job, and without the marks."""
     if isinstance(value, list):
-        return [remove_drafts(item) for item in value if not (isinstance(item, dict) and item.get(_DRAFT_MARK))]
+        return [remove_marked(item) for item in value if not _is_marked(item)]
     if not isinstance(value, dict):
         return value
-    if value.get(_DRAFT_MARK):
+    if _is_marked(value):
         return None
-    return {key: remove_drafts(item) for key, item in value.items() if key != _DRAFT_MARK}
+    return {key: remove_marked(item) for key, item in value.items() if key not in (_DRAFT_MARK, _HIDDEN_MARK)}
+
+
+def _is_marked(value: object) -> bool:
+    return isinstance(value, dict) and bool(value.get(_DRAFT_MARK) or value.get(_HIDDEN_MARK))
 
 
 def require_read(permissions: Permissions, *scopes: str) -> None:

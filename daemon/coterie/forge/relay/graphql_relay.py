@@ -16,7 +16,7 @@ from graphql.validation import ASTValidationRule
 
 from coterie.forge.relay.api_relay import ApiRelay
 from coterie.forge.relay.grant import RelayError
-from coterie.forge.relay.graphql_fields import SelectionChecker, build_unsupported_error, remove_drafts, require_read
+from coterie.forge.relay.graphql_fields import SelectionChecker, build_unsupported_error, remove_marked, require_read
 from coterie.forge.relay.ref_rules import RefRules
 from coterie.forge.relay.upstream import Upstream, read_json
 from coterie.runner.service.http import HttpRequest, Response, build_json_response
@@ -99,7 +99,8 @@ class GraphQLRelay:
             raise RelayError("a GraphQL request must be a POST with `query` and `variables`", 400)
         document, operation = _parse(body["query"])
         fragments = {item.name.value: item for item in document.definitions if isinstance(item, FragmentDefinitionNode)}
-        checker, roots = SelectionChecker(grant.permissions, fragments), _list_root_fields(operation)
+        checker = SelectionChecker(grant.permissions, fragments, grant.unreadable_items)
+        roots = _list_root_fields(operation)
         for definition in operation.variable_definitions:
             default = definition.default_value and graphql.value_from_ast_untyped(definition.default_value)
             if default is not None:
@@ -108,11 +109,11 @@ class GraphQLRelay:
         async def forward() -> Response:
             assert grant.host is not None
             checked = json.dumps({"query": graphql.print_ast(document), "variables": variables}).encode()
-            url, headers = grant.host.graphql, {"accept-encoding": "identity"} if checker.marks_drafts else None
+            url, headers = grant.host.graphql, {"accept-encoding": "identity"} if checker.has_marks else None
             response = await self.upstream.forward(request, url, "", self.rules.api_authorization, checked, headers)
-            if not checker.marks_drafts:
+            if not checker.has_marks:
                 return response
-            return build_json_response(remove_drafts(await read_json(response)), response.status)
+            return build_json_response(remove_marked(await read_json(response)), response.status)
 
         if operation.operation == graphql.OperationType.QUERY:
             if sum(root.name.value == "node" for root in roots) > LOOKUPS_MAX:
@@ -140,9 +141,13 @@ class GraphQLRelay:
                 kind = (await self._locate(arguments.get("id")))["__typename"]
                 scopes = {"Repository": (), "Issue": ("issues",)}.get(kind, ("pull-requests",))
                 require_read(permissions, *scopes)
+                if kind == "IssueComment" and (lacking := self.rules.grant.unreadable_items):  # of either kind
+                    require_read(permissions, lacking)
             case "search" if str(arguments.get("type")).startswith("ISSUE"):
                 require_read(permissions, "issues", "pull-requests")
                 self._require_confined_search(str(arguments.get("query")))
+                checker.check(root.selection_set, "items")
+                return
             case name:
                 raise build_unsupported_error(f"the query `{name}`")
         checker.check(root.selection_set, "repository")

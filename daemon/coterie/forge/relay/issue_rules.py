@@ -16,13 +16,35 @@ async def authorize_issue_write(rules: RefRules, path: str, fields: Mapping[str,
     target = _TARGET.fullmatch(path)
     assert target is not None, "the route matches only issues and comments"
     number, comment_id, subresource = target.groups()
-    api, prefix = rules.create_api(), f"/repos/{rules.grant.repository.full_name}/issues"
     if comment_id or subresource == "/comments":
         reject_reserved_comment(str(fields.get("body")))
     if comment_id:
-        with (await api.get(f"{prefix}/comments/{comment_id}")).read() as comment:
-            if not subresource and MARKER_PREFIX in (comment.get("body") or ""):
-                raise RelayError(RESERVED_COMMENT)
-            number = str(int((comment.get("pull_request_url") or comment["issue_url"]).rpartition("/")[2]))
-    issue = (await api.get(f"{prefix}/{number}")).json_object()
-    rules.grant.require("pull-requests" if issue.get("pull_request") else "issues", "write")
+        number, body = await _fetch_comment(rules, comment_id)
+        if not subresource and MARKER_PREFIX in body:
+            raise RelayError(RESERVED_COMMENT)
+    rules.grant.require(await _fetch_scope(rules, number), "write")
+
+
+async def authorize_issue_read(rules: RefRules, path: str) -> None:
+    """Like `authorize_issue_write`, for any path that a job reads. Lists are filtered by `visibility.py` instead."""
+    if rules.grant.unreadable_items and (target := _TARGET.fullmatch(path)):
+        number = target[1] or (await _fetch_comment(rules, target[2]))[0]
+        rules.grant.require(await _fetch_scope(rules, number), "read")
+
+
+def get_item_scope(issue: Mapping[str, Any]) -> str:
+    """Return the permission that covers an item from the routes of issues."""
+    return "pull-requests" if issue.get("pull_request") else "issues"
+
+
+async def _fetch_scope(rules: RefRules, number: str) -> str:
+    response = await rules.create_api().get(f"/repos/{rules.grant.repository.full_name}/issues/{number}")
+    return get_item_scope(response.json_object())
+
+
+async def _fetch_comment(rules: RefRules, comment_id: str) -> tuple[str, str]:
+    """Return the number of a comment's issue or pull request, and the comment's text."""
+    response = await rules.create_api().get(f"/repos/{rules.grant.repository.full_name}/issues/comments/{comment_id}")
+    with response.read() as comment:
+        url = comment.get("pull_request_url") or comment["issue_url"]
+        return str(int(url.rpartition("/")[2])), comment.get("body") or ""

@@ -8,6 +8,7 @@ from typing import Any, Final
 
 from coterie.forge.relay.api_routes import RouteKind
 from coterie.forge.relay.grant import RelayError
+from coterie.forge.relay.issue_rules import get_item_scope
 from coterie.forge.relay.ref_rules import RefRules
 from coterie.forge.relay.upstream import read_body
 from coterie.runner.service.http import Response
@@ -32,6 +33,7 @@ _OWN_EVENTS: Final = frozenset(
 )
 """The timeline events of GitHub and Gitea that describe only the issue itself."""
 _PARENT: Final = re.compile(r"(/releases/\d+)/assets.*|(/pulls/\d+/reviews/\d+)/comments")
+_PULL_COMMENT: Final = re.compile(r"/pulls?/\d+#")
 _ASSET: Final = re.compile(r"/releases/assets/(\d{1,18})")
 
 
@@ -82,9 +84,17 @@ class AnswerFilter:
         if kind in ("release", "review"):
             is_unpublished = item.get("draft") or str(item.get("state")).upper() == "PENDING"
             return not is_unpublished or self._may_see_unpublished(kind)
+        unreadable = self.rules.grant.unreadable_items
         if kind == "events":
-            return self._is_own_event(item)
-        return kind != "linked" or self._is_own_issue(item)
+            return self._is_own_event(item) and not (
+                "issue" in item and get_item_scope(item["issue"] or {}) == unreadable
+            )
+        if kind == "comments":
+            is_on_pull = item.get("pull_request_url") or _PULL_COMMENT.search(str(item.get("html_url")))
+            return unreadable != ("pull-requests" if is_on_pull else "issues")
+        if kind == "issue":
+            return get_item_scope(item) != unreadable
+        return kind != "linked" or self._is_readable_issue(item)
 
     def _may_see_unpublished(self, kind: RouteKind) -> bool:
         scope = "contents" if kind == "release" else "pull-requests"
@@ -94,7 +104,7 @@ class AnswerFilter:
         """Return whether an event has a known type, and refers to no other repository."""
         source, name = event.get("source") or {}, event.get("event") or event.get("type")
         if issue := event.get("ref_issue") or event.get("dependent_issue") or source.get("issue"):
-            return self._is_own_issue(issue)
+            return self._is_readable_issue(issue)
         if name == "commit_ref":  # Gitea names the commit's repository only in the link that is the event's body
             link = re.match(r'<a href="[^"]*?/([^/"]+/[^/"]+)/commit/[0-9a-f]+"', str(event.get("body")))
             return link is not None and self._is_own(link[1])
@@ -102,9 +112,10 @@ class AnswerFilter:
             return self._is_own_url(url) and (name == "referenced" or name in _OWN_EVENTS)
         return name in _OWN_EVENTS and self._is_visible("review", event)
 
-    def _is_own_issue(self, issue: Mapping[str, Any]) -> bool:
+    def _is_readable_issue(self, issue: Mapping[str, Any]) -> bool:
         repository = issue.get("repository") or {}
-        return self._is_own(repository.get("full_name")) or self._is_own_url(issue.get("repository_url"))
+        is_own = self._is_own(repository.get("full_name")) or self._is_own_url(issue.get("repository_url"))
+        return is_own and get_item_scope(issue) != self.rules.grant.unreadable_items
 
     def _is_own_url(self, url: object) -> bool:
         return self._is_own("/".join(str(url).partition("/repos/")[2].split("/")[:2]))
@@ -127,6 +138,12 @@ class AnswerFilter:
             return value
         if self._is_hidden_repository(value):  # the head of a pull request, which already shows the name
             value = {key: value[key] for key in _REPOSITORY_IDENTITY if key in value}
+        if "full_name" in value and isinstance(rights := value.get("permissions"), dict):  # the credential owner's
+            can_push = self._is_own(value["full_name"]) and has_permission(
+                self.rules.grant.permissions, "contents", "write"
+            )
+            kept = ("pull", "triage", "push") if can_push else ("pull",)
+            value = {**value, "permissions": {name: held and name in kept for name, held in rights.items()}}
         removed = (*_CREDENTIALS, *(_ACCOUNT_DETAILS if "login" in value else ()))
         return {
             key: None if key in _RELATED_REPOSITORIES and self._is_hidden_repository(item) else self._redact(item)
