@@ -5,7 +5,8 @@ from pathlib import Path
 
 import pytest
 
-from coterie.runner.built_in.fork_checkout import selects_fork
+from coterie.runner.built_in.fork_checkout import selects_dependabot, selects_fork
+from coterie_protocols.clock.provenance import Provenance
 from coterie_protocols.workflow.document import decode_submission_untrusted, encode_submission
 from coterie_protocols.workflow.model import Json
 from support.runner_harness import RunnerHarness, make_single_job_workflow
@@ -13,6 +14,7 @@ from support.runner_harness import RunnerHarness, make_single_job_workflow
 OURS: Json = {"full_name": "me/it"}
 FORK: Json = {"full_name": "eve/it"}
 HEAD = "ab" * 20
+BUMP = "dependabot/pip/trio-1"
 
 
 def build_payload(event: str, source: Json) -> dict[str, Json]:
@@ -40,3 +42,35 @@ async def test_a_forks_commit_is_checked_out_only_on_request(tmp_path: Path, is_
     plan = replace(decode_submission_untrusted(harness.blobs.read_bytes(task.plan)), event=event)
     await harness.run(replace(task, plan=harness.blobs.put(encode_submission(plan))))
     assert ("without a source tree" if is_allowed else "refusing to check out a fork's code") in harness.log.text
+
+
+def build_update(event: str, branch: str, author: str = "ada", is_merged: bool = False) -> dict[str, Json]:
+    if event == "workflow_run":
+        return {event: {"event": "push", "head_sha": HEAD, "head_branch": branch}}
+    head: Json = {"sha": HEAD, "ref": branch, "repo": OURS}
+    return {"pull_request": {"head": head, "base": {"repo": OURS}, "user": {"login": author}, "merged": is_merged}}
+
+
+@pytest.mark.parametrize("event", ["pull_request_target", "workflow_run"])
+def test_each_name_of_dependabots_code_is_recognized(event: str) -> None:
+    for ref in (HEAD, HEAD[:7], BUMP, f"refs/heads/{BUMP}", "refs/pull/1/merge"):
+        assert selects_dependabot(event, build_update(event, BUMP), ref), ref
+    assert not any(selects_dependabot(event, build_update(event, BUMP), ref) for ref in ("", "main"))
+    assert not any(selects_dependabot(event, build_update(event, "fix"), ref) for ref in (HEAD, "fix"))
+
+
+def test_dependabots_pull_request_is_recognized_by_its_author_until_it_is_merged() -> None:
+    event = "pull_request_target"
+    assert selects_dependabot(event, build_update(event, "deps", "dependabot[bot]"), "deps")
+    assert not selects_dependabot(event, build_update(event, BUMP, is_merged=True), HEAD)
+
+
+@pytest.mark.parametrize("is_allowed", [False, True])
+async def test_dependabots_commit_is_checked_out_only_on_request(tmp_path: Path, is_allowed: bool) -> None:
+    harness, event = RunnerHarness(tmp_path), "pull_request_target"
+    step = f"- uses: actions/checkout@v7\n  with: {{ref: {HEAD}, allow-unsafe-pr-checkout: {is_allowed}}}"
+    task = harness.make_task(make_single_job_workflow(step), payload=build_update(event, BUMP))
+    plan = decode_submission_untrusted(harness.blobs.read_bytes(task.plan))
+    plan = replace(plan, event=event, git=plan.git.with_provenance(Provenance("r", "github", is_fetched=True)))
+    await harness.run(replace(task, plan=harness.blobs.put(encode_submission(plan))))
+    assert ("without a source tree" if is_allowed else "refusing to check out Dependabot's code") in harness.log.text

@@ -20,7 +20,7 @@ from coterie.runner.built_in.action import (
     get_lenient_boolean_input,
     get_multiline_input,
 )
-from coterie.runner.built_in.fork_checkout import selects_fork
+from coterie.runner.built_in.fork_checkout import selects_dependabot, selects_fork
 from coterie.runner.built_in.helper_process import copy_to_job, run_helper
 from coterie.runner.job_helpers.git_program import KEY_VARIABLE, TOKEN_VARIABLE
 from coterie.runner.jobs.contexts import REMOTE_VARIABLE
@@ -35,7 +35,7 @@ async def _check_out(call: ActionCall) -> None:
     directory = _get_checkout_dir(call)
     run_repository = str(call.github.get("repository") or "")
     repository = get_input(call, "repository", run_repository)
-    _refuse_fork(call, repository)
+    _refuse_untrusted_code(call, repository)
     is_run_repository = repository.lower() == run_repository.lower()
     if is_run_repository and call.source is None:
         raise ActionFailed("cannot check out: the run was submitted without a source tree")
@@ -69,13 +69,20 @@ async def _check_out(call: ActionCall) -> None:
     call.outputs["ref"] = ref or (str(call.github.get("ref") or "") if is_run_repository else "")
 
 
-def _refuse_fork(call: ActionCall, repository: str) -> None:
-    event, is_allowed = call.submission.event, get_lenient_boolean_input(call, "allow-unsafe-pr-checkout")
-    if not is_allowed and selects_fork(event, call.submission.payload, repository, get_input(call, "ref")):
-        raise ActionFailed(
-            f"refusing to check out a fork's code in a {event} run, which has the repository's secrets and token. "
-            "If no step executes that code, set `allow-unsafe-pr-checkout: true`"
-        )
+def _refuse_untrusted_code(call: ActionCall, repository: str) -> None:
+    event, payload, ref = call.submission.event, call.submission.payload, get_input(call, "ref")
+    if get_lenient_boolean_input(call, "allow-unsafe-pr-checkout"):
+        return
+    if selects_fork(event, payload, repository, ref):
+        owner = "a fork"
+    elif call.submission.git.is_packed_by_poller and selects_dependabot(event, payload, ref):
+        owner = "Dependabot"  # a simulated event has Dependabot's files from the start
+    else:
+        return
+    raise ActionFailed(
+        f"refusing to check out {owner}'s code in a {event} run, which has the repository's secrets and token. "
+        "If no step executes that code, set `allow-unsafe-pr-checkout: true`"
+    )
 
 
 def _select_token(call: ActionCall, url: str) -> str:

@@ -1,12 +1,13 @@
-"""Keeps `actions/checkout` from bringing a fork's code into a run that has the authority of the default branch.
+"""Keeps `actions/checkout` from bringing untrusted code into a run that has the authority of the default branch.
 
 Source: actions/checkout, the input `allow-unsafe-pr-checkout`.
 """
 
 import re
-from collections.abc import Mapping
+from collections.abc import Iterable, Mapping
 from typing import Final
 
+from coterie_protocols.scheduling.trust import DEPENDABOT_LOGIN, is_dependabot_branch
 from coterie_protocols.workflow.model import Json
 from coterie_protocols.workflow.trigger_filters import get_string_at
 
@@ -30,9 +31,28 @@ def selects_fork(event: str, payload: Mapping[str, Json], repository: str, ref: 
     if isinstance(source, dict) and not any(_differs(source, own, key) for key in ("id", "full_name")):
         return False
     fork = source if isinstance(source, dict) else {}  # a deleted fork is null
-    is_commit = len(ref) >= _COMMIT_CHARS_MIN and any(commit.lower().startswith(ref.lower()) for commit in commits)
     is_named = repository.lower().removesuffix(".git") == get_string_at(fork, "full_name").lower()
-    return is_commit or (is_named and _differs(fork, own, "full_name")) or _PULL_REF.fullmatch(ref) is not None
+    return _names_pull_request(ref, commits) or (is_named and _differs(fork, own, "full_name"))
+
+
+def selects_dependabot(event: str, payload: Mapping[str, Json], ref: str) -> bool:
+    """Return whether the input `ref` selects the unmerged update by Dependabot that caused a privileged run."""
+    if event == "pull_request_target" and not (pull := _get_map(payload, "pull_request")).get("merged"):
+        branch, author = get_string_at(pull, "head", "ref"), get_string_at(pull, "user", "login")
+        commits = [get_string_at(pull, "head", "sha"), get_string_at(pull, "merge_commit_sha")]
+    elif event == "workflow_run":
+        branch, author = get_string_at(payload, event, "head_branch"), ""
+        commits = [get_string_at(payload, event, "head_sha"), get_string_at(payload, event, "head_commit", "id")]
+    else:
+        return False
+    if not ref or not (is_dependabot_branch(branch) or author == DEPENDABOT_LOGIN):
+        return False
+    return _names_pull_request(ref, commits) or ref in (branch, f"refs/heads/{branch}")
+
+
+def _names_pull_request(ref: str, commits: Iterable[str]) -> bool:
+    is_commit = len(ref) >= _COMMIT_CHARS_MIN and any(commit.lower().startswith(ref.lower()) for commit in commits)
+    return is_commit or _PULL_REF.fullmatch(ref) is not None
 
 
 def _get_map(value: Mapping[str, Json], key: str) -> Mapping[str, Json]:
