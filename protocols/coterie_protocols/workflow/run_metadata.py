@@ -123,7 +123,7 @@ class RunMetadata(_StringMap):
     former_names: str = _entry()
     """The names that the repository had before it was renamed, separated by spaces."""
     dependabot_ref: str = _entry()
-    """The branch of the submitted files, if it is Dependabot's and an event payload has replaced `ref`."""
+    """The branch of the submitted files, if it is Dependabot's and a detached HEAD or a payload hides it from `ref`."""
     requester: str = _entry()
     """The member that asked a poller to start the run. Like the provenance, it never comes from a client."""
 

@@ -21,6 +21,7 @@ from coterie.source.git.repository_names import (
 )
 from coterie.source.requirements import uses_actions
 from coterie.system.input_files import read_workflow_bytes, read_workflow_in_tree
+from coterie_protocols.scheduling.trust import is_dependabot_branch
 from coterie_protocols.workflow.calls import LOCAL_PREFIXES, CalledWorkflowCollector
 from coterie_protocols.workflow.diagnostics import format_problem
 from coterie_protocols.workflow.inputs import DISPATCH
@@ -154,11 +155,19 @@ def read_git_facts(directory: Path, get_recorded: Callable[[], Mapping[str, Sequ
     )
     details = RunMetadata(
         default_branch=default,
+        dependabot_ref="" if ref or base == sha else _find_dependabot_branch(directory),
         base_sha=base if base != sha else parents.partition(" ")[0],  # ensures a non-empty diff
         title=title[:TITLE_CHARS_MAX],
         actor="-".join(re.findall(r"[^\W_]+", config.get("user.name", ""))),  # GitHub logins contain no spaces
     )
     return (facts | names | details).drop_empty()
+
+
+def _find_dependabot_branch(directory: Path) -> str:
+    """Return the ref of a local or remote branch of Dependabot's that ends at a detached HEAD, if there is one."""
+    refs = _run_query(directory, ("for-each-ref", "--format=%(refname)", "--points-at=HEAD", _LOCAL, "refs/remotes/"))
+    names = (re.sub(r"^refs/remotes/[^/]+/", _LOCAL, name) for name in refs.splitlines())
+    return next(filter(is_dependabot_branch, names), "")
 
 
 def _find_default_branch(ref_listing: str) -> tuple[str, str]:
