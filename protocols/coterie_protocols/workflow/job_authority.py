@@ -125,7 +125,7 @@ def derive_authority(
     origin = find_untrusted_origin(event, payload, git) or declared_origin
     is_fetched = provenance is not None and provenance.is_fetched and not git.is_debug
     denied = dict(withheld or {})
-    if shared is not None and not is_fetched:
+    if shared is not None and not is_fetched and not origin:  # untrusted code gets none of these secrets anyway
         denied |= {name: _format_unfetched(name) for name in _list_requiring_fetch(shared, provenance)}
     for name in sorted({*rules, *environments} - {""}) if git.is_debug else ():
         if is_protected(rule := rules.get(name), provenance) or (rule and (rule.restricts_refs or rule.approvers)):

@@ -16,12 +16,13 @@ from coterie_protocols.effects import StartTask
 from coterie_protocols.encoding import Cid
 from coterie_protocols.sync.messages import FINALITY_VERSION
 from coterie_protocols.workflow.job_authority import JobAuthority, get_planned_authority
+from coterie_protocols.workflow.secret_validation import DEPENDABOT_SCOPE
 from daemon.cluster.test_debug_runs import PLAIN, poll
 from daemon.cluster.test_shared_values import ADMIN, APP, SUBMITTER, WORKER, Member, Team
 from protocols.builders import key
 
 
-async def poll_in_new_team(directory: Path, secrets: dict[str, str]) -> tuple[Team, RunId]:
+async def poll_in_new_team(directory: Path, secrets: dict[str, str], text: str = PLAIN.text) -> tuple[Team, RunId]:
     """Return a team with the shared secret TOKEN, and a fetched run that has ended."""
     team = Team(directory)
     team.version = FINALITY_VERSION
@@ -31,7 +32,7 @@ async def poll_in_new_team(directory: Path, secrets: dict[str, str]) -> tuple[Te
     async with team.start(ADMIN) as admin:
         await save_repository(admin.harness.service.peer, APP)
         await admin.shared.set_value("secret", APP.name, "", "TOKEN", "shared")
-        run = await poll(admin, replace(PLAIN, secrets=secrets))
+        run = await poll(admin, replace(PLAIN, text=text, secrets=secrets))
     copy_blobs(directory, ADMIN, SUBMITTER)
     return team, run
 
@@ -93,3 +94,14 @@ async def test_a_rerun_overrides_a_shared_secret_and_never_asks_for_one(
     async with team.start(SUBMITTER) as submitter:
         with pytest.raises(SecretsMissing, match=r"\(KEY\)"):
             await rerun(submitter, first)
+
+
+async def test_a_rerun_that_reads_all_secrets_asks_for_no_shared_one(tmp_path: Path, autojump_clock: MockClock) -> None:
+    text = PLAIN.text + "env: {ALL: '${{ toJSON(secrets) }}', BOT: '${{ secrets.BOT }}'}\n"
+    team, first = await poll_in_new_team(tmp_path, {"KEY": "own"}, text)
+    async with team.start(ADMIN) as admin:
+        await admin.shared.set_value("secret", APP.name, DEPENDABOT_SCOPE, "BOT", "released")
+    async with team.start(SUBMITTER) as submitter:
+        with pytest.raises(SecretsMissing, match=r"\(KEY\)"):
+            await rerun(submitter, first)
+        await rerun(submitter, first, KEY="mine")

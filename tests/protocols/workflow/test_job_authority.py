@@ -140,3 +140,9 @@ def test_dependabot_ignores_a_repositorys_default_write_access() -> None:
     authority = Trigger("push", BUMP, FETCHED, {}).derive()
     assert "write" not in authority.get_default_permissions("write").values()
     assert authority.limit_permissions({"contents": "write"}) == {"contents": "write"}
+
+
+@pytest.mark.parametrize("trigger", [row[0] for row in TABLE if row[-1]])
+def test_untrusted_code_needs_no_fetch_for_an_environment_whose_secrets_it_never_gets(trigger: Trigger) -> None:
+    authority = trigger.derive(rerun_elsewhere(trigger.git))
+    assert ("protected" in authority.denied, authority.allows_secrets("protected")) == (False, False)

@@ -251,10 +251,13 @@ class RerunPlanner:
             if scope not in protected
         }
         available = {name.upper() for name in request.secrets}.union(*stored.values())
-        if ALL not in used.secrets or available:  # the machine that runs a job supplies the shared secrets
-            available = available.union(*submission.shared_secrets.values())
-        missing = (used.secrets | (repository_scoped if ALL in used.secrets else set())) - available - {ALL, TOKEN_NAME}
-        if missing or not available:
+        shared = set[str]().union(*submission.shared_secrets.values())  # the machine that runs a job supplies them
+        missing = (used.secrets | (repository_scoped if ALL in used.secrets else set())) - {ALL, TOKEN_NAME}
+        missing -= available | shared
+        # The run never had Dependabot's secrets, but something was sealed, which may have had the same name.
+        others = missing - self.submitter.list_dependabot_secrets()
+        missing = others if others or available else missing
+        if missing or not (available or (shared and ALL not in used.secrets)):
             raise self._build_missing_error(submission, missing)
         return stored
 
@@ -265,7 +268,7 @@ class RerunPlanner:
         options = " ".join(f"--secret {name}" for name in sorted(missing)) or "--secret or --secret-file"
         missing_names = f" ({', '.join(sorted(missing))})" if missing else ""
         return SecretsMissing(
-            f"cannot decrypt the run's secrets{missing_names}: they were sealed before this machine could run jobs",
+            f"cannot decrypt the run's secrets{missing_names}: they were sealed only for members that could run jobs",
             f"{rerun_hint}or provide them again: {options}".removeprefix("or "),
         )
 
