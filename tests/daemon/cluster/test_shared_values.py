@@ -410,6 +410,35 @@ async def test_rules_and_secrets_cannot_be_shared_separately_in_any_order(
                 await http.delete(url, params={"repository": of_rules})
 
 
+@pytest.mark.parametrize("shared", [{"protected": False}, {"protected": True}])
+async def test_shared_rules_of_another_kind_do_not_stand_in_for_local_ones(
+    team: Team, shared: dict[str, bool], autojump_clock: MockClock
+) -> None:
+    async with team.start(ADMIN) as admin:
+        app = FastAPI()
+        app.include_router(build_environment_router(admin.harness.service, admin.shared))
+        async with httpx.AsyncClient(transport=httpx.ASGITransport(app), base_url="http://daemon") as http:
+            url, local = "/v1/environments/prod", {"repository": APP.name, "branches": ["main"], "shared": False}
+            await http.put(url, json={**shared, "shared": True})
+            await http.put(url, json=local)
+            with pytest.raises(UserError, match="stored only on this machine"):
+                await admin.shared.set_value("secret", "", "prod", "KEY", "protected")
+            await http.delete(url, params={"repository": APP.name})
+            await admin.shared.set_value("secret", "", "prod", "KEY", "protected")
+            with pytest.raises(UserError, match="would not protect"):
+                await http.put(url, json=local)
+
+
+async def test_the_secrets_for_dependabot_have_no_rules(team: Team, autojump_clock: MockClock) -> None:
+    async with team.start(ADMIN) as admin:
+        await admin.shared.set_value("secret", "", DEPENDABOT_SCOPE, "NPM", "value")
+        app = FastAPI()
+        app.include_router(build_environment_router(admin.harness.service, admin.shared))
+        async with httpx.AsyncClient(transport=httpx.ASGITransport(app), base_url="http://daemon") as http:
+            with pytest.raises(UserError, match="only shared secrets"):
+                await http.put(f"/v1/environments/{DEPENDABOT_SCOPE}", json={"branches": ["main"]})
+
+
 async def test_doctors_fix_keeps_the_audience_of_a_secret(team: Team, autojump_clock: MockClock) -> None:
     async with team.start(ADMIN) as admin:
         await admin.shared.set_value("secret", "", DEPENDABOT_SCOPE, "NPM", "value")

@@ -75,11 +75,11 @@ def build_environment_router(daemon: Daemon, sharing: SharedValueService | None)
     async def set_environment(name: str, body: EnvironmentBody) -> Response:
         """Replace the rules of an environment. Responds once the change is durable."""
         environment = EnvironmentView(name, body.repository, body.branches, body.tags, body.approvers, body.protected)
-        follows_secrets = body.shared is None and sharing and sharing.should_share_rules(body.repository, name)
-        if follows_secrets or _selects_shared(sharing, body.shared, "environment", body.repository, name, is_new=True):
+        is_shared = _selects_shared(sharing, body.shared, "environment", body.repository, name, is_new=True)
+        if is_shared or (body.shared is None and sharing and sharing.should_share_rules(body.repository, name)):
             return build_json_response(await _require(sharing).set_environment(environment))
         if sharing is not None:
-            sharing.require_local_rules_allowed(body.repository, name)
+            sharing.require_local_rules_allowed(body.repository, name, environment)
         return build_json_response(daemon.environments.set(environment))
 
     @router.post("/v1/environments/{name}/share", **describe_response(EnvironmentView))

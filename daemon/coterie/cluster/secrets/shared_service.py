@@ -171,9 +171,10 @@ class SharedValueService:
         rules = () if self.peer.replica.local.may("admin") else self._list_records("environment")
         return any(_is_unguarded(secret, validate_environment(name), scope, rules) for secret in shared)
 
-    def require_local_rules_allowed(self, repository: str, name: str) -> None:
-        """Raise UserError if local rules would seem to protect a shared secret that has no shared rules."""
-        name, scope, rules = validate_environment(name), self._get_scope(repository), self._list_records("environment")
+    def require_local_rules_allowed(self, repository: str, name: str, local: EnvironmentView | None = None) -> None:
+        """Raise UserError if the `local` rules would seem to protect a shared secret that has no such shared rules."""
+        name, scope = validate_environment(name), self._get_scope(repository)
+        rules = self._select_matching(self._list_records("environment"), local)
         for secret in self._list_records("secret"):
             if _is_unguarded(secret, name, scope, rules):
                 raise UserError(
@@ -183,7 +184,7 @@ class SharedValueService:
                 )
 
     def list_unshared_rules(self) -> list[tuple[str, str]]:
-        """Return the repository and name of the local rules whose secrets are shared without any rules."""
+        """Return the repository and name of the local rules whose secrets are shared without such rules."""
         return self._find_unshared_rules(self._list_records("secret"), self._list_records("environment"))
 
     def _find_unshared_rules(
@@ -191,11 +192,31 @@ class SharedValueService:
     ) -> list[tuple[str, str]]:
         find, me = self.peer.replica.coterie.repositories.find, self.peer.replica.me
         found: list[tuple[str, str]] = []
-        for repository, name, _ in self.local.environments.list():
+        for repository, name, local in self.local.environments.list():
             recorded = find((repository,), me) if repository else None
             scope = recorded.id if recorded else None if repository else ""
-            found += [(repository, name)] if any(_is_unguarded(item, name, scope, rules) for item in shared) else []
+            matching = self._select_matching(rules, local)
+            found += [(repository, name)] if any(_is_unguarded(item, name, scope, matching) for item in shared) else []
         return found
+
+    def _select_matching(
+        self, rules: Sequence[SharedRecord], local: EnvironmentRules | EnvironmentView | None
+    ) -> Sequence[SharedRecord]:
+        """Return the shared rules that have each kind of restriction that an admin's `local` rules have.
+
+        Other members cannot share theirs, so any shared rules will do.
+        """
+        if local is None or not self.peer.replica.local.may("admin"):
+            return rules
+
+        def matches(shared: EnvironmentRules) -> bool:
+            return not (
+                ((local.branches or local.tags) and not shared.restricts_refs)
+                or (local.approvers and not shared.approvers)
+                or (local.protected and shared.protected is False)
+            )
+
+        return [record for record in rules if matches(read_rules(record))]
 
     def _require_shared_rules(self, shared: Sequence[SharedRecord], rules: Sequence[SharedRecord]) -> None:
         """Raise UserError if these shared records would leave a secret with rules that only this machine has."""
