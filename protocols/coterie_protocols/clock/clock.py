@@ -125,6 +125,11 @@ class Clock:
         return tuple(sorted(self._heads.values(), key=_newest_first))
 
     @property
+    def head_count(self) -> int:
+        """The number of heads, without the cost of sorting them."""
+        return len(self._heads)
+
+    @property
     def eligible_heads(self) -> tuple[Header, ...]:
         """The heads to use as parents of new events.
 

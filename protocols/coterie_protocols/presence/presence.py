@@ -151,7 +151,9 @@ class Presence:
 
     def get_status(self, peer: PeerId) -> PeerStatus:
         """Return the status of a peer, creating it if necessary."""
-        return self._statuses.setdefault(peer, PeerStatus())
+        if (status := self._statuses.get(peer)) is None:
+            status = self._statuses[peer] = PeerStatus()
+        return status
 
     def record_announcement(self, peer: PeerId, announcement: Announcement, now: float) -> bool:
         """Record an announcement. Return False if it is not newer than the previous one."""
@@ -247,6 +249,10 @@ class Presence:
         """Return whether this peer has a connection to `peer`."""
         status = self._statuses.get(peer)
         return status is not None and status.connected
+
+    def has_connected(self, among: Container[PeerId]) -> bool:
+        """Return whether any peer in `among` is connected."""
+        return any(status.connected and peer in among for peer, status in self._statuses.items())
 
     def list_connected(self, among: Container[PeerId]) -> list[PeerId]:
         """Return the connected peers that are in `among`, sorted."""

@@ -118,9 +118,9 @@ class Contacts:
         for suspect in self.presence.refresh(self.state.members, now):
             self._probe(suspect, reaction)
         self.event_exchange.request_when_due(reaction)
-        reaction.effects += self.duplicate_detector.probe_when_due(
-            self.presence.list_connected(self.state.members), reaction.now
-        )
+        if self.duplicate_detector.is_probe_due(now):
+            members = self.presence.list_connected(self.state.members)
+            reaction.effects += self.duplicate_detector.probe(members, reaction.now)
         if self.get_announcement_deadline() <= now:
             claims = tuple(self.scheduler.held)
             announcement = encode_message(self.announcer.publish(self.clock, claims, now, reaction.now.wall_ms))

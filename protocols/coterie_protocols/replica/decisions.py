@@ -29,6 +29,9 @@ class EventBatch:
     events: list[Event] = field(default_factory=list[Event])
     touched: set[Touched] = field(default_factory=set[Touched])
 
+    def __bool__(self) -> bool:
+        return bool(self.events or self.touched)
+
     def add(self, events: Iterable[Event], touched: Iterable[Touched]) -> None:
         self.events += events
         self.touched.update(touched)
@@ -40,6 +43,9 @@ class SyncResponseBuffer:
     def __init__(self) -> None:
         self._older = EventBatch()
         self._newer = EventBatch()
+
+    def __bool__(self) -> bool:
+        return bool(self._older or self._newer)
 
     def add(self, events: Iterable[Event], touched: Iterable[Touched]) -> EventBatch:
         """Buffer the events of one response frame, and return the events that are old enough to release."""
@@ -120,9 +126,10 @@ class Decisions:
 
     def release(self, reaction: Reaction) -> None:
         """Release the buffered events after the sync response is complete."""
-        released = self._response_buffer.release()
-        reaction.received += released.events
-        reaction.touched |= released.touched
+        if self._response_buffer:
+            released = self._response_buffer.release()
+            reaction.received += released.events
+            reaction.touched |= released.touched
 
     def copy_blobs(self, reaction: Reaction) -> None:
         """Fetch the blobs of new remote events that this peer has to replicate."""

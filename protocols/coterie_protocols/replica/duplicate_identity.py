@@ -48,10 +48,13 @@ class DuplicateIdentityDetector:
         self._probe_at = self._probed_at = float("-inf")
         self._detected_at = float("-inf")
 
-    def probe_when_due(self, members: Sequence[PeerId], instant: Instant) -> list[Effect]:
+    def is_probe_due(self, now: float) -> bool:
+        return now >= self._probe_at
+
+    def probe(self, members: Sequence[PeerId], instant: Instant) -> list[Effect]:
         """Probe our own peer id through a connected member, using a number that other peers cannot predict."""
         now = instant.monotonic
-        if not members or now < self._probe_at:
+        if not members:
             return []
         self._probed_at = now
         self._probe_at = now + (RECHECK_INTERVAL_S if self.machine else PROBE_INTERVAL_S)
@@ -71,10 +74,10 @@ class DuplicateIdentityDetector:
             self.machine = ""
         return bool(self.machine)
 
-    def deadline(self, members: Sequence[PeerId]) -> float:
+    def deadline(self, *, is_connected: bool) -> float:
         """Return the time of the next probe or of the expiry of the last detection, whichever is earlier."""
         expires_at = self._detected_at + DETECTION_TTL_S if self.machine else float("inf")
-        return min(expires_at, self._probe_at if members else float("inf"))
+        return min(expires_at, self._probe_at if is_connected else float("inf"))
 
     def on_probe(self, sender: PeerId, probe: Probe) -> list[Effect]:
         """Respond to a duplicate's probe. Ignore our own probe when it is forwarded back to us."""

@@ -144,7 +144,7 @@ class HeadMerger:
 
     def is_due(self, now: float, *, may_write: bool) -> bool:
         """Return whether this peer should write the merge event now."""
-        if len(self._clock.eligible_heads) <= HEADS_MAX:
+        if self._clock.head_count <= HEADS_MAX or len(self._clock.eligible_heads) <= HEADS_MAX:
             self._since = None
         elif self._since is None:
             self._since = now

@@ -62,6 +62,9 @@ class OfferAcks:
             self._asked, self._awaited, self._offline, self._unanswered = {self.candidates.me}, {}, set(), set()
             self._query = OfferQuery(*self.announcer.get_next_position())
             self.announcer.request_announcement()
+        if not (self._is_asking or self._awaited or self._offline):
+            self.candidates.is_offer_known = True
+            return []
         members, presence = self.candidates.state.members, self.router.presence
         unasked = set(filter(presence.is_alive, self._offline))
         if self._is_asking:

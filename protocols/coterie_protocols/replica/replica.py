@@ -509,7 +509,7 @@ class Replica:
             self._revoked_joins.deadline(),
             self._name_publisher.deadline(),
             self.presence.suspicions.get_deadline(now.monotonic),
-            self.duplicate_detector.deadline(self.presence.list_connected(self.state.members)),
+            self.duplicate_detector.deadline(is_connected=self.presence.has_connected(self.state.members)),
         ]
         if self._recovery.is_in_progress(now.monotonic):
             times.append(self._recovery.until)

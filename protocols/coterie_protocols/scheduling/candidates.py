@@ -306,7 +306,7 @@ class Candidates:
 
     def is_isolated(self) -> bool:
         """Return whether no other member is connected."""
-        return not self.presence.list_connected(self.state.members)
+        return not self.presence.has_connected(self.state.members)
 
     def requires_connectivity(self, careful: bool) -> bool:
         """Return whether a task must stop while no other member is connected. Never true with a single member."""

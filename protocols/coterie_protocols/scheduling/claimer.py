@@ -11,7 +11,7 @@ from coterie_protocols.effects import WatchBlob
 from coterie_protocols.encoding import Cid
 from coterie_protocols.errors import TryLater
 from coterie_protocols.identity import PeerId
-from coterie_protocols.presence.announcer import WorkerTags
+from coterie_protocols.presence.announcer import NO_WORKERS, WorkerTags
 from coterie_protocols.priority_queue import compute_aged_priority
 from coterie_protocols.resources import NO_RESOURCES, Resources
 from coterie_protocols.scheduling.approval import check_decision, format_decision
@@ -164,8 +164,7 @@ class Claimer:
         return [*self._claim_jobs(now), *self._claim_for_workers(now)]
 
     def _claim_jobs(self, now: float) -> list[Claim]:
-        free = self.count_local_free_slots()
-        if free <= 0 or not len(self.open_tasks) or not self._may_claim_jobs():
+        if not len(self.open_tasks) or not (free := self.count_local_free_slots()) or not self._may_claim_jobs():
             return []
         claims: list[Claim] = []
         self.open_tasks.admit(now)
@@ -227,6 +226,8 @@ class Claimer:
 
     def _claim_for_workers(self, now: float) -> Iterator[Claim]:
         self.workers.chosen.clear()  # earlier claims are in `held` by now, unless they were lost
+        if not self.workers.local:
+            return
         self.workers.local.refresh({held.worker for held in self.held.values()}, now)
         free = self.get_free_workers()
         if not free or not len(self.workers):
@@ -256,6 +257,8 @@ class Claimer:
 
     def get_announced_workers(self) -> WorkerTags:
         """Return the tags of the idle and the busy local workers, for an announcement."""
+        if not self.workers.local:
+            return NO_WORKERS
         free = set(self.get_free_workers().values())
         return select_announced_tags(free, self.workers.local.kinds.keys() - free)
 
@@ -356,15 +359,10 @@ class Claimer:
     def get_next_due(self) -> float:
         """Return the time at which the next task may be claimed, or infinity if there is none."""
         due = float("inf")
-        if (
-            self.held.count_jobs() < self.candidates.get_slots(self.candidates.me)
-            and len(self.open_tasks)
-            and self._may_claim_jobs()
-        ):
+        if len(self.open_tasks) and self.count_local_free_slots() and self._may_claim_jobs():
             job_delays = self._compute_delays(self.open_tasks, budget=self._build_budget())
             due = self.open_tasks.get_next_due(job_delays, self.count_running())
-        queues = self.workers.find_queues(self.get_free_workers().values())
-        delays, running = (
-            (self._compute_delays(*queues), self.count_running(for_workers=True)) if queues else ({}, Counter())
-        )
-        return min((due, *(queue.get_next_due(delays, running) for queue in queues)))
+        if len(self.workers) and (queues := self.workers.find_queues(self.get_free_workers().values())):
+            delays, running = self._compute_delays(*queues), self.count_running(for_workers=True)
+            due = min(due, *(queue.get_next_due(delays, running) for queue in queues))
+        return due

@@ -69,7 +69,8 @@ class GroupWatcher:
 
     def build_overdue_cancels(self) -> list[Cancel]:
         """Return the cancels that this peer has to write because their previous author has gone offline."""
-        return self.build_cancels([name for name, peer in self._delegated.items() if not self.presence.is_alive(peer)])
+        names = [name for name, peer in self._delegated.items() if not self.presence.is_alive(peer)]
+        return self.build_cancels(names) if names else []
 
     def _choose_author(self, preemption: Preemption) -> PeerId:
         """Choose the member that writes the cancel.

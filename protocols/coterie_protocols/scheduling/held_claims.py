@@ -34,7 +34,7 @@ Invariants:
   stopping. Nothing holds back the next task of its concurrency group any longer.
 """
 
-from collections.abc import Iterator, Mapping
+from collections.abc import Iterator, Mapping, ValuesView
 from dataclasses import dataclass, replace
 
 from coterie_protocols.clock.ops import REASON_CHARS_MAX, Op, Release
@@ -103,6 +103,9 @@ class HeldClaims(Mapping[Cid, HeldClaim]):
 
     def __len__(self) -> int:
         return len(self._held)
+
+    def values(self) -> ValuesView[HeldClaim]:
+        return self._held.values()
 
     def count_jobs(self) -> int:
         """Return the number of occupied slots."""

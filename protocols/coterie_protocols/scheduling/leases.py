@@ -1,6 +1,6 @@
 """Tracks the leases of other members' claims, as observed by this peer."""
 
-from collections.abc import Iterable, Iterator, Mapping
+from collections.abc import ItemsView, Iterable, Iterator, Mapping
 from dataclasses import dataclass
 from typing import Final
 
@@ -38,6 +38,9 @@ class Leases(Mapping[TaskKey, Lease]):
 
     def __len__(self) -> int:
         return len(self._leases)
+
+    def items(self) -> ItemsView[TaskKey, Lease]:
+        return self._leases.items()
 
     def has_claim(self, claim: Cid) -> bool:
         """Return whether a claim has a lease that has not expired."""

@@ -91,6 +91,8 @@ class Scheduler:
         effects: list[Effect] = []
         overdue = [(id, None) for id in self.confirmations.take_overdue(now)]
         affected = self._find_affected_tasks([*touched, *overdue], effects)
+        if not affected:
+            return [], effects
         for run in {run.id: run for run, _ in affected.values()}.values():
             self.confirmations.watch(run, now)
         groups = sorted({name for run, _ in affected.values() for name in run.groups})

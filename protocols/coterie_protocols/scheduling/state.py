@@ -486,8 +486,10 @@ class State:
 
     def run(self, id: RunId) -> Run | None:
         """Return the run with this id, if its submitter had the `submit` role."""
-        matches = (runs.get(id) for runs in (self._runs, self._archived))
-        return next((run for run in matches if run is not None and run.is_valid(self.authority)), None)
+        for runs in (self._runs, self._archived):
+            if (run := runs.get(id)) is not None and run.is_valid(self.authority):
+                return run
+        return None
 
     def get_submitted_run(self, id: RunId) -> Run | None:
         """Return the run with this id if its submission is known and not pruned, even if it is unauthorized."""

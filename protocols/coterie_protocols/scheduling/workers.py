@@ -100,6 +100,10 @@ class LocalWorkers:
     Tag sets are remembered because most workers request another task as soon as they finish one.
     """
 
+    def __bool__(self) -> bool:
+        """Return whether any worker is connected or was recently."""
+        return bool(self.waiting or self.working or self.kinds)
+
     def refresh(self, held: Container[int | None], now: float) -> None:
         """Update the known workers and tag sets. `held` contains the workers that have a task."""
         for worker in [worker for worker in self.working if worker not in held]:
