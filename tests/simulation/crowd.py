@@ -5,13 +5,9 @@ A frame takes 0.1 s, as does each of the two gossip hops to a non-neighbor.
 """
 
 from collections import Counter
-from collections.abc import Iterator
-from contextlib import ExitStack, contextmanager
-from functools import lru_cache
 from heapq import heappop, heappush
 from random import Random
 from typing import Final
-from unittest.mock import patch
 
 from coterie.network.connections.targets import select_ring_peers
 from coterie.network.settings import NetworkSettings
@@ -20,7 +16,6 @@ from coterie_protocols.clock.ops import Submit
 from coterie_protocols.effects import Aliases, Broadcast, Effect, Save, Send, SendEvents, UseAliases
 from coterie_protocols.identity import PeerId, SigningKey
 from coterie_protocols.merkle_clock import MerkleClock
-from coterie_protocols.replica import event_log, message_dispatch
 from coterie_protocols.replica.replica import Replica
 from coterie_protocols.replica.settings import ReplicaSettings
 from coterie_protocols.scheduling.settings import SchedulerSettings
@@ -34,7 +29,6 @@ from coterie_protocols.stimuli import (
     RunSubmitted,
     Stimulus,
 )
-from coterie_protocols.sync import peer_exchange
 from coterie_protocols.sync.message_encoding import encode_events, encode_message
 from coterie_protocols.sync.messages import EVENTS_FRAME_BYTES, SyncDone
 from coterie_protocols.sync.peer_exchange import sign_peer_record
@@ -43,22 +37,8 @@ from simulation.memory_store import MemoryStore
 from simulation.swarm import Member, create_coterie
 
 STEP_S: Final = 0.1
-DECODED_MAX: Final = 8192
 STARTS_S: Final = 1.0
 """The window in which all peers start, as after a power failure."""
-
-
-@contextmanager
-def cache_message_decoding() -> Iterator[None]:
-    """Cache decoding so that each message is decoded once for all recipients."""
-    with ExitStack() as stack:
-        for module, name in (
-            (event_log, "decode_event_untrusted"),
-            (message_dispatch, "decode_announcement_untrusted"),
-            (peer_exchange, "decode_peer_record_untrusted"),
-        ):
-            stack.enter_context(patch.object(module, name, lru_cache(DECODED_MAX)(getattr(module, name))))
-        yield
 
 
 class ReplicaCluster:

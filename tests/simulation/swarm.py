@@ -20,6 +20,7 @@ from coterie_protocols.replica.settings import ReplicaSettings
 from coterie_protocols.resources import MachineStatus
 from coterie_protocols.scheduling.settings import SchedulerSettings
 from coterie_protocols.sync.messages import VERSION
+from simulation.caches import cache_decoding
 from simulation.checkers import Checkers, CheckFailed
 from simulation.faults import (
     Crash,
@@ -194,7 +195,8 @@ class Swarm:
         before = structlog.get_config()
         structlog.configure(wrapper_class=quiet, cache_logger_on_first_use=False)
         try:
-            trio.run(self._live, scene, clock=trio.testing.MockClock(autojump_threshold=0))
+            with cache_decoding():
+                trio.run(self._live, scene, clock=trio.testing.MockClock(autojump_threshold=0))
         except* CheckFailed as group:
             raise innermost(group) from None
         finally:

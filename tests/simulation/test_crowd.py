@@ -3,7 +3,8 @@
 import pytest
 
 from protocols.builders import spec, submit
-from simulation.crowd import ReplicaCluster, cache_message_decoding
+from simulation.caches import cache_decoding
+from simulation.crowd import ReplicaCluster
 from support.nightly import mark_nightly
 
 MESSAGES_PER_S_MAX = 8.0
@@ -17,7 +18,7 @@ OBSERVED_PER_PEER_S = 20.0 / 64
 
 @pytest.mark.parametrize("peers", [80, *mark_nightly([1_000])])
 def test_traffic_per_peer_is_bounded_in_a_large_cluster(peers: int) -> None:
-    with cache_message_decoding():
+    with cache_decoding():
         crowd = ReplicaCluster(peers)
         crowd.pass_time(SETTLED_S)
         settled = before = crowd.received_counts.copy()
@@ -34,7 +35,7 @@ def test_traffic_per_peer_is_bounded_in_a_large_cluster(peers: int) -> None:
 
 @pytest.mark.parametrize("peers", [80, *mark_nightly([1_000])])
 def test_removal_rotates_the_group_alias_promptly(peers: int) -> None:
-    with cache_message_decoding():
+    with cache_decoding():
         crowd = ReplicaCluster(peers)
         crowd.pass_time(SETTLED_S)
         *others, removed = crowd.peers
