@@ -11,7 +11,7 @@ from dataclasses import replace
 from coterie_protocols.clock.ops import Done, Rerun, Submit, TaskSpec
 from coterie_protocols.membership.authority import Authority
 from coterie_protocols.results import expand_with_dependents
-from coterie_protocols.scheduling.approval import get_gate
+from coterie_protocols.scheduling.approval import APPROVAL_FILE, get_gate
 from coterie_protocols.scheduling.notes import is_authorized_poller
 from coterie_protocols.scheduling.reserved_tasks import reserve_tasks
 from coterie_protocols.scheduling.run import Run
@@ -130,13 +130,18 @@ def is_faithful_rerun(run: Run, state: State) -> bool:
         previous = state.run(run.origin.rerun.run)
         if previous is None:
             break
-        if run.submission is None or previous.submission is None:
+        if run.submission is None or previous.submission is None or is_fork_request(previous):
             return False
         is_vouched_for = is_authorized_poller(run.submission.header, state.authority)
         if not is_vouched_for and _describe_work(run.submission.op) != _describe_work(previous.submission.op):
             return False
         run = previous
     return True
+
+
+def is_fork_request(run: Run) -> bool:
+    """Return whether a run is a poller's request to approve a fork's commit. Pollers ignore its reruns."""
+    return run.origin is not None and run.origin.trigger_key is not None and run.origin.file[1] == APPROVAL_FILE
 
 
 def _describe_work(op: Submit) -> tuple[object, ...]:

@@ -11,11 +11,13 @@ from coterie.cluster.repository_records import save_repository
 from coterie.cluster.requests import RerunRequest
 from coterie.forge.reporting.commit_runs import find_commit, list_commit_runs
 from coterie.monitoring.health_checks import HealthChecks
-from coterie_protocols.clock.ops import Rerun, RunId
+from coterie_protocols.clock.ops import Rerun, RunId, TriggerKey
+from coterie_protocols.errors import UserError
 from coterie_protocols.policy import ALLOW_ALL, Policy, find_policy_violation
+from coterie_protocols.scheduling.approval import APPROVAL_FILE
 from coterie_protocols.scheduling.task_facts import collect_task_facts
 from coterie_protocols.sync.messages import FINALITY_VERSION, VERSION
-from daemon.cluster.test_debug_runs import PLAIN, poll
+from daemon.cluster.test_debug_runs import PLAIN, SHA, poll
 from daemon.cluster.test_shared_values import ADMIN, APP, FETCHED, PUSH, SUBMITTER, WORKER, Team
 from protocols.builders import key
 
@@ -87,3 +89,19 @@ async def test_a_submitters_rerun_is_reported_only_if_it_changes_nothing(
         assert [run.id for run in list_commit_runs(commit, *queries)] == [first if change else rerun]
         again = (await admin.harness.service.rerun(rerun, RerunRequest(failed=True))).run
         assert [run.id for run in list_commit_runs(commit, *queries)] == [first if change else again]
+
+
+async def test_a_rejected_fork_cannot_turn_green_through_a_rerun(tmp_path: Path, autojump_clock: MockClock) -> None:
+    trigger = TriggerKey(f"{APP.id}/{APPROVAL_FILE}", f"pull_request/1/{SHA}")
+    async with Team(tmp_path).start(ADMIN) as admin:
+        service, replica = admin.harness.service, admin.harness.peer_harness.replica
+        await save_repository(service.peer, APP)
+        request = replace(PLAIN, file=APPROVAL_FILE, event="pull_request")
+        op = await admin.harness.submitter.build_op(request, None, trigger, FETCHED)
+        first = await service.peer.submit(op)
+        await service.cancel(first, "")
+        with pytest.raises(UserError, match="cannot be rerun"):
+            await service.rerun(first, RerunRequest())
+        await service.peer.submit(replace(op, trigger_key=None, rerun=Rerun(first, 2)))  # as an older release would
+        queries = replica.runs, replica.coterie.repositories
+        assert [run.id for run in list_commit_runs(find_commit(replica.runs.get(first), *queries), *queries)] == [first]

@@ -3,6 +3,7 @@
 from coterie.formats.humanize import format_names
 from coterie_protocols.clock.ops import RunId
 from coterie_protocols.replica.replica import Replica
+from coterie_protocols.scheduling.reruns import is_fork_request
 from coterie_protocols.scheduling.run import Run
 from coterie_protocols.scheduling.task_facts import list_requesters
 from coterie_protocols.scheduling.trust import get_declared_origin
@@ -33,7 +34,8 @@ def list_authority_warnings(replica: Replica, run: Run) -> tuple[str, ...]:
     if is_untrusted and (warning := describe_unsafe_members(replica)):
         warnings.append(warning)
     original = replica.runs.get_original(run)
-    if original.origin and original.origin.trigger_key and not replica.runs.is_faithful_rerun(run):
+    is_automatic = original.origin and original.origin.trigger_key and not is_fork_request(original)
+    if is_automatic and not replica.runs.is_faithful_rerun(run):
         warnings.append(
             "this rerun is not reported to the forge, because a member with only the `submit` role changed the run's "
             f"secrets or files; rerun {original.id} without changes, or on an admin's or a poller's machine"

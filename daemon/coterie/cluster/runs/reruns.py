@@ -19,6 +19,7 @@ from coterie_protocols.errors import BadMessage, NotFound, TryLater, UserError
 from coterie_protocols.identity import PeerId, SigningKey
 from coterie_protocols.replica.queries.runs import RunQueries
 from coterie_protocols.replica.replica import Replica
+from coterie_protocols.scheduling.reruns import is_fork_request
 from coterie_protocols.scheduling.run import Run
 from coterie_protocols.scheduling.run_numbers import get_first_run
 from coterie_protocols.workflow.deferred_jobs import expand_job
@@ -79,6 +80,11 @@ class RerunPlanner:
                 f"{run.id}`",
             )
         op, author = run.submission.op, run.submission.header.author
+        if is_fork_request(self.replica.runs.get_original(run)):
+            raise UserError(
+                f"run {run.id} is the request to approve a fork's commit, which is decided once and cannot be rerun",
+                "ask the author to push a new commit, for example with `git commit --amend --no-edit`",
+            )
         if op.is_debug:
             repeated = self.replica.runs.get(op.rerun.run) if op.rerun else None
             if repeated is not None and repeated.submission is not None:
