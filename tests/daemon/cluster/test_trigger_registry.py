@@ -9,11 +9,13 @@ import pytest
 import trio.testing
 
 from coterie.cluster.requests import RegisterRequest, RerunRequest, SubmitRequest, TriggerRequest
+from coterie.cluster.runs.submission import plan_submission
 from coterie.cluster.views import RunView
 from coterie_protocols.encoding import Cid
 from coterie_protocols.errors import InvalidWorkflow, NotAllowed, NotFound, UserError
 from coterie_protocols.scheduling.approval import APPROVAL_FILE
 from coterie_protocols.scheduling.run_numbers import to_numeric_id
+from coterie_protocols.scheduling.task_facts import list_requesters
 from coterie_protocols.stimuli import DeadlineReached
 from coterie_protocols.workflow.document import decode_submission_untrusted
 from coterie_protocols.workflow.model import Submission
@@ -196,6 +198,21 @@ async def test_reruns_and_fork_approvals_are_not_requested_runs(
         await trio.testing.wait_all_tasks_blocked()
         following = [entry.run for entry in list_runs(harness) if entry.event == "workflow_run"]
         assert [read_submission(harness, id).payload["action"] for id in following] == expected
+
+
+async def test_a_workflow_run_counts_as_a_job_of_the_member_that_requested_its_cause(
+    autojump_clock: trio.testing.MockClock, harness: ServiceHarness
+) -> None:
+    listener = "on: {workflow_run: {workflows: ['night*'], types: [requested]}}\n"
+    listener += "jobs: {a: {runs-on: nowhere, steps: [{run: 'true'}]}}"
+    request = replace(NIGHTLY_REQUEST, event="workflow_dispatch", git=NIGHTLY_REQUEST.git.with_requester("ada"))
+    async with harness.peer_harness.start():
+        await harness.registry.register(make_register_request(text=listener))
+        replica, values = harness.peer_harness.replica, harness.submitter.collect_values(request)
+        await harness.service.peer.submit(plan_submission(request, None, harness.blobs, values, replica))
+        await trio.testing.wait_all_tasks_blocked()
+        [following] = [run for run in replica.runs.all if run.origin.event == "workflow_run"]
+        assert list_requesters(following.submission.op) == ("ada",)
 
 
 async def test_invalid_and_call_only_workflows_cannot_be_registered(

@@ -22,6 +22,7 @@ from coterie_protocols.errors import NotFound
 from coterie_protocols.identity import PeerId, SigningKey
 from coterie_protocols.replica.replica import Replica
 from coterie_protocols.scheduling.approval import APPROVAL_FILE
+from coterie_protocols.scheduling.task_facts import list_requesters
 from coterie_protocols.workflow.document import decode_submission_untrusted
 from coterie_protocols.workflow.model import Json, Submission
 from coterie_protocols.workflow.registration import RegisteredWorkflow, decode_registration_untrusted
@@ -63,6 +64,9 @@ class WorkflowLauncher:
             return None
         actor = get_string_at(payload, "workflow_run", "actor", "login")
         git = listener.git | RunMetadata(actor=actor) if actor else listener.git
+        upstream = None if start.event == SCHEDULE else replica.runs.get(RunId(start.subject))
+        if upstream is not None and upstream.submission is not None:  # policies must still see who asked for it
+            git = git.with_requester(" ".join(list_requesters(upstream.submission.op)))
         workflow = replace(read_registration(self._blobs, start.register.workflow), git=git)
         is_fetched = replica.coterie.repositories.is_poller(start.author)
         request = build_request(workflow, start.event, payload, workflow.inputs, is_fetched=is_fetched)
@@ -76,7 +80,6 @@ class WorkflowLauncher:
             start.trigger_key,
             self.skips_other_platforms,
         )
-        upstream = None if start.event == SCHEDULE else replica.runs.get(RunId(start.subject))
         if upstream is not None:
             return replace(op, forge_order=replica.transitions.locate_run(upstream))
         return place_at_commit(replica, op, request.git.ref, request.git.sha)
