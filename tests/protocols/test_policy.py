@@ -178,6 +178,7 @@ def test_unknown_keys_are_ignored_and_invalid_ones_rejected() -> None:
         (Policy(sandbox_gap="kernel"), {"steps": False}, ""),
         (Policy(sandbox_gap="containers"), {}, ""),
         (Policy(sandbox_gap="containers"), {"labels": frozenset({"containers"})}, "cannot confine containers"),
+        (Policy(sandbox_gap="containers"), {"labels": frozenset({"containers"})}, "start the program in a step"),
     ],
 )
 def test_untrusted_code_needs_consent_and_the_strict_sandbox(policy: Policy, changes: dict, expected: str) -> None:

@@ -87,6 +87,10 @@ class JobAuthority:
     def limit_permissions(self, permissions: Permissions) -> Permissions:
         return intersect_permissions(permissions, READ_ALL) if self.token == "read" else permissions
 
+    def limit_cache_access(self, access: CacheAccess) -> CacheAccess:
+        """Return what remains of the access that a `cache-mode` grants."""
+        return access & READ_CACHE_ACCESS if self.is_debug else access
+
     def describe(self) -> str:
         """Summarize what follows from the trigger alone, in one line."""
         if self.origin:
@@ -145,7 +149,7 @@ def derive_authority(
         requester=git.requester,
         token="read" if origin == "fork" or not is_fetched else "declared" if origin else "default",
         cache_scopes=_list_cache_scopes(event_git, origin),
-        cache_access=READ_CACHE_ACCESS if _is_low_trust(event, event_git) else FULL_CACHE_ACCESS,
+        cache_access=READ_CACHE_ACCESS if git.is_debug or _is_low_trust(event, event_git) else FULL_CACHE_ACCESS,
         denied=denied,
         approvers={name: rule.approvers for name, rule in rules.items() if rule.approvers and name not in denied},
     )

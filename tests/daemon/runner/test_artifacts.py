@@ -217,7 +217,9 @@ async def test_downloads_artifacts_of_another_run(harness: RunnerHarness) -> Non
     harness.store = BlobArtifactStore(harness.blobs, RUN, lambda run: earlier if run == "earlier" else ())
     download = "- uses: actions/download-artifact@v4\n  with: {name: doc, run-id: %s, github-token: x}\n- run: cat doc"
     await run_successfully(harness, download % "earlier")
-    assert "the run has no artifacts" in (await harness.run_steps(download % "other")).reason
+    reason = (await harness.run_steps(download % "other")).reason
+    assert "the run has no artifacts" in reason
+    assert ("artifacts_across_repositories" in reason, "`needs`" in reason) == (True, False)
 
 
 async def test_missing_artifact_error_lists_available_artifacts(harness: RunnerHarness) -> None:

@@ -9,6 +9,7 @@ import pytest
 from coterie_protocols.clock.provenance import Provenance
 from coterie_protocols.workflow.deferred_jobs import plan_call
 from coterie_protocols.workflow.environment_rules import EnvironmentRules
+from coterie_protocols.workflow.job_access import FULL_CACHE_ACCESS
 from coterie_protocols.workflow.job_authority import JobAuthority, confirm_provenance, derive_authority
 from coterie_protocols.workflow.model import Json, Submission
 from coterie_protocols.workflow.plan import plan_workflow
@@ -146,3 +147,9 @@ def test_dependabot_ignores_a_repositorys_default_write_access() -> None:
 def test_untrusted_code_needs_no_fetch_for_an_environment_whose_secrets_it_never_gets(trigger: Trigger) -> None:
     authority = trigger.derive(rerun_elsewhere(trigger.git))
     assert ("protected" in authority.denied, authority.allows_secrets("protected")) == (False, False)
+
+
+def test_a_debug_run_cannot_save_caches_whatever_its_cache_mode() -> None:
+    trigger = Trigger("push", MAIN, FETCHED, {})
+    authority = trigger.derive(debug(trigger.git))
+    assert authority.cache_access == authority.limit_cache_access(FULL_CACHE_ACCESS) == {"restore"}

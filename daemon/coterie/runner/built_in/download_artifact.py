@@ -28,6 +28,10 @@ _REFS_BEFORE_V5: Final = re.compile(
     r")[0-9a-f]{30}"
 )
 """The tags of all releases from v1 to v4, and most of their commits, since workflows often pin actions by commit."""
+_SCOPE_RULE: Final = (
+    "job can read only the runs of its own repository, unless it is trusted and its machine sets "
+    "artifacts_across_repositories: true"
+)
 _MISMATCH_POLICIES: Final = ("ignore", "info", "warn", "error")
 
 
@@ -72,21 +76,22 @@ def _get_download_dir(call: ActionCall) -> str:
     return os.path.normpath(os.path.join(call.workspace.job_source, path))
 
 
+def _is_current_run(call: ActionCall) -> bool:
+    return get_input(call, "run-id") in ("", str(call.github.get("run_id") or ""))
+
+
 def _select_artifacts(call: ActionCall) -> Sequence[Artifact]:
     name, ids, pattern = get_input(call, "name"), get_input(call, "artifact-ids"), get_input(call, "pattern")
     run = get_input(call, "run-id")
-    is_current_run = run in ("", str(call.github.get("run_id") or ""))
+    is_current_run = _is_current_run(call)
     available = call.store.list_artifacts() if is_current_run else call.store.list_run_artifacts(run)
     if not available and not is_current_run:
-        call.write(
-            f"No artifacts of run {run} were found. A job can read only the runs of its own repository, unless it is "
-            "trusted and its machine sets artifacts_across_repositories: true"
-        )
+        call.write(f"No artifacts of run {run} were found. A {_SCOPE_RULE}")
     if name and ids:
         raise ActionFailed("Inputs 'name' and 'artifact-ids' cannot be used together. Please specify only one.")
     if name:
         return _select_required(
-            available, lambda artifact: artifact.name == name, f"Artifact not found for name: {name}"
+            call, available, lambda artifact: artifact.name == name, f"Artifact not found for name: {name}"
         )
     if ids:
         return _select_by_id(call, available, ids)
@@ -102,6 +107,7 @@ def _select_by_id(call: ActionCall, available: Sequence[Artifact], ids: str) -> 
     if not requested_ids:
         raise ActionFailed("No valid artifact IDs provided in 'artifact-ids' input")
     selected = _select_required(
+        call,
         available,
         lambda artifact: compute_artifact_id(artifact) in requested_ids,
         "None of the provided artifact IDs were found",
@@ -120,14 +126,17 @@ def _parse_id(value: str) -> int:
 
 
 def _select_required(
-    available: Sequence[Artifact], predicate: Callable[[Artifact], bool], error_message: str
+    call: ActionCall, available: Sequence[Artifact], predicate: Callable[[Artifact], bool], error_message: str
 ) -> Sequence[Artifact]:
     selected = [artifact for artifact in available if predicate(artifact)]
     if not selected:
         names = ", ".join(f"{artifact.name} (ID: {compute_artifact_id(artifact)})" for artifact in available)
-        hint = (
-            f"the run has {names}" if names else "the run has no artifacts; add the uploading job to this job's `needs`"
+        advice = (
+            "; add the uploading job to this job's `needs`"
+            if _is_current_run(call)
+            else f" that this job may read; a {_SCOPE_RULE}"
         )
+        hint = f"the run has {names}" if names else f"the run has no artifacts{advice}"
         raise ActionFailed(f"Unable to download artifact(s): {error_message}; {hint}")
     return selected
 

@@ -278,13 +278,13 @@ class GuardedArtifactStore:
 
     def add_cache(self, cache: Cache) -> None:
         """Store a cache. Raise UserError if its key contains a secret, or if the job may not save caches."""
+        if self._debugger is not None and self._debugger.is_touched:
+            raise UserError("a debugged run saves no caches")
         if "save" not in self._cache_access:
             raise UserError(
                 "the job's cache-mode does not allow saving caches; on the default branch, it is `read` unless the "
                 "event is a push, a schedule or a dispatch"
             )
-        if self._debugger is not None and self._debugger.is_touched:
-            raise UserError("a debugged run saves no caches")
         self._reject_secret("the cache key", cache.key)
         self._store.add_cache(cache)
 

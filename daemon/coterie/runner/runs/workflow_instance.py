@@ -182,7 +182,8 @@ class WorkflowInstance:
     def get_cache_access(self, job: PlannedJob) -> CacheAccess:
         """Return the job's access to caches. A called workflow can only reduce that of its caller."""
         if self.parent is None:
-            return read_cache_access(self.submission, job.job, get_planned_authority(self.submission).cache_access)
+            authority = get_planned_authority(self.submission)
+            return authority.limit_cache_access(read_cache_access(self.submission, job.job, authority.cache_access))
         inherited = self.parent[0].get_cache_access(self.parent[1])
         return inherited & read_cache_access(self.submission, job.job, inherited)
 
