@@ -69,6 +69,15 @@ async def test_toolchain_changes_are_private_to_the_job(
     assert (home / ".nvm/default").read_text() == "v20\n"
 
 
+def test_toolchain_is_writable_if_a_system_directory_contains_the_home(
+    home: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """Service accounts have homes such as /var/lib/jenkins."""
+    monkeypatch.setattr(isolation, "_SYSTEM_DIRS", (str(home.parent),))
+    (home / ".nvm").mkdir()
+    assert str(home / ".nvm") in build_confinement(IsolationSettings(), home / "work", "").overlay_dirs
+
+
 async def test_symlinked_path_entry_in_home_is_visible(tmp_path: Path, home: Path) -> None:
     """Nix and SDKMAN use this layout."""
     write_program(home / "generation-7/bin/tool", "echo linked")

@@ -278,7 +278,9 @@ def build_confinement(settings: IsolationSettings, work_dir: Path, search_path: 
     shown -= {path for path in shown if is_below(path, overlay_dirs)}  # exposed through the enclosing overlay
     if os.geteuid() == 0:
         system_dirs = {path for path in _SYSTEM_DIRS if os.path.isdir(path) and not os.path.islink(path)}
-        overlay_dirs = {path for path in overlay_dirs if not is_below(path, system_dirs)} | system_dirs
+        # The overlay of a system directory does not extend into the directories that are hidden inside it.
+        overlay_dirs = {path for path in overlay_dirs if is_below(path, covered) or not is_below(path, system_dirs)}
+        overlay_dirs |= system_dirs
     # A tool cache may be created later, and it needs an overlay of its own even if a system directory contains it.
     tool_caches = {str(path) for path in settings.tool_caches if not os.path.isdir(path) or os.access(path, os.W_OK)}
     overlay_dirs |= tool_caches - covered
