@@ -7,6 +7,7 @@ import sys
 import time
 from contextlib import nullcontext
 from pathlib import Path
+from types import SimpleNamespace
 
 import pytest
 import trio
@@ -14,6 +15,7 @@ import trio
 from coterie.runner.jobs.job_runner import RunnerSettings, filter_environment
 from coterie.sandbox.isolation.control_groups import ControlGroup, ControlGroups
 from coterie.sandbox.isolation.isolation import IsolationSettings, ResourceLimits
+from coterie.sandbox.processes import limits as enforcement
 from coterie.sandbox.processes.process_calls import open_memfd
 from coterie.sandbox.processes.shared_memory import (
     HostMemoryTracker,
@@ -63,6 +65,26 @@ async def test_each_step_records_its_usage(tmp_path: Path, level: str) -> None:
     large, small = decode_steps_untrusted(harness.blobs.read_bytes(result.steps))[0].steps
     assert small.peak_memory < 100 * MIB <= large.peak_memory
     assert large.cpu_ms > 0
+
+
+def test_expensive_peak_samples_are_rare_and_do_not_delay_the_memory_limit(monkeypatch: pytest.MonkeyPatch) -> None:
+    job = SimpleNamespace(now=0.0, cpu_s=0.0, used=MIB)
+
+    def measure(pid: int, exact: bool) -> int:
+        job.cpu_s += 0.1 * exact
+        return job.used if exact else 2 * job.used  # the estimate counts shared pages repeatedly
+
+    monkeypatch.setattr(enforcement, "time", SimpleNamespace(monotonic=lambda: job.now, process_time=lambda: job.cpu_s))
+    monkeypatch.setattr(enforcement, "list_descendants", lambda: [os.getpid()])
+    monkeypatch.setattr(enforcement, "measure_process_memory", measure)
+    enforcer = enforcement.LimitEnforcer(0, 1024 * MIB, 0, 0, 0, [], [])
+    for _ in range(205):
+        job.now += enforcement.POLL_INTERVAL_S
+        assert enforcer.check_limits() == ""
+    assert 0.01 < job.cpu_s / job.now < 0.025
+    job.used = 2048 * MIB
+    assert "job_memory" in enforcer.check_limits()
+    assert enforcer.take_peak_memory() >= MIB
 
 
 @host_and_bwrap

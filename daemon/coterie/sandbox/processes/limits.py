@@ -18,6 +18,7 @@ The margin covers the supervising processes, and makes it possible to detect tha
 _SIGXFSZ = 25
 _SCAN_INTERVAL_FACTOR = 20  # scanning the job's directories may use at most 1/20 of the time
 _SCAN_INTERVAL_S_MIN = 1.0
+_SAMPLE_INTERVAL_FACTOR = 50  # sampling the peak memory may use at most 1/50 of a CPU
 _ENTRY_BYTES_MIN = 512  # even an empty file uses an inode
 _BLOCK_BYTES = 512
 _NAMESPACED_NPROC_KERNEL = (5, 14)  # since this version, Linux counts processes per user namespace
@@ -56,6 +57,7 @@ class LimitEnforcer:
         self._file_system_used = 0
         self._is_memory_full = False
         self._peak_memory = 0
+        self._next_sample_at = 0.0
 
     def apply(self, has_user_namespace: bool) -> None:
         """Set the per-process limits and, in a user namespace, the job-wide process limit.
@@ -88,14 +90,23 @@ class LimitEnforcer:
         return ""
 
     def _sample_memory(self, processes: list[int]) -> None:
-        """Update the peak. The slower exact measurement is needed only if the estimate exceeds the peak."""
+        """Update the peak, which is only reported. The memory limit has its own measurement.
+
+        The exact measurement walks the page tables, and is needed only if the estimate exceeds the peak. That is always
+        so if forked processes share many pages, so expensive samples are taken less often.
+        """
+        now, cpu_s = time.monotonic(), time.process_time()
+        if now < self._next_sample_at:
+            return
         if sum(measure_process_memory(pid, exact=False) for pid in processes) > self._peak_memory:
             used = sum(measure_process_memory(pid, exact=True) for pid in processes)
             self._peak_memory = max(self._peak_memory, used)
+        self._next_sample_at = now + _SAMPLE_INTERVAL_FACTOR * (time.process_time() - cpu_s)
 
     def take_peak_memory(self) -> int:
         """Return the highest sampled memory use of all processes together since the previous call."""
         peak, self._peak_memory = self._peak_memory, 0
+        self._next_sample_at = 0.0
         return peak
 
     def explain_exit(self, status: int) -> str:
