@@ -99,6 +99,8 @@ class DaemonService:
     """
     get_dashboard_address: Callable[[], str] = lambda: ""
     uploads: UploadProgress = field(default_factory=UploadProgress)
+    running_version: str = field(default_factory=lambda: version("coterie"))
+    """Read at startup, because an upgrade changes the installed version while the daemon runs."""
 
     @property
     def _replica(self) -> Replica:
@@ -115,7 +117,7 @@ class DaemonService:
             name=self.name,
             coterie=replica.coterie.id,
             coterie_name=replica.coterie.name,
-            version=version("coterie"),
+            version=self.running_version,
             pid=os.getpid(),
             uptime_s=round(trio.current_time() - self.started_at, 3),
             roles=tuple(sorted(replica.members[replica.me].roles)) if replica.me in replica.members else (),

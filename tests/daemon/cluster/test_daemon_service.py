@@ -290,3 +290,11 @@ async def test_listing_members_and_runs_scales_linearly(tmp_path: Path) -> None:
 
     assert has_linear_line_count(lambda members: make_harness(members).service.list_members, 10)
     assert has_linear_line_count(lambda members: partial(make_harness(members).service.list_runs, 1), 10)
+
+
+async def test_status_reports_the_running_version_after_an_upgrade(
+    harness: ServiceHarness, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    running = harness.service.get_status().version
+    monkeypatch.setattr("coterie.cluster.daemon_service.version", lambda _: "99.0.0")
+    assert harness.service.get_status().version == running
