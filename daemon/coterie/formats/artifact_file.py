@@ -11,10 +11,12 @@ import zipfile
 import zlib
 from collections.abc import Iterable
 from pathlib import Path
-from typing import Final
+from typing import TYPE_CHECKING, Final
 
-from coterie_protocols.clock.ops import Artifact
 from coterie_protocols.errors import UserError
+
+if TYPE_CHECKING:
+    from coterie_protocols.clock.ops import Artifact
 
 SINGLE_FILE_COMMENT: Final = b"one file, uploaded as it is"
 """The zip comment that marks an archive as a wrapper around one uncompressed file. The value is stored in archives."""
@@ -26,7 +28,7 @@ _CHUNK_BYTES: Final = 1024 * 1024
 _LOCAL_HEADER_BYTES: Final = 30
 
 
-def compute_artifact_id(artifact: Artifact) -> int:
+def compute_artifact_id(artifact: "Artifact") -> int:
     """Return the `artifact-id` that actions see. It depends only on the name and content, so all peers agree on it."""
     return int.from_bytes(hashlib.sha256(f"{artifact.name}\0{artifact.blob}".encode()).digest()[:_NUMBER_BYTES])
 

@@ -18,7 +18,6 @@ from typing import IO, Any, Final
 from urllib.parse import urlsplit, urlunsplit
 
 from coterie.source.git.git_command import GitFailed, query_git, run_git
-from coterie.source.git.repository_names import resolve_origin
 from coterie.source.work_tree import WorkTree, WorkTreeRecorder
 from coterie_protocols.errors import UserError
 
@@ -271,6 +270,8 @@ def _get_origin_url(repository: Path) -> str:
         # match.
         return f"https://{ssh_match[1]}/{ssh_match[2]}"
     if "://" not in url:
+        from coterie.source.git.repository_names import resolve_origin  # lazy: the checkout helper does not need it
+
         return resolve_origin(repository, url)
     parts = urlsplit(url)
     user, at, host = parts.netloc.rpartition("@")
