@@ -3,7 +3,6 @@
 import gc
 import os
 import signal
-import subprocess
 from collections.abc import Iterator
 from pathlib import Path
 from tempfile import TemporaryDirectory
@@ -16,6 +15,7 @@ from nightly.plugin import ProgressPlugin
 from support.browser import Browser, get_browser
 from support.environment import isolate_environment
 from support.selection import is_quick_path, is_quick_test, order_tests
+from support.small_disk import tmpfs
 from support.tools import require_tool
 
 signal.signal(signal.SIGINT, signal.default_int_handler)  # even if the parent process ignores SIGINT
@@ -79,11 +79,5 @@ def chromium() -> Browser:
 @pytest.fixture
 def tiny_disk(tmp_path: Path) -> Iterator[Path]:
     """A file system of 64 KiB."""
-    mount_point = tmp_path / "tiny"
-    mount_point.mkdir()
-    if os.geteuid() != 0:
-        pytest.skip("only root can mount a tiny file system")
-    if subprocess.run(["mount", "-t", "tmpfs", "-o", "size=64k", "none", str(mount_point)], check=False).returncode:
-        pytest.skip("tmpfs cannot be mounted here")
-    yield mount_point
-    subprocess.run(["umount", str(mount_point)], check=True)
+    with tmpfs(tmp_path / "tiny", "size=64k"):
+        yield tmp_path / "tiny"

@@ -1,17 +1,13 @@
 """A real container engine for tests, with a test image that needs no registry."""
 
-import os
 import shutil
 import subprocess
 import tarfile
 from io import BytesIO
 from pathlib import Path
-from typing import NoReturn
-
-import pytest
 
 from coterie.runner.containers.engine import Engine, find_engine
-from support.tools import report_missing_tool, require_tool
+from support.tools import report_missing_privilege, report_missing_tool, require_tool
 
 IMAGE = "localhost/coterie-test:1"
 PROBE_S_MAX = 30.0
@@ -21,13 +17,13 @@ def require_container_engine() -> Engine:
     """Return the container engine, after importing IMAGE if necessary."""
     require_tool("podman", "docker")
     if not any(map(_is_responding, ("podman", "docker"))):
-        _report_unusable_engine("neither `podman info` nor `docker info` succeeds")
+        report_missing_privilege("neither `podman info` nor `docker info` succeeds")
     engine = find_engine("auto")
     if subprocess.run([engine.program, "image", "inspect", IMAGE], capture_output=True).returncode:
         _import_image(engine)
     probe = subprocess.run([engine.program, "run", "--rm", IMAGE, "true"], capture_output=True, timeout=PROBE_S_MAX)
     if probe.returncode:
-        _report_unusable_engine(f"{engine} cannot run a container: {probe.stderr.decode().strip()}")
+        report_missing_privilege(f"{engine} cannot run a container: {probe.stderr.decode().strip()}")
     return engine
 
 
@@ -36,13 +32,6 @@ def _is_responding(program: str) -> bool:
     if shutil.which(program) is None:
         return False
     return subprocess.run([program, "info"], capture_output=True, timeout=PROBE_S_MAX).returncode == 0
-
-
-def _report_unusable_engine(reason: str) -> NoReturn:
-    """Skip the test for a non-root user, who may not be allowed to run containers. For root, report a broken tool."""
-    if os.geteuid() != 0:
-        pytest.skip(reason)
-    report_missing_tool(reason)
 
 
 def _import_image(engine: Engine) -> None:

@@ -1,20 +1,18 @@
 """A small file system that a test can fill."""
 
-import os
 import subprocess
 from collections.abc import Generator
 from contextlib import contextmanager, suppress
 from pathlib import Path
 
-import pytest
+from support.tools import run_privileged
 
 
 @contextmanager
 def tmpfs(path: Path, options: str) -> Generator[None]:
-    """Mount a small file system at `path`, or skip the test if mounting is not permitted."""
+    """Mount a small file system at `path`. This requires root."""
     path.mkdir()
-    if os.geteuid() != 0 or subprocess.run(["mount", "-t", "tmpfs", "-o", options, "tmpfs", str(path)]).returncode:
-        pytest.skip("requires permission to mount")
+    run_privileged("mount", "-t", "tmpfs", "-o", options, "tmpfs", path)
     try:
         yield
     finally:

@@ -5,7 +5,7 @@ from pathlib import Path
 
 import pytest
 
-from support.tools import REQUIRE_TOOLS_VARIABLE, require_tool
+from support.tools import REQUIRE_TOOLS_VARIABLE, require_tool, run_privileged
 
 OUTCOMES = (pytest.skip.Exception, pytest.fail.Exception)
 
@@ -21,6 +21,17 @@ def test_a_missing_tool_fails_only_if_tools_are_required(
     monkeypatch.setenv(REQUIRE_TOOLS_VARIABLE, value)
     with pytest.raises(OUTCOMES, match="no-such-program is not installed") as raised:
         require_tool("no-such-program")
+    assert raised.type is outcome
+
+
+@pytest.mark.parametrize(("user", "outcome"), [(1000, pytest.skip.Exception), (0, pytest.fail.Exception)])
+def test_a_failed_privileged_command_fails_only_for_root(
+    monkeypatch: pytest.MonkeyPatch, user: int, outcome: type[BaseException]
+) -> None:
+    monkeypatch.setenv(REQUIRE_TOOLS_VARIABLE, "1")
+    monkeypatch.setattr("os.geteuid", lambda: user)
+    with pytest.raises(OUTCOMES, match="sh failed: denied") as raised:
+        run_privileged("sh", "-c", "echo denied >&2; exit 1")
     assert raised.type is outcome
 
 

@@ -1,11 +1,13 @@
 """Handles tests that need an external tool: a program, a browser, or an npm or PyPI package.
 
 Without the tool the test is skipped. If `REQUIRE_TEST_TOOLS` is set, as it is by `.ci/run`, the test fails instead, so
-that a broken installation cannot go unnoticed. For a capability that the kernel or the user lacks, use `pytest.skip`.
+that a broken installation cannot go unnoticed. The same applies to privileges that root normally has, such as mounting.
+For a feature that depends on the kernel or the file system, use `pytest.skip`.
 """
 
 import os
 import shutil
+import subprocess
 from typing import Final, NoReturn
 
 import pytest
@@ -29,3 +31,17 @@ def require_tool(*alternatives: str) -> str:
         if path := shutil.which(program):
             return path
     report_missing_tool(f"{' or '.join(alternatives)} is not installed")
+
+
+def report_missing_privilege(reason: str) -> NoReturn:
+    """Skip the test for a user other than root. For root, treat the failure like a missing tool."""
+    if os.geteuid() != 0:
+        pytest.skip(reason)
+    report_missing_tool(reason)
+
+
+def run_privileged(*command: str | os.PathLike[str]) -> None:
+    """Run a command that prepares a test and that root is expected to be able to run."""
+    process = subprocess.run([require_tool(str(command[0])), *command[1:]], capture_output=True, text=True)
+    if process.returncode:
+        report_missing_privilege(f"{command[0]} failed: {process.stderr.strip()}")

@@ -13,6 +13,7 @@ from coterie.sandbox.isolation.isolation import IsolationSettings
 from coterie.sandbox.untrusted_files import SMALL_TREE_ENTRIES, is_small_tree, remove_tree
 from coterie.system.wall_clock import unix_ms
 from support.runner_harness import SHORT_GRACE, RunnerHarness
+from support.tools import run_privileged
 
 needs_root = pytest.mark.skipif(os.geteuid() != 0, reason="needs root")
 
@@ -67,8 +68,7 @@ def test_mounted_content_is_preserved(tree: Path, tmp_path: Path) -> None:
     (source / "file").write_text("x")
     mount_point = tree / "with a blank"
     mount_point.mkdir()
-    if subprocess.run(["mount", "--bind", str(source), str(mount_point)], capture_output=True, check=False).returncode:
-        pytest.skip("mounts are denied here")
+    run_privileged("mount", "--bind", source, mount_point)
     remove_tree(tree)
     assert not tree.exists()
     assert (source / "file").exists()

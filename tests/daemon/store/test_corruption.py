@@ -16,6 +16,7 @@ from coterie.store.errors import StoreFailed, translate_store_errors
 from coterie.store.sqlite import SqliteStore
 from coterie_protocols.clock.event import Event
 from coterie_protocols.errors import UserError
+from support.tools import run_privileged
 
 
 def _fill_store(path: Path, count: int = 400) -> None:
@@ -150,21 +151,14 @@ def _run_in_child(scenario: str, directory: Path, *wrapper: str) -> subprocess.C
     )
 
 
-def _can_mount() -> bool:
-    try:
-        return subprocess.run(["unshare", "-m", "true"], capture_output=True, timeout=10, check=False).returncode == 0
-    except OSError:
-        return False
-
-
 def test_file_size_limit_loses_nothing(tmp_path: Path) -> None:
     result = _run_in_child("limit", tmp_path)
     assert (result.returncode, result.stdout) == (0, "the disk failed; nothing lost; recovered\n"), result.stderr
 
 
-@pytest.mark.skipif(not _can_mount(), reason="needs root and mount namespaces")
 @pytest.mark.parametrize("scenario", ["full", "read-only"])
 def test_full_or_read_only_file_system_loses_nothing(tmp_path: Path, scenario: str) -> None:
+    run_privileged("unshare", "-m", "true")
     mount = 'mount -t tmpfs -o size=1m none "$3" && exec "$0" "$@"'
     result = _run_in_child(scenario, tmp_path, "unshare", "-m", "sh", "-c", mount)
     assert (result.returncode, result.stdout) == (0, "nothing lost; recovered\n"), result.stderr
