@@ -44,7 +44,8 @@ third_format = pytest.mark.parametrize("stored", THIRD_FORMAT, ids=format_releas
 def stored(request, tmp_path):
     """The unpacked data: peers `a` and `b`, the source tree `src`, and `home/state` with a local run."""
     with tarfile.open(request.param) as archive:
-        archive.extractall(tmp_path, filter="data")
+        archive.extraction_filter = getattr(tarfile, "data_filter", None)  # missing in Debian 12's Python 3.11.2
+        archive.extractall(tmp_path)
     for peer in "ab":
         clear_addresses(tmp_path / peer / "coterie.db")
     for watch_list in tmp_path.glob("*/*repositories.json"):  # contains absolute paths

@@ -40,7 +40,8 @@ def wheel(tmp_path_factory: pytest.TempPathFactory) -> zipfile.ZipFile:
     directory = tmp_path_factory.mktemp("wheel")
     (sdist,) = SdistBuilder(str(ROOT)).build(directory=str(directory), versions=["standard"])
     with tarfile.open(sdist) as archive:
-        archive.extractall(directory / "source", filter="data")
+        archive.extraction_filter = getattr(tarfile, "data_filter", None)  # missing in Debian 12's Python 3.11.2
+        archive.extractall(directory / "source")
     (source,) = (directory / "source").iterdir()
     (built,) = WheelBuilder(str(source)).build(directory=str(directory), versions=["standard"])
     return zipfile.ZipFile(built)
