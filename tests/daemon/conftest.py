@@ -10,8 +10,7 @@ from support.lazy_validators import defer_validators
 
 @pytest.fixture(autouse=True, scope="session")
 def lazy_validators():
-    with pytest.MonkeyPatch.context() as monkeypatch:
-        defer_validators(monkeypatch)
+    with defer_validators():
         yield
 
 

@@ -24,6 +24,8 @@ PASSWORD = "only-for-tests"
 NOBODY = 65534
 START_S_MAX = 120.0
 REQUEST_S_MAX = 60.0
+GO_RUNTIME = {"GOGC": "400"}
+"""Each push starts Gitea three times as a Git hook, and garbage collection is a third of its startup time."""
 CONFIG = """\
 WORK_PATH = {directory}
 [server]
@@ -79,7 +81,8 @@ class GiteaServer:
 
     def _send(self, method: str, path: str, **options: Any) -> Any:
         url = f"{self.url}/api/v1{path}"
-        response = httpx.request(method, url, timeout=REQUEST_S_MAX, trust_env=False, **options)
+        # The server has no TLS, and loading the CA certificates would take longer than the request.
+        response = httpx.request(method, url, timeout=REQUEST_S_MAX, trust_env=False, verify=False, **options)
         assert response.is_success, f"{method} {path}: {response.status_code} {response.text}"
         return response.json() if response.content else None
 
@@ -129,7 +132,10 @@ def serve_gitea(address: str = "127.0.0.1") -> Generator[GiteaServer]:
     directory = Path(tempfile.mkdtemp(prefix="gitea-"))
     try:
         (directory / "app.ini").write_text(CONFIG.format(directory=directory, address=address, port=port))
-        options: dict[str, Any] = {"cwd": directory, "env": {"HOME": str(directory), "PATH": os.environ["PATH"]}}
+        options: dict[str, Any] = {
+            "cwd": directory,
+            "env": {"HOME": str(directory), "PATH": os.environ["PATH"], **GO_RUNTIME},
+        }
         if os.geteuid() == 0:
             options |= {"user": NOBODY, "group": NOBODY, "extra_groups": []}
             for path in (directory, directory / "app.ini"):

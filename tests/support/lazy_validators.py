@@ -1,14 +1,16 @@
 """Makes FastAPI build the validator of a parameter when it is first used.
 
 Hundreds of tests each create the whole API and call a few of its routes. Building the validators of the other routes
-would take most of their time. Real daemons are not affected, and the OpenAPI document still builds every validator.
+would take most of their time. Daemons that do not come from the fork server (preloaded.py) are not affected, and the
+OpenAPI document still builds every validator.
 """
 
 import warnings
+from contextlib import AbstractContextManager
 from functools import cached_property
 from typing import Any
+from unittest.mock import patch
 
-import pytest
 from pydantic import TypeAdapter
 from pydantic.warnings import UnsupportedFieldAttributeWarning
 
@@ -26,5 +28,5 @@ class _LazyTypeAdapter:
         return getattr(self._adapter, name)
 
 
-def defer_validators(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr("fastapi._compat.v2.TypeAdapter", _LazyTypeAdapter)
+def defer_validators() -> AbstractContextManager[object]:
+    return patch("fastapi._compat.v2.TypeAdapter", _LazyTypeAdapter)

@@ -16,21 +16,36 @@ import socket
 import subprocess
 import sys
 import tempfile
+import threading
 import time
 from collections.abc import Mapping, Sequence
 from functools import cache
+from importlib import import_module
 from pathlib import Path
+from typing import NoReturn
+
+import click
+
+from coterie.sandbox.processes.system_calls import enter_namespace
 
 STDIO_COUNT = 3
+PRELOADED_MODULES = ("coterie.app.app", "pydantic.v1", "rich.console", "rich.table")
 
 
 class ForkedCommand:
-    """A running command, with the subset of the `subprocess.Popen` interface that tests use."""
+    """A running command, with the subset of the `subprocess.Popen` interface that tests use.
 
-    def __init__(self, arguments: Sequence[str], env: Mapping[str, str], stdout: int, stderr: int) -> None:
+    `network` is the name of a network namespace that `ip netns` created.
+    """
+
+    def __init__(
+        self, arguments: Sequence[str], env: Mapping[str, str], stdout: int, stderr: int, network: str = ""
+    ) -> None:
         self.returncode: int | None = None
         self._server = _connect()
-        request = json.dumps({"arguments": arguments, "env": dict(env), "cwd": os.getcwd()}).encode()
+        request = json.dumps(
+            {"arguments": arguments, "env": dict(env), "cwd": os.getcwd(), "network": network}
+        ).encode()
         with open(os.devnull, "rb") as stdin:
             socket.send_fds(self._server, [len(request).to_bytes(4, "big")], [stdin.fileno(), stdout, stderr])
         self._server.sendall(request)
@@ -140,6 +155,9 @@ def prepare_child(request: Mapping[str, object], files: Sequence[int]) -> None:
     for target, file in enumerate(files):
         os.dup2(file, target)
     os.closerange(STDIO_COUNT, os.sysconf("SC_OPEN_MAX") if os.sysconf("SC_OPEN_MAX") < 65536 else 65536)
+    if request["network"]:
+        with open(f"/run/netns/{request['network']}") as namespace:
+            enter_namespace(namespace.fileno())
     os.environ.clear()
     os.environ.update(request["env"])
     time.tzset()
@@ -158,15 +176,49 @@ def report_exited_children(children: dict[int, socket.socket]) -> None:
             connection.sendall(os.waitstatus_to_exitcode(status).to_bytes(4, "big", signed=True))
 
 
-if __name__ == "__main__":
-    if os.fork():
-        os._exit(0)  # detach, because tests check their process for leaked children
+def import_commands(command: click.Command) -> None:
+    if isinstance(command, click.Group):
+        context = click.Context(command)
+        for name in command.list_commands(context):
+            import_commands(command.get_command(context, name))
+
+
+def preload() -> None:
+    """Import the daemon and the commands, and the modules that most of them import on demand."""
     from coterie.app.name_servers import patch_dns_resolver
 
     patch_dns_resolver()
-    import coterie.app.app  # noqa: F401
+    for module in PRELOADED_MODULES:
+        import_module(module)
+    import_commands(import_module("coterie.cli.main").coterie)
 
+
+def run_command_and_exit() -> NoReturn:
+    """Run the command, and exit as the interpreter does, except that objects are not freed.
+
+    Freeing them would copy most of the server's memory, which takes longer than most commands.
+    """
+    try:
+        runpy.run_module("coterie.cli", run_name="__main__", alter_sys=True)
+    except SystemExit as exit_:
+        threading._shutdown()
+        atexit._run_exitfuncs()
+        sys.stdout.flush()
+        sys.stderr.flush()
+        os._exit(exit_.code)
+    raise AssertionError("the command did not exit")
+
+
+if __name__ == "__main__":
+    if os.fork():
+        os._exit(0)  # detach, because tests check their process for leaked children
+    from lazy_validators import defer_validators
+
+    gc.disable()  # importing creates no garbage
+    preload()
     assert len(os.listdir("/proc/self/task")) == 1, "cannot fork safely: the process has started threads"
-    gc.freeze()
-    serve(sys.argv[1])
-    runpy.run_module("coterie.cli", run_name="__main__", alter_sys=True)
+    with defer_validators():
+        gc.freeze()
+        gc.enable()
+        serve(sys.argv[1])
+        run_command_and_exit()

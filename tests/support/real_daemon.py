@@ -25,6 +25,8 @@ START_S_MAX = 90.0
 STOP_S_MAX = 30.0
 COMMAND_S_MAX = 90.0
 POLL_INTERVAL_S = 0.05
+POLL_INTERVAL_S_MAX = 0.25
+_POLL_BACKOFF = 1.1
 LOOPBACK = "/ip4/127.0.0.1/tcp/0"
 SETTINGS = {
     # Short enough to observe a failover, but long enough to renew leases on a machine that is busy with other tests.
@@ -114,11 +116,14 @@ class DaemonProcess:
         env = make_isolated_env(self.data_dir.parent)
         self._stderr = self.data_dir.parent / f"{self.data_dir.name}.log"
         with self._stderr.open("wb") as log:
-            if self.wrapper:
-                wrapped = [*self.wrapper, sys.executable, "-m", "coterie.cli", *command]
-                self.process = subprocess.Popen(wrapped, stdout=log, stderr=log, env=env)
-            else:
-                self.process = ForkedCommand(command, env, log.fileno(), log.fileno())
+            match self.wrapper:
+                case ():
+                    self.process = ForkedCommand(command, env, log.fileno(), log.fileno())
+                case ("ip", "netns", "exec", network):
+                    self.process = ForkedCommand(command, env, log.fileno(), log.fileno(), network)
+                case _:
+                    wrapped = [*self.wrapper, sys.executable, "-m", "coterie.cli", *command]
+                    self.process = subprocess.Popen(wrapped, stdout=log, stderr=log, env=env)
         return self
 
     def wait_until_ready(self) -> Document:
@@ -240,11 +245,13 @@ def kill_on_exit(*processes: DaemonProcess) -> Generator[None]:
 def until(fetch: Callable[[], Any], predicate: Callable[[Any], bool], timeout_s: float) -> Any:
     """Call `fetch` until its result satisfies `predicate`, and return that result.
 
-    Polling is necessary because the state is in another process.
+    Polling is necessary because the state is in another process. Long waits poll less often, because each poll costs
+    both processes several milliseconds of CPU time.
     """
-    deadline = time.monotonic() + timeout_s
+    deadline, interval_s = time.monotonic() + timeout_s, POLL_INTERVAL_S
     while not predicate(value := fetch()):
         if time.monotonic() > deadline:
             pytest.fail(f"timed out after {timeout_s:g} s; last value: {value}")
-        time.sleep(POLL_INTERVAL_S)
+        time.sleep(interval_s)
+        interval_s = min(interval_s * _POLL_BACKOFF, POLL_INTERVAL_S_MAX)
     return value
