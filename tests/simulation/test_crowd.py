@@ -17,36 +17,38 @@ OBSERVED_PER_PEER_S = 20.0 / 64
 
 
 @pytest.mark.parametrize("peers", [80, *mark_nightly([1_000])])
-def test_traffic_per_peer_is_bounded_in_a_large_cluster(peers: int) -> None:
+def test_large_cluster_has_bounded_traffic_and_spreads_changes_promptly(peers: int) -> None:
+    """The checks share a cluster, because starting one takes most of the time."""
     with cache_decoding():
         crowd = ReplicaCluster(peers)
         crowd.pass_time(SETTLED_S)
-        settled = before = crowd.received_counts.copy()
-        while crowd.now < SETTLED_S + OBSERVED_PER_PEER_S * peers:
-            crowd.pass_time(crowd.now + 1.0)
-            assert max((crowd.received_counts - before).values(), default=0) < BURST_MESSAGES_MAX
-            before = crowd.received_counts.copy()
-        assert max((crowd.received_counts - settled).values()) / (OBSERVED_PER_PEER_S * peers) < MESSAGES_PER_S_MAX
-        submitter, *others = crowd.peers.values()
-        crowd.submit(submitter.me, submit(spec("t", labels=("nowhere",))))
+        check_idle_traffic(crowd)
+        check_submission_spreads(crowd)
+        check_removal_rotates_the_group_alias(crowd)
+
+
+def check_idle_traffic(crowd: ReplicaCluster) -> None:
+    observed_s = OBSERVED_PER_PEER_S * len(crowd.peers)
+    settled = before = crowd.received_counts.copy()
+    while crowd.now < SETTLED_S + observed_s:
         crowd.pass_time(crowd.now + 1.0)
-        assert all(other.state.runs for other in others)
+        assert max((crowd.received_counts - before).values(), default=0) < BURST_MESSAGES_MAX
+        before = crowd.received_counts.copy()
+    assert max((crowd.received_counts - settled).values()) / observed_s < MESSAGES_PER_S_MAX
 
 
-@pytest.mark.parametrize("peers", [80, *mark_nightly([1_000])])
-def test_removal_rotates_the_group_alias_promptly(peers: int) -> None:
-    with cache_decoding():
-        crowd = ReplicaCluster(peers)
-        crowd.pass_time(SETTLED_S)
-        *others, removed = crowd.peers
-        by_id, events, received = (
-            crowd.aliases[removed].published,
-            crowd.peers[others[0]].clock.count,
-            crowd.received_counts.copy(),
-        )
-        crowd.remove(removed)
-        crowd.pass_time(crowd.now + ROTATION_S)
-        (aliases,) = {crowd.aliases[peer].published for peer in others}
-        assert set(aliases).isdisjoint(by_id)
-        assert crowd.peers[others[0]].clock.count == events + 1, "key rotation adds no event to the clock"
-        print("messages per peer", sum((crowd.received_counts - received).values()) / peers)
+def check_submission_spreads(crowd: ReplicaCluster) -> None:
+    submitter, *others = crowd.peers.values()
+    crowd.submit(submitter.me, submit(spec("t", labels=("nowhere",))))
+    crowd.pass_time(crowd.now + 1.0)
+    assert all(other.state.runs for other in others)
+
+
+def check_removal_rotates_the_group_alias(crowd: ReplicaCluster) -> None:
+    *others, removed = crowd.peers
+    by_id, events = crowd.aliases[removed].published, crowd.peers[others[0]].clock.count
+    crowd.remove(removed)
+    crowd.pass_time(crowd.now + ROTATION_S)
+    (aliases,) = {crowd.aliases[peer].published for peer in others}
+    assert set(aliases).isdisjoint(by_id)
+    assert crowd.peers[others[0]].clock.count == events + 1, "key rotation adds no event to the clock"

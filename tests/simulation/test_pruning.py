@@ -15,32 +15,35 @@ from simulation.faults import Crash, Fault, MessageLoss, Partition
 from simulation.runner import Work
 from simulation.swarm import Member, Swarm, SwarmSettings
 from simulation.workloads import independent_submit
-from support.nightly import mark_nightly
 
 KEEP_S: Final = 200.0
-END_S: Final = 1_500.0
-MEMBERS: Final = (
-    Member("founder", keep_s=KEEP_S),
-    Member("m1", keep_s=KEEP_S),
-    Member("keeps all", keep_s=None, known_s=KEEP_S / 2),
-    Member("sleeper", keep_s=KEEP_S),
-    Member("late", keep_s=KEEP_S, joins_at_s=1_100.0),
-)
+ACTIVE_PERIODS: Final = 7.5
+"""The number of retention periods in which users submit runs."""
 
 
-def simulate(seed: int, faults: Sequence[Fault]) -> Swarm:
+def make_members(keep_s: float) -> list[Member]:
+    return [
+        Member("founder", keep_s=keep_s),
+        Member("m1", keep_s=keep_s),
+        Member("keeps all", keep_s=None, known_s=keep_s / 2),
+        Member("sleeper", keep_s=keep_s),
+        Member("late", keep_s=keep_s, joins_at_s=5.5 * keep_s),
+    ]
+
+
+def simulate(seed: int, keep_s: float, faults: Sequence[Fault]) -> Swarm:
     """Submit runs continuously, then check that all peers agree and that every acknowledged run was executed."""
-    swarm = Swarm(SwarmSettings(seed=seed, work=Work(median_s=1.0, sigma=0.5)), MEMBERS, faults)
+    swarm = Swarm(SwarmSettings(seed=seed, work=Work(median_s=1.0, sigma=0.5)), make_members(keep_s), faults)
     rng = Random(f"{seed}/forgetting")
 
     async def scenario(swarm: Swarm) -> None:
         at_s = 5.0
-        while at_s < END_S:
+        while at_s < ACTIVE_PERIODS * keep_s:
             await swarm.until(at_s)
             name = rng.choice([name for name, machine in swarm.machines.items() if machine.peer is not None])
             swarm.submit(name, independent_submit(swarm.blob(name), rng.randint(1, 3)))
             at_s += rng.uniform(2, 12)
-        await swarm.until(END_S + 4 * KEEP_S)
+        await swarm.until((ACTIVE_PERIODS + 4) * keep_s)
         digests = {name: machine.replica.state.digest()[:8] for name, machine in swarm.machines.items()}
         require(len(set(digests.values())) == 1, "swarm", f"the states differ: {digests}")
         fingerprints = {name: machine.replica.clock.fingerprint.hex()[:8] for name, machine in swarm.machines.items()}
@@ -58,11 +61,7 @@ def simulate(seed: int, faults: Sequence[Fault]) -> Swarm:
 
 def test_long_partitioned_machine_loses_no_runs() -> None:
     """A machine is partitioned for three retention periods and submits runs that only the others can execute."""
-    members = [
-        *MEMBERS[:3],
-        Member("sleeper", keep_s=KEEP_S),
-        Member("worker", labels=frozenset({"gpu"}), keep_s=KEEP_S),
-    ]
+    members = [*make_members(KEEP_S)[:4], Member("worker", labels=frozenset({"gpu"}), keep_s=KEEP_S)]
     back_s, names = 900.0, frozenset(member.name for member in members)
     faults = [Partition(frozenset({"sleeper"}), names - {"sleeper"}, 100, back_s, notice_s=1.0)]
     swarm = Swarm(SwarmSettings(seed=1, work=Work(median_s=1.0, sigma=0.5)), members, faults)
@@ -167,10 +166,11 @@ def _prune_often(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(horizon_parts, "PART_AUTHORS_MAX", 2)  # as in a coterie with hundreds of members
 
 
-@pytest.mark.parametrize("seed", [0, *mark_nightly(range(1, 6))])
-def test_peers_agree_after_pruning_despite_downtime(seed: int) -> None:
-    swarm = simulate(seed, [MessageLoss(0.2, 0, END_S), Crash("sleeper", 300, 700), Crash("m1", 900, 20)])
-    held = {name: machine.replica.clock.count for name, machine in swarm.machines.items() if machine.peer}
+@pytest.mark.parametrize(
+    ("seed", "keep_s"), [(0, 80.0), *(pytest.param(seed, KEEP_S, marks=pytest.mark.nightly) for seed in range(6))]
+)
+def test_peers_agree_after_pruning_despite_downtime(seed: int, keep_s: float) -> None:
+    crashes = [Crash("sleeper", 1.5 * keep_s, 3.5 * keep_s), Crash("m1", 4.5 * keep_s, 20)]
+    swarm = simulate(seed, keep_s, [MessageLoss(0.2, 0, ACTIVE_PERIODS * keep_s), *crashes])
     stored = {name: machine.store.count() for name, machine in swarm.machines.items()}
-    print(held, stored)
     assert stored["founder"] < stored["keeps all"] / 3

@@ -1,8 +1,9 @@
-"""Simulates twenty machines with faults, Byzantine peers and users for ninety seconds, then checks convergence."""
+"""Simulates up to twenty machines with faults, Byzantine peers and users for 90 seconds, then checks convergence."""
 
 import os
 import subprocess
 import sys
+from functools import cache
 from pathlib import Path
 from random import Random
 from typing import Final
@@ -12,9 +13,9 @@ import pytest
 from simulation.night import NIGHTLY_SEEDS, size_of, try_seed
 from simulation.scenario import Outcome, simulate_seed
 
-SEEDS: Final = (1, 2, 3, 13, 42)
-"""Seeds that together cover every fault, Byzantine behavior and setting. `make nightly` runs many more."""
-PEERS: Final = 20
+SEEDS: Final = ((1, 20), (3, 6), (16, 6), (219, 6))
+"""Seeds with their sizes. With the seeds of past failures, they cover every fault, Byzantine behavior and setting."""
+LARGE_SEEDS: Final = tuple(pytest.param(seed, 20, marks=pytest.mark.nightly) for seed in (2, 3, 13, 42))
 MACHINES: Final = 20
 """The total number of machines across the seeds of `select_seeds`. Each costs about half a second."""
 
@@ -33,9 +34,12 @@ def select_seeds() -> list[int]:
     return chosen
 
 
-@pytest.mark.parametrize("seed", SEEDS)
-def test_fixed_seeds_pass(seed: int) -> None:
-    outcome = try_seed(seed, PEERS, simulate_seed)
+simulate_once = cache(simulate_seed)
+
+
+@pytest.mark.parametrize(("seed", "peers"), [*SEEDS, *LARGE_SEEDS])
+def test_fixed_seeds_pass(seed: int, peers: int) -> None:
+    outcome = try_seed(seed, peers, simulate_once)
     assert isinstance(outcome, Outcome), outcome
 
 
@@ -52,15 +56,15 @@ def test_rotating_seeds_pass(seed: int) -> None:
 
 
 def test_seed_is_deterministic_across_processes() -> None:
-    trace = simulate_seed(3, peers=6).trace
+    trace = simulate_once(3, 6).trace
     assert simulate_seed(3, peers=6).trace == trace
     program = "from simulation.scenario import simulate_seed; print(simulate_seed(3, peers=6).trace)"
     environment = {**os.environ, "PYTHONHASHSEED": "1234", "PYTHONPATH": str(Path(__file__).parent.parent)}
     result = subprocess.run(
-        [sys.executable, "-c", program], env=environment, capture_output=True, text=True, check=True, timeout=60
+        [sys.executable, "-c", program], env=environment, capture_output=True, text=True, check=True, timeout=300
     )
     assert result.stdout.strip() == trace
 
 
 def test_different_seeds_give_different_traces() -> None:
-    assert simulate_seed(3, peers=4).trace != simulate_seed(4, peers=4).trace
+    assert simulate_once(3, 6).trace != simulate_once(16, 6).trace

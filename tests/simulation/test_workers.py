@@ -1,6 +1,7 @@
 """Tests unreliable workers on unreliable machines, and singleton tasks."""
 
 from collections.abc import Awaitable, Callable
+from functools import cache
 from random import Random
 from typing import Final
 
@@ -16,6 +17,7 @@ from simulation.machine import Machine
 from simulation.scenario import random_faults
 from simulation.swarm import Member, Swarm, SwarmSettings
 from simulation.workers import make_worker_op
+from support.nightly import mark_nightly
 
 NAMES: Final = ("founder", "m1", "m2", "m3", "m4", "m5")
 TAGS: Final = ("images", "texts")
@@ -94,7 +96,8 @@ def test_one_worker_promptly_acquires_a_remote_task() -> None:
     assert at_s < 15.1
 
 
-def test_workers_draining_one_queue_rarely_start_the_same_task() -> None:
+@pytest.mark.parametrize("tasks", [100, *mark_nightly([300])])
+def test_workers_draining_one_queue_rarely_start_the_same_task(tasks: int) -> None:
     swarm = Swarm(SwarmSettings(seed=1), [Member(name) for name in NAMES], [Delay(0.01, 0.05, 0, 1000)])
     started: list[str] = []
 
@@ -114,15 +117,15 @@ def test_workers_draining_one_queue_rarely_start_the_same_task() -> None:
 
     async def scenario(swarm: Swarm) -> None:
         await swarm.until(5)
-        for _ in range(300):
+        for _ in range(tasks):
             swarm.submit("founder", make_worker_op(swarm, "founder"))
         await swarm.until(60)
         await swarm.wait_for_quiescence()
         check_final_state(swarm)
 
     swarm.run(scenario)
-    assert len(set(started)) == 300
-    assert len(started) < 330
+    assert len(set(started)) == tasks
+    assert len(started) < 1.1 * tasks
 
 
 class HolderRecorder:
@@ -153,6 +156,7 @@ class HolderRecorder:
         self.changes.append((self.swarm.medium.now(), tuple(self.holders)))
 
 
+@cache
 def simulate_singleton(*faults: Fault, until_s: float = 80.0) -> HolderRecorder:
     """Simulate machines that compete for one singleton task."""
     swarm = Swarm(SwarmSettings(seed=1, lease_s=3.0, acquainted=True), [Member(name) for name in NAMES], faults)

@@ -75,8 +75,8 @@ def test_signature_that_resembles_a_cid_is_not_parsed_as_a_link() -> None:
     assert event.header.seq == sample.header.seq
     with pytest.raises(BadMessage):
         decode_event_untrusted(data)
-    # Search the timestamps for a real signature that starts like a CID.
-    for time_ms in range(200_000):
+    # Search the timestamps for a real signature that starts like a CID. The first one matches unless BODY changes.
+    for time_ms in range(104_213, 304_213):
         body = {**BODY, "time": time_ms}
         signature = key(2).sign(DOMAIN + encode(body))
         if signature.startswith((b"\x12\x20", b"\x01\x71")):
