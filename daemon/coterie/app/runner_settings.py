@@ -17,7 +17,12 @@ from coterie.runner.jobs.tool_cache import list_tool_caches
 from coterie.sandbox.isolation.isolation import Isolation, IsolationSettings, ResourceLimits, build_confinement
 from coterie.sandbox.isolation.job_processes import Grace
 from coterie.sandbox.isolation.probe import find_isolation
-from coterie.sandbox.isolation.strict import StrictSettings, StrictUnavailable, find_strict_isolation
+from coterie.sandbox.isolation.strict import (
+    UNTRUSTED_DECLINED,
+    StrictSettings,
+    StrictUnavailable,
+    find_strict_isolation,
+)
 from coterie.sandbox.isolation.supervisors import Supervisors
 from coterie.sandbox.isolation.toolchains import find_toolchains, get_user_homes
 from coterie.sandbox.processes.tracking import make_tracking_prefix
@@ -110,7 +115,7 @@ def build_isolation_view(
     level = isolation.level if isolation.accepts_jobs else "none"
     meaning = isolation.description if isolation.accepts_jobs else "this machine runs no jobs"
     if isolation.accepts_jobs and isinstance(strict, StrictUnavailable):
-        meaning += f"; jobs from forks and Dependabot are declined, because {strict.reason} (fix: {strict.remedy})"
+        meaning += f"{UNTRUSTED_DECLINED}, because {strict.reason} (fix: {strict.remedy})"
     problem = isolation.problem if slots else ""
     return IsolationView(level, meaning, dict(isolation.rejected.items()), problem, isolation.remedy)
 

@@ -16,6 +16,7 @@ from coterie.monitoring.notifications.views import NotificationsApi, Notificatio
 from coterie.network.report import NetworkReport
 from coterie.network.verdict import Verdict, build_verdict
 from coterie.peer.peer import DUPLICATE_IDENTITY_HINT
+from coterie.sandbox.isolation.strict import UNTRUSTED_DECLINED
 from coterie_protocols.presence.member_clocks import SKEW_TOLERANCE_MS
 from coterie_protocols.workflow.secret_validation import DEPENDABOT_SCOPE
 
@@ -163,15 +164,16 @@ def format_restriction_fix(secrets: Sequence[ValueView]) -> str:
 
 def check_isolation(isolation: IsolationView) -> CheckView:
     """Report the isolation level of jobs. Warn if a stronger level is unavailable, and fail if no job can run."""
+    declined = "".join(isolation.meaning.partition(UNTRUSTED_DECLINED)[1:])
     if isolation.problem:
         level: Literal["warn", "fail"] = "fail" if isolation.level == "none" else "warn"
-        return CheckView("isolation", level, f"{isolation.level}: {isolation.problem}", isolation.remedy)
+        return CheckView("isolation", level, f"{isolation.level}: {isolation.problem}{declined}", isolation.remedy)
     if isolation.refused:
         reasons = [
             f"{stronger_level} is unavailable on this machine: {reason}"
             for stronger_level, reason in isolation.refused.items()
         ]
-        return CheckView("isolation", "warn", "; ".join([isolation.level, *reasons]), isolation.remedy)
+        return CheckView("isolation", "warn", "; ".join([isolation.level, *reasons]) + declined, isolation.remedy)
     return CheckView("isolation", "ok", f"{isolation.level}: {isolation.meaning}")
 
 

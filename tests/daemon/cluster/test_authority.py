@@ -9,8 +9,9 @@ from trio.testing import MockClock
 from coterie.cli.workflow.explain import explain_run
 from coterie.cluster.repository_records import save_repository
 from coterie.cluster.requests import RerunRequest
+from coterie.cluster.views import IsolationView
 from coterie.forge.reporting.commit_runs import find_commit, list_commit_runs
-from coterie.monitoring.health_checks import HealthChecks
+from coterie.monitoring.health_checks import HealthChecks, check_isolation
 from coterie_protocols.clock.ops import Rerun, RunId, TriggerKey
 from coterie_protocols.errors import UserError
 from coterie_protocols.policy import ALLOW_ALL, Policy, find_policy_violation
@@ -105,3 +106,10 @@ async def test_a_rejected_fork_cannot_turn_green_through_a_rerun(tmp_path: Path,
         await service.peer.submit(replace(op, trigger_key=None, rerun=Rerun(first, 2)))  # as an older release would
         queries = replica.runs, replica.coterie.repositories
         assert [run.id for run in list_commit_runs(find_commit(replica.runs.get(first), *queries), *queries)] == [first]
+
+
+@pytest.mark.parametrize(("refused", "problem"), [({}, ""), ({"bwrap": "no namespaces"}, ""), ({}, "not isolated")])
+def test_doctor_says_at_every_level_that_untrusted_jobs_are_declined(refused: dict[str, str], problem: str) -> None:
+    declined = "; jobs from forks and Dependabot are declined, because of this (fix: that)"
+    check = check_isolation(IsolationView("landlock", f"confined{declined}", refused, problem, ""))
+    assert check.value.count(declined) == 1

@@ -25,6 +25,8 @@ from coterie.sandbox.processes.network_config import TUN_DEVICE
 from coterie_protocols.policy import SandboxGap
 
 FIREWALL_PROGRAM: Final = "nft"
+UNTRUSTED_DECLINED: Final = "; jobs from forks and Dependabot are declined"
+"""Starts the part of an isolation's description that says why the strict sandbox is unavailable."""
 _CERTIFICATE_VARIABLES: Final = (
     *("SSL_CERT_FILE", "SSL_CERT_DIR", "NODE_EXTRA_CA_CERTS", "REQUESTS_CA_BUNDLE", "CURL_CA_BUNDLE"),
     *("GIT_SSL_CAINFO", "PIP_CERT", "AWS_CA_BUNDLE"),
