@@ -78,6 +78,7 @@ class Checkers:
         """Check one step of a replica, before the peer executes its effects."""
         self.steps += 1
         require_none("swarm", self._violations)
+        require_none("swarm", self.finality.check_overlaps(self._now()))
         self._note(machine.name, stimulus, now)
         if stimulus is None or machine.name in self._log_replaced:
             self._look_for_heads(machine)

@@ -63,8 +63,7 @@ def _check_no_leftovers(machine: Machine, liars: bool) -> None:
 def _check_one_run_per_trigger_key(swarm: Swarm) -> None:
     state = next(iter(swarm.machines.values())).replica.state
     submissions = [(run, run.submission.op.trigger_key) for run in state.runs if run.submission is not None]
-    # A repository's event can lose to a later one. The delivery scenario checks that the newest has its runs.
-    trigger_keys = {key for run, key in submissions if key is not None and not _has_forge_order(run)}
+    trigger_keys = {key for run, key in submissions if key is not None and not _is_for_lost_state(state, run)}
     valid = [(run, trigger_key) for run, trigger_key in submissions if trigger_key is not None and not run.invalidation]
     require({key for _, key in valid} >= trigger_keys, "swarm", "a trigger key has no valid run")
     # Two runs can both be sealed before either side knows of the other. A final result then takes precedence.
@@ -72,8 +71,15 @@ def _check_one_run_per_trigger_key(swarm: Swarm) -> None:
     require(len(unsealed) == len(set(unsealed)), "swarm", "a trigger key has several valid runs")
 
 
-def _has_forge_order(run: Run) -> bool:
-    return run.submission is not None and run.submission.op.forge_order is not None
+def _is_for_lost_state(state: State, run: Run) -> bool:
+    """Return whether the voters have confirmed another history of the run's ref, pull request or release.
+
+    That history may skip the run's state. The delivery scenario checks that the newest state has its runs. A schedule,
+    dispatch or `workflow_run` that merely loses to another run for the same trigger is not excused.
+    """
+    order = run.submission.op.forge_order if run.submission else None
+    awaited = [ref for ref in order.awaited if ref.chain == order.chain] if order else []
+    return any(state.chains.get_state(ref, state.authority) == "lost" for ref in awaited)
 
 
 def _check_group_exclusion(swarm: Swarm, calm_from_s: float) -> None:

@@ -4,7 +4,8 @@ from collections.abc import Iterator, Mapping, Sequence
 from dataclasses import dataclass
 
 from coterie_protocols.clock.ops import RunId
-from coterie_protocols.effects import Effect, StartTask, ViewChanged
+from coterie_protocols.clock.transitions import Observe
+from coterie_protocols.effects import Effect, Save, StartTask, ViewChanged
 from coterie_protocols.encoding import Cid
 from coterie_protocols.replica.replica import Replica
 from coterie_protocols.results import NeedResult
@@ -14,11 +15,15 @@ from simulation.runner import KILL_S_MAX, Attempt, Journal
 
 @dataclass(frozen=True, slots=True)
 class ProtectedStart:
-    """The start of a protected task. `holders` has the run or task that occupies each of its groups."""
+    """The start of a protected task. `holders` has the run or task that occupies each of its groups.
+
+    `transition` is the ID of the one that its run was submitted with, if any.
+    """
 
     token: int
     order: tuple[int, RunId]
     trigger: object
+    transition: str
     holders: Mapping[str, tuple[str, ...]]
 
 
@@ -33,13 +38,29 @@ class FinalityChecker:
         self._inputs: dict[Cid, object] = {}
         self._protected: dict[Cid, ProtectedStart] = {}
         self._pauses: list[tuple[str, float, float]] = []
+        self._overlaps: list[tuple[Attempt, float, str]] = []
+        self._parents: dict[str, str] = {}  # of the transitions of refs, pull requests and releases
 
     def record_pause(self, machine: str, from_s: float, to_s: float) -> None:
         self._pauses.append((machine, from_s, to_s))
 
-    def is_suspended(self, machine: str, at_s: float) -> bool:
-        """Return whether a daemon is suspended, or has had no time to kill its jobs since. Only tokens fence those."""
-        return any(name == machine and from_s <= at_s <= to_s + KILL_S_MAX for name, from_s, to_s in self._pauses)
+    def _is_delayed_by_pauses(self, attempt: Attempt, due_s: float, at_s: float) -> bool:
+        """Return whether an attempt that had to end by `due_s` may still run at `at_s`, because it was suspended.
+
+        Its daemon gets as much running time to kill it as one that is never suspended.
+        """
+        pauses = ((from_s, to_s) for machine, from_s, to_s in self._pauses if machine == attempt.machine)
+        paused_s = sum(max(0.0, min(to_s, at_s) - max(from_s, due_s - KILL_S_MAX)) for from_s, to_s in pauses)
+        return paused_s > at_s - due_s
+
+    def _is_recurrence(self, start: ProtectedStart, other: ProtectedStart) -> bool:
+        """Return whether a subject has left its state between two runs, as before a force push back to a commit."""
+        for later, earlier in ((start.transition, other.transition), (other.transition, start.transition)):
+            ancestor = self._parents.get(later, "")
+            while ancestor := self._parents.get(ancestor, ""):
+                if ancestor == earlier:
+                    return True
+        return False
 
     def forget(self, machine: str) -> None:
         """Record that a machine has lost events."""
@@ -47,6 +68,9 @@ class FinalityChecker:
 
     def check_step(self, machine: str, replica: Replica, effects: Sequence[Effect]) -> Iterator[str]:
         for effect in effects:
+            for op in effect.event.ops if isinstance(effect, Save) else ():
+                if isinstance(op, Observe):
+                    self._parents |= {item.id: item.parent for item in op.transitions if item.cursors}
             run = replica.runs.get(effect.run) if isinstance(effect, StartTask | ViewChanged) and effect.run else None
             if run is None or run.sequence is None:
                 continue
@@ -74,10 +98,9 @@ class FinalityChecker:
             return
         holders: dict[str, tuple[str, ...]] = {spec.group.name: (run.id, spec.id)} if spec.group else {}
         holders |= dict.fromkeys(run.get_enclosing_groups(spec), (run.id,))
-        # A force push reuses the key of a pruned run. The delivery scenario checks such events against the forge.
-        is_reusable = op.forge_order is not None and op.event not in ("schedule", "workflow_run")
-        trigger = (op.trigger_key, op.forge_order) if is_reusable else op.trigger_key
-        self._protected[start.claim] = ProtectedStart(start.fencing_token, (op.order, run.id), trigger, holders)
+        own = op.forge_order.awaited[-1].id if op.forge_order and op.forge_order.awaited else ""
+        order = op.order, run.id
+        self._protected[start.claim] = ProtectedStart(start.fencing_token, order, op.trigger_key, own, holders)
 
     def check_result(self, machine: str, replica: Replica, run: Run) -> Iterator[str]:
         """Compare a run with what any machine has ever reported as its final result."""
@@ -109,15 +132,23 @@ class FinalityChecker:
             pair = f"{attempt.task} of {attempt.run} and {earlier.task} of {earlier.run}"
             if (earlier.run, earlier.task) == (attempt.run, attempt.task):
                 yield f"3: the protected {attempt.task} of {attempt.run} started twice"
-            if start.trigger is not None and start.trigger == other.trigger and earlier.run != attempt.run:
+            has_same_key = start.trigger is not None and start.trigger == other.trigger and earlier.run != attempt.run
+            if has_same_key and not self._is_recurrence(start, other):
                 yield f"3: {pair} started for the same trigger"
             if any(other.holders.get(group, holder) != holder for group, holder in start.holders.items()):
-                if earlier.ended_s is None and not self.is_suspended(earlier.machine, attempt.started_s):
-                    yield f"3: {pair} overlap in their group"
+                if earlier.ended_s is None:
+                    self._overlaps.append((earlier, attempt.started_s, pair))
+                    yield from self.check_overlaps(attempt.started_s)
                 if other.order > start.order:
                     yield f"3: {pair}: the older run started after the newer one"
                 if other.token >= start.token:
                     yield f"3: {pair}: the fencing token did not increase"
+
+    def check_overlaps(self, now: float) -> Iterator[str]:
+        """Check the attempts that were still running when the next one of their group started."""
+        for attempt, due_s, pair in self._overlaps:
+            if not self._is_delayed_by_pauses(attempt, due_s, now if attempt.ended_s is None else attempt.ended_s):
+                yield f"3: {pair} overlap in their group"
 
     def check_settled(self, machine: str, replica: Replica) -> Iterator[str]:
         """Check a machine after all faults have ended."""

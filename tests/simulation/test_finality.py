@@ -1,6 +1,7 @@
 """Final results and protected jobs in small coteries. `simulation.finality` checks the invariants at every step."""
 
 from collections.abc import Awaitable, Callable, Sequence
+from contextlib import nullcontext
 from dataclasses import replace
 
 import pytest
@@ -16,7 +17,7 @@ from coterie_protocols.sync.messages import HORIZON_PARTS_VERSION
 from simulation.checkers import CheckFailed
 from simulation.deployments import BUILD, DEPLOY, build_submit, simulate_deployments
 from simulation.end import check_final_state
-from simulation.faults import Crash, Fault, LoseTail, Partition, Restart
+from simulation.faults import Crash, Fault, LoseTail, Partition, Pause, Restart
 from simulation.runner import FakeRunner, Work
 from simulation.swarm import Member, Swarm, SwarmSettings
 from support.nightly import mark_nightly
@@ -234,6 +235,25 @@ def test_deployments_overlap_if_the_grace_period_outlasts_the_lease(monkeypatch:
     monkeypatch.setattr(FakeRunner, "skip_grace", lambda runner, claim: None)
     with pytest.raises(CheckFailed, match="overlap in their group"):
         _interrupt_deployment(isolate("b", 8, 100))
+
+
+@pytest.mark.parametrize("skips_grace", [True, False])
+def test_a_suspended_deployment_may_overlap_only_until_its_daemon_continues(
+    monkeypatch: pytest.MonkeyPatch, skips_grace: bool
+) -> None:
+    async def scenario(swarm: Swarm) -> None:
+        runs = [await submit(swarm, "c", on("b", replace(DEPLOY, needs=())))]
+        await swarm.until(7)
+        runs.append(await submit(swarm, "c", on("c", replace(DEPLOY, needs=()))))
+        await swarm.until(140)
+        [stopped], [following] = (swarm.journal.of(run, "deploy") for run in runs)
+        assert stopped.ended_s is not None
+        assert stopped.ended_s > following.started_s
+
+    if not skips_grace:
+        monkeypatch.setattr(FakeRunner, "skip_grace", lambda runner, claim: None)
+    with nullcontext() if skips_grace else pytest.raises(CheckFailed, match="overlap in their group"):
+        simulate(scenario, Pause("b", 8, 34), task_s=40, grace_s=60)
 
 
 @pytest.mark.parametrize("fault", [Restart("b", 8, 1), Crash("b", 8, 1), LoseTail("b", 8, 1, events=50)], ids=repr)
