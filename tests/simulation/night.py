@@ -3,7 +3,7 @@
 Each seed determines a swarm with all kinds of faults, protected deployments, lost machines, commit statuses and
 pushes to a polled repository.
 
-python tests/simulation/night.py --seeds 10000 [--first N] [--processes N]
+python tests/simulation/night.py --seeds 10000 [--first N] [--processes N] [--scenarios NAME...]
 python tests/simulation/night.py --seed N [--peers 20]
 """
 
@@ -13,9 +13,10 @@ import signal
 import sys
 import time
 import traceback
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Collection, Mapping, Sequence
 from concurrent.futures import ProcessPoolExecutor, as_completed
 from dataclasses import dataclass
+from functools import partial
 from multiprocessing import active_children, get_context
 from pathlib import Path
 from random import Random
@@ -37,6 +38,13 @@ NIGHTLY_SEEDS: Final = 10_000
 SIZES: Final = (2, 3, 3, 4, 5, 6, 8, 12, 20)
 """Swarm sizes in machines. Most coteries are small, and small swarms are fast to simulate."""
 PROGRESS_EVERY_S: Final = 60.0
+_FIXED_SIZE_SCENARIOS: Final[Mapping[str, Callable[[int], object]]] = {
+    "machine-loss": simulate_machine_loss,
+    "deployments": simulate_deployments,
+    "delivery": simulate_delivery,
+    "statuses": simulate_statuses,
+}
+SCENARIOS: Final = (*_FIXED_SIZE_SCENARIOS, "swarm")
 
 
 @dataclass(frozen=True, slots=True)
@@ -57,18 +65,17 @@ def size_of(seed: int) -> int:
     return Random(f"{seed}/size").choice(SIZES)
 
 
-def simulate_scenarios(seed: int, peers: int) -> Outcome:
-    """Simulate all scenarios of a seed, and return the outcome of its swarm."""
-    simulate_machine_loss(seed)
-    simulate_deployments(seed)
-    simulate_delivery(seed)
-    simulate_statuses(seed)
-    return simulate_seed(seed, peers)
+def simulate_scenarios(seed: int, peers: int, names: Collection[str] = SCENARIOS) -> Outcome | None:
+    """Simulate the named scenarios of a seed, and return the outcome of its swarm if that is among them."""
+    for name, simulate in _FIXED_SIZE_SCENARIOS.items():
+        if name in names:
+            simulate(seed)
+    return simulate_seed(seed, peers) if "swarm" in names else None
 
 
 def try_seed(
-    seed: int, peers: int | None = None, simulate: Callable[[int, int], Outcome] = simulate_scenarios
-) -> Outcome | Failure:
+    seed: int, peers: int | None = None, simulate: Callable[[int, int], Outcome | None] = simulate_scenarios
+) -> Outcome | Failure | None:
     """Simulate a seed and return its outcome or failure."""
     peers = peers or size_of(seed)
     try:
@@ -79,16 +86,16 @@ def try_seed(
         return Failure(seed, peers, "a crash\n" + "".join(traceback.format_exception(innermost(error))).rstrip())
 
 
-def simulate_all(seeds: Sequence[int], peers: int | None, processes: int) -> int:
+def simulate_all(seeds: Sequence[int], peers: int | None, processes: int, names: Collection[str]) -> int:
     """Simulate the seeds until they end or Ctrl-C is pressed. Print progress and return the number of failures."""
     start = reported_at = time.monotonic()
     completed = failures = 0
-    recorder = Recorder()
+    recorder, simulate = Recorder(), partial(simulate_scenarios, names=names)
     recorder.record("planned", (f"seeds::{seed}" for seed in seeds))
     print(f"{len(seeds):,} seeds from {seeds[0]} on {processes} CPUs; a time estimate follows in a minute", flush=True)
     pool = ProcessPoolExecutor(processes, get_context("spawn"), signal.signal, (signal.SIGINT, signal.SIG_IGN))
     try:
-        futures = {pool.submit(try_seed, seed, peers): seed for seed in seeds}
+        futures = {pool.submit(try_seed, seed, peers, simulate): seed for seed in seeds}
         for future in as_completed(futures):
             outcome = future.result()
             completed += 1
@@ -118,13 +125,14 @@ def main() -> int:
     parser.add_argument("--seed", type=int, help="simulate only this seed")
     parser.add_argument("--peers", type=int, help="machines per swarm (default: derived from the seed)")
     parser.add_argument("--processes", type=int, default=os.cpu_count(), help="(default: one per CPU)")
+    parser.add_argument("--scenarios", nargs="+", choices=SCENARIOS, default=SCENARIOS, help="(default: all)")
     arguments = parser.parse_args()
     if arguments.seed is not None:
-        outcome = try_seed(arguments.seed, arguments.peers)
-        print(outcome)
+        outcome = try_seed(arguments.seed, arguments.peers, partial(simulate_scenarios, names=arguments.scenarios))
+        print(outcome or "passed")
         return isinstance(outcome, Failure)
     seeds = range(arguments.first, arguments.first + arguments.seeds)
-    return simulate_all(seeds, arguments.peers, arguments.processes) > 0
+    return simulate_all(seeds, arguments.peers, arguments.processes, arguments.scenarios) > 0
 
 
 if __name__ == "__main__":

@@ -13,11 +13,14 @@ from coterie.forge.repositories.recorder import FORGE_LAG_S, ChangeRecorder
 from coterie.peer import event_streams
 from coterie_protocols.replica import partial_snapshots, pruning
 from coterie_protocols.scheduling import proposals
+from coterie_protocols.scheduling.chains import ChainIndex
 from coterie_protocols.scheduling.confirmations import CONFIRMATION_WAIT_S, ConfirmationGate
 from coterie_protocols.sync.messages import TRANSITIONS_VERSION
 from simulation.checkers import CheckFailed
-from simulation.delivery.forge import MAIN, Outage
+from simulation.delivery.daemon import POLL_INTERVAL_S
+from simulation.delivery.forge import FORK, MAIN, Outage
 from simulation.delivery.scenario import simulate_delivery
+from simulation.delivery.workflows import build_files
 from simulation.delivery.world import READY_S, World
 from simulation.faults import Partition, Pause
 from simulation.machine import Machine
@@ -53,8 +56,13 @@ def isolate(world: World, machine: Machine, for_s: float) -> None:
         medium.kill(wire)
 
 
-@pytest.mark.parametrize("seed", [39, 97, 123, 192, *mark_nightly(range(10))])
-def test_the_guarantees_hold_under_random_faults(seed: int) -> None:
+@pytest.mark.parametrize("seed", [39, 97, 123, 192])
+def test_the_guarantees_hold_for_pushes_under_random_faults(seed: int) -> None:
+    simulate_delivery(seed, is_basic=True)
+
+
+@pytest.mark.parametrize("seed", [1, *mark_nightly(range(2, 10))])
+def test_the_guarantees_hold_for_all_events_under_random_faults(seed: int) -> None:
     simulate_delivery(seed)
 
 
@@ -147,6 +155,59 @@ def test_a_force_push_to_an_earlier_commit_is_deployed_again() -> None:
     assert list_started(simulate(scene, "ci", "follower"), "deploy") == ["v1", "v2", "v1"]
 
 
+@pytest.mark.parametrize("is_added_by_push", [False, True])
+def test_a_follower_is_read_from_the_commit_that_another_member_has_recorded(is_added_by_push: bool) -> None:
+    world = World(Swarm(SwarmSettings(work=Work(median_s=0.1, sigma=0)), MEMBERS), ("a", "b"), ("ci", "follower"))
+    for mirror in world.mirrors.values() if is_added_by_push else ():
+        mirror.files = build_files(("ci",))
+
+    async def scene(world: World) -> None:
+        [other] = set(world.pollers) - {world.find_leader().name}
+        world.forge.on_change = world.daemons[other].deliver
+        for mirror in world.mirrors.values():
+            mirror.files = build_files(("ci", "follower"))
+        world.forge.push()
+        await world.settle()
+
+    world.run(scene)
+    assert list_started(world, "deploy") == ["v1"]
+
+
+def test_a_schedule_is_registered_by_the_member_that_records_its_commit() -> None:
+    async def scene(world: World) -> None:
+        [other] = set(world.pollers) - {world.find_leader().name}
+        world.forge.on_change = world.daemons[other].deliver
+        world.find_leader().kill(silently=True)
+        world.mirrors[other].files = build_files(("ci", "periodic"))
+        world.forge.push()
+        await world.wait_until(lambda: bool(world.swarm.machines[other].replica.runs.all))
+        assert world.swarm.machines[other].replica.coterie.registrations
+
+    simulate(scene, "ci")
+
+
+def test_a_dispatch_survives_if_another_member_records_the_same_push() -> None:
+    async def scene(world: World) -> None:
+        isolate(world, world.swarm.machines["a"], 1)
+        world.forge.push()
+        for name in world.pollers:
+            world.daemons[name].dispatch(MAIN, name)
+        await world.settle()
+
+    assert list_started(simulate(scene, "manual"), "deploy") == ["v1", "v1"]
+
+
+def test_a_member_that_cannot_reach_the_forge_hands_a_dispatch_to_the_poller() -> None:
+    async def scene(world: World) -> None:
+        [other] = set(world.pollers) - {world.find_leader().name}
+        world.forge.outages.append(Outage(500, 0, READY_S + 60, other))
+        world.daemons[other].dispatch(MAIN, "first")
+        await trio.sleep(40)
+        assert world.daemons[other].service.list_repositories()[0].looked_at is None  # it is not the poller
+
+    assert list_started(simulate(scene, "manual"), "deploy") == ["v0"]
+
+
 async def _overtake_a_build(world: World) -> None:
     """The machine that builds v1 fails, so that v2 is ready first."""
     world.forge.push()
@@ -217,6 +278,43 @@ def test_a_404_for_the_list_of_pull_requests_closes_none(kind: str) -> None:
         await world.settle()
 
     assert list_started(simulate(scene, "staging", kind=kind), "deploy") == ["v1", "v1"]
+
+
+@pytest.mark.parametrize("is_closed", [True, False], ids=["reopened", "force-pushed back"])
+def test_approval_is_requested_again_if_a_fork_returns_to_a_commit(is_closed: bool) -> None:
+    async def scene(world: World) -> None:
+        forge = world.forge
+        first, second = (forge.commit(forge.newest.refs[MAIN]) for _ in range(2))
+        for head, is_open in ((first, True), (first, False) if is_closed else (second, True), (first, True)):
+            forge.set_pull_request(1, FORK, head=head, is_open=is_open)
+            await trio.sleep(10)
+        world.swarm.start(world.approve_forks, world.swarm.machines["founder"].peer)
+        await world.settle()
+
+    assert list_started(simulate(scene, "ci"), "test") == ["v1"]
+
+
+def test_a_poller_tries_again_soon_if_every_member_has_failed() -> None:
+    async def scene(world: World) -> None:
+        leader = world.find_leader().name
+        world.forge.outages += [Outage(404, 0, READY_S + 12), Outage(404, 0, READY_S + 60, leader)]
+        await trio.sleep(12)
+        world.forge.push()
+        await trio.sleep(2 * POLL_INTERVAL_S)
+
+    assert list_started(simulate(scene, "ci"), "test") == ["v1"]
+
+
+def test_a_duplicate_is_listed_as_the_run_that_counts() -> None:
+    async def scene(world: World) -> None:
+        await _send_webhooks_to_all(world)
+        runs = world.swarm.machines["a"].replica.runs
+        counted = [run for run in runs.all if not run.invalidation]
+        duplicate = next(run for run in runs.all if run.invalidation)
+        assert runs.find_counterpart(duplicate).origin.trigger_key == duplicate.origin.trigger_key
+        assert runs.workflow_runs == counted
+
+    simulate(scene, "ci")
 
 
 def test_a_push_does_not_wait_behind_a_backlog() -> None:
@@ -305,6 +403,19 @@ def test_without_the_wait_for_confirmation_two_runs_start(monkeypatch: pytest.Mo
     monkeypatch.setattr(ConfirmationGate, "holds", lambda *_: False)
     with pytest.raises(CheckFailed, match="a second run of an event started"):
         simulate(_send_webhooks_to_all, "ci")
+
+
+def test_without_confirmation_the_same_trigger_deploys_twice(monkeypatch: pytest.MonkeyPatch) -> None:
+    async def scene(world: World) -> None:
+        [other] = set(world.pollers) - {world.find_leader().name}
+        isolate(world, world.swarm.machines[other], 20)
+        world.forge.outages.append(Outage(404, 0, READY_S + 10, other))  # it sees the push after its deployment
+        world.forge.push()
+        await trio.sleep(50)
+
+    monkeypatch.setattr(ChainIndex, "get_state", lambda *_: "confirmed")
+    with pytest.raises(CheckFailed, match="started for the same trigger"):
+        simulate(scene, "production")
 
 
 def test_without_priorities_a_push_waits_behind_a_backlog(monkeypatch: pytest.MonkeyPatch) -> None:

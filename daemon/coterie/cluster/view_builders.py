@@ -86,6 +86,7 @@ def build_run_view(replica: Replica, run: Run, steps: Mapping[Cid, str], now: fl
         cancelled_by=cancel[0].author if cancel else None,
         cancelled_at=format_rfc3339(cancel[0].time_ms) if cancel else None,
         cancel_reason=cancel[1].reason if cancel else "",
+        duplicate_of=counterpart.id if (counterpart := replica.runs.find_counterpart(run)) else None,
     )
 
 

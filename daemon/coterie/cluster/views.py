@@ -144,6 +144,8 @@ class RunView:
     """The status, or `skipped` if the run skipped all its jobs. The status of such a run is `success`."""
     authority: str = ""
     """A sentence about what the run's jobs may do, and who requested it."""
+    duplicate_of: str | None = None
+    """The run that counts for this run's event, if two members started one. Lists omit an ended duplicate."""
     schema: Literal["coterie.run/1"] = "coterie.run/1"
 
     def __post_init__(self) -> None:

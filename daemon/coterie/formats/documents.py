@@ -517,6 +517,7 @@ class RunDocument(TypedDict):
     cancel_reason: NotRequired[str]
     conclusion: NotRequired[Literal["queued", "running", "success", "failure", "cancelled", "skipped"]]
     authority: NotRequired[str]
+    duplicate_of: NotRequired[str | None]
     schema: Literal["coterie.run/1"]
 
 

@@ -9,7 +9,7 @@ import pytest
 
 from coterie_protocols.results import RUN_CANCELLED, format_timeout
 from support.cli_runner import Cli, run_command
-from support.fake_daemon import RUN_2, FakeDaemon, make_run_view
+from support.fake_daemon import RUN, RUN_2, FakeDaemon, make_run_view
 from support.git_repository import WorkTree
 
 Command = Callable[..., str]
@@ -102,6 +102,17 @@ def test_watch_suggests_logs_only_if_a_job_has_failed(cli: Cli, fake_daemon: Fak
         fake_daemon.run_views[RUN_2] = replace(run, status="cancelled", ended_at=run.submitted_at, jobs=(job,))
         result = cli("watch", RUN_2)
         assert (result.code, "--log-failed" in result.err) == (1, has_logs)
+
+
+def test_a_duplicate_leads_to_the_run_that_counts_instead_of_a_rerun(cli: Cli, fake_daemon: FakeDaemon) -> None:
+    run = make_run_view(RUN_2)
+    ended = replace(run, ended_at=run.submitted_at, jobs=())
+    fake_daemon.run_views[RUN] = replace(ended, run=RUN, status="success")
+    fake_daemon.run_views[RUN_2] = replace(ended, status="cancelled", duplicate_of=RUN)
+    for command in (("watch",), ("workflow", "status")):
+        result = cli(*command, RUN_2)
+        assert (result.code, "duplicate" in result.out + result.err) == (0, True)
+        assert "rerun" not in result.out + result.err
 
 
 def test_json_list_has_the_failure_of_a_cluster_run(cli: Cli, fake_daemon: FakeDaemon) -> None:

@@ -124,7 +124,7 @@ async def test_a_dispatch_runs_the_requested_ref(harness: RepositoryHarness) -> 
 async def test_a_schedule_fetches_the_newest_commit_first(harness: RepositoryHarness) -> None:
     work = await add(harness, NIGHTLY)
     work.commit({CI: NIGHTLY.replace("0 5", "0 6")})
-    await harness.service.refresh_workflow(f"app:{CI}")
+    await harness.service.refresh_workflow(f"app:{CI}", "schedule")
     assert harness.list_registered() == {f"app:{CI}": ("0 6 * * *",)}
 
 
@@ -147,6 +147,7 @@ async def test_schedules_end_while_the_directory_is_missing(harness: RepositoryH
         assert (len(harness.list_registered()), harness.service.list_repositories()[0].state) == (1, "active")
     await harness.poll()
     assert (harness.list_registered(), harness.service.list_repositories()[0].state) == ({}, "deleted")
+    assert "was deleted" in harness.service.status().repositories[0].problem  # `coterie doctor` reports this
     moved.rename(work.directory)
     await harness.poll()
     assert (len(harness.list_registered()), harness.service.list_repositories()[0].problems) == (1, ())
@@ -164,6 +165,17 @@ async def test_a_watched_directory_keeps_its_schedules_until_it_stays_missing(
         assert len(harness.list_registered()) == 1
         await harness.poll()
     assert harness.list_registered() == {}
+
+
+async def test_a_watched_commit_is_registered_before_its_runs(harness: RepositoryHarness) -> None:
+    work = WorkTree.create(harness.tmp_path / "site")
+    work.commit({CI: f"on: push\n{JOBS}"})
+    await harness.service.watch(str(work.directory), "", ())
+    work.commit({f"{WORKFLOWS_DIR}/stage.yml": f"on: {{workflow_run: {{workflows: ['*']}}}}\n{JOBS}"})
+    await harness.poll()
+    (registration,) = harness.replica.coterie.registrations.values()
+    (push,) = (run.submission for run in harness.replica.runs.all if run.submission.op.event == "push")
+    assert registration.header.lamport < push.header.lamport
 
 
 async def test_a_repository_that_briefly_has_no_refs_repeats_no_push(harness: RepositoryHarness) -> None:

@@ -3,7 +3,7 @@
 import itertools
 import random
 from collections.abc import Callable, Generator, Mapping, Sequence
-from contextlib import ExitStack, contextmanager
+from contextlib import ExitStack, contextmanager, suppress
 from functools import partial
 from pathlib import Path
 from typing import Any, Final, TypeVar
@@ -18,8 +18,9 @@ from coterie.cluster.secrets.value_store import ValueStores
 from coterie.cluster.triggers.automatic_runs import AutomaticSubmitter, TriggerLauncher
 from coterie.cluster.triggers.launcher import WorkflowLauncher
 from coterie.cluster.triggers.registry import WorkflowRegistry
-from coterie.forge.repositories import commit_files
+from coterie.forge.repositories import commit_files, dispatch
 from coterie.forge.repositories.commit_workflows import CommitWorkflows, RunStarter
+from coterie.forge.repositories.generated_workflows import APPROVAL_JOB
 from coterie.forge.repositories.git import GitRepository
 from coterie.forge.sync import added_list
 from coterie.forge.sync.mirrors import Mirrors
@@ -28,7 +29,12 @@ from coterie.peer.blob_fetcher import BlobFetcher
 from coterie.peer.peer import Peer
 from coterie.runner.actions.action_sources import ActionSources
 from coterie_protocols.bounded_cache import BoundedCache
+from coterie_protocols.clock.ops import RunId, TaskSpec
+from coterie_protocols.effects import StartTask
 from coterie_protocols.encoding import Cid
+from coterie_protocols.errors import UserError
+from coterie_protocols.workflow.task_specs import format_placeholder_id
+from simulation import runner
 from simulation.delivery.forge import URL, Document
 from simulation.delivery.git import Mirror
 from simulation.machine import Machine
@@ -38,6 +44,7 @@ from support.local_singleton_tasks import LocalSingletonTasks
 T = TypeVar("T")
 
 POLL_INTERVAL_S: Final = 5.0
+APPROVAL_TASK: Final = format_placeholder_id(APPROVAL_JOB)
 
 
 class RepositoryDaemon:
@@ -45,8 +52,9 @@ class RepositoryDaemon:
 
     def __init__(self, swarm: Swarm, machine: Machine, mirror: Mirror, directory: Path) -> None:
         self.machine, self.mirror = machine, mirror
+        self.dispatched: list[RunId] = []
         self._swarm, self._directory = swarm, directory
-        self._service: RepositoryService
+        self.service: RepositoryService
         self._nursery: trio.Nursery | None = None
         machine.build_launcher, machine.companions = self._build_launcher, [self._run]
 
@@ -58,7 +66,7 @@ class RepositoryDaemon:
         automatic = AutomaticSubmitter(peer, self._copy_blobs)
         starter = RunStarter(peer, registry, automatic, machine.files, directory / "commits")
         settings = RepositorySettings(directory, POLL_INTERVAL_S)
-        service = self._service = RepositoryService(settings, starter, fetcher, LocalSingletonTasks(), environment={})
+        service = self.service = RepositoryService(settings, starter, fetcher, LocalSingletonTasks(), environment={})
         transport = httpx.MockTransport(partial(self.mirror.forge.handle_request, machine.name))
         service.clients.http = httpx.AsyncClient(transport=transport, trust_env=False)
         prepare = WorkflowLauncher(machine.files, key).prepare
@@ -67,18 +75,29 @@ class RepositoryDaemon:
     async def _run(self, peer: Peer) -> None:
         try:
             async with trio.open_nursery() as self._nursery:
-                await self._service.run()
+                await self.service.run()
         finally:
             self._nursery = None
 
     async def add_repository(self) -> None:
         """Do what `coterie repository add` does."""
-        await self._service.add(URL, "", "token", None)
+        await self.service.add(URL, "", "token", None)
 
     def deliver(self, payload: Document) -> None:
         """Deliver a webhook, unless the machine is down."""
         if self._nursery is not None:
-            self._nursery.start_soon(self._service.handle_delivery, payload)
+            self._nursery.start_soon(self.service.handle_delivery, payload)
+
+    def dispatch(self, ref: str, request: str) -> None:
+        """Dispatch the workflow `manual`, unless the machine is down."""
+        if self._nursery is not None:
+            self._nursery.start_soon(self._dispatch, ref, request)
+
+    async def _dispatch(self, ref: str, request: str) -> None:
+        for repository in self.machine.replica.coterie.repositories:
+            with suppress(UserError):  # the user is told that nothing has started
+                path, inputs = ".github/workflows/manual.yml", {"request": request}
+                self.dispatched.append(await self.service.dispatcher.dispatch(repository.id, path, ref, inputs))
 
     async def _copy_blobs(self, blobs: Sequence[Cid]) -> None:
         await trio.sleep(0.02)
@@ -118,6 +137,9 @@ def replace_edges(mirrors: Mapping[str, Mirror], seed: int) -> Generator[None]:
         await trio.lowlevel.checkpoint()
         return function(*arguments)
 
+    def expand_approval(_: random.Random, start: StartTask) -> tuple[TaskSpec, ...]:
+        return (TaskSpec(APPROVAL_JOB, APPROVAL_JOB, (), ()),) if start.task == APPROVAL_TASK else ()
+
     with ExitStack() as stack:
         for owner, name, replacement in (
             (Mirrors, "fetch_record", fetch),
@@ -125,6 +147,8 @@ def replace_edges(mirrors: Mapping[str, Mirror], seed: int) -> Generator[None]:
             (commit_files, "_blob_texts", BoundedCache(max_weight=commit_files.CACHED_CHARS_MAX)),
             (trio.to_thread, "run_sync", run_inline),
             (added_list, "write_file_durably", Path.write_bytes),
+            (runner, "expand_task", expand_approval),
+            (dispatch, "_generate_nonce", map(str, itertools.count()).__next__),
             (submission, "_generate_placeholder_run_id", map(str, itertools.count()).__next__),
         ):
             stack.enter_context(patch.object(owner, name, replacement))

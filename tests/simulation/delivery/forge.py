@@ -2,7 +2,7 @@
 
 import hashlib
 from collections.abc import Callable, Mapping
-from dataclasses import dataclass, replace
+from dataclasses import dataclass, field, replace
 from random import Random
 from typing import Any, Final, Literal
 
@@ -13,6 +13,8 @@ from coterie.source.git.changes import NULL_SHA
 
 URL: Final = "https://forge.test/acme/app"
 MAIN: Final = "refs/heads/main"
+FORK: Final = "fork"
+"""The `branch` of a pull request from a fork."""
 RETRY_AFTER_S: Final = 5
 _REPOSITORY: Final = {"id": 7, "full_name": "acme/app", "default_branch": "main", "private": True}
 
@@ -42,17 +44,24 @@ class PullRequest:
 
 
 @dataclass(frozen=True, slots=True)
+class Release:
+    tag: str
+    is_draft: bool = False
+
+
+@dataclass(frozen=True, slots=True)
 class Revision:
     """The whole repository from `at_s` on."""
 
     at_s: float
     refs: Mapping[str, str]
     pulls: Mapping[int, PullRequest]
+    releases: Mapping[int, Release] = field(default_factory=dict[int, Release])
 
 
 @dataclass(frozen=True, slots=True)
 class Change:
-    """The new commit of a ref or pull request. It is empty after a deletion or closure."""
+    """The new commit of a ref, pull request or release. It is empty after a deletion, closure or withdrawal."""
 
     at_s: float
     commit: str
@@ -67,11 +76,12 @@ class ModelForge:
         self.parents: dict[str, tuple[str, ...]] = {}
         self.names: dict[str, str] = {}
         """A short name for each commit, in the order of their creation."""
+        self.fork_commits: set[str] = set()
         self.on_change: Callable[[Document], None] = lambda payload: None
         self._now, self._chance = now, chance
         first = self.commit()
         self.history: dict[str, list[Change]] = {MAIN: [Change(0.0, first)]}
-        """The changes of each ref, and of each pull request as `pull/NUMBER`."""
+        """The changes of each ref, of each pull request as `pull/NUMBER`, and of each release as `release/ID`."""
         self._revisions = [Revision(0.0, {MAIN: first}, {})]
 
     @property
@@ -108,13 +118,23 @@ class ModelForge:
                 self.set_pull_request(number, ref, is_open=bool(commit))
         self._announce({"ref": ref, "before": before, "after": commit or NULL_SHA})
 
-    def set_pull_request(self, number: int, branch: str, *, is_open: bool = True) -> None:
-        """Open, update, close or reopen a pull request."""
-        head = self.newest.refs[branch] if is_open else self.newest.pulls[number].head
+    def set_pull_request(self, number: int, branch: str, *, is_open: bool = True, head: str = "") -> None:
+        """Open, update, close or reopen a pull request. Only one from a fork needs a `head`."""
+        head = head or (self.newest.refs[branch] if is_open else self.newest.pulls[number].head)
+        self.fork_commits |= {head} if branch == FORK else set()
         pulls = {**self.newest.pulls, number: PullRequest(branch, head, is_open)}
         self._revisions.append(replace(self.newest, at_s=self._now(), pulls=pulls))
         self.history.setdefault(f"pull/{number}", []).append(Change(self._now(), head if is_open else ""))
         self._announce({"number": number})
+
+    def set_release(self, id_: int, *, is_draft: bool = False) -> None:
+        """Publish a release, which tags MAIN the first time, or turn it back into a draft."""
+        tag = f"refs/tags/r{id_}"
+        commit = self.push(tag, self.newest.refs.get(tag, self.newest.refs[MAIN]))
+        releases = {**self.newest.releases, id_: Release(f"r{id_}", is_draft)}
+        self._revisions.append(replace(self.newest, at_s=self._now(), releases=releases))
+        self.history.setdefault(f"release/{id_}", []).append(Change(self._now(), "" if is_draft else commit))
+        self._announce({"release": {"id": id_}})
 
     def _announce(self, payload: Document) -> None:
         self.on_change({**payload, "repository": _REPOSITORY, "sender": {"login": "ada"}})
@@ -156,7 +176,8 @@ class ModelForge:
             case ["pulls", number]:
                 return pulls.get(int(number))
             case ["releases"]:
-                return []
+                releases = sorted(revision.releases.items(), reverse=True)
+                return [{"id": id_, "tag_name": item.tag, "draft": item.is_draft} for id_, item in releases]
             case ["activity"]:
                 return [_log_push(params["ref"], change) for change in reversed(self.history[params["ref"]])]
             case ["activities", "feeds"]:
@@ -167,11 +188,12 @@ class ModelForge:
 
 
 def _describe(number: int, pull: PullRequest) -> Document:
+    origin = {**_REPOSITORY, "id": 8, "full_name": "bob/app"} if pull.branch == FORK else _REPOSITORY
     return {
         "number": number,
         "state": "open" if pull.is_open else "closed",
         "user": {"login": "ada"},
-        "head": {"ref": pull.branch.removeprefix("refs/heads/"), "sha": pull.head, "repo": _REPOSITORY},
+        "head": {"ref": pull.branch.removeprefix("refs/heads/"), "sha": pull.head, "repo": origin},
         "base": {"ref": "main", "repo": _REPOSITORY},
     }
 

@@ -6,6 +6,7 @@ They compare what jobs were given to check out with the model forge's history, a
 from collections import Counter
 from collections.abc import Iterator
 from dataclasses import dataclass, replace
+from math import inf
 from typing import Final
 
 import trio
@@ -28,7 +29,7 @@ SAMPLE_S: Final = 0.5
 
 @dataclass(frozen=True, slots=True)
 class Trigger:
-    """Why a run exists, as its jobs see it. `slot` is set for a schedule, whose events are not in the history."""
+    """Why a run exists, as its jobs see it. Schedules and dispatches are not in the history, and have a `slot`."""
 
     workflow: str
     subject: str
@@ -51,8 +52,11 @@ class DeliveryChecker:
 
     def __init__(self, swarm: Swarm, forge: ModelForge, workflows: tuple[str, ...]) -> None:
         self.starts: list[Start] = []
+        self.approved_at: dict[str, float] = {}
+        """When a person first approved each commit of a fork."""
         self._swarm, self._forge, self._workflows = swarm, forge, workflows
         self._triggers: dict[RunId, Trigger] = {}
+        self._commits: dict[RunId, str] = {}
         self._without_quorum_at: dict[str, float] = {}
         check_attempt = swarm.journal.on_start
 
@@ -90,13 +94,14 @@ class DeliveryChecker:
     def get_trigger(self, machine: Machine, run: Run) -> Trigger:
         if run.id not in self._triggers:
             assert run.submission is not None
-            self._triggers[run.id] = self._read_trigger(machine, run.submission.op)
+            self._triggers[run.id] = self._read_trigger(machine, run.id, run.submission.op)
         return self._triggers[run.id]
 
-    def _read_trigger(self, machine: Machine, op: Submit) -> Trigger:
+    def _read_trigger(self, machine: Machine, id_: RunId, op: Submit) -> Trigger:
         files = next(other.files for other in self._swarm.machines.values() if other.files.has(op.plan))
         plan = decode_submission_untrusted(files.read_bytes(op.plan))
         name, payload = plan.plan.name, plan.payload
+        self._commits[id_] = plan.git.sha
         if op.event == "pull_request":
             return Trigger(name, f"pull/{payload['number']}", get_string_at(payload, "pull_request", "head", "sha"))
         if op.event == "workflow_run":
@@ -106,7 +111,9 @@ class DeliveryChecker:
             return replace(self.get_trigger(machine, upstream), workflow=name)
         if op.event == "delete":
             return Trigger(name, f"refs/heads/{payload['ref']}", "")
-        slot = op.trigger_key.key if op.event == "schedule" and op.trigger_key else ""
+        if op.event == "release":
+            return Trigger(name, f"release/{payload['release']['id']}", plan.git.sha)
+        slot = op.trigger_key.key if op.event == "schedule" and op.trigger_key else str(plan.inputs.get("request", ""))
         return Trigger(name, plan.git.ref, plan.git.sha, slot)
 
     def _find_positions(self, start: Start) -> list[int]:
@@ -150,6 +157,18 @@ class DeliveryChecker:
             first_starts.setdefault(start.attempt.run, start)
         for start in self._find_repetitions([start for start in first_starts.values() if start.had_quorum]):
             yield f"a second run of an event started although a quorum was reachable: {self._describe(start)}"
+
+    def check_approvals(self) -> Iterator[str]:
+        for start in (start for start in self.starts if start.trigger.commit in self._forge.fork_commits):
+            if start.attempt.started_s < self.approved_at.get(start.trigger.commit, inf):
+                yield f"a job of a fork started without approval: {self._describe(start)}"
+
+    def check_followers(self) -> Iterator[str]:
+        """Check that no `workflow_run` run checks out an earlier state of MAIN than the run that it follows."""
+        for start in (start for start in self.starts if start.trigger.workflow == "follower"):
+            later = self._forge.history[MAIN][min(self._find_positions(start), default=0) :]
+            if self._commits[start.attempt.run] not in {change.commit for change in later}:
+                yield f"a follower checked out an earlier commit: {self._describe(start)}"
 
     def check_newest(self, machine: Machine) -> Iterator[str]:
         """Check that each newest state has valid runs, which only the runs of another ref may displace."""

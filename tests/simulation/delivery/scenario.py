@@ -8,7 +8,7 @@ from typing import Final
 import trio
 
 from coterie.forge.repositories.recorder import FORGE_LAG_S
-from simulation.delivery.forge import MAIN, Document, ModelForge, Outage
+from simulation.delivery.forge import FORK, MAIN, Document, ModelForge, Outage
 from simulation.delivery.workflows import RELEASE
 from simulation.delivery.world import READY_S, World
 from simulation.faults import Fault, Pause
@@ -27,14 +27,24 @@ WORKFLOW_SETS: Final = (
 )
 
 
-def simulate_delivery(seed: int) -> World:
-    """Simulate one seed. Raise CheckFailed if an invariant is violated."""
-    world, scene = build_world(seed), Random(f"{seed}/delivery/scene")
-    world.run(lambda world: _run_scene(world, scene))
+def simulate_delivery(seed: int, *, is_basic: bool = False) -> World:
+    """Simulate one seed. Raise CheckFailed if an invariant is violated.
+
+    With `is_basic`, there are no releases, dispatches or forks. These draw from their own random numbers.
+    """
+    world = build_world(seed, () if is_basic else ("publish", "manual"))
+    world.has_approver = not is_basic
+
+    async def run_scene(world: World) -> None:
+        if not is_basic:
+            world.swarm.start(_cause_other_events, world, Random(f"{seed}/delivery/other events"))
+        await _run_scene(world, Random(f"{seed}/delivery/scene"))
+
+    world.run(run_scene)
     return world
 
 
-def build_world(seed: int) -> World:
+def build_world(seed: int, other_workflows: tuple[str, ...]) -> World:
     rng = Random(f"{seed}/delivery")
     names = ["founder", *(f"m{number}" for number in range(1, rng.choice((2, 3, 3, 3, 3, 4, 5))))]
     pollers = rng.sample(names, rng.choice((2, 2, min(3, len(names)))))
@@ -43,7 +53,7 @@ def build_world(seed: int) -> World:
     faults = [_postpone(fault) for fault in random_faults(rng, names)]
     faults += [_generate_pause(rng, names) for _ in range(rng.choice((0, 1, 2)))]
     swarm = Swarm(settings, [Member(name, labels=frozenset({"ubuntu-latest"}), slots=4) for name in names], faults)
-    world = World(swarm, pollers, rng.choice(WORKFLOW_SETS), rng.choice(("gitea", "github")))
+    world = World(swarm, pollers, rng.choice(WORKFLOW_SETS) + other_workflows, rng.choice(("gitea", "github")))
     world.forge.lag_s = rng.choice((0.0, 0.5, 0.99)) * FORGE_LAG_S
     world.forge.outages = [_generate_outage(rng, pollers) for _ in range(rng.choice((0, 0, 1, 2)))]
     return world
@@ -72,6 +82,35 @@ async def _run_scene(world: World, rng: Random) -> None:
     if rng.random() < 0.05:
         world.forge.on_change = lambda payload: None
         await world.check_backlog()
+
+
+async def _cause_other_events(world: World, rng: Random) -> None:
+    forge = world.forge
+    for index, at_s in enumerate(sorted(rng.uniform(READY_S, END_S - 5) for _ in range(rng.randint(2, 5)))):
+        await world.swarm.until(at_s)
+        match rng.choice(("release", "dispatch", "fork")):
+            case "release":
+                id_ = rng.randint(1, len(forge.newest.releases) + 1)
+                forge.set_release(
+                    id_, is_draft=id_ in forge.newest.releases and not forge.newest.releases[id_].is_draft
+                )
+            case "dispatch":
+                if rng.random() < 0.5:
+                    forge.push()
+                world.daemons[rng.choice(sorted(world.daemons))].dispatch(MAIN, f"request {index}")
+            case _:
+                _change_fork(forge, rng)
+
+
+def _change_fork(forge: ModelForge, rng: Random) -> None:
+    """Open a pull request from a fork, or push to it, close it or reopen it."""
+    pulls = forge.newest.pulls
+    number = next((number for number, pull in pulls.items() if pull.branch == FORK), len(pulls) + 1)
+    pull = pulls.get(number)
+    if pull is None or (pull.is_open and rng.random() < 0.6):
+        forge.set_pull_request(number, FORK, head=forge.commit(pull.head if pull else forge.newest.refs[MAIN]))
+    else:
+        forge.set_pull_request(number, FORK, is_open=not pull.is_open, head=pull.head)
 
 
 async def _deliver(world: World, name: str, payload: Document, delay_s: float) -> None:

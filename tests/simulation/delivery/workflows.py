@@ -34,6 +34,16 @@ concurrency: pages
 jobs:
   deploy: {{environment: pages, {_JOB}}}
 """,
+    "publish": f"""
+on: {{release: {{types: [published]}}}}
+jobs:
+  deploy: {{environment: registry, {_JOB}}}
+""",
+    "manual": f"""
+on: {{workflow_dispatch: {{inputs: {{request: {{type: string}}}}}}}}
+jobs:
+  deploy: {{environment: staging, {_JOB}}}
+""",
     "periodic": f"""
 on: {{schedule: [{{cron: '* * * * *'}}]}}
 jobs:
@@ -47,9 +57,11 @@ def build_files(names: tuple[str, ...]) -> dict[str, str]:
 
 
 def list_expected_workflows(subject: str) -> tuple[str, ...]:
-    """Return the workflows that a change of a ref or pull request starts."""
+    """Return the workflows that a change of a ref, pull request or release starts."""
     if subject.startswith("pull/"):
         return "ci", "staging"
-    if subject.startswith(IGNORED):
+    if subject.startswith("release/"):
+        return ("publish",)
+    if subject.startswith((IGNORED, "refs/tags/")):
         return ()
     return {MAIN: ("ci", "production", "staging", "follower"), RELEASE: ("ci", "production")}.get(subject, ("ci",))

@@ -2,6 +2,7 @@
 
 import tempfile
 from collections.abc import Awaitable, Callable, Sequence
+from contextlib import suppress
 from pathlib import Path
 from random import Random
 from typing import Final
@@ -10,8 +11,10 @@ import trio
 
 from coterie.forge.repositories.recorder import BACKLOG_S_MAX
 from coterie.forge.sync.added_poller import elect_leader
+from coterie.peer.peer import Peer
+from coterie_protocols.errors import UserError
 from simulation.checkers import CheckFailed, require, require_none
-from simulation.delivery.daemon import POLL_INTERVAL_S, RepositoryDaemon, replace_edges
+from simulation.delivery.daemon import APPROVAL_TASK, POLL_INTERVAL_S, RepositoryDaemon, replace_edges
 from simulation.delivery.forge import MAIN, Document, ModelForge
 from simulation.delivery.git import Mirror
 from simulation.delivery.invariants import DeliveryChecker
@@ -25,6 +28,7 @@ READY_S: Final = 15.0
 """The time by which all pollers have added the repository. Faults and pushes come later."""
 CATCH_UP_S_MAX: Final = 150.0
 """How long the newest states may lack their runs once the swarm has settled."""
+APPROVAL_INTERVAL_S: Final = 4.0
 BACKLOG_REFS: Final = 40
 BACKLOG_COMMAND_S: Final = 0.2
 PUSH_DELAY_S_MAX: Final = 2 * BACKLOG_S_MAX + 2 * POLL_INTERVAL_S
@@ -40,6 +44,7 @@ class World:
         self.checker = DeliveryChecker(swarm, self.forge, workflows)
         self.mirrors = {name: Mirror(self.forge, name, build_files(workflows)) for name in swarm.machines}
         self.daemons: dict[str, RepositoryDaemon] = {}
+        self.has_approver = False
 
     def run(self, scene: Callable[["World"], Awaitable[None]]) -> None:
         """Run `scene` from READY_S on, and check the starts of jobs. Raise CheckFailed on a violation."""
@@ -57,6 +62,8 @@ class World:
         with tempfile.TemporaryDirectory() as directory, replace_edges(self.mirrors, self.swarm.settings.seed):
             for name, machine in self.swarm.machines.items():
                 self.daemons[name] = RepositoryDaemon(self.swarm, machine, self.mirrors[name], Path(directory, name))
+            if self.has_approver:
+                self.swarm.machines["founder"].companions.append(self.approve_forks)
             self.swarm.run(run_scene)
 
     def find_leader(self) -> Machine:
@@ -76,6 +83,18 @@ class World:
 
         mirror.on_news = pause
 
+    async def approve_forks(self, peer: Peer) -> None:
+        """Approve the requests that the founder sees every few seconds, until cancelled."""
+        founder = self.swarm.machines["founder"]
+        while True:
+            await trio.sleep(APPROVAL_INTERVAL_S)
+            for run in tuple(peer.replica.runs.all):
+                if APPROVAL_TASK in run.specs and not peer.replica.runs.has_ended(run):
+                    commit = self.checker.get_trigger(founder, run).commit
+                    self.checker.approved_at.setdefault(commit, self.swarm.medium.now())
+                    with suppress(UserError):  # it is approved already, or has been replaced
+                        await peer.decide(run.id, APPROVAL_TASK, False, "")
+
     def deliver_to_all(self, payload: Document) -> None:
         for daemon in self.daemons.values():
             daemon.deliver(payload)
@@ -89,7 +108,8 @@ class World:
 
     def check_starts(self) -> None:
         checker = self.checker
-        for check in (checker.check_protected_once, checker.check_order, checker.check_one_run):
+        guarantees = checker.check_protected_once, checker.check_order, checker.check_one_run
+        for check in (*guarantees, checker.check_approvals, checker.check_followers):
             require_none("swarm", check())
 
     async def settle(self) -> None:

@@ -332,9 +332,11 @@ def print_hints(run: RunDocument, jobs: Sequence[JobStepsDocument]) -> None:
         hints.append(f"logs: coterie workflow logs {name} {quote(min(set(failed) - callers))}")
     if any(step["summary"] is None for job in jobs for step in job["steps"]):
         hints.append(f"summary: coterie workflow summary {name}")
-    if run["status"] in ("failure", "cancelled"):
+    if counterpart := run.get("duplicate_of"):
+        hints.append(f"this run is a duplicate; see: coterie workflow status {shorten_run_id(counterpart)}")
+    elif run["status"] in ("failure", "cancelled"):
         hints.append(f"rerun: {format_rerun_command(run)}")
-    if failed and run["ended_at"] and "folder" not in run:
+    if failed and run["ended_at"] and "folder" not in run and not counterpart:
         hints.append(f"debug: {format_rerun_command(run)} --debug")
     if hints:
         print()

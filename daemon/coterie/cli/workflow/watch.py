@@ -224,8 +224,11 @@ def watch_run(client: Client, run: str, as_json: bool, final_only: bool = False,
         code = show_run(client, run, as_json, final_only, until_final)
     except KeyboardInterrupt:
         return _report_detached("the run", run)
-    if code == EXIT_FAILED and not as_json:
-        document = client.run(run)
+    document = client.run(run) if code == EXIT_FAILED else None
+    if document and (counterpart := document.get("duplicate_of")):
+        print_message(f"this run is a duplicate; the run that counts is {shorten_run_id(counterpart)}")
+        return watch_run(client, counterpart, as_json, final_only, until_final)
+    if document and not as_json:
         if list_failed_jobs(document):
             print_message(f"to see the logs: coterie workflow logs {shorten_run_id(run)} --log-failed")
             print_message(f"to rerun the failed jobs: {format_rerun_command(document)}")

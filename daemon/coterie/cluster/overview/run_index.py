@@ -191,7 +191,7 @@ class RunIndex:
         order, entries = self._runs
         end = bisect_left(order, _get_sort_key(self.get_entry(before).run)) if before else len(order)
         snapshot = [entries[id_] for _, id_ in order[:end]]  # Copy, because the index may change during iteration.
-        return reversed(snapshot)
+        return (entry for entry in reversed(snapshot) if not self._queries.is_replaced(entry.run))
 
     def iter_matches(self, filter_: RunFilter, before: str) -> Iterator[IndexEntry]:
         """Like `iter_newest`, but only the runs for which `IndexEntry.matches` holds. A full repository name wins."""

@@ -13,6 +13,7 @@ from coterie_protocols.effects import StartWorkflow
 from coterie_protocols.encoding import Cid
 from coterie_protocols.errors import BadMessage, UserError
 from coterie_protocols.replica.replica import Replica
+from coterie_protocols.scheduling.registrations import Registration
 from coterie_protocols.scheduling.workflow_starter import SCHEDULE
 from coterie_protocols.stimuli import TriggerFilteredOut
 
@@ -75,24 +76,23 @@ class TriggerLauncher:
     """Implements the `Launcher` port.
 
     `prepare` returns the run for a trigger, or None if the workflow's filters exclude it. `refresh_workflow` registers
-    a workflow again from its repository's newest commit.
+    a workflow again if an event needs a newer commit of its repository, and raises UserError if the event must wait.
     """
 
     submitter: AutomaticSubmitter
     blob_fetcher: BlobFetcher
     prepare: Callable[[StartWorkflow, Replica], Submit | None]
-    refresh_workflow: Callable[[str], Awaitable[None]]
+    refresh_workflow: Callable[[str, str], Awaitable[None]]
 
     async def launch(self, start: StartWorkflow) -> None:
         peer, workflow, trigger_key = self.submitter.peer, start.trigger_key.workflow, start.trigger_key.key
         try:
-            if start.event == SCHEDULE:
-                await self.refresh_workflow(workflow)
-                registration = peer.replica.coterie.registrations.get(workflow)
-                has_run = peer.replica.runs.find_by_trigger(start.trigger_key) is not None
-                if registration is None or has_run or start.subject not in dict(registration.op.schedules):
-                    return
-                start = replace(start, register=registration.op, author=registration.header.author)
+            await self.refresh_workflow(workflow, start.event)
+            registration = peer.replica.coterie.registrations.get(workflow)
+            has_run = peer.replica.runs.find_by_trigger(start.trigger_key) is not None
+            if registration is None or has_run or not _is_still_triggered(start, registration, peer.replica):
+                return
+            start = replace(start, register=registration.op, author=registration.header.author)
             required_blobs = (start.register.workflow,) if start.plan is None else (start.register.workflow, start.plan)
             await self.blob_fetcher.require(required_blobs, (start.author,), member=start.author)
             submit = self.prepare(start, peer.replica)
@@ -104,3 +104,10 @@ class TriggerLauncher:
             log.warning("registered workflow not started", workflow=workflow, occasion=trigger_key, reason=str(error))
         else:
             log.info("registered workflow started", workflow=workflow, occasion=trigger_key, run=run)
+
+
+def _is_still_triggered(start: StartWorkflow, registration: Registration, replica: Replica) -> bool:
+    if start.event == SCHEDULE:
+        return start.subject in dict(registration.op.schedules)
+    is_taken_over = registration.op.shared and registration.header.author != replica.me
+    return start.event in registration.op.events and not is_taken_over

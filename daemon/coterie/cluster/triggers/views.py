@@ -88,10 +88,10 @@ class RepositoryView:
 
     `directory` is empty unless it is one.
 
-    `looked_at` is the time of this machine's last poll. Runs for its pushes can read the secrets and variables for all
-    repositories, and those whose `repository` is in `bound_names`. `polled_by` names the member that polls it now, and
-    `pollers` the members with access to an added repository. `problem` is the first of `problems`. `unserved_events`
-    are the triggers in its default branch's workflows that never start a run.
+    `looked_at` is the time of this machine's last poll, unless another member polls now. Runs for its pushes can read
+    the secrets and variables for all repositories, and those whose `repository` is in `bound_names`. `polled_by` names
+    the member that polls it now, and `pollers` the members with access to an added repository. `problem` is the first
+    of `problems`. `unserved_events` are the triggers in its default branch's workflows that never start a run.
     """
 
     directory: str

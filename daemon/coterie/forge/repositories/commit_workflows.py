@@ -32,6 +32,7 @@ from coterie_protocols.encoding import Cid
 from coterie_protocols.errors import NotAllowed, TryLater, UserError
 from coterie_protocols.replica.local_requests import require_recordable
 from coterie_protocols.scheduling.repositories import Repository
+from coterie_protocols.scheduling.workflow_starter import WORKFLOW_RUN
 from coterie_protocols.workflow.model import Json, Trigger
 from coterie_protocols.workflow.plan import parse_triggers
 from coterie_protocols.workflow.run_metadata import RunMetadata
@@ -182,6 +183,19 @@ class CommitWorkflows:
             else:
                 unserved.update(*map(self.subscription.list_unserved, triggers))
         return errors, unserved
+
+    async def adds_automatic_trigger(self, commit: str) -> bool:
+        """Return whether a commit has an unregistered schedule or `workflow_run` trigger. May raise UserError."""
+        registrations = self.starter.peer.replica.coterie.registrations
+        for path, text in (await self.read_files(commit)).items():
+            triggers = _parse(path, text) if self.is_enabled(text) else ()
+            existing = registrations.get(self.qualify_name(path))
+            events, schedules = (existing.op.events, existing.op.schedules) if existing else ((), ())
+            for trigger in () if isinstance(triggers, UserError) else triggers:
+                is_new_follower = trigger.event == WORKFLOW_RUN and WORKFLOW_RUN not in events
+                if is_new_follower or not set(trigger.schedules).issubset(schedules):
+                    return True
+        return False
 
     async def register(self, commit: str) -> tuple[set[str], dict[str, str]]:
         """Register the workflows in the default branch's head `commit`, and unregister those that it no longer has.

@@ -94,6 +94,14 @@ class SharedCursors:
     def read(self) -> Mapping[str, str]:
         return self.take_snapshot().values
 
+    def read_ref(self, ref: str) -> str:
+        """Return the cursor of one ref, without reading the others."""
+        recorded = self.peer.replica.coterie.get_notes(self.topic)
+        notes = {key: recorded[key].text for key in (ref, SYNCED_KEY) if key in recorded}
+        head = next(self.peer.replica.transitions.iterate_history(self.topic, ref), None)
+        current = CursorSnapshot(notes, {ref: head} if head else {}).get_current_head(ref)
+        return (current.cursors if current else notes).get(ref, "")
+
     def take_snapshot(self) -> CursorSnapshot:
         transitions = self.peer.replica.transitions
         notes = CursorSnapshot(read_notes(self.peer, self.topic), transitions.get_heads(self.topic))

@@ -1,6 +1,6 @@
 """`workflow_dispatch` on any branch or tag of a repository, requested on any member.
 
-A member without access to the repository asks the poller through a note, which names a blob with the request. The
+A member that cannot reach the repository asks the poller through a note, which names a blob with the request. The
 poller replaces the note with its answer. The note's key ends with the member's ID, so no other submitter can write it.
 """
 
@@ -17,11 +17,12 @@ from coterie.cluster.repository_records import update_notes
 from coterie.cluster.triggers.automatic_runs import place_at_commit
 from coterie.forge.repositories.commit_workflows import CommitWorkflows
 from coterie.forge.repositories.events import RepositoryEvent
+from coterie.forge.repositories.git import GitReadError
 from coterie.forge.repositories.pushes import BRANCH, TAG, Refs, read_refs
 from coterie.forge.repositories.repository_sync import RepositorySync, SyncState, format_with_hint
 from coterie.forge.repositories.subscription import Subscription
+from coterie.forge.responses import ApiError
 from coterie.peer.blob_fetcher import BlobFetcher
-from coterie.system.wall_clock import unix_ms
 from coterie_protocols.clock.ops import RunId
 from coterie_protocols.encoding import blob_cid_from_text_untrusted
 from coterie_protocols.errors import BadMessage, NotAllowed, NotFound, TryLater, UserError
@@ -36,6 +37,10 @@ REQUEST_BYTES_MAX: Final = 1024 * 1024
 _REQUEST, _RUN, _ERROR = "request ", "run ", "error "
 
 log = structlog.get_logger(__name__)
+
+
+def _generate_nonce() -> str:
+    return secrets.token_hex(8)
 
 
 class DispatchRequest(BaseModel):
@@ -57,10 +62,15 @@ class Dispatcher:
 
     async def dispatch(self, repository_id: str, path: str, ref: str, inputs: Mapping[str, str]) -> RunId:
         """Run a workflow at the current head of a ref. Raise UserError on failure."""
-        request, nonce = DispatchRequest(path=path, ref=ref, inputs=inputs), secrets.token_hex(8)
+        request, nonce = DispatchRequest(path=path, ref=ref, inputs=inputs), _generate_nonce()
         peer = self.sync.starter.peer
-        if (subscription := await self.subscribe(repository_id)) is not None:
-            return await self._start(subscription, request, nonce, peer.replica.me)
+        try:
+            if (subscription := await self.subscribe(repository_id)) is not None:
+                return await self._start(subscription, request, nonce, peer.replica.me)
+        except (ApiError, GitReadError) as error:
+            if self.is_leader(repository_id):
+                raise
+            log.info("asking the poller to dispatch a workflow", workflow=path, reason=error.message)
         key = f"{repository_id}/{nonce}/{peer.replica.me}"
         blob = self.sync.starter.blobs.put(request.model_dump_json().encode())
         answer = ""
@@ -85,7 +95,7 @@ class Dispatcher:
             async for change in changes:
                 notes = peer.replica.coterie.get_notes(DISPATCH_TOPIC) if change is None else {}
                 for key, note in notes.items():
-                    is_open = note.text.startswith(_REQUEST) and unix_ms() - note.time_ms < REQUEST_AGE_MS_MAX
+                    is_open = note.text.startswith(_REQUEST) and peer.now().wall_ms - note.time_ms < REQUEST_AGE_MS_MAX
                     if is_open and self.is_leader(key.partition("/")[0]):
                         await self._answer(key, note.text.removeprefix(_REQUEST))
 
@@ -132,8 +142,9 @@ class Dispatcher:
         actor = self.sync.starter.peer.replica.members.get_name(member)
         requester = "" if member == self.sync.starter.peer.replica.me else member
         event = RepositoryEvent(DISPATCH, nonce, ref, refs[ref], actor, {}, inputs=request.inputs, requester=requester)
-        op = place_at_commit(self.sync.replica, await workflows.build_run(request.path, event), ref, refs[ref])
-        return await self.sync.starter.automatic.submit(op)
+        op = await workflows.build_run(request.path, event)
+        await self.sync.wait_for_confirmation(subscription.repository, ref, refs[ref])
+        return await self.sync.starter.automatic.submit(place_at_commit(self.sync.replica, op, ref, refs[ref]))
 
     async def _catch_up(self, subscription: Subscription, ref: str) -> Refs:
         """Record the latest push to a ref, so that a dispatched run has a place in its history. Return the refs."""

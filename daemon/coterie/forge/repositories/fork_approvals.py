@@ -5,13 +5,14 @@ approvals apply to it. One approval covers all workflows of one head commit.
 """
 
 from dataclasses import replace
-from typing import Literal
+from typing import Final, Literal
 
 from coterie.forge.repositories.commit_workflows import CommitWorkflows
 from coterie.forge.repositories.events import RepositoryEvent
 from coterie.forge.repositories.generated_workflows import APPROVAL_FILE, APPROVAL_JOB, build_approval_workflow
 from coterie_protocols.clock.ops import TriggerKey
 from coterie_protocols.errors import NotAllowed
+from coterie_protocols.replica.queries.runs import RunQueries
 from coterie_protocols.scheduling.approval import APPROVERS_MAX, Gate
 from coterie_protocols.scheduling.run import Run
 from coterie_protocols.scheduling.trust import FORK_GATE
@@ -19,12 +20,15 @@ from coterie_protocols.workflow.model import Json
 from coterie_protocols.workflow.task_specs import format_placeholder_id
 from coterie_protocols.workflow.trigger_filters import get_string_at
 
+CLOSED_REASON: Final = "the pull request was closed"
+REQUESTS_PER_COMMIT_MAX: Final = 10
+
 Decision = Literal["approved", "rejected", "pending"]
 
 
 def find_request(workflows: CommitWorkflows, number: int, head: str) -> Run | None:
-    """Return the run that requests approval for a head commit."""
-    return workflows.starter.peer.replica.runs.find_by_trigger(_build_trigger_key(workflows, number, head))
+    """Return the run that requests approval for a head commit, unless it was withdrawn."""
+    return workflows.starter.peer.replica.runs.find_by_trigger(_find_trigger_key(workflows, number, head))
 
 
 async def request_approval(workflows: CommitWorkflows, event: RepositoryEvent) -> tuple[Decision, Run]:
@@ -57,7 +61,7 @@ async def _submit_request(workflows: CommitWorkflows, event: RepositoryEvent, he
     text = build_approval_workflow(workflows.repository.id, number, head)
     request = workflows.build_request(APPROVAL_FILE, {APPROVAL_FILE: text}, event)
     request = replace(request, payload={"repository": request.payload["repository"], **payload})
-    trigger_key = _build_trigger_key(workflows, number, head)
+    trigger_key = _find_trigger_key(workflows, number, head)
     op = await workflows.starter.registry.submitter.build_op(
         request, None, trigger_key, workflows.build_provenance(event)
     )
@@ -65,5 +69,22 @@ async def _submit_request(workflows: CommitWorkflows, event: RepositoryEvent, he
     await workflows.starter.automatic.submit(replace(op, tasks=(placeholder,)))
 
 
-def _build_trigger_key(workflows: CommitWorkflows, number: int, head: str) -> TriggerKey:
-    return TriggerKey(f"{workflows.repository.id}/{APPROVAL_FILE}", f"pull_request/{number}/{head}")
+def _find_trigger_key(workflows: CommitWorkflows, number: int, head: str) -> TriggerKey:
+    """Return the key of the current request. A pull request that returns to a commit after a withdrawal asks again."""
+    runs = workflows.starter.peer.replica.runs
+    key = first = TriggerKey(f"{workflows.repository.id}/{APPROVAL_FILE}", f"pull_request/{number}/{head}")
+    for count in range(1, REQUESTS_PER_COMMIT_MAX):
+        run = runs.find_by_trigger(key)
+        if run is None or not _is_withdrawn(run, runs):
+            break
+        key = replace(first, key=f"{first.key}/{count}")
+    return key
+
+
+def _is_withdrawn(request: Run, runs: RunQueries) -> bool:
+    """Return whether a request ended because of a closure or a newer commit, and not by a person's decision."""
+    if runs.get_status(request) != "cancelled" or runs.get_approval(request, APPROVAL_JOB):
+        return False
+    cancellation = runs.get_cancellation(request)
+    reason = cancellation[1].reason if cancellation else ""
+    return reason == CLOSED_REASON or f"{APPROVAL_FILE}/" in reason  # the name of the requests' concurrency group

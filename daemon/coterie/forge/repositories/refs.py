@@ -1,5 +1,6 @@
 """Turns changes to branches and tags into `push`, `create`, `delete` and `merge_group` runs."""
 
+from collections.abc import Awaitable, Callable
 from dataclasses import dataclass, replace
 
 from coterie.forge.repositories.commit_workflows import CommitWorkflows
@@ -16,13 +17,17 @@ from coterie_protocols.workflow.trigger_filters import get_string_at
 
 @dataclass(frozen=True, slots=True)
 class RefSync:
-    """The refs of one repository, during one poll. Only a forge has a `finder`."""
+    """The refs of one repository, during one poll. Only a forge has a `finder`.
+
+    `prepare_head` is called with a new head of the default branch, before its runs are submitted.
+    """
 
     workflows: CommitWorkflows
     recorder: ChangeRecorder
     job_pushes: JobPushes
     finder: PusherFinder | None
     progress: Progress
+    prepare_head: Callable[[str], Awaitable[None]]
 
     async def run(self, changes: RefChanges, pushers: Pushers) -> None:
         """Record every change, starting with the default branch."""
@@ -37,6 +42,9 @@ class RefSync:
             reported = pushers.get(RefUpdate(ref, changes.after.get(ref, NULL_SHA)))
             is_reported = reported is not None and reported.before == changes.before.get(ref, NULL_SHA)
             if recorder.may_record(ref, pushed[ref], is_reported=is_reported):
+                if ref == subscription.default_ref and ref in changes.after:
+                    with self.progress.isolate():
+                        await self.prepare_head(changes.after[ref])
                 with self.progress.isolate():
                     runs = await self.workflows.build_runs(await self._build_events(ref, changes))
                     await recorder.record(ref, pushed[ref], runs)

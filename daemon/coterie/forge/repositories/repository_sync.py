@@ -36,6 +36,8 @@ from coterie_protocols.scheduling.repositories import NOTE_CHARS_MAX, PROBLEMS, 
 CONCURRENT_SYNCS_MAX: Final = 4
 POLLS_PER_SYNC_MAX: Final = 20
 """How often one sync polls again for changes that it had to leave behind. The next sync continues with the rest."""
+CONFIRMATION_CHECKS_MAX: Final = 50
+CONFIRMATION_CHECK_INTERVAL_S: Final = 0.1
 UNSERVED_KEY: Final = "unserved"
 """The key, among a repository's problems, of the triggers in its workflows that are not served."""
 NO_PUSHERS: Final[Pushers] = {}
@@ -122,8 +124,8 @@ class RepositorySync:
     ) -> SyncState:
         """Sync a repository, after any sync already in progress. An error becomes the state's `problem`.
 
-        Unless `is_leader` is true, only start runs, and leave the record and the registrations unchanged. `pushers` are
-        those that a webhook reported.
+        Unless `is_leader` is true, leave the record unchanged, and also the registrations unless the runs need a new
+        one. `pushers` are those that a webhook reported.
         """
         state = self.states.setdefault(subscription.repository.id, SyncState(subscription))
         for _ in range(POLLS_PER_SYNC_MAX):
@@ -155,6 +157,13 @@ class RepositorySync:
         if is_leader:
             await self.publish_problems(subscription.repository, state.problems)
         return inf if problem else recorder.repeat_at
+
+    async def wait_for_confirmation(self, repository: Repository, ref: str, commit: str) -> None:
+        """Give the voters time to settle the push of a commit. A run that builds on a losing transition is lost too."""
+        for _ in range(CONFIRMATION_CHECKS_MAX):  # the change feed reports only the confirmations that affect a run
+            if not self.replica.transitions.locate_commit(repository.cursor_topic, ref, commit).awaited:
+                return
+            await trio.sleep(CONFIRMATION_CHECK_INTERVAL_S)
 
     def track_renames(self, subscription: Subscription) -> Subscription:
         """Add the repository's former names, under which its earlier runs are numbered."""
@@ -197,11 +206,18 @@ class RepositorySync:
             {key: item.login for key, item in pushers.items()},
         )
         finder = PusherFinder(subscription.api, repository.full_name, logins) if subscription.api else None
+
+        async def register_first(head: str) -> None:
+            # A trigger counts only from its registration on. Without transitions, the member that starts a workflow
+            # also cannot tell that the registration is outdated. In all other cases, the runs should not have to wait.
+            if (is_leader and recorder.snapshot.heads is None) or await workflows.adds_automatic_trigger(head):
+                await self._register(state, workflows, cursors)
+
         inputs = state.refs, cursors, subscription.allow, repository.name, repository.default_branch
         if state.compared != inputs:
             changes = compare_refs(cursors, state.refs, subscription.allow, repository.name, repository.default_branch)
             state.compared = None if changes.cursors else inputs
-            await RefSync(workflows, recorder, job_pushes, finder, progress).run(changes, pushers)
+            await RefSync(workflows, recorder, job_pushes, finder, progress, register_first).run(changes, pushers)
         if finder is not None and subscription.pull_requests:
             with progress.isolate():
                 await PullRequestSync(workflows, finder.api, finder, state.refs, job_pushes, progress, recorder).run()

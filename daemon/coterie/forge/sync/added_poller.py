@@ -41,7 +41,7 @@ READY: Final = "ready"
 PUBLIC_HOST_INTERVAL_S: Final = 15.0
 """The shortest default interval for hosts such as github.com, which limit requests."""
 RECOVERY_INTERVAL_S: Final = 60.0
-"""How often a member that handed a repository over checks whether it can reach it again."""
+"""How often a member that handed a repository over checks whether it can reach it again, while another one can."""
 ELECTION_INTERVAL_S: Final = 2.0
 """How often leadership is checked. A member can go offline without any event."""
 TICK_S_MIN: Final = 0.05
@@ -76,6 +76,8 @@ class AddedPoller:
     interval_s: float
     forge_interval_s: float | None = None
     _next_at: dict[str, float] = field(default_factory=dict[str, float])
+    _urgent_at: dict[str, float] = field(default_factory=dict[str, float])
+    """When to poll again instead, if this machine becomes the leader or no other member can poll."""
     _busy: set[str] = field(default_factory=set[str])
     _absences: Absences = field(default_factory=Absences)
     _started_at: float = -inf
@@ -166,11 +168,17 @@ class AddedPoller:
             state = self.sync.states.get(repository.id)
             has_decision = state is not None and is_healthy and self.sync.has_decision(state)
             next_at[repository.id] = now if has_decision else self._next_at.get(repository.id, now)
+            if is_healthy or not self._has_ready_poller(repository):
+                next_at[repository.id] = min(next_at[repository.id], self._urgent_at.get(repository.id, inf))
         batches = self.group_into_batches([target for target in targets if target[0].id in next_at])
         due = [batch for batch in batches if any(next_at[repository.id] <= now for repository, _ in batch)]
         self._busy |= {repository.id for batch in due for repository, _ in batch}
         self._next_at = {id_: at for id_, at in next_at.items() if id_ not in self._busy}
         return due
+
+    def _has_ready_poller(self, repository: Repository) -> bool:
+        peer = self.added.peer
+        return any(text == READY and peer.is_alive(member) for member, text in read_pollers(peer, repository).items())
 
     def group_into_batches(self, targets: Sequence[Target]) -> list[list[Target]]:
         """Group the repositories about which one request can ask: those of one owner on GitHub."""
@@ -185,6 +193,7 @@ class AddedPoller:
         for repository, entry in batch:
             interval_s = self._get_interval_s(entry) if self.is_leader(repository) else RECOVERY_INTERVAL_S
             self._next_at[repository.id] = trio.current_time() + max(wait_s, interval_s)
+            self._urgent_at[repository.id] = trio.current_time() + max(wait_s, self._get_interval_s(entry))
             self._busy.discard(repository.id)
         if self._changes is not None:
             self._changes.notify([None])
@@ -258,8 +267,7 @@ class AddedPoller:
             log.warning("cannot poll repository", repository=repository.name, reason=problem)
         try:
             await self.publish(repository, problem)
-            online = (text for member, text in read_pollers(peer, repository).items() if peer.is_alive(member))
-            if is_gone and is_leader and READY not in online:
+            if is_gone and is_leader and not self._has_ready_poller(repository):
                 await self._deactivate(replace(repository, state="deleted"))
         except UserError as failure:  # the next poll tries again
             log.warning("cannot publish a poll's result", repository=repository.name, reason=failure.message)

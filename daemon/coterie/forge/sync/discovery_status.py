@@ -7,11 +7,11 @@ import trio
 from coterie.cluster.singleton_tasks import find_holder
 from coterie.cluster.triggers.polling_views import DueView, LimitView, LookedAfterView, OwnerView
 from coterie.forge.repositories.names import build_name_prefix
-from coterie.forge.repositories.repository_sync import SyncState
 from coterie.forge.sync.poller import OwnerPoller
 from coterie.peer.peer import Peer
 from coterie.system.wall_clock import format_rfc3339, unix_ms
 from coterie_protocols.scheduling.cron import find_next_time
+from coterie_protocols.scheduling.repositories import Repository
 
 
 def build_owner_view(peer: Peer, poller: OwnerPoller) -> OwnerView:
@@ -37,8 +37,8 @@ def build_owner_view(peer: Peer, poller: OwnerPoller) -> OwnerView:
     )
 
 
-def build_polled_view(peer: Peer, state: SyncState) -> LookedAfterView:
-    repository, now = state.subscription.repository, unix_ms()
+def build_polled_view(peer: Peer, repository: Repository, polled_at_ms: int, problem: str) -> LookedAfterView:
+    now = unix_ms()
     prefix, registrations = build_name_prefix(repository), peer.replica.coterie.registrations.items()
     ops = [
         registration.op for name, registration in registrations if registration.op.shared and name.startswith(prefix)
@@ -46,8 +46,8 @@ def build_polled_view(peer: Peer, state: SyncState) -> LookedAfterView:
     return LookedAfterView(
         repository=repository.name,
         default_branch=repository.default_branch,
-        looked_at=format_time(state.at_ms),
-        problem=state.problem,
+        looked_at=format_time(polled_at_ms),
+        problem=problem,
         schedules=tuple(
             DueView(op.name.removeprefix(prefix), cron, zone or "UTC", format_time(find_next_time(cron, zone, now)))
             for op in ops

@@ -27,7 +27,7 @@ def build_repository_view(
     if state is not None and poller == peer.replica.me and state.at_ms:  # these are not truncated
         notes = {key: text for key, text in state.problems.items() if text}
     unserved, poll_problem = notes.pop(UNSERVED_KEY, ""), local_problem or notes.pop("poll", "")
-    access_problems = tuple(_list_access_problems(peer, repository, poller))
+    access_problems = tuple(list_access_problems(peer, repository, poller))
     is_repeated = any(poll_problem[:100] in problem for problem in access_problems)
     notes.pop("poll", None)
     problems = (*access_problems, *([poll_problem] if poll_problem and not is_repeated else ()), *notes.values())
@@ -39,7 +39,7 @@ def build_repository_view(
         branches=(),
         default_branch=repository.default_branch,
         refs=len(state.refs) if state else 0,
-        looked_at=format_rfc3339(state.at_ms) if state and state.at_ms else None,
+        looked_at=format_rfc3339(state.at_ms) if state and state.at_ms and poller in (None, peer.replica.me) else None,
         problem=problems[0] if problems else "",
         bound_names=() if repository.mode == "registered" else (repository.bound_name,),
         id=repository.id,
@@ -67,7 +67,8 @@ def list_duplicate_problems(repository: Repository, files: Iterable[RegisteredFi
             yield f"{file.name} is also registered by hand, so it runs twice; to stop that: {command}"
 
 
-def _list_access_problems(peer: Peer, repository: Repository, poller: PeerId | None) -> Iterator[str]:
+def list_access_problems(peer: Peer, repository: Repository, poller: PeerId | None) -> Iterator[str]:
+    """Yield what keeps any member from polling a repository or from reporting its statuses."""
     if repository.state == "archived":
         yield "it is archived, so nothing runs"
     elif repository.state:

@@ -2,7 +2,7 @@
 
 import os
 import shutil
-from collections.abc import Mapping, Sequence
+from collections.abc import Iterator, Mapping, Sequence
 from dataclasses import dataclass, field, replace
 from pathlib import Path
 from typing import Any, Final
@@ -11,17 +11,19 @@ import structlog
 import trio
 
 from coterie.cluster.singleton_tasks import SingletonTasks
-from coterie.cluster.triggers.polling_views import DiscoveryView, WebhookView
+from coterie.cluster.triggers.polling_views import DiscoveryView, LookedAfterView, WebhookView
 from coterie.cluster.triggers.registered_repositories import RegisteredFile
 from coterie.cluster.triggers.views import RepositoryView
 from coterie.forge.clients import ForgeClients
 from coterie.forge.hosts import parse_owner
 from coterie.forge.repositories.access import RepositoryAccess
 from coterie.forge.repositories.commit_workflows import RunStarter
+from coterie.forge.repositories.cursors import SharedCursors
 from coterie.forge.repositories.dispatch import Dispatcher
 from coterie.forge.repositories.names import build_name_prefix
 from coterie.forge.repositories.pollers import Poller
 from coterie.forge.repositories.pushers import read_webhook_pushers
+from coterie.forge.repositories.pushes import BRANCH
 from coterie.forge.repositories.recorder import FORGE_LAG_S
 from coterie.forge.repositories.repository_sync import RepositorySync
 from coterie.forge.repositories.subscription import Subscription
@@ -34,21 +36,22 @@ from coterie.forge.sync.commands import RepositoryCommands
 from coterie.forge.sync.discovery import DiscoveryPoller
 from coterie.forge.sync.discovery_status import build_owner_view, build_polled_view, format_time
 from coterie.forge.sync.lister import ListRepositories, RepositoryLister
-from coterie.forge.sync.listing import build_repository_view, list_duplicate_problems
+from coterie.forge.sync.listing import build_repository_view, list_access_problems, list_duplicate_problems
 from coterie.forge.sync.mirrors import Mirrors
 from coterie.forge.sync.poller import DiscoveryRules, OwnerPoller
 from coterie.forge.sync.renames import list_rename_problems
 from coterie.forge.sync.webhook import SECRET_VARIABLE, WebhookServer
 from coterie.peer.blob_fetcher import BlobFetcher
 from coterie.system.wall_clock import unix_ms
-from coterie_protocols.errors import UserError
+from coterie_protocols.errors import TryLater, UserError
 from coterie_protocols.identity import PeerId
 from coterie_protocols.scheduling.repositories import Repository, RepositoryMode
+from coterie_protocols.scheduling.workflow_starter import SCHEDULE
 
 NO_SECRET_MESSAGE: Final = f"set {SECRET_VARIABLE} in the daemon's environment to the webhook's secret"
 DISCOVERY_INTERVAL_S: Final = 60.0
 REFRESH_S_MAX: Final = 20.0
-"""How long a scheduled run waits for the newest commit. It then starts with the last known one."""
+"""How long a triggered run waits for the newest commit. A scheduled one then starts with the last known commit."""
 
 log = structlog.get_logger(__name__)
 
@@ -148,21 +151,49 @@ class RepositoryService:
         repository = self._peer.replica.coterie.repositories.get(repository_id)
         return repository is not None and self._find_poller(repository) == self._peer.replica.me
 
-    async def refresh_workflow(self, name: str) -> None:
-        """Sync the repository of a registered workflow, if it has one and this machine has access."""
+    async def refresh_workflow(self, name: str, event: str) -> None:
+        """Sync the repository of a workflow that this machine has registered, before an event starts the workflow.
+
+        A schedule always looks for a newer commit. Any other event needs at least the recorded head of the default
+        branch, which the run that it follows may have tested. Raise TryLater if the registration stays older.
+        """
         replica = self._peer.replica
         registration = replica.coterie.registrations.get(name)
         if registration is None or registration.header.author != replica.me:
             return
         repository = next((item for item in self._list_records() if name.startswith(build_name_prefix(item))), None)
+        if repository is None:
+            return
+        if event == SCHEDULE:
+            await self._fetch_head(repository)
+        elif registration.op.shared and not await self._is_current(name, repository):
+            fetched = await self._fetch_head(repository)
+            if not await self._is_current(name, repository, fetched):
+                raise TryLater("it is not registered from the newest commit yet", "see: coterie repository list")
+
+    async def _fetch_head(self, repository: Repository) -> str:
+        """Sync a repository and return the head of its default branch, or an empty string on failure."""
         with trio.move_on_after(REFRESH_S_MAX):
             try:
-                subscription = await self.subscribe(repository.id) if repository else None
+                subscription = await self.subscribe(repository.id)
             except UserError as error:
-                log.warning("cannot fetch the newest commit", workflow=name, reason=error.message)
-                return
+                log.warning("cannot fetch the newest commit", repository=repository.name, reason=error.message)
+                return ""
             if subscription is not None and not subscription.repository.state:
-                await self.sync.sync(subscription)
+                state, ref = await self.sync.sync(subscription), subscription.default_ref
+                head = state.refs.get(ref, "")
+                await self.sync.wait_for_confirmation(repository, ref, head)
+                return "" if state.problem else head
+        return ""
+
+    async def _is_current(self, name: str, repository: Repository, fetched: str = "") -> bool:
+        """Return False if a workflow is registered from neither the recorded head nor the `fetched` one."""
+        replica, ref = self._peer.replica, BRANCH + repository.default_branch
+        if (registration := replica.coterie.registrations.get(name)) is None:
+            return True
+        commit = (await self._registry.fetch_listener(registration)).git.sha
+        recorded = SharedCursors(self._peer, repository.cursor_topic).read_ref(ref)
+        return replica.coterie.registrations.get(name) == registration and commit in (fetched, recorded or commit)
 
     # -- webhook --------------------------------------------------------------------------------------------------
 
@@ -243,17 +274,27 @@ class RepositoryService:
         refs, names = len(entry.refs), entry.bound_names
         return replace(view, directory=entry.directory, branches=entry.branches, refs=refs, bound_names=names)
 
+    def _list_polled_views(self) -> Iterator[LookedAfterView]:
+        """Yield the repositories on forges that this machine has polled, and the added ones that have a problem."""
+        states = {id_: state for id_, state in self.sync.states.items() if state.subscription.api is not None}
+        added = {item.id: item for item in self._peer.replica.coterie.repositories if item.mode == "added"}
+        for id_, repository in ({id_: state.subscription.repository for id_, state in states.items()} | added).items():
+            shared = list_access_problems(self._peer, repository, self._find_poller(repository)) if id_ in added else ()
+            state, problem = states.get(id_), next(iter(shared), "")
+            if state is not None:
+                yield build_polled_view(self._peer, repository, state.at_ms, state.problem or problem)
+            elif problem:
+                yield build_polled_view(self._peer, repository, 0, problem)
+
     def status(self) -> DiscoveryView:
         """Return the state of the owners and their repositories."""
         hook = self._webhook
         counts = (hook.accepted, hook.rejected, format_time(hook.last_ms)) if hook else (0, 0, None)
-        states = (state for state in self.sync.states.values() if state.subscription.api is not None)
-        views = (build_polled_view(self._peer, state) for state in states)
         return DiscoveryView(
             interval_s=self._interval_s,
             allow=self._settings.rules.allow,
             owners=tuple(build_owner_view(self._peer, poller) for poller in self.owner_pollers),
-            repositories=tuple(sorted(views, key=lambda view: view.repository)),
+            repositories=tuple(sorted(self._list_polled_views(), key=lambda view: view.repository)),
             webhook=WebhookView(self._settings.webhook, *counts, self._webhook_problem)
             if self._settings.webhook
             else None,

@@ -5,6 +5,7 @@ from dataclasses import dataclass
 
 from coterie_protocols.clock.event import Header
 from coterie_protocols.clock.ops import Artifact, Cancel, Release, Rerun, RunId, TaskSpec, TriggerKey
+from coterie_protocols.clock.submission import ForgeOrder
 from coterie_protocols.identity import PeerId
 from coterie_protocols.results import NeedResult, get_conclusion
 from coterie_protocols.scheduling import reruns
@@ -31,8 +32,8 @@ class RunQueries:
 
     @property
     def workflow_runs(self) -> list[Run]:
-        """All valid runs in order of arrival, excluding tasks for workers."""
-        return [run for run in self.all if not is_for_workers(run)]
+        """All valid runs in order of arrival, excluding tasks for workers and runs that are `is_replaced`."""
+        return [run for run in self.all if not is_for_workers(run) and not self.is_replaced(run)]
 
     @property
     def unfinished(self) -> tuple[Run, ...]:
@@ -61,6 +62,21 @@ class RunQueries:
     def find_by_trigger(self, key: TriggerKey) -> Run | None:
         """Return the winning run for a trigger key."""
         return self._state.get_run_for_trigger(key)
+
+    def find_counterpart(self, run: Run) -> Run | None:
+        """Return the run that counts for the same event of a repository, if `run` is a duplicate."""
+        event = _get_event_key(run) if run.invalidation else None
+        if event is None or run.origin is None or run.origin.trigger_key is None:
+            return None
+        found = self.find_by_trigger(run.origin.trigger_key)
+        if found is None and event != run.origin.trigger_key:
+            rivals = reversed(self.find_by_workflow(event.workflow))
+            found = next((rival for rival in rivals if _get_event_key(rival) == event), None)
+        return found if found and (_get_forge_order(found) or _get_forge_order(run)) else None
+
+    def is_replaced(self, run: Run) -> bool:
+        """Return whether a run is a duplicate that has ended. Lists show its counterpart instead."""
+        return self.find_counterpart(run) is not None and self.has_ended(run)
 
     def find_by_workflow(self, name: str) -> tuple[Run, ...]:
         """Return the triggered runs of a registered workflow, in order of arrival."""
@@ -192,3 +208,13 @@ class RunQueries:
     def build_rerun_specs(self, specs: Iterable[TaskSpec], run: Run, rerun: Rerun) -> tuple[TaskSpec, ...]:
         """Return `specs` adjusted for a rerun of `run`."""
         return reruns.build_rerun_specs(specs, run, rerun, self._state.authority)
+
+
+def _get_forge_order(run: Run) -> ForgeOrder | None:
+    return run.submission.op.forge_order if run.submission else None
+
+
+def _get_event_key(run: Run) -> TriggerKey | None:
+    """Return a run's trigger key, without the suffix that a recurring event gets."""
+    key, order = run.origin.trigger_key if run.origin else None, _get_forge_order(run)
+    return TriggerKey(key.workflow, key.key.removesuffix(f"/{order.position}")) if key and order else key
