@@ -298,10 +298,13 @@ class Claimer:
 
     def _compute_delays(self, *queues: OpenTasks, budget: ResourceBudget | None = None) -> dict[TaskKey, float | None]:
         """Return the claim delay in seconds for each waiting task, or None for tasks that cannot run here now."""
+        waiting = [task for queue in queues for task in queue.waiting]
+        if not any(map(self.candidates.can_execute, waiting)):  # counting the free slots visits every member
+            return dict.fromkeys(task.key for task in waiting)
         free, is_isolated = self.count_free_slots(), self.candidates.is_isolated()
         reserved = self.sum_reserved() if self.open_tasks.with_requests else {}
         delays: dict[TaskKey, float | None] = {}
-        for open_task in (task for queue in queues for task in queue.waiting):
+        for open_task in waiting:
             if self._is_blocked(open_task, is_isolated) or (budget is not None and not budget.admits(open_task)):
                 delays[open_task.key] = None
             else:
