@@ -45,11 +45,14 @@ def test_daemon_keeps_running_under_systemd_after_leaving(
         monkeypatch.setenv("NOTIFY_SOCKET", str(tmp_path / "notify"))
         with kill_on_exit(desk):
             desk.start().wait_until_ready()
+            socket_file = desk.socket.stat()
             assert desk.run_command("leave", "--yes").code == 0
             messages = iter(lambda: notify_socket.recv(4096).decode(), "")
             assert next(message for message in messages if "STOPPING" in message or "left" in message).startswith(
                 "STATUS="
             )
+            next(message for message in messages if "READY=1" in message)
+            assert desk.socket.stat().st_ctime_ns == socket_file.st_ctime_ns  # `coterie down` always finds the daemon
 
 
 def get_member_names(members: Document) -> set[str]:

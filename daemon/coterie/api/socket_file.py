@@ -6,7 +6,7 @@ import socket
 import stat
 import struct
 from collections.abc import Generator
-from contextlib import contextmanager
+from contextlib import ExitStack, contextmanager
 from pathlib import Path
 
 from coterie.system.locations import SOCKET_PATH_BYTES_MAX
@@ -16,6 +16,30 @@ BACKLOG = 64
 PROBE_TIMEOUT_S = 1.0
 _CREDENTIALS = struct.Struct("3i")  # struct ucred of unix(7): pid, uid, gid
 CREDENTIALS_BYTES = _CREDENTIALS.size
+
+
+class ControlSocket:
+    """The control socket of one process, which is opened on first use.
+
+    A daemon replaces its server when it is admitted or removed. Clients that connect in between wait in the backlog,
+    instead of concluding that no daemon is running.
+    """
+
+    def __init__(self, path: Path, group: str) -> None:
+        self._path = path
+        self._group = group
+        self._resources = ExitStack()
+        self._listener: socket.socket | None = None
+
+    def listen(self) -> socket.socket:
+        """Return a duplicate of the listening socket, which the caller closes. May raise UserError."""
+        if self._listener is None:
+            self._listener = self._resources.enter_context(open_control_socket(self._path, self._group))
+        return self._listener.dup()
+
+    def close(self) -> None:
+        self._listener = None
+        self._resources.close()
 
 
 @contextmanager

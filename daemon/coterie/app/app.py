@@ -13,7 +13,7 @@ import structlog
 import trio
 
 from coterie.api.server import serve as serve_control
-from coterie.api.socket_file import open_control_socket
+from coterie.api.socket_file import ControlSocket
 from coterie.app.components import DaemonComponents, build_components
 from coterie.app.data_directory import instance_lock
 from coterie.app.event_loop import BlockedLoopWatchdog, BootClock, stop_on_signal
@@ -60,6 +60,7 @@ class DaemonControl:
     notify: SystemdNotifier
     stop_requested: trio.Event
     reloader: SettingsReloader
+    socket: ControlSocket
 
 
 def run_daemon(reloader: SettingsReloader, log_file: Path | None = None) -> int:
@@ -76,13 +77,17 @@ def run_daemon(reloader: SettingsReloader, log_file: Path | None = None) -> int:
         key = load_or_create_identity(settings.data_dir / IDENTITY_FILE)
         membership = read_membership(settings.data_dir, key)
         try:
-            with BlockedLoopWatchdog() as watch:
+            with (
+                BlockedLoopWatchdog() as watch,
+                closing(ControlSocket(settings.socket, settings.socket_group)) as control_socket,
+            ):
                 trio.run(
                     _run,
                     apply_join_defaults(settings, membership),
                     key,
                     membership,
                     reloader,
+                    control_socket,
                     clock=BootClock(),
                     instruments=[watch],
                 )
@@ -91,14 +96,20 @@ def run_daemon(reloader: SettingsReloader, log_file: Path | None = None) -> int:
     return 0
 
 
-async def _run(settings: Settings, key: SigningKey, membership: MembershipRecord, reloader: SettingsReloader) -> None:
+async def _run(
+    settings: Settings,
+    key: SigningKey,
+    membership: MembershipRecord,
+    reloader: SettingsReloader,
+    control_socket: ControlSocket,
+) -> None:
     notify, stop_requested = SystemdNotifier.from_environment(), trio.Event()
     if removal_notice := read_removal_notice(settings.data_dir):
-        await serve_removed(settings, removal_notice, notify)
+        await serve_removed(settings, removal_notice, notify, control_socket)
         return
     if not membership.is_admitted:
         admitted = await await_admission(
-            key, membership, settings, build_network_settings(settings, membership, None), notify
+            key, membership, settings, build_network_settings(settings, membership, None), notify, control_socket
         )
         if admitted is None:
             return
@@ -125,14 +136,14 @@ async def _run(settings: Settings, key: SigningKey, membership: MembershipRecord
             machine = MachineProfile(membership, isolation, labels, strict)
             components = build_components(settings, key, machine, store, blobs, jobs)
             await _open_resources(
-                settings, key, membership, components, DaemonControl(notify, stop_requested, reloader)
+                settings, key, membership, components, DaemonControl(notify, stop_requested, reloader, control_socket)
             )
             components.snapshot.write(components.peer.replica)
             removal_notice = components.peer.removal
         if removal_notice:
             write_removal_notice(settings.data_dir, removal_notice)
             if not stop_requested.is_set():
-                await serve_removed(settings, removal_notice, notify)
+                await serve_removed(settings, removal_notice, notify, control_socket)
     finally:
         notify.close()
         blobs.close()
@@ -160,7 +171,7 @@ async def _open_resources(
         closing(components.executions),
         closing(index),
         closing(components.quotas),
-        open_control_socket(settings.socket, settings.socket_group) as listener,
+        control.socket.listen() as listener,
         closing(components.tracing) if components.tracing else nullcontext(),
     ):
         async with (
@@ -233,6 +244,8 @@ async def _serve(
         async with trio.open_nursery() as shutdown_nursery:
             shutdown_nursery.start_soon(components.executions.stop)
             shutdown_nursery.start_soon(partial(peer.stop, finish=settings.shutdown == "finish"))
+        if stop_requested.is_set():
+            control.socket.close()  # no other server follows, so new clients must not wait
         nursery.cancel_scope.cancel()
 
 

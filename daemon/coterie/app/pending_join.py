@@ -13,7 +13,7 @@ import structlog
 import trio
 
 from coterie.api.server import serve_without_daemon
-from coterie.api.socket_file import open_control_socket
+from coterie.api.socket_file import ControlSocket
 from coterie.app.data_directory import MembershipRecord, build_membership, write_membership
 from coterie.app.event_loop import get_shutdown_signals, stop_on_first_signal
 from coterie.app.service_notify import SystemdNotifier
@@ -42,7 +42,12 @@ REMOVED_HINT: Final = (
 
 
 async def await_admission(
-    key: SigningKey, membership: MembershipRecord, settings: Settings, network: NetworkSettings, notify: SystemdNotifier
+    key: SigningKey,
+    membership: MembershipRecord,
+    settings: Settings,
+    network: NetworkSettings,
+    notify: SystemdNotifier,
+    control_socket: ControlSocket,
 ) -> MembershipRecord | None:
     """Wait until a member admits this peer, then save and return the completed membership record.
 
@@ -50,7 +55,7 @@ async def await_admission(
     """
     handshake = _JoinHandshake(membership, frozenset(map(extract_peer_id, network.bootstrap)))
     async with (
-        _reject_commands(settings, notify, handshake.build_pending_error) as stopping,
+        _reject_commands(settings, notify, control_socket, handshake.build_pending_error) as stopping,
         open_network(
             key,
             network,
@@ -75,9 +80,11 @@ async def await_admission(
     return admitted
 
 
-async def serve_removed(settings: Settings, notice: str, notify: SystemdNotifier) -> None:
+async def serve_removed(
+    settings: Settings, notice: str, notify: SystemdNotifier, control_socket: ControlSocket
+) -> None:
     """Reject every command with the removal notice until the daemon is stopped."""
-    async with _reject_commands(settings, notify, lambda: NotAllowed(notice, REMOVED_HINT)) as stopping:
+    async with _reject_commands(settings, notify, control_socket, lambda: NotAllowed(notice, REMOVED_HINT)) as stopping:
         notify.ready(notice)
         log.warning(notice, hint=REMOVED_HINT)
         await stopping.wait()
@@ -85,12 +92,12 @@ async def serve_removed(settings: Settings, notice: str, notify: SystemdNotifier
 
 @asynccontextmanager
 async def _reject_commands(
-    settings: Settings, notify: SystemdNotifier, build_error: Callable[[], UserError]
+    settings: Settings, notify: SystemdNotifier, control_socket: ControlSocket, build_error: Callable[[], UserError]
 ) -> AsyncGenerator[trio.Event]:
     """Reject all commands with an error. The yielded event is set when the daemon is asked to stop."""
     stopping = trio.Event()
     with (
-        open_control_socket(settings.socket, settings.socket_group) as listener,
+        control_socket.listen() as listener,
         trio.open_signal_receiver(*get_shutdown_signals()) as signals,
     ):
         async with trio.open_nursery() as nursery:

@@ -2,12 +2,14 @@
 
 import signal
 from collections.abc import Callable
+from contextlib import closing
 from pathlib import Path
 from typing import Any
 
 import pytest
 import trio
 
+from coterie.api.socket_file import ControlSocket
 from coterie.app.pending_join import serve_removed
 from coterie.client.calls.client import Client, RequestRejected
 from coterie.settings.settings import Settings
@@ -31,9 +33,9 @@ async def test_shuts_down_cleanly_on_sighup(tmp_path: Path) -> None:
     notify: Any = notifier
     settings = Settings(data_dir=tmp_path, socket=tmp_path / "s")
     try:
-        with trio.fail_after(10):
+        with trio.fail_after(10), closing(ControlSocket(settings.socket, "")) as control_socket:
             async with trio.open_nursery() as nursery:
-                nursery.start_soon(serve_removed, settings, "desk removed this machine", notify)
+                nursery.start_soon(serve_removed, settings, "desk removed this machine", notify, control_socket)
                 await notifier.is_ready.wait()
                 with pytest.raises(RequestRejected, match="desk removed this machine") as caught:
                     await trio.to_thread.run_sync(Client(tmp_path / "s").status)
