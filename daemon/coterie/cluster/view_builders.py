@@ -26,10 +26,11 @@ from coterie.ports.network import KnownPeer
 from coterie.system.wall_clock import format_rfc3339, unix_ms
 from coterie_protocols.clock.ops import JobReport, TaskSpec
 from coterie_protocols.encoding import Cid
+from coterie_protocols.errors import NotAllowed
 from coterie_protocols.identity import PeerId
 from coterie_protocols.replica.replica import Replica
 from coterie_protocols.resources import NO_RESOURCES, MachineStatus, Resources
-from coterie_protocols.scheduling.approval import get_gate
+from coterie_protocols.scheduling.approval import APPROVAL_FILE, Gate, get_gate
 from coterie_protocols.scheduling.reruns import get_run_attempt
 from coterie_protocols.scheduling.run import Run
 from coterie_protocols.scheduling.task import TaskView
@@ -37,6 +38,7 @@ from coterie_protocols.scheduling.workers import is_for_workers
 from coterie_protocols.sync.messages import DISK
 
 HEADS_SHOWN_MAX: Final = 64
+NEW_APPROVERS_HINT: Final = "repeat `coterie environment set NAME` with its rules and a new `--approver MEMBER`"
 _HIDDEN_ROLES: Final = ("open", "lock")
 """The tasks of a call that are not jobs. The calling job reports their failures and delays."""
 
@@ -115,12 +117,31 @@ def _list_gated_environments(view: TaskView, replica: Replica, run: Run) -> tupl
     return gate.environments if gate else ()
 
 
+def name_approvers(gate: Gate, replica: Replica) -> list[str]:
+    """Return the names of the approvers that are still members and can approve."""
+    return [replica.members.get_name(peer) for peer in gate.approvers if replica.members.may(peer, "work")]
+
+
+def explain_lost_approvers(gate: Gate, replica: Replica, run: Run) -> NotAllowed | None:
+    """Return an error if none of a gate's approvers can approve it any longer."""
+    if name_approvers(gate, replica):
+        return None
+    message = f"no approver of {', '.join(gate.environments)} is still a member with the `work` role"
+    facts = run.submission.op.facts if run.submission else None
+    if facts and facts.workflow == APPROVAL_FILE:
+        return NotAllowed(message, "close and reopen the pull request to ask the current approvers")
+    cancel = format_run_command("cancel", run)
+    return NotAllowed(message, f"{NEW_APPROVERS_HINT}, run `{cancel}`, and start a new run (a rerun keeps the rules)")
+
+
 def _describe_pending_approval(view: TaskView, replica: Replica, run: Run) -> tuple[tuple[str, ...], str]:
     """Return the approvers of a task that is waiting only for approval, and a message that names them."""
     gate = get_gate(view.spec) if view.ready else None
     if gate is None:
         return (), ""
-    names = " or ".join(replica.members.get_name(peer) for peer in gate.approvers if peer in replica.members)
+    if lost := explain_lost_approvers(gate, replica, run):
+        return gate.approvers, f"{lost.message}; {lost.hint}"
+    names = " or ".join(name_approvers(gate, replica))
     environments = ", ".join(gate.environments)
     return gate.approvers, f"waiting for approval by {names} for {environments}: {format_run_command('approve', run)}"
 

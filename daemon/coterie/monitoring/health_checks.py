@@ -10,6 +10,7 @@ from coterie.cluster.interface import Daemon
 from coterie.cluster.secrets.shared_service import SharedValueService, format_share_command
 from coterie.cluster.triggers.polling_views import DiscoveryView
 from coterie.cluster.triggers.views import TriggerServices
+from coterie.cluster.view_builders import NEW_APPROVERS_HINT
 from coterie.cluster.views import ClockView, IsolationView, MemberView, StatusView, ValueView
 from coterie.formats.humanize import format_binary_size, format_count, format_duration, format_names
 from coterie.monitoring.notifications.views import NotificationsApi, NotificationsView, PingView, TargetView
@@ -76,7 +77,7 @@ class HealthChecks:
             yield from self._check_local_secrets(self.triggers) if status.members > 1 else ()
             if self.triggers.forge_status is not None:
                 yield from check_repositories(self.triggers.forge_status.status())
-        yield from self._check_environments()
+        yield from self._check_environments(members)
         if self.notifying is not None:
             yield from check_notifications(self.notifying.status())
         if self.report is not None:
@@ -98,7 +99,7 @@ class HealthChecks:
                 "run `coterie disk free` to expire them by age, or set `keep: all` to retain them",
             )
 
-    def _check_environments(self) -> Iterator[CheckView]:
+    def _check_environments(self, members: Sequence[MemberView]) -> Iterator[CheckView]:
         """Suggest protecting the environments that have rules or secrets, unless they are protected by default."""
         rules, secrets = self.daemon.environments.list(), self.daemon.get_value_store("secrets").list()
         if (sharing := self.sharing) is not None:
@@ -106,6 +107,10 @@ class HealthChecks:
             for repository, name in sharing.list_unshared_rules():
                 message = f"the rules of {name} are local, so they do not protect its shared secrets on other machines"
                 yield CheckView("environment rules", "fail", message, f"run `{format_share_command(repository, name)}`")
+        workers = {member.peer for member in members if "work" in member.roles}
+        if orphaned := sorted({item.name for item in rules if item.approvers and workers.isdisjoint(item.approvers)}):
+            message = f"no approver of {format_names(orphaned)} is still a member with the `work` role"
+            yield CheckView("approvers", "warn", message, NEW_APPROVERS_HINT)
         used = {
             (item.repository, item.environment) for item in secrets if item.environment not in ("", DEPENDABOT_SCOPE)
         }

@@ -9,6 +9,7 @@ from coterie.cluster.requests import RegisterRequest, RerunRequest, SubmitReques
 from coterie.cluster.secrets.environment_store import EnvironmentStore
 from coterie.cluster.secrets.value_store import ValueStores
 from coterie.cluster.views import EnvironmentView
+from coterie.monitoring.health_checks import HealthChecks
 from coterie_protocols.clock.ops import RunId
 from coterie_protocols.clock.provenance import Provenance
 from coterie_protocols.errors import NotAllowed, NotFound, UserError
@@ -163,6 +164,27 @@ async def test_only_listed_approvers_can_approve(tmp_path: Path, file: str, subj
         assert harness.service.get_status().approvals == (own_run.run,)
         (job,) = (await harness.service.approve(own_run.run, "deploy", True, "no")).jobs
         assert (job.status, job.reason) == ("failure", "rejected: no")
+
+
+async def test_hints_lead_out_when_the_only_approver_was_removed(tmp_path: Path) -> None:
+    _, harness = make_two_member_harness(tmp_path)
+    environments = populate_stores(harness).environments
+    environments.set("prod", "", EnvironmentRules(approvers=(key(2).peer_id,)))
+    async with harness.peer_harness.start():
+        service = harness.service
+        run = (await service.submit(PUSH)).run
+        await harness.peer_harness.peer.remove(key(2).peer_id, None, "lost")
+        with pytest.raises(NotAllowed, match="no approver of prod is still a member") as refusal:
+            await service.approve(run, None, False, "")
+        assert f"run `coterie cancel {run[:12]}`, and start a new run" in refusal.value.hint
+        assert service.run(run).jobs[0].reason.endswith(refusal.value.hint)
+        assert "approvers" in [check.name for check in HealthChecks(service).run_checks().checks]
+
+        environments.set("prod", "", EnvironmentRules(approvers=(key(1).peer_id,)))
+        await service.cancel(run, "")
+        new_run = await service.submit(PUSH)
+        assert service.get_status().approvals == (new_run.run,)
+        assert "approvers" not in [check.name for check in HealthChecks(service).run_checks().checks]
 
 
 PIPELINE = """

@@ -4,7 +4,7 @@ from collections.abc import Iterator
 from dataclasses import dataclass
 
 from coterie.cluster.secrets.environment_store import EnvironmentStore
-from coterie.cluster.view_builders import find_task_specs, format_run_command
+from coterie.cluster.view_builders import explain_lost_approvers, find_task_specs, format_run_command, name_approvers
 from coterie.cluster.views import EnvironmentView
 from coterie_protocols.errors import NotAllowed, NotFound, UserError
 from coterie_protocols.identity import PeerId
@@ -84,9 +84,9 @@ def find_tasks_to_approve(replica: Replica, run: Run, job: str | None) -> tuple[
     if not waiting:
         subject = f"run {run.id}" if job is None else f"job {job} of run {run.id}"
         raise UserError(f"{subject} is not waiting for approval", f"see: coterie workflow status {run.id}")
-    approver_names = " or ".join(
-        dict.fromkeys(replica.members.get_name(peer) for _, gate in waiting for peer in gate.approvers)
-    )
+    if lost := explain_lost_approvers(waiting[0][1], replica, run):
+        raise lost
+    approver_names = " or ".join(dict.fromkeys(name for _, gate in waiting for name in name_approvers(gate, replica)))
     command = format_run_command("approve", run)
     facts = run.submission.op.facts if run.submission else None
     subject = "this pull request from a fork" if facts and facts.workflow == APPROVAL_FILE else waiting[0][0].job
