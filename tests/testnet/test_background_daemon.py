@@ -64,7 +64,9 @@ def test_background_daemon_reloads_and_restarts(create_machine):
 def test_failed_start_shows_the_error_of_the_daemon(create_machine):
     run = create_machine()
     run("config", "set", "socket_group", "no-such-group")
-    assert "no-such-group does not exist" in run("up", "-d", code=2).stderr
+    *_, error, hint = run("up", "-d", code=2).stderr.splitlines()
+    assert error == "error: `socket_group`: the group no-such-group does not exist"
+    assert hint.startswith("hint: create it: sudo groupadd no-such-group; ")
 
 
 @pytest.mark.nightly

@@ -48,9 +48,12 @@ def start_detached(arguments: Sequence[str], log_file: Path) -> int:
         process.wait()
         log.seek(start_offset)
         lines = log.read().decode(errors="replace").strip().splitlines()[-_ERROR_LINES_MAX:]
-    if not any(line.startswith("hint:") for line in lines) and is_disk_full(log_file.parent):  # the log is incomplete
+    hints = [line.removeprefix("hint: ") for line in lines if line.startswith("hint: ")]
+    if not hints and is_disk_full(log_file.parent):  # the log is incomplete
         raise DiskFailed(f"the daemon failed to start: the disk of {log_file.parent} is full", DISK_FULL_HINT)
-    raise UserError("\n".join(["the daemon failed to start:", *lines]), f"its log is {log_file}")
+    causes = (line.removeprefix("error: ") for line in lines if not line.startswith("hint: "))
+    hint = "; ".join([*hints, f"the daemon's log is {log_file}"])
+    raise UserError("\n".join(["the daemon failed to start:", *causes]), hint)
 
 
 def _wait_until_ready(pid: int, notifications: socket.socket, log_file: Path) -> bool:

@@ -36,6 +36,12 @@ def test_list_explains_a_missing_quorum(cli: Cli, membership: FakeMembership) ->
         assert text in result.err
 
 
+def test_list_explains_why_a_reachable_majority_is_no_quorum(cli: Cli, membership: FakeMembership) -> None:
+    voters = tuple(VoterView(name, name, reachable=name != "attic") for name in ("attic", "desk", "laptop"))
+    membership.voters = VotersView(voters, has_quorum=False, named=False)
+    assert "its vote does not count yet" in cli("voters", "list").err
+
+
 def test_only_a_forced_change_needs_confirmation(cli: Cli, membership: FakeMembership) -> None:
     assert cli("voters", "set", "desk", "laptop").code == 0
     assert "--yes" in cli("voters", "reset", "--force").err
