@@ -1,11 +1,13 @@
 """Tests clock pruning on real daemons: reclaiming disk space, restarting, and state transfer to new members."""
 
+import shlex
 from pathlib import Path
 
 import pytest
 
 from coterie.app.init_and_join import join
 from support.daemon_with_history import OFFLINE_SETTINGS, OLD_EVENTS, RETENTION_DAYS, make_pruning_daemon
+from support.hint_follower import Output
 from support.real_daemon import DaemonProcess, kill_on_exit, until
 
 pytestmark = pytest.mark.daemons
@@ -54,7 +56,8 @@ def test_offline_member_blocks_pruning_until_it_is_removed(tmp_path: Path) -> No
         until(one.client.status, lambda it: it["old_runs"], PRUNE_S_MAX)
         for command in ("status", "clock", "disk"):
             assert "two has been offline" in one.run_command(command).stdout
-        removed = one.run_command("peer", "remove", "two", "--yes")
+        hint = Output(0, one.run_command("status").stdout).find("coterie peer remove")
+        removed = one.run_command(*shlex.split(hint)[1:], "--yes")
         assert removed.code == 0, removed.stderr
         until(one.client.clock, lambda it: it["forgotten_until"] and it["events"] < OLD_EVENTS / 2, PRUNE_S_MAX)
         assert not one.client.status()["old_runs"]

@@ -4,15 +4,18 @@ import json
 import os
 import random
 import shutil
+import sqlite3
 from collections.abc import Callable, Iterator
 from contextlib import closing
 from pathlib import Path
 
 import pytest
 
+from coterie.app import init_and_join
 from coterie.app.data_directory import MEMBERSHIP_FILE, STORE_FILE
 from coterie.store.blobs.blob_store import BlobStore
 from coterie.store.sqlite import SqliteStore
+from coterie.system.wall_clock import unix_ms
 from support.hint_follower import Output, Shell
 from support.real_daemon import START_S_MAX, until
 from support.small_disk import fill_disk, tmpfs
@@ -185,6 +188,33 @@ def test_cloned_machine_gets_its_own_key(saved: Path, founder: Shell, open_shell
     clone.follow(clone.follow(refusal.find("coterie peer renew"), TOKEN=token).find("coterie up"))
     founder.wait_for_connections(2)
     until(laptop.client.status, lambda status: not status.get("twin"), START_S_MAX)
+
+
+@pytest.mark.parametrize("is_accepted", [False, True], ids=["before join", "before admission"])
+def test_expired_invitation_is_replaced(
+    founder: Shell, open_shell: OpenShell, monkeypatch: pytest.MonkeyPatch, is_accepted: bool
+) -> None:
+    desk, expired = open_shell("desk"), founder.client.invite({"roles": ["work"], "uses": 1, "valid_s": 0.001})["token"]
+    expires_ms = init_and_join.read_token(expired).certificate.expires_ms  # rounded up to a second
+    until(unix_ms, lambda now_ms: now_ms > expires_ms, START_S_MAX)
+    if is_accepted:
+        monkeypatch.setattr(init_and_join, "unix_ms", lambda: 1)
+        init_and_join.join(desk.data_dir, expired, "desk", (), 1)
+    error = desk.run("coterie up" if is_accepted else f"coterie join {expired}")
+    assert "expired" in error.text
+    joined = desk.follow(error.find("coterie join"), TOKEN=invite(founder, error.find("coterie invite")))
+    desk.follow(joined.find("coterie up"))
+    founder.wait_for_connections(1)
+
+
+def test_downgraded_machine_is_restored_from_a_backup(saved: Path, open_shell: OpenShell) -> None:
+    founder = open_shell("founder")
+    with closing(sqlite3.connect(founder.data_dir / STORE_FILE)) as database:
+        database.execute("PRAGMA user_version = 9999")
+    restored = founder.follow(founder.run("coterie up").find("coterie restore"), FILE=saved / "backup.tar.gz")
+    assert restored.find("coterie up")
+    founder.start()
+    assert founder.client.status()["members"] == 2
 
 
 # -- the disk is full --

@@ -146,7 +146,8 @@ def _require_unexpired(certificate: Certificate) -> None:
     if now_ms > certificate.expires_ms:
         clock_caveat = f"if this machine's clock ({format_rfc3339(now_ms)}) is correct"
         message = f"the invitation expired at {format_rfc3339(certificate.expires_ms)}"
-        raise UserError(message, f"{clock_caveat}, ask for a new invitation: coterie invite")
+        hint = f"{clock_caveat}, ask for a new invitation (`coterie invite`), then run `coterie join TOKEN` here"
+        raise UserError(message, hint)
 
 
 def _validate_op(op: Genesis | Join) -> None:

@@ -89,7 +89,8 @@ class World:
         while True:
             await trio.sleep(APPROVAL_INTERVAL_S)
             for run in tuple(peer.replica.runs.all):
-                if APPROVAL_TASK in run.specs and not peer.replica.runs.has_ended(run):
+                has_slot = peer.replica.scheduler.claimer.count_local_free_slots() > 0  # approvals ignore slots
+                if has_slot and APPROVAL_TASK in run.specs and not peer.replica.runs.has_ended(run):
                     commit = self.checker.get_trigger(founder, run).commit
                     self.checker.approved_at.setdefault(commit, self.swarm.medium.now())
                     with suppress(UserError):  # it is approved already, or has been replaced

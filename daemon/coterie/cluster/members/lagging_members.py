@@ -32,9 +32,15 @@ def describe_pruning_blocker(replica: Replica) -> str | None:
         case "release":
             return f"{name} runs an older release of Coterie that needs the full history: upgrade it"
         case "fork":
-            return f"two machines recently wrote events with the key of {name}"
+            return (
+                f"two machines recently wrote events with the key of {name}: if both still exist, run "
+                "`coterie peer renew` on one; pruning resumes after `keep.days`"
+            )
         case "runs":
-            return "too many old runs are unfinished or pinned"
+            return (
+                "too many old runs are unfinished or pinned: find them with `coterie workflow list -s queued` and "
+                "`coterie disk`, then run `coterie workflow cancel RUN` or `coterie workflow keep --undo RUN`"
+            )
 
 
 def describe_outdated_members(replica: Replica) -> dict[PeerId, str]:
