@@ -35,7 +35,7 @@ PRELOADED_MODULES = ("coterie.app.app", "pydantic.v1", "rich.console", "rich.tab
 class ForkedCommand:
     """A running command, with the subset of the `subprocess.Popen` interface that tests use.
 
-    `network` is the name of a network namespace that `ip netns` created.
+    `network` names a namespace of `ip netns`. By default, the command runs in the calling thread's network namespace.
     """
 
     def __init__(
@@ -43,11 +43,11 @@ class ForkedCommand:
     ) -> None:
         self.returncode: int | None = None
         self._server = _connect()
-        request = json.dumps(
-            {"arguments": arguments, "env": dict(env), "cwd": os.getcwd(), "network": network}
-        ).encode()
-        with open(os.devnull, "rb") as stdin:
-            socket.send_fds(self._server, [len(request).to_bytes(4, "big")], [stdin.fileno(), stdout, stderr])
+        network = f"/run/netns/{network}" if network else "/proc/thread-self/ns/net"
+        request = json.dumps({"arguments": arguments, "env": dict(env), "cwd": os.getcwd()}).encode()
+        with open(os.devnull, "rb") as stdin, open(network, "rb") as namespace:
+            files = [stdin.fileno(), stdout, stderr, namespace.fileno()]
+            socket.send_fds(self._server, [len(request).to_bytes(4, "big")], files)
         self._server.sendall(request)
         self.pid = int.from_bytes(_receive(self._server, 4), "big")
 
@@ -136,7 +136,7 @@ def serve(path: str) -> None:
 
 def fork_command(connection: socket.socket, children: dict[int, socket.socket]) -> bool:
     """Fork a child for the request. Return True in the child and False in the server."""
-    length, files, _, _ = socket.recv_fds(connection, 4, STDIO_COUNT)
+    length, files, _, _ = socket.recv_fds(connection, 4, STDIO_COUNT + 1)
     request = json.loads(_receive(connection, int.from_bytes(length, "big")))
     if child := os.fork():
         for file in files:
@@ -149,15 +149,15 @@ def fork_command(connection: socket.socket, children: dict[int, socket.socket]) 
 
 
 def prepare_child(request: Mapping[str, object], files: Sequence[int]) -> None:
-    """Replace the server's signal handlers, file descriptors and environment with those of the command."""
+    """Replace the server's signal handlers, network, file descriptors and environment with the command's."""
     signal.set_wakeup_fd(-1)
     signal.signal(signal.SIGCHLD, signal.SIG_DFL)
-    for target, file in enumerate(files):
+    *stdio, namespace = files
+    if not os.path.samestat(os.fstat(namespace), os.stat("/proc/self/ns/net")):
+        enter_namespace(namespace)
+    for target, file in enumerate(stdio):
         os.dup2(file, target)
     os.closerange(STDIO_COUNT, os.sysconf("SC_OPEN_MAX") if os.sysconf("SC_OPEN_MAX") < 65536 else 65536)
-    if request["network"]:
-        with open(f"/run/netns/{request['network']}") as namespace:
-            enter_namespace(namespace.fileno())
     os.environ.clear()
     os.environ.update(request["env"])
     time.tzset()

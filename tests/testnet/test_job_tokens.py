@@ -20,6 +20,8 @@ from support.tools import require_tool
 pytestmark = pytest.mark.daemons
 
 DEADLINE_S = 120.0
+RARE_POLLS = {"slots": 0, "repository_interval_s": 2}
+"""For tests that are not about loops. Gitea hashes the token of every request, so polls are expensive."""
 FILE = ".github/workflows/ci.yml"
 HEAD = """
 on: {events}
@@ -222,7 +224,7 @@ def test_jobs_push_and_fetch_large_files(tmp_path, gitea, monkeypatch, is_direct
     writer = build_workflow("seq 100000 > data && git add data && git commit -qm large && git push")
     reader = build_workflow("git show HEAD:data | grep oid", "seq 100000 | cmp - data", permissions="read-all")
     monkeypatch.setenv("GITEA_TOKEN", gitea.get_environment()["GITEA_TOKEN"])
-    with start_pair(tmp_path, {"slots": 0}, {}) as (one, _):
+    with start_pair(tmp_path, RARE_POLLS, {}) as (one, _):
         add_repository(one, location)
         push_and_succeed(one, work, {FILE: writer.replace("submodules", "lfs")})
         work.git("pull", "--quiet", "origin", "main")
@@ -303,7 +305,7 @@ jobs:
     monkeypatch.setenv("GITEA_TOKEN", gitea.get_environment()["GITEA_TOKEN"])
     monkeypatch.setenv("COTERIE_CONTAINER_ENGINE", Path(engine.program).name)
     worker = {"isolation": "host" if has_container else "auto", "isolation_shows": [str(gh.parent)]}
-    with start_pair(tmp_path, {"slots": 0}, worker) as (one, _):
+    with start_pair(tmp_path, RARE_POLLS, worker) as (one, _):
         add_repository(one, f"{gitea.url}/acme/{name}")
         push_and_succeed(one, work, {FILE: workflow, **files})
     titles = {issue["title"] for issue in gitea.request("GET", f"/repos/acme/{name}/issues")}
