@@ -1,6 +1,7 @@
 """Tests that a new member runs jobs from a partial snapshot and eventually gets the full clock."""
 
 import json
+import os
 import signal
 from pathlib import Path
 
@@ -12,7 +13,7 @@ from support.daemon_with_history import OFFLINE_SETTINGS, make_daemon_with_histo
 from support.real_daemon import DaemonProcess, kill_on_exit, until
 
 pytestmark = pytest.mark.daemons
-EVENTS = 20_000
+EVENTS = 8_000
 """Enough events for the state transfer to take a few seconds."""
 DAY_MS = 86_400_000
 SYNC_S_MAX = 120.0
@@ -29,8 +30,10 @@ def test_new_member_runs_jobs_and_completes_its_sync_after_a_crash(tmp_path: Pat
         join(tmp_path / "new", token, "new", ("new",), 1)
         new.start().wait_until_ready()
         until(new.client.status, lambda it: it["is_excerpt"], SYNC_S_MAX)
+        os.kill(old.pid, signal.SIGSTOP)  # the transfer must not finish before the crash
         assert "older runs are still syncing" in new.run_command("status").stdout
         new.stop(signal.SIGKILL)
+        os.kill(old.pid, signal.SIGCONT)
         new.start().wait_until_ready()
         assert old.wait_until_finished(old.submit(tmp_path / "ci.yml"))["status"] == "success"
         until(lambda: old.client.clock()["digest"] == new.client.clock()["digest"], bool, SYNC_S_MAX)
