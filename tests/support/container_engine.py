@@ -3,6 +3,7 @@
 import shutil
 import subprocess
 import tarfile
+from functools import cache
 from io import BytesIO
 from pathlib import Path
 
@@ -13,6 +14,7 @@ IMAGE = "localhost/coterie-test:1"
 PROBE_S_MAX = 30.0
 
 
+@cache
 def require_container_engine() -> Engine:
     """Return the container engine, after importing IMAGE if necessary."""
     require_tool("podman", "docker")

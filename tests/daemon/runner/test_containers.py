@@ -22,9 +22,12 @@ from support.runner_harness import SHORT_GRACE, RunnerHarness, make_single_job_w
 TIMEOUT_S = 60
 
 
-@pytest.fixture(scope="module")
-def engine() -> Engine:
-    return require_container_engine()
+@pytest.fixture
+def engine(monkeypatch: pytest.MonkeyPatch) -> Engine:
+    """The real engine, probed only once, because `podman info` takes as long as a job."""
+    found = require_container_engine()
+    monkeypatch.setattr("coterie.runner.containers.engines.find_engine", lambda _: found)
+    return found
 
 
 def make_harness(directory: Path, level: Level = "host", **limits: int) -> RunnerHarness:
