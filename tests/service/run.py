@@ -51,6 +51,28 @@ jobs:
       - name: Builds can share folders and choose how memory is laid out
         run: git init --quiet --shared shared && setarch -R true
 """
+UNTRUSTED_JOB = """\
+on: push
+jobs:
+  look:
+    runs-on: ubuntu-latest
+    steps:
+      - name: The job has its own network
+        run: grep tap0 /proc/net/dev
+      - name: The owner's files are hidden
+        run: test ! -e /srv/wheels
+      - name: The machine's own address is out of reach
+        run: "! (echo >/dev/tcp/192.0.2.7/7411)"
+"""
+OWN_ADDRESS = "ip address replace 192.0.2.7/32 dev lo && echo >/dev/tcp/192.0.2.7/7411"
+DEPENDABOT_CLONE = """\
+set -e
+git init --quiet --initial-branch main bump && cd bump && mv ../untrusted.yml . && git add .
+git -c user.name=alice -c user.email=alice@example.com commit --quiet --message Start
+sudo cp -r .git /srv/bump.git && sudo chown -R coterie /srv/bump.git && git remote add origin /srv/bump.git
+coterie repository add /srv/bump.git
+git switch --quiet --create dependabot/pip/trio
+"""
 SMALL_IMAGE = """\
 set -e
 mkdir -p /srv/small/usr && cd /srv/small && ln -s usr/bin usr/lib usr/lib64 .
@@ -140,9 +162,9 @@ def wait_for(one: Machine, run: str, status: str) -> dict[str, object]:
         if job["status"] == status:
             return dict(job)
         if job["status"] in ("failure", "cancelled"):
-            one.run(f"coterie workflow status {run}; coterie workflow logs {run}; true")
             break
         time.sleep(1.0)
+    one.run(f"coterie workflow explain {run}; coterie workflow logs {run}; coterie doctor; true")
     raise CheckFailed(f"run {run} did not reach status {status}")
 
 
@@ -157,6 +179,14 @@ def check_jobs(one: Machine) -> None:
     run = submit(one, JOB)
     wait_for(one, run, "success")
     expect(one.run(f"coterie workflow logs {run} look"), r"Isolation: bwrap")
+
+
+def check_untrusted_jobs(one: Machine) -> None:
+    """Check that the unit allows the strict sandbox."""
+    one.run(OWN_ADDRESS, "root")
+    run = json.loads(one.run("cd bump && coterie workflow submit untrusted.yml --json", show=False))["run"]
+    wait_for(one, run, "success")
+    expect(one.run(f"coterie workflow logs {run} look"), r"Isolation: bwrap, strict")
 
 
 def check_gpus(one: Machine) -> None:
@@ -181,6 +211,9 @@ def check_fresh_install(one: Machine) -> None:
     one.run("sudo coterie config set slots 3 && sudo coterie restart && systemctl is-active coterie")
     expect(one.run("coterie status"), "3 of 3 slots free")
     check_jobs(one)
+    (one.root / "home/alice/untrusted.yml").write_text(UNTRUSTED_JOB, encoding="utf-8")
+    one.run(DEPENDABOT_CLONE)
+    check_untrusted_jobs(one)
     run = submit(one, LONG_JOB)
     wait_for(one, run, "running")
     one.stop()
@@ -192,6 +225,7 @@ def check_fresh_install(one: Machine) -> None:
     expect(one.run("coterie status"), r"labels .*\bcontainers\b")
     one.run(SMALL_IMAGE, "root")
     wait_for(one, submit(one, CONTAINER_JOB), "success")
+    check_untrusted_jobs(one)
     one.run("sudo coterie service uninstall --purge")
     one.run("test ! -e /var/lib/coterie && test ! -e /opt/coterie && ! getent group coterie")
     for command in pages["Run as a user service"]:

@@ -26,7 +26,7 @@ from typing import NoReturn
 
 import click
 
-from coterie.sandbox.processes.system_calls import enter_namespace
+from coterie.sandbox.processes.system_calls import CLONE_NEWNET, enter_namespace
 
 STDIO_COUNT = 3
 PRELOADED_MODULES = ("coterie.app.app", "pydantic.v1", "rich.console", "rich.table")
@@ -154,7 +154,7 @@ def prepare_child(request: Mapping[str, object], files: Sequence[int]) -> None:
     signal.signal(signal.SIGCHLD, signal.SIG_DFL)
     *stdio, namespace = files
     if not os.path.samestat(os.fstat(namespace), os.stat("/proc/self/ns/net")):
-        enter_namespace(namespace)
+        enter_namespace(namespace, CLONE_NEWNET)
     for target, file in enumerate(stdio):
         os.dup2(file, target)
     os.closerange(STDIO_COUNT, os.sysconf("SC_OPEN_MAX") if os.sysconf("SC_OPEN_MAX") < 65536 else 65536)

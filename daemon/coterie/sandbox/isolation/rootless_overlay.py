@@ -98,7 +98,7 @@ class RootlessOverlay:
 
 
 async def _report_progress(write: Callable[[str], None]) -> None:
-    write("Preparing the sandbox for `sudo`. This takes up to a minute, and is repeated only after system updates.")
+    write("Preparing the sandbox for `sudo`. This can take a minute, and is repeated only after system updates.")
     start = trio.current_time()
     while True:
         await trio.sleep(PROGRESS_INTERVAL_S)

@@ -17,7 +17,7 @@ from coterie.sandbox.processes.attached_networks import (
     wait_for_change,
 )
 from coterie.sandbox.processes.network_config import NAME_SERVER, Destination
-from coterie.sandbox.processes.system_calls import enter_namespace, keep_capability_on_exec
+from coterie.sandbox.processes.system_calls import CLONE_NEWNET, CLONE_NEWUSER, enter_namespace, keep_capability_on_exec
 
 UPDATE_S_MAX = 10
 DNS_PORT = 53
@@ -73,9 +73,9 @@ class Firewall:
 
     def _enter_job_network(self) -> None:
         if os.geteuid() != 0:
-            enter_namespace(self._user_namespace)
+            enter_namespace(self._user_namespace, CLONE_NEWUSER)
             keep_capability_on_exec(_CAP_NET_ADMIN)
-        enter_namespace(self._net_namespace)
+        enter_namespace(self._net_namespace, CLONE_NEWNET)
 
 
 def build_rules(attached: Iterable[Network], reachable: Iterable[Destination]) -> str:

@@ -13,7 +13,7 @@ _OPEN_TREE, _MOVE_MOUNT, _CLOSE_RANGE, _MOUNT_SETATTR = 428, 429, 436, 442
 LANDLOCK_CREATE_RULESET, LANDLOCK_ADD_RULE, LANDLOCK_RESTRICT_SELF = 444, 445, 446
 
 CLONE_NEWNS, CLONE_NEWUTS, CLONE_NEWIPC = 0x00020000, 0x04000000, 0x08000000
-CLONE_NEWPID, CLONE_NEWNET = 0x20000000, 0x40000000
+CLONE_NEWUSER, CLONE_NEWPID, CLONE_NEWNET = 0x10000000, 0x20000000, 0x40000000
 MS_NOSUID, MS_NODEV, MS_NOEXEC, MS_REC, MS_PRIVATE = 2, 4, 8, 1 << 14, 1 << 18
 ATTR_RDONLY = 1
 _MNT_DETACH, _UMOUNT_NOFOLLOW = 2, 8
@@ -56,9 +56,12 @@ def unshare(flags: int) -> None:
     check_result(LIBC.unshare(flags), "unshare")
 
 
-def enter_namespace(descriptor: int) -> None:
-    """Move this process into an existing namespace. See setns(2)."""
-    check_result(LIBC.setns(descriptor, 0), "setns")
+def enter_namespace(descriptor: int, kind: int) -> None:
+    """Move this process into an existing namespace. See setns(2).
+
+    `kind` is a `CLONE_NEW` flag. The kernel does not need it, but systemd's `RestrictNamespaces` does.
+    """
+    check_result(LIBC.setns(descriptor, kind), "setns")
 
 
 def mount(kind: str, target: str, flags: int, options: str = "") -> None:

@@ -12,9 +12,8 @@ import errno
 import os
 import pwd
 
-from coterie.sandbox.processes.system_calls import attach_tree, clone_tree, unshare
+from coterie.sandbox.processes.system_calls import CLONE_NEWUSER, attach_tree, clone_tree, unshare
 
-CLONE_NEWUSER = 0x10000000
 ROOT_NAMESPACE_FILE = "/dev/coterie-root"
 """A file in the job's /dev. The runner's `as_root.py` uses the same path."""
 CAP_DAC_READ_SEARCH = 2
