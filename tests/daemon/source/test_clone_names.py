@@ -100,12 +100,14 @@ def test_a_clone_takes_its_recorded_name_but_never_that_of_another_repository(re
     assert choose_recorded_name(("/srv/git/shop.git", "/home/ada/shop"), recorded) == name
 
 
-def test_a_detached_head_is_dependabots_until_the_default_branch_has_it(tmp_path: Path) -> None:
+def test_a_checked_out_commit_is_dependabots_until_the_default_branch_has_it(tmp_path: Path) -> None:
     work, branch = make_clone(tmp_path, "../link"), "dependabot/pip/trio-1"
     work.git("checkout", "--quiet", "--detach")
     work.commit({"a": "b"})
     assert not read_git_facts(work.directory).dependabot_ref
     work.git("update-ref", f"refs/remotes/origin/{branch}", "HEAD")
+    assert read_git_facts(work.directory).dependabot_ref == f"refs/heads/{branch}"
+    work.git("switch", "--quiet", "--create", "review")
     assert read_git_facts(work.directory).dependabot_ref == f"refs/heads/{branch}"
     work.git("update-ref", "refs/heads/main", "HEAD")
     assert not read_git_facts(work.directory).dependabot_ref

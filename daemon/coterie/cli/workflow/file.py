@@ -155,7 +155,7 @@ def read_git_facts(directory: Path, get_recorded: Callable[[], Mapping[str, Sequ
     )
     details = RunMetadata(
         default_branch=default,
-        dependabot_ref="" if ref or base == sha else _find_dependabot_branch(directory),
+        dependabot_ref="" if base == sha else _find_dependabot_branch(directory),
         base_sha=base if base != sha else parents.partition(" ")[0],  # ensures a non-empty diff
         title=title[:TITLE_CHARS_MAX],
         actor="-".join(re.findall(r"[^\W_]+", config.get("user.name", ""))),  # GitHub logins contain no spaces
@@ -164,7 +164,7 @@ def read_git_facts(directory: Path, get_recorded: Callable[[], Mapping[str, Sequ
 
 
 def _find_dependabot_branch(directory: Path) -> str:
-    """Return the ref of a local or remote branch of Dependabot's that ends at a detached HEAD, if there is one."""
+    """Return the ref of a local or remote branch of Dependabot's that ends at HEAD, if there is one."""
     refs = _run_query(directory, ("for-each-ref", "--format=%(refname)", "--points-at=HEAD", _LOCAL, "refs/remotes/"))
     names = (re.sub(r"^refs/remotes/[^/]+/", _LOCAL, name) for name in refs.splitlines())
     return next(filter(is_dependabot_branch, names), "")
