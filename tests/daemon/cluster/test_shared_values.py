@@ -410,9 +410,9 @@ async def test_rules_and_secrets_cannot_be_shared_separately_in_any_order(
                 await http.delete(url, params={"repository": of_rules})
 
 
-@pytest.mark.parametrize("shared", [{"protected": False}, {"protected": True}])
-async def test_shared_rules_of_another_kind_do_not_stand_in_for_local_ones(
-    team: Team, shared: dict[str, bool], autojump_clock: MockClock
+@pytest.mark.parametrize("shared", [{"protected": False}, {"protected": True}, {"branches": ["*"]}])
+async def test_weaker_shared_rules_do_not_stand_in_for_local_ones(
+    team: Team, shared: dict[str, object], autojump_clock: MockClock
 ) -> None:
     async with team.start(ADMIN) as admin:
         app = FastAPI()
@@ -427,6 +427,20 @@ async def test_shared_rules_of_another_kind_do_not_stand_in_for_local_ones(
             await admin.shared.set_value("secret", "", "prod", "KEY", "protected")
             with pytest.raises(UserError, match="would not protect"):
                 await http.put(url, json=local)
+
+
+@pytest.mark.parametrize("repository", ["", APP.name])
+async def test_sharing_local_rules_drops_no_shared_rule(team: Team, repository: str, autojump_clock: MockClock) -> None:
+    async with team.start(ADMIN) as admin:
+        service = admin.harness.service
+        approvers = (service.get_status().peer,)
+        await admin.shared.set_environment(EnvironmentView("prod", "", ("main",), (), ()))
+        service.environments.set(EnvironmentView("prod", repository, ("next",), (), ()))
+        with pytest.raises(UserError, match="differ"):
+            await admin.shared.share_environment(repository, "prod")
+        service.environments.set(EnvironmentView("prod", repository, (), (), approvers))
+        combined = await admin.shared.share_environment(repository, "prod")
+        assert (combined.branches, combined.approvers) == (("main",), approvers)
 
 
 async def test_the_secrets_for_dependabot_have_no_rules(team: Team, autojump_clock: MockClock) -> None:

@@ -31,6 +31,9 @@ from coterie_protocols.workflow.shared_values import (
 )
 
 RECORDS_MAX: Final = 2_000
+_SET_ALL_RULES_HINT: Final = (
+    "see `coterie environment list`, then run `coterie environment set` with --shared and all rules that should apply"
+)
 ASK_ADMIN_HINT: Final = f"a shared secret needs shared rules: set them on an admin's machine; {LOST_ADMIN_HINT}"
 
 
@@ -100,13 +103,16 @@ class SharedValueService:
         return await self._set_rules(environment.repository, environment.name, rules)
 
     async def share_environment(self, repository: str, name: str) -> EnvironmentView:
-        """Turn the rules that are stored on this machine into shared ones."""
+        """Add the rules that are stored on this machine to the shared ones. Raise UserError if they conflict."""
         rules = self.local.environments.get(name, repository)
         if rules is None:
             raise NotFound(
                 f"this machine stores no rules for the environment {validate_environment(name)} with that repository",
                 "see: coterie environment list",
             )
+        records = (self._find_record("environment", scope, name, "") for scope in (repository, ALL_REPOSITORIES))
+        if (record := next(filter(None, records), None)) and self.peer.replica.local.may("admin"):
+            rules = _combine_rules(name, read_rules(record), rules)
         return await self._set_rules(repository, name, rules)
 
     async def _set_rules(self, repository: str, name: str, rules: EnvironmentRules) -> EnvironmentView:
@@ -180,7 +186,7 @@ class SharedValueService:
                 raise UserError(
                     f"the secret {secret.name} of the environment {name} is shared, so local rules would not protect "
                     "it on other machines",
-                    "set the rules without --local" if self.peer.replica.local.may("admin") else ASK_ADMIN_HINT,
+                    _SET_ALL_RULES_HINT if self.peer.replica.local.may("admin") else ASK_ADMIN_HINT,
                 )
 
     def list_unshared_rules(self) -> list[tuple[str, str]]:
@@ -202,21 +208,13 @@ class SharedValueService:
     def _select_matching(
         self, rules: Sequence[SharedRecord], local: EnvironmentRules | EnvironmentView | None
     ) -> Sequence[SharedRecord]:
-        """Return the shared rules that have each kind of restriction that an admin's `local` rules have.
+        """Return the shared rules that are at least as strict as an admin's `local` rules.
 
         Other members cannot share theirs, so any shared rules will do.
         """
         if local is None or not self.peer.replica.local.may("admin"):
             return rules
-
-        def matches(shared: EnvironmentRules) -> bool:
-            return not (
-                ((local.branches or local.tags) and not shared.restricts_refs)
-                or (local.approvers and not shared.approvers)
-                or (local.protected and shared.protected is False)
-            )
-
-        return [record for record in rules if matches(read_rules(record))]
+        return [record for record in rules if _covers(read_rules(record), local)]
 
     def _require_shared_rules(self, shared: Sequence[SharedRecord], rules: Sequence[SharedRecord]) -> None:
         """Raise UserError if these shared records would leave a secret with rules that only this machine has."""
@@ -272,6 +270,30 @@ class SharedValueService:
 def format_share_command(repository: str, name: str) -> str:
     """Return the command that shares the local rules of an environment."""
     return shlex.join(("coterie", "environment", "share", name, *(("--repository", repository) if repository else ())))
+
+
+def _covers(shared: EnvironmentRules, local: EnvironmentRules | EnvironmentView) -> bool:
+    """Return whether `shared` certainly denies everything that `local` denies."""
+    return (
+        (not (local.branches or local.tags) or _has_same_refs(shared, local))
+        and (not local.approvers or (bool(shared.approvers) and set(shared.approvers) <= set(local.approvers)))
+        and not (local.protected and shared.protected is False)
+    )
+
+
+def _has_same_refs(shared: EnvironmentRules, local: EnvironmentRules | EnvironmentView) -> bool:
+    return (shared.branches, shared.tags) == (local.branches, local.tags)
+
+
+def _combine_rules(name: str, shared: EnvironmentRules, local: EnvironmentRules) -> EnvironmentRules:
+    """Return rules with the restrictions of both. Raise UserError if they have different rules of one kind."""
+    if (shared.restricts_refs and local.restricts_refs and not _has_same_refs(shared, local)) or (
+        shared.approvers and local.approvers and set(shared.approvers) != set(local.approvers)
+    ):
+        raise UserError(f"the local and the shared rules of the environment {name} differ", _SET_ALL_RULES_HINT)
+    refs = local if local.restricts_refs else shared
+    protected = shared.protected if local.protected is None else local.protected
+    return EnvironmentRules(refs.branches, refs.tags, local.approvers or shared.approvers, protected)
 
 
 def _is_unguarded(secret: SharedRecord, environment: str, scope: str | None, rules: Iterable[SharedRecord]) -> bool:
