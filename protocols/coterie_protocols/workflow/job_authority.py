@@ -202,8 +202,9 @@ def _list_requiring_fetch(shared: "SharedSelection", provenance: Provenance | No
 def _format_unfetched(environment: str) -> str:
     return (
         f"the shared secrets of the environment {environment} are available only to commits that Coterie fetched from "
-        "the repository; push the commit instead of submitting it. To open them to every submitter, an admin can set "
-        "the environment's rules to just --no-protected, and share both for all repositories"
+        "the repository; push the commit instead of submitting it, or rerun its first run on an admin's or a poller's "
+        "machine. To open them to every submitter, an admin can set the environment's "
+        "rules to just --no-protected, and share both for all repositories"
     )
 
 

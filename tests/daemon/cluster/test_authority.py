@@ -53,6 +53,7 @@ async def test_older_members_are_named_while_they_could_run_untrusted_code(
         checks = [check.value for check in HealthChecks(service).run_checks().checks if check.name == "untrusted code"]
     assert checks == list(fork.warnings)
     assert [f"peer {WORKER} can run code from forks" in check for check in checks] == [True] * (version < VERSION)
+    assert all("give Dependabot's jobs shared secrets" in check for check in checks)
     document = {"run": fork.run, "jobs": [], "priority": 3.0, "authority": fork.authority}
     assert "untrusted code from a fork" in explain_run(document, {"members": []}, None)["authority"]
 

@@ -48,7 +48,7 @@ def describe_unsafe_members(replica: Replica) -> str:
     members = replica.members
     older = members.find_older_than(UNTRUSTED_CODE_VERSION)
     risks = {
-        "run code from forks and Dependabot outside the strict sandbox": [
+        "run code from forks and Dependabot outside the strict sandbox, and give Dependabot's jobs shared secrets": [
             peer for peer in older if members.may(peer, "work")
         ],
         "start Dependabot's runs with all secrets": [peer for peer in older if members.may(peer, "submit")],
