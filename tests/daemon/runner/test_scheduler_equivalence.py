@@ -23,6 +23,7 @@ REPORT: Final = (
 )
 INTERFACE: Final = {"inputs": {"text": {"type": "string"}, "held": {"type": "string"}}, "secrets": {"KEY": {}}}
 DYNAMIC_VALUES: Final = "${{ fromJSON(join(needs.*.result, '') && '[1, 2]' || '[3]') }}"
+RUN_KEYS: Final = ("schema", "status", "conclusion", "workflow", "event", "is_trial", "is_debug")
 RUN_GROUP: Final = "Whole-Run"
 HELD_GROUP: Final = "${{ inputs.held }}"
 """In a called workflow, a group that the run or one of the callers holds."""
@@ -156,7 +157,7 @@ def compare_documents(standalone: RunOutcome, distributed: RunOutcome) -> None:
     listed = set.intersection(*({job["id"] for job in document["jobs"]} for document in documents))
     keys = {job["job"] for job in distributed.document["jobs"] if job["id"] in listed}
     local_view, cluster_view = (
-        {name: document[name] for name in ("schema", "status", "workflow", "event", "is_trial", "is_debug")}
+        {name: document[name] for name in RUN_KEYS}
         | {"jobs": [describe_job(job, keys) for job in document["jobs"] if job["id"] in listed]}
         for document in documents
     )
@@ -235,6 +236,12 @@ def test_clients_get_the_same_account_of_a_failed_run() -> None:
     outcome = compare_schedulers(WorkflowCase(json.dumps({"on": "push", "jobs": workflow_jobs}), files=files))
     assert outcome.row.failure.startswith("call / test: ")
     assert outcome.row.failure.endswith(": expected 4")
+
+
+def test_a_run_that_skips_every_job_has_the_same_conclusion() -> None:
+    job = {"runs-on": "ubuntu-latest", "if": "false", "steps": [{"run": "true"}]}
+    document = compare_schedulers(WorkflowCase(json.dumps({"on": "push", "jobs": {"a": job}}))).document
+    assert (document["status"], document["conclusion"]) == ("success", "skipped")
 
 
 @settings(max_examples=5, phases=[Phase.generate])

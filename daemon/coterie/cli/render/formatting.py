@@ -70,7 +70,7 @@ def format_run_time(document: Timed) -> str:
 
 
 def get_run_conclusion(run: "RunDocument") -> str:
-    """Return the status to display for a run. Local runs and older daemons have no `conclusion` key."""
+    """Return the status to display for a run. Older daemons send no `conclusion` key."""
     return get_conclusion(run["status"], (job["status"] for job in run["jobs"]))
 
 

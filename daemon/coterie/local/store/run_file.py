@@ -18,6 +18,7 @@ from coterie.runner.output.step_records import StepResult
 from coterie.system.disk import append_lines, require_known_format, translate_disk_errors
 from coterie_protocols.errors import NotFound, UserError
 from coterie_protocols.names import Status
+from coterie_protocols.results import get_conclusion
 from coterie_protocols.scheduling.step_records import Annotation, LineRange
 
 SCHEMA: Final = "coterie.local-run/1"
@@ -163,6 +164,7 @@ class SavedRun:
             "run": self.id,
             "attempt": self.attempt,
             "status": self.status,
+            "conclusion": self.status and get_conclusion(self.status, (job.status for job in self.jobs.values())),
             "file": self.request.file,
             "folder": str(self.directory),
             "is_trial": self.is_trial,

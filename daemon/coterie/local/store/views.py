@@ -19,7 +19,7 @@ from coterie.formats.log_lines import GROUP, TIMESTAMP_CHARS, format_heading
 from coterie.local.store.directories import LOGS, RUN_FILE, LocalRun
 from coterie.local.store.run_file import JobDefinition, SavedJob, StartedJob, load_run
 from coterie.system.wall_clock import format_rfc3339
-from coterie_protocols.results import is_failed_job, select_culprits
+from coterie_protocols.results import get_conclusion, is_failed_job, select_culprits
 
 if TYPE_CHECKING:
     from coterie.formats.documents import AnnotationDocument, JobDocument, RunDocument, RunStepsDocument, StepDocument
@@ -65,9 +65,13 @@ def describe_run(run: LocalRun) -> LocalRunDocument:
     # As in a coterie, the jobs are in the order of the plan, and a calling job follows the jobs that it calls.
     jobs = {job: jobs[job] for job in sorted(jobs, key=lambda job: (*definitions[job].position, math.inf))}
     finished = (job for job in jobs.values() if isinstance(job, SavedJob) and not job.tolerated)
+    described = [
+        _describe_job(run, job, definitions[job.id], status == "running", modified_at) for job in jobs.values()
+    ]
     return {
         **document,
         "status": status,
+        "conclusion": get_conclusion(status, (job["status"] for job in described)),
         "is_trial": stored.is_trial,
         "is_debug": stored.is_debugged,
         "source": {**document["source"], "directory": stored.request.tree},
@@ -78,9 +82,7 @@ def describe_run(run: LocalRun) -> LocalRunDocument:
         "event": document["event"] or stored.request.event or "push",
         "submitted_at": _read_start_time(run, f"{stored.attempt}-1.log") or format_rfc3339(int(run.id)),
         "ended_at": None if status == "running" else modified_at,
-        "jobs": [
-            _describe_job(run, job, definitions[job.id], status == "running", modified_at) for job in jobs.values()
-        ],
+        "jobs": described,
     }
 
 
@@ -91,6 +93,7 @@ def describe_unreadable_run(run: LocalRun) -> LocalRunDocument:
     return {
         "run": run.id,
         "status": _UNREADABLE,
+        "conclusion": _UNREADABLE,
         "workflow": run.summary.get("workflow", ""),
         "event": run.summary.get("event", ""),
         "submitter": "",
