@@ -111,3 +111,16 @@ def test_a_checked_out_commit_is_dependabots_until_the_default_branch_has_it(tmp
     assert read_git_facts(work.directory).dependabot_ref == f"refs/heads/{branch}"
     work.git("update-ref", "refs/heads/main", "HEAD")
     assert not read_git_facts(work.directory).dependabot_ref
+
+
+def test_worktrees_and_clones_without_an_origin_take_the_name_of_their_repository(tmp_path: Path) -> None:
+    work = WorkTree.create(tmp_path / "solo")
+    work.commit({"a": "a"})
+    work.git("worktree", "add", "--quiet", "-b", "topic", "../linked")
+    work.git("clone", "--quiet", "--origin", "upstream", ".", "../clone")
+    recorded = {"team/custom": [str(work.directory)]}
+    for directory, default in ((tmp_path / "linked", "solo"), (tmp_path / "clone", "clone")):
+        assert read_git_facts(directory, lambda: recorded).repository == "team/custom"
+        assert read_git_facts(directory).repository == default
+        assert find_repository_names(directory) == (str(directory),)
+    assert choose_recorded_name([str(tmp_path / "linked")], {**recorded, "own": [str(tmp_path / "linked")]}) == "own"

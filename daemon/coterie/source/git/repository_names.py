@@ -107,15 +107,43 @@ def choose_recorded_name(paths: Sequence[str], recorded: Mapping[str, Sequence[s
     `recorded` maps the name of each recorded repository to its bound names. If the origin's name belongs to another
     repository, prefix it with the parent directory, because policies match by name.
     """
-    for path in reversed(paths):
-        if matches := [name for name, bound_names in recorded.items() if path in bound_names]:
-            return min(matches, key=lambda name: recorded[name][-1] != path)  # the directory itself, before its clones
+    if match := _match_recorded_name(paths, recorded):
+        return match
     base = _name_directory(paths[0])
     if len(paths) == 1:  # a work tree without an origin may push to its namesake through another remote
-        return base
+        return _find_related_name(paths[0], recorded) or base
     taken = {name.lower() for name, bound_names in recorded.items() if any(map(os.path.isabs, bound_names))}
     parent = os.path.basename(os.path.dirname(paths[0]))
     return next((name for name in (base, f"{parent}/{base}") if name.lower() not in taken), f"{_hash(paths[0])}/{base}")
+
+
+def _find_related_name(directory: str, recorded: Mapping[str, Sequence[str]]) -> str:
+    """Return the name of a linked worktree's repository, or of a clone's only remote if it is a recorded directory.
+
+    Only the name is shared. Secrets remain bound to the names from `list_repository_names`.
+    """
+    git_path = Path(directory, ".git")
+    if os.path.isfile(git_path):
+        output = query_git(git_path.parent, *EXPLICIT_BARE_ONLY, "rev-parse", "--git-dir", "--git-common-dir")
+        git_dirs = [os.path.realpath(os.path.join(directory, line)) for line in output.splitlines()]
+        if len(set(git_dirs)) == 2 and git_dirs[1].endswith(".git"):  # in a submodule, they are the same
+            main = _normalize_directory(git_dirs[1])
+            return _match_recorded_name((main,), recorded) or _name_remote(directory, recorded) or _name_directory(main)
+    return _name_remote(directory, recorded) if os.path.exists(git_path) else ""
+
+
+def _name_remote(directory: str, recorded: Mapping[str, Sequence[str]]) -> str:
+    query = (*EXPLICIT_BARE_ONLY, "config", "--local", "--get-regexp", r"^remote\..*\.url$")
+    remotes = query_git(Path(directory), *query).splitlines() if recorded else []
+    paths = list_repository_names(directory, remotes[0].partition(" ")[2]) if len(remotes) == 1 else ()
+    return "" if find_hosted_name(paths) else _match_recorded_name(paths, recorded)
+
+
+def _match_recorded_name(paths: Sequence[str], recorded: Mapping[str, Sequence[str]]) -> str:
+    for path in reversed(paths):
+        if matches := [name for name, bound_names in recorded.items() if path in bound_names]:
+            return min(matches, key=lambda name: recorded[name][-1] != path)  # the directory itself, before its clones
+    return ""
 
 
 def _name_directory(path: str) -> str:
