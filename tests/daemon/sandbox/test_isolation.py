@@ -19,6 +19,7 @@ from coterie.dashboard.dashboard import Dashboard
 from coterie.runner.jobs.job_runner import RunnerSettings, filter_environment
 from coterie.sandbox.isolation.control_groups import ControlGroup, ControlGroups
 from coterie.sandbox.isolation.isolation import IsolationFailed, IsolationSettings, Level, build_confinement
+from coterie.sandbox.isolation.strict import build_strict_confinement
 from coterie.sandbox.processes.landlock import apply_landlock, can_scope_abstract_sockets
 from coterie.sandbox.processes.namespaces import enter_sandbox
 from coterie.sandbox.processes.system_calls import LIBC
@@ -434,6 +435,26 @@ def test_tools_under_tmp_are_visible(tmp_path: Path) -> None:
     """Coterie itself may be installed there for evaluation."""
     with TemporaryDirectory(dir="/tmp") as tools:
         assert f"{tools}/bin" in build_confinement(IsolationSettings(), tmp_path, f"{tools}/bin:/usr/bin").shown
+
+
+def test_only_trusted_jobs_see_linked_programs_under_tmp(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    with TemporaryDirectory(dir="/tmp") as name:
+        root = Path(name)
+        (root / "bin").mkdir()
+        for directory, mode in {"tool": 0o755, "text": 0o644, "home": 0o755, "data": 0o755}.items():
+            (root / directory).mkdir()
+            (root / directory / "file").touch(mode)
+            (root / "bin" / directory).symlink_to(f"../{directory}/file")
+        (root / "alias").symlink_to("home")
+        for link, target in {"directory": "../text", "dangling": "../none", "indirect": "../alias/file"}.items():
+            (root / "bin" / link).symlink_to(target)
+        monkeypatch.setenv("HOME", f"{root}/home")
+        settings, path = IsolationSettings(hidden=(root / "data",)), f"{root}/missing:{root}/bin"
+        trusted = set(build_confinement(settings, tmp_path, path).shown)
+        strict = set(build_strict_confinement(settings, tmp_path, {"PATH": path}).shown)
+    on_path = set(path.split(":"))
+    assert {shown for shown in trusted - on_path if shown.startswith(name)} == {f"{root}/tool/file"}
+    assert {shown for shown in strict - on_path if shown.startswith(name)} == set()
 
 
 def test_home_is_hidden_for_a_user_without_a_passwd_entry(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:

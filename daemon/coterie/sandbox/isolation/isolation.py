@@ -256,7 +256,7 @@ def list_candidate_levels(requested: RequestedLevel) -> tuple[Level, ...]:
 def build_confinement(settings: IsolationSettings, work_dir: Path, search_path: str) -> Confinement:
     """Build the confinement shared by all jobs: the directories to hide, and the paths to expose inside them.
 
-    Toolchains, the directories on the search path, and Python are exposed.
+    Toolchains, the directories on the search path, the programs in /tmp that those link to, and Python are exposed.
     """
     homes = get_user_homes()
     runtime = os.environ.get("XDG_RUNTIME_DIR", "")
@@ -273,6 +273,7 @@ def build_confinement(settings: IsolationSettings, work_dir: Path, search_path: 
     )
     covered = hidden | _PRIVATE_DIRS
     shown = {path for path in map(os.path.realpath, needed) if is_below(path, covered) and path not in covered}
+    shown |= {path for path in _find_linked_programs(search_path) if not is_below(path, hidden | shown)}
     overlay_dirs = {path for path in map(os.path.realpath, toolchains) if os.stat(path).st_uid == os.geteuid()}
     overlay_dirs = {path for path in overlay_dirs if not is_below(path, overlay_dirs)}
     shown -= {path for path in shown if is_below(path, overlay_dirs)}  # exposed through the enclosing overlay
@@ -292,6 +293,17 @@ def build_confinement(settings: IsolationSettings, work_dir: Path, search_path: 
         network=bool(settings.network),
         slirp_program=shutil.which(SLIRP_PROGRAM, path=search_path) or "" if settings.network == "own" else None,
     )
+
+
+def _find_linked_programs(search_path: str) -> Iterator[str]:
+    """Yield the executable files under /tmp and /var/tmp that symbolic links on the search path point to directly."""
+    for directory in {os.path.realpath(path) for path in search_path.split(":") if path.startswith("/")}:
+        with suppress(OSError), os.scandir(directory) as entries:  # PATH may list missing or unreadable directories
+            for link in (entry for entry in entries if entry.is_symlink()):
+                path = os.path.normpath(os.path.join(directory, os.readlink(link)))
+                is_program = is_below(path, _PRIVATE_DIRS) and os.path.isfile(path) and os.stat(path).st_mode & 0o111
+                if is_program and os.path.realpath(path) == path:
+                    yield path
 
 
 def list_runtime_paths() -> tuple[str, ...]:
