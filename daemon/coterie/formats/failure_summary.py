@@ -27,6 +27,10 @@ _PATTERNS: Final = (
 )
 """The lines that explain a failure, most specific first. The group is the explanation."""
 _NOISE: Final = re.compile(r"##\[|make(?:\[\d+\])?: (?:\*\*\*|Leaving)|\W*$")
+_ADVICE: Final = re.compile(
+    r"(?i)(?:the most similar commands? (?:is|are)|did you mean\b.*|(?:run|see|try) ['`\"].*\bhelp\b.*)$"
+)
+"""What programs print after a mistyped command. Suggestions may follow, one on each line."""
 
 
 class OutputTail:
@@ -52,7 +56,18 @@ def summarize_failure(output: Iterable[str]) -> str:
     stripped = (_COLOR.sub("", line[: 2 * LINE_CHARS_MAX]).strip()[:LINE_CHARS_MAX] for line in output)
     lines = [line for line in stripped if not _NOISE.match(line)]
     matches = (match for pattern in _PATTERNS for line in lines if (match := re.match(pattern, line)))
-    return next((match[1] for match in matches), lines[-1] if lines else "")
+    return next((match[1] for match in matches), _select_last_line(lines))
+
+
+def _select_last_line(lines: list[str]) -> str:
+    """Return the last line, or the one before it if the output ends with advice about a mistyped command."""
+    end = len(lines)
+    for index in reversed(range(1, len(lines))):
+        if _ADVICE.match(lines[index]):
+            end = index
+        elif " " in lines[index]:  # a suggestion is a single word
+            break
+    return lines[end - 1] if lines else ""
 
 
 def select_error(annotations: "Iterable[Annotation]", reason: str) -> "Annotation | None":

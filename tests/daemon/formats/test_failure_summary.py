@@ -14,6 +14,9 @@ from coterie.formats.failure_summary import TAIL_CHARS_MAX, OutputTail, explain_
         ("a.c:3:1: error: expected ';'\nmake: *** [all] Error 1", "a.c:3:1: error: expected ';'"),
         ("checking\nthe total is wrong\n======\n##[error]Process completed with exit code 1.", "the total is wrong"),
         ("##[error]Process completed with exit code 1.", ""),
+        ("a\ngit: 'lfs' is unknown\n\nThe most similar commands are\n\tlog\n\tls", "git: 'lfs' is unknown"),
+        ("go biuld: unknown command\nRun 'go help' for usage.", "go biuld: unknown command"),
+        ("no such target\nDid you mean this?\n  all\nthe total is wrong", "the total is wrong"),
     ],
 )
 def test_selects_the_most_specific_line(output: str, summary: str) -> None:

@@ -309,9 +309,8 @@ def format_job_line(job: JobDocument, names: dict[str, str]) -> str:
     """Describe a job's state in one line."""
     placed = job["status"] not in ("waiting", "queued", "skipped") and job["peer"]
     state = f"{job['status']} on {format_job_peer(job, names)}" if placed else job["status"]
-    return format_state_line(
-        state, job["attempt"], format_run_time(job) if job["ended_at"] else "", format_job_note(job)
-    )
+    note = get_first_line(format_job_note(job))
+    return format_state_line(state, job["attempt"], format_run_time(job) if job["ended_at"] else "", note)
 
 
 def _fetch_peer_names(client: Client) -> dict[str, str]:
