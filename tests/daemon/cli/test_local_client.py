@@ -75,7 +75,9 @@ def test_local_run_shows_its_commit_and_the_cause_of_its_failure(local_cli: Cli,
 
     assert local_cli("run", file, "--secret", "KEY=hunter22", "--json").code == 1
     listed = local_cli("list", "-R", "shop", "-b", "prices").out
-    assert [text for text in ("shop", "prices", "Round prices", f"test: {cause}") if text not in listed] == []
+    assert [
+        text for text in ("shop", "prices", "Round prices", "test: AssertionError: *** is not 42") if text not in listed
+    ] == []
     assert cause in local_cli("status", "last").out
     assert "no runs match" in local_cli("list", "-b", "main").err
 
@@ -84,7 +86,8 @@ def test_output_of_a_later_step_does_not_explain_a_silent_failure(local_cli: Cli
     steps = 'exit 3\n      - {if: "always()", name: Clean, run: "echo unrelated; exit 1"}'
     assert local_cli("run", write_file(tmp_path, "ci.yml", CI.replace("exit 3", steps)), "-q").code == 1
     reason = "step 'Run exit 3': Process completed with exit code 3."
-    assert (reason in local_cli("list").out, reason in local_cli("status", "last").out) == (True, True)
+    assert "test: Process completed with exit code 3." in local_cli("list").out
+    assert reason in local_cli("status", "last").out
 
 
 def test_status_suggests_the_log_of_a_called_job(local_cli: Cli, tmp_path: Path) -> None:

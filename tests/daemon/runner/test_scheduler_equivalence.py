@@ -163,13 +163,11 @@ def compare_documents(standalone: RunOutcome, distributed: RunOutcome) -> None:
     )
     assert cluster_view == local_view
 
-    columns = ["status", "workflow", "repository", "branch", "title", "actor", "event"]
+    columns = ["status", "workflow", "repository", "branch", "title", "actor", "event", "failure"]
     if all(len(document["jobs"]) == len(listed) for document in documents):
         columns.append("done")
     local_row, cluster_row = (
-        {name: getattr(row, name) for name in columns}
-        | {"failure": re.sub(r": step '.*?': ", ": ", row.failure)}  # only a local row names the step
-        for row in (standalone.row, distributed.row)
+        {name: getattr(row, name) for name in columns} for row in (standalone.row, distributed.row)
     )
     job, _, reason = cluster_row["failure"].partition(": ")
     if reason.startswith("deadlock: ") and job not in listed:  # the call was cancelled through one of its jobs
@@ -234,8 +232,8 @@ def test_clients_get_the_same_account_of_a_failed_run() -> None:
     }
     files = {"it.yml": json.dumps({"on": "workflow_call", "jobs": called})}
     outcome = compare_schedulers(WorkflowCase(json.dumps({"on": "push", "jobs": workflow_jobs}), files=files))
-    assert outcome.row.failure.startswith("call / test: ")
-    assert outcome.row.failure.endswith(": expected 4")
+    assert outcome.row.failure == "call / test: expected 4"
+    assert outcome.document["failure"].startswith("call / test: step 'Run echo")
 
 
 def test_a_run_that_skips_every_job_has_the_same_conclusion() -> None:

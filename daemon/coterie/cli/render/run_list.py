@@ -94,7 +94,7 @@ def describe_run(run: RunDocument) -> ListedRun:
         branch=source["branch"],
         title=source["title"],
         actor=source["actor"],
-        failure=cast("LocalRunDocument", run)["failure"],
+        failure=cast("LocalRunDocument", run)["brief_failure"],
     )
 
 

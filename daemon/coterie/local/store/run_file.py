@@ -11,7 +11,7 @@ from itertools import chain, repeat
 from pathlib import Path
 from typing import Any, Final
 
-from coterie.formats.failure_summary import LINE_CHARS_MAX, explain_step_failure, select_error
+from coterie.formats.failure_summary import LINE_CHARS_MAX, explain_exit_code, explain_step_failure, select_error
 from coterie.local.request import RunRequest, request_from_json, request_to_json
 from coterie.local.store.directories import LOGS, RUN_FILE
 from coterie.runner.output.step_records import StepResult
@@ -63,12 +63,13 @@ class SavedJob:
     log: str | None = None
     steps: list[StepResult] = field(default_factory=list[StepResult])
 
-    def explain(self) -> str:
+    def explain(self, *, names_step: bool = True) -> str:
         """Return the first line of the reason, with the output that explains a failure instead of the exit code."""
         failed = (step for step in self.steps if len(step.path) == 1 and step.conclusion == "failure")
         reason = self.reason
         if self.status == "failure" and (step := next(failed, None)):
-            reason = explain_step_failure(step.title, step.reason.partition("\n")[0], self._explain_step(step))
+            reason, cause = step.reason.partition("\n")[0], self._explain_step(step)
+            reason = explain_step_failure(step.title, reason, cause) if names_step else explain_exit_code(reason, cause)
         return reason.partition("\n")[0]
 
     def _explain_step(self, step: StepResult) -> str:

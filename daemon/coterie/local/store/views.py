@@ -17,7 +17,7 @@ from typing import TYPE_CHECKING, Final, TypedDict, cast
 
 from coterie.formats.log_lines import GROUP, TIMESTAMP_CHARS, format_heading
 from coterie.local.store.directories import LOGS, RUN_FILE, LocalRun
-from coterie.local.store.run_file import JobDefinition, SavedJob, StartedJob, load_run
+from coterie.local.store.run_file import JobDefinition, SavedJob, SavedRun, StartedJob, load_run
 from coterie.system.wall_clock import format_rfc3339
 from coterie_protocols.results import get_conclusion, is_failed_job, select_culprits
 
@@ -37,11 +37,15 @@ if TYPE_CHECKING:
         actor: str
 
     class LocalRunDocument(RunDocument):
-        """A run that is stored in `folder` on this machine. `failure` explains its first failed job."""
+        """A run that is stored in `folder` on this machine. `failure` explains its first failed job.
+
+        `brief_failure` omits the step, like the failure that `coterie list` shows for a run of a coterie.
+        """
 
         folder: str
         source: LocalSource
         failure: str
+        brief_failure: str
 
 
 _EPOCH: Final = datetime.fromtimestamp(0, UTC)
@@ -62,9 +66,9 @@ def describe_run(run: LocalRun) -> LocalRunDocument:
     status = cast("RunStatus | None", stored.status) or ("running" if run.is_running() else "cancelled")
     jobs: dict[str, SavedJob | StartedJob] = {**stored.jobs, **stored.running}  # a new attempt replaces the earlier one
     definitions = {job: stored.definitions.get(job, JobDefinition()) for job in jobs}
-    # As in a coterie, the jobs are in the order of the plan, and a calling job follows the jobs that it calls.
-    jobs = {job: jobs[job] for job in sorted(jobs, key=lambda job: (*definitions[job].position, math.inf))}
+    jobs = {job: jobs[job] for job in _sort_jobs(stored, jobs)}
     finished = (job for job in jobs.values() if isinstance(job, SavedJob) and not job.tolerated)
+    culprit = next(iter(select_culprits(finished, attrgetter("status", "reason"))), None)
     described = [
         _describe_job(run, job, definitions[job.id], status == "running", modified_at) for job in jobs.values()
     ]
@@ -75,9 +79,8 @@ def describe_run(run: LocalRun) -> LocalRunDocument:
         "is_trial": stored.is_trial,
         "is_debug": stored.is_debugged,
         "source": {**document["source"], "directory": stored.request.tree},
-        "failure": next(
-            (f"{job.id}: {job.explain()}" for job in select_culprits(finished, attrgetter("status", "reason"))), ""
-        ),
+        "failure": f"{culprit.id}: {culprit.explain()}" if culprit else "",
+        "brief_failure": f"{culprit.id}: {culprit.explain(names_step=False)}" if culprit else "",
         "workflow": document["workflow"] or Path(stored.request.file).name,
         "event": document["event"] or stored.request.event or "push",
         "submitted_at": _read_start_time(run, f"{stored.attempt}-1.log") or format_rfc3339(int(run.id)),
@@ -107,6 +110,7 @@ def describe_unreadable_run(run: LocalRun) -> LocalRunDocument:
         "folder": str(run.directory),
         "source": cast("LocalSource", {key: run.summary.get(key, "") for key in _SOURCE_KEYS}),
         "failure": "",
+        "brief_failure": "",
         "schema": "coterie.run/1",
     }
 
@@ -116,11 +120,17 @@ def describe_steps(run: LocalRun, summaries: bool) -> RunStepsDocument:
 
     Raise UserError if the run is unreadable.
     """
-    jobs = (job for job in load_run(run.directory).jobs.values() if job.steps)
+    stored = load_run(run.directory)
+    jobs = (stored.jobs[job] for job in _sort_jobs(stored, stored.jobs) if stored.jobs[job].steps)
     return {
         "jobs": [{"id": job.id, "steps": list(_describe_steps(run, job, summaries)), "missing": ""} for job in jobs],
         "schema": "coterie.run-steps/1",
     }
+
+
+def _sort_jobs(stored: SavedRun, jobs: Iterable[str]) -> list[str]:
+    """As in a coterie, the jobs are in the order of the plan, and a calling job follows the jobs that it calls."""
+    return sorted(jobs, key=lambda job: (*stored.definitions.get(job, JobDefinition()).position, math.inf))
 
 
 def _describe_job(
