@@ -21,6 +21,7 @@ class PublicIPDetector:
 
     `services` are URLs that respond with the caller's address as plain text. If they are omitted, the address comes
     from the daemon or, without a daemon, from `DEFAULT_SERVICES`. Two services must agree, unless there is only one.
+    An answer counts only if it is a public address of the IP version over which the service was reached.
     """
 
     DEFAULT_SERVICES: ClassVar[list[str]] = [url.replace("//api6.", "//api64.") for url in IP_SERVICES]
