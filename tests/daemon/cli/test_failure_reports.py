@@ -98,6 +98,16 @@ def test_only_the_lines_of_the_failed_step_are_shown(
 
 
 @everywhere
+def test_steps_are_numbered_in_the_order_in_which_they_start(tmp_path: Path, placement: str) -> None:
+    server = f"{{name: Server, background: true, run: '{wait_for('go')}'}}"
+    steps = f"{server}, {{name: Test, run: exit 0}}, {{name: Stop, run: touch go}}"
+    [job] = run_workflow(tmp_path, placement, f"a: {{{LINUX}, steps: [{steps}]}}").steps
+    numbers = {step["name"]: step["number"] for step in job["steps"]}
+    assert [numbers[name] for name in ("Server", "Test", "Stop")] == [1, 2, 3]
+    assert sorted(numbers.values()) == list(range(1, len(numbers) + 1))
+
+
+@everywhere
 def test_a_failed_background_step_explains_its_job(tmp_path: Path, placement: str) -> None:
     steps = "{id: s, name: Server, background: true, run: 'echo real; exit 3'}, {wait: s}"
     unnamed = "{parallel: [{run: exit 4}, {run: exit 0}]}"

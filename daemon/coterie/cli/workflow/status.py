@@ -261,7 +261,7 @@ def _format_usage(job: JobStepsDocument) -> str:
 def _print_job(job: JobStepsDocument) -> None:
     print_text(f"\n{colorize(job['id'], 'bold')}{_format_usage(job)}")
     rows: list[list[str]] = []
-    for step in job["steps"]:
+    for step in sorted(job["steps"], key=lambda step: step["number"]):
         symbol, color = STATUS_STYLES[step["conclusion"]]
         elapsed = (
             ""

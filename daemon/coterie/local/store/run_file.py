@@ -131,7 +131,8 @@ class SavedRun:
         times = [(step.started_ms, step.ended_ms) for step in job.steps]
         line_ranges = [[(lines.first, lines.last) for lines in step.line_ranges] for step in job.steps]
         details = {"causes": causes, "usage": usage, "times": times, "line_ranges": line_ranges}
-        self._append({"job": _encode_job(job), **details, **self._describe_definition(job.id)})
+        numbers = [step.number for step in job.steps]
+        self._append({"job": _encode_job(job), **details, "numbers": numbers, **self._describe_definition(job.id)})
 
     def add_result(self, job: SavedJob) -> None:
         """Record a job's result in memory only."""
@@ -238,17 +239,23 @@ def _encode_job(job: SavedJob) -> dict[str, Any]:
 
 def _parse_job(entry: Mapping[str, Any]) -> SavedJob:
     """Parse a job's record and the details of its steps, which earlier releases did not save."""
-    defaults = {"causes": "", "usage": (0, 0), "times": (0, 0), "line_ranges": ()}
+    defaults = {"causes": "", "usage": (0, 0), "times": (0, 0), "line_ranges": (), "numbers": 0}
     details = (chain(entry.get(key, ()), repeat(default)) for key, default in defaults.items())
     steps = zip(entry["job"]["steps"], *details, strict=False)
     return replace(SavedJob(**entry["job"]), steps=[_parse_step(*step) for step in steps])
 
 
 def _parse_step(
-    values: Mapping[str, Any], cause: str, usage: Sequence[int], times: Sequence[int], ranges: Sequence[Sequence[int]]
+    values: Mapping[str, Any],
+    cause: str,
+    usage: Sequence[int],
+    times: Sequence[int],
+    ranges: Sequence[Sequence[int]],
+    number: int,
 ) -> StepResult:
     (cpu_ms, peak_memory), (started_ms, ended_ms) = usage, times
     annotations = tuple(Annotation(**annotation) for annotation in values.get("annotations", ()))
     line_ranges = tuple(LineRange(*lines) for lines in ranges)
     step = replace(StepResult(**values), path=tuple(values["path"]), annotations=annotations, line_ranges=line_ranges)
+    step = replace(step, number=number)
     return replace(step, cause=cause, cpu_ms=cpu_ms, peak_memory=peak_memory, started_ms=started_ms, ended_ms=ended_ms)

@@ -167,7 +167,7 @@ def _describe_steps(run: LocalRun, job: SavedJob, summaries: bool) -> Iterator[S
         parts = [part for part in job.steps if part.path[0] == step.path[0]]  # the step and its nested steps
         measured = [part for part in parts if part.peak_memory and part.stage == step.stage]
         yield {
-            "number": number,
+            "number": step.number or number,
             "name": step.title,
             "outcome": step.outcome,
             "conclusion": step.conclusion,

@@ -131,7 +131,7 @@ class JobRun:
         for use in uses:
             run = partial(run_step, self._state, self._scope, use, stage, self._debugger)
             if use.step.background and stage == "main":
-                self._state.background.start(use, run)
+                await self._state.background.start(use, run)
             else:
                 await run()
 
@@ -177,7 +177,15 @@ class JobRun:
                 del outputs[name]
             annotations = tuple(output.annotations.items)  # remote observers of the run do not see the log
             state.resources.on_step(
-                StepResult(("__outputs",), "post", "Complete job", "success", "success", annotations=annotations)
+                StepResult(
+                    ("__outputs",),
+                    "post",
+                    "Complete job",
+                    "success",
+                    "success",
+                    annotations=annotations,
+                    number=next(self._state.step_numbers),
+                )
             )
         chars = sum(map(len, outputs.values()))
         if chars > OUTPUTS_CHARS_MAX:

@@ -3,6 +3,7 @@
 from collections.abc import Callable, Generator, Iterable, Mapping
 from contextlib import contextmanager
 from dataclasses import dataclass, field, replace
+from itertools import count
 from pathlib import Path
 from typing import TYPE_CHECKING
 
@@ -92,6 +93,7 @@ class JobRuntimeState:
         """The job's background steps. Set only while steps are running."""
         self.timeouts = Timeouts()
         self.step_lines = StepLines()
+        self.step_numbers = count(1)
         self._path: list[str] = []
         self._defaults = _sanitize_variables(build_default_variables(config))
         self._fixed = _sanitize_variables(build_fixed_variables(config, job.job))

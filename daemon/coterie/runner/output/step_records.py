@@ -174,6 +174,8 @@ class StepResult:
     ended_ms: int = 0
     line_ranges: tuple[LineRange, ...] = ()
     last_lines: tuple[str, ...] | None = None
+    number: int = 0
+    """The position of a top-level step in the order in which the job's steps started, or 0 if it is unknown."""
 
 
 class StepTimer:
@@ -254,7 +256,7 @@ class StepRecords:
         records = self._jobs.setdefault(job, [])
         records.append(
             StepRecord(
-                number=len(records) + 1,
+                number=result.number or len(records) + 1,
                 name=result.title[:NAME_CHARS_MAX],
                 outcome=result.outcome,
                 conclusion=result.conclusion,

@@ -20,6 +20,7 @@ CONCURRENT_MAX: Final = 10
 class _BackgroundStep:
     use: StepInstance
     scope: trio.CancelScope = field(default_factory=trio.CancelScope)
+    left_queue: trio.Event = field(default_factory=trio.Event)
     finished: trio.Event = field(default_factory=trio.Event)
     is_stopped: bool = False
     is_waited_for: bool = False
@@ -43,14 +44,18 @@ class BackgroundSteps:
         """The steps that had already failed when they were stopped. They fail the job after its last step."""
         return [entry.use for entry in self._started.values() if entry.is_stopped and entry.use.conclusion == "failure"]
 
-    def start(self, use: StepInstance, run: Callable[[], Awaitable[None]]) -> None:
-        """Start a step without waiting for it."""
+    async def start(self, use: StepInstance, run: Callable[[], Awaitable[None]]) -> None:
+        """Start a step without waiting for it to finish. Unless it is queued, it starts before the next step."""
+        is_queued = sum(not entry.finished.is_set() for entry in self._started.values()) >= CONCURRENT_MAX
         started = self._started[use.step.id.lower()] = _BackgroundStep(use)
         self._nursery.start_soon(self._run, started, run)
+        if not is_queued:
+            await started.left_queue.wait()
 
     async def _run(self, started: _BackgroundStep, run: Callable[[], Awaitable[None]]) -> None:
         with started.scope:
             async with self._slots:
+                started.left_queue.set()
                 await run()
         started.finished.set()
 

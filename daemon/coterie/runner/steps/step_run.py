@@ -51,6 +51,7 @@ async def run_step(
     If a debugger retries the stage, only the last attempt has a result.
     """
     step, state = StepContext(job, scope, use, stage, debugger), _StageState()
+    number = 0 if scope.path else next(job.step_numbers)
     if not scope.path:
         job.step_lines.start(use.step.id)
     try:
@@ -60,7 +61,7 @@ async def run_step(
             await _run_attempt(step, state)
     finally:
         conclusion = _conclude(step, state)
-        job.resources.on_step(_build_result(step, state, conclusion))
+        job.resources.on_step(_build_result(step, state, conclusion, number))
 
 
 async def _consult_debugger(step: StepContext, state: _StageState) -> bool:
@@ -114,7 +115,7 @@ def _suggest_skipping(step: StepContext) -> None:
         )
 
 
-def _build_result(step: StepContext, state: _StageState, conclusion: Status) -> StepResult:
+def _build_result(step: StepContext, state: _StageState, conclusion: Status, number: int) -> StepResult:
     mask, output = step.job.masker.mask, step.output
     cpu_ms, peak_memory = step.job.resources.processes.take_usage()
     container_cpu_ms, container_memory = step.job.resources.containers.take_usage()
@@ -136,6 +137,7 @@ def _build_result(step: StepContext, state: _StageState, conclusion: Status) -> 
         cause=summarize_failure(map(mask, output.tail.list_lines())) if conclusion == "failure" else "",
         line_ranges=line_ranges if needs_own_lines else (),
         last_lines=tuple(map(mask, output.tail.list_lines()[-LAST_LINES_MAX:])) if needs_own_lines else None,
+        number=number,
     )
 
 
