@@ -20,12 +20,16 @@ OMISSIONS: Final = (WITHHELD, NO_MACHINE)
 """The reasons that leave a run incomplete, in order of precedence. A call reports the omission of its jobs."""
 RUN_CANCELLED: Final = "the run was cancelled"
 """The reason of a job that was ended by a cancel that has no reason of its own."""
+PULL_REQUEST_CLOSED: Final = "the pull request was closed"
+"""The reason with which a poller cancels the request to approve a fork's commit."""
 ARTIFACT_UNAVAILABLE: Final = "Unable to download the artifact"
 """The start of the error of a step that needs an artifact that no reachable member has."""
 _TIMEOUT: Final = re.compile(r"the job (?:timed out after|took more than its) \S+ minutes\Z")
 """Releases before 0.3.0 wrote the second wording. A call or a whole run puts the ID of the job in front."""
 _DEADLOCK: Final = re.compile(r"(?:\A|: )deadlock: concurrency group ")
 """The start of the reasons in `scheduling/group_rules.py`. A call or a whole run puts the ID of the job in front."""
+_SUPERSEDED: Final = re.compile(r"superseded by .+ in concurrency group ")
+"""The start of the reason that `scheduling/group_rules.py` gives a preempted run or job."""
 
 Cause = Literal["timeout", "deadlock", "no-machine", "withheld", "artifact-unavailable"]
 RunState = TypeVar("RunState", bound=str)
@@ -53,6 +57,11 @@ def classify(status: str | None, reason: str) -> Cause | None:
     if status == "failure" and ARTIFACT_UNAVAILABLE in reason:
         return "artifact-unavailable"
     return None
+
+
+def is_withdrawal(reason: str) -> bool:
+    """Return whether a cancel with this reason means that its run became obsolete, and not that a person refused it."""
+    return reason == PULL_REQUEST_CLOSED or _SUPERSEDED.match(reason) is not None
 
 
 def is_failed_job(status: str | None, reason: str) -> bool:

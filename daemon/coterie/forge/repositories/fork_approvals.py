@@ -13,6 +13,7 @@ from coterie.forge.repositories.generated_workflows import APPROVAL_FILE, APPROV
 from coterie_protocols.clock.ops import TriggerKey
 from coterie_protocols.errors import NotAllowed
 from coterie_protocols.replica.queries.runs import RunQueries
+from coterie_protocols.results import is_withdrawal
 from coterie_protocols.scheduling.approval import APPROVERS_MAX, Gate
 from coterie_protocols.scheduling.run import Run
 from coterie_protocols.scheduling.trust import FORK_GATE
@@ -20,7 +21,6 @@ from coterie_protocols.workflow.model import Json
 from coterie_protocols.workflow.task_specs import format_placeholder_id
 from coterie_protocols.workflow.trigger_filters import get_string_at
 
-CLOSED_REASON: Final = "the pull request was closed"
 REQUESTS_PER_COMMIT_MAX: Final = 10
 
 Decision = Literal["approved", "rejected", "pending"]
@@ -86,5 +86,4 @@ def _is_withdrawn(request: Run, runs: RunQueries) -> bool:
     if runs.get_status(request) != "cancelled" or runs.get_approval(request, APPROVAL_JOB):
         return False
     cancellation = runs.get_cancellation(request)
-    reason = cancellation[1].reason if cancellation else ""
-    return reason == CLOSED_REASON or f"{APPROVAL_FILE}/" in reason  # the name of the requests' concurrency group
+    return cancellation is not None and is_withdrawal(cancellation[1].reason)

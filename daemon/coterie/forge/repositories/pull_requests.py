@@ -22,7 +22,7 @@ from coterie.forge.repositories.commit_workflows import CommitWorkflows
 from coterie.forge.repositories.cursors import PULL_PREFIX
 from coterie.forge.repositories.events import RepositoryEvent
 from coterie.forge.repositories.forge_queries import Document, fetch_pull_request, list_pull_requests
-from coterie.forge.repositories.fork_approvals import CLOSED_REASON, find_request, request_approval
+from coterie.forge.repositories.fork_approvals import find_request, request_approval
 from coterie.forge.repositories.job_pushes import JobPushes
 from coterie.forge.repositories.merges import list_changed_paths, merge_pull_request
 from coterie.forge.repositories.progress import Progress
@@ -31,6 +31,7 @@ from coterie.forge.repositories.pushes import BRANCH, Refs, read_commit
 from coterie.forge.repositories.recorder import ChangeRecorder
 from coterie.source.git.changes import NULL_SHA
 from coterie_protocols.errors import TryLater
+from coterie_protocols.results import PULL_REQUEST_CLOSED
 from coterie_protocols.workflow.model import Json
 from coterie_protocols.workflow.trigger_filters import find_skip_marker, get_string_at
 
@@ -134,7 +135,7 @@ class PullRequestSync:
         peer, request = self.workflows.starter.peer, find_request(self.workflows, number, head)
         is_waiting = request is not None and not peer.replica.runs.has_ended(request)
         if is_waiting and request and request.origin and peer.replica.local.may_change((request.origin.submitter,)):
-            await peer.cancel(request.id, CLOSED_REASON)
+            await peer.cancel(request.id, PULL_REQUEST_CLOSED)
 
     async def _build_events(
         self, number: int, pull_request: Document, activities: Sequence[Activity]
