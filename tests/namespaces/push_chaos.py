@@ -62,7 +62,11 @@ class PushChaosTest:
 
     def run(self, duration_s: float, fault_s_max: float) -> None:
         """Deploy one push, push during `duration_s` of faults, and wait until the clock and the forge have settled."""
-        with enter_network(self._forge), serve_gitea(str(self._forge.address)) as gitea, self.cluster.running():
+        with (
+            enter_network(self._forge),
+            serve_gitea(str(self._forge.address), queues_pushes=True) as gitea,
+            self.cluster.running(),
+        ):
             self._add_repository(gitea)
             self._push(DEPLOYED_REF, self._commit("HEAD", "healthy"))
             self._wait_for_runs()

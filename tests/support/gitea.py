@@ -51,6 +51,8 @@ ENABLED = false
 ENABLED = false
 [indexer]
 ISSUE_INDEXER_TYPE = db
+[queue.push_update]
+TYPE = {push_queue}
 [webhook]
 ALLOWED_HOST_LIST = loopback
 [log]
@@ -122,16 +124,19 @@ class GiteaServer:
 
 
 @contextmanager
-def serve_gitea(address: str = "127.0.0.1") -> Generator[GiteaServer]:
+def serve_gitea(address: str = "127.0.0.1", *, queues_pushes: bool = False) -> Generator[GiteaServer]:
     """Run an empty Gitea within the context. It takes a few seconds to start, so share it among a module's tests.
 
-    Pass an `address` only inside a network namespace of the test.
+    Pass an `address` only inside a network namespace of the test. With `queues_pushes`, as in production, the API
+    reflects a push only some time after `git push` has returned.
     """
     program, port = require_tool("gitea"), _find_free_port()
     # Gitea refuses to run as root, and no other user can enter pytest's temporary directories.
     directory = Path(tempfile.mkdtemp(prefix="gitea-"))
     try:
-        (directory / "app.ini").write_text(CONFIG.format(directory=directory, address=address, port=port))
+        push_queue = "level" if queues_pushes else "immediate"
+        config = CONFIG.format(directory=directory, address=address, port=port, push_queue=push_queue)
+        (directory / "app.ini").write_text(config)
         options: dict[str, Any] = {
             "cwd": directory,
             "env": {"HOME": str(directory), "PATH": os.environ["PATH"], **GO_RUNTIME},
