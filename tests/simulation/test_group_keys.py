@@ -8,6 +8,7 @@ from simulation.end import check_final_state
 from simulation.faults import Crash, Fault, LoseTail, MessageLoss, Partition
 from simulation.swarm import Member, Swarm, SwarmSettings
 from simulation.test_removals import remove, without
+from support.nightly import mark_nightly
 
 ADMIN: tuple[Role, ...] = ("admin", "work", "submit")
 MEMBERS = (
@@ -58,32 +59,32 @@ def simulate(swarm: Swarm, removals: list[tuple[float, str, str]], until_s: floa
     swarm.run(scenario)
 
 
-@pytest.mark.parametrize("seed", range(3))
+@pytest.mark.parametrize("seed", [0, *mark_nightly(range(1, 3))])
 def test_remaining_members_switch_to_a_new_alias(seed: int) -> None:
     simulate(Swarm(SwarmSettings(seed=seed), MEMBERS, [MessageLoss(0.2)]), [(20.0, "anna", "m2")], 30.0)
 
 
-@pytest.mark.parametrize("seed", range(3))
+@pytest.mark.parametrize("seed", [0, *mark_nightly(range(1, 3))])
 def test_member_offline_for_three_removals_rejoins(seed: int) -> None:
     faults: list[Fault] = [Crash("m0", 10.0, 100.0), Crash("m1", 25.0, 50.0)]
     removals = [(20.0, "anna", "m2"), (40.0, "ben", "m3"), (60.0, "anna", "m4")]
     simulate(Swarm(SwarmSettings(seed=seed), MEMBERS, faults), removals, 120.0)
 
 
-@pytest.mark.parametrize("seed", range(3))
+@pytest.mark.parametrize("seed", [0, *mark_nightly(range(1, 3))])
 def test_removals_on_both_sides_of_a_split(seed: int) -> None:
     one, other = frozenset({"founder", "anna", "m0", "m1", "m2"}), frozenset({"ben", "m3", "m4", "m5"})
     swarm = Swarm(SwarmSettings(seed=seed), MEMBERS, [Partition(one, other, 20.0, 90.0)])
     simulate(swarm, [(30.0, "anna", "m2"), (31.0, "ben", "m3")], 150.0)
 
 
-@pytest.mark.parametrize("seed", range(3))
+@pytest.mark.parametrize("seed", [0, *mark_nightly(range(1, 3))])
 def test_removals_at_the_same_moment(seed: int) -> None:
     swarm = Swarm(SwarmSettings(seed=seed), MEMBERS, [MessageLoss(0.2)])
     simulate(swarm, [(20.0, "anna", "m2"), (20.0, "ben", "m3"), (20.0, "founder", "m4")], 40.0)
 
 
-@pytest.mark.parametrize("seed", range(3))
+@pytest.mark.parametrize("seed", [0, *mark_nightly(range(1, 3))])
 def test_lost_group_key_is_recovered(seed: int) -> None:
     """The admin that removed a member is restored from a backup made before the removal."""
     simulate(Swarm(SwarmSettings(seed=seed), MEMBERS, [LoseTail("anna", 30.0, 5.0, 50)]), [(20.0, "anna", "m2")], 60.0)

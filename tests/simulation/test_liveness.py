@@ -14,6 +14,7 @@ from coterie_protocols.sync.messages import Probe, ProbeAck
 from simulation.faults import Crash, Fault, Partition, Slow
 from simulation.swarm import Member, Swarm, SwarmSettings
 from simulation.test_leases import attempts_after, holder
+from support.nightly import mark_nightly
 
 FAULT_AT_S = 40.0
 POLL_INTERVAL_S = 0.1
@@ -52,7 +53,7 @@ def observe_liveness(
     return seen, sent
 
 
-@pytest.mark.parametrize("seed", range(3))
+@pytest.mark.parametrize("seed", [0, *mark_nightly(range(1, 3))])
 def test_partially_partitioned_member_stays_online(seed: int) -> None:
     half = frozenset(("m4", "m5", "m6", "m7"))
     cut = Partition(frozenset(("m1",)), half, FAULT_AT_S, FAULT_AT_S + 90.0)
@@ -64,7 +65,7 @@ def test_partially_partitioned_member_stays_online(seed: int) -> None:
         assert samples.count("alive") > 0.9 * len(samples)
 
 
-@pytest.mark.parametrize("seed", range(3))
+@pytest.mark.parametrize("seed", [0, *mark_nightly(range(1, 3))])
 def test_crash_is_detected_by_all_within_the_bound(seed: int) -> None:
     seen, _ = observe_liveness("m1", [Crash("m1", FAULT_AT_S, down_s=500.0)], 8, FAULT_AT_S + 20.0, seed)
     detected_s = [

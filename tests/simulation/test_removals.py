@@ -8,6 +8,7 @@ from simulation.faults import Crash, MessageLoss, Partition
 from simulation.runner import Work
 from simulation.swarm import Member, Swarm, SwarmSettings
 from simulation.workloads import independent_submit
+from support.nightly import mark_nightly
 
 ADMIN: tuple[Role, ...] = ("admin", "work", "submit")
 MEMBERS = (
@@ -37,7 +38,7 @@ def without(swarm: Swarm, *names: str) -> None:
         del events[cid]
 
 
-@pytest.mark.parametrize("seed", range(2))
+@pytest.mark.parametrize("seed", [0, *mark_nightly([1])])
 def test_work_of_a_removed_machine_continues_elsewhere(seed: int) -> None:
     faults = [MessageLoss(0.2), Crash("m1", 24.0, 5.0)]
     swarm = Swarm(SwarmSettings(seed=seed, work=Work(median_s=30.0, sigma=0.1)), MEMBERS, faults)
@@ -58,7 +59,7 @@ def test_work_of_a_removed_machine_continues_elsewhere(seed: int) -> None:
     swarm.run(scenario)
 
 
-@pytest.mark.parametrize("seed", range(2))
+@pytest.mark.parametrize("seed", [0, *mark_nightly([1])])
 def test_admins_remove_each_other_on_both_sides_of_a_split(seed: int) -> None:
     swarm = Swarm(SwarmSettings(seed=seed), MEMBERS, [Partition(ONE_SIDE, OTHER_SIDE, 20.0, 90.0)])
 

@@ -11,6 +11,7 @@ from simulation.faults import Crash, Duplicate, MessageLoss
 from simulation.runner import Work
 from simulation.swarm import Member, Swarm, SwarmSettings
 from simulation.workloads import independent_submit
+from support.nightly import mark_nightly
 
 MEMBERS = (Member("founder"), *(Member(f"m{number}") for number in range(4)))
 RUNS, JOBS = 3, 10
@@ -32,7 +33,7 @@ def rerun_failed(swarm: Swarm, name: str) -> None:
 
 
 @pytest.mark.parametrize("may_work", [True, False])
-@pytest.mark.parametrize("seed", range(2))
+@pytest.mark.parametrize("seed", [0, *mark_nightly([1])])
 def test_reused_jobs_are_not_executed_again(seed: int, may_work: bool) -> None:
     author = Member("author", ("submit", "work") if may_work else ("submit",))
     faults = [MessageLoss(0.3), Duplicate(0.2), Crash("m1", 122.0, 5.0), Crash("m2", 126.0, 30.0)]

@@ -26,9 +26,10 @@ from simulation.statuses import (
     simulate_statuses,
 )
 from simulation.swarm import Member, Swarm
+from support.nightly import mark_nightly
 
 
-@pytest.mark.parametrize("seed", range(4))
+@pytest.mark.parametrize("seed", [0, 1, *mark_nightly(range(2, 4))])
 def test_statuses_converge_despite_random_faults(seed: int) -> None:
     simulate_statuses(seed)
 

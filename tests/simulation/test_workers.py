@@ -44,7 +44,7 @@ def make_flaky_worker(rng: Random, tags: frozenset[str]) -> Callable[[Peer], Awa
     return work
 
 
-@pytest.mark.parametrize("seed", [1, 2, 3])
+@pytest.mark.parametrize("seed", [1, *mark_nightly([2, 3])])
 def test_each_task_gets_one_result_despite_flaky_workers(seed: int) -> None:
     rng = Random(f"{seed}/workers")
     settings = SwarmSettings(seed=seed, lease_s=3.0)
