@@ -1,9 +1,10 @@
 """Tests for plan diagrams: they show exactly the edges of the plan, and names are always escaped."""
 
 import subprocess
-import time
 from collections.abc import Mapping
+from functools import partial
 from itertools import pairwise
+from math import isqrt
 from xml.etree import ElementTree
 
 import pytest
@@ -31,6 +32,7 @@ from coterie.engine.rendering.labels import (
 from coterie.engine.rendering.svg import compute_layout, render_svg
 from coterie.engine.rendering.text import build_graph_lines, render_text
 from coterie_protocols.workflow.plan import plan_workflow
+from support.growth import has_linear_line_count
 
 SVG = "{http://www.w3.org/2000/svg}"
 HOSTILE = 'a"b\\\n<script>&amp;\x1b[31m\u202e]]>'
@@ -199,11 +201,15 @@ def test_empty_diagram() -> None:
     assert render_dot(nothing).startswith('digraph "nothing" {')
 
 
-def test_large_diagrams_are_truncated_and_render_quickly() -> None:
+@pytest.mark.parametrize("render", [render_text, render_svg])
+@pytest.mark.parametrize("make", [make_wide_diagram, make_deep_diagram])
+def test_rendering_a_large_diagram_is_linear(make, render) -> None:
+    assert has_linear_line_count(lambda count: partial(render, make(count)), base_size=1_000)
+
+
+def test_large_diagrams_are_truncated() -> None:
     for large in (make_wide_diagram(9_998), make_deep_diagram(10_000)):
-        begin = time.process_time()
         text, svg = render_text(large), render_svg(large)
-        assert time.process_time() - begin < 2
         assert "of 10,000 are not shown" in text
         assert len(text.splitlines()) < 300
         assert "steps are not shown" in svg
@@ -291,13 +297,15 @@ def test_layer_ordering_avoids_crossings() -> None:
     assert sorted("abc", key=place.__getitem__) == [needed[n] for n in sorted("xyz", key=place.__getitem__)]
 
 
-def test_dense_graphs_render_quickly_with_straight_edges() -> None:
-    count = 150
-    nodes = [DiagramNode(f"n{n}", f"n{n}", batch=n) for n in range(count)]
-    dense = Diagram("dense", nodes, [(a, b) for b in range(count) for a in range(b)])
-    begin = time.process_time()
+def test_rendering_a_dense_graph_is_linear_in_its_edges() -> None:
+    def make_dense(edges: int) -> Diagram:
+        count = isqrt(2 * edges)
+        nodes = [DiagramNode(f"n{n}", f"n{n}", batch=n) for n in range(count)]
+        return Diagram("dense", nodes, [(a, b) for b in range(count) for a in range(b)])
+
+    dense = make_dense(11_000)
     assert render_svg(dense).count("<path d=") == len(dense.edges)
-    assert time.process_time() - begin < 2
+    assert has_linear_line_count(lambda edges: partial(render_svg, make_dense(edges)), base_size=1_100)
 
 
 # --- labels ---

@@ -1,11 +1,12 @@
 """Tests for parsing engine workflow files and reporting their errors."""
 
 import json
-import time
+from functools import partial
 from pathlib import Path
 from typing import Any
 
 import pytest
+import yaml
 
 from coterie.engine.files.reader import UnreadableFile, derive_workflow_id, read_workflow_file, read_workflow_text
 from coterie.engine.model import InputSpec, StepSpec, WorkflowSpec
@@ -13,6 +14,7 @@ from coterie.engine.planning.spec_document import spec_from_json, spec_to_json
 from coterie.engine.planning.spec_values import InvalidSpec
 from coterie.engine.retry import NO_RETRY, RetryConfig
 from coterie_protocols.workflow.yaml_text import FILE_BYTES_MAX
+from support.growth import has_linear_line_count
 
 ETL = """\
 coterie: 1
@@ -375,14 +377,7 @@ def make_large_document(count: int) -> dict[str, Any]:
     return {"coterie": 1, "inputs": {"path": {"required": True}}, "steps": steps}
 
 
-def test_hundred_steps_are_parsed_quickly() -> None:
-    import yaml
-
-    for text in (yaml.safe_dump(make_large_document(100), sort_keys=False), json.dumps(make_large_document(100))):
-        read(text)  # warm-up, so that imports are not measured
-        durations: list[float] = []
-        for _ in range(5):
-            start = time.perf_counter()
-            read(text)
-            durations.append(time.perf_counter() - start)
-        assert min(durations) < 0.25, "takes 0.03 s on an idle machine"
+@pytest.mark.parametrize("dump", [partial(yaml.safe_dump, sort_keys=False), json.dumps], ids=["yaml", "json"])
+def test_parsing_is_linear_in_the_number_of_steps(dump) -> None:
+    read(dump(make_large_document(10)))  # so that imports are not counted
+    assert has_linear_line_count(lambda count: partial(read, dump(make_large_document(count))), base_size=10)

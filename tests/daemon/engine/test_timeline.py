@@ -1,6 +1,6 @@
 """Tests for rendering execution timelines as text and SVG."""
 
-import time
+from functools import partial
 from xml.etree import ElementTree
 
 import pytest
@@ -15,6 +15,7 @@ from coterie.engine.rendering.timeline import (
     render_timeline_svg,
     render_timeline_text,
 )
+from support.growth import has_linear_line_count
 
 SVG = "{http://www.w3.org/2000/svg}"
 RETRIED = [
@@ -124,9 +125,9 @@ def test_names_are_escaped() -> None:
 
 def test_shows_only_the_longest_steps_and_latest_attempts() -> None:
     many = [AttemptBar(f"s{n}", 1, n, n, n + n, "completed") for n in range(10_000)]
-    begin = time.process_time()
     rendered, picture = render_timeline_text(many, 20_000), render_timeline_svg(many, 20_000)
-    assert time.process_time() - begin < 2
+    for render in (render_timeline_text, render_timeline_svg):
+        assert has_linear_line_count(lambda count, render=render: partial(render, many[:count], 20_000), 1_000)
     assert rendered.splitlines()[-1] == f"… and {10_000 - ROWS_MAX:,} shorter steps"
     assert rendered.startswith("s9800 ")
     assert "9,800 shorter steps" in picture

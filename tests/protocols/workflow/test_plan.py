@@ -1,6 +1,6 @@
 """Tests for turning a workflow's text into the tasks of a run."""
 
-import time
+from functools import partial
 
 import pytest
 from hypothesis import given
@@ -9,6 +9,7 @@ from hypothesis import strategies as st
 from coterie_protocols.errors import InvalidWorkflow, UserError
 from coterie_protocols.workflow.model import Concurrency, Expr, Plan, PlannedJob, Strategy
 from coterie_protocols.workflow.plan import UnplannableWorkflow, parse_triggers, plan_workflow
+from support.growth import has_linear_line_count
 
 STEPS = "steps: [{run: a}]"
 
@@ -315,15 +316,14 @@ def test_rejects_a_file_that_is_not_a_workflow(source: str | bytes) -> None:
     assert caught.value.exit_code == 65
 
 
-def test_five_hundred_jobs_are_planned_at_once() -> None:
-    text = "on: push\njobs:\n" + "".join(
-        f"  j{n}: {{runs-on: x, needs: [{f'j{n - 1}' if n else ''}], steps: [{{run: 'echo ${{{{ github.sha }}}}'}}]}}\n"
-        for n in range(500)
-    )
-    begin = time.process_time()
-    planned = plan_workflow("ci.yml", text, event="push")
-    assert time.process_time() - begin < 2.0  # about 0.05 s; the bound only catches a change of complexity
-    assert planned.jobs[-1].stage == 499
+def test_planning_a_chain_of_jobs_is_linear() -> None:
+    def plan_chain(count: int):
+        step = "{run: 'echo ${{ github.sha }}'}"
+        jobs = (f"  j{n}: {{runs-on: x, needs: [{f'j{n - 1}' if n else ''}], steps: [{step}]}}\n" for n in range(count))
+        return partial(plan_workflow, "ci.yml", "on: push\njobs:\n" + "".join(jobs), event="push")
+
+    assert plan_chain(500)().jobs[-1].stage == 499
+    assert has_linear_line_count(plan_chain, base_size=50)
 
 
 @given(
