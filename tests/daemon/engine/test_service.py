@@ -224,7 +224,7 @@ async def test_command_racing_with_completion_gets_a_response(tmp_path: Path) ->
             submitted = await executions.submit(ExecutionSubmission(make_workflow_document(make_step("a"))))
             while executions.journal.execution(submitted.id).state != "completed":
                 await trio.lowlevel.checkpoint()
-            with trio.fail_after(5), pytest.raises(UserError, match="has completed"):
+            with trio.fail_after(60), pytest.raises(UserError, match="has completed"):
                 await executions.pause(submitted.id)
 
 

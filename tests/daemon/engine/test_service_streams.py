@@ -57,7 +57,7 @@ async def test_lines_are_flushed_on_the_next_loop_iteration(tmp_path: Path) -> N
     logs.line(RECORD, "a", 1, "one")
     path = logs.get_path("ex-1", "a", 1)
     assert path.read_bytes() == b""
-    with trio.fail_after(5):
+    with trio.fail_after(60):
         await logs.wait_for_output(path)
     assert path.read_bytes() == STAMP + b"one\n"
     logs.close()

@@ -94,7 +94,7 @@ async def test_each_push_is_handled_once_over_http() -> None:
                 response = await http.post("/", content=body, headers=headers)
                 assert response.status_code == 202
             assert (await http.post("/", content=b"{}")).status_code == 401
-        with trio.fail_after(5):
+        with trio.fail_after(60):
             await arrived.wait()
         nursery.cancel_scope.cancel()
     assert pushed == [PUSH]

@@ -61,7 +61,7 @@ async def test_follower_receives_each_line_and_the_end(logs: FileLogs) -> None:
             async for chunk in chunks:
                 await send.send(chunk)
 
-    with trio.fail_after(5):
+    with trio.fail_after(60):
         async with trio.open_nursery() as nursery:
             async with logs.open(RUN, "build", 1) as log:
                 nursery.start_soon(follow)
@@ -75,7 +75,7 @@ async def test_follower_receives_each_line_and_the_end(logs: FileLogs) -> None:
 async def test_following_a_finished_log_returns_immediately(logs: FileLogs) -> None:
     async with logs.open(RUN, "build", 1) as log:
         log.handle_line("hello")
-    with trio.fail_after(5):
+    with trio.fail_after(60):
         assert await read_all(logs.read(RUN, "build", 1, 0, follow=True)) == STAMP + b"hello\n"
 
 

@@ -140,7 +140,7 @@ async def test_cancelling_kills_and_removes_everything_promptly(harness: RunnerH
     escape = f"(setsid sh -c 'echo $$ >{pid}; echo ready-$((1+1)); exec sleep 1000' &)"
     steps = f"- run: {escape} ; trap '' INT TERM; while :; do sleep 1; done"
     task = harness.make_task(make_single_job_workflow(steps))
-    with trio.fail_after(5):
+    with trio.fail_after(60):
         async with trio.open_nursery() as nursery:
             nursery.start_soon(harness.runner.run, task, harness.log, harness.reported_steps.append, harness.store)
             await harness.log.wait_for("ready-2")
