@@ -41,9 +41,9 @@ def build_environment(forge: FakeForge) -> dict[str, str]:
     return {**build_clean_environment(), **forge.get_environment(), SECRET_VARIABLE: SECRET}
 
 
-def deliver_push(http: httpx.Client, repo: Repo) -> None:
+def deliver_push(http: httpx.Client, repo: Repo, before: str) -> None:
     """Send the webhook for a repository's last push."""
-    payload = {"ref": "refs/heads/main", "after": repo.commit, "sender": {"login": "ada"}}
+    payload = {"ref": "refs/heads/main", "before": before, "after": repo.commit, "sender": {"login": "ada"}}
     body = json.dumps({**payload, "repository": {"id": repo.id, "full_name": repo.full_name}}).encode()
     signature = f"sha256={compute_signature(SECRET.encode(), body)}"
     headers = {"x-github-event": "push", "x-github-delivery": repo.commit, "x-hub-signature-256": signature}
@@ -63,16 +63,17 @@ def measure(effort: Effort) -> Iterator[Figure]:
         httpx.Client(base_url=f"http://{address}", trust_env=False) as http,
     ):
         forge.state.git_root = Path(folder) / "git"
-        forge.state.push("acme/app", {".github/workflows/ci.yml": WORKFLOW % folder})
+        repo = forge.state.push("acme/app", {".github/workflows/ci.yml": WORKFLOW % folder})
         client, clone = make_client(state.peers[0]), WorkTree.create(Path(folder) / "clone")
         client.add_repository({"location": f"{forge.url}/acme/app"})
         for number in range(1 + ROUNDS[effort]):
+            before = repo.commit
             repo = forge.state.push("acme/app", {"number": str(number)})
             start_ns, stamp_file = time.time_ns(), Path(folder) / repo.commit
             clone.git("fetch", "--quiet", f"{forge.url}/acme/app.git", "main:fetched")
             floors_ms.append((time.time_ns() - start_ns) / 1e6)
             start_ns = time.time_ns()
-            deliver_push(http, repo)
+            deliver_push(http, repo, before)
             wait_until(stamp_file.exists, "the first step")
             wait_until_finished(client, client.runs(1)["runs"][0]["run"])
             times_ms.append((float(stamp_file.read_text()) * 1e9 - start_ns) / 1e6)
