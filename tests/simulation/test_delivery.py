@@ -61,7 +61,7 @@ def test_the_guarantees_hold_for_pushes_under_random_faults(seed: int) -> None:
     simulate_delivery(seed, is_basic=True)
 
 
-@pytest.mark.parametrize("seed", [1, 1058, *mark_nightly(range(2, 10))])
+@pytest.mark.parametrize("seed", [1, 1058, 2022, 2037, *mark_nightly(range(2, 10))])
 def test_the_guarantees_hold_for_all_events_under_random_faults(seed: int) -> None:
     simulate_delivery(seed)
 

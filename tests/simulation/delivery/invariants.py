@@ -12,7 +12,7 @@ from typing import Final
 import trio
 
 from coterie_protocols.clock.ops import RunId, Submit
-from coterie_protocols.consensus.paxos import is_quorum
+from coterie_protocols.consensus.paxos import has_enough_votes
 from coterie_protocols.scheduling.confirmations import CONFIRMATION_WAIT_S
 from coterie_protocols.scheduling.run import Run
 from coterie_protocols.workflow.document import decode_submission_untrusted
@@ -57,6 +57,7 @@ class DeliveryChecker:
         self._swarm, self._forge, self._workflows = swarm, forge, workflows
         self._triggers: dict[RunId, Trigger] = {}
         self._commits: dict[RunId, str] = {}
+        self._followed: dict[RunId, RunId] = {}
         self._without_quorum_at: dict[str, float] = {}
         check_attempt = swarm.journal.on_start
 
@@ -75,8 +76,10 @@ class DeliveryChecker:
             await trio.sleep(SAMPLE_S)
 
     def _has_quorum(self, machine: Machine) -> bool:
-        reachable = [other.peer_id for other in (machine, *list_reachable(self._swarm, machine))]
-        return is_quorum(machine.replica.finality.voters, reachable)
+        """Return whether the voters that a machine reaches can decide. A restored one counts only if all take part."""
+        reachable = (other for other in (machine, *list_reachable(self._swarm, machine)) if other.peer is not None)
+        restored = {other.peer_id: other.replica._finalizer.promises.has_forgotten for other in reachable}
+        return has_enough_votes(machine.replica.finality.voters, restored)
 
     def _record_start(self, attempt: Attempt) -> None:
         machine = self._swarm.machines[attempt.machine]
@@ -108,6 +111,7 @@ class DeliveryChecker:
             assert op.trigger_key is not None
             upstream = machine.replica.runs.get(RunId(op.trigger_key.key.split("/")[1]))
             assert upstream is not None
+            self._followed[id_] = upstream.id
             return replace(self.get_trigger(machine, upstream), workflow=name)
         if op.event == "delete":
             return Trigger(name, f"refs/heads/{payload['ref']}", "")
@@ -166,8 +170,8 @@ class DeliveryChecker:
     def check_followers(self) -> Iterator[str]:
         """Check that no `workflow_run` run checks out an earlier state of MAIN than the run that it follows."""
         for start in (start for start in self.starts if start.trigger.workflow == "follower"):
-            later = self._forge.history[MAIN][min(self._find_positions(start), default=0) :]
-            if self._commits[start.attempt.run] not in {change.commit for change in later}:
+            run, commits = start.attempt.run, [change.commit for change in self._forge.history[MAIN]]
+            if self._commits[run] not in commits[commits.index(self._commits[self._followed[run]]) :]:
                 yield f"a follower checked out an earlier commit: {self._describe(start)}"
 
     def check_newest(self, machine: Machine) -> Iterator[str]:
