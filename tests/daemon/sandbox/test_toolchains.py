@@ -196,3 +196,46 @@ async def test_token_files_in_toolchains_are_hidden(
     assert "s3cr3t" not in harness.log.text
     assert set(PLAIN_FILES.values()) <= set(harness.log.lines)
     assert all((home / name).read_text() == f"{text}\n" for name, text in files.items())
+
+
+CONDA_RECORDS = {
+    "conda-meta/a-1-0.json": '{"channel": "https://LOGINexample.org/main", "name": "a"}',
+    "envs/app/conda-meta/b-1-0.json": f'{{"files": ["{"b" * 2**21}"], "url": "https://example.orgTOKEN/b.conda"}}',
+    "conda-meta/history": "# cmd: conda install -c https://example.orgTOKEN/main a",
+    "pkgs/urls.txt": "https://LOGINexample.org/main/a.conda",
+    "pkgs/a-1-0/info/repodata_record.json": '{"url": "https://LOGINexample.orgTOKEN/main/a.conda"}',
+    "pkgs/https/example.org/main/noarch/a-1-0/info/repodata_record.json": '{"url": "https://LOGINexample.org/a"}',
+}
+CONDA_CACHE = {
+    "pkgs/cache/1f.info.json": '{"url": "https://example.org/t/s3cr3t/main/noarch"}',
+    "pkgs/cache/1f.solv": "s3cr3t",
+    "conda-meta/c-1-0.json": '{"auth": "me:s3cr3t"}',
+}
+PLAIN_CONDA_FILES = {
+    "conda-meta/d-1-0.json": '{"url": "https://example.org/t/<TOKEN>/d.conda", "files": ["t/x@y"], "auth": null}',
+    "pkgs/cache/2e.info.json": '{"url": "https://example.org/main/noarch"}',
+}
+
+
+@pytest.mark.parametrize("level", ["bwrap", "bwrap without overlays", "landlock"])
+async def test_condas_records_stay_usable_without_their_logins(
+    tmp_path: Path, home: Path, level: str, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    if level == "bwrap without overlays":
+        monkeypatch.setattr(isolation, "_SYSTEM_DIRS", ("/proc",))
+        monkeypatch.setattr(isolation, "find_toolchain_dirs", lambda *_: ([], [str(home / "miniconda3")]))
+    files = {
+        home / "miniconda3" / name: text.replace("LOGIN", "me:s3cr3t@").replace("orgTOKEN", "org/t/s3cr3t")
+        for name, text in {**CONDA_RECORDS, **CONDA_CACHE, **PLAIN_CONDA_FILES}.items()
+    }
+    for path, text in files.items():
+        path.parent.mkdir(parents=True, exist_ok=True)
+        path.write_text(f"{text}\n")
+    harness = make_harness(tmp_path, f"{home}/miniconda3/bin", level.split()[0])
+    result = await harness.run_steps(f"- run: tail -q -c 200 {' '.join(map(str, files))} || true")
+    assert result.status == "success", harness.log.text
+    assert "s3cr3t" not in harness.log.text
+    assert set(PLAIN_CONDA_FILES.values()) <= set(harness.log.lines)
+    redacted = {text.replace("LOGIN", "").replace("TOKEN", "")[-199:] for text in CONDA_RECORDS.values()}
+    assert redacted & set(harness.log.lines) == (set() if level == "landlock" else redacted)
+    assert all(path.read_text() == f"{text}\n" for path, text in files.items())

@@ -9,6 +9,7 @@ from collections.abc import Iterator
 from glob import escape, glob
 from typing import Final
 
+from coterie.sandbox.isolation.conda_logins import list_conda_files_with_logins
 from coterie.sandbox.isolation.isolation import IsolationSettings
 from coterie.sandbox.isolation.toolchains import find_toolchains, get_user_homes
 
@@ -37,7 +38,7 @@ _FILES: Final = {
     **dict.fromkeys((".npmrc", "etc/npmrc", "lib/node_modules/npm/npmrc", "etc/yarnrc"), _URL_OR_LOGIN),
     **dict.fromkeys(("bunfig.toml", ".bunfig.toml", "pip.conf", "etc/pip.conf", "uv.toml"), _URL_OR_LOGIN),
     **dict.fromkeys(("etc/gemrc", ".gemrc", "gradle.properties"), _URL_OR_LOGIN),
-    **dict.fromkeys((".git/config", "pkgs/urls.txt", "pkgs/urls", "conda-meta/history", "go.env"), _LOGIN_IN_URL),
+    **dict.fromkeys((".git/config", "go.env"), _LOGIN_IN_URL),
     **dict.fromkeys(("pipx_metadata.json", "uv-receipt.toml", "hooks.json"), _LOGIN_IN_URL),
     **dict.fromkeys(("etc/conda/activate.d", "etc/conda/deactivate.d", "etc/conda/env_vars.d"), _SECRET_VARIABLE),
     **dict.fromkeys(("bin/activate", "bin/activate.fish", "bin/preactivate", "bin/postactivate"), _SECRET_VARIABLE),
@@ -50,7 +51,8 @@ _SYSTEM_PREFIXES: Final = frozenset({"", "/", "/usr", "/usr/local"})
 def find_token_files(settings: IsolationSettings, search_path: str, is_strict: bool) -> tuple[str, ...]:
     """Return the token files of version managers, tool caches and the installations on the search path.
 
-    Trusted jobs keep those of the system's own tools, and those that the owner has listed by name.
+    Trusted jobs keep those of the system's own tools, and those that the owner has listed by name. Conda has too
+    many records for that, so listing their directory is enough.
     """
     prefixes = {os.path.dirname(entry.rstrip("/")) for entry in search_path.split(":") if entry.startswith("/")}
     installations = prefixes if is_strict else prefixes - _SYSTEM_PREFIXES
@@ -61,7 +63,9 @@ def find_token_files(settings: IsolationSettings, search_path: str, is_strict: b
         patterns += (f"{escape(root)}/{pattern}" for pattern in _INSTALLATIONS)
     installations.update(path for pattern in patterns for path in glob(pattern))
     files = {os.path.realpath(file) for path in installations for file in _list_token_files(path)}
-    return tuple(sorted(files if is_strict else files - set(map(os.path.realpath, settings.shown))))
+    listed = set[str]() if is_strict else set(map(os.path.realpath, settings.shown))
+    listed_records = tuple(f"{path}/" for path in listed if os.path.basename(path) in ("conda-meta", "pkgs"))
+    return tuple(sorted(file for file in files - listed if not file.startswith(listed_records)))
 
 
 def _list_token_files(installation: str) -> Iterator[str]:
@@ -70,6 +74,8 @@ def _list_token_files(installation: str) -> Iterator[str]:
         names = set(os.listdir(installation))
     except OSError:
         return
+    if not names.isdisjoint(("conda-meta", "pkgs")):
+        yield from list_conda_files_with_logins(installation)
     for name, pattern in _FILES.items():
         if name.partition("/")[0] in names:
             path = f"{installation}/{name}"

@@ -92,7 +92,11 @@ def _find_visible_trees(path: str, hidden: set[str]) -> Iterator[str]:
     if path in hidden or os.path.islink(path):
         return  # a symlink's target gets its own rule if it is readable
     prefix = path.rstrip("/") + "/"
-    if not any(hidden_path.startswith(prefix) for hidden_path in hidden):
+    by_entry: dict[str, set[str]] = {}
+    for hidden_path in hidden:
+        if hidden_path.startswith(prefix):
+            by_entry.setdefault(hidden_path[len(prefix) :].partition("/")[0], set()).add(hidden_path)
+    if not by_entry:
         yield path
         return
     try:
@@ -100,7 +104,7 @@ def _find_visible_trees(path: str, hidden: set[str]) -> Iterator[str]:
     except PermissionError:
         return  # steps cannot list it either
     for name in names:
-        yield from _find_visible_trees(prefix + name, hidden)
+        yield from _find_visible_trees(prefix + name, by_entry.get(name, set()))
 
 
 def _allow(ruleset: int, path: str, rights: int) -> None:

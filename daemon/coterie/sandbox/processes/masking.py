@@ -6,6 +6,7 @@ This module may only import the standard library; see supervisor.py.
 import os
 import stat
 
+from coterie.sandbox.processes.conda_records import is_conda_record, remove_logins
 from coterie.sandbox.processes.system_calls import attach_tree, clone_tree
 
 PROGRAM_DIRS = ("/usr", "/etc", "/bin", "/sbin", "/lib", "/lib32", "/lib64", "/libx32", "/nix/store", "/gnu/store")
@@ -63,7 +64,8 @@ def _scan(directory: str) -> list[os.DirEntry[str]]:
 class Masks:
     """Replaces directories by empty, writable ones, and deletes or empties files. The host's are never modified.
 
-    The replacements are in `scratch_dir`. Create this object while that is still writable.
+    Conda's records are redacted instead. The replacements are in `scratch_dir`. Create this object while that is still
+    writable.
     """
 
     def __init__(self, paths: list[str], scratch_dir: str) -> None:
@@ -78,11 +80,14 @@ class Masks:
             os.close(os.open(self._empty_file, os.O_CREAT | os.O_CLOEXEC, 0o644))
 
     def delete_from_overlay(self, overlay: int, directory: str) -> None:
-        """Delete the files from the overlay for `directory`. Unlike a mount point, a deleted file can be replaced."""
+        """Delete or redact the files in the overlay for `directory`. Unlike a mount point, these can be replaced."""
         for path in self._files:
             if path.startswith(f"{directory}/"):
+                name, record = path[len(directory) + 1 :], _read_record(path)
                 try:
-                    os.unlink(path[len(directory) + 1 :], dir_fd=overlay)
+                    os.unlink(name, dir_fd=overlay)
+                    if record is not None:
+                        _create_file(name, remove_logins(record), overlay)
                 except OSError:
                     continue  # `cover_files` masks it
 
@@ -93,7 +98,30 @@ class Masks:
             os.close(tree)
 
     def cover_files(self) -> None:
-        """Mount an empty file on each file that is still visible. Call this when `scratch_dir` is mounted again."""
-        for path in filter(os.path.exists, self._files):
-            attach_tree(tree := clone_tree(self._empty_file), path)
+        """Mount a replacement on each file that is still exposed. Call this when `scratch_dir` is mounted again."""
+        for number, path in enumerate(filter(os.path.exists, self._files)):
+            replacement = self._empty_file
+            if (record := _read_record(path)) is not None:
+                if (redacted := remove_logins(record)) == record:
+                    continue  # already redacted in an overlay
+                _create_file(replacement := f"{self._empty_file}-{number}", redacted)
+            attach_tree(tree := clone_tree(replacement), path)
             os.close(tree)
+
+
+def _read_record(path: str) -> bytes | None:
+    """Return the content of a file if it is one of conda's records, and readable."""
+    if not is_conda_record(path):
+        return None
+    try:
+        with open(path, "rb") as file:
+            return file.read()
+    except OSError:
+        return None
+
+
+def _create_file(path: str, content: bytes, directory: int | None = None) -> None:
+    with open(
+        os.open(path, os.O_WRONLY | os.O_CREAT | os.O_EXCL | os.O_CLOEXEC, 0o644, dir_fd=directory), "wb"
+    ) as file:
+        file.write(content)

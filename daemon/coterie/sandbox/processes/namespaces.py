@@ -96,8 +96,8 @@ def enter_sandbox(
     `memory` is the job's memory limit. Without a `private_network`, the job shares the host's network. `overlay_dirs`
     are writable, but only the job sees its changes. For `skeleton_dir`, see `create_overlay`. `subordinate` IDs let an
     unprivileged user's job have other users. `aliases` pairs directories with additional paths to mount them on.
-    `extra_devices` are device nodes that appear in /dev in addition to the standard ones. `masked` files are missing
-    or empty. `masked` directories are writable, and empty except for the `shown` paths inside them.
+    `extra_devices` are device nodes that appear in /dev in addition to the standard ones. `masked` files are missing,
+    empty or redacted. `masked` directories are writable, and empty except for the `shown` paths inside them.
     """
     is_root = os.geteuid() == 0
     flags = (
