@@ -12,7 +12,7 @@ from coterie.cluster.requests import RerunRequest, SubmitRequest
 from coterie.cluster.triggers.workflow_runs import build_workflow_run_event
 from coterie.cluster.views import JobView, RunView
 from coterie_protocols.clock.ops import RunId
-from coterie_protocols.errors import UserError
+from coterie_protocols.errors import NotFound, UserError
 from coterie_protocols.names import RELEASE_LABEL
 from coterie_protocols.results import NO_MACHINE, WITHHELD
 from coterie_protocols.sync.messages import HORIZON_PARTS_VERSION, VERSION
@@ -123,6 +123,26 @@ async def test_a_computed_environment_is_evaluated_before_approval(tmp_path: Pat
         record = cluster.service.peer.replica.runs.get(RunId(run))
         assert record is not None
         assert [task.environment for task in record.protected_tasks.values()] == ["staging", "prod"]
+
+
+@pytest.mark.parametrize("pause_s", [0, 10])
+async def test_a_reused_rejection_has_no_log(tmp_path: Path, pause_s: int) -> None:
+    request = build(
+        f"pick: {{outputs: {{name: prod}}, {PASSES}}}, other: {{{PASSES}}}, "
+        f"deploy: {{needs: pick, environment: '${{{{ needs.pick.outputs.name }}}}', {PASSES}}}"
+    )
+    async with open_cluster(tmp_path) as cluster:
+        cluster.service.values.environments.set("prod", "", EnvironmentRules(approvers=(cluster.service.key.peer_id,)))
+        first = (await cluster.service.submit(request)).run
+        await cluster.wait_until(first, lambda view: any(job.approvers for job in view.jobs))
+        await cluster.service.approve(first, None, reject=True, comment="not today")
+        await cluster.wait_for_status(first, "failure")
+        second = (await cluster.service.rerun(first, RerunRequest(job="other", pause_s=pause_s))).run
+        view = await cluster.wait_for_status(second, "failure")
+        (job,) = (job for job in view.jobs if job.job == "deploy")
+        with pytest.raises(NotFound, match="never ran: rejected: not today"):
+            async with cluster.service.open_log(second, job.id, None, 0, False) as chunks:
+                await anext(chunks)
 
 
 async def test_rerun_keeps_the_run_id_and_repeats_only_the_failed_called_job(tmp_path: Path) -> None:

@@ -39,7 +39,7 @@ class RunLogs:
         self, run: Run, job: str, attempt: int | None, offset: int, follow: bool
     ) -> AsyncGenerator[AsyncIterator[bytes]]:
         """Stream a job's log. If `attempt` is None, use the effective attempt. May raise NotFound."""
-        claim = self._find_claim(run, self._find_task(run, job), attempt)
+        run, claim = self._locate(run, job, attempt)
         task, number = claim.op.task, claim.op.attempt
         done = self.replica.runs.get_result(run, task)
         log = _get_log_blob(claim, done)
@@ -64,9 +64,17 @@ class RunLogs:
 
     def is_local(self, run: Run, job: str) -> bool:
         """Return whether the log of the effective attempt is stored on this machine. May raise NotFound."""
-        claim = self._find_claim(run, self._find_task(run, job), None)
+        run, claim = self._locate(run, job, None)
         log = _get_log_blob(claim, self.replica.runs.get_result(run, claim.op.task))
         return (log is not None and self.blobs.has(log)) or self._is_in_file(run, claim, log)
+
+    def _locate(self, run: Run, job: str, attempt: int | None) -> tuple[Run, ClaimRecord]:
+        """Return the run and the claim of a job's log. A reused result that has no log leads to its first run."""
+        task = self._find_task(run, job)
+        claim, done = self._find_claim(run, task, attempt), self.replica.runs.get_result(run, task)
+        is_without_log = done is not None and done.op.claim == claim.cid and done.op.log is None
+        source = self.replica.runs.find_result_source(run, task) if is_without_log else None
+        return (run, claim) if source is None else (source, self._find_claim(source, task, None))
 
     def _is_in_file(self, run: Run, claim: ClaimRecord, log: Cid | None) -> bool:
         """Return whether the log must be read from a local log file, because no local blob contains it."""
