@@ -56,6 +56,23 @@ async def test_older_members_are_named_while_they_could_run_untrusted_code(
     assert all("give Dependabot's jobs shared secrets" in check for check in checks)
     document = {"run": fork.run, "jobs": [], "priority": 3.0, "authority": fork.authority}
     assert "untrusted code from a fork" in explain_run(document, {"members": []}, None)["authority"]
+    assert ("except on older members" in fork.authority) == (version < VERSION)
+
+
+async def test_a_pull_request_that_an_older_member_started_has_the_warning(
+    tmp_path: Path, autojump_clock: MockClock
+) -> None:
+    team = Team(tmp_path)
+    team.version = FINALITY_VERSION
+    async with team.start(WORKER) as older:  # its facts would not reveal that the author is Dependabot
+        await save_repository(older.harness.service.peer, APP)
+        run = await older.submit(replace(PUSH, event="pull_request"), FETCHED)
+    team.version = VERSION
+    async with team.start(ADMIN) as admin:
+        assert "start Dependabot's runs with all secrets" in "".join(admin.harness.service.run(run).warnings)
+        assert (
+            admin.harness.service.run(await admin.submit(replace(PUSH, event="pull_request"), FETCHED)).warnings == ()
+        )
 
 
 @pytest.mark.parametrize("change", ["", "secret", "source", "tasks"])

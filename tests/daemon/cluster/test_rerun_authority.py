@@ -11,6 +11,7 @@ from coterie.cluster.repository_records import save_repository
 from coterie.cluster.requests import RerunRequest
 from coterie.cluster.runs.reruns import SecretsMissing
 from coterie.cluster.secrets.job_values import JobValueResolver
+from coterie.cluster.views import EnvironmentView
 from coterie_protocols.clock.ops import RunId
 from coterie_protocols.effects import StartTask
 from coterie_protocols.encoding import Cid
@@ -18,7 +19,7 @@ from coterie_protocols.sync.messages import FINALITY_VERSION
 from coterie_protocols.workflow.job_authority import JobAuthority, get_planned_authority
 from coterie_protocols.workflow.secret_validation import DEPENDABOT_SCOPE
 from daemon.cluster.test_debug_runs import PLAIN, poll
-from daemon.cluster.test_shared_values import ADMIN, APP, SUBMITTER, WORKER, Member, Team
+from daemon.cluster.test_shared_values import ADMIN, APP, FETCHED, SUBMITTER, WORKER, Member, Team
 from protocols.builders import key
 
 
@@ -96,12 +97,30 @@ async def test_a_rerun_overrides_a_shared_secret_and_never_asks_for_one(
             await rerun(submitter, first)
 
 
-async def test_a_rerun_that_reads_all_secrets_asks_for_no_shared_one(tmp_path: Path, autojump_clock: MockClock) -> None:
+@pytest.mark.parametrize("scope", [DEPENDABOT_SCOPE, "unused"])
+async def test_a_rerun_that_reads_all_secrets_asks_for_no_shared_one(
+    tmp_path: Path, scope: str, autojump_clock: MockClock
+) -> None:
     text = PLAIN.text + "env: {ALL: '${{ toJSON(secrets) }}', BOT: '${{ secrets.BOT }}'}\n"
     team, first = await poll_in_new_team(tmp_path, {"KEY": "own"}, text)
     async with team.start(ADMIN) as admin:
-        await admin.shared.set_value("secret", APP.name, DEPENDABOT_SCOPE, "BOT", "released")
+        await admin.shared.set_value("secret", APP.name, scope, "BOT", "released")
     async with team.start(SUBMITTER) as submitter:
         with pytest.raises(SecretsMissing, match=r"\(KEY\)"):
             await rerun(submitter, first)
         await rerun(submitter, first, KEY="mine")
+
+
+async def test_a_submitters_rerun_warns_that_an_approval_may_not_suffice(
+    tmp_path: Path, autojump_clock: MockClock
+) -> None:
+    team, _ = await poll_in_new_team(tmp_path, {})
+    async with team.start(ADMIN) as admin:
+        await admin.shared.set_environment(EnvironmentView("prod", "", (), (), (key(ADMIN).peer_id,)))
+        first = await admin.submit(provenance=FETCHED)
+        await admin.harness.service.cancel(first, "")
+        assert admin.harness.service.run(await rerun(admin, first)).warnings == ()
+    copy_blobs(tmp_path, ADMIN, SUBMITTER)
+    async with team.start(SUBMITTER) as submitter:
+        (warning,) = (await submitter.harness.service.rerun(first, RerunRequest())).warnings
+        assert f"even if it is approved; rerun {first}" in warning

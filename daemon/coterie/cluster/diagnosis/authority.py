@@ -3,10 +3,11 @@
 from coterie.formats.humanize import format_names
 from coterie_protocols.clock.ops import RunId
 from coterie_protocols.replica.replica import Replica
+from coterie_protocols.scheduling.approval import get_gate
 from coterie_protocols.scheduling.reruns import is_fork_request
 from coterie_protocols.scheduling.run import Run
 from coterie_protocols.scheduling.task_facts import list_requesters
-from coterie_protocols.scheduling.trust import get_declared_origin
+from coterie_protocols.scheduling.trust import FORK_EVENTS, get_declared_origin
 from coterie_protocols.sync.messages import UNTRUSTED_CODE_VERSION
 from coterie_protocols.workflow.job_authority import get_declared_authority
 
@@ -15,7 +16,9 @@ def explain_authority(replica: Replica, run: Run) -> str:
     """Return what the jobs of a run may do, and who asked for them."""
     assert run.submission is not None, "only submitted runs are shown"
     authority = get_declared_authority(run.submission.op, replica.coterie.repositories.get_provenance(run))
-    return f"{authority.describe()}; requested by {name_requesters(replica, run.id)}"
+    older = () if authority.is_trusted else replica.members.find_older_than(UNTRUSTED_CODE_VERSION)
+    exception = " (except on older members)" if any(replica.members.may(peer, "work") for peer in older) else ""
+    return f"{authority.describe()}{exception}; requested by {name_requesters(replica, run.id)}"
 
 
 def name_requesters(replica: Replica, run_id: RunId) -> str:
@@ -28,10 +31,9 @@ def name_requesters(replica: Replica, run_id: RunId) -> str:
 
 
 def list_authority_warnings(replica: Replica, run: Run) -> tuple[str, ...]:
-    """Warn if older members could take the jobs of an untrusted run, or if a rerun does not count for its commit."""
+    """Warn if older members could take the jobs of an untrusted run, or if a rerun lacks what its first run had."""
     warnings: list[str] = []
-    is_untrusted = run.submission is not None and get_declared_origin(run.submission.op.facts)
-    if is_untrusted and (warning := describe_unsafe_members(replica)):
+    if _may_be_untrusted(replica, run) and (warning := describe_unsafe_members(replica)):
         warnings.append(warning)
     original = replica.runs.get_original(run)
     is_automatic = original.origin and original.origin.trigger_key and not is_fork_request(original)
@@ -40,7 +42,31 @@ def list_authority_warnings(replica: Replica, run: Run) -> tuple[str, ...]:
             "this rerun is not reported to the forge, because a member with only the `submit` role changed the run's "
             f"secrets or files; rerun {original.id} without changes, or on an admin's or a poller's machine"
         )
+    if _needs_approval_without_fetch(replica, run, original):
+        warnings.append(
+            "this rerun has only the authority of `coterie submit`, so a job that reads the shared secrets of an "
+            "environment that is restricted to a repository, branches or tags fails even if it is approved; "
+            f"rerun {original.id} on an admin's or a poller's machine"
+        )
     return tuple(warnings)
+
+
+def _may_be_untrusted(replica: Replica, run: Run) -> bool:
+    """Return whether a run is untrusted, or is for a pull request whose author an older member did not record."""
+    if run.submission is None:
+        return False
+    op, author = run.submission.op, run.submission.header.author
+    return bool(get_declared_origin(op.facts)) or (
+        op.event in FORK_EVENTS and author in replica.members.find_older_than(UNTRUSTED_CODE_VERSION)
+    )
+
+
+def _needs_approval_without_fetch(replica: Replica, run: Run, original: Run) -> bool:
+    """Return whether a rerun asks for an approval, although it no longer counts as a commit that a poller fetched."""
+    if run is original or not any(map(get_gate, run.specs.values())):
+        return False
+    first, current = map(replica.coterie.repositories.get_provenance, (original, run))
+    return first is not None and first.is_fetched and not (current and current.is_fetched)
 
 
 def describe_unsafe_members(replica: Replica) -> str:

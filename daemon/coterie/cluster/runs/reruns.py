@@ -260,8 +260,8 @@ class RerunPlanner:
         shared = set[str]().union(*submission.shared_secrets.values())  # the machine that runs a job supplies them
         missing = (used.secrets | (repository_scoped if ALL in used.secrets else set())) - {ALL, TOKEN_NAME}
         missing -= available | shared
-        # The run never had Dependabot's secrets, but something was sealed, which may have had the same name.
-        others = missing - self.submitter.list_dependabot_secrets()
+        # The run never had the other shared secrets, but something was sealed, which may have had the same name.
+        others = missing - self.submitter.list_shared_secrets(submission.git.provenance)
         missing = others if others or available else missing
         if missing or not (available or (shared and ALL not in used.secrets)):
             raise self._build_missing_error(submission, missing)

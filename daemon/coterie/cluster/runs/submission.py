@@ -51,7 +51,6 @@ from coterie_protocols.workflow.repository_scope import scope_group, scope_tasks
 from coterie_protocols.workflow.run_metadata import RunMetadata
 from coterie_protocols.workflow.run_options import check_matrix, is_other_platform, select_jobs
 from coterie_protocols.workflow.secret_usage import ALL, SecretUsage, find_secret_usage, resolve_for_environment
-from coterie_protocols.workflow.secret_validation import DEPENDABOT_SCOPE
 from coterie_protocols.workflow.shared_values import select_records
 from coterie_protocols.workflow.static_contexts import build_static_github_context, complete_payload, merge_git_metadata
 from coterie_protocols.workflow.task_specs import (
@@ -153,11 +152,11 @@ class Submitter:
         values = (*self._values.secrets.list(), *self._values.variables.list())
         return {value.repository for value in values} | {name for name, _, _ in self._values.environments.list()}
 
-    def list_dependabot_secrets(self) -> set[str]:
-        """Return the names of the shared secrets that only Dependabot's runs receive."""
-        return {
-            record.name for record in self._shared.records.read_all().values() if record.environment == DEPENDABOT_SCOPE
-        }
+    def list_shared_secrets(self, provenance: Provenance | None) -> set[str]:
+        """Return the names of a repository's shared secrets, including those of environments and of Dependabot."""
+        scopes = ("", provenance.repository_id if provenance else "")
+        records = self._shared.records.read_all().values()
+        return {record.name for record in records if record.kind == "secret" and record.repository_id in scopes}
 
     def collect_values(self, request: SubmitRequest) -> RunValues:
         """Return the variables and secrets that a run can read. May raise UserError."""
