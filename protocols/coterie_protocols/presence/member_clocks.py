@@ -16,6 +16,8 @@ SKEW_TOLERANCE_MS: Final = 60_000
 """Clocks that differ by no more than this agree."""
 READING_AGE_S_MAX: Final = 86_400.0
 """How long the clock of a member counts after its last heartbeat."""
+STEADY_S_MIN: Final = 1.0
+"""How long a clock must be seen to be slow. Heartbeats that waited for a suspended daemon all arrive at once."""
 UNSET_BEFORE_MS: Final = 1_577_836_800_000
 """A time before 2020 comes from a clock that was never set, such as that of a machine without a real-time clock."""
 
@@ -24,6 +26,8 @@ class _Reading(NamedTuple):
     origin_ms: int
     """The member's system time at local monotonic time zero."""
     received_at: float
+    steady_since: float
+    """When the first of the readings that agree with this one was received."""
 
 
 class MemberClocks:
@@ -39,9 +43,21 @@ class MemberClocks:
         if time_ms < UNSET_BEFORE_MS:
             self._readings.pop(peer, None)
             return
-        origin_ms = time_ms - round(1000 * now)
-        self._readings[peer] = _Reading(origin_ms, now)
+        origin_ms, last = time_ms - round(1000 * now), self._readings.get(peer)
+        since = last.steady_since if last and abs(last.origin_ms - origin_ms) <= SKEW_TOLERANCE_MS else now
+        self._readings[peer] = _Reading(origin_ms, now, since)
         self._least_ms, self._greatest_ms = min(self._least_ms, origin_ms), max(self._greatest_ms, origin_ms)
+
+    def find_slow_clocks(self, wall_ms: int, now: float) -> dict[PeerId, int]:
+        """Return the members whose clocks are behind the time `wall_ms`, each with the difference."""
+        own_ms = wall_ms - round(1000 * now)
+        if own_ms - self._least_ms <= SKEW_TOLERANCE_MS:
+            return {}
+        return {
+            peer: own_ms - item.origin_ms
+            for peer, item in self._readings.items()
+            if own_ms - item.origin_ms > SKEW_TOLERANCE_MS and item.received_at - item.steady_since >= STEADY_S_MIN
+        }
 
     def compute_lead_ms(self, wall_ms: int, now: float, is_trusted: Callable[[PeerId], bool]) -> int:
         """Return how far the local time `wall_ms` is ahead of the median clock: negative if behind, 0 if they agree.

@@ -7,7 +7,8 @@ online. Duplicates caused by a partition are resolved in `trigger_dedup`.
 
 All decisions follow from the Merkle clock and the wall time, so restarts, suspends and changes of the system time
 neither lose nor duplicate runs. A peer whose system time disagrees with the other members' uses their time instead (see
-`member_clocks`). Times in events are not corrected, so one that lies in the future is treated as unknown.
+`member_clocks`). Events carry their author's uncorrected time. One that lies in the future is treated as unknown, and
+the activities of a run are moved forward by as much as their authors' clocks are known to be behind.
 """
 
 import re
@@ -71,6 +72,7 @@ class _DueTrigger:
     at_ms: int
     is_missed: bool
     opens_at: float
+    expires_at: float
     attempts: int = 0
     unblock_delay_s: float | None = None
 
@@ -98,20 +100,24 @@ class WorkflowStarter:
     _dismissed: BoundedCache[TriggerKey, None] = field(default_factory=lambda: BoundedCache(DISMISSED_MAX))
     _listeners: list[Registration] = field(default_factory=list[Registration])
     """The workflows that have a `workflow_run` trigger."""
+    _lags_ms: Mapping[PeerId, int] = field(default_factory=dict[PeerId, int])
+    """How far the members with slow clocks are behind, possibly including this peer."""
     _evaluated_for: Mapping[str, Registration] | None = None
     _evaluated_ms: int = 0
     _next_ms: float = _NEVER
 
     def decide(self, changed: Iterable[RunId], now: Instant) -> list[StartWorkflow]:
         """Return the workflows that this peer should start now. `changed` lists the runs that have new events."""
-        now = self._correct_time(now)
+        system_ms, now = now.wall_ms, self._correct_time(now)
+        if self._listeners and self._update_lags(system_ms, now):
+            changed = [run.id for run in self.state.runs]
         if now.wall_ms < self._evaluated_ms - SKEW_TOLERANCE_MS:
             self._reset_schedules()
         self._evaluate_schedules(now)
         self._add_workflow_run_triggers(changed, now)
         starts: list[StartWorkflow] = []
         for trigger_key, due in list(self.due.items()):
-            if due.attempts >= ATTEMPTS_MAX or self._is_resolved(due, now):
+            if due.attempts >= ATTEMPTS_MAX or now.monotonic >= due.expires_at or self._is_resolved(due, now):
                 self._dismiss(trigger_key)
                 continue
             self._update_block(due, now)
@@ -155,6 +161,12 @@ class WorkflowStarter:
         if lead_ms < 0:
             lead_ms = max(lead_ms, min(0, compute_lead_ms(lambda peer: has_role(peer, "submit"))))
         return replace(now, wall_ms=now.wall_ms - lead_ms) if lead_ms else now
+
+    def _update_lags(self, system_ms: int, now: Instant) -> bool:
+        """Return whether another slow clock has become known, so that activities may be newer than they seemed."""
+        known, lags_ms = self._lags_ms, self.presence.clocks.find_slow_clocks(now.wall_ms, now.monotonic)
+        self._lags_ms = lags_ms | ({self.me: now.wall_ms - system_ms} if now.wall_ms > system_ms else {})
+        return not self._lags_ms.keys() <= known.keys()
 
     def _dismiss(self, trigger_key: TriggerKey) -> None:
         """Drop a trigger and remember it, so that new events of its run do not add it again."""
@@ -303,9 +315,10 @@ class WorkflowStarter:
         is_tracked = start.trigger_key in self.due or start.trigger_key in self._dismissed
         if not is_tracked and self.state.get_run_for_trigger(start.trigger_key) is None:
             was_offline = now.wall_ms - at_ms > 1000 * SYNC_GRACE_PERIOD_S and len(self.state.members) > 1
-            self.due[start.trigger_key] = _DueTrigger(
-                start, at_ms, is_missed, now.monotonic + (SYNC_GRACE_PERIOD_S if was_offline else 0.0)
-            )
+            opens_at = now.monotonic + (SYNC_GRACE_PERIOD_S if was_offline else 0.0)
+            # Only the member that evaluates the filters learns that they exclude an activity. The others forget it.
+            expires_at = _NEVER if start.event == SCHEDULE else now.monotonic + TRIGGER_AGE_MS_MAX / 1000
+            self.due[start.trigger_key] = _DueTrigger(start, at_ms, is_missed, opens_at, expires_at)
 
     # -- workflow_run triggers ------------------------------------------------------------------------------------
 
@@ -316,9 +329,10 @@ class WorkflowStarter:
                 continue
             if run.origin is not None and run.origin.is_trial:
                 continue
-            for action, at_ms in self._get_activities(run):
+            for action, at_ms in self._get_activities(run, now):
                 for registration in self._listeners:
-                    since_ms = max(registration.listening_since_ms, self.state.horizon_ms)
+                    is_known = registration.listening_since_ms <= now.wall_ms + SKEW_TOLERANCE_MS
+                    since_ms = max(registration.listening_since_ms if is_known else 0, self.state.horizon_ms)
                     if at_ms >= since_ms and now.wall_ms - at_ms < TRIGGER_AGE_MS_MAX:
                         trigger_key = TriggerKey(registration.op.name, f"{WORKFLOW_RUN}/{id}/{action}")
                         author = registration.header.author
@@ -326,17 +340,25 @@ class WorkflowStarter:
                         start = StartWorkflow(registration.op, author, trigger_key, WORKFLOW_RUN, id, action, plan)
                         self._add(start, at_ms, now, is_missed=False)
 
-    def _get_activities(self, run: Run) -> Iterator[tuple[str, int]]:
+    def _get_activities(self, run: Run, now: Instant) -> Iterator[tuple[str, int]]:
         """Yield the `workflow_run` activity types of a run so far, each with its time."""
         authority = self.state.authority
         assert run.origin is not None, "a known run has a submission"
-        submitted_ms = run.origin.submitted_ms
+        submitted_ms = self._correct_event_time(run.origin.submitter, run.origin.submitted_ms, now)
         if run.origin.rerun is None:  # as on GitHub
             yield "requested", submitted_ms
         if run.get_status(authority) != "queued":
             yield "in_progress", submitted_ms
         if (ended_ms := run.get_ended_ms(authority)) is not None:
-            yield "completed", ended_ms
+            may_be_recent = any(now.wall_ms - ended_ms - lag < TRIGGER_AGE_MS_MAX for lag in self._lags_ms.values())
+            dones = (run.get_view(task, authority).done for task in run.specs) if may_be_recent else ()
+            times = (self._correct_event_time(done.header.author, done.header.time_ms, now) for done in dones if done)
+            yield "completed", max(ended_ms, submitted_ms, *times)
+
+    def _correct_event_time(self, author: PeerId, time_ms: int, now: Instant) -> int:
+        """Undo the lag of the author's clock. If that leads into the future, the clock was still right at the time."""
+        corrected_ms = time_ms + self._lags_ms.get(author, 0)
+        return corrected_ms if corrected_ms <= now.wall_ms + SKEW_TOLERANCE_MS else time_ms
 
     def _get_chain_length(self, run: Run) -> int:
         """Return the number of runs that precede this one in a chain of `workflow_run` triggers."""

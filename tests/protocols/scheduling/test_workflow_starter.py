@@ -20,7 +20,14 @@ from coterie_protocols.clock.submission import RunFacts
 from coterie_protocols.effects import Effect, Reply, StartWorkflow
 from coterie_protocols.presence.member_clocks import READING_AGE_S_MAX, MemberClocks
 from coterie_protocols.scheduling.assignment import hash_task, rank
-from coterie_protocols.scheduling.workflow_starter import ATTEMPTS_MAX, CATCH_UP_MAX, RETRY_S, SYNC_GRACE_PERIOD_S
+from coterie_protocols.scheduling.run_records import compute_run_id
+from coterie_protocols.scheduling.workflow_starter import (
+    ATTEMPTS_MAX,
+    CATCH_UP_MAX,
+    RETRY_S,
+    SYNC_GRACE_PERIOD_S,
+    TRIGGER_AGE_MS_MAX,
+)
 from coterie_protocols.stimuli import RegistrationChanged, RunSubmitted, TriggerFilteredOut
 from protocols.builders import PLAN, EventBuilder, claim, done, key, spec, submit
 from protocols.replica_harness import ReplicaHarness, Timed, of, scheduling, untimed
@@ -334,6 +341,64 @@ def test_only_the_run_of_a_commit_triggers_workflow_run(is_trial: bool) -> None:
     taken = stage.pen.write(1, claim(run), time_ms=stage.instant().wall_ms)
     ended = stage.deliver_events(taken, stage.pen.write(1, done(run, taken), time_ms=stage.instant().wall_ms))
     assert len(of([*effects, *ended], StartWorkflow)) == (0 if is_trial else 3)
+
+
+def list_completed(effects: list[Effect]) -> list[str]:
+    return [item.subject for item in of(effects, StartWorkflow) if item.action == "completed"]
+
+
+def finish_remotely(stage: ReplicaHarness, submitted_ms: int, ended_ms: int) -> list[Effect]:
+    """Let member 2 submit a run, and member 3 run it. Return the effects of that and of the next 20 s."""
+    event = stage.pen.write(2, submit(NOWHERE), time_ms=submitted_ms)
+    run = compute_run_id(event.cid, 0)
+    taken = stage.pen.write(3, claim(run), time_ms=ended_ms)
+    effects = stage.deliver_events(event, taken, stage.pen.write(3, done(run, taken), time_ms=ended_ms), by=2)
+    return effects + untimed(stage.wait(20.0))
+
+
+def announce_clocks(stage: ReplicaHarness, slow: tuple[int, ...], pause_s: float = 2.0) -> list[Effect]:
+    """Deliver two heartbeats of each other member, and return the effects of that and of the next 20 s."""
+    effects: list[Effect] = []
+    for wait_s in (pause_s, 20.0):
+        for peer in range(2, 6):
+            effects += stage.announce(peer, time_ms=stage.instant().wall_ms - 24 * HOUR_MS * (peer in slow))
+        effects += untimed(stage.wait(wait_s))
+    return effects
+
+
+@pytest.mark.parametrize(
+    ("slow", "submitted_ms"),
+    [((3,), T0 - 2 * HOUR_MS), ((2, 3), T0 - 24 * HOUR_MS)],
+    ids=["the worker of a long run", "the submitter and the worker"],
+)
+@pytest.mark.parametrize("is_known", [True, False], ids=["known before", "known later"])
+def test_slow_clocks_lose_no_workflow_run(slow: tuple[int, ...], submitted_ms: int, is_known: bool) -> None:
+    stage = make_harness(replace(AFTER, shared=True), members=5, registered_ms=T0 - 3 * HOUR_MS)
+    effects = announce_clocks(stage, slow) if is_known else []
+    effects += finish_remotely(stage, submitted_ms, T0 - 24 * HOUR_MS)
+    effects += [] if is_known else announce_clocks(stage, slow)
+    assert len(set(list_completed(effects))) == 1
+
+
+def test_delayed_heartbeats_do_not_revive_an_old_run() -> None:
+    stage = make_harness(replace(AFTER, shared=True), members=5)
+    effects = finish_remotely(stage, T0 - 24 * HOUR_MS, T0 - 24 * HOUR_MS)
+    assert list_completed(effects + announce_clocks(stage, (2, 3), pause_s=0.0)) == []
+
+
+def test_a_registration_from_a_fast_clock_loses_no_workflow_run() -> None:
+    stage = make_harness(replace(AFTER, shared=True), members=3, registered_ms=T0 + 24 * HOUR_MS)
+    assert len(list_completed(finish_remotely(stage, T0, T0))) == 1
+
+
+def test_a_member_that_takes_over_later_does_not_follow_old_runs() -> None:
+    stage = make_harness(replace(AFTER, shared=True), members=3, me=2)
+    stage.handle(RunSubmitted(1, submit(NOWHERE)))
+    assert stage.replica.starter.due
+    stage.wait(TRIGGER_AGE_MS_MAX / 1000 + 1)
+    effects = stage.handle(RegistrationChanged(2, replace(AFTER, shared=True)))
+    assert of(effects, StartWorkflow) == []
+    assert not stage.replica.starter.due
 
 
 def test_invalidated_run_triggers_nothing() -> None:
