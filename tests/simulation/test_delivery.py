@@ -8,6 +8,7 @@ from typing import Final
 import pytest
 import trio
 
+from coterie.cluster.runs.approvals import decide_approvals
 from coterie.forge.repositories import recorder
 from coterie.forge.repositories.recorder import FORGE_LAG_S, ChangeRecorder
 from coterie.peer import event_streams
@@ -61,7 +62,7 @@ def test_the_guarantees_hold_for_pushes_under_random_faults(seed: int) -> None:
     simulate_delivery(seed, is_basic=True)
 
 
-@pytest.mark.parametrize("seed", [1, 1058, 2022, 2037, *mark_nightly(range(2, 10))])
+@pytest.mark.parametrize("seed", [1, 1058, 2022, 2037, 2178, 2206, *mark_nightly(range(2, 10))])
 def test_the_guarantees_hold_for_all_events_under_random_faults(seed: int) -> None:
     simulate_delivery(seed)
 
@@ -289,6 +290,20 @@ def test_approval_is_requested_again_if_a_fork_returns_to_a_commit(is_closed: bo
             forge.set_pull_request(1, FORK, head=head, is_open=is_open)
             await trio.sleep(10)
         world.swarm.start(world.approve_forks, world.swarm.machines["founder"].peer)
+        await world.settle()
+
+    assert list_started(simulate(scene, "ci"), "test") == ["v1"]
+
+
+def test_an_approval_waits_for_the_confirmation_of_its_request() -> None:
+    async def scene(world: World) -> None:
+        leader = world.find_leader()
+        world.forge.set_pull_request(1, FORK, head=(head := world.forge.commit(world.forge.newest.refs[MAIN])))
+        await world.wait_until(lambda: bool(leader.replica.runs.all), every_s=0.001)
+        [request] = leader.replica.runs.all
+        assert leader.replica.state.get_confirmation(request) == "pending"
+        world.checker.approved_at[head] = 0
+        await decide_approvals(leader.peer, request, None, False, "")
         await world.settle()
 
     assert list_started(simulate(scene, "ci"), "test") == ["v1"]

@@ -16,7 +16,7 @@ from coterie.cluster.interface import Values
 from coterie.cluster.members.invitations import InvitationTerms, make_invitation, select_contacts
 from coterie.cluster.members.lagging_members import describe_outdated_members, describe_pruning_blocker
 from coterie.cluster.requests import RerunRequest, SubmitRequest
-from coterie.cluster.runs.approvals import EnvironmentService, find_runs_awaiting_approval, find_tasks_to_approve
+from coterie.cluster.runs.approvals import EnvironmentService, decide_approvals, find_runs_awaiting_approval
 from coterie.cluster.runs.artifacts import find_artifact_conflicts
 from coterie.cluster.runs.copies import wait_for_copy
 from coterie.cluster.runs.logs import RunLogs
@@ -325,8 +325,7 @@ class DaemonService:
     async def approve(self, prefix: str, job: str | None, reject: bool, comment: str) -> RunView:
         """Approve or reject the jobs that are waiting for this peer's approval. May raise UserError."""
         run = self._find_run(prefix)
-        for task in find_tasks_to_approve(self._replica, run, job):
-            await self.peer.decide(run.id, task, reject, comment)
+        await decide_approvals(self.peer, run, job, reject, comment)
         return self._build_view(run)
 
     @property

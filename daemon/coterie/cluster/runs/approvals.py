@@ -2,16 +2,22 @@
 
 from collections.abc import Iterator
 from dataclasses import dataclass
+from typing import Final
+
+import trio
 
 from coterie.cluster.secrets.environment_store import EnvironmentStore
 from coterie.cluster.view_builders import explain_lost_approvers, find_task_specs, format_run_command, name_approvers
 from coterie.cluster.views import EnvironmentView
+from coterie.peer.peer import Peer
 from coterie_protocols.errors import NotAllowed, NotFound, UserError
 from coterie_protocols.identity import PeerId
 from coterie_protocols.replica.replica import Replica
 from coterie_protocols.scheduling.approval import APPROVAL_FILE
 from coterie_protocols.scheduling.run import Run
 from coterie_protocols.workflow.environment_rules import EnvironmentRules
+
+CONFIRMATION_S_MAX: Final = 5.0
 
 
 @dataclass(frozen=True, slots=True)
@@ -65,6 +71,17 @@ def find_runs_awaiting_approval(replica: Replica) -> Iterator[str]:
             replica.me in gate.approvers for _, gate in replica.runs.get_pending_approvals(run)
         ):
             yield run.id
+
+
+async def decide_approvals(peer: Peer, run: Run, job: str | None, reject: bool, comment: str) -> None:
+    """Approve or reject the tasks of a run, or of one job, that are waiting for this peer. May raise UserError."""
+    runs, finality = peer.replica.runs, peer.replica.finality
+    # A run is shown before the voters have confirmed it. If they take longer than this, the peer asks to try again.
+    with trio.move_on_after(CONFIRMATION_S_MAX), peer.changes.watch() as changes:
+        while any(finality.get_wait_reason(run, spec.id) for spec, _ in runs.get_pending_approvals(run)):
+            await anext(changes)
+    for task in find_tasks_to_approve(peer.replica, run, job):
+        await peer.decide(run.id, task, reject, comment)
 
 
 def find_tasks_to_approve(replica: Replica, run: Run, job: str | None) -> tuple[str, ...]:

@@ -7,10 +7,12 @@ approvals apply to it. One approval covers all workflows of one head commit.
 from dataclasses import replace
 from typing import Final, Literal
 
+from coterie.cluster.triggers.automatic_runs import find_cursor_topic
 from coterie.forge.repositories.commit_workflows import CommitWorkflows
 from coterie.forge.repositories.events import RepositoryEvent
 from coterie.forge.repositories.generated_workflows import APPROVAL_FILE, APPROVAL_JOB, build_approval_workflow
 from coterie_protocols.clock.ops import TriggerKey
+from coterie_protocols.clock.submission import ForgeOrder
 from coterie_protocols.errors import NotAllowed
 from coterie_protocols.replica.queries.runs import RunQueries
 from coterie_protocols.results import is_withdrawal
@@ -66,7 +68,9 @@ async def _submit_request(workflows: CommitWorkflows, event: RepositoryEvent, he
         request, None, trigger_key, workflows.build_provenance(event)
     )
     placeholder = replace(op.tasks[0], id=format_placeholder_id(APPROVAL_JOB), labels=gate.to_labels(), deferred=True)
-    await workflows.starter.automatic.submit(replace(op, tasks=(placeholder,)))
+    # The voters choose among the requests of several pollers, so that nobody answers one that is then discarded.
+    order = None if find_cursor_topic(peer.replica, op) is None else ForgeOrder()
+    await workflows.starter.automatic.submit(replace(op, tasks=(placeholder,), forge_order=order))
 
 
 def _find_trigger_key(workflows: CommitWorkflows, number: int, head: str) -> TriggerKey:

@@ -159,7 +159,10 @@ class RepositorySync:
         return inf if problem else recorder.repeat_at
 
     async def wait_for_confirmation(self, repository: Repository, ref: str, commit: str) -> None:
-        """Give the voters time to settle the push of a commit. A run that builds on a losing transition is lost too."""
+        """Give the voters time to settle the push of a commit. A run that builds on a losing transition is lost too.
+
+        Return in any case, because schedules and dispatches must also start without a quorum.
+        """
         for _ in range(CONFIRMATION_CHECKS_MAX):  # the change feed reports only the confirmations that affect a run
             if not self.replica.transitions.locate_commit(repository.cursor_topic, ref, commit).awaited:
                 return
