@@ -53,7 +53,9 @@ def get_reused_results(run: Run, state: State) -> Mapping[str, TaskResult]:
         done, replacements = previous.get_task_state(task, state.authority).done, previous.get_replacements(task)
         if done is None or not replacements:
             continue  # not replaced; handled in the next loop
-        needs_approval = get_gate(placeholder) is not None and not rerun_tasks.isdisjoint(replacements)
+        # A debug run has no gates, so it cannot reuse an expansion that created one.
+        created = previous.get_combinations(task, state.authority) if run.submission.op.is_debug else ()
+        needs_approval = any(map(get_gate, (placeholder, *created))) and not rerun_tasks.isdisjoint(replacements)
         if not needs_approval and rerun_tasks.isdisjoint(previous.get_needs(replacements[0])):
             combinations = reserve_tasks(run.submission.op, previous.get_combinations(task, state.authority))
             reused[task] = replace(

@@ -145,6 +145,24 @@ async def test_a_reused_rejection_has_no_log(tmp_path: Path, pause_s: int) -> No
                 await anext(chunks)
 
 
+@pytest.mark.parametrize("is_called", [False, True])
+async def test_a_debug_rerun_denies_a_computed_environment_without_waiting(tmp_path: Path, is_called: bool) -> None:
+    jobs = (
+        f"pick: {{outputs: {{name: prod}}, {PASSES}}}, "
+        f"deploy: {{needs: pick, environment: '${{{{ needs.pick.outputs.name }}}}', {PASSES}}}"
+    )
+    async with open_cluster(tmp_path) as cluster:
+        cluster.service.values.environments.set("prod", "", EnvironmentRules(approvers=(cluster.service.key.peer_id,)))
+        first = (await cluster.service.submit(build(f"call: {{{CALL}}}", jobs) if is_called else build(jobs))).run
+        await cluster.wait_until(first, lambda view: any(job.approvers for job in view.jobs))
+        await cluster.service.approve(first, None, reject=True, comment="")
+        await cluster.wait_for_status(first, "failure")
+        second = (await cluster.service.rerun(first, RerunRequest(failed=True, pause_s=10))).run
+        view = await cluster.wait_for_status(second, "failure")
+    assert [job.kept_from for job in view.jobs if job.job.endswith("pick")] == [first]
+    assert any("a debug run cannot use" in job.reason for job in view.jobs), view.jobs
+
+
 async def test_rerun_keeps_the_run_id_and_repeats_only_the_failed_called_job(tmp_path: Path) -> None:
     report = "echo SAID $GITHUB_RUN_ID $GITHUB_RUN_ATTEMPT"
     called = (
