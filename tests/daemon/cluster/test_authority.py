@@ -9,9 +9,11 @@ from trio.testing import MockClock
 from coterie.cli.workflow.explain import explain_run
 from coterie.cluster.repository_records import save_repository
 from coterie.cluster.requests import RerunRequest
+from coterie.cluster.triggers.workflow_runs import build_workflow_run_event
 from coterie.cluster.views import IsolationView
 from coterie.forge.reporting.commit_runs import find_commit, list_commit_runs
 from coterie.monitoring.health_checks import HealthChecks, check_isolation
+from coterie.runner.built_in.fork_checkout import selects_dependabot
 from coterie_protocols.clock.ops import Rerun, RunId, TriggerKey
 from coterie_protocols.errors import UserError
 from coterie_protocols.policy import ALLOW_ALL, Policy, find_policy_violation
@@ -131,3 +133,16 @@ def test_doctor_says_at_every_level_that_untrusted_jobs_are_declined(refused: di
     declined = "; jobs from forks and Dependabot are declined, because of this (fix: that)"
     check = check_isolation(IsolationView("landlock", f"confined{declined}", refused, problem, ""))
     assert check.value.count(declined) == 1
+
+
+@pytest.mark.parametrize("author", ["ada", "dependabot[bot]"])
+async def test_a_workflow_run_knows_the_author_of_dependabots_pull_request(
+    tmp_path: Path, author: str, autojump_clock: MockClock
+) -> None:
+    payload = {"pull_request": {"number": 1, "user": {"login": author}, "head": {"ref": "deps", "sha": SHA}}}
+    async with Team(tmp_path).start(ADMIN) as admin:
+        await save_repository(admin.harness.service.peer, APP)
+        run = await admin.submit(replace(PUSH, event="pull_request", payload=payload), FETCHED)
+        runs = admin.harness.peer_harness.replica.runs
+        event = build_workflow_run_event("requested", runs.get(run), admin.read_plan(run), runs)
+    assert selects_dependabot("workflow_run", event, SHA) == (author != "ada")

@@ -65,6 +65,18 @@ def test_dependabots_pull_request_is_recognized_by_its_author_until_it_is_merged
     assert not selects_dependabot(event, build_update(event, BUMP, is_merged=True), HEAD)
 
 
+@pytest.mark.parametrize("branch", ["deps", "main"])
+def test_dependabots_push_is_recognized_by_its_actor_except_on_the_default_branch(branch: str) -> None:
+    run: Json = {
+        "event": "push",
+        "head_sha": HEAD,
+        "head_branch": branch,
+        "actor": {"login": "dependabot[bot]"},
+        "repository": {"default_branch": "main"},
+    }
+    assert selects_dependabot("workflow_run", {"workflow_run": run}, HEAD) == (branch != "main")
+
+
 @pytest.mark.parametrize("is_allowed", [False, True])
 async def test_dependabots_commit_is_checked_out_only_on_request(tmp_path: Path, is_allowed: bool) -> None:
     harness, event = RunnerHarness(tmp_path), "pull_request_target"

@@ -60,4 +60,6 @@ def _summarize(pull_request: dict[str, Json]) -> Json:
     sides: dict[str, Json] = {
         side: {key: get_string_at(pull_request, side, key) for key in ("ref", "sha")} for side in ("head", "base")
     }
-    return {**{key: pull_request.get(key) for key in ("id", "number", "url")}, **sides}
+    # GitHub omits the author. The built-in checkout needs it to recognize Dependabot's code on any branch.
+    author = build_user_payload(get_string_at(pull_request, "user", "login"))
+    return {**{key: pull_request.get(key) for key in ("id", "number", "url")}, **sides, "user": author}

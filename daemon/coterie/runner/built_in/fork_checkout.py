@@ -41,13 +41,21 @@ def selects_dependabot(event: str, payload: Mapping[str, Json], ref: str) -> boo
         branch, author = get_string_at(pull, "head", "ref"), get_string_at(pull, "user", "login")
         commits = [get_string_at(pull, "head", "sha"), get_string_at(pull, "merge_commit_sha")]
     elif event == "workflow_run":
-        branch, author = get_string_at(payload, event, "head_branch"), ""
+        branch, author = get_string_at(payload, event, "head_branch"), _find_author(_get_map(payload, event))
         commits = [get_string_at(payload, event, "head_sha"), get_string_at(payload, event, "head_commit", "id")]
     else:
         return False
     if not ref or not (is_dependabot_branch(branch) or author == DEPENDABOT_LOGIN):
         return False
     return _names_pull_request(ref, commits) or ref in (branch, f"refs/heads/{branch}")
+
+
+def _find_author(run: Mapping[str, Json]) -> str:
+    """Return who opened the pull request of a `workflow_run`, or who pushed its commit outside the default branch."""
+    if isinstance(pulls := run.get("pull_requests"), list) and pulls and isinstance(pull := pulls[0], dict):
+        return get_string_at(pull, "user", "login")
+    is_merged = get_string_at(run, "head_branch") == get_string_at(run, "repository", "default_branch")
+    return get_string_at(run, "actor", "login") if run.get("event") in ("push", "create") and not is_merged else ""
 
 
 def _names_pull_request(ref: str, commits: Iterable[str]) -> bool:
