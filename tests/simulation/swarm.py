@@ -197,7 +197,9 @@ class Swarm:
         try:
             with cache_decoding():
                 trio.run(self._live, scene, clock=trio.testing.MockClock(autojump_threshold=0))
-        except* CheckFailed as group:
+        except BaseExceptionGroup as group:  # before Python 3.11.4, `except*` wraps what its handler raises
+            if group.split(CheckFailed)[1] is not None:
+                raise
             raise innermost(group) from None
         finally:
             structlog.configure(**before)
