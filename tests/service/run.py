@@ -126,7 +126,8 @@ def read_manual_commands() -> dict[str, list[str]]:
 def unpack(archive: bytes, folder: Path) -> None:
     """Extract a source tree and make alice its owner."""
     with tarfile.open(fileobj=BytesIO(archive)) as tar:
-        tar.extractall(folder, filter="data")
+        tar.extraction_filter = getattr(tarfile, "data_filter", None)  # missing in Debian 12's Python 3.11.2
+        tar.extractall(folder)
     shutil.chown(folder, 1000, 1000)
     for path in folder.rglob("*"):
         shutil.chown(path, 1000, 1000)
