@@ -46,6 +46,11 @@ def format_fail_fast(failed: str) -> str:
     return f"fail-fast: {failed} failed"
 
 
+def format_unmet_need(need: str) -> str:
+    """Return the reason of a job without an `if` that was skipped because of the job with the key `need`."""
+    return f"needs {need}, which did not succeed"
+
+
 def classify(status: str | None, reason: str) -> Cause | None:
     """Return the cause of an outcome, or None if its status says all that a program needs to know."""
     if status == "cancelled" and _TIMEOUT.search(reason):

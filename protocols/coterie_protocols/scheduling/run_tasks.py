@@ -44,7 +44,7 @@ from coterie_protocols.clock.op_limits import truncate_reason
 from coterie_protocols.clock.ops import Cancel, RunId, Status, TaskSpec
 from coterie_protocols.consensus.sequence import CoterieSequence
 from coterie_protocols.membership.authority import Authority
-from coterie_protocols.results import RUN_CANCELLED, NeedResult, classify, format_fail_fast
+from coterie_protocols.results import RUN_CANCELLED, NeedResult, classify, format_fail_fast, format_unmet_need
 from coterie_protocols.scheduling.artifact_conflicts import find_owners, reject_conflicts
 from coterie_protocols.scheduling.permissions import RunPermissions
 from coterie_protocols.scheduling.run_records import RunRecords
@@ -336,8 +336,7 @@ class RunTasks(RunRecords):
         # The needs of the calling job only provide context, since its own `if` has already allowed the call.
         unmet = [view for view in unmet if view.spec.callers == spec.callers]
         if unmet and not spec.conditional:
-            reason = f"needs {unmet[0].spec.id}, which did not succeed"
-            return TaskView(spec, task_state, False, "skipped", None, reason)
+            return TaskView(spec, task_state, False, "skipped", None, format_unmet_need(unmet[0].spec.job))
         limited = self.specs[self._graph.opened_calls.get(spec.id, spec.id)]
         if limited.max_parallel and not self._has_parallel_slot(limited, authority):
             return TaskView(spec, task_state, False, None, None, f"max-parallel is {limited.max_parallel}")

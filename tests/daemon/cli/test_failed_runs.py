@@ -63,6 +63,13 @@ def test_the_error_is_shown_despite_concurrent_steps(coterie: Command, tmp_path:
     assert "earlier 2" not in output
 
 
+def test_status_shows_the_last_lines_of_a_failed_step(coterie: Command) -> None:
+    run_job(coterie, f"steps: [{EARLIER}, {TEST}]")
+    output = coterie("status", "last")
+    assert "✗ a: Test\n  got 41\n" in output
+    assert "earlier 2" not in output
+
+
 def test_a_background_step_has_its_real_times(coterie: Command) -> None:
     run_job(coterie, f"steps: [{SERVER}, {EARLIER}, {TEST}]")
     [job] = json.loads(coterie("status", "last", "--json"))["steps"]

@@ -138,15 +138,14 @@ def describe_job(job: dict[str, Any], listed_keys: set[str]) -> dict[str, Any]:
     """Return the fields of a job's document that do not depend on where it ran.
 
     A coterie evaluates conditions and calls in tasks, so it has attempts and times for jobs that executed no steps. It
-    words the reason of a skipped job without evaluating the job. It may cancel a call through one of its jobs, and
-    does not evaluate the outputs of a call that a cancellation ended.
+    may cancel a call through one of its jobs.
     """
-    fields = {name: job[name] for name in ("id", "job", "status", "has_failed")}
+    fields = {name: job[name] for name in ("id", "job", "status", "has_failed", "reason", "outputs")}
     fields["needs"] = [need for need in job["needs"] if need in listed_keys]
     if job["status"] == "cancelled":
         fields["reason"] = re.sub(r"^(?:[^:]+ / [^:]+: )+", "", job["reason"])
     elif job["status"] != "skipped":
-        fields |= {name: job[name] for name in ("reason", "labels", "outputs")}
+        fields["labels"] = job["labels"]
     return fields
 
 
@@ -234,6 +233,42 @@ def test_clients_get_the_same_account_of_a_failed_run() -> None:
     outcome = compare_schedulers(WorkflowCase(json.dumps({"on": "push", "jobs": workflow_jobs}), files=files))
     assert outcome.row.failure == "call / test: expected 4"
     assert outcome.document["failure"].startswith("call / test: step 'Run echo")
+
+
+def test_skipped_jobs_and_cancelled_calls_are_described_alike() -> None:
+    def build_job(script: str = "true", **keys: Any) -> dict[str, Any]:
+        return {"runs-on": "ubuntu-latest", "steps": [{"run": script}], **keys}
+
+    call = {"uses": "./.github/workflows/it.yml"}
+    called = {
+        "on": {"workflow_call": {"outputs": {"value": {"value": "${{ jobs.first.outputs.value }}"}}}},
+        "jobs": {
+            "first": build_job(outputs={"value": "early"}),
+            "off": build_job(**{"if": "false"}),
+            "after-off": build_job(needs=["first", "off"]),
+            "blocks": build_job(needs="first", steps=[BLOCKING_STEP]),
+        },
+    }
+    workflow_jobs = {
+        "fails": build_job("exit 1"),
+        "matrix": build_job("exit ${{ matrix.n }}", strategy={"matrix": {"n": [0, 1]}, "fail-fast": False}),
+        "after-both": build_job(needs=["matrix", "fails"]),
+        "after-skipped": build_job(needs="after-both"),
+        "recovers": build_job(needs="fails", **{"if": "always()"}),
+        "after-recovery": build_job(needs="recovers"),
+        "skipped-call": {**call, "needs": "fails"},
+        "call": call,
+        "idle-call": {"uses": "./.github/workflows/idle.yml"},
+    }
+    idle = {"on": "workflow_call", "jobs": {"off": build_job(strategy={"matrix": {"n": [1, 2]}}, **{"if": "false"})}}
+    files = {"it.yml": json.dumps(called), "idle.yml": json.dumps(idle)}
+    text = json.dumps({"on": "push", "jobs": workflow_jobs})
+    outcome = compare_schedulers(WorkflowCase(text, files=files, is_cancelled=True))
+    described = {job["id"]: job for job in outcome.document["jobs"]}
+    unmet = {"after-both": "matrix", "after-recovery": "fails", "call / after-off": "call / off"}
+    for job, need in unmet.items():
+        assert described[job]["reason"] == f"needs {need}, which did not succeed"
+    assert (described["call"]["status"], described["call"]["outputs"]) == ("cancelled", {})
 
 
 def test_a_run_that_skips_every_job_has_the_same_conclusion() -> None:

@@ -2,7 +2,7 @@
 
 from collections.abc import Mapping, Sequence
 from contextlib import suppress
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from typing import TYPE_CHECKING, Final
 
 from coterie.cli.render.log_blocks import split_lines
@@ -55,23 +55,23 @@ def print_failures(failed: Mapping[str, FailedStep]) -> None:
 def fetch_failed_steps(
     client: "Client", run: "RunDocument", jobs: "Sequence[JobStepsDocument]"
 ) -> dict[str, FailedStep]:
-    """Return the failed step of each job of a coterie run, given the step records in `jobs`.
+    """Return the failed step of each job of a run, given the step records in `jobs`.
 
     Jobs whose log is unavailable are skipped.
     """
-    if "folder" in run:  # A local run has already printed its failed steps in its own terminal.
-        return {}
     from coterie.cluster.diagnosis.failures import diagnose_failure, extract_step_output, find_failed_jobs
     from coterie.cluster.view_parsers import parse_run, parse_steps  # slow to import, and needed only after a failure
 
     view, records = parse_run(run), parse_steps(jobs)
+    if "folder" in run:  # unlike a run that a coterie places as a whole, a local run has one log for each job
+        view = replace(view, placement="job")
     failed = {job.id: job for job in find_failed_jobs(view)}
     failed_steps: dict[str, FailedStep] = {}
     for job in (failed[record.id] for record in records if record.id in failed):
         failure = diagnose_failure(job, records)
         if failure.step is None:
             continue
-        with suppress(UserError):
+        with suppress(UserError, FileNotFoundError):
             offset = 0 if failure.step.line_ranges else -LOG_TAIL_BYTES  # lines are numbered from the start
             log = split_lines(client.log(view.run, job.id, None, False, offset))
             output = map(format_log_line, extract_step_output(view, failure, log))

@@ -66,6 +66,8 @@ from coterie.system.disk import translate_disk_errors
 from coterie_protocols.names import OFFLINE_LABEL, Status
 from coterie_protocols.policy import ALLOW_ALL, DeniedByPolicy, Policy, describe_sandbox_gap
 from coterie_protocols.resources import parse_request
+from coterie_protocols.results import format_unmet_need
+from coterie_protocols.workflow.call_tasks import qualify_name
 from coterie_protocols.workflow.expressions import ExpressionError
 from coterie_protocols.workflow.job_access import FULL_CACHE_ACCESS, CacheAccess
 from coterie_protocols.workflow.job_authority import get_planned_authority
@@ -141,13 +143,6 @@ class JobRequest:
     """The API through which the job submits worker tasks. Only a daemon has one."""
     tokens: "TokenIssuer | None" = None
     """The source of `github.token`. Only a daemon has one."""
-
-
-_STATUS_PHRASES: Final[Mapping[Status, str]] = {
-    "failure": "failed",
-    "cancelled": "was cancelled",
-    "skipped": "was skipped",
-}
 
 
 class JobRunner:
@@ -481,10 +476,10 @@ def _open_toolkit_service(
     ).open()
 
 
-def evaluate_job_condition(config: JobConfig, job: PlannedJob, cancelled: bool = False) -> JobOutcome | None:
+def evaluate_job_condition(config: JobConfig, job: PlannedJob, prefix: str, cancelled: bool) -> JobOutcome | None:
     """Evaluate a job's `if`. Return None if the job should run, otherwise its outcome.
 
-    `cancelled` indicates whether the run has been cancelled.
+    `prefix` starts the job IDs of the job's workflow, and `cancelled` indicates whether the run has been cancelled.
     """
     needs = config.task.needs
     results: dict[str, Status] = {**config.task.ancestors, **{key: need.result for key, need in needs.items()}}
@@ -496,8 +491,8 @@ def evaluate_job_condition(config: JobConfig, job: PlannedJob, cancelled: bool =
         return JobOutcome("failure", f"if: {error}")
     if decision.holds:
         return None
-    missing = [f"{key} {_STATUS_PHRASES[result]}" for key, result in results.items() if result in _STATUS_PHRASES]
-    return JobOutcome("skipped", decision.reason if job.if_ or not missing else " and ".join(missing))
+    unmet = None if job.if_ else next((key for key in (*needs, *results) if results[key] != "success"), None)
+    return JobOutcome("skipped", decision.reason if unmet is None else format_unmet_need(qualify_name(prefix, unmet)))
 
 
 def _select_added(env: Mapping[str, str]) -> dict[str, str]:

@@ -38,7 +38,6 @@ Source: docs.github.com, "Workflow syntax", "Reuse workflows" and "Workflow canc
 from bisect import insort
 from collections import deque
 from collections.abc import Callable, Iterable, Sequence
-from dataclasses import replace
 from typing import Final, Protocol, assert_never
 
 from coterie.runner.jobs.job import JobOutcome
@@ -312,10 +311,7 @@ class RunMachine:
             return
         jobs = sorted(workflow.jobs, key=lambda job: job.position)
         outcomes = [(job.id, job.effective_status, job.outcome.reason) for job in jobs]
-        outcome = close_call(workflow, self._driver, outcomes)
-        if outcome.status == "cancelled" and workflow.cancelled is not None:
-            outcome = replace(outcome, reason=workflow.cancelled)
-        self._complete(workflow.caller, outcome)
+        self._complete(workflow.caller, close_call(workflow, self._driver, outcomes))
 
     def _cancel_workflow(self, workflow: WorkflowInstance, reason: str) -> None:
         if workflow.cancelled is not None:
@@ -352,9 +348,13 @@ def close_call(
     """
     results = workflow.results
     status = combine_statuses({result.result for result in results.values()} or {"success"})
+    if status == "cancelled" and workflow.cancelled is not None:
+        return JobOutcome(status, workflow.cancelled)  # a coterie cancels the task that would evaluate the outputs
     causes = (f"{job}: {reason or status}" for job, result, reason in outcomes if result == status != "success")
     omission = find_omission(result.omission for result in results.values()) if status in ("success", "skipped") else ""
+    # A coterie skips a job before it expands its matrix, so the IDs of skipped jobs depend on the scheduler.
+    reason = "all jobs of the called workflow were skipped" if status == "skipped" else next(causes, "")
     try:
-        return JobOutcome(status, omission or next(iter(causes), ""), driver.evaluate_outputs(workflow))
+        return JobOutcome(status, omission or reason, driver.evaluate_outputs(workflow))
     except UserError as error:
         return JobOutcome("failure", f"cannot evaluate the workflow's outputs: {error.message}")

@@ -178,7 +178,8 @@ class WorkflowRun:
             config, results = self._build_config(workflow, job, job.id), workflow.get_condition_results(job)
             needs = {need: results[need] for need in job.needs_jobs}
             task = replace(config.task, needs=needs, ancestors={key: need.result for key, need in results.items()})
-            if outcome := evaluate_job_condition(replace(config, task=task), job, workflow.cancelled is not None):
+            is_cancelled = workflow.cancelled is not None
+            if outcome := evaluate_job_condition(replace(config, task=task), job, workflow.prefix, is_cancelled):
                 has_failure = any(need.result == "failure" for need in results.values())
                 if workflow.cancelled is None or may_run_after_cancellation(job.if_, has_failure):
                     return outcome
