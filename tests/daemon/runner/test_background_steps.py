@@ -1,11 +1,14 @@
 """Tests waiting for and cancelling background steps, and that cancellation lets cleanup code run."""
 
 from pathlib import Path
+from unittest.mock import Mock
 
 import pytest
 import trio
+import trio.testing
 
 from coterie.runner.jobs.cancellation import Cancellation, Timeouts
+from coterie.runner.steps.background_steps import BackgroundSteps
 from support.runner_harness import RunnerHarness, make_single_job_workflow
 
 
@@ -113,3 +116,25 @@ async def test_timeout_does_not_count_suspended_time(autojump_clock: trio.testin
         await trio.sleep(100)
     assert scope.cancelled_caught
     assert trio.current_time() == 53
+
+
+@pytest.mark.parametrize("cancels_nursery", [False, True])
+async def test_start_returns_if_the_step_is_cancelled_before_it_runs(
+    autojump_clock: trio.testing.MockClock, cancels_nursery: bool
+) -> None:
+    use = Mock()
+    use.step.id = "server"
+    with trio.fail_after(1):
+        async with trio.open_nursery() as nursery:
+            steps = BackgroundSteps(nursery)
+            original = nursery.start_soon
+
+            def cancel_and_start(*arguments):
+                (nursery.cancel_scope if cancels_nursery else arguments[1].scope).cancel()
+                original(*arguments)
+
+            nursery.start_soon = cancel_and_start
+            with trio.fail_after(1) as scope:
+                scope.shield = True
+                await steps.start(use, trio.sleep_forever)
+                await steps.stop("server")

@@ -53,11 +53,14 @@ class BackgroundSteps:
             await started.left_queue.wait()
 
     async def _run(self, started: _BackgroundStep, run: Callable[[], Awaitable[None]]) -> None:
-        with started.scope:
-            async with self._slots:
-                started.left_queue.set()
-                await run()
-        started.finished.set()
+        try:
+            with started.scope:
+                async with self._slots:
+                    started.left_queue.set()
+                    await run()
+        finally:
+            started.left_queue.set()  # the step may have been cancelled before it got a slot
+            started.finished.set()
 
     async def wait(self, ids: Collection[str] = ()) -> None:
         """Wait for the steps in `ids`. If `ids` is empty, wait for all steps that have not been waited for yet.
