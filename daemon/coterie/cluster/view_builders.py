@@ -5,6 +5,7 @@ from dataclasses import replace
 from typing import Final
 
 from coterie.cluster.debugging.pause_views import describe_pauses, list_task_pauses
+from coterie.cluster.diagnosis.approvers import NEW_APPROVERS_HINT, format_lost_approvers, select_remaining_approvers
 from coterie.cluster.diagnosis.authority import explain_authority, list_authority_warnings
 from coterie.cluster.diagnosis.finality import explain_finality
 from coterie.cluster.diagnosis.scheduling import explain_placement, explain_queued, find_rejections, format_limits
@@ -38,7 +39,6 @@ from coterie_protocols.scheduling.workers import is_for_workers
 from coterie_protocols.sync.messages import DISK
 
 HEADS_SHOWN_MAX: Final = 64
-NEW_APPROVERS_HINT: Final = "repeat `coterie environment set NAME` with its rules and a new `--approver MEMBER`"
 _HIDDEN_ROLES: Final = ("open", "lock")
 """The tasks of a call that are not jobs. The calling job reports their failures and delays."""
 
@@ -119,14 +119,15 @@ def _list_gated_environments(view: TaskView, replica: Replica, run: Run) -> tupl
 
 def name_approvers(gate: Gate, replica: Replica) -> list[str]:
     """Return the names of the approvers that are still members and can approve."""
-    return [replica.members.get_name(peer) for peer in gate.approvers if replica.members.may(peer, "work")]
+    remaining = select_remaining_approvers(gate.approvers, replica.members.may)
+    return [replica.members.get_name(peer) for peer in remaining]
 
 
 def explain_lost_approvers(gate: Gate, replica: Replica, run: Run) -> NotAllowed | None:
     """Return an error if none of a gate's approvers can approve it any longer."""
     if name_approvers(gate, replica):
         return None
-    message = f"no approver of {', '.join(gate.environments)} is still a member with the `work` role"
+    message = format_lost_approvers(gate.environments)
     facts = run.submission.op.facts if run.submission else None
     if facts and facts.workflow == APPROVAL_FILE:
         return NotAllowed(message, "close and reopen the pull request to ask the current approvers")

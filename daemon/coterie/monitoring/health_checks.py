@@ -6,11 +6,11 @@ from dataclasses import dataclass
 from statistics import median_high, median_low
 from typing import Final, Literal
 
+from coterie.cluster.diagnosis.approvers import NEW_APPROVERS_HINT, format_lost_approvers, select_remaining_approvers
 from coterie.cluster.interface import Daemon
 from coterie.cluster.secrets.shared_service import SharedValueService, format_share_command
 from coterie.cluster.triggers.polling_views import DiscoveryView
 from coterie.cluster.triggers.views import TriggerServices
-from coterie.cluster.view_builders import NEW_APPROVERS_HINT
 from coterie.cluster.views import ClockView, IsolationView, MemberView, StatusView, ValueView
 from coterie.formats.humanize import format_binary_size, format_count, format_duration, format_names
 from coterie.monitoring.notifications.views import NotificationsApi, NotificationsView, PingView, TargetView
@@ -107,10 +107,15 @@ class HealthChecks:
             for repository, name in sharing.list_unshared_rules():
                 message = f"the rules of {name} are local, so they do not protect its shared secrets on other machines"
                 yield CheckView("environment rules", "fail", message, f"run `{format_share_command(repository, name)}`")
-        workers = {member.peer for member in members if "work" in member.roles}
-        if orphaned := sorted({item.name for item in rules if item.approvers and workers.isdisjoint(item.approvers)}):
-            message = f"no approver of {format_names(orphaned)} is still a member with the `work` role"
-            yield CheckView("approvers", "warn", message, NEW_APPROVERS_HINT)
+        roles = {(member.peer, role) for member in members for role in member.roles}
+        orphaned = {
+            item.name
+            for item in rules
+            if item.approvers
+            and not select_remaining_approvers(item.approvers, lambda peer, role: (peer, role) in roles)
+        }
+        if orphaned:
+            yield CheckView("approvers", "warn", format_lost_approvers(sorted(orphaned)), NEW_APPROVERS_HINT)
         used = {
             (item.repository, item.environment) for item in secrets if item.environment not in ("", DEPENDABOT_SCOPE)
         }

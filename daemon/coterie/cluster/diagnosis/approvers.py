@@ -1,0 +1,22 @@
+"""Determines whether anyone can still approve the jobs of an environment."""
+
+from collections.abc import Callable, Iterable, Sequence
+from typing import Final, TypeVar
+
+from coterie.formats.humanize import format_names
+from coterie_protocols.clock.ops import Role
+
+NEW_APPROVERS_HINT: Final = "repeat `coterie environment set NAME` with its rules and a new `--approver MEMBER`"
+_APPROVER_ROLE: Final[Role] = "work"
+
+Peer = TypeVar("Peer", bound=str)
+
+
+def select_remaining_approvers(approvers: Iterable[Peer], has_role: Callable[[Peer, Role], bool]) -> list[Peer]:
+    """Return the approvers that can still approve. `has_role` is false for a peer that is not a member."""
+    return [peer for peer in approvers if has_role(peer, _APPROVER_ROLE)]
+
+
+def format_lost_approvers(environments: Sequence[str]) -> str:
+    """Return the message for environments that have no remaining approver."""
+    return f"no approver of {format_names(environments)} is still a member with the `{_APPROVER_ROLE}` role"
