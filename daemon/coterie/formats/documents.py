@@ -398,10 +398,17 @@ class RegistrationsDocument(TypedDict):
     schema: Literal["coterie.registrations/1"]
 
 
+class OutcomeErrorDocument(TypedDict):
+    code: str
+    exit_code: int
+    hint: str
+
+
 class OutcomeDocument(TypedDict):
     workflow: str
     run: str | None
     reason: str
+    error: NotRequired[OutcomeErrorDocument | None]
 
 
 class OutcomesDocument(TypedDict):

@@ -10,6 +10,7 @@ from typing import Any
 import pytest
 
 from coterie.cli.workflow.registrations import format_local_time, format_trigger
+from coterie.cluster.triggers.views import OutcomeErrorView, OutcomeView
 from support.cli_runner import Cli, open_cli
 from support.fake_daemon import RUN, FakeDaemon, serve_fake_daemon
 from support.fake_triggers import APP, FakeTriggers
@@ -110,6 +111,30 @@ def test_trigger_sends_an_event_to_registered_workflows(cli: Cli, triggers: Fake
     assert cli("workflow", "trigger", "push", "-w", "nightly", "--directory", ".").code == 2
     assert cli("workflow", "trigger", "issues", "--ref", "main").code == 2
     assert cli("workflow", "trigger", "no event!").code != 0
+
+
+def test_trigger_fails_if_an_error_kept_everything_from_starting(cli: Cli, monkeypatch: pytest.MonkeyPatch) -> None:
+    outcomes = [OutcomeView("other", None, "it is deaf")]
+
+    async def trigger(*_: object) -> tuple[OutcomeView, ...]:
+        return tuple(outcomes)
+
+    monkeypatch.setattr(FakeTriggers, "trigger", trigger)
+    assert cli("workflow", "trigger", "push").code == 0
+    outcomes.append(OutcomeView("deploy", None, "it cannot be started", OutcomeErrorView("try-later", 75, "wait")))
+    result = cli("workflow", "trigger", "push")
+    assert (result.code, "hint: wait" in result.err) == (75, True)
+    result = cli("workflow", "trigger", "push", "--json")
+    assert (result.code, json.loads(result.err)["error"]["code"]) == (75, "try-later")
+    assert len(json.loads(result.out)["outcomes"]) == 2
+    outcomes.append(OutcomeView("nightly", RUN, "it listens to push"))
+    assert cli("workflow", "trigger", "push").code == 0
+
+
+def test_trigger_fails_if_the_workflow_of_a_directory_is_invalid(cli: Cli, work: WorkTree) -> None:
+    work.commit({".github/workflows/ci.yml": "on: push\njobs: 3\n"})
+    result = cli("workflow", "trigger", "push", "--directory", str(work.directory))
+    assert (result.code, "hint:" in result.err) == (65, True)
 
 
 def test_trigger_treats_the_last_commit_of_a_directory_as_a_push(

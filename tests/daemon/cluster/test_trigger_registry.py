@@ -142,6 +142,8 @@ async def test_a_dispatch_has_typed_inputs_and_string_inputs_in_its_payload(
             None,
             "it cannot be started: the input 'level' must be a number, not 'many'",
         )
+        assert view.error is not None
+        assert (view.error.code, view.error.exit_code) == ("usage", 2)
 
 
 async def test_a_workflow_is_dispatched_by_name_with_its_registered_inputs(

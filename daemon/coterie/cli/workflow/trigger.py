@@ -12,8 +12,8 @@ from coterie.cli.render.output import colorize, print_json, print_message, print
 from coterie.cli.workflow.secret_options import build_payload
 from coterie.cli.workflow.typed_values import parse_pairs
 from coterie.client.calls.client import Client
-from coterie.formats.documents import OutcomeDocument
-from coterie_protocols.errors import UserError
+from coterie.formats.documents import OutcomeDocument, OutcomeErrorDocument
+from coterie_protocols.errors import UserError, format_truncated_list
 
 
 @click.command("trigger", epilog="Example:  coterie workflow trigger push --ref main --directory .")
@@ -46,7 +46,7 @@ def trigger(
     """Start every workflow that EVENT triggers.
 
     Applies to the registered workflows, or to those of --directory. Event filters are honored, and the output explains
-    why each workflow did or did not start.
+    why each workflow did or did not start. If no run starts because of an error, the exit code is that of the error.
     """
     if workflow and directory is not None:
         raise UserError(
@@ -66,13 +66,27 @@ def trigger(
         }
     if as_json:
         print_json(document)
-        return
-    if not document["outcomes"]:
+    elif not document["outcomes"]:
         print_message(
             "no workflows to start" if directory else "no workflows are registered; register one or pass --directory"
         )
-    for outcome in document["outcomes"]:
-        print_text(_format_outcome(outcome))
+    else:
+        for outcome in document["outcomes"]:
+            print_text(_format_outcome(outcome))
+    _raise_if_nothing_could_start(document["outcomes"])
+
+
+def _raise_if_nothing_could_start(outcomes: Sequence[OutcomeDocument]) -> None:
+    """Raise the error with the highest exit code, unless a run started: repeating the command would start it again."""
+    errors = {outcome["workflow"]: error for outcome in outcomes if (error := outcome.get("error"))}
+    if not errors or any(outcome["run"] for outcome in outcomes):
+        return
+    cause = max(errors.values(), key=lambda error: error["exit_code"])
+    failure = UserError(
+        f"could not start {format_truncated_list(errors)}", cause["hint"] or "fix the cause, and repeat the command"
+    )
+    failure.code, failure.exit_code = cause["code"], cause["exit_code"]
+    raise failure
 
 
 def _format_outcome(outcome: OutcomeDocument) -> str:
@@ -121,5 +135,6 @@ def _trigger_file(
         if decision.starts:
             run = client.submit(build_submission(client, file, event=event, payload=payload, inputs=inputs))["run"]
     except UserError as error:
-        return {"workflow": file.name, "run": None, "reason": error.message}
-    return {"workflow": file.name, "run": run, "reason": decision.reason}
+        cause: OutcomeErrorDocument = {"code": error.code, "exit_code": error.exit_code, "hint": error.hint}
+        return {"workflow": file.name, "run": None, "reason": error.message, "error": cause}
+    return {"workflow": file.name, "run": run, "reason": decision.reason, "error": None}

@@ -10,11 +10,11 @@ from coterie.cluster.requests import TriggerRequest
 from coterie.cluster.runs.submission import plan_submission
 from coterie.cluster.triggers.launcher import build_request, reseal_values
 from coterie.cluster.triggers.registry import WorkflowRegistry
-from coterie.cluster.triggers.views import OutcomeView
+from coterie.cluster.triggers.views import OutcomeErrorView, OutcomeView
 from coterie.peer.peer import Peer
 from coterie.ports.blobs import Blobs
 from coterie_protocols.clock.ops import RunId, TriggerKey
-from coterie_protocols.errors import BadMessage, TryLater, UserError
+from coterie_protocols.errors import BadMessage, NotAllowed, TryLater, UserError
 from coterie_protocols.identity import SigningKey
 from coterie_protocols.scheduling.registrations import Registration
 from coterie_protocols.workflow.inputs import DISPATCH
@@ -84,14 +84,17 @@ class ManualTriggers:
         try:
             if request.event == DISPATCH and (run := await self._dispatch(registration, request)):
                 return OutcomeView(op.name, run, f"it is triggered by {DISPATCH}")
-            if op.shared and author != self._peer.replica.me:
-                name = self._peer.replica.members.get_name(author)
-                return OutcomeView(op.name, None, f"it is managed by {name}: trigger it on that machine")
             decision = (await self._registry.fetch_listener(registration)).decide(
                 request.event, request.payload, request.changed
             )
             if not decision.starts:
                 return OutcomeView(op.name, None, decision.reason)
+            if op.shared and author != self._peer.replica.me:
+                name = self._peer.replica.members.get_name(author)
+                refusal = NotAllowed(
+                    f"it is managed by {name}: trigger it on that machine", f"run the command on {name}"
+                )
+                return _describe_failure(op.name, refusal.message, refusal)
             workflow = await self._registry.fetch_workflow(registration)
             git = update_provenance(self._peer.replica.coterie.repositories, workflow.git, author)
             workflow = replace(workflow, git=git)
@@ -114,5 +117,10 @@ class ManualTriggers:
                 )
             )
         except (UserError, BadMessage) as error:
-            return OutcomeView(op.name, None, f"it cannot be started: {error}")
+            cause = error if isinstance(error, UserError) else UserError(str(error), "register the workflow again")
+            return _describe_failure(op.name, f"it cannot be started: {error}", cause)
         return OutcomeView(op.name, run, decision.reason)
+
+
+def _describe_failure(workflow: str, reason: str, error: UserError) -> OutcomeView:
+    return OutcomeView(workflow, None, reason, OutcomeErrorView(error.code, error.exit_code, error.hint))

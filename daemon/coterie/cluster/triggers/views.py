@@ -66,12 +66,25 @@ class InputsView:
 
 
 @dataclass(frozen=True, slots=True)
+class OutcomeErrorView:
+    """The error that kept a workflow from starting. The fields are those of a problem document."""
+
+    code: str
+    exit_code: int
+    hint: str
+
+
+@dataclass(frozen=True, slots=True)
 class OutcomeView:
-    """The result of an event for one workflow: the run that was started, or the reason why none was."""
+    """The result of an event for one workflow: the run that was started, or the reason why none was.
+
+    `error` is None if the workflow started, or if the event does not match its triggers and filters.
+    """
 
     workflow: str
     run: str | None
     reason: str
+    error: OutcomeErrorView | None = None
 
 
 @dataclass(frozen=True, slots=True)
