@@ -18,6 +18,7 @@ BUSY_TIMEOUT_S = 0.25  # short, because the whole daemon blocks and no other pro
 WAL_PAGES = 3_500  # 14 MB: a commit that grows the write-ahead log beyond this triggers a checkpoint
 WAL_BYTES_MAX = 16 * 1024 * 1024  # a log that grew beyond this size in a burst is truncated
 CACHE_KIB = 8 * 1024
+QUICK_CHECK_BYTES_MAX = 32 * 1024 * 1024  # larger files are checked completely only on request
 
 
 @dataclass(frozen=True, slots=True)
@@ -53,6 +54,12 @@ def open_database(
             connection.close()
             raise
     return connection
+
+
+def open_read_only(path: Path) -> sqlite3.Connection:
+    """Open an existing database as it is. Raise StoreFailed on failure."""
+    with translate_store_errors(path):
+        return sqlite3.connect(f"{path.absolute().as_uri()}?mode=ro", timeout=BUSY_TIMEOUT_S, uri=True)
 
 
 def _reject_foreign_database(connection: sqlite3.Connection, path: Path) -> None:

@@ -6,7 +6,7 @@ from contextlib import contextmanager
 from pathlib import Path
 from typing import Any, Final
 
-from coterie.store.database import open_database
+from coterie.store.database import open_database, open_read_only
 from coterie.store.errors import translate_store_errors
 
 VACUUM_STEP_PAGES: Final = 500
@@ -19,9 +19,11 @@ _INCREMENTAL: Final = 2
 class StoreFile:
     """An SQLite file for use by one thread of one process. Methods raise StoreFailed and leave no partial changes."""
 
-    def __init__(self, path: Path) -> None:
+    def __init__(self, path: Path, is_read_only: bool = False) -> None:
         self.path = path
-        self.connection = open_database(path)
+        self.connection = open_read_only(path) if is_read_only else open_database(path)
+        if is_read_only:
+            return
         self.connection.execute("PRAGMA secure_delete = FAST")  # ON would write every deleted page again
         if self.fetch_int("PRAGMA auto_vacuum") != _INCREMENTAL and self._count_free_pages() > FULL_VACUUM_PAGES_MIN:
             # The file was created by an older release.

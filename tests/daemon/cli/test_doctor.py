@@ -1,14 +1,20 @@
 """Tests for how `doctor`, `status` and `submit` report problems with the machine."""
 
+import json
+import sqlite3
+from contextlib import closing
 from pathlib import Path
 
 import pytest
 
-from coterie.cli.admin.doctor_machine import Check, check_runner_programs, check_toolchains
+from contracts.event_factory import make_history
+from coterie.cli.admin.doctor_machine import Check, check_data_dir, check_runner_programs, check_toolchains
 from coterie.cluster.views import IsolationView
+from coterie.network.identity_file import create_identity
 from coterie.settings.github_setting import GitHubConfig
 from coterie.settings.settings import Settings
-from support.cli_runner import Cli
+from coterie.store.sqlite import SqliteStore
+from support.cli_runner import Cli, run_command
 from support.fake_daemon import FakeDaemon
 from support.fake_forge.runner_program import install_fake_runner
 
@@ -81,3 +87,59 @@ def test_doctor_checks_the_runner_installation(tmp_path: Path) -> None:
     result = check(tmp_path / "program")
     assert (result.level, result.value) == ("ok", f"{tmp_path}/program has runners for github")
     assert not list(check_runner_programs(Settings()))
+
+
+@pytest.fixture
+def store(tmp_path: Path) -> Path:
+    (tmp_path / "data").mkdir(mode=0o700)
+    path = tmp_path / "data" / "coterie.db"
+    with closing(SqliteStore(path)) as events:
+        events.append(make_history(100))
+    return path
+
+
+def check_files(data_dir: Path) -> dict[str, Check]:
+    return {check.name: check for check in check_data_dir(data_dir, running=False)}
+
+
+@pytest.mark.parametrize("damage", ["header", "page", "truncation", "event"])
+def test_doctor_reports_a_corrupt_store_without_changing_it(store: Path, damage: str) -> None:
+    data = store.read_bytes()
+    assert check_files(store.parent)["store"].level == "ok"
+    if damage == "event":
+        with closing(sqlite3.connect(store)) as connection, connection:
+            connection.execute("UPDATE event SET digest = zeroblob(32) WHERE position = 50")
+    else:
+        start = 0 if damage == "header" else len(data) - 4096
+        store.write_bytes(data[:start] + (b"" if damage == "truncation" else b"\xa5" * 4096 + data[start + 4096 :]))
+    damaged = store.read_bytes()
+    check = check_files(store.parent)["store"]
+    assert (check.level, "is corrupt" in check.value, "move the database aside" in check.fix) == ("fail", True, True)
+    assert store.read_bytes() == damaged
+
+
+def test_doctor_reads_only_part_of_a_large_store(store: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr("coterie.store.inspection.QUICK_CHECK_BYTES_MAX", 4096)
+    with closing(sqlite3.connect(store)) as connection, connection:
+        connection.execute("UPDATE event SET digest = zeroblob(32) WHERE position = 50")
+    assert "coterie store verify" in check_files(store.parent)["store"].value
+    store.write_bytes(store.read_bytes()[:-4096])
+    assert check_files(store.parent)["store"].level == "fail"
+
+
+@pytest.mark.parametrize(
+    ("file", "name"), [("engine.db", "executions"), ("founding.cbor", "coterie"), ("identity.key", "key")]
+)
+def test_doctor_reports_other_corrupt_files(store: Path, file: str, name: str) -> None:
+    create_identity(store.with_name("identity.key"))
+    store.with_name(file).write_bytes(b"garbage" * 100)
+    check = check_files(store.parent)[name]
+    assert (check.level, file in check.value, "backup" in check.fix) == ("fail", True, True)
+
+
+def test_doctor_does_not_advise_starting_on_a_corrupt_store(store: Path, capsys: pytest.CaptureFixture[str]) -> None:
+    store.write_bytes(b"garbage" * 100)
+    arguments = ("--data-dir", str(store.parent), "--socket", str(store.with_name("none")), "--json")
+    result = run_command(capsys, "doctor", *arguments)
+    fixes = {check["name"]: check["fix"] for check in json.loads(result.out)["checks"]}
+    assert (result.code, fixes["daemon"]) == (1, "first fix the failed check: store")

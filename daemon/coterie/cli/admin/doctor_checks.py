@@ -9,6 +9,7 @@ import shutil
 import subprocess
 import sys
 from collections.abc import Iterator, Sequence
+from dataclasses import replace
 from importlib.metadata import version
 from pathlib import Path
 from typing import Final, Literal
@@ -52,9 +53,13 @@ def run_checks(socket: Path | None, data_dir: Path | None, config: Path | None) 
     settings_check, settings = _check_settings(config)
     configured_dir = get_default_data_dir() if settings is None else settings.data_dir
     directory = data_dir or daemon_dir or configured_dir
+    data_checks = list(check_data_dir(directory, running=status is not None))
+    failed = next((check for check in data_checks if check.level == "fail"), None)
+    if failed and status is None and daemon.level == "warn":  # starting the daemon would fail too
+        daemon = replace(daemon, fix=f"first fix the failed check: {failed.name}")
     return [
         settings_check,
-        *check_data_dir(directory, running=status is not None),
+        *data_checks,
         # The daemon may be running but failing requests.
         *_check_socket(client, running=status is not None or daemon.level == "fail"),
         daemon,

@@ -5,11 +5,13 @@ import shutil
 import stat
 import tempfile
 import time
-from collections.abc import Iterator
+from collections.abc import Callable, Iterator
 from dataclasses import asdict, dataclass
 from pathlib import Path
 from typing import Literal
 
+from coterie.app.data_checks import verify_identity, verify_journal, verify_membership, verify_store
+from coterie.app.data_directory import IDENTITY_FILE, MEMBERSHIP_FILE, STORE_FILE
 from coterie.client.calls.client import Document
 from coterie.settings.settings import Settings
 from coterie.system.disk import is_writable_dir
@@ -19,7 +21,7 @@ FSYNC_SAMPLES = 20
 FSYNC_WARN_MS = 5.0
 FREE_WARN_BYTES = 2 * 1024**3
 FREE_FAIL_BYTES = 100 * 1024**2
-KEY_FILE, MEMBERSHIP_FILE, STORE_FILE, REMOVAL_FILE = "identity.key", "founding.cbor", "coterie.db", "removal.txt"
+JOURNAL_FILE, REMOVAL_FILE = "engine.db", "removal.txt"
 JOIN_HINT = "coterie init, or coterie join TOKEN"
 
 
@@ -41,7 +43,7 @@ def check_data_dir(data_dir: Path, running: bool) -> Iterator[Check]:
     """Check the data directory's owner, contents and disk. `running` means that a daemon is using it."""
     if is_writable_dir(data_dir):
         if data_dir.is_dir():
-            yield from _check_data_files(data_dir)
+            yield from _check_data_files(data_dir, running)
         else:
             yield Check("data directory", "warn", f"{data_dir} does not exist", JOIN_HINT)
         yield from _check_disk(data_dir)
@@ -53,21 +55,60 @@ def check_data_dir(data_dir: Path, running: bool) -> Iterator[Check]:
         yield Check("data directory", "fail", f"{data_dir} is not writable by this user", fix)
 
 
-def _check_data_files(data_dir: Path) -> Iterator[Check]:
+def _check_data_files(data_dir: Path, running: bool) -> Iterator[Check]:
     yield check_permissions("data directory", data_dir, 0o700)
-    if (data_dir / KEY_FILE).exists():
-        yield check_permissions("key", data_dir / KEY_FILE, 0o600)
-    else:
-        yield Check("key", "warn", "none yet", JOIN_HINT)
+    yield (key := _report_errors("key", _check_key, data_dir / IDENTITY_FILE))
     if (data_dir / REMOVAL_FILE).exists():
         yield Check("coterie", "warn", "no longer a member", "to rejoin: coterie join TOKEN")
-    elif (data_dir / MEMBERSHIP_FILE).exists():
-        yield Check("coterie", "ok", "member")
-    else:
+    elif not (data_dir / MEMBERSHIP_FILE).exists():
         yield Check("coterie", "warn", "not a member", JOIN_HINT)
-    store = data_dir / STORE_FILE
-    size = f"{store.stat().st_size / 1024**2:.1f} MiB" if store.exists() else "created on first start"
-    yield Check("store", "ok", size)
+    elif key.level == "ok":
+        yield _report_errors("coterie", _check_membership, data_dir)
+    else:
+        yield Check("coterie", "ok", "member")
+    store, journal = data_dir / STORE_FILE, data_dir / JOURNAL_FILE
+    if not store.exists():
+        yield Check("store", "ok", "created on first start")
+    elif running:  # The daemon verified the events when it started, and no other process may lock its files.
+        yield Check("store", "ok", _format_size(store))
+    else:
+        yield _report_errors("store", _check_store, store)
+    if journal.exists() and not running:
+        yield _report_errors("executions", _check_journal, journal)
+
+
+def _report_errors(name: str, check: Callable[[Path], Check], path: Path) -> Check:
+    try:
+        return check(path)
+    except UserError as error:
+        return Check(name, "fail", error.message, error.hint)
+
+
+def _check_key(path: Path) -> Check:
+    if not path.exists():
+        return Check("key", "warn", "none yet", JOIN_HINT)
+    if (permissions := check_permissions("key", path, 0o600)).level == "ok":
+        verify_identity(path)
+    return permissions
+
+
+def _check_membership(data_dir: Path) -> Check:
+    verify_membership(data_dir)
+    return Check("coterie", "ok", "member")
+
+
+def _check_store(path: Path) -> Check:
+    note = "" if verify_store(path) else ", partly checked; with a running daemon: coterie store verify"
+    return Check("store", "ok", _format_size(path) + note)
+
+
+def _check_journal(path: Path) -> Check:
+    verify_journal(path)
+    return Check("executions", "ok", _format_size(path))
+
+
+def _format_size(path: Path) -> str:
+    return f"{path.stat().st_size / 1024**2:.1f} MiB"
 
 
 def check_permissions(name: str, path: Path, max_mode: int) -> Check:

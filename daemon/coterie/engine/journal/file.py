@@ -17,7 +17,14 @@ from coterie.engine.journal.errors import (
     build_corruption_error,
     translate_journal_errors,
 )
-from coterie.store.database import check_schema_version, create_private_file, load_migrations, sync_directory, upgrade
+from coterie.store.database import (
+    QUICK_CHECK_BYTES_MAX,
+    check_schema_version,
+    create_private_file,
+    load_migrations,
+    sync_directory,
+    upgrade,
+)
 from coterie.store.errors import StoreFailed
 
 Durability = Literal["strict", "relaxed", "none"]
@@ -43,7 +50,6 @@ WAL_BYTES_MAX: Final = 16 * 1024 * 1024  # a WAL that grew beyond this in a burs
 WAL_IDLE_BYTES_MAX: Final = 256 * 1024  # maximum WAL size while the engine is idle
 CACHE_KIB: Final = 16 * 1024
 STATEMENTS_MAX: Final = 128
-QUICK_CHECK_BYTES_MAX: Final = 32 * 1024 * 1024  # larger files are checked only on request
 VACUUM_PAGES_MAX: Final = 256  # pages released to the file system per call
 PROBLEMS_MAX: Final = 20
 _WRITE_AHEAD: Final = "PRAGMA journal_mode = WAL"
