@@ -12,10 +12,12 @@ from hypothesis import strategies as st
 
 from support.differential_run import BLOCKING_STEP, RunOutcome, WorkflowCase, run_distributed, run_standalone
 
+BY_CONTEXT: Final = "success() || contains(needs.*.outputs.value, 'j1')"
+"""The schedulers are documented to differ for a running call with this condition, if the run is cancelled."""
 CONDITIONS: Final = (
     *(None, None, None, None, "always()", "failure()", "!cancelled()", "false", "success() || failure()"),
     *("always() && contains(needs.*.result, 'skipped')", "contains(needs.*.outputs.value, 'j0')"),
-    *("cancelled()", "failure() || cancelled()", "success() || contains(needs.*.outputs.value, 'j1')"),
+    *("cancelled()", "failure() || cancelled()", BY_CONTEXT),
 )
 REPORT: Final = (
     "echo SAID ${{ join(needs.*.result, '+') }} ${{ join(needs.*.outputs.value, '+') }} "
@@ -55,6 +57,8 @@ def jobs(draw: st.DrawFn, key: str, earlier: list[str], callees: list[str], is_c
     if group := draw(groups(key, is_serial, is_called)):
         job["concurrency"] = group
     if callees and draw(st.booleans()):
+        if condition == BY_CONTEXT:
+            del job["if"]
         secrets = draw(st.sampled_from(["inherit", {}, {"KEY": "${{ secrets.KEY }}"}]))
         held = group["group"] if group else HELD_GROUP if is_called else RUN_GROUP
         arguments = {"text": f"{key}-${{{{ join(needs.*.outputs.value, '-') }}}}", "held": held}
