@@ -5,6 +5,7 @@ from contextlib import asynccontextmanager
 from dataclasses import dataclass, replace
 from itertools import count
 from pathlib import Path
+from random import Random
 
 import httpx
 import pytest
@@ -427,6 +428,41 @@ async def test_weaker_shared_rules_do_not_stand_in_for_local_ones(
             await admin.shared.set_value("secret", "", "prod", "KEY", "protected")
             with pytest.raises(UserError, match="would not protect"):
                 await http.put(url, json=local)
+
+
+@pytest.mark.parametrize("seed", range(3))
+async def test_no_sequence_of_commands_leaves_a_shared_secret_with_weaker_rules(
+    team: Team, seed: int, autojump_clock: MockClock
+) -> None:
+    rng, refused = Random(seed), 0
+    async with team.start(ADMIN) as admin:
+        app = FastAPI()
+        app.include_router(build_environment_router(admin.harness.service, admin.shared))
+        async with httpx.AsyncClient(transport=httpx.ASGITransport(app), base_url="http://daemon") as http:
+            for _ in range(120):
+                url, scope, choice = "/v1/environments/prod", rng.choice(("", APP.name)), rng.randrange(8)
+                try:
+                    if choice < 4:
+                        rules = {"repository": scope, "branches": [rng.choice(("main", "**"))], "shared": choice < 2}
+                        await http.put(url, json=rules)
+                    elif choice == 4:
+                        await http.delete(url, params={"repository": scope})
+                    elif choice == 5:
+                        await admin.shared.share_environment(scope, "prod")
+                    elif choice == 6:
+                        await admin.shared.set_value("secret", scope, "prod", "KEY", "protected")
+                    else:
+                        await admin.shared.remove("secret", scope, "prod", "KEY")
+                except UserError as error:
+                    refused += not isinstance(error, NotFound)
+                local = {item.repository: item.branches for item in admin.harness.service.environments.list()}
+                shared = {item.repository: item.branches for item in admin.shared.list_environments()}
+                secrets = {item.repository for item in admin.shared.list_values("secret") if item.environment == "prod"}
+                for repository in (APP.bound_name, "another"):
+                    expected = local.get(repository) or local.get("")
+                    if expected and secrets & {"", repository}:
+                        assert (shared.get(repository) or shared.get("")) == expected
+    assert refused
 
 
 @pytest.mark.parametrize("repository", ["", APP.name])

@@ -2,7 +2,7 @@
 
 import secrets
 import shlex
-from collections.abc import Callable, Iterable, Sequence
+from collections.abc import Callable, Container, Iterable, Sequence
 from dataclasses import dataclass, field, replace
 from typing import Final
 
@@ -35,6 +35,8 @@ _SET_ALL_RULES_HINT: Final = (
     "see `coterie environment list`, then run `coterie environment set` with --shared and all rules that should apply"
 )
 ASK_ADMIN_HINT: Final = f"a shared secret needs shared rules: set them on an admin's machine; {LOST_ADMIN_HINT}"
+
+_LocalRules = EnvironmentRules | EnvironmentView
 
 
 @dataclass(slots=True)
@@ -120,6 +122,10 @@ class SharedValueService:
             raise NotAllowed("only an admin can change shared environment rules", ASK_ADMIN_HINT)
         record = self._create_record("environment", repository, validate_rules(name, rules), "")
         record = replace(record, content=encode_rules(rules))
+        others = [item for item in self._list_records("environment") if item.id != record.id]
+        # Rules that are unshared already must not stand in the way of sharing others.
+        excused = [*self.list_unshared_rules(), (record.repository_name, record.environment)]
+        self._require_shared_rules(self._list_records("secret"), [*others, record], excused)
         await self._write(record)
         if self.local.environments.get(record.environment, record.repository_name) is not None:
             self.local.environments.remove(record.environment, record.repository_name)
@@ -180,9 +186,9 @@ class SharedValueService:
     def require_local_rules_allowed(self, repository: str, name: str, local: EnvironmentView | None = None) -> None:
         """Raise UserError if the `local` rules would seem to protect a shared secret that has no such shared rules."""
         name, scope = validate_environment(name), self._get_scope(repository)
-        rules = self._select_matching(self._list_records("environment"), local)
+        rules, required = self._list_records("environment"), self._select_required(local)
         for secret in self._list_records("secret"):
-            if _is_unguarded(secret, name, scope, rules):
+            if _is_unguarded(secret, name, scope, rules, required):
                 raise UserError(
                     f"the secret {secret.name} of the environment {name} is shared, so local rules would not protect "
                     "it on other machines",
@@ -201,24 +207,19 @@ class SharedValueService:
         for repository, name, local in self.local.environments.list():
             recorded = find((repository,), me) if repository else None
             scope = recorded.id if recorded else None if repository else ""
-            matching = self._select_matching(rules, local)
-            found += [(repository, name)] if any(_is_unguarded(item, name, scope, matching) for item in shared) else []
+            if any(_is_unguarded(item, name, scope, rules, self._select_required(local)) for item in shared):
+                found.append((repository, name))
         return found
 
-    def _select_matching(
-        self, rules: Sequence[SharedRecord], local: EnvironmentRules | EnvironmentView | None
-    ) -> Sequence[SharedRecord]:
-        """Return the shared rules that are at least as strict as an admin's `local` rules.
+    def _select_required(self, local: _LocalRules | None) -> _LocalRules | None:
+        """Return the rules that the shared ones must repeat. Only an admin can share theirs, so any do for others."""
+        return local if self.peer.replica.local.may("admin") else None
 
-        Other members cannot share theirs, so any shared rules will do.
-        """
-        if local is None or not self.peer.replica.local.may("admin"):
-            return rules
-        return [record for record in rules if _covers(read_rules(record), local)]
-
-    def _require_shared_rules(self, shared: Sequence[SharedRecord], rules: Sequence[SharedRecord]) -> None:
+    def _require_shared_rules(
+        self, shared: Sequence[SharedRecord], rules: Sequence[SharedRecord], excused: Container[tuple[str, str]] = ()
+    ) -> None:
         """Raise UserError if these shared records would leave a secret with rules that only this machine has."""
-        for repository, name in self._find_unshared_rules(shared, rules):
+        for repository, name in (item for item in self._find_unshared_rules(shared, rules) if item not in excused):
             raise UserError(
                 f"the rules of the environment {name} are stored only on this machine, so they would not protect its "
                 "shared secrets on other machines",
@@ -272,7 +273,7 @@ def format_share_command(repository: str, name: str) -> str:
     return shlex.join(("coterie", "environment", "share", name, *(("--repository", repository) if repository else ())))
 
 
-def _covers(shared: EnvironmentRules, local: EnvironmentRules | EnvironmentView) -> bool:
+def _covers(shared: EnvironmentRules, local: _LocalRules) -> bool:
     """Return whether `shared` certainly denies everything that `local` denies."""
     return (
         (not (local.branches or local.tags) or _has_same_refs(shared, local))
@@ -281,7 +282,7 @@ def _covers(shared: EnvironmentRules, local: EnvironmentRules | EnvironmentView)
     )
 
 
-def _has_same_refs(shared: EnvironmentRules, local: EnvironmentRules | EnvironmentView) -> bool:
+def _has_same_refs(shared: EnvironmentRules, local: _LocalRules) -> bool:
     return (shared.branches, shared.tags) == (local.branches, local.tags)
 
 
@@ -296,15 +297,26 @@ def _combine_rules(name: str, shared: EnvironmentRules, local: EnvironmentRules)
     return EnvironmentRules(refs.branches, refs.tags, local.approvers or shared.approvers, protected)
 
 
-def _is_unguarded(secret: SharedRecord, environment: str, scope: str | None, rules: Iterable[SharedRecord]) -> bool:
-    """Return whether rules for `environment` in `scope` concern a secret to which none of the shared `rules` apply.
+def _is_unguarded(
+    secret: SharedRecord,
+    environment: str,
+    scope: str | None,
+    rules: Iterable[SharedRecord],
+    required: _LocalRules | None = None,
+) -> bool:
+    """Return whether some repository in `scope` gets a secret of `environment` without the `required` rules, or any.
 
     `scope` is None for a repository that is not recorded. Once it is added, it gets the secrets for all repositories.
     """
     repositories = {secret.repository_id, scope} - {""}
     if secret.environment != environment or len(repositories) > 1:
         return False
-    return not any(rule.environment == environment and rule.repository_id in ("", *repositories) for rule in rules)
+    shared: dict[str | None, SharedRecord] = {
+        rule.repository_id: rule for rule in rules if rule.environment == environment
+    }
+    # The rules of a repository replace those for all repositories.
+    effective = (shared.get(repository) or shared.get("") for repository in repositories or ("", *shared))
+    return any(rule is None or (required is not None and not _covers(read_rules(rule), required)) for rule in effective)
 
 
 def _is_encodable(text: str) -> bool:
