@@ -17,7 +17,11 @@ def explain_authority(replica: Replica, run: Run) -> str:
     assert run.submission is not None, "only submitted runs are shown"
     authority = get_declared_authority(run.submission.op, replica.coterie.repositories.get_provenance(run))
     older = () if authority.is_trusted else replica.members.find_older_than(UNTRUSTED_CODE_VERSION)
-    exception = " (except on older members)" if any(replica.members.may(peer, "work") for peer in older) else ""
+    exception = (
+        " (older members do not enforce these limits)"
+        if any(replica.members.may(peer, "work") for peer in older)
+        else ""
+    )
     return f"{authority.describe()}{exception}; requested by {name_requesters(replica, run.id)}"
 
 
