@@ -19,7 +19,7 @@ Confirmed and lost are permanent, unless voters are forced or the only voter is 
 """
 
 from bisect import insort
-from collections.abc import Callable, Iterable, Iterator
+from collections.abc import Callable, Container, Iterable, Iterator, Sequence
 from dataclasses import dataclass, field
 from typing import Literal, NamedTuple
 
@@ -43,6 +43,8 @@ from coterie_protocols.membership.authority import Authority
 from coterie_protocols.scheduling.notes import is_note_authorized
 
 TransitionState = Literal["confirmed", "pending", "unobserved", "lost"]
+GetAwaited = Callable[[RunId], Sequence[TransitionRef]]
+"""Returns the transitions that a run names, ending with its own."""
 
 
 class OutdatedTransition(TryLater):
@@ -143,10 +145,11 @@ class ChainIndex:
                     parents.append(transition.id)
         return parents[0], pending
 
-    def get_pending_branch(self, chain: str, authority: Authority) -> list[Link]:
-        """Return the pending transitions that lead from the tip to the one that was observed last."""
+    def get_pending_branch(self, chain: str, authority: Authority, preferred: Container[str] = ()) -> list[Link]:
+        """Return the pending transitions from the tip to the one observed last, if possible among the `preferred`."""
         _, pending = self._find_pending(chain, authority)
-        link = max(pending.values(), key=lambda item: (item.transition.position, item.transition.id), default=None)
+        last = max(pending, key=lambda id_: (id_ in preferred, pending[id_].transition.position, id_), default="")
+        link = pending.get(last)
         branch: list[Link] = []
         while link is not None:
             branch.append(link)
@@ -180,12 +183,27 @@ class ChainIndex:
         confirmed = self.iterate_confirmed(ref.chain, authority)
         return next((link for link in confirmed if link.transition.id == ref.id), None)
 
-    def build_confirmation(self, authority: Authority) -> Confirmation | None:
+    def _find_viable(self, chain: str, authority: Authority, get_awaited: GetAwaited) -> set[str]:
+        """Return the transitions of a trigger's chain whose runs would count if they were confirmed.
+
+        Such a run may also build on a pending push. Confirming it although that push loses would leave no valid run.
+        """
+
+        def will_count(ref: TransitionRef) -> bool:
+            is_next = any(link.transition.id == ref.id for link in self.get_pending_branch(ref.chain, authority))
+            return is_next or self._find_confirmed(ref, authority) is not None
+
+        if any(link.transition.cursors for link in self.get_pending_branch(chain, authority)):
+            return set()
+        runs = (refs for refs in map(get_awaited, self._waiting.get(chain, ())) if refs and refs[-1].chain == chain)
+        return {refs[-1].id for refs in runs if all(map(will_count, refs[:-1]))}
+
+    def build_confirmation(self, authority: Authority, get_awaited: GetAwaited) -> Confirmation | None:
         """Return as many pending transitions as fit into a decision, from the most recently changed chains."""
         transitions, events, size, settled = list[Transition](), dict[Cid, None](), 0, list[str]()
         is_full = False
         for chain in reversed(self._unsettled):
-            branch = self.get_pending_branch(chain, authority)
+            branch = self.get_pending_branch(chain, authority, self._find_viable(chain, authority, get_awaited))
             settled += [] if branch else [chain]
             for transition, header in branch:
                 size += measure_transition(transition)

@@ -10,7 +10,7 @@ from collections.abc import Set as AbstractSet
 from typing import Final, assert_never
 
 from coterie_protocols.clock.clock import Clock
-from coterie_protocols.clock.decisions import Abort, Decision, Discard, Grant, SetVoters
+from coterie_protocols.clock.decisions import Abort, Confirmation, Decision, Discard, Grant, SetVoters
 from coterie_protocols.clock.event import Event, Header
 from coterie_protocols.clock.ops import (
     INVALIDATED_ENTRIES_MAX,
@@ -180,6 +180,12 @@ class State:
             return id in self._runs and self._runs[id].awaits_seal(self.authority)
 
         return {(id, None) for id in self.chains.find_waiting_runs(chains, is_waiting)}
+
+    def build_confirmation(self) -> Confirmation | None:
+        """Return the pending transitions that the voters should confirm next."""
+        return self.chains.build_confirmation(
+            self.authority, lambda id: _get_awaited(run) if (run := self.run(id)) else ()
+        )
 
     def get_confirmation(self, run: Run) -> TransitionState:
         """Return the worst state of the transitions that a run names. A run that the voters have acted on counts."""

@@ -185,9 +185,7 @@ class Proposer:
             return self._selection.build_change(election.epoch)
         if subject == TRANSITIONS:
             state = self._scheduler.state
-            return (
-                state.chains.build_confirmation(state.authority) if self._scheduler.confirmations.is_available else None
-            )
+            return state.build_confirmation() if self._scheduler.confirmations.is_available else None
         run = self._quorum.get_run(subject)
         if run is None or not run.awaits_seal(self._scheduler.state.authority):
             return None
