@@ -4,6 +4,7 @@ from collections.abc import Iterator, Mapping, Sequence
 from dataclasses import dataclass
 
 from coterie_protocols.clock.ops import RunId
+from coterie_protocols.clock.submission import ForgeOrder
 from coterie_protocols.clock.transitions import Observe
 from coterie_protocols.effects import Effect, Save, StartTask, ViewChanged
 from coterie_protocols.encoding import Cid
@@ -22,9 +23,16 @@ class ProtectedStart:
 
     token: int
     order: tuple[int, RunId]
+    place: ForgeOrder
     trigger: object
     transition: str
     holders: Mapping[str, tuple[str, ...]]
+
+    def is_newer_than(self, other: "ProtectedStart") -> bool:
+        """Compare two states of one ref by the forge's order, and all other runs by their times of submission."""
+        if self.place.chain and self.place.chain == other.place.chain and self.place.position != other.place.position:
+            return self.place.position > other.place.position
+        return self.order > other.order
 
 
 class FinalityChecker:
@@ -100,7 +108,8 @@ class FinalityChecker:
         holders |= dict.fromkeys(run.get_enclosing_groups(spec), (run.id,))
         own = op.forge_order.awaited[-1].id if op.forge_order and op.forge_order.awaited else ""
         order = op.order, run.id
-        self._protected[start.claim] = ProtectedStart(start.fencing_token, order, op.trigger_key, own, holders)
+        place = op.forge_order or ForgeOrder()
+        self._protected[start.claim] = ProtectedStart(start.fencing_token, order, place, op.trigger_key, own, holders)
 
     def check_result(self, machine: str, replica: Replica, run: Run) -> Iterator[str]:
         """Compare a run with what any machine has ever reported as its final result."""
@@ -139,7 +148,7 @@ class FinalityChecker:
                 if earlier.ended_s is None:
                     self._overlaps.append((earlier, attempt.started_s, pair))
                     yield from self.check_overlaps(attempt.started_s)
-                if other.order > start.order:
+                if other.is_newer_than(start):
                     yield f"3: {pair}: the older run started after the newer one"
                 if other.token >= start.token:
                     yield f"3: {pair}: the fencing token did not increase"
