@@ -127,7 +127,8 @@ class HealthChecks:
             and not (sharing is not None and sharing.is_shared_by_default(repository))  # an added repository
         }
         if names:
-            message = f"not marked as protected, so a deployment can run twice: {format_names(sorted(names))}"
+            risk = "so a deployment can run twice, except in added repositories"
+            message = f"not marked as protected, {risk}: {format_names(sorted(names))}"
             fix = "run `coterie environment set NAME` with its rules, and --protected or --no-protected"
             yield CheckView("environments", "warn", message, fix)
 

@@ -326,6 +326,10 @@ async def test_a_run_that_skips_all_jobs_is_skipped_and_resolves_no_failure(tmp_
         plan = decode_submission_untrusted(cluster.service.blobs.read_bytes(record.submission.op.plan))
         event = build_workflow_run_event("completed", record, plan, runs)
         assert get_string_at(event, "workflow_run", "conclusion") == "skipped"
+        for sha, message in ((plan.git.sha, "Tested"), ("older", plan.git.title)):
+            followed = {"workflow_run": {"head_sha": sha, "head_commit": {"message": "Tested"}}}
+            event = build_workflow_run_event("completed", record, replace(plan, payload=followed), runs)
+            assert get_string_at(event, "workflow_run", "head_commit", "message") == message
         assert [row.status for row in (await OverviewService(cluster.service).get_snapshot()).failed] == ["failure"]
 
 

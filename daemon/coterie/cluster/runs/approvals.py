@@ -10,10 +10,11 @@ from coterie.cluster.secrets.environment_store import EnvironmentStore
 from coterie.cluster.view_builders import explain_lost_approvers, find_task_specs, format_run_command, name_approvers
 from coterie.cluster.views import EnvironmentView
 from coterie.peer.peer import Peer
-from coterie_protocols.errors import NotAllowed, NotFound, UserError
+from coterie_protocols.errors import NotAllowed, NotFound, TryLater, UserError
 from coterie_protocols.identity import PeerId
 from coterie_protocols.replica.replica import Replica
 from coterie_protocols.scheduling.approval import APPROVAL_FILE
+from coterie_protocols.scheduling.confirmations import CONFIRMATION_WAIT_S
 from coterie_protocols.scheduling.run import Run
 from coterie_protocols.workflow.environment_rules import EnvironmentRules
 
@@ -75,11 +76,18 @@ def find_runs_awaiting_approval(replica: Replica) -> Iterator[str]:
 
 async def decide_approvals(peer: Peer, run: Run, job: str | None, reject: bool, comment: str) -> None:
     """Approve or reject the tasks of a run, or of one job, that are waiting for this peer. May raise UserError."""
-    runs, finality = peer.replica.runs, peer.replica.finality
-    # A run is shown before the voters have confirmed it. If they take longer than this, the peer asks to try again.
+
+    def find_obstacle() -> str:
+        tasks = find_tasks_to_approve(peer.replica, run, job)
+        return next(filter(None, (peer.replica.finality.get_wait_reason(run, task) for task in tasks)), "")
+
+    # A run is shown before the voters have confirmed it.
     with trio.move_on_after(CONFIRMATION_S_MAX), peer.changes.watch() as changes:
-        while any(finality.get_wait_reason(run, spec.id) for spec, _ in runs.get_pending_approvals(run)):
+        while find_obstacle():
             await anext(changes)
+    if obstacle := find_obstacle():
+        hint = f"try again in {CONFIRMATION_WAIT_S:.0f} s, after which it no longer needs the voters"
+        raise TryLater(f"run {run.id} is {obstacle}", hint)
     for task in find_tasks_to_approve(peer.replica, run, job):
         await peer.decide(run.id, task, reject, comment)
 

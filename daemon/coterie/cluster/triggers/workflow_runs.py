@@ -1,5 +1,6 @@
 """The payload of the `workflow_run` event. Source: docs.github.com, "Webhook events and payloads"."""
 
+from collections.abc import Mapping
 from typing import Final
 
 from coterie.system.wall_clock import format_rfc3339
@@ -40,7 +41,7 @@ def build_workflow_run_event(action: str, run: Run, submission: Submission, runs
         "conclusion": runs.get_conclusion(run) if action == "completed" else None,
         "head_branch": git.head_ref or git.ref_name,
         "head_sha": head_sha,
-        "head_commit": payload.get("head_commit") or {"id": head_sha, "message": git.title},
+        "head_commit": _find_head_commit(payload, head_sha) or {"id": head_sha, "message": git.title},
         "repository": repository,
         "head_repository": head_repository,
         # GitHub lists only pull requests from the repository's own branches.
@@ -54,6 +55,14 @@ def build_workflow_run_event(action: str, run: Run, submission: Submission, runs
     }
     workflow: dict[str, Json] = {"id": workflow_id, "name": plan.name, "path": plan.file, "state": "active"}
     return {"action": action, "workflow_run": workflow_run, "workflow": workflow}
+
+
+def _find_head_commit(payload: Mapping[str, Json], sha: str) -> Json:
+    """Return the description of a commit from an event, or from the run that it follows if that had the same commit."""
+    followed = payload.get("workflow_run")
+    if isinstance(followed, dict) and followed.get("head_sha") == sha:
+        return followed.get("head_commit")
+    return payload.get("head_commit")
 
 
 def _summarize(pull_request: dict[str, Json]) -> Json:

@@ -19,6 +19,11 @@ _OPEN_PULL_REQUEST = re.compile(r"pull/([0-9]+)/head")
 """The cursor that exists while a pull request is open."""
 
 
+def get_poll_time(state: SyncState | None, poller: PeerId | None, me: PeerId) -> int:
+    """Return the time of a repository's last poll, or 0 if this machine does not know it."""
+    return state.at_ms if state and poller in (None, me) else 0
+
+
 def build_repository_view(
     peer: Peer, repository: Repository, poller: PeerId | None, state: SyncState | None, local_problem: str = ""
 ) -> RepositoryView:
@@ -39,7 +44,7 @@ def build_repository_view(
         branches=(),
         default_branch=repository.default_branch,
         refs=len(state.refs) if state else 0,
-        looked_at=format_rfc3339(state.at_ms) if state and state.at_ms and poller in (None, peer.replica.me) else None,
+        looked_at=format_rfc3339(at_ms) if (at_ms := get_poll_time(state, poller, peer.replica.me)) else None,
         problem=problems[0] if problems else "",
         bound_names=() if repository.mode == "registered" else (repository.bound_name,),
         id=repository.id,

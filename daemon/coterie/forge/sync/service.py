@@ -36,7 +36,12 @@ from coterie.forge.sync.commands import RepositoryCommands
 from coterie.forge.sync.discovery import DiscoveryPoller
 from coterie.forge.sync.discovery_status import build_owner_view, build_polled_view, format_time
 from coterie.forge.sync.lister import ListRepositories, RepositoryLister
-from coterie.forge.sync.listing import build_repository_view, list_access_problems, list_duplicate_problems
+from coterie.forge.sync.listing import (
+    build_repository_view,
+    get_poll_time,
+    list_access_problems,
+    list_duplicate_problems,
+)
 from coterie.forge.sync.mirrors import Mirrors
 from coterie.forge.sync.poller import DiscoveryRules, OwnerPoller
 from coterie.forge.sync.renames import list_rename_problems
@@ -282,7 +287,8 @@ class RepositoryService:
             shared = list_access_problems(self._peer, repository, self._find_poller(repository)) if id_ in added else ()
             state, problem = states.get(id_), next(iter(shared), "")
             if state is not None:
-                yield build_polled_view(self._peer, repository, state.at_ms, state.problem or problem)
+                at_ms = get_poll_time(state, self._find_poller(repository), self._peer.replica.me)
+                yield build_polled_view(self._peer, repository, at_ms, state.problem or problem)
             elif problem:
                 yield build_polled_view(self._peer, repository, 0, problem)
 
