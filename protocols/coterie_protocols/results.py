@@ -22,6 +22,8 @@ RUN_CANCELLED: Final = "the run was cancelled"
 """The reason of a job that was ended by a cancel that has no reason of its own."""
 PULL_REQUEST_CLOSED: Final = "the pull request was closed"
 """The reason with which a poller cancels the request to approve a fork's commit."""
+EVENT_LOST: Final = "another member recorded this event, or a later one, first"
+"""The reason of the jobs of a run whose transition has lost, if no other run has its trigger key."""
 ARTIFACT_UNAVAILABLE: Final = "Unable to download the artifact"
 """The start of the error of a step that needs an artifact that no reachable member has."""
 _TIMEOUT: Final = re.compile(r"the job (?:timed out after|took more than its) \S+ minutes\Z")

@@ -12,6 +12,7 @@ from coterie.cluster.runs.approvals import decide_approvals
 from coterie.forge.repositories import recorder
 from coterie.forge.repositories.recorder import FORGE_LAG_S, ChangeRecorder
 from coterie.peer import event_streams
+from coterie_protocols.errors import TryLater
 from coterie_protocols.replica import partial_snapshots, pruning
 from coterie_protocols.scheduling import proposals
 from coterie_protocols.scheduling.chains import ChainIndex
@@ -62,7 +63,7 @@ def test_the_guarantees_hold_for_pushes_under_random_faults(seed: int) -> None:
     simulate_delivery(seed, is_basic=True)
 
 
-@pytest.mark.parametrize("seed", [1, 1058, 2022, 2037, 2178, 2206, *mark_nightly(range(2, 10))])
+@pytest.mark.parametrize("seed", [1, 1058, 2022, 2037, 2178, 2206, 2718, 2815, *mark_nightly(range(2, 10))])
 def test_the_guarantees_hold_for_all_events_under_random_faults(seed: int) -> None:
     simulate_delivery(seed)
 
@@ -309,6 +310,22 @@ def test_an_approval_waits_for_the_confirmation_of_its_request() -> None:
     assert list_started(simulate(scene, "ci"), "test") == ["v1"]
 
 
+def test_an_approval_without_a_quorum_names_the_voters_and_works_later() -> None:
+    async def scene(world: World) -> None:
+        leader = world.find_leader()
+        world.forge.set_pull_request(1, FORK, head=(head := world.forge.commit(world.forge.newest.refs[MAIN])))
+        isolate(world, leader, 100)
+        await world.wait_until(lambda: bool(leader.replica.runs.all))
+        [request], world.checker.approved_at[head] = leader.replica.runs.all, 0
+        with pytest.raises(TryLater, match="unreachable voters"):
+            await decide_approvals(leader.peer, request, None, False, "")
+        await trio.sleep(CONFIRMATION_WAIT_S)
+        await decide_approvals(leader.peer, request, None, False, "")
+        await trio.sleep(10)
+
+    assert list_started(simulate(scene, "ci"), "test") == ["v1"]
+
+
 def test_a_poller_tries_again_soon_if_every_member_has_failed() -> None:
     async def scene(world: World) -> None:
         leader = world.find_leader().name
@@ -330,6 +347,19 @@ def test_a_duplicate_is_listed_as_the_run_that_counts() -> None:
         assert runs.workflow_runs == counted
 
     simulate(scene, "ci")
+
+
+def test_the_follower_of_a_duplicate_is_listed_as_the_follower_that_counts() -> None:
+    async def scene(world: World) -> None:
+        isolate(world, world.find_leader(), 70)
+        world.forge.push()
+        await trio.sleep(70)
+        await world.settle()
+        runs = world.swarm.machines["a"].replica.runs
+        assert sorted(run.origin.event for run in runs.all) == ["push", "push", "workflow_run", "workflow_run"]
+        assert sorted(run.origin.event for run in runs.workflow_runs) == ["push", "workflow_run"]
+
+    assert list_started(simulate(scene, "ci", "follower"), "deploy") == ["v1"]
 
 
 def test_a_push_does_not_wait_behind_a_backlog() -> None:

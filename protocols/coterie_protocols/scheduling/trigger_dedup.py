@@ -10,15 +10,13 @@ Among the runs that name transitions, only the voters choose (see `chains`).
 
 from collections.abc import Callable, Iterable
 from collections.abc import Set as AbstractSet
-from typing import Final
 
 from coterie_protocols.clock.horizon import Horizon
 from coterie_protocols.clock.ops import RunId, TriggerKey
 from coterie_protocols.membership.authority import Authority
+from coterie_protocols.results import EVENT_LOST
 from coterie_protocols.scheduling.chains import TransitionState
 from coterie_protocols.scheduling.run import Run
-
-LOST_REASON: Final = "another member recorded this event, or a later one, first"
 
 
 class TriggerDeduplicator:
@@ -82,7 +80,7 @@ class TriggerDeduplicator:
         authorized = [item for item in competitors if item.is_valid(authority) and item not in lost]
         winner = min(authorized, key=lambda competitor: _get_precedence(competitor, authority), default=None)
         is_late = winner is not None and _is_late(winner, horizon) and not winner.is_complete(authority)
-        duplicate_reason = LOST_REASON if winner is None else f"run {winner.id} was started for the same trigger"
+        duplicate_reason = EVENT_LOST if winner is None else f"run {winner.id} was started for the same trigger"
         changed: set[RunId] = set()
         for competitor in competitors:
             if (seal := competitor.get_decisions(authority).seal) is not None:

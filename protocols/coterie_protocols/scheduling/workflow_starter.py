@@ -15,7 +15,7 @@ import re
 from collections.abc import Iterable, Iterator, Mapping
 from dataclasses import dataclass, field, replace
 from functools import partial
-from typing import Final
+from typing import Final, NamedTuple
 
 from coterie_protocols.bounded_cache import BoundedCache
 from coterie_protocols.clock.ops import Cancel, RunId, Submit, TriggerKey
@@ -59,6 +59,26 @@ SCHEDULE: Final = "schedule"
 WORKFLOW_RUN: Final = "workflow_run"
 _SCHEDULE_KEY: Final = re.compile(rf"{SCHEDULE}/.*/(\d{{1,16}})")
 _NEVER: Final = float("inf")
+
+
+class RunActivity(NamedTuple):
+    """What a `workflow_run` run follows."""
+
+    run: RunId
+    action: str
+
+
+def format_activity_key(workflow: str, run: RunId, action: str) -> TriggerKey:
+    """Return the trigger key with which a workflow follows an activity of a run."""
+    return TriggerKey(workflow, f"{WORKFLOW_RUN}/{run}/{action}")
+
+
+def parse_activity_key(key: TriggerKey) -> RunActivity | None:
+    """Return the activity that a trigger key names, or None if it belongs to another event."""
+    if not key.key.startswith(f"{WORKFLOW_RUN}/"):
+        return None
+    run, _, action = key.key.removeprefix(f"{WORKFLOW_RUN}/").partition("/")
+    return RunActivity(RunId(run), action)
 
 
 @dataclass(slots=True)
@@ -334,7 +354,7 @@ class WorkflowStarter:
                     is_known = registration.listening_since_ms <= now.wall_ms + SKEW_TOLERANCE_MS
                     since_ms = max(registration.listening_since_ms if is_known else 0, self.state.horizon_ms)
                     if at_ms >= since_ms and now.wall_ms - at_ms < TRIGGER_AGE_MS_MAX:
-                        trigger_key = TriggerKey(registration.op.name, f"{WORKFLOW_RUN}/{id}/{action}")
+                        trigger_key = format_activity_key(registration.op.name, id, action)
                         author = registration.header.author
                         plan = run.submission.op.plan if run.submission else None
                         start = StartWorkflow(registration.op, author, trigger_key, WORKFLOW_RUN, id, action, plan)
@@ -364,10 +384,10 @@ class WorkflowStarter:
         """Return the number of runs that precede this one in a chain of `workflow_run` triggers."""
         length = 0
         while run.origin is not None and length < CHAIN_MAX:
-            trigger_key = run.origin.trigger_key
-            if trigger_key is None or not trigger_key.key.startswith(f"{WORKFLOW_RUN}/"):
+            followed = run.origin.trigger_key and parse_activity_key(run.origin.trigger_key)
+            if followed is None:
                 break
-            upstream = self.state.run(RunId(trigger_key.key.split("/")[1]))
+            upstream = self.state.run(followed.run)
             length += 1
             if upstream is None:
                 break

@@ -7,7 +7,7 @@ from pathlib import Path
 
 import pytest
 
-from coterie_protocols.results import RUN_CANCELLED, format_timeout
+from coterie_protocols.results import EVENT_LOST, RUN_CANCELLED, format_timeout
 from support.cli_runner import Cli, run_command
 from support.fake_daemon import RUN, RUN_2, FakeDaemon, make_run_view
 from support.git_repository import WorkTree
@@ -119,6 +119,16 @@ def test_a_duplicate_leads_to_the_run_that_counts_instead_of_a_rerun(cli: Cli, f
     for command in (("watch",), ("workflow", "status")):
         result = cli(*command, RUN_2)
         assert (result.code, "duplicate" in result.out + result.err) == (0, True)
+        assert "rerun" not in result.out + result.err
+
+
+def test_no_rerun_is_suggested_if_a_later_event_has_won(cli: Cli, fake_daemon: FakeDaemon) -> None:
+    run = make_run_view(RUN_2)
+    job = replace(run.jobs[0], status="cancelled", reason=EVENT_LOST)
+    fake_daemon.run_views[RUN_2] = replace(run, status="cancelled", ended_at=run.submitted_at, jobs=(job,))
+    for command in (("watch",), ("workflow", "status")):
+        result = cli(*command, RUN_2)
+        assert "another member recorded" in result.out + result.err
         assert "rerun" not in result.out + result.err
 
 

@@ -43,7 +43,7 @@ from coterie.cluster.diagnosis.waiting import describe_rejections
 from coterie.formats.documents import AnnotationDocument, ExecutionDocument, JobDocument, JobStepsDocument, RunDocument
 from coterie.formats.humanize import format_names
 from coterie_protocols.names import CALL_SEPARATOR
-from coterie_protocols.results import classify, is_failed_job
+from coterie_protocols.results import EVENT_LOST, classify, is_failed_job
 
 STEPS_SHOWN = 50
 ANNOTATIONS_SHOWN = 20
@@ -323,6 +323,11 @@ def format_rerun_command(run: RunDocument) -> str:
     return f"coterie workflow rerun {shorten_run_id(run['run'])}" + (" --failed" if only_failed else "")
 
 
+def is_outdated(run: RunDocument) -> bool:
+    """Return whether another run has replaced this one, so that a rerun would repeat or undo a deployment."""
+    return any(job["reason"] == EVENT_LOST for job in run["jobs"])
+
+
 def print_hints(run: RunDocument, jobs: Sequence[JobStepsDocument]) -> None:
     """Print suggested follow-up commands."""
     name = shorten_run_id(run["run"])
@@ -334,7 +339,7 @@ def print_hints(run: RunDocument, jobs: Sequence[JobStepsDocument]) -> None:
         hints.append(f"summary: coterie workflow summary {name}")
     if counterpart := run.get("duplicate_of"):
         hints.append(f"this run is a duplicate; see: coterie workflow status {shorten_run_id(counterpart)}")
-    elif run["status"] in ("failure", "cancelled"):
+    elif run["status"] in ("failure", "cancelled") and not is_outdated(run):
         hints.append(f"rerun: {format_rerun_command(run)}")
     if failed and run["ended_at"] and "folder" not in run and not counterpart:
         hints.append(f"debug: {format_rerun_command(run)} --debug")

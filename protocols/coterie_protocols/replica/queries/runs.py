@@ -17,6 +17,7 @@ from coterie_protocols.scheduling.run_summary import Conclusion
 from coterie_protocols.scheduling.state import State
 from coterie_protocols.scheduling.task import ClaimRecord, DoneRecord, TaskAttemptState, TaskView
 from coterie_protocols.scheduling.workers import is_for_workers
+from coterie_protocols.scheduling.workflow_starter import format_activity_key, parse_activity_key
 
 
 @dataclass(frozen=True, slots=True)
@@ -69,6 +70,10 @@ class RunQueries:
         if event is None or run.origin is None or run.origin.trigger_key is None:
             return None
         found = self.find_by_trigger(run.origin.trigger_key)
+        if found is None and (followed := parse_activity_key(event)):
+            upstream = self.get(followed.run)
+            rival = upstream and self.find_counterpart(upstream)
+            found = rival and self.find_by_trigger(format_activity_key(event.workflow, rival.id, followed.action))
         if found is None and event != run.origin.trigger_key:
             rivals = reversed(self.find_by_workflow(event.workflow))
             found = next((rival for rival in rivals if _get_event_key(rival) == event), None)
