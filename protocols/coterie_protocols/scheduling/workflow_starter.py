@@ -384,7 +384,7 @@ class WorkflowStarter:
         """Return the number of runs that precede this one in a chain of `workflow_run` triggers."""
         length = 0
         while run.origin is not None and length < CHAIN_MAX:
-            followed = run.origin.trigger_key and parse_activity_key(run.origin.trigger_key)
+            followed = parse_activity_key(key) if (key := run.origin.trigger_key) else None
             if followed is None:
                 break
             upstream = self.state.run(followed.run)
