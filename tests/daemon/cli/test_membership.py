@@ -40,6 +40,7 @@ def test_remove_lists_the_secrets_to_rotate(cli: Cli, membership: FakeMembership
     assert "rotate them" in result.err
     assert "attic: running an older release" in result.err
     assert "the secrets of 2 runs that this machine cannot decrypt" in result.err
+    assert "the shared secrets that those runs received" in result.err
 
 
 def test_replace_prints_a_token_and_the_secrets_to_rotate(cli: Cli, membership: FakeMembership) -> None:

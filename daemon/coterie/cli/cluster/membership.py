@@ -84,7 +84,8 @@ def _print_exposed_secrets(document: "RemovalDocument", show: Callable[[str], No
             f"also rotate the secrets of {runs} that this machine cannot decrypt; check on the submitting machines"
         )
     if not document["secrets"] and not document["unnamed"]:
-        print_message("it had no access to any known secrets")
+        print_message("no known secrets were encrypted for it")
+    print_message("if it submitted or debugged runs, it could also read the shared secrets that those runs received")
 
 
 def _warn_outdated_members(document: "RemovalDocument | RolesDocument") -> None:

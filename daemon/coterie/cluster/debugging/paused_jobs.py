@@ -87,7 +87,10 @@ class PausedJobs:
         if entry is None:
             raise NotFound("the job is no longer paused")
         requester, machine = entry.task.submitter, members.get_name(self.peer.replica.me)
-        if not members.may(member, "admin") and not (member == requester and members.may(member, "submit")):
+        is_admin = members.may(member, "admin")
+        if not is_admin and member == requester and not members.may(member, "submit"):
+            raise NotAllowed("attaching needs the `submit` role, which you no longer have", "ask an admin for it")
+        if not is_admin and member != requester:
             raise NotAllowed(
                 f"only an admin or the member that requested this debug run ({members.get_name(requester)}) can attach",
                 "when the run has finished, start your own: coterie rerun RUN --failed --debug",
