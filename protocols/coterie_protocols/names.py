@@ -3,6 +3,7 @@
 They are defined separately so that code such as `coterie workflow run` can use them without importing the clock.
 """
 
+import hashlib
 from typing import Final, Literal, NewType
 
 Cid = NewType("Cid", str)
@@ -34,3 +35,14 @@ RELEASE_LABEL: Final = "coterie-0.3"
 """The label of tasks that older releases would execute incorrectly. Every newer member offers it implicitly."""
 CALL_SEPARATOR: Final = " / "
 """Joins the ID of a calling job to the IDs and keys of the jobs that it calls."""
+_CALLED_NAME_CHARS_MAX: Final = 256
+_HASH_CHARS: Final = 12
+
+
+def qualify_name(prefix: str, name: str) -> str:
+    """Return the ID or key of a called job within its run. `prefix` is the caller's ID and CALL_SEPARATOR."""
+    full_name = prefix + name
+    if len(full_name) <= _CALLED_NAME_CHARS_MAX:
+        return full_name
+    suffix = f"{CALL_SEPARATOR}{hashlib.sha256(full_name.encode()).hexdigest()[:_HASH_CHARS]}"
+    return full_name[: _CALLED_NAME_CHARS_MAX - len(suffix)] + suffix

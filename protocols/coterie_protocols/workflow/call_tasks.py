@@ -1,26 +1,14 @@
 """Name and build the tasks that represent the call of a reusable workflow (see `TaskRole`)."""
 
-import hashlib
 from collections.abc import Iterable, Sequence
 from dataclasses import replace
 from typing import Final
 
 from coterie_protocols.clock.ops import ConcurrencyGroup, TaskSpec
-from coterie_protocols.names import CALL_SEPARATOR
+from coterie_protocols.names import CALL_SEPARATOR, qualify_name
 from coterie_protocols.workflow.matrix_jobs import DEFERRED
 
-NAME_CHARS_MAX: Final = 256
-_HASH_CHARS: Final = 12
 _LOCK_NAMES: Final = ("(concurrency)", "(concurrency 2)")
-
-
-def qualify_name(prefix: str, name: str) -> str:
-    """Return the ID or key of a called job within its run. `prefix` is the caller's ID and CALL_SEPARATOR."""
-    full_name = prefix + name
-    if len(full_name) <= NAME_CHARS_MAX:
-        return full_name
-    suffix = f"{CALL_SEPARATOR}{hashlib.sha256(full_name.encode()).hexdigest()[:_HASH_CHARS]}"
-    return full_name[: NAME_CHARS_MAX - len(suffix)] + suffix
 
 
 def format_opening_name(call: str) -> str:

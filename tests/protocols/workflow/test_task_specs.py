@@ -6,7 +6,7 @@ import pytest
 
 from coterie_protocols.clock.ops import ACTIONS_MAX, ConcurrencyGroup, RunFacts, TaskSpec
 from coterie_protocols.errors import InvalidWorkflow
-from coterie_protocols.workflow.call_tasks import qualify_name
+from coterie_protocols.names import qualify_name
 from coterie_protocols.workflow.cleanup_jobs import may_run_after_cancellation
 from coterie_protocols.workflow.model import Submission
 from coterie_protocols.workflow.plan import plan_workflow

@@ -63,11 +63,10 @@ from coterie.sandbox.kill_switch import KillSwitch
 from coterie.sandbox.processes.tracking import kill_orphans, make_tracking_prefix
 from coterie.sandbox.workspace import Workspace, WorkspaceCleaner, Workspaces, link_repository_name, make_workspace
 from coterie.system.disk import translate_disk_errors
-from coterie_protocols.names import OFFLINE_LABEL, Status
+from coterie_protocols.names import OFFLINE_LABEL, Status, qualify_name
 from coterie_protocols.policy import ALLOW_ALL, DeniedByPolicy, Policy, describe_sandbox_gap
 from coterie_protocols.resources import parse_request
 from coterie_protocols.results import format_unmet_need
-from coterie_protocols.workflow.call_tasks import qualify_name
 from coterie_protocols.workflow.expressions import ExpressionError
 from coterie_protocols.workflow.job_access import FULL_CACHE_ACCESS, CacheAccess
 from coterie_protocols.workflow.job_authority import get_planned_authority

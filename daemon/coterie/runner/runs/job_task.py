@@ -14,7 +14,8 @@ from coterie.runner.runs.workflow_run import WorkflowRun
 from coterie_protocols.clock.ops import TaskSpec
 from coterie_protocols.effects import NeedResult, StartTask
 from coterie_protocols.errors import UserError
-from coterie_protocols.workflow.call_tasks import add_locks, format_opening_name, qualify_name, qualify_tasks
+from coterie_protocols.names import qualify_name
+from coterie_protocols.workflow.call_tasks import add_locks, format_opening_name, qualify_tasks
 from coterie_protocols.workflow.calls import get_declared_outputs
 from coterie_protocols.workflow.environments import build_gates, mark_called_tasks
 from coterie_protocols.workflow.model import PlannedJob
