@@ -14,6 +14,7 @@ from coterie_protocols.workflow.secret_validation import BadValue
 
 NAME_CHARS_MAX: Final = 4096
 _DIRECTORY_HASH_CHARS: Final = 16
+_SOURCES_MAX: Final = 16
 _DEFAULT_PORTS: Final = {"https": 443, "http": 80, "ssh": 22, "git+ssh": 22, "git": 9418}
 _WITH_USER: Final = re.compile(r"[^@/]*@(\[[^]/]+\]|[^:/]+):(.+)")
 _WITH_HOST: Final = re.compile(r"((?:\[[^]/]+\]|[^:/]+)(?::\d+(?=/))?)[:/](.+)")
@@ -96,7 +97,7 @@ def derive_full_name(directory: str, origin: str, *, is_bare: bool = False) -> s
     """
     names = list_repository_names(directory, origin.strip())
     if not find_hosted_name(names):
-        return _name_directory(names[0] if names and not is_bare else directory)
+        return _name_directory(_list_sources(names[0])[-1] if len(names) > 1 and not is_bare else directory)
     parts = [part for part in _split_host_and_path(origin.strip())[1].split("/") if part not in ("", ".", ".git")]
     return "/".join(parts[-2:]).removesuffix(".git")
 
@@ -109,32 +110,52 @@ def choose_recorded_name(paths: Sequence[str], recorded: Mapping[str, Sequence[s
     """
     if match := _match_recorded_name(paths, recorded):
         return match
-    base = _name_directory(paths[0])
-    if len(paths) == 1:  # a work tree without an origin may push to its namesake through another remote
-        return _find_related_name(paths[0], recorded) or base
+    is_root = len(paths) == 1 and os.path.isdir(os.path.join(paths[0], ".git"))  # saves most runs a Git command
+    sources = [paths[0]] if is_root else _list_sources(paths[0])
+    root, base = sources[-1], _name_directory(sources[-1])
+    match = _match_recorded_name(sources[::-1], recorded) or _name_remote(root, recorded)
+    if match or len(paths) == 1:  # a work tree without an origin may push to its namesake through another remote
+        return match or base
     taken = {name.lower() for name, bound_names in recorded.items() if any(map(os.path.isabs, bound_names))}
-    parent = os.path.basename(os.path.dirname(paths[0]))
-    return next((name for name in (base, f"{parent}/{base}") if name.lower() not in taken), f"{_hash(paths[0])}/{base}")
+    parent = os.path.basename(os.path.dirname(root))
+    return next((name for name in (base, f"{parent}/{base}") if name.lower() not in taken), f"{_hash(root)}/{base}")
 
 
-def _find_related_name(directory: str, recorded: Mapping[str, Sequence[str]]) -> str:
-    """Return the name of a linked worktree's repository, or of a clone's only remote if it is a recorded directory.
+def _list_sources(directory: str) -> list[str]:
+    """Return `directory`, the directory that it is a worktree or a clone of, the source of that one, and so on.
 
-    Only the name is shared. Secrets remain bound to the names from `list_repository_names`.
+    They share only their name. Secrets remain bound to the names from `list_repository_names`.
     """
+    sources = [directory]
+    while len(sources) < _SOURCES_MAX and (source := _find_source(sources[-1])) not in sources:
+        sources.append(source)
+    return sources
+
+
+def _find_source(directory: str) -> str:
+    """Return the repository of a linked worktree, the local origin of a clone, or else `directory` itself."""
     git_path = Path(directory, ".git")
+    if not os.path.exists(git_path):  # a bare repository is itself an origin
+        return directory
     if os.path.isfile(git_path):
         output = query_git(git_path.parent, *EXPLICIT_BARE_ONLY, "rev-parse", "--git-dir", "--git-common-dir")
         git_dirs = [os.path.realpath(os.path.join(directory, line)) for line in output.splitlines()]
         if len(set(git_dirs)) == 2 and git_dirs[1].endswith(".git"):  # in a submodule, they are the same
-            main = _normalize_directory(git_dirs[1])
-            return _match_recorded_name((main,), recorded) or _name_remote(directory, recorded) or _name_directory(main)
-    return _name_remote(directory, recorded) if os.path.exists(git_path) else ""
+            return _normalize_directory(git_dirs[1])
+    names = list_repository_names(directory, _read_origin(directory))
+    return names[0] if names and not find_hosted_name(names) else directory
+
+
+def _read_origin(directory: str) -> str:
+    return query_git(Path(directory), *EXPLICIT_BARE_ONLY, "config", "--local", "--get", "remote.origin.url")
 
 
 def _name_remote(directory: str, recorded: Mapping[str, Sequence[str]]) -> str:
+    """Return the name of a work tree's only remote if that is a recorded directory, or an empty string."""
+    if not recorded or not os.path.exists(os.path.join(directory, ".git")):
+        return ""
     query = (*EXPLICIT_BARE_ONLY, "config", "--local", "--get-regexp", r"^remote\..*\.url$")
-    remotes = query_git(Path(directory), *query).splitlines() if recorded else []
+    remotes = query_git(Path(directory), *query).splitlines()
     paths = list_repository_names(directory, remotes[0].partition(" ")[2]) if len(remotes) == 1 else ()
     return "" if find_hosted_name(paths) else _match_recorded_name(paths, recorded)
 
@@ -194,6 +215,4 @@ def find_repository_names(directory: Path) -> tuple[str, ...]:
     top = query_git(directory, *EXPLICIT_BARE_ONLY, "rev-parse", "--show-toplevel")
     if not top or not os.path.exists(os.path.join(top, ".git")):
         return list_repository_names(str(directory), "")
-    return list_repository_names(
-        top, query_git(Path(top), *EXPLICIT_BARE_ONLY, "config", "--local", "--get", "remote.origin.url")
-    )
+    return list_repository_names(top, _read_origin(top))
