@@ -32,6 +32,7 @@ from coterie.sandbox.isolation.probe_cache import ProbeCache
 from coterie.sandbox.processes.process_calls import spawn_session
 from coterie.sandbox.untrusted_files import remove_tree
 from coterie.sandbox.workspace import TRASH_DIR
+from coterie.source.git.origin_paths import list_origin_paths, may_have_local_origin
 from coterie.system.disk import translate_disk_errors
 from coterie.system.wall_clock import unix_ms
 from coterie_protocols.names import Cid, RunId, Status
@@ -88,9 +89,16 @@ def execute_local_run(
 
 def _build_settings(prepared: PreparedRun, run: SavedRun, jobs_max: int) -> RunnerSettings:
     settings = load_standalone_settings()
-    if run.request.isolation is not None:
-        settings = replace(settings, isolation=replace(settings.isolation, level=run.request.isolation))
-    return replace(settings, name=platform.node(), grace=GRACE, jobs_max=jobs_max, actions=prepared.sources)
+    tree = Path(run.request.tree)
+    origin_paths = list_origin_paths(tree) if may_have_local_origin(tree, prepared.workflow.submission.git) else ()
+    isolation = replace(
+        settings.isolation,
+        level=run.request.isolation or settings.isolation.level,
+        shown=(*settings.isolation.shown, *origin_paths),
+    )
+    return replace(
+        settings, name=platform.node(), grace=GRACE, jobs_max=jobs_max, actions=prepared.sources, isolation=isolation
+    )
 
 
 async def _execute(

@@ -52,3 +52,12 @@ async def test_a_sparse_checkout_of_a_clean_tree_is_clean(tmp_path: Path) -> Non
         "- uses: actions/checkout@v5\n  with: {lfs: true, sparse-checkout: in}\n"
         '- run: test $(cat in/a.bin) = old && test ! -e out && test -z "$(git status --porcelain)"'
     )
+
+
+async def test_the_error_explains_an_origin_that_the_job_cannot_see(tmp_path: Path) -> None:
+    harness = CheckoutHarness(tmp_path)
+    commit_large_files(harness.root, "a.bin")
+    (harness.root / "a.bin").write_text(run_git(harness.root, "show", "HEAD:a.bin") + "\n")
+    harness.remote.rename(tmp_path / "moved")
+    result = await harness.run("- uses: actions/checkout@v5\n  with: {lfs: true}")
+    assert f"cannot download Git LFS files: the job cannot see origin ({harness.remote})" in result.reason

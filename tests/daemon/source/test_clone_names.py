@@ -8,6 +8,7 @@ from coterie.cli.workflow.file import read_git_facts
 from coterie.forge.repositories.directories import derive_repository_name
 from coterie.forge.repositories.git import open_repository
 from coterie.runner.caches import get_cache_scopes
+from coterie.source.git.origin_paths import list_origin_paths
 from coterie.source.git.repository_names import (
     build_repository_facts,
     choose_recorded_name,
@@ -124,3 +125,33 @@ def test_worktrees_and_clones_without_an_origin_take_the_name_of_their_repositor
         assert read_git_facts(directory).repository == default
         assert find_repository_names(directory) == (str(directory),)
     assert choose_recorded_name([str(tmp_path / "linked")], {**recorded, "own": [str(tmp_path / "linked")]}) == "own"
+
+
+def test_clones_of_clones_and_worktrees_take_the_name_of_their_repository(tmp_path: Path) -> None:
+    work = WorkTree.create(tmp_path / "solo")
+    work.commit({"a": "a"})
+    work.git("worktree", "add", "--quiet", "-b", "topic", "../linked")
+    for origin, clone in (("linked", "of-linked"), ("solo", "first"), ("first", "second"), ("second", "third")):
+        work.git("clone", "--quiet", f"../{origin}", f"../{clone}")
+    recorded = {"team/custom": [str(work.directory)]}
+    for directory in (tmp_path / "of-linked", tmp_path / "second", tmp_path / "third"):
+        assert read_git_facts(directory, lambda: recorded).repository == "team/custom"
+        assert read_git_facts(directory).repository == "solo"
+        assert str(work.directory) not in find_repository_names(directory), "its secrets are not shared"
+    assert derive_full_name(str(tmp_path / "third"), "../second") == "solo"
+    nearer = {**recorded, "fork": [str(work.directory), str(tmp_path / "first")]}
+    assert read_git_facts(tmp_path / "third", lambda: nearer).repository == "fork"
+    work.git("remote", "add", "origin", "../second")  # a cycle
+    assert read_git_facts(tmp_path / "third", lambda: recorded).repository == "team/custom"
+
+
+def test_a_job_gets_neither_the_credentials_of_a_local_origin_nor_its_links(tmp_path: Path) -> None:
+    work, origin = make_clone(tmp_path, "../link"), tmp_path / "git/Shop.git"
+    assert origin / "config" in list_origin_paths(work.directory)
+    work.git("config", "--file", str(origin / "config"), "remote.backup.url", "https://ada:t0ken@example.org/shop")
+    (origin / "lfs").mkdir()
+    (origin / "lfs/objects").symlink_to(tmp_path)
+    assert list_origin_paths(work.directory) == [origin / name for name in ("HEAD", "objects", "packed-refs", "refs")]
+    for url in (str(tmp_path), "https://example.org/acme/app"):
+        work.git("remote", "set-url", "origin", url)
+        assert list_origin_paths(work.directory) == []

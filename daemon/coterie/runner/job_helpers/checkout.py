@@ -19,6 +19,7 @@ from coterie.runner.job_helpers.git_program import (
     Git,
     configure_ssh_key,
     configure_token,
+    explain_hidden_origin,
     remove_token,
     to_ssh_url,
 )
@@ -230,14 +231,18 @@ def _init(dest: Path, commit: str, origin: str, options: _CheckoutOptions) -> Gi
         if options.own and (lfs_url := os.environ.get(LFS_URL_VARIABLE)):
             git.run("config", "lfs.url", lfs_url)
             configure_token(git, lfs_url)
+        if reason := explain_hidden_origin(url):
+            log_line(f"Steps cannot fetch commits or Git LFS files: {reason}")
         if os.path.isabs(url) and options.persist and not _is_writable(origin):
             log_line(f"Steps cannot push to origin ({origin}): the host is read-only unless you use --isolation host")
     return git
 
 
-def _is_writable(directory: str) -> bool:
+def _is_writable(repository: str) -> bool:
+    # If only parts of the repository are mounted, the directory that holds the mount points can be writable.
+    candidates = (os.path.join(repository, name) for name in (".git/objects", "objects", ".git"))
     try:
-        with TemporaryFile(dir=directory):
+        with TemporaryFile(dir=next(filter(os.path.isdir, candidates), repository)):
             return True
     except OSError:
         return False

@@ -10,7 +10,7 @@ import subprocess
 from dataclasses import dataclass
 from pathlib import Path
 from typing import Final
-from urllib.parse import urlsplit
+from urllib.parse import unquote, urlsplit
 from uuid import uuid4
 
 from coterie_protocols.errors import UserError
@@ -56,6 +56,17 @@ def to_ssh_url(url: str, user: str) -> str:
     if not os.environ.get(KEY_VARIABLE) or parts.scheme not in ("http", "https"):
         return url
     return f"{user}@{parts.hostname}:{parts.path.strip('/').removesuffix('.git')}.git"
+
+
+def explain_hidden_origin(url: str) -> str:
+    """Return why the job cannot fetch from `url` if it is a directory that does not exist here, or an empty string."""
+    path = unquote(urlsplit(url).path) if url.startswith("file://") else url
+    if not os.path.isabs(path) or os.path.exists(path) or os.path.exists(f"{path}.git"):
+        return ""
+    return (
+        f"the job cannot see origin ({path}). If the directory exists, run `coterie repository add` for it, or list it "
+        "in the setting isolation_shows"
+    )
 
 
 def configure_ssh_key(git: Git, hosts: str, strict: bool, persist: bool) -> None:

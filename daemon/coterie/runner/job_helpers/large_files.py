@@ -8,9 +8,10 @@ from collections.abc import Iterable
 from pathlib import Path
 from typing import Final
 
-from coterie.runner.job_helpers.git_program import Git
+from coterie.runner.job_helpers.git_program import Git, explain_hidden_origin
 from coterie.source.extraction import unpack_source
 from coterie.source.history import LFS_PATHSPEC
+from coterie_protocols.errors import UserError
 
 _POINTER_BYTES_MAX: Final = 1024
 _POINTER: Final = re.compile(rb"version https?://\S+\s+(?:ext-.*\s+)*oid sha256:")
@@ -30,7 +31,16 @@ def check_out_large_files(root: Git, with_submodules: bool, archive: Path | None
         if archive is not None and paths:
             _refresh_index(git, paths)
         if any(map(_is_pointer, paths)):
-            git.run("lfs", "pull")
+            _pull(git)
+
+
+def _pull(git: Git) -> None:
+    try:
+        git.run("lfs", "pull")
+    except UserError:
+        if reason := explain_hidden_origin(git.query("ls-remote", "--get-url", "origin")):
+            raise UserError(f"cannot download Git LFS files: {reason}") from None
+        raise
 
 
 def _list_submodules(git: Git) -> list[Git]:
