@@ -9,6 +9,7 @@ import trio.testing
 
 from coterie.runner.jobs.cancellation import Cancellation, Timeouts
 from coterie.runner.steps.background_steps import BackgroundSteps
+from coterie.runner.steps.step_use import JobStepFailed, StepStopped
 from support.runner_harness import RunnerHarness, make_single_job_workflow
 
 
@@ -78,6 +79,19 @@ async def test_job_timeout_stops_background_steps(harness: RunnerHarness) -> Non
     result = await harness.run(harness.make_task(make_single_job_workflow(steps, job="timeout-minutes: 0.01")))
     assert result.status == "cancelled"
     assert "cleanup" in harness.log.lines
+
+
+async def test_waiting_for_a_cancelled_step_is_not_a_failure() -> None:
+    async with trio.open_nursery() as nursery:
+        steps = BackgroundSteps(nursery)
+        for conclusion in ("cancelled", "failure"):
+            use = Mock(conclusion=conclusion, title=conclusion)
+            use.step.id = conclusion
+            await steps.start(use, trio.lowlevel.checkpoint)
+        with pytest.raises(JobStepFailed, match=r"failed: 'failure'$"):
+            await steps.wait()
+        with pytest.raises(StepStopped):
+            await steps.wait(["cancelled"])
 
 
 async def test_cancellation_interrupts_only_the_interruptible_block(autojump_clock: trio.testing.MockClock) -> None:

@@ -10,7 +10,7 @@ from typing import Final
 
 import trio
 
-from coterie.runner.steps.step_use import JobStepFailed, StepInstance
+from coterie.runner.steps.step_use import JobStepFailed, StepInstance, StepStopped
 
 CONCURRENT_MAX: Final = 10
 """The maximum number of concurrent background steps. Additional steps are queued."""
@@ -65,18 +65,21 @@ class BackgroundSteps:
     async def wait(self, ids: Collection[str] = ()) -> None:
         """Wait for the steps in `ids`. If `ids` is empty, wait for all steps that have not been waited for yet.
 
-        Raise JobStepFailed if any of the steps failed.
+        Raise JobStepFailed if any of the steps failed, or else StepStopped if the job's cancellation interrupted one.
         """
         named = [self._started[id_.lower()] for id_ in ids if id_.lower() in self._started]
         waited = named if ids else [entry for entry in self._started.values() if not entry.is_waited_for]
         for entry in waited:
             await entry.finished.wait()
-        failed = [entry.use for entry in waited if _collect(entry)]
-        if failed:
+        for entry in waited:
+            _collect(entry)
+        if failed := [entry.use for entry in waited if entry.use.conclusion == "failure"]:
             names = ", ".join(f"'{_get_name(use)}'" for use in failed)
             raise JobStepFailed(
                 f"background steps failed: {names}", already_logged=True
             )  # each step logged its own error
+        if any(entry.use.conclusion == "cancelled" and not entry.is_stopped for entry in waited):
+            raise StepStopped(already_logged=True)
 
     async def stop(self, id_: str) -> None:
         """Stop a step without failing the job."""
@@ -94,11 +97,10 @@ def _get_name(use: StepInstance) -> str:
     return use.title if use.step.name or use.step.id.startswith("__") else use.step.id
 
 
-def _collect(started: _BackgroundStep) -> bool:
-    """Publish a background step's results. Return whether the waiting step should fail as a result."""
+def _collect(started: _BackgroundStep) -> None:
+    """Publish a background step's results, unless they have been published."""
     use = started.use
     if not started.is_waited_for:
         started.is_waited_for = True
         if use.publish_results is not None:
             use.publish_results()
-    return use.conclusion == "failure" or (use.conclusion == "cancelled" and not started.is_stopped)
