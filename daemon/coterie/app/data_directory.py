@@ -27,6 +27,7 @@ from coterie_protocols.sync.messages import GROUP_KEY_BYTES
 MEMBERSHIP_FILE: Final = "founding.cbor"
 IDENTITY_FILE: Final = "identity.key"
 STORE_FILE: Final = "coterie.db"
+SNAPSHOT_FILE: Final = "state.snapshot"
 MEMBERSHIP_BYTES_MAX: Final = 256 * 1024
 _FORMAT: Final = "coterie.founding/1"
 """The format that is assumed for a file without a `format` key. Any later format must include that key."""

@@ -17,10 +17,10 @@ from typing import Final, TypeVar
 
 import trio
 
-from coterie.app.data_directory import IDENTITY_FILE, STORE_FILE, instance_lock, read_membership
+from coterie.app.data_directory import IDENTITY_FILE, SNAPSHOT_FILE, STORE_FILE, instance_lock, read_membership
 from coterie.app.log import configure_log
 from coterie.app.peer_settings import build_retention_limits, resolve_retention_days
-from coterie.app.snapshot_file import SNAPSHOT_FILE, SnapshotFile
+from coterie.app.snapshot_file import SnapshotFile
 from coterie.engine.journal.sqlite_journal import SqliteJournal
 from coterie.engine.service.service import JOURNAL_FILE
 from coterie.network.identity_file import load_identity

@@ -18,6 +18,7 @@ from typing import Any, Final
 import structlog
 
 import coterie_protocols
+from coterie.app.data_directory import SNAPSHOT_FILE
 from coterie.store.sqlite import SqliteStore
 from coterie.system.disk import DiskFailed, write_file_durably
 from coterie_protocols.clock.clock import Clock
@@ -27,7 +28,6 @@ from coterie_protocols.replica.persistence import DerivedState
 from coterie_protocols.replica.replica import Replica
 from coterie_protocols.scheduling.state import State
 
-SNAPSHOT_FILE: Final = "state.snapshot"
 EVENTS_AFTER_MAX: Final = 20_000
 """If startup replays more events than this (about a second of work), a new snapshot is written immediately."""
 _DOMAIN: Final = b"coterie/snapshot/1\n"

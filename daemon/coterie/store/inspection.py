@@ -3,11 +3,15 @@
 import sqlite3
 from contextlib import closing
 from pathlib import Path
+from typing import Final
 
 from coterie.store.database import QUICK_CHECK_BYTES_MAX, check_schema_version, load_migrations, open_read_only
 from coterie.store.errors import build_corruption_error, is_corruption, translate_store_errors
 from coterie.store.event_tables import EventTables
 from coterie.store.store_file import StoreFile
+
+_EMPTY_BYTES_MAX: Final = 1
+"""SQLite accepts a file of this size as a new database. A database that a daemon has opened has at least one page."""
 
 
 def is_checked_completely(path: Path) -> bool:
@@ -17,6 +21,9 @@ def is_checked_completely(path: Path) -> bool:
 
 def find_page_damage(path: Path) -> str:
     """Describe the first corruption in an SQLite file, or return "". Raise StoreFailed if it cannot be read."""
+    with translate_store_errors(path):
+        if path.stat().st_size <= _EMPTY_BYTES_MAX:
+            return "the file is empty"
     with translate_store_errors(path), closing(open_read_only(path)) as connection:
         try:
             if is_checked_completely(path):

@@ -9,7 +9,8 @@ from random import Random
 import pytest
 
 from coterie.app import snapshot_file
-from coterie.app.snapshot_file import SNAPSHOT_FILE, SnapshotFile
+from coterie.app.data_directory import SNAPSHOT_FILE
+from coterie.app.snapshot_file import SnapshotFile
 from coterie.store.errors import StoreFailed
 from coterie.store.sqlite import SqliteStore
 from coterie_protocols.clock.event import Event

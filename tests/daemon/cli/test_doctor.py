@@ -143,3 +143,18 @@ def test_doctor_does_not_advise_starting_on_a_corrupt_store(store: Path, capsys:
     result = run_command(capsys, "doctor", *arguments)
     fixes = {check["name"]: check["fix"] for check in json.loads(result.out)["checks"]}
     assert (result.code, fixes["daemon"]) == (1, "first fix the failed check: store")
+
+
+@pytest.mark.parametrize("size", [0, 1])
+@pytest.mark.parametrize(("file", "name"), [("coterie.db", "store"), ("engine.db", "executions")])
+def test_doctor_reports_a_database_that_was_emptied(store: Path, file: str, name: str, size: int) -> None:
+    store.with_name(file).write_bytes(store.read_bytes()[:size])
+    check = check_files(store.parent)[name]
+    assert (check.level, "the file is empty" in check.value) == ("fail", True)
+
+
+def test_doctor_misses_a_store_only_if_the_daemon_has_run(store: Path) -> None:
+    store.unlink()
+    assert check_files(store.parent)["store"].level == "ok"
+    store.with_name("state.snapshot").touch()
+    assert check_files(store.parent)["store"].level == "warn"
