@@ -234,8 +234,10 @@ class OneMemberCluster(ServiceHarness):
                 jobs.update({report.id: report.status for report in view.done.op.jobs})
                 path = self.logs.find_finished(run.id, view.spec.id, view.done.op.attempt)
                 log_texts[view.spec.id] = "" if path is None else path.read_text()
-        row = run_list.describe_row(json.loads(to_json(await OverviewService(self.service).get_row(run_id))))
-        return RunOutcome(shown.status, jobs, _extract_marked_lines(log_texts), json.loads(to_json(shown)), row)
+        row = json.loads(to_json(await OverviewService(self.service).get_row(run_id)))
+        document = json.loads(to_json(shown))
+        document |= run_list.describe_failure(document, row)
+        return RunOutcome(shown.status, jobs, _extract_marked_lines(log_texts), document, run_list.describe_row(row))
 
 
 @asynccontextmanager

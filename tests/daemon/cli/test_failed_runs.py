@@ -139,3 +139,12 @@ def test_json_list_has_the_failure_of_a_cluster_run(cli: Cli, fake_daemon: FakeD
     runs = {run["run"]: run for run in cli("list", "--json").json()["runs"]}
     assert runs[RUN_2]["failure"] == f"{job.id}: the job timed out after 5 minutes"
     assert runs[RUN_2]["jobs"][0]["has_failed"] is True
+    for document in (runs[RUN_2], cli("workflow", "status", RUN_2, "--json").json()):
+        assert document["failure"] == document["brief_failure"] == runs[RUN_2]["failure"]
+
+
+def test_list_selects_a_skipped_run_by_its_status_and_by_its_conclusion(coterie: Command) -> None:
+    for condition in ("false", "true"):
+        run_job(coterie, f"if: {condition}, steps: [{{run: echo}}]")
+    for name, conclusions in (("skipped", ["skipped"]), ("success", ["success", "skipped"])):
+        assert [run["conclusion"] for run in json.loads(coterie("list", "-s", name, "--json"))["local"]] == conclusions

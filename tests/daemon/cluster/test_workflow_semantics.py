@@ -8,6 +8,7 @@ import pytest
 
 from coterie.cluster.diagnosis.failures import find_decisive_failures
 from coterie.cluster.overview.overview import OverviewService
+from coterie.cluster.overview.run_index import RunFilter
 from coterie.cluster.requests import RerunRequest, SubmitRequest
 from coterie.cluster.triggers.workflow_runs import build_workflow_run_event
 from coterie.cluster.views import JobView, RunView
@@ -331,6 +332,11 @@ async def test_a_run_that_skips_all_jobs_is_skipped_and_resolves_no_failure(tmp_
             event = build_workflow_run_event("completed", record, replace(plan, payload=followed), runs)
             assert get_string_at(event, "workflow_run", "head_commit", "message") == message
         assert [row.status for row in (await OverviewService(cluster.service).get_snapshot()).failed] == ["failure"]
+        passes = (await cluster.service.submit(replace(build(f"a: {{{PASSES}}}"), placement=placement))).run
+        await cluster.wait_until(passes, lambda view: view.ended_at)
+        for status, expected in (("skipped", {run}), ("success", {run, passes})):
+            page = await OverviewService(cluster.service).list_rows(RunFilter(status=status), "", 10)
+            assert {row.run for row in page.rows} == expected
 
 
 async def test_a_whole_run_reports_every_reason_and_tolerated_failure(tmp_path: Path) -> None:

@@ -175,6 +175,9 @@ def compare_documents(standalone: RunOutcome, distributed: RunOutcome) -> None:
     job, _, reason = cluster_row["failure"].partition(": ")
     if reason.startswith("deadlock: ") and job not in listed:  # the call was cancelled through one of its jobs
         cluster_row["failure"] = f"{job.rpartition(' / ')[0]}: {reason}"
+    else:
+        for name in ("failure", "brief_failure"):
+            assert distributed.document[name] == standalone.document[name]
     assert cluster_row == local_row
 
 

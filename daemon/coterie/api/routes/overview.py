@@ -20,7 +20,7 @@ ROWS_MAX: Final = 200
 
 FilterText = Annotated[str, Query(max_length=256)]
 Attempt = Annotated[int | None, Query(ge=1)]
-Status = Literal["", "queued", "running", "completed", "success", "failure", "cancelled"]
+Status = Literal["", "queued", "running", "completed", "success", "failure", "cancelled", "skipped"]
 
 
 def build_overview_router(

@@ -16,6 +16,7 @@ from coterie.cli.render.formatting import (
 from coterie.cli.render.output import colorize, format_status, get_terminal_width, print_table
 from coterie.cli.render.terminal_text import flatten_line, pad_to_width, truncate_middle, visible_width, wrap_words
 from coterie.formats.documents import ExecutionDocument, RunDocument, RunOrExecutionDocument, RunRowDocument
+from coterie.formats.failure_summary import explain_step_failure
 from coterie_protocols.results import get_conclusion
 
 if TYPE_CHECKING:
@@ -67,6 +68,17 @@ def describe_row(row: RunRowDocument) -> ListedRun:
         format_duration(seconds_between(row["submitted_at"], row["ended_at"])),
         f"{failure['job']}: {failure['message']}" if failure else "",
     )
+
+
+def describe_failure(run: RunDocument, row: RunRowDocument | None) -> dict[str, str]:
+    """Return the keys `failure` and `brief_failure` for a run of the coterie, worded like those of a local run."""
+    if row is None or not (failure := row["failure"]):
+        return {"failure": "", "brief_failure": ""}
+    has_failed = any(job["id"] == failure["job"] and job["status"] == "failure" for job in run["jobs"])
+    message = failure["message"]
+    if has_failed and failure["step"]:  # a timeout is not the fault of the step that it interrupted
+        message = explain_step_failure(failure["step"], message, "")
+    return {"failure": f"{failure['job']}: {message}", "brief_failure": describe_row(row).failure}
 
 
 def get_local_source(document: RunOrExecutionDocument) -> "LocalSource | None":

@@ -15,9 +15,9 @@ from coterie.cli.workflow.targets import get_creation_time, is_execution
 from coterie.formats.documents import RunOrExecutionDocument
 from coterie.formats.short_names import matches_path, matches_status, matches_tail
 from coterie_protocols.errors import UserError
-from coterie_protocols.results import is_failed_run
+from coterie_protocols.results import get_conclusion, is_failed_run
 
-STATUSES: Final = ("queued", "running", "completed", "success", "failure", "cancelled")
+STATUSES: Final = ("queued", "running", "completed", "success", "failure", "cancelled", "skipped")
 _SYNONYMS: Final = {
     **dict.fromkeys(("pending", "requested", "waiting"), "queued"),
     "in_progress": "running",
@@ -125,6 +125,7 @@ def matches_filters(document: RunOrExecutionDocument, filters: Mapping[str, Any]
         and (
             matches_status(filters.get("status", ""), status)
             or (filters["status"] == "failure" and is_failed_run(status, _list_outcomes(document)))
+            or filters["status"] == get_conclusion(status, (outcome[0] for outcome in _list_outcomes(document)))
         )
         and filters.get("event", event).lower() == event
         and ("workflow" not in filters or matches_path(filters["workflow"], document["workflow"]))

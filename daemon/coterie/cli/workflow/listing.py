@@ -13,6 +13,7 @@ from coterie.cli.render.output import print_json, print_message
 from coterie.cli.render.run_list import (
     ListedRun,
     describe_execution,
+    describe_failure,
     describe_row,
     describe_run,
     get_local_source,
@@ -105,8 +106,9 @@ def _fetch_runs(client: Client, limit: int, filters: Mapping[str, Any]) -> dict[
     """Return the runs of the coterie. Like a local run, each has a `failure` that explains its first failed job."""
     rows = _fetch_rows_if_supported(client, limit, filters) or []
     runs = [client.run(row["run"]) for row in rows] if filters else client.runs(limit)["runs"]
-    failures = {row["run"]: describe_row(row).failure for row in rows}
-    return {"runs": [{**run, "failure": failures.get(run["run"], "")} for run in runs], "schema": "coterie.runs/1"}
+    rows_by_run = {row["run"]: row for row in rows}
+    described = [{**run, **describe_failure(run, rows_by_run.get(run["run"]))} for run in runs]
+    return {"runs": described, "schema": "coterie.runs/1"}
 
 
 def _fetch_rows_if_supported(client: Client, limit: int, filters: Mapping[str, Any]) -> list[RunRowDocument] | None:

@@ -34,13 +34,20 @@ from coterie.cli.render.output import (
     print_text,
     wrap_to_terminal,
 )
-from coterie.cli.render.run_list import get_local_source
+from coterie.cli.render.run_list import describe_failure, get_local_source
 from coterie.cli.render.terminal_text import flatten_line, sanitize_document
 from coterie.cli.workflow.registrations import format_trigger
 from coterie.cli.workflow.targets import HTTP_NOT_FOUND, find_run, is_execution
 from coterie.client.calls.client import Client, RequestRejected
 from coterie.cluster.diagnosis.waiting import describe_rejections
-from coterie.formats.documents import AnnotationDocument, ExecutionDocument, JobDocument, JobStepsDocument, RunDocument
+from coterie.formats.documents import (
+    AnnotationDocument,
+    ExecutionDocument,
+    JobDocument,
+    JobStepsDocument,
+    RunDocument,
+    RunRowDocument,
+)
 from coterie.formats.humanize import format_names
 from coterie_protocols.names import CALL_SEPARATOR
 from coterie_protocols.results import EVENT_LOST, classify, is_failed_job
@@ -87,7 +94,8 @@ def status(socket: Path | None, as_json: bool, run: str, everything: bool, log_f
     has_finished_jobs = any(job["ended_at"] for job in document["jobs"])
     jobs = client.run_steps(document["run"])["jobs"] if has_finished_jobs else []
     if as_json:
-        print_json({**document, "steps": jobs})
+        failure = {} if get_local_source(document) else describe_failure(document, _fetch_row(client, document))
+        print_json({**document, **failure, "steps": jobs})
         return
     print_run(explain_failures(document, jobs), map_peer_names(client.members()), describe_source(client, document))
     print_steps(document, jobs, everything)
@@ -111,15 +119,20 @@ def describe_source(client: Client, run: RunDocument) -> str:
     if source := get_local_source(run):
         commit = f"{source['commit'][:7]} {source['title']}".strip()
         return flatten_line(" · ".join(filter(None, (source["repository"], source["branch"], commit, source["actor"]))))
-    try:
-        row = client.run_row(run["run"])
-    except RequestRejected as error:
-        if error.problem.get("status") != HTTP_NOT_FOUND:
-            raise
-        return ""  # older daemons have no summaries
+    if (row := _fetch_row(client, run)) is None:
+        return ""
     commit = f"{row.get('head', row['commit'])[:7]} {row['title']}".strip()
     parts = row.get("repository"), row["branch"] or row["tag"] or row.get("head_branch"), commit, row.get("actor")
     return flatten_line(" · ".join(filter(None, parts)))
+
+
+def _fetch_row(client: Client, run: RunDocument) -> RunRowDocument | None:
+    try:
+        return client.run_row(run["run"])
+    except RequestRejected as error:
+        if error.problem.get("status") != HTTP_NOT_FOUND:
+            raise
+        return None  # older daemons have no summaries
 
 
 def print_run(run: RunDocument, names: Mapping[str, str], source: str = "") -> None:

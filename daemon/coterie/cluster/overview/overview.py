@@ -180,7 +180,7 @@ class OverviewService:
             if entry.needs_results(run_filter):
                 if entry.reported_status is None:  # the run's records have to be loaded
                     await trio.lowlevel.checkpoint()
-                if self._index.get_reported_status(entry) != "failure":
+                if self._index.get_reported_status(entry) != run_filter.status:
                     continue
             is_recent, needs_commit = number < COMMITS_SEARCHED_MAX, entry.needs_commit(run_filter)
             if (

@@ -111,8 +111,8 @@ class IndexEntry:
         return bool(filter_.actor or filter_.commit or (filter_.ref and self.pull_request))
 
     def needs_results(self, filter_: RunFilter) -> bool:
-        """Return whether the filter depends on the results of the run's jobs, because one may have timed out."""
-        return filter_.status == "failure" and self.status == "cancelled"
+        """Return whether the filter depends on the results of the run's jobs: a timeout, or only skipped jobs."""
+        return (filter_.status, self.status) in (("failure", "cancelled"), ("skipped", "success"))
 
     def matches_commit(self, filter_: RunFilter, commit: CommitInfo) -> bool:
         """Return whether the run matches the filters that depend on its plan."""
@@ -125,7 +125,7 @@ class IndexEntry:
     def matches(self, filter_: RunFilter) -> bool:
         """Return whether the run matches all filters, except for `text` and those that depend on its plan.
 
-        A cancelled run may match `failure`. `RunIndex.get_reported_status` decides that.
+        A cancelled run may match `failure`, and a successful one `skipped`. `RunIndex.get_reported_status` decides.
         """
         origin = self.origin
         return (

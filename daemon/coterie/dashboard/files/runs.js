@@ -8,7 +8,7 @@ import {
 } from "./components.js";
 import { cancel, rerunFailed } from "./actions.js";
 
-const STATUSES = ["running", "queued", "failure", "success", "cancelled"];
+const STATUSES = ["running", "queued", "failure", "success", "cancelled", "skipped"];
 const ACTIVE_STATUSES = ["queued", "waiting", "running"];
 const DEBOUNCE_MS = 300;
 const FILTERS = ["repository", "status", "workflow", "branch", "tag", "text", "ref", "event", "actor", "commit", "since_ms", "until_ms"];

@@ -39,7 +39,7 @@ if TYPE_CHECKING:
     class LocalRunDocument(RunDocument):
         """A run that is stored in `folder` on this machine. `failure` explains its first failed job.
 
-        `brief_failure` omits the step, like the failure that `coterie list` shows for a run of a coterie.
+        `brief_failure` omits the step, as the table of `coterie list` does.
         """
 
         folder: str
