@@ -134,6 +134,7 @@ def _check_condition(diagnostics: Diagnostics, node: Scalar, scope: ExpressionSc
 def _check_mapping(diagnostics: Diagnostics, node: Mapping, shape: Shape, scope: ExpressionScope) -> None:
     variants = (1 << len(shape.variants)) - 1
     seen: set[str] = set()
+    other_keys: set[str] = set()  # these are accepted, so one must not pass for a required key in another case
     computed = False
     for entry in node.entries:
         name = entry.key.value
@@ -161,6 +162,7 @@ def _check_mapping(diagnostics: Diagnostics, node: Mapping, shape: Shape, scope:
         elif name in shape.extensions:
             diagnostics.warning(entry.key, shape.extensions[name])
         elif shape.others is not None and name:
+            other_keys.add(folded)
             check(diagnostics, entry.value, shape.others, scope)
         elif shape.extensible and is_plausible_key(name):
             _report_unknown_key(diagnostics, entry.key, name, shape)
@@ -169,7 +171,7 @@ def _check_mapping(diagnostics: Diagnostics, node: Mapping, shape: Shape, scope:
     if variants & (variants - 1):
         _report_ambiguous(diagnostics, node, shape, variants)
     elif not computed:
-        for missing in sorted(shape.variants[variants.bit_length() - 1].difference(seen)):
+        for missing in sorted(shape.variants[variants.bit_length() - 1].difference(seen - other_keys)):
             diagnostics.error(node, f"Required property is missing: {missing}")
 
 
