@@ -138,7 +138,7 @@ class Machine:
         self.companions: list[Callable[[Peer], Awaitable[None]]] = []
         """Tasks that run alongside the daemon for the lifetime of its process."""
         self.build_launcher: Callable[[Peer, BlobFetcher], Launcher] = build_launcher
-        self.is_paused = False
+        self._paused_process: trio.Nursery | None = None
         self.killed_during: frozenset[Cid] = frozenset()
         self.network: MemoryNetwork | None = None
         self.blob_fetcher: BlobFetcher | None = None
@@ -156,6 +156,11 @@ class Machine:
     def wall_ms(self) -> int:
         """Return the wall-clock time, including skew."""
         return WALL_MS_AT_START + int(1000 * (self._medium.now() + self.skew_s))
+
+    @property
+    def is_paused(self) -> bool:
+        """Whether the current process is suspended, or is about to be."""
+        return self._nursery is not None and self._paused_process is self._nursery
 
     @property
     def replica(self) -> Replica:
@@ -254,14 +259,16 @@ class Machine:
         network = self.network
         if self.is_paused or self._nursery is None or network is None:
             return
-        self.is_paused = True
-        async with freeze(self._nursery, fault.steps):
+        process = self._paused_process = self._nursery
+        async with freeze(process, fault.steps):
+            if process is not self._nursery:  # it has died during its last steps
+                return
             network.is_frozen = True
             self._watch.paused(self, self._medium.now() + fault.for_s)
             for wire in network.wires() if fault.disconnects else ():
                 self._medium.kill(wire)
             await trio.sleep(fault.for_s)
-        self.is_paused = network.is_frozen = False
+        self._paused_process, network.is_frozen = None, False
 
     def fill_disk(self, repair_s: float) -> None:
         """Fail the next write, which kills the daemon. It restarts after `repair_s`."""
