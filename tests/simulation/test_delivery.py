@@ -63,7 +63,7 @@ def test_the_guarantees_hold_for_pushes_under_random_faults(seed: int) -> None:
     simulate_delivery(seed, is_basic=True)
 
 
-@pytest.mark.parametrize("seed", [1, 1058, 2022, 2037, 2178, 2206, 2718, 2815, *mark_nightly(range(2, 10))])
+@pytest.mark.parametrize("seed", [1, 1058, 2022, 2037, 2178, 2206, 2718, 2815, 3444, *mark_nightly(range(2, 10))])
 def test_the_guarantees_hold_for_all_events_under_random_faults(seed: int) -> None:
     simulate_delivery(seed)
 
@@ -173,6 +173,27 @@ def test_a_follower_is_read_from_the_commit_that_another_member_has_recorded(is_
 
     world.run(scene)
     assert list_started(world, "deploy") == ["v1"]
+
+
+def test_the_follower_of_a_deletion_is_not_older_than_its_unrecorded_commit() -> None:
+    world = World(Swarm(SwarmSettings(work=Work(median_s=0.1, sigma=0)), MEMBERS), ("a", "b"), ("ci", "follower"))
+
+    async def scene(world: World) -> None:
+        world.forge.push(TOPIC)
+        await trio.sleep(10)
+        world.forge.on_change = world.daemons[world.find_leader().name].deliver
+        world.forge.push()
+        await trio.sleep(1)
+        on_change, world.forge.on_change = world.forge.on_change, lambda payload: None
+        world.forge.push()  # without a webhook, this has to wait for the forge's replicas
+        world.forge.on_change = on_change
+        world.forge.delete(TOPIC)
+        await world.settle()
+
+    world.run(scene)
+    assert any(
+        start.trigger.workflow == "follower" and start.trigger.subject == TOPIC for start in world.checker.starts
+    )
 
 
 def test_a_schedule_is_registered_by_the_member_that_records_its_commit() -> None:

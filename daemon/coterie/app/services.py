@@ -126,7 +126,7 @@ def build_services(
     automatic = AutomaticSubmitter(peer, copier.copy)
     starter = RunStarter(peer, registered, automatic, components.blobs, settings.data_dir / "commits")
     repositories = RepositoryService(_build_repository_settings(settings), starter, blob_fetcher, singleton_tasks)
-    launcher = TriggerLauncher(automatic, blob_fetcher, components.launcher.prepare, repositories.refresh_workflow)
+    launcher = TriggerLauncher(automatic, blob_fetcher, components.launcher.prepare, repositories.refresher.refresh)
     manual = ManualTriggers(peer, registered, components.blobs, key, repositories.dispatcher)
     app = _read_app_key(settings)
     reporting_settings = ReportingSettings(settings.github.owners if settings.github.report else (), app)

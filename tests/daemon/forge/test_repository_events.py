@@ -8,6 +8,8 @@ import pytest
 from coterie.cluster.repository_records import EDIT_PENDING, build_job_push_key, record_job_edit, record_job_push
 from coterie.cluster.requests import SubmitRequest, TriggerRequest
 from coterie.forge.repositories.absences import ABSENT_ANSWERS_MIN
+from coterie_protocols.clock.ops import TriggerKey
+from coterie_protocols.effects import StartWorkflow
 from coterie_protocols.errors import UserError
 from support.git_repository import WorkTree
 from support.repository_harness import JOBS, WORKFLOWS_DIR, RepositoryHarness
@@ -124,7 +126,9 @@ async def test_a_dispatch_runs_the_requested_ref(harness: RepositoryHarness) -> 
 async def test_a_schedule_fetches_the_newest_commit_first(harness: RepositoryHarness) -> None:
     work = await add(harness, NIGHTLY)
     work.commit({CI: NIGHTLY.replace("0 5", "0 6")})
-    await harness.service.refresh_workflow(f"app:{CI}", "schedule")
+    replica = harness.service.sync.replica
+    op = replica.coterie.registrations[f"app:{CI}"].op
+    await harness.service.refresher.refresh(StartWorkflow(op, replica.me, TriggerKey(op.name, "1"), "schedule", ""))
     assert harness.list_registered() == {f"app:{CI}": ("0 6 * * *",)}
 
 

@@ -70,7 +70,7 @@ class RepositoryDaemon:
         transport = httpx.MockTransport(partial(self.mirror.forge.handle_request, machine.name))
         service.clients.http = httpx.AsyncClient(transport=transport, trust_env=False)
         prepare = WorkflowLauncher(machine.files, key).prepare
-        return TriggerLauncher(automatic, fetcher, prepare, service.refresh_workflow)
+        return TriggerLauncher(automatic, fetcher, prepare, service.refresher.refresh)
 
     async def _run(self, peer: Peer) -> None:
         try:

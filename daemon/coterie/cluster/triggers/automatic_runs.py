@@ -82,12 +82,12 @@ class TriggerLauncher:
     submitter: AutomaticSubmitter
     blob_fetcher: BlobFetcher
     prepare: Callable[[StartWorkflow, Replica], Submit | None]
-    refresh_workflow: Callable[[str, str], Awaitable[None]]
+    refresh_workflow: Callable[[StartWorkflow], Awaitable[None]]
 
     async def launch(self, start: StartWorkflow) -> None:
         peer, workflow, trigger_key = self.submitter.peer, start.trigger_key.workflow, start.trigger_key.key
         try:
-            await self.refresh_workflow(workflow, start.event)
+            await self.refresh_workflow(start)
             registration = peer.replica.coterie.registrations.get(workflow)
             has_run = peer.replica.runs.find_by_trigger(start.trigger_key) is not None
             if registration is None or has_run or not _is_still_triggered(start, registration, peer.replica):

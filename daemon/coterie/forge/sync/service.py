@@ -18,12 +18,9 @@ from coterie.forge.clients import ForgeClients
 from coterie.forge.hosts import parse_owner
 from coterie.forge.repositories.access import RepositoryAccess
 from coterie.forge.repositories.commit_workflows import RunStarter
-from coterie.forge.repositories.cursors import SharedCursors
 from coterie.forge.repositories.dispatch import Dispatcher
-from coterie.forge.repositories.names import build_name_prefix
 from coterie.forge.repositories.pollers import Poller
 from coterie.forge.repositories.pushers import read_webhook_pushers
-from coterie.forge.repositories.pushes import BRANCH
 from coterie.forge.repositories.recorder import FORGE_LAG_S
 from coterie.forge.repositories.repository_sync import RepositorySync
 from coterie.forge.repositories.subscription import Subscription
@@ -44,19 +41,17 @@ from coterie.forge.sync.listing import (
 )
 from coterie.forge.sync.mirrors import Mirrors
 from coterie.forge.sync.poller import DiscoveryRules, OwnerPoller
+from coterie.forge.sync.refresher import WorkflowRefresher
 from coterie.forge.sync.renames import list_rename_problems
 from coterie.forge.sync.webhook import SECRET_VARIABLE, WebhookServer
 from coterie.peer.blob_fetcher import BlobFetcher
 from coterie.system.wall_clock import unix_ms
-from coterie_protocols.errors import TryLater, UserError
+from coterie_protocols.errors import UserError
 from coterie_protocols.identity import PeerId
 from coterie_protocols.scheduling.repositories import Repository, RepositoryMode
-from coterie_protocols.scheduling.workflow_starter import SCHEDULE
 
 NO_SECRET_MESSAGE: Final = f"set {SECRET_VARIABLE} in the daemon's environment to the webhook's secret"
 DISCOVERY_INTERVAL_S: Final = 60.0
-REFRESH_S_MAX: Final = 20.0
-"""How long a triggered run waits for the newest commit. A scheduled one then starts with the last known commit."""
 
 log = structlog.get_logger(__name__)
 
@@ -116,6 +111,7 @@ class RepositoryService:
         }
         self._commands = RepositoryCommands(self.added_poller, self.watcher)
         self.dispatcher = Dispatcher(self.sync, blob_fetcher, self.subscribe, self._is_leader)
+        self.refresher = WorkflowRefresher(self.sync, blob_fetcher, self.subscribe, self._list_records)
         secret = environment.get(SECRET_VARIABLE, "")
         self._webhook = (
             WebhookServer(secret.encode(), self.handle_delivery, unix_ms) if settings.webhook and secret else None
@@ -155,50 +151,6 @@ class RepositoryService:
     def _is_leader(self, repository_id: str) -> bool:
         repository = self._peer.replica.coterie.repositories.get(repository_id)
         return repository is not None and self._find_poller(repository) == self._peer.replica.me
-
-    async def refresh_workflow(self, name: str, event: str) -> None:
-        """Sync the repository of a workflow that this machine has registered, before an event starts the workflow.
-
-        A schedule always looks for a newer commit. Any other event needs at least the recorded head of the default
-        branch, which the run that it follows may have tested. Raise TryLater if the registration stays older.
-        """
-        replica = self._peer.replica
-        registration = replica.coterie.registrations.get(name)
-        if registration is None or registration.header.author != replica.me:
-            return
-        repository = next((item for item in self._list_records() if name.startswith(build_name_prefix(item))), None)
-        if repository is None:
-            return
-        if event == SCHEDULE:
-            await self._fetch_head(repository)
-        elif registration.op.shared and not await self._is_current(name, repository):
-            fetched = await self._fetch_head(repository)
-            if not await self._is_current(name, repository, fetched):
-                raise TryLater("it is not registered from the newest commit yet", "see: coterie repository list")
-
-    async def _fetch_head(self, repository: Repository) -> str:
-        """Sync a repository and return the head of its default branch, or an empty string on failure."""
-        with trio.move_on_after(REFRESH_S_MAX):
-            try:
-                subscription = await self.subscribe(repository.id)
-            except UserError as error:
-                log.warning("cannot fetch the newest commit", repository=repository.name, reason=error.message)
-                return ""
-            if subscription is not None and not subscription.repository.state:
-                state, ref = await self.sync.sync(subscription), subscription.default_ref
-                head = state.refs.get(ref, "")
-                await self.sync.wait_for_confirmation(repository, ref, head)
-                return "" if state.problem else head
-        return ""
-
-    async def _is_current(self, name: str, repository: Repository, fetched: str = "") -> bool:
-        """Return False if a workflow is registered from neither the recorded head nor the `fetched` one."""
-        replica, ref = self._peer.replica, BRANCH + repository.default_branch
-        if (registration := replica.coterie.registrations.get(name)) is None:
-            return True
-        commit = (await self._registry.fetch_listener(registration)).git.sha
-        recorded = SharedCursors(self._peer, repository.cursor_topic).read_ref(ref)
-        return replica.coterie.registrations.get(name) == registration and commit in (fetched, recorded or commit)
 
     # -- webhook --------------------------------------------------------------------------------------------------
 
