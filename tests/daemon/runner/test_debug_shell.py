@@ -47,7 +47,10 @@ async def use_shell(client: DebugClient) -> None:
         await read_until(channel, PROMPT)
         await channel.send(Data(b"echo $(tool) $TOKEN $TERM $(stty size) $(tty)\r"))
         await read_until(channel, f"tool in sub {SECRET} xterm 30 100 /dev/pts/")
-        await channel.send(Data(b"""sh -c 'trap "stty size" WINCH; echo rea""dy; while :; do sleep .1; done'\r"""))
+        # The loop starts no process: dash cannot be suspended between vfork and exec.
+        await channel.send(
+            Data(b"""sh -c 'trap "stty size" WINCH; sleep 500 & echo rea""dy; until wait; do :; done'\r""")
+        )
         await read_until(channel, "ready")
         await channel.send(Resize(50, 120))
         await read_until(channel, "50 120")
