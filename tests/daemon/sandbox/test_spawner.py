@@ -290,6 +290,25 @@ def test_background_output_is_awaited_briefly(tmp_path: Path) -> None:
     run_on_backend("trio", main)
 
 
+@pytest.mark.parametrize("background", ["", "yes >&2 &"], ids=["alone", "beside a noisy process"])
+def test_buffered_output_is_delivered_after_the_wait_has_expired(
+    background: str, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """On a busy machine, the wait can expire while the pipe still holds the command's last lines."""
+    monkeypatch.setattr("coterie.sandbox.spawner.process.DRAIN_S", 0)
+    monkeypatch.setattr("coterie.sandbox.spawner.process.KILLED_DRAIN_S", 0)
+    monkeypatch.setattr("coterie.sandbox.spawner.process.READ_BYTES", 16)
+
+    async def main() -> None:
+        output = CapturedOutput()
+        command = replace(make_shell_command(f"{background} seq 20000", tmp_path), merged=False)
+        async with open_spawner() as spawner:
+            assert (await spawner.run_command(command, output.append)).ok
+        assert output.data[1].split() == [b"%d" % number for number in range(1, 20001)]
+
+    run_on_backend("trio", main)
+
+
 @backends
 def test_cancellation_sends_sigterm_first(backend: str, tmp_path: Path) -> None:
     async def main() -> None:

@@ -1,9 +1,11 @@
 """The engine's view of one command: its specification, its exit status and its captured output."""
 
+import fcntl
 import os
 import signal
 from collections import deque
 from collections.abc import Callable, Mapping
+from contextlib import suppress
 from dataclasses import dataclass
 from pathlib import Path
 from typing import Final, Literal
@@ -134,6 +136,7 @@ class Process:
         if self._command.has_processes:
             with anyio.CancelScope(shield=True):
                 await self._stop()
+        self.read_all()  # on a busy machine, the waits can expire before the pipes are empty
         for descriptor in list(self.pipes):
             self._close(descriptor)
 
@@ -150,9 +153,9 @@ class Process:
         with anyio.move_on_after(timeout_s):
             await self._client.wait_until(self._command.id, lambda: not self.pipes)
 
-    def read(self, descriptor: int) -> bool:
+    def read(self, descriptor: int, bytes_max: int = 0) -> bool:
         """Read one chunk of output, and return False at EOF. Raise BlockingIOError if no data is available."""
-        data = os.read(descriptor, READ_BYTES)
+        data = os.read(descriptor, bytes_max or READ_BYTES)
         if data:
             self._on_output(self.pipes[descriptor], data)
             return True
@@ -160,13 +163,11 @@ class Process:
         return False
 
     def read_all(self) -> None:
-        """Read everything that is currently buffered in the pipes, which hold up to 64 KiB each."""
+        """Read everything that is currently buffered in the pipes, without following a process that keeps writing."""
         for descriptor in list(self.pipes):
-            try:
-                while self.read(descriptor):
-                    pass
-            except BlockingIOError:
-                continue
+            with suppress(BlockingIOError):
+                if self.read(descriptor, fcntl.fcntl(descriptor, fcntl.F_GETPIPE_SZ)):
+                    self.read(descriptor)  # detects EOF
 
     def _close(self, descriptor: int) -> None:
         del self.pipes[descriptor]
