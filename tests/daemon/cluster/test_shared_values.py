@@ -354,7 +354,7 @@ async def test_doctor_suggests_protecting_shared_environments(tmp_path: Path, au
         await admin.shared.set_value("secret", "", "secret-only", "KEY", "value")
         checks = HealthChecks(admin.harness.service, sharing=admin.shared).run_checks().checks
     [check] = [check for check in checks if check.name == "environments"]
-    assert check.value.endswith("twice: secret-only and unmarked")
+    assert check.value.endswith("twice, except in added repositories: secret-only and unmarked")
 
 
 async def test_a_submitted_run_gets_no_shared_secret_of_a_protected_environment(

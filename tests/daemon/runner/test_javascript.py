@@ -1,6 +1,7 @@
 """Tests JavaScript actions with the local Node.js: inputs, outputs, state, and the pre and post stages."""
 
 import os
+import sys
 from pathlib import Path
 
 import pytest
@@ -131,7 +132,10 @@ async def test_pre_runs_before_all_steps_and_post_after_them(tmp_path: Path) -> 
 
 
 async def test_reports_missing_node(tmp_path: Path) -> None:
-    harness = RunnerHarness(tmp_path, RunnerSettings(env={"PATH": "/nowhere"}, grace=SHORT_GRACE))
+    # A PATH without Python gains the directory of the system's, which may also contain Node.js.
+    (tmp_path / "bin").mkdir()
+    (tmp_path / "bin/python3").symlink_to(sys.executable)
+    harness = RunnerHarness(tmp_path, RunnerSettings(env={"PATH": f"{tmp_path}/bin"}, grace=SHORT_GRACE))
     result = await harness.run_with_files(GREET, "- uses: ./greet")
     assert "node is not installed on this peer; install Node.js" in result.reason
 
