@@ -16,7 +16,8 @@ from coterie_protocols.errors import TryLater
 from coterie_protocols.replica import partial_snapshots, pruning
 from coterie_protocols.scheduling import proposals
 from coterie_protocols.scheduling.chains import ChainIndex
-from coterie_protocols.scheduling.confirmations import CONFIRMATION_WAIT_S, ConfirmationGate
+from coterie_protocols.scheduling.confirmations import CONFIRMATION_WAIT_S, EXTENSIONS_MAX, ConfirmationGate
+from coterie_protocols.scheduling.state import State
 from coterie_protocols.sync.messages import TRANSITIONS_VERSION
 from simulation.checkers import CheckFailed
 from simulation.delivery.daemon import POLL_INTERVAL_S
@@ -63,7 +64,7 @@ def test_the_guarantees_hold_for_pushes_under_random_faults(seed: int) -> None:
     simulate_delivery(seed, is_basic=True)
 
 
-@pytest.mark.parametrize("seed", [1, 1058, 2022, 2037, 2178, 2206, 2718, 2815, 3444, *mark_nightly(range(2, 10))])
+@pytest.mark.parametrize("seed", [1, 92, 1058, 2022, 2037, 2178, 2206, 2718, 2815, 3444, *mark_nightly(range(2, 10))])
 def test_the_guarantees_hold_for_all_events_under_random_faults(seed: int) -> None:
     simulate_delivery(seed)
 
@@ -287,6 +288,25 @@ def test_without_a_quorum_ordinary_jobs_start_late_and_deployments_wait() -> Non
         await world.settle()
 
     assert list_started(simulate(scene, "production"), "deploy")[-1] == "v2"
+
+
+@pytest.mark.parametrize("is_decided", [True, False], ids=["slow", "stuck"])
+def test_ordinary_jobs_wait_longer_for_voters_that_are_reachable(
+    is_decided: bool, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    async def scene(world: World) -> None:
+        with monkeypatch.context() as patch:
+            patch.setattr(State, "build_confirmation", lambda _: None)
+            world.forge.push()
+            await trio.sleep(CONFIRMATION_WAIT_S * (EXTENSIONS_MAX + 1) - 5)
+            assert list_started(world, "test") == []
+            if not is_decided:
+                await trio.sleep(CONFIRMATION_WAIT_S)
+                assert list_started(world, "test") == ["v1"]
+        world.forge.push(TOPIC)  # makes the voters propose again
+        await world.settle()
+
+    assert sorted(list_started(simulate(scene, "ci"), "test")) == ["v1", "v2"]
 
 
 @pytest.mark.parametrize("kind", ["gitea", "github"])

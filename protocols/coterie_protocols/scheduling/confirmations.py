@@ -1,8 +1,10 @@
 """Holds back the runs of a repository's events until the voters have confirmed them, or have proved unreachable.
 
-Protected tasks always wait. Ordinary tasks wait at most CONFIRMATION_WAIT_S, so that runs finish without a quorum.
+Protected tasks always wait. Ordinary tasks wait CONFIRMATION_WAIT_S, so that runs finish without a quorum. That wait is
+repeated while a quorum is reachable, because a decision can take longer on slow links or after a partition.
 """
 
+from collections import Counter
 from collections.abc import Callable
 from dataclasses import dataclass, field
 from typing import Final
@@ -14,6 +16,8 @@ from coterie_protocols.scheduling.run import Run
 
 CONFIRMATION_WAIT_S: Final = 20.0
 """Long enough for a machine that has just started or woken up to reconnect and learn what it has missed."""
+EXTENSIONS_MAX: Final = 5
+"""How often a run's wait is repeated. Reachable voters may be unable to decide, for example if one was restored."""
 PAUSE_S_MIN: Final = 5.0
 """A timer that is this late shows that the machine was suspended."""
 WAIT_REASON: Final = "waiting for the voters to confirm that no other member has started a run for this event"
@@ -31,6 +35,7 @@ class ConfirmationGate:
     _without_quorum_since: float | None = None
     _due: dict[RunId, float] = field(default_factory=dict[RunId, float])
     _overdue: set[RunId] = field(default_factory=set[RunId])
+    _extensions: Counter[RunId] = field(default_factory=Counter[RunId])
 
     @property
     def _voters(self) -> tuple[PeerId, ...]:
@@ -53,17 +58,22 @@ class ConfirmationGate:
             self._due = dict.fromkeys((*self._due, *self._overdue), now + CONFIRMATION_WAIT_S)
             self._overdue = set()
 
-    def take_overdue(self, now: float) -> list[RunId]:
-        """Return the runs whose ordinary tasks may start from now on."""
-        if self.quorum.has_quorum(self._voters):
+    def advance(self, now: float) -> list[RunId]:
+        """End or repeat waits. Return the runs whose ordinary tasks may start from now on, or must wait again."""
+        has_quorum, before = self.quorum.has_quorum(self._voters), self._overdue.copy()
+        if has_quorum:
             self._without_quorum_since = None
         elif self._without_quorum_since is None:
             self._without_quorum_since = now
-        overdue = [id_ for id_, due in self._due.items() if due <= now]
-        for id_ in overdue:
+        for id_ in [id_ for id_, due in self._due.items() if due <= now]:
             del self._due[id_]
-        self._overdue.update(overdue)
-        return overdue
+            self._overdue.add(id_)
+        for id_ in sorted(self._overdue) if has_quorum else ():
+            if self._extensions[id_] < EXTENSIONS_MAX:
+                self._extensions[id_] += 1
+                self._overdue.remove(id_)
+                self._due[id_] = now + CONFIRMATION_WAIT_S
+        return sorted(self._overdue ^ before)
 
     def lacks_quorum(self, now: float) -> bool:
         """Return whether no quorum has been reachable for as long as a run would wait."""
@@ -87,6 +97,7 @@ class ConfirmationGate:
     def forget(self, run: RunId) -> None:
         self._due.pop(run, None)
         self._overdue.discard(run)
+        self._extensions.pop(run, None)
 
     def is_unconfirmed(self, run: Run) -> bool:
         """Return whether the voters have yet to decide if the run counts."""

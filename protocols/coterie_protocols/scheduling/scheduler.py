@@ -89,8 +89,8 @@ class Scheduler:
     def consider(self, touched: Iterable[Touched], now: float) -> tuple[list[Op], list[Effect]]:
         """Examine the tasks that may have changed. Return the ops to write and the effects that start or stop tasks."""
         effects: list[Effect] = []
-        overdue = [(id, None) for id in self.confirmations.take_overdue(now)]
-        affected = self._find_affected_tasks([*touched, *overdue], effects)
+        gated = [(id, None) for id in self.confirmations.advance(now)]
+        affected = self._find_affected_tasks([*touched, *gated], effects)
         if not affected:
             return [], effects
         for run in {run.id: run for run, _ in affected.values()}.values():

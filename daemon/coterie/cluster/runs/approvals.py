@@ -86,7 +86,7 @@ async def decide_approvals(peer: Peer, run: Run, job: str | None, reject: bool, 
         while find_obstacle():
             await anext(changes)
     if obstacle := find_obstacle():
-        hint = f"try again in {CONFIRMATION_WAIT_S:.0f} s, after which it no longer needs the voters"
+        hint = f"try again in {CONFIRMATION_WAIT_S:.0f} s; it then no longer waits for unreachable voters"
         raise TryLater(f"run {run.id} is {obstacle}", hint)
     for task in find_tasks_to_approve(peer.replica, run, job):
         await peer.decide(run.id, task, reject, comment)
