@@ -24,7 +24,7 @@ from simulation.delivery.daemon import POLL_INTERVAL_S
 from simulation.delivery.forge import FORK, MAIN, Outage
 from simulation.delivery.scenario import simulate_delivery
 from simulation.delivery.workflows import build_files
-from simulation.delivery.world import READY_S, World
+from simulation.delivery.world import PUSH_DELAY_S_MAX, READY_S, World
 from simulation.faults import Partition, Pause
 from simulation.machine import Machine
 from simulation.memory_files import MemoryFiles
@@ -405,6 +405,18 @@ def test_the_follower_of_a_duplicate_is_listed_as_the_follower_that_counts() -> 
 
 def test_a_push_does_not_wait_behind_a_backlog() -> None:
     assert list_started(simulate(World.check_backlog, "ci"), "test") == ["v41"]
+
+
+def test_a_push_that_waits_out_the_lag_of_the_forge_keeps_its_priority(monkeypatch: pytest.MonkeyPatch) -> None:
+    async def scene(world: World) -> None:
+        await world.start_backlog()
+        world.forge.push()
+        await world.wait_until(lambda: bool(world.find_leader().replica.runs.all))
+        world.forge.push()  # too soon after the previous one for the next poll to record it
+        await trio.sleep(PUSH_DELAY_S_MAX)
+
+    monkeypatch.setattr(recorder, "BACKLOG_S_MAX", 1.0)
+    assert list_started(simulate(scene, "ci"), "test") == ["v41", "v42"]
 
 
 def test_a_rolling_upgrade_loses_and_repeats_nothing() -> None:

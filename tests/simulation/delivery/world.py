@@ -127,13 +127,17 @@ class World:
         require_none("swarm", self.checker.check_newest(founder))
         check_final_state(swarm)
 
-    async def check_backlog(self) -> None:
-        """Check that a push does not wait for the branches that were pushed before it."""
+    async def start_backlog(self) -> None:
+        """Push many branches, and wait until a poller is working through them."""
         for mirror in self.mirrors.values():
             mirror.command_s = BACKLOG_COMMAND_S
         for number in range(BACKLOG_REFS):
             self.forge.push(f"{IGNORED}{number}")
         await trio.sleep(2 * POLL_INTERVAL_S)
+
+    async def check_backlog(self) -> None:
+        """Check that a push does not wait for the branches that were pushed before it."""
+        await self.start_backlog()
         commit = self.forge.push(MAIN)
         await trio.sleep(PUSH_DELAY_S_MAX)
         has_started = any(start.trigger.commit == commit for start in self.checker.starts)

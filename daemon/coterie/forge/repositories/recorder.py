@@ -97,6 +97,7 @@ class ChangeRecorder:
             return True
         self.repeat_at = min(self.repeat_at, since + self._lag_s)
         self.deferred.add(subject)
+        self._memory.unrecorded.pop(subject, None)  # it has not been tried, so it is still new in the next poll
         return False
 
     def _is_unprecedented(self, subject: str, state: State) -> bool:
