@@ -110,4 +110,6 @@ def _is_still_triggered(start: StartWorkflow, registration: Registration, replic
     if start.event == SCHEDULE:
         return start.subject in dict(registration.op.schedules)
     is_taken_over = registration.op.shared and registration.header.author != replica.me
-    return start.event in registration.op.events and not is_taken_over
+    upstream = replica.runs.get(RunId(start.subject))
+    is_valid = upstream is not None and not upstream.invalidation
+    return is_valid and start.event in registration.op.events and not is_taken_over

@@ -45,7 +45,8 @@ class TransitionQueries:
     def locate_run(self, run: Run) -> ForgeOrder:
         """Return the place of a run, which the runs that follow it share."""
         order = (run.submission.op.forge_order if run.submission else None) or ForgeOrder()
-        is_confirmed = self._state.get_confirmation(run) == "confirmed"
+        # Every sealed run counts as confirmed, even a duplicate, whose followers must be lost with it.
+        is_confirmed = not run.invalidation and self._state.get_confirmation(run) == "confirmed"
         return ForgeOrder(order.chain, order.position, () if is_confirmed else order.awaited)
 
     def _omit_confirmed(self, order: ForgeOrder) -> ForgeOrder:
