@@ -35,6 +35,8 @@ class ConfirmationGate:
     _without_quorum_since: float | None = None
     _due: dict[RunId, float] = field(default_factory=dict[RunId, float])
     _overdue: set[RunId] = field(default_factory=set[RunId])
+    _interrupted: set[RunId] = field(default_factory=set[RunId])
+    """The runs that were overdue before a pause. Their claims that have not started yet must be released."""
     _extensions: Counter[RunId] = field(default_factory=Counter[RunId])
 
     @property
@@ -56,7 +58,7 @@ class ConfirmationGate:
         if now - self.wakeup_due >= PAUSE_S_MIN:
             self._resumed_at, self._without_quorum_since = now, None
             self._due = dict.fromkeys((*self._due, *self._overdue), now + CONFIRMATION_WAIT_S)
-            self._overdue = set()
+            self._interrupted, self._overdue = self._interrupted | self._overdue, set()
 
     def advance(self, now: float) -> list[RunId]:
         """End or repeat waits. Return the runs whose ordinary tasks may start from now on, or must wait again."""
@@ -73,7 +75,8 @@ class ConfirmationGate:
                 self._extensions[id_] += 1
                 self._overdue.remove(id_)
                 self._due[id_] = now + CONFIRMATION_WAIT_S
-        return sorted(self._overdue ^ before)
+        changed, self._interrupted = (self._overdue ^ before) | self._interrupted, set()
+        return sorted(changed)
 
     def lacks_quorum(self, now: float) -> bool:
         """Return whether no quorum has been reachable for as long as a run would wait."""
@@ -86,13 +89,13 @@ class ConfirmationGate:
             return
         if not self.is_unconfirmed(run):
             self.forget(run.id)
-        elif run.id not in self._overdue:
+        elif run.id not in self._overdue and run.id not in self._due:
             since = self._without_quorum_since
             if order.lacks_quorum and since is not None:
                 self._overdue.add(run.id)
             else:
                 is_own = run.origin is not None and run.origin.submitter == self.quorum.me
-                self._due.setdefault(run.id, (since if is_own and since is not None else now) + CONFIRMATION_WAIT_S)
+                self._due[run.id] = (since if is_own and since is not None else now) + CONFIRMATION_WAIT_S
 
     def forget(self, run: RunId) -> None:
         self._due.pop(run, None)
