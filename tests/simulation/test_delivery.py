@@ -64,7 +64,9 @@ def test_the_guarantees_hold_for_pushes_under_random_faults(seed: int) -> None:
     simulate_delivery(seed, is_basic=True)
 
 
-@pytest.mark.parametrize("seed", [1, 92, 1058, 2022, 2037, 2178, 2206, 2718, 2815, 3444, *mark_nightly(range(2, 10))])
+@pytest.mark.parametrize(
+    "seed", [1, 92, 1058, 1210, 1336, 1405, 1477, 2022, 2037, 2178, 2206, 2718, 2815, 3444, *mark_nightly(range(2, 10))]
+)
 def test_the_guarantees_hold_for_all_events_under_random_faults(seed: int) -> None:
     simulate_delivery(seed)
 
@@ -401,6 +403,40 @@ def test_the_follower_of_a_duplicate_is_listed_as_the_follower_that_counts() -> 
         assert sorted(run.origin.event for run in runs.workflow_runs) == ["push", "workflow_run"]
 
     assert list_started(simulate(scene, "ci", "follower"), "deploy") == ["v1"]
+
+
+def test_the_place_of_a_sealed_duplicate_is_lost() -> None:
+    """A follower can be submitted long after it was triggered, and must then be lost with the run that it follows."""
+
+    async def scene(world: World) -> None:
+        isolate(world, world.find_leader(), 40)
+        world.forge.push()
+        await trio.sleep(40)
+        await world.settle()
+        replica = world.swarm.machines["a"].replica
+        [duplicate], state = [run for run in replica.runs.all if run.invalidation], replica.state
+        assert not duplicate.awaits_seal(state.authority)
+        awaited = replica.transitions.locate_run(duplicate).awaited
+        assert [state.chains.get_state(ref, state.authority) for ref in awaited] == ["lost"]
+
+    simulate(scene, "ci")
+
+
+def test_a_woken_poller_does_not_replace_the_request_for_a_later_commit() -> None:
+    async def scene(world: World) -> None:
+        forge, leader = world.forge, world.find_leader()
+        first, second = (forge.commit(forge.newest.refs[MAIN]) for _ in range(2))
+        world.mirrors[leader.name].command_s = 1.0
+        forge.set_pull_request(1, FORK, head=first)
+        await world.wait_until(lambda: first in world.mirrors[leader.name]._parents)
+        world.swarm.start(leader.pause, Pause(leader.name, 0, 55))
+        forge.set_pull_request(1, FORK, head=second)
+        await trio.sleep(120)
+        runs = leader.replica.runs
+        requests = [run for run in runs.all if world.checker.get_trigger(leader, run).commit == second]
+        assert [runs.has_ended(run) for run in requests] == [False]
+
+    simulate(scene, "ci")
 
 
 def test_a_push_does_not_wait_behind_a_backlog() -> None:

@@ -1,18 +1,18 @@
 """Approval of pull requests from forks. None of a fork's workflows is planned or run until its commit is approved.
 
 The request is a run with one job that waits at an approval gate, so the commands, statuses and notifications for
-approvals apply to it. One approval covers all workflows of one head commit.
+approvals apply to it. One approval covers all workflows of one head commit. The requests of a pull request are recorded
+like the states of a ref, so that the voters choose among those of several pollers, and none replaces a later one.
 """
 
 from dataclasses import replace
 from typing import Final, Literal
 
-from coterie.cluster.triggers.automatic_runs import find_cursor_topic
 from coterie.forge.repositories.commit_workflows import CommitWorkflows
 from coterie.forge.repositories.events import RepositoryEvent
 from coterie.forge.repositories.generated_workflows import APPROVAL_FILE, APPROVAL_JOB, build_approval_workflow
-from coterie_protocols.clock.ops import TriggerKey
-from coterie_protocols.clock.submission import ForgeOrder
+from coterie.forge.repositories.recorder import ChangeRecorder
+from coterie_protocols.clock.ops import Submit, TriggerKey
 from coterie_protocols.errors import NotAllowed
 from coterie_protocols.replica.queries.runs import RunQueries
 from coterie_protocols.results import is_withdrawal
@@ -33,11 +33,20 @@ def find_request(workflows: CommitWorkflows, number: int, head: str) -> Run | No
     return workflows.starter.peer.replica.runs.find_by_trigger(_find_trigger_key(workflows, number, head))
 
 
-async def request_approval(workflows: CommitWorkflows, event: RepositoryEvent) -> tuple[Decision, Run]:
-    """Return the decision about an event's head commit, asking for one if necessary. Raise UserError on failure."""
+async def request_approval(
+    workflows: CommitWorkflows, recorder: ChangeRecorder, event: RepositoryEvent
+) -> tuple[Decision, Run | None]:
+    """Return the decision about an event's head commit and its request, asking if necessary. May raise UserError.
+
+    There is no request if this poll may be outdated. The next poll then asks.
+    """
     head = get_string_at(event.payload, "pull_request", "head", "sha")
     if find_request(workflows, event.pull_request, head) is None:
-        await _submit_request(workflows, event, head)
+        subject = f"approval/{event.pull_request}"
+        if not recorder.may_record(subject, {}):
+            return "pending", None
+        if not await recorder.record(subject, {}, [await _build_request(workflows, event, head)]):
+            return "pending", None
     replica, run = workflows.starter.peer.replica, find_request(workflows, event.pull_request, head)
     provenance = run and replica.coterie.repositories.get_provenance(run)
     if run is None or not provenance or not provenance.is_fetched:  # its submitter chose the approvers
@@ -50,7 +59,7 @@ async def request_approval(workflows: CommitWorkflows, event: RepositoryEvent) -
     return "rejected" if replica.runs.has_ended(run) else "pending", run
 
 
-async def _submit_request(workflows: CommitWorkflows, event: RepositoryEvent, head: str) -> None:
+async def _build_request(workflows: CommitWorkflows, event: RepositoryEvent, head: str) -> Submit:
     peer, number = workflows.starter.peer, event.pull_request
     members = peer.replica.members
     admins = [member for member in members.find_with_role("admin") if members.may(member, "work")]
@@ -68,9 +77,7 @@ async def _submit_request(workflows: CommitWorkflows, event: RepositoryEvent, he
         request, None, trigger_key, workflows.build_provenance(event)
     )
     placeholder = replace(op.tasks[0], id=format_placeholder_id(APPROVAL_JOB), labels=gate.to_labels(), deferred=True)
-    # The voters choose among the requests of several pollers, so that nobody answers one that is then discarded.
-    order = None if find_cursor_topic(peer.replica, op) is None else ForgeOrder()
-    await workflows.starter.automatic.submit(replace(op, tasks=(placeholder,), forge_order=order))
+    return replace(op, tasks=(placeholder,))
 
 
 def _find_trigger_key(workflows: CommitWorkflows, number: int, head: str) -> TriggerKey:

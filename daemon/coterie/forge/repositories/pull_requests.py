@@ -116,8 +116,8 @@ class PullRequestSync:
             return None
         events = [event for event in events if await self.workflows.select(event)]
         if is_fork and events and not _is_merged(pull_request):
-            decision, request = await request_approval(self.workflows, events[0])
-            if decision == "pending":
+            decision, request = await request_approval(self.workflows, self.recorder, events[0])
+            if decision == "pending" and request is not None:
                 self.progress.approvals.add(request.id)
                 self.progress.notices[f"pull/{number}"] = (
                     f"pull request #{number} is from a fork; to run {head[:7]}: coterie workflow approve {request.id}"

@@ -122,22 +122,24 @@ class ChangeRecorder:
             unrecorded[subject] = changes[subject], True
             yield subject
 
-    async def record(self, subject: str, state: State, runs: Sequence[Submit] = ()) -> None:
+    async def record(self, subject: str, state: State, runs: Sequence[Submit] = ()) -> bool:
         """Record a subject's new state and the runs that it starts. Raise UserError if a run is refused.
 
-        A change without runs is only saved by `finish`.
+        Return False if another member has changed the subject first. A change without runs is only saved by `finish`.
         """
         if self._shared is None or not runs:
             for op in runs:
                 await self._submitter.submit(op)
             self._staged[subject] = state
-            return
+            return True
         self._staged.pop(subject, None)
         await self._submitter.copy_blobs_of(runs)
         try:
             await self._shared.observe(self.snapshot, {subject: state}, lambda item: self._place(runs, item))
         except OutdatedTransition:
             self.repeat_at, self.is_outdated = -inf, True
+            return False
+        return True
 
     def _place(self, runs: Sequence[Submit], transition: Transition) -> list[Submit]:
         """Tie runs to their transition. An event that has happened before, such as a force push, gets a new key."""
