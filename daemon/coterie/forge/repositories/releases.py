@@ -9,6 +9,7 @@ from coterie.cluster.repository_records import RELEASES, build_release_version
 from coterie.forge.api import GitHubApi
 from coterie.forge.repositories.activities import describe_release, list_release_activities
 from coterie.forge.repositories.commit_workflows import CommitWorkflows
+from coterie.forge.repositories.cursors import State
 from coterie.forge.repositories.events import RepositoryEvent
 from coterie.forge.repositories.forge_queries import RECENT_ITEMS, Document, list_releases
 from coterie.forge.repositories.job_pushes import JobPushes
@@ -41,15 +42,16 @@ async def sync_releases(
     # the list at its end, after the list was full.
     order = list(listed)
     last_known = max((order.index(id_) for id_ in states.keys() & listed.keys()), default=0)
-    recent = order if len(states) < RECENT_ITEMS else order[:last_known]
+    recent = order if max(len(states), len(listed)) < RECENT_ITEMS else order[:last_known]
+    described = dict.fromkeys(states, "") | {id_: describe_release(release) for id_, release in listed.items()}
+    changes = {id_: new for id_, new in sorted(described.items()) if new != states.get(id_, "")}
+    # The rule above needs the cursors to describe one state of the whole list, so all changes wait for each other.
+    if not all(recorder.may_record(*_build_state(id_, new)) for id_, new in changes.items()):
+        return
     is_waiting = False
-    for id_ in sorted(listed.keys() | states.keys()):
-        release, old = listed.get(id_), states.get(id_, "")
-        new = describe_release(release) if release else ""
-        subject, events = f"{_PREFIX}{id_}", list[RepositoryEvent]()
-        state = {subject: new} if new else {}
-        if new == old or not recorder.may_record(subject, state):
-            continue
+    for id_, new in changes.items():
+        release, old, events = listed.get(id_), states.get(id_, ""), list[RepositoryEvent]()
+        subject, state = _build_state(id_, new)
         is_displaced = release is None and len(listed) >= RECENT_ITEMS  # by newer releases, rather than deleted
         is_known = not is_displaced and (bool(old) or (newest is not None and (id_ > newest or id_ in recent)))
         if is_known and (actions := list_release_activities(old, new)):
@@ -67,6 +69,12 @@ async def sync_releases(
         await recorder.record(subject, state, await workflows.build_runs(events))
     if not is_waiting:  # the waiting release must still count as new at the next poll
         await recorder.record(NEWEST_KEY, {NEWEST_KEY: str(max((newest or 0, *listed)))})
+
+
+def _build_state(id_: int, description: str) -> tuple[str, State]:
+    """Return the subject of a release and its cursors."""
+    subject = f"{_PREFIX}{id_}"
+    return subject, {subject: description} if description else {}
 
 
 def _build_event(action: str, release: Document, state: str, ref: str, commit: str) -> RepositoryEvent:
