@@ -86,7 +86,7 @@ class Proposer:
         self._due: dict[RunId, float] = {}
         self._wanted_since: dict[RunId, tuple[Election, float]] = {}
         self._last_abort = (-1, 0.0)  # the number of aborts, and when that number was first seen
-        self._chains_revision = 0
+        self._chains_revision = 0, False
         self._contact_since: dict[tuple[str, ...], float] = {}
 
     def on_voters_changed(self) -> None:
@@ -110,8 +110,8 @@ class Proposer:
         now, state = reaction.now.monotonic, self._scheduler.state
         if self._last_abort[0] != state.abort_count:
             self._last_abort = state.abort_count, now
-        if self._chains_revision != state.chains.revision:
-            self._chains_revision = state.chains.revision
+        if self._chains_revision != self._get_chains_revision():
+            self._chains_revision = self._get_chains_revision()
             self._ready, self._queued = self._queued | self._ready | {TRANSITIONS: None}, {}
         self._rounds.advance(reaction)
         finished = [sequence for sequence in self._proposing if sequence not in self._rounds]
@@ -134,6 +134,10 @@ class Proposer:
     def watch_open_vote(self, now: float) -> None:
         """Make sure that a value that this peer has accepted is decided even if its proposer fails."""
         self._schedule(VOTERS, now + TAKEOVER_S)
+
+    def _get_chains_revision(self) -> tuple[int, bool]:
+        """Return a value that changes whenever this peer may have other transitions to confirm."""
+        return self._scheduler.state.chains.revision, self._scheduler.state.is_partial
 
     def _has_ready_subject(self) -> bool:
         return bool(self._ready) and len(self._rounds) < ROUNDS_MAX
@@ -185,7 +189,9 @@ class Proposer:
             return self._selection.build_change(election.epoch)
         if subject == TRANSITIONS:
             state = self._scheduler.state
-            return state.build_confirmation() if self._scheduler.confirmations.is_available else None
+            # A partial snapshot may omit a chain, and a duplicate of its confirmed transition would then seem new.
+            may_confirm = self._scheduler.confirmations.is_available and not state.is_partial
+            return state.build_confirmation() if may_confirm else None
         run = self._quorum.get_run(subject)
         if run is None or not run.awaits_seal(self._scheduler.state.authority):
             return None
@@ -215,7 +221,7 @@ class Proposer:
 
     def deadline(self, now: float) -> float:
         """Return the time at which `propose_when_due` next has work to do."""
-        has_new_transitions = self._chains_revision != self._scheduler.state.chains.revision
+        has_new_transitions = self._chains_revision != self._get_chains_revision()
         if (
             has_new_transitions
             or self._has_ready_subject()
