@@ -44,10 +44,13 @@ class AutomaticSubmitter:
         if key is not None and (existing := replica.runs.find_by_trigger(key)) is not None:
             return existing.id  # another member was faster
         topic = find_cursor_topic(replica, op)
-        if key is None or op.forge_order is None or topic is None:
+        if key is None or op.forge_order is None or op.facts is None or topic is None:
             return await self.peer.submit(op)
-        subject = derive_chain_id(key.workflow, key.key)
+        # The key contains the repository's name, so a member may have used another one before or after a rename.
+        subject = derive_chain_id(op.facts.workflow or key.workflow, key.key)
         head = next(replica.transitions.iterate_history(topic, subject), None)
+        if head is not None and (existing := replica.transitions.find_run(head)) is not None:
+            return existing.id
         transition = build_transition(topic, subject, head, {}, replica.me, self.peer.now().wall_ms)
         order = replace(op.forge_order, awaited=(*op.forge_order.awaited, transition.ref))
         run = await self.peer.observe((transition,), (replace(op, forge_order=order),))

@@ -49,6 +49,14 @@ class TransitionQueries:
         is_confirmed = not run.invalidation and self._state.get_confirmation(run) == "confirmed"
         return ForgeOrder(order.chain, order.position, () if is_confirmed else order.awaited)
 
+    def find_run(self, transition: Transition) -> Run | None:
+        """Return a valid run that was recorded with a transition. Its followers name it too, but not as their last."""
+        for run in self._state.runs:
+            order = run.submission.op.forge_order if run.submission else None
+            if order and order.awaited[-1:] == (transition.ref,) and not run.invalidation:
+                return run
+        return None
+
     def _omit_confirmed(self, order: ForgeOrder) -> ForgeOrder:
         """A confirmation is retained only for the runs that already name it, so a new run must not name an old one."""
         get_state, authority = self._state.chains.get_state, self._state.authority
