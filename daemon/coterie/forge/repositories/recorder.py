@@ -44,7 +44,7 @@ class PollMemory:
     known_since: dict[str, tuple[object, float]] = field(default_factory=dict[str, tuple[object, float]])
     """For each subject, its recorded state and a time by which this machine knew that state."""
     unrecorded: dict[str, tuple[State, bool]] = field(default_factory=dict[str, tuple[State, bool]])
-    """The changes that the previous poll left behind, each with whether it has been tried."""
+    """The changes that earlier polls left behind, each with whether it has been tried."""
     absences: Absences = field(default_factory=Absences)
 
     def learn(self, snapshot: CursorSnapshot) -> None:
@@ -74,7 +74,8 @@ class ChangeRecorder:
         self._shared = store if isinstance(store, SharedCursors) and self.snapshot.heads is not None else None
         self._states = group_by_subject(self.snapshot.values)
         self._staged: dict[str, State] = {}
-        self._earlier, memory.unrecorded = memory.unrecorded, {}
+        self._earlier = dict(memory.unrecorded)
+        self._prioritized: set[str] = set()
 
     def is_known(self, subject: str) -> bool:
         """Return whether a subject has been recorded, even if it no longer exists."""
@@ -114,6 +115,7 @@ class ChangeRecorder:
             return 0 if state != changes[subject] else 2 if was_tried else 1
 
         deadline, unrecorded = trio.current_time() + BACKLOG_S_MAX, self._memory.unrecorded
+        self._prioritized.update(changes)
         unrecorded |= {subject: (state, get_rank(subject) == 2) for subject, state in changes.items()}
         for subject in sorted(changes, key=get_rank):
             if trio.current_time() >= deadline and get_rank(subject) < 2:
@@ -153,6 +155,8 @@ class ChangeRecorder:
 
     async def finish(self, *, has_errors: bool) -> None:
         """Save the remaining changes. Raise UserError on failure."""
+        for subject in () if has_errors else self._earlier.keys() - self._prioritized:
+            self._memory.unrecorded.pop(subject, None)
         staged = {subject: state for subject, state in self._staged.items() if state != self._states.get(subject, {})}
         current = self._store.take_snapshot()
         try:
