@@ -1,6 +1,7 @@
 """A model of one repository on a forge. It keeps the true history, and answers from replicas that lag behind it."""
 
 import hashlib
+import re
 from collections.abc import Callable, Mapping
 from dataclasses import dataclass, field, replace
 from random import Random
@@ -136,6 +137,12 @@ class ModelForge:
         self.history.setdefault(f"release/{id_}", []).append(Change(self._now(), "" if is_draft else commit))
         self._announce({"release": {"id": id_}})
 
+    def delete_release(self, id_: int) -> None:
+        releases = {key: release for key, release in self.newest.releases.items() if key != id_}
+        self._revisions.append(replace(self.newest, at_s=self._now(), releases=releases))
+        self.history[f"release/{id_}"].append(Change(self._now(), ""))
+        self._announce({"release": {"id": id_}})
+
     def _announce(self, payload: Document) -> None:
         self.on_change({**payload, "repository": _REPOSITORY, "sender": {"login": "ada"}})
 
@@ -154,7 +161,7 @@ class ModelForge:
 
     async def handle_request(self, machine: str, request: httpx.Request) -> httpx.Response:
         """Answer a request to the API."""
-        path = request.url.path.removeprefix("/api/v1").removeprefix("/api/v3").removeprefix("/repos/acme/app")
+        path = re.sub(r"^(/api/v[13])?(/repos/acme/\w+)?", "", request.url.path)
         if path == "/version":
             return httpx.Response(404 if self.kind == "github" else 200, json={"version": "1.24.0"})
         revision = await self.read(machine, path)
@@ -169,7 +176,12 @@ class ModelForge:
             case [] | ["repositories", "7"]:
                 return _REPOSITORY
             case ["api", "graphql"]:
-                node = {"databaseId": 7, "nameWithOwner": "acme/app", "isPrivate": True, "isArchived": False}
+                node = {
+                    "databaseId": 7,
+                    "nameWithOwner": _REPOSITORY["full_name"],
+                    "isPrivate": True,
+                    "isArchived": False,
+                }
                 return {"data": {"r0": {**node, "defaultBranchRef": {"name": "main"}, "pushedAt": revision.at_s}}}
             case ["pulls"]:
                 return [pull for pull in pulls.values() if pull["state"] == params["state"]]
