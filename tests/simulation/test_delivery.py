@@ -35,6 +35,7 @@ from support.nightly import mark_nightly
 LABELS: Final = frozenset({"ubuntu-latest"})
 MEMBERS: Final = tuple(Member(name, labels=LABELS, slots=4) for name in ("founder", "a", "b"))
 TOPIC: Final = "refs/heads/topic"
+PAST_FAILURES: Final = (1, 92, 421, 1058, 1210, 1336, 1405, 1477, 1941, 2022, 2037, 2178, 2206, 2718, 2815, 3444)
 
 Scene = Callable[[World], Awaitable[None]]
 
@@ -64,9 +65,7 @@ def test_the_guarantees_hold_for_pushes_under_random_faults(seed: int) -> None:
     simulate_delivery(seed, is_basic=True)
 
 
-@pytest.mark.parametrize(
-    "seed", [1, 92, 1058, 1210, 1336, 1405, 1477, 2022, 2037, 2178, 2206, 2718, 2815, 3444, *mark_nightly(range(2, 10))]
-)
+@pytest.mark.parametrize("seed", [*PAST_FAILURES, *mark_nightly(range(2, 10))])
 def test_the_guarantees_hold_for_all_events_under_random_faults(seed: int) -> None:
     simulate_delivery(seed)
 

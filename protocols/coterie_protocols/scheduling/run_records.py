@@ -410,6 +410,10 @@ class RunRecords(DroppableRecords):
             return self._outcome.awaits_seal
         return self.sequence is not None and self.get_decisions(authority).seal is None
 
+    def is_sealed_duplicate(self, authority: Authority) -> bool:
+        seal = self.get_decisions(authority).seal
+        return seal is not None and bool(seal.invalidation)
+
     def get_first_claim(self, authority: Authority, task: str = "") -> tuple[int, Cid] | None:
         """Return (Lamport time, event) of the first claim in the run or, if `task` is set, of that task.
 

@@ -188,8 +188,10 @@ class State:
         )
 
     def get_confirmation(self, run: Run) -> TransitionState:
-        """Return the worst state of the transitions that a run names. A run that the voters have acted on counts."""
-        if not run.awaits_seal(self.authority) or not (awaited := _get_awaited(run)):
+        """Return the worst state of the transitions that a run names. A grant or a seal settles the question."""
+        if not run.awaits_seal(self.authority):
+            return "lost" if run.is_sealed_duplicate(self.authority) and _get_awaited(run) else "confirmed"
+        if not (awaited := _get_awaited(run)):
             return "confirmed"
         states = {self.chains.get_state(ref, self.authority) for ref in awaited}
         worst: TransitionState = next((state for state in _WORST_FIRST if state in states), "confirmed")

@@ -73,7 +73,7 @@ class TriggerDeduplicator:
         lost = [competitor for competitor in competitors if get_confirmation(competitor) == "lost"]
         is_contested = len(competitors) > 1 or bool(lost)
         if not is_contested and not any(
-            competitor.invalidation or _is_late(competitor, horizon) or _is_sealed_duplicate(competitor, authority)
+            competitor.invalidation or _is_late(competitor, horizon) or competitor.is_sealed_duplicate(authority)
             for competitor in competitors
         ):
             return set()
@@ -116,16 +116,11 @@ def _get_trigger_key(run: Run) -> TriggerKey | None:
     return run.origin.trigger_key if run.origin is not None else None
 
 
-def _is_sealed_duplicate(run: Run, authority: Authority) -> bool:
-    seal = run.get_decisions(authority).seal
-    return seal is not None and bool(seal.invalidation)
-
-
 def _get_precedence(run: Run, authority: Authority) -> tuple[tuple[bool, ...], int, RunId]:
     assert run.submission is not None, "only submitted runs have a trigger key"
     decisions = run.get_decisions(authority)
     flaws = (
-        _is_sealed_duplicate(run, authority),
+        run.is_sealed_duplicate(authority),
         not decisions.has_grants,
         decisions.seal is None,
         not run.is_complete(authority),

@@ -12,7 +12,7 @@ the activities of a run are moved forward by as much as their authors' clocks ar
 """
 
 import re
-from collections.abc import Iterable, Iterator, Mapping
+from collections.abc import Callable, Collection, Iterable, Iterator, Mapping
 from dataclasses import dataclass, field, replace
 from functools import partial
 from typing import Final, NamedTuple
@@ -57,7 +57,7 @@ DISMISSED_MAX: Final = 10_000
 RECENT_RUNS_MAX: Final = 100
 SCHEDULE: Final = "schedule"
 WORKFLOW_RUN: Final = "workflow_run"
-_SCHEDULE_KEY: Final = re.compile(rf"{SCHEDULE}/.*/(\d{{1,16}})")
+_SCHEDULE_KEY: Final = re.compile(rf"{SCHEDULE}/(?P<cron>.*)/(?P<at_ms>\d{{1,16}})")
 _NEVER: Final = float("inf")
 
 
@@ -79,6 +79,16 @@ def parse_activity_key(key: TriggerKey) -> RunActivity | None:
         return None
     run, _, action = key.key.removeprefix(f"{WORKFLOW_RUN}/").partition("/")
     return RunActivity(RunId(run), action)
+
+
+def is_still_triggered(
+    start: StartWorkflow, registration: Registration, get_run: Callable[[RunId], Run | None]
+) -> bool:
+    """Return whether a workflow still has the trigger, and whether the run that it follows, if any, still counts."""
+    if start.event == SCHEDULE:
+        return start.subject in dict(registration.op.schedules)
+    upstream = get_run(RunId(start.subject))
+    return start.event in registration.op.events and upstream is not None and not upstream.invalidation
 
 
 @dataclass(slots=True)
@@ -126,7 +136,7 @@ class WorkflowStarter:
     _evaluated_ms: int = 0
     _next_ms: float = _NEVER
 
-    def decide(self, changed: Iterable[RunId], now: Instant) -> list[StartWorkflow]:
+    def decide(self, changed: Collection[RunId], now: Instant) -> list[StartWorkflow]:
         """Return the workflows that this peer should start now. `changed` lists the runs that have new events."""
         system_ms, now = now.wall_ms, self._correct_time(now)
         if self._listeners and self._update_lags(system_ms, now):
@@ -134,6 +144,7 @@ class WorkflowStarter:
         if now.wall_ms < self._evaluated_ms - SKEW_TOLERANCE_MS:
             self._reset_schedules()
         self._evaluate_schedules(now)
+        self._repeat_lost_times(changed, now)
         self._add_workflow_run_triggers(changed, now)
         starts: list[StartWorkflow] = []
         for trigger_key, due in list(self.due.items()):
@@ -234,12 +245,9 @@ class WorkflowStarter:
         # The workflow may have been registered again, possibly just now.
         if (op, author) != (due.start.register, due.start.author):
             due.start = replace(due.start, register=op, author=author)
-        if event != SCHEDULE:
-            upstream = self.state.run(RunId(due.start.subject))
-            return event not in registration.op.events or upstream is None or bool(upstream.invalidation)
-        if due.start.subject not in {cron for cron, _ in registration.op.schedules}:
+        if not is_still_triggered(due.start, registration, self.state.run):
             return True
-        return registration.op.overlap == "skip" and self._overlaps_earlier_run(due, now)
+        return event == SCHEDULE and registration.op.overlap == "skip" and self._overlaps_earlier_run(due, now)
 
     def _overlaps_earlier_run(self, due: _DueTrigger, now: Instant) -> bool:
         """Return whether a run was in progress at the scheduled time. A time in the future comes from a fast clock."""
@@ -287,7 +295,8 @@ class WorkflowStarter:
                 cursor = cursors.get(key)
                 if cursor is None or not cursor.evaluated_ms <= now.wall_ms < cursor.next_ms:
                     since = self._find_start_ms(registration, now) if cursor is None else cursor.evaluated_ms
-                    self._add_scheduled_times(registration, cron, zone, min(since, now.wall_ms), now)
+                    for at_ms in _list_wanted_times(registration, cron, zone, min(since, now.wall_ms), now):
+                        self._add_scheduled_time(registration, cron, at_ms, now)
                     cursor = _ScheduleCursor(now.wall_ms, find_next_time(cron, zone, now.wall_ms) or _NEVER)
                 self._cursors[key] = cursor
         self._listeners = [listener for listener in registrations.values() if WORKFLOW_RUN in listener.op.events]
@@ -304,26 +313,31 @@ class WorkflowStarter:
             return registered_ms
         keys = (run.origin and run.origin.trigger_key for run in self._get_scheduled_runs(registration.op.name))
         times = (_SCHEDULE_KEY.fullmatch(key.key) for key in keys if key)
-        return max((int(match[1]) for match in times if match), default=registered_ms)
+        return max((int(match["at_ms"]) for match in times if match), default=registered_ms)
 
-    def _add_scheduled_times(
-        self, registration: Registration, cron: str, zone: str, since_ms: int, now: Instant
-    ) -> None:
-        """Add the scheduled times in (`since_ms`, now] that need a run, according to the `missed` setting."""
-        op = registration.op
-        for at_ms in find_last_times(cron, zone, since_ms, now.wall_ms, CATCH_UP_MAX if op.missed == "all" else 1):
-            is_missed = now.wall_ms - at_ms > MISSED_AFTER_MS
-            if (is_missed and op.missed == "skip") or at_ms <= self.state.horizon_ms:
+    def _repeat_lost_times(self, changed: Iterable[RunId], now: Instant) -> None:
+        """Make a scheduled time due again if all of its runs are lost, because they built on a commit's lost record."""
+        for run in filter(None, map(self.state.run, changed if self._cursors else ())):
+            key = run.origin.trigger_key if run.origin and run.invalidation else None
+            if key is None or (match := _SCHEDULE_KEY.fullmatch(key.key)) is None:
                 continue
-            if op.missed != "all":
-                self._drop_older(op.name, cron, at_ms)
-            trigger_key = TriggerKey(op.name, f"{SCHEDULE}/{cron}/{at_ms}")
-            self._add(
-                StartWorkflow(op, registration.header.author, trigger_key, SCHEDULE, cron),
-                at_ms,
-                now,
-                is_missed=is_missed,
-            )
+            registration, cron, at_ms = self.state.registrations.get(key.workflow), match["cron"], int(match["at_ms"])
+            if registration is None or self.state.get_confirmation(run) != "lost":
+                continue
+            zones = (zone for other, zone in registration.op.schedules if other == cron)
+            if any(at_ms in _list_wanted_times(registration, cron, zone, at_ms - 1, now) for zone in zones):
+                self._dismissed.discard(key)
+                self._add_scheduled_time(registration, cron, at_ms, now)
+
+    def _add_scheduled_time(self, registration: Registration, cron: str, at_ms: int, now: Instant) -> None:
+        op, is_missed = registration.op, now.wall_ms - at_ms > MISSED_AFTER_MS
+        if (is_missed and op.missed == "skip") or at_ms <= self.state.horizon_ms:
+            return
+        if op.missed != "all":
+            self._drop_older(op.name, cron, at_ms)
+        trigger_key = TriggerKey(op.name, f"{SCHEDULE}/{cron}/{at_ms}")
+        start = StartWorkflow(op, registration.header.author, trigger_key, SCHEDULE, cron)
+        self._add(start, at_ms, now, is_missed=is_missed)
 
     def _drop_older(self, name: str, cron: str, at_ms: int) -> None:
         """Drop the earlier times of a schedule for which no peer started a run."""
@@ -393,3 +407,8 @@ class WorkflowStarter:
                 break
             run = upstream
         return length
+
+
+def _list_wanted_times(registration: Registration, cron: str, zone: str, since_ms: int, now: Instant) -> Iterable[int]:
+    """Return the latest scheduled time in (`since_ms`, now], or the latest ones if `missed` is `all`."""
+    return find_last_times(cron, zone, since_ms, now.wall_ms, CATCH_UP_MAX if registration.op.missed == "all" else 1)

@@ -14,7 +14,7 @@ from coterie_protocols.encoding import Cid
 from coterie_protocols.errors import BadMessage, UserError
 from coterie_protocols.replica.replica import Replica
 from coterie_protocols.scheduling.registrations import Registration
-from coterie_protocols.scheduling.workflow_starter import SCHEDULE
+from coterie_protocols.scheduling.workflow_starter import SCHEDULE, is_still_triggered
 from coterie_protocols.stimuli import TriggerFilteredOut
 
 log = structlog.get_logger(__name__)
@@ -93,7 +93,7 @@ class TriggerLauncher:
             await self.refresh_workflow(start)
             registration = peer.replica.coterie.registrations.get(workflow)
             has_run = peer.replica.runs.find_by_trigger(start.trigger_key) is not None
-            if registration is None or has_run or not _is_still_triggered(start, registration, peer.replica):
+            if registration is None or has_run or not _is_ours_to_start(start, registration, peer.replica):
                 return
             start = replace(start, register=registration.op, author=registration.header.author)
             required_blobs = (start.register.workflow,) if start.plan is None else (start.register.workflow, start.plan)
@@ -109,10 +109,6 @@ class TriggerLauncher:
             log.info("registered workflow started", workflow=workflow, occasion=trigger_key, run=run)
 
 
-def _is_still_triggered(start: StartWorkflow, registration: Registration, replica: Replica) -> bool:
-    if start.event == SCHEDULE:
-        return start.subject in dict(registration.op.schedules)
-    is_taken_over = registration.op.shared and registration.header.author != replica.me
-    upstream = replica.runs.get(RunId(start.subject))
-    is_valid = upstream is not None and not upstream.invalidation
-    return is_valid and start.event in registration.op.events and not is_taken_over
+def _is_ours_to_start(start: StartWorkflow, registration: Registration, replica: Replica) -> bool:
+    is_taken_over = start.event != SCHEDULE and registration.op.shared and registration.header.author != replica.me
+    return not is_taken_over and is_still_triggered(start, registration, replica.runs.get)

@@ -45,8 +45,7 @@ class TransitionQueries:
     def locate_run(self, run: Run) -> ForgeOrder:
         """Return the place of a run, which the runs that follow it share."""
         order = (run.submission.op.forge_order if run.submission else None) or ForgeOrder()
-        # Every sealed run counts as confirmed, even a duplicate, whose followers must be lost with it.
-        is_confirmed = not run.invalidation and self._state.get_confirmation(run) == "confirmed"
+        is_confirmed = self._state.get_confirmation(run) == "confirmed"
         return ForgeOrder(order.chain, order.position, () if is_confirmed else order.awaited)
 
     def find_run(self, transition: Transition) -> Run | None:
