@@ -32,6 +32,19 @@ def test_rerun_supports_watch_and_json(cli: Cli, fake_daemon: FakeDaemon) -> Non
     assert (result.code, f"{RUN_2}: success" in result.out) == (0, True)
 
 
+def test_rerun_prints_the_warnings_of_the_new_run(
+    cli: Cli, fake_daemon: FakeDaemon, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    rerun = FakeDaemon.rerun
+
+    async def warn(self, prefix, request):
+        return replace(await rerun(self, prefix, request), warnings=("it has less authority",))
+
+    monkeypatch.setattr(FakeDaemon, "rerun", warn)
+    result = cli("workflow", "rerun", RUN)
+    assert (result.out, "warning: it has less authority" in result.err) == (f"{RUN_2}\n", True)
+
+
 def test_status_shows_jobs_reused_by_a_rerun(cli: Cli, fake_daemon: FakeDaemon) -> None:
     fake_daemon.run_views[RUN_2] = replace(
         make_run_view(RUN_2, jobs=(make_job_view("build", kept_from=RUN),)), rerun_of=RUN, run_attempt=3

@@ -80,6 +80,8 @@ def rerun(
             require_ignored_value_files(Path(), secret_file)
         secrets = read_value_options(secret, secret_file, (), ()).secrets
         document = client.rerun(target["run"], {"failed": failed, "job": part, "secrets": dict(secrets), **pause})
+        for warning in document.get("warnings", ()):
+            print_message(f"warning: {warning}")
     if watching:
         context.exit(_watch(client, document, as_json))
     elif is_execution(document):
