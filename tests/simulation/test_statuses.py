@@ -7,6 +7,7 @@ import trio
 
 from coterie.cluster.repository_records import save_repository, update_notes
 from coterie.cluster.singleton_tasks import ClusterSingletonTasks
+from coterie.forge.reporting.commit_runs import Commit
 from coterie.forge.reporting.duties import RepositoryDuty
 from coterie.forge.reporting.reconciler import READ_BACK_INTERVAL_S, RETRY_S_MAX, Reconciler
 from coterie.forge.reporting.reporter import RECENT_MS, CommitReporter
@@ -63,6 +64,19 @@ def test_the_invariant_fails_without_the_repair(monkeypatch: pytest.MonkeyPatch,
 def test_a_write_after_the_contested_period_is_repaired(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr("coterie.forge.reporting.reconciler.CONTESTED_S", 0.0)
     overwrite_a_result("stalls")
+
+
+def test_commits_that_wait_for_a_failing_repository_share_its_problem() -> None:
+    reconciler = Reconciler()
+    commits = {name: Commit("forge.test", "acme/app", name, "ci.yml") for name in ("written", "tried", "waiting")}
+    commits["other"] = Commit("forge.test", "acme/other", "other", "ci.yml")
+    for name, commit in commits.items():
+        reconciler.track(commit, name, is_urgent=False)
+    reconciler.record_success(commits["written"], "success", 0, has_written=True)
+    reconciler.record_failure(commits["tried"], "404", 1)
+    assert reconciler.problems == {"tried": "404", "waiting": "404"}
+    reconciler.record_rejection(commits["tried"], "422", 5)
+    assert reconciler.problems == {"tried": "422"}
 
 
 def cut_off_the_reporter(outage: int) -> None:

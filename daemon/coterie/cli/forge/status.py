@@ -45,7 +45,7 @@ def status(socket: Path | None, as_json: bool) -> None:
     if sanitized["unreported"]:
         print()
         rows = [[shorten_run_id(run), reason] for run, reason in sanitized["unreported"].items()]
-        print_table(["unreported run", "problem"], rows)
+        print_table(["run", "why its statuses could not be written or verified"], rows)
     if sanitized["runner_queues"]:
         if sanitized["owners"]:
             print()

@@ -92,7 +92,7 @@ class RunnerQueueView:
 class DiscoveryView:
     """The state of this machine's forge integration. `allow` lists the repository patterns that its policy allows.
 
-    On the machine that reports run statuses, `unreported` gives the reason why each run is not yet shown on GitHub.
+    On the machine that reports run statuses, `unreported` says why each run's statuses are not written or verified.
     `runner_queues` are the queues for which this coterie provides runners.
     """
 

@@ -175,5 +175,15 @@ class Reconciler:
 
     @property
     def problems(self) -> Mapping[RunId, str]:
-        """The last error of each run whose statuses are waiting for a retry."""
-        return {run: tracked.problem for tracked in self.commits.values() if tracked.problem for run in tracked.runs}
+        """The last error of each run whose statuses could not be written or compared with the forge's."""
+        # While a repository fails, its other commits wait without an attempt of their own.
+        shared = {
+            commit.repository: tracked.problem
+            for commit, tracked in self.commits.items()
+            if tracked.problem and tracked.rejected_until == -inf and commit.repository in self._retries
+        }
+        problems = (
+            (tracked, tracked.problem or (shared.get(commit.repository, "") if tracked.confirmed is None else ""))
+            for commit, tracked in self.commits.items()
+        )
+        return {run: problem for tracked, problem in problems if problem for run in tracked.runs}
