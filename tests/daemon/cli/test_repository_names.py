@@ -81,6 +81,19 @@ def test_the_list_names_and_selects_local_runs_by_their_origin(
     assert "is not a directory" in cli("list", "-R", "./missing").err
 
 
+def test_the_runs_of_one_repository_are_listed_by_time_inside_any_of_its_clones(
+    cli: Cli, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    first, second = Path(make_clone(tmp_path / "srv")), tmp_path / "second"
+    WorkTree(tmp_path / "srv/work").git("clone", "-q", str(tmp_path / "srv/app.git"), str(second))
+    (second / "newer.yml").write_text(CI)
+    cli("run", str(first))
+    cli("run", str(second / "newer.yml"))
+    monkeypatch.chdir(tmp_path / "srv/work")
+    output = cli("list", "-R", "app").out
+    assert output.index("newer.yml") < output.index("ci.yml")
+
+
 @pytest.mark.parametrize("content", ["", "[]", '{"app": 1}', '{"app": [1]}'])
 def test_a_damaged_copy_of_the_names_is_ignored(tmp_path: Path, monkeypatch: pytest.MonkeyPatch, content: str) -> None:
     monkeypatch.setenv("XDG_STATE_HOME", str(tmp_path))

@@ -47,7 +47,7 @@ OTHERS_SHARE: Final = 4
 def list_(socket: Path | None, as_json: bool, limit: int, web: bool, **options: str | None) -> None:
     """List runs, newest first.
 
-    Inside a clone, the runs of its repository come first, except with --json.
+    Inside a clone, the runs of its repository come first, except with --json or --repo.
 
     Includes the coterie's runs, this machine's executions, and the local runs of `coterie run`. Local runs are listed
     even without a daemon. With --json, executions are in `executions`, and local runs and executions in `local`.
@@ -63,8 +63,8 @@ def list_(socket: Path | None, as_json: bool, limit: int, web: bool, **options: 
         open_page(client, f"/runs?{urlencode(_build_query(filters))}".rstrip("?"), as_json)
         return
     local = [document for document in all_local if matches_filters(document, filters)][:limit]
-    own_local = [_describe(document) for document in local if _is_from_working_directory(document)]
-    other_local = [_describe(document) for document in local if not _is_from_working_directory(document)]
+    first = [] if "repository" in filters else list(filter(_is_from_working_directory, local))
+    own_local, other_local = list(map(_describe, first)), [_describe(item) for item in local if item not in first]
     try:
         executions = [item for item in list_executions(client, searched) if matches_filters(item, filters)][:limit]
     except DaemonNotRunning as error:

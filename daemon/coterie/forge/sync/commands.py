@@ -84,7 +84,10 @@ class RepositoryCommands:
                 replaced.append(other)
             elif other.id != repository.id and other.name == repository.name:
                 if repository.member:
-                    raise UserError(f"another repository is named {other.name}", "choose a name with --name OWNER/NAME")
+                    raise UserError(
+                        f"another repository is named {other.name}",
+                        "if this is a clone of it, push to it instead; otherwise choose a name with --name OWNER/NAME",
+                    )
                 replaced.append(other)
         return replaced
 
