@@ -101,6 +101,8 @@ async def test_approval_is_requested_after_the_preceding_called_jobs(tmp_path: P
         view = await cluster.wait_until(run, lambda view: any(job.approvers for job in view.jobs))
         assert [job.status for job in view.jobs] == ["success", "waiting", "waiting"]
         await cluster.service.approve(run, "call", reject=False, comment="")
+        runs = cluster.service.peer.replica.runs
+        assert runs.get_approval(runs.get(RunId(run)), "call / deploy"), "a restart would lose the approval"
         assert (await cluster.finish(run)).jobs == dict.fromkeys(("call / build", "call / deploy", "call"), "success")
 
 

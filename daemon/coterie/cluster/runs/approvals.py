@@ -19,6 +19,7 @@ from coterie_protocols.scheduling.run import Run
 from coterie_protocols.workflow.environment_rules import EnvironmentRules
 
 CONFIRMATION_S_MAX: Final = 5.0
+RECORDING_S_MAX: Final = 20.0
 
 
 @dataclass(frozen=True, slots=True)
@@ -88,8 +89,24 @@ async def decide_approvals(peer: Peer, run: Run, job: str | None, reject: bool, 
     if obstacle := find_obstacle():
         hint = f"try again in {CONFIRMATION_WAIT_S:.0f} s; it then no longer waits for unreachable voters"
         raise TryLater(f"run {run.id} is {obstacle}", hint)
-    for task in find_tasks_to_approve(peer.replica, run, job):
+    tasks = find_tasks_to_approve(peer.replica, run, job)
+    for task in tasks:
         await peer.decide(run.id, task, reject, comment)
+    await _wait_until_recorded(peer, run, tasks)
+
+
+async def _wait_until_recorded(peer: Peer, run: Run, tasks: tuple[str, ...]) -> None:
+    """An approval exists only in memory until its gate has been executed, so a restart would lose it."""
+
+    def list_phases() -> set[str]:
+        return {peer.replica.runs.get_task_state(run, task).phase for task in tasks}
+
+    with trio.move_on_after(RECORDING_S_MAX), peer.changes.watch() as changes:
+        while "claimed" in list_phases():
+            await anext(changes)
+    if list_phases() != {"ended"}:
+        hint = f"see `coterie workflow status {run.id}`, and repeat the command if the run still asks for approval"
+        raise TryLater("the decision is not recorded yet", hint)
 
 
 def find_tasks_to_approve(replica: Replica, run: Run, job: str | None) -> tuple[str, ...]:
