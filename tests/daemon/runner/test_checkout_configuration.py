@@ -1,6 +1,8 @@
 """Tests that the machine's Git configuration does not change a checkout, while the job's own configuration does."""
 
+from http.server import BaseHTTPRequestHandler, HTTPServer
 from pathlib import Path
+from threading import Thread
 
 import pytest
 
@@ -102,3 +104,29 @@ async def test_lfs_files_of_submodules_need_no_system_filters(tmp_path: Path) ->
         configure_machine()
         + (CHECKOUT + "  with: {lfs: true, submodules: true}\n- run: test $(cat 'a module/model.bin') = weights")
     )
+
+
+@pytest.mark.needs_tool("git-lfs")
+async def test_an_lfs_server_that_asks_for_a_password_is_not_asked_repeatedly(harness: CheckoutHarness) -> None:
+    requests = []
+
+    class Handler(BaseHTTPRequestHandler):
+        def do_POST(self) -> None:
+            requests.append(self.rfile.read(int(self.headers["Content-Length"])))
+            self.send_response(401 if len(requests) < 20 else 404)
+            self.send_header("WWW-Authenticate", "Basic")
+            self.end_headers()
+
+    with HTTPServer(("127.0.0.1", 0), Handler) as server:
+        Thread(target=server.serve_forever, args=(0.01,)).start()
+        try:
+            (harness.root / ".lfsconfig").write_text(f"[lfs]\nurl = http://127.0.0.1:{server.server_port}/lfs\n")
+            (harness.root / ".gitattributes").write_text("*.bin filter=lfs\n")
+            pointer = f"version https://git-lfs.github.com/spec/v1\noid sha256:{'a' * 64}\nsize 5\n"
+            (harness.root / "absent.bin").write_text(pointer)
+            run_git(harness.root, "add", ".")
+            run_git(harness.root, "commit", "-qm", "pointer")
+            result = await harness.run(CHECKOUT + "  with: {lfs: true}")
+        finally:
+            server.shutdown()
+    assert (result.status, 1 <= len(requests) < 20) == ("failure", True), harness.runner_harness.log.text

@@ -17,7 +17,8 @@ from coterie_protocols.errors import UserError
 
 LFS_URL_VARIABLE: Final = "COTERIE_LFS_URL"
 """The Git LFS endpoint of the run's repository, if git-lfs cannot reach the job's gateway as a proxy."""
-_NO_PROMPT_ENV = {"GIT_TERMINAL_PROMPT": "0", "GCM_INTERACTIVE": "Never", "GIT_ASKPASS": "true", "SSH_ASKPASS": "true"}
+_NO_PROMPT_ENV = {"GIT_TERMINAL_PROMPT": "0", "GCM_INTERACTIVE": "Never", "GIT_ASKPASS": "", "SSH_ASKPASS": "true"}
+"""An empty GIT_ASKPASS disables all askpass programs. Git LFS would retry forever with a program's empty answer."""
 
 
 @dataclass(frozen=True, slots=True)
