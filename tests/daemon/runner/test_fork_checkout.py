@@ -9,6 +9,7 @@ from coterie.runner.built_in.fork_checkout import selects_dependabot, selects_fo
 from coterie_protocols.clock.provenance import Provenance
 from coterie_protocols.workflow.document import decode_submission_untrusted, encode_submission
 from coterie_protocols.workflow.model import Json
+from support.checkout_harness import CheckoutHarness, run_git
 from support.runner_harness import RunnerHarness, make_single_job_workflow
 
 OURS: Json = {"full_name": "me/it"}
@@ -42,6 +43,39 @@ async def test_a_forks_commit_is_checked_out_only_on_request(tmp_path: Path, is_
     plan = replace(decode_submission_untrusted(harness.blobs.read_bytes(task.plan)), event=event)
     await harness.run(replace(task, plan=harness.blobs.put(encode_submission(plan))))
     assert ("without a source tree" if is_allowed else "refusing to check out a fork's code") in harness.log.text
+
+
+@pytest.mark.parametrize(
+    ("event", "inputs"),
+    [
+        ("pull_request", "ref: refs/pull/1/head"),
+        ("pull_request", "repository: eve/it, ref: main"),
+        ("pull_request", "repository: Eve/it, fetch-depth: 0"),
+        ("pull_request_target", "ref: refs/pull/1/merge"),
+        ("workflow_run", "repository: eve/it, ref: main"),
+        ("workflow_run", "ref: refs/pull/1/head"),
+    ],
+)
+async def test_a_forks_ref_gives_the_approved_commit_after_a_later_push(
+    tmp_path: Path, event: str, inputs: str
+) -> None:
+    checkout = CheckoutHarness(tmp_path)
+    harness, approved = checkout.runner_harness, run_git(checkout.root, "rev-parse", "other")
+    run_git(checkout.root, "push", "-q", "origin", "main:refs/pull/1/head", "main:refs/pull/1/merge")
+    for owner in ("eve", "Eve"):
+        run_git(tmp_path, "clone", "-q", "--bare", str(checkout.remote), f"server/{owner}/it")
+    pull = {"number": 1, "merge_commit_sha": approved, "base": {"repo": OURS}}
+    pull["head"] = {"sha": approved, "ref": "main", "repo": FORK}
+    run = {"event": "pull_request", "head_sha": approved, "head_branch": "main", "head_repository": FORK}
+    details = {event: {**run, "pull_requests": [pull]}} if event == "workflow_run" else {"pull_request": pull}
+    options = f"allow-unsafe-pr-checkout: true, github-server-url: 'file://{tmp_path}/server', {inputs}"
+    workflow = make_single_job_workflow(f"- uses: actions/checkout@v7\n  with: {{{options}}}\n- run: grep -x 2 file")
+    task = harness.make_task(
+        workflow, source=checkout.pack_source_tree(workflow), payload={"repository": OURS, **details}
+    )
+    plan = replace(decode_submission_untrusted(harness.blobs.read_bytes(task.plan)), event=event)
+    result = await harness.run(replace(task, plan=harness.blobs.put(encode_submission(plan))), 60)
+    assert result.status == "success", harness.log.text
 
 
 def build_update(event: str, branch: str, author: str = "ada", is_merged: bool = False) -> dict[str, Json]:

@@ -1,38 +1,72 @@
-"""Keeps `actions/checkout` from bringing untrusted code into a run that has the authority of the default branch.
+"""Keeps `actions/checkout` from fetching unapproved commits, and untrusted code from reaching a privileged run.
 
 Source: actions/checkout, the input `allow-unsafe-pr-checkout`.
 """
 
 import re
 from collections.abc import Iterable, Mapping
-from typing import Final
+from typing import Final, NamedTuple
 
 from coterie_protocols.scheduling.trust import DEPENDABOT_LOGIN, is_dependabot_branch
 from coterie_protocols.workflow.model import Json
 from coterie_protocols.workflow.trigger_filters import get_string_at
 
 _PULL_REF: Final = re.compile(r"(refs/)?(remotes/)?pull/\d+/(head|merge)", re.IGNORECASE)
+_COMMIT: Final = re.compile(r"[0-9a-f]{40}|[0-9a-f]{64}")
 _COMMIT_CHARS_MIN: Final = 7
+
+
+class _ForkChange(NamedTuple):
+    """The state of a fork's pull request that caused a run. `fork` is empty if the fork is deleted or has our name."""
+
+    fork: str
+    branch: str
+    numbers: tuple[Json, ...]
+    head: str
+    merge: str
+    is_merged: bool = False
 
 
 def selects_fork(event: str, payload: Mapping[str, Json], repository: str, ref: str) -> bool:
     """Return whether the inputs `repository` and `ref` select the fork that caused a privileged run."""
-    if event == "pull_request_target" and isinstance(pull := payload.get("pull_request"), dict):
+    if event == "pull_request" or (change := _find_fork_change(event, payload)) is None:
+        return False
+    other = get_string_at(payload, "workflow_run", "head_commit", "id") or ("" if change.is_merged else change.merge)
+    return _names_pull_request(ref, (change.head, other)) or _is_fork(repository, change)
+
+
+def list_approved_refs(event: str, payload: Mapping[str, Json], repository: str, *, is_own: bool) -> dict[str, str]:
+    """Return the commits that were approved for the refs of `repository` that the fork's author can move."""
+    if (change := _find_fork_change(event, payload)) is None:
+        return {}
+    refs = {f"refs/heads/{change.branch}": change.head} if _is_fork(repository, change) else {}
+    for number in change.numbers if is_own else ():
+        refs |= {f"refs/pull/{number}/head": change.head, f"refs/pull/{number}/merge": change.merge or change.head}
+    return {ref: commit for ref, commit in refs.items() if _COMMIT.fullmatch(commit)}
+
+
+def _find_fork_change(event: str, payload: Mapping[str, Json]) -> _ForkChange | None:
+    if event in ("pull_request", "pull_request_target") and isinstance(pull := payload.get("pull_request"), dict):
         head, base = _get_map(pull, "head"), _get_map(_get_map(pull, "base"), "repo")
-        source = head.get("repo", base)
-        commits = [get_string_at(head, "sha"), "" if pull.get("merged") else get_string_at(pull, "merge_commit_sha")]
+        source, commits = head.get("repo", base), (get_string_at(head, "sha"), get_string_at(pull, "merge_commit_sha"))
+        change = _ForkChange("", get_string_at(head, "ref"), (pull.get("number"),), *commits, bool(pull.get("merged")))
     elif event == "workflow_run" and get_string_at(run := _get_map(payload, event), "event").startswith("pull_request"):
-        base = _get_map(run, "repository")
+        base, pulls = _get_map(run, "repository"), run.get("pull_requests")
         source = run.get("head_repository", base)
-        commits = [get_string_at(run, "head_sha"), get_string_at(run, "head_commit", "id")]
+        numbers = (item.get("number") for item in pulls if isinstance(item, dict)) if isinstance(pulls, list) else ()
+        change = _ForkChange("", get_string_at(run, "head_branch"), tuple(numbers), get_string_at(run, "head_sha"), "")
     else:
-        return False
+        return None
     own = {**_get_map(payload, "repository"), **base}
-    if isinstance(source, dict) and not any(_differs(source, own, key) for key in ("id", "full_name")):
-        return False
-    fork = source if isinstance(source, dict) else {}  # a deleted fork is null
-    is_named = repository.lower().removesuffix(".git") == get_string_at(fork, "full_name").lower()
-    return _names_pull_request(ref, commits) or (is_named and _differs(fork, own, "full_name"))
+    if not isinstance(source, dict):  # a deleted fork is null
+        return change
+    if _differs(source, own, "full_name"):
+        return change._replace(fork=get_string_at(source, "full_name"))
+    return change if _differs(source, own, "id") else None
+
+
+def _is_fork(repository: str, change: _ForkChange) -> bool:
+    return bool(change.fork) and repository.lower().removesuffix(".git") == change.fork.lower()
 
 
 def selects_dependabot(event: str, payload: Mapping[str, Json], ref: str) -> bool:

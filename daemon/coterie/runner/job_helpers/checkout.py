@@ -61,6 +61,8 @@ class _CheckoutOptions:
     ssh_user: str
     ssh_hosts: str
     ssh_strict: bool
+    pinned: dict[str, str]
+    """The commits to use for some refs, wherever the remote has them now."""
     own: bool = False
     """Whether this is the run's repository, as opposed to a local mirror of another one."""
     origin: str = ""
@@ -190,7 +192,7 @@ def _find_newer_target(git: Git, facts: HistoryFacts, options: _CheckoutOptions)
     A submitted working tree may be ahead of the remote, or have refs that were never pushed.
     """
     try:
-        ref, commit = _resolve_remote_ref(git, options.ref)
+        ref, commit = _resolve_remote_ref(git, options.ref, options.pinned)
     except UserError as error:
         if options.fetched and os.environ.get(TOKEN_VARIABLE):
             raise
@@ -254,7 +256,7 @@ def _fetch(git: Git, ref: str, commit: str, options: _CheckoutOptions) -> None:
     if not options.depth:
         specs.append("+refs/heads/*:refs/remotes/origin/*")
     if ref.startswith("refs/heads/"):
-        specs += [f"+{commit}:{to_tracking_ref(ref)}"] if options.depth else []
+        specs += [f"+{commit}:{to_tracking_ref(ref)}"] if options.depth else [commit] if options.pinned else []
     elif ref.startswith("refs/tags/") and options.depth and not options.tags:
         specs.append(f"+{ref}:{ref}")
     elif ref.startswith("refs/pull/"):
@@ -311,13 +313,13 @@ def _empty_submodules(git: Git, options: _CheckoutOptions) -> None:
 def _check_out_remote(dest: Path, url: str, options: _CheckoutOptions) -> str:
     _prepare_directory(dest, options.clean)
     git = _init(dest, "", url, options)
-    ref, commit = _resolve_remote_ref(git, options.ref)
+    ref, commit = _resolve_remote_ref(git, options.ref, options.pinned)
     _fetch(git, ref, commit, options)
     _switch(git, ref, commit, options)
     return _finish(git, options)
 
 
-def _resolve_remote_ref(git: Git, requested: str) -> tuple[str, str]:
+def _resolve_remote_ref(git: Git, requested: str, pinned: dict[str, str]) -> tuple[str, str]:
     """Return the full name and the commit of a remote ref, which defaults to the remote's HEAD."""
     if _COMMIT.fullmatch(requested):
         return "", requested.lower()
@@ -329,7 +331,7 @@ def _resolve_remote_ref(git: Git, requested: str) -> tuple[str, str]:
     commits = {name: id_ for id_, name in (line.split("\t", 1) for line in ref_lines)}
     for name in names:
         if name in commits:
-            return name, commits.get(f"{name}^{{}}", commits[name])
+            return name, pinned.get(name) or commits.get(f"{name}^{{}}", commits[name])
     raise UserError(f"A branch or tag with the name '{requested}' could not be found")
 
 
