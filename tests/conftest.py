@@ -3,7 +3,7 @@
 import gc
 import os
 import signal
-from collections.abc import Iterator
+from collections.abc import Generator, Iterator
 from pathlib import Path
 from tempfile import TemporaryDirectory
 
@@ -11,11 +11,14 @@ import pytest
 from hypothesis import HealthCheck, settings
 
 import coterie.network  # noqa: F401 - must be imported before libp2p, parts of which it replaces
+from coterie.cli.main import GC_THRESHOLD
 from nightly.plugin import ProgressPlugin
 from support.browser import Browser, get_browser
 from support.environment import isolate_environment
+from support.route_cache import cache_routes
 from support.selection import is_quick_path, is_quick_test, order_tests
 from support.small_disk import tmpfs
+from support.tls_cache import share_tls_contexts
 from support.tools import require_tool
 
 signal.signal(signal.SIGINT, signal.default_int_handler)  # even if the parent process ignores SIGINT
@@ -47,10 +50,17 @@ def pytest_collection_modifyitems(config: pytest.Config, items: list[pytest.Item
     order_tests(items, config.getoption("shuffle"))
 
 
-def pytest_collection_finish() -> None:
+@pytest.hookimpl(wrapper=True)
+def pytest_collection() -> Generator[None, object, object]:
     """Spare the garbage collector the collected tests and their modules, which it would otherwise scan repeatedly."""
-    gc.collect()
-    gc.freeze()
+    gc.disable()
+    try:
+        return (yield)
+    finally:
+        gc.collect()
+        gc.freeze()
+        gc.set_threshold(GC_THRESHOLD)  # as after the first command that a test runs in this process
+        gc.enable()
 
 
 def pytest_configure(config: pytest.Config) -> None:
@@ -68,6 +78,12 @@ def pytest_runtest_setup(item: pytest.Item) -> None:
     """Apply the `needs_tool` markers. At this point pytest has evaluated `skipif` but has not set up fixtures."""
     for marker in item.iter_markers("needs_tool"):
         require_tool(*marker.args)
+
+
+@pytest.fixture(autouse=True, scope="session")
+def _library_caches() -> Iterator[None]:
+    with cache_routes(), share_tls_contexts():
+        yield
 
 
 @pytest.fixture(scope="session")

@@ -1,6 +1,7 @@
 """Builds valid event histories, with or without forks."""
 
 from collections.abc import Sequence
+from functools import cache
 from random import Random
 
 from coterie_protocols.clock.event import Event, Tip, create_signed_event
@@ -9,6 +10,7 @@ from coterie_protocols.encoding import Cid
 from coterie_protocols.identity import PeerId, SigningKey
 
 
+@cache
 def make_signing_key(number: int) -> SigningKey:
     """Return a deterministic key for author `number`."""
     return SigningKey(number.to_bytes(32, "big"))

@@ -1,16 +1,20 @@
 """Fixtures that run commands against a control socket backed by a fake daemon."""
 
+from functools import cache
+from unittest.mock import patch
+
 import pytest
 
+from coterie.cli.admin import doctor_checks
 from support.cli_runner import open_cli
 from support.fake_daemon import FakeDaemon, serve_fake_daemon
 from support.fake_triggers import FakeTriggers
-from support.lazy_validators import defer_validators
 
 
 @pytest.fixture(autouse=True, scope="session")
-def lazy_validators():
-    with defer_validators():
+def _import_libp2p_once():
+    """Run this check of `doctor` once. It starts an interpreter for seconds, and no test changes its result."""
+    with patch.object(doctor_checks, "_check_libp2p", cache(doctor_checks._check_libp2p)):
         yield
 
 

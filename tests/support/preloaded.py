@@ -23,13 +23,14 @@ from functools import cache
 from importlib import import_module
 from pathlib import Path
 from typing import NoReturn
+from unittest.mock import Mock
 
 import click
 
 from coterie.sandbox.processes.system_calls import CLONE_NEWNET, enter_namespace
 
 STDIO_COUNT = 3
-PRELOADED_MODULES = ("coterie.app.app", "pydantic.v1", "rich.console", "rich.table")
+PRELOADED_MODULES = ("anyio._backends._trio", "coterie.app.app", "pydantic.v1", "rich.console", "rich.table")
 
 
 class ForkedCommand:
@@ -193,6 +194,16 @@ def preload() -> None:
     import_commands(import_module("coterie.cli.main").coterie)
 
 
+def fill_caches() -> None:
+    """Prepare the routes of the API and load the CA certificates, which every daemon would otherwise do itself."""
+    import httpx
+
+    from coterie.api.routes.application import create_app
+
+    create_app(Mock(), Mock(), Mock(), "0").openapi()
+    httpx.create_ssl_context()
+
+
 def run_command_and_exit() -> NoReturn:
     """Run the command, and exit as the interpreter does, except that objects are not freed.
 
@@ -212,12 +223,14 @@ def run_command_and_exit() -> NoReturn:
 if __name__ == "__main__":
     if os.fork():
         os._exit(0)  # detach, because tests check their process for leaked children
-    from lazy_validators import defer_validators
+    from route_cache import cache_routes
+    from tls_cache import share_tls_contexts
 
     gc.disable()  # importing creates no garbage
     preload()
-    assert len(os.listdir("/proc/self/task")) == 1, "cannot fork safely: the process has started threads"
-    with defer_validators():
+    with cache_routes(), share_tls_contexts():
+        fill_caches()
+        assert len(os.listdir("/proc/self/task")) == 1, "cannot fork safely: the process has started threads"
         gc.freeze()
         gc.enable()
         serve(sys.argv[1])
