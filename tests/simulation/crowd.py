@@ -44,7 +44,8 @@ STARTS_S: Final = 1.0
 class ReplicaCluster:
     """Simulated replicas. `received_counts` counts the messages per replica; `now` is in virtual seconds."""
 
-    def __init__(self, count: int, seed: int = 0) -> None:
+    def __init__(self, count: int, seed: int = 0, scale: float = 1.0) -> None:
+        """`scale` reduces the number of members that each peer dials."""
         founding, rng = create_coterie(seed), Random(seed)
         keys = [founding.founder, *(founding.key(f"m{number}") for number in range(1, count))]
         entries = [founding.entry(key, Member(f"m{number}")) for number, key in enumerate(keys) if number]
@@ -52,7 +53,7 @@ class ReplicaCluster:
         history = _merge_heads([founding.genesis, *entries], founding.founder)
         peer_ids = [key.peer_id for key in keys]
         self.aliases = dict.fromkeys(peer_ids, Aliases((founding.genesis.cid,), (founding.genesis.cid,)))
-        dialed_max = NetworkSettings(coterie=founding.genesis.cid).members_dialed_max
+        dialed_max = int(scale * NetworkSettings(coterie=founding.genesis.cid).members_dialed_max)
         self.now = 0.0
         self.received_counts = Counter[PeerId]()
         self.peers: dict[PeerId, Replica] = {}

@@ -2,10 +2,10 @@
 
 import pytest
 
+from coterie_protocols.presence import presence
 from protocols.builders import spec, submit
 from simulation.caches import cache_decoding
 from simulation.crowd import ReplicaCluster
-from support.nightly import mark_nightly
 
 MESSAGES_PER_S_MAX = 8.0
 BURST_MESSAGES_MAX = 40
@@ -16,25 +16,33 @@ OBSERVED_PER_PEER_S = 20.0 / 64
 """The observation time per peer in the cluster, which adds up to two heartbeat intervals."""
 
 
-@pytest.mark.parametrize("peers", [80, *mark_nightly([1_000])])
-def test_large_cluster_has_bounded_traffic_and_spreads_changes_promptly(peers: int) -> None:
-    """The checks share a cluster, because starting one takes most of the time."""
+@pytest.mark.parametrize(
+    ("peers", "scale"), [(40, 0.5), *(pytest.param(peers, 1.0, marks=pytest.mark.nightly) for peers in (80, 1_000))]
+)
+def test_large_cluster_has_bounded_traffic_and_spreads_changes_promptly(
+    peers: int, scale: float, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """The checks share a cluster, because starting one takes most of the time.
+
+    `scale` reduces the size above which peers form a partial mesh and slow their heartbeats, and the traffic limits.
+    """
+    monkeypatch.setattr(presence, "BASE_INTERVAL_MEMBERS_MAX", int(scale * presence.BASE_INTERVAL_MEMBERS_MAX))
     with cache_decoding():
-        crowd = ReplicaCluster(peers)
+        crowd = ReplicaCluster(peers, scale=scale)
         crowd.pass_time(SETTLED_S)
-        check_idle_traffic(crowd)
+        check_idle_traffic(crowd, scale)
         check_submission_spreads(crowd)
         check_removal_rotates_the_group_alias(crowd)
 
 
-def check_idle_traffic(crowd: ReplicaCluster) -> None:
-    observed_s = OBSERVED_PER_PEER_S * len(crowd.peers)
+def check_idle_traffic(crowd: ReplicaCluster, scale: float) -> None:
+    observed_s = OBSERVED_PER_PEER_S * len(crowd.peers) / scale
     settled = before = crowd.received_counts.copy()
     while crowd.now < SETTLED_S + observed_s:
         crowd.pass_time(crowd.now + 1.0)
-        assert max((crowd.received_counts - before).values(), default=0) < BURST_MESSAGES_MAX
+        assert max((crowd.received_counts - before).values(), default=0) < scale * BURST_MESSAGES_MAX
         before = crowd.received_counts.copy()
-    assert max((crowd.received_counts - settled).values()) / observed_s < MESSAGES_PER_S_MAX
+    assert max((crowd.received_counts - settled).values()) / observed_s < scale * MESSAGES_PER_S_MAX
 
 
 def check_submission_spreads(crowd: ReplicaCluster) -> None:
@@ -45,7 +53,8 @@ def check_submission_spreads(crowd: ReplicaCluster) -> None:
 
 
 def check_removal_rotates_the_group_alias(crowd: ReplicaCluster) -> None:
-    *others, removed = crowd.peers
+    removed = next(iter(crowd.peers.values())).state.authority.ranking[-1]  # removing a voter would add a decision
+    others = [peer for peer in crowd.peers if peer != removed]
     by_id, events = crowd.aliases[removed].published, crowd.peers[others[0]].clock.count
     crowd.remove(removed)
     crowd.pass_time(crowd.now + ROTATION_S)
