@@ -3,7 +3,7 @@
 import pytest
 import trio
 
-from coterie.forge.repositories import releases
+from coterie.forge.repositories import forge_queries, releases
 from coterie.forge.repositories.git import GitReadError
 from coterie_protocols.replica import partial_snapshots
 from coterie_protocols.replica.state_transfer import StateTransfer
@@ -24,10 +24,11 @@ def test_an_old_release_that_returns_to_the_list_is_not_published_again(
 
     def truncate(self, path, params, revision):
         document = build_document(self, path, params, revision)
-        return document[:3] if path == "/releases" else document
+        return document[: int(params["limit"])] if path == "/releases" else document
 
     monkeypatch.setattr(ModelForge, "_build_document", truncate)
-    monkeypatch.setattr(releases, "RECENT_ITEMS", 3)
+    for module in (releases, forge_queries):
+        monkeypatch.setattr(module, "RECENT_ITEMS", 3)
 
     async def scene(world: World) -> None:
         forge = world.forge

@@ -318,6 +318,20 @@ async def test_a_release_is_new_whatever_its_id_unless_it_only_moved_up_the_list
     assert [plan.payload["release"]["id"] for plan in harness.list_plans()] == [1]
 
 
+@pytest.mark.parametrize("added", [0, 1, 2 * RECENT_ITEMS])
+async def test_a_deleted_release_is_distinguished_from_one_that_left_a_full_list(
+    harness: RepositoryHarness, github: FakeForge, added: int
+) -> None:
+    repo = github.state.repos["acme/app"]
+    push(github, "refs/tags/v1", {CI: "on: {release: {types: [deleted]}}\njobs: {a: {runs-on: x, steps: [run: a]}}"})
+    repo.releases += [{"id": 1 + number, "tag_name": "v1"} for number in range(RECENT_ITEMS + 2)]
+    await harness.service.add(f"{github.url}/acme/app", "", "", None)
+    del repo.releases[9]
+    repo.releases += [{"id": 100 + number, "tag_name": "v1"} for number in range(2 * added)]
+    await harness.poll()
+    assert [plan.payload["release"]["id"] for plan in harness.list_plans()] == ([10] if added < RECENT_ITEMS else [])
+
+
 @pytest.mark.parametrize("mode", ["added", "discovered", "both"])
 async def test_an_idle_poll_is_cheap_and_still_notices_archiving(
     harness: RepositoryHarness, github: FakeForge, mode: str, monkeypatch: pytest.MonkeyPatch

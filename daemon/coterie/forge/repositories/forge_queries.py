@@ -150,8 +150,13 @@ async def list_releases(api: GitHubApi, full_name: str) -> list[Document] | None
     return await _list(api, f"/repos/{full_name}/releases", _limit_page(api))
 
 
-def _limit_page(api: GitHubApi) -> dict[str, int]:
-    return {"per_page" if api.host.kind == "github" else "limit": RECENT_ITEMS}
+async def list_more_releases(api: GitHubApi, full_name: str) -> list[Document] | None:
+    """Like `list_releases`, but at least twice as many. The second page is for a forge that limits the page size."""
+    return await _list(api, f"/repos/{full_name}/releases", _limit_page(api, factor=2), pages_max=2)
+
+
+def _limit_page(api: GitHubApi, factor: int = 1) -> dict[str, int]:
+    return {"per_page" if api.host.kind == "github" else "limit": factor * RECENT_ITEMS}
 
 
 async def _list(

@@ -3,6 +3,7 @@
 The cursor NEWEST_KEY is the highest ID seen so far. Each of the newest releases has its state under `release/ID`.
 """
 
+from collections.abc import Set as AbstractSet
 from typing import Final
 
 from coterie.cluster.repository_records import RELEASES, build_release_version
@@ -11,7 +12,7 @@ from coterie.forge.repositories.activities import describe_release, list_release
 from coterie.forge.repositories.commit_workflows import CommitWorkflows
 from coterie.forge.repositories.cursors import State
 from coterie.forge.repositories.events import RepositoryEvent
-from coterie.forge.repositories.forge_queries import RECENT_ITEMS, Document, list_releases
+from coterie.forge.repositories.forge_queries import RECENT_ITEMS, Document, list_more_releases, list_releases
 from coterie.forge.repositories.job_pushes import JobPushes
 from coterie.forge.repositories.pushes import TAG, Refs, read_refs
 from coterie.forge.repositories.recorder import ChangeRecorder
@@ -48,12 +49,15 @@ async def sync_releases(
     # The rule above needs the cursors to describe one state of the whole list, so all changes wait for each other.
     if not all(recorder.may_record(*_build_state(id_, new)) for id_, new in changes.items()):
         return
+    displaced = await _find_displaced(api, workflows.repository.full_name, states.keys(), listed.keys())
+    if displaced is None:
+        recorder.is_incomplete = True
+        return
     is_waiting = False
     for id_, new in changes.items():
         release, old, events = listed.get(id_), states.get(id_, ""), list[RepositoryEvent]()
         subject, state = _build_state(id_, new)
-        is_displaced = release is None and len(listed) >= RECENT_ITEMS  # by newer releases, rather than deleted
-        is_known = not is_displaced and (bool(old) or (newest is not None and (id_ > newest or id_ in recent)))
+        is_known = id_ not in displaced and (bool(old) or (newest is not None and (id_ > newest or id_ in recent)))
         if is_known and (actions := list_release_activities(old, new)):
             release = release or {"id": id_, "tag_name": old.split(" ", 2)[2]}
             ref = TAG + release["tag_name"]
@@ -69,6 +73,19 @@ async def sync_releases(
         await recorder.record(subject, state, await workflows.build_runs(events))
     if not is_waiting:  # the waiting release must still count as new at the next poll
         await recorder.record(NEWEST_KEY, {NEWEST_KEY: str(max((newest or 0, *listed)))})
+
+
+async def _find_displaced(
+    api: GitHubApi, full_name: str, recorded: AbstractSet[int], listed: AbstractSet[int]
+) -> AbstractSet[int] | None:
+    """Return the releases that have left the list without being deleted, or None if the forge does not say."""
+    missing = recorded - listed
+    if not missing or len(listed) < RECENT_ITEMS:
+        return set()
+    if missing == recorded:  # any number of newer releases may precede them
+        return missing
+    items = await list_more_releases(api, full_name)
+    return None if items is None else missing & {int(item["id"]) for item in items}
 
 
 def _build_state(id_: int, description: str) -> tuple[str, State]:
