@@ -106,10 +106,13 @@ class GitHubApi:
         return response
 
     async def iter_pages(self, path: str, params: Mapping[str, str | int] | None = None) -> AsyncGenerator[ApiResponse]:
-        """Yield every page of a paginated list by following the `next` links."""
+        """Yield every page of a paginated list by following the `next` links, or else by number."""
         size = {"per_page" if self.host.kind == "github" else "limit": PAGE_ITEMS[self.host.kind]}
         response = await self.get(path, {**size, **(params or {})})
         yield response
+        if self.host.kind != "github" and not response.find_link("next"):
+            for number in range(2, response.count_pages() + 1):  # some of Gitea's lists have only a total count
+                yield await self.get(path, {**size, **(params or {}), "page": number})
         while next_url := response.find_link("next"):
             if self.host.kind != "github":  # Gitea builds its links from ROOT_URL, which may not be the URL in use
                 next_url = f"{response.url.partition('?')[0]}?{next_url.partition('?')[2]}"

@@ -31,7 +31,12 @@ def feed() -> Feed:
 
 @pytest.fixture
 async def finder(feed: Feed) -> AsyncGenerator[PusherFinder]:
-    async with httpx.AsyncClient(transport=httpx.MockTransport(lambda _: httpx.Response(200, json=feed))) as http:
+    def serve(request: httpx.Request) -> httpx.Response:
+        """Unlike Gitea's other lists, the feed has no `Link` header."""
+        size, page = int(request.url.params["limit"]), int(request.url.params.get("page", 1))
+        return httpx.Response(200, json=feed[(page - 1) * size :][:size], headers={"X-Total-Count": str(len(feed))})
+
+    async with httpx.AsyncClient(transport=httpx.MockTransport(serve)) as http:
         host = apply_kind(parse_host("https://forge.test", {}), "gitea")
         yield PusherFinder(GitHubApi(host, None, http), "acme/app", {})
 
@@ -57,6 +62,17 @@ async def test_all_unrecorded_pushes_of_a_sync_share_one_deadline(
         assert await finder.find(f"refs/heads/{name}", NULL_SHA, GOOD) == UNKNOWN_USER
     assert await finder.find(MAIN, GOOD, BAD) == "bob"
     assert trio.current_time() - start < 2 * WAIT_S_MAX
+
+
+async def test_an_entry_on_a_later_page_is_found(autojump_clock: MockClock, finder: PusherFinder, feed: Feed) -> None:
+    feed[:0] = [make_entry("carol", GOOD, f"refs/heads/b{number}") for number in range(120)]
+    assert (await finder.find(MAIN, GOOD, BAD), finder.api.requests) == ("bob", 3)
+
+
+async def test_a_push_from_the_backlog_is_not_awaited_again(autojump_clock: MockClock, finder: PusherFinder) -> None:
+    start = trio.current_time()
+    assert await finder.find("refs/heads/old", NULL_SHA, GOOD, seen_at=start - WAIT_S_MAX) == UNKNOWN_USER
+    assert (trio.current_time(), finder.api.requests) == (start, 1)
 
 
 async def test_a_webhook_names_the_pusher_of_its_own_commit_only(finder: PusherFinder) -> None:

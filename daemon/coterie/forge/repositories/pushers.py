@@ -4,6 +4,7 @@ import re
 from collections.abc import Mapping
 from contextlib import aclosing
 from dataclasses import dataclass, field
+from math import inf
 from typing import Final, NamedTuple
 
 import structlog
@@ -63,12 +64,16 @@ class PusherFinder:
     logins: dict[RefUpdate, str]
     _deadline: float = field(default_factory=lambda: trio.current_time() + WAIT_S_MAX)
 
-    async def find(self, ref: str, before: str, after: str) -> str:
-        """Return the login of the user who moved a ref, or UNKNOWN_USER. Raise ApiError on a temporary failure."""
+    async def find(self, ref: str, before: str, after: str, seen_at: float = inf) -> str:
+        """Return the login of the user who moved a ref, or UNKNOWN_USER. Raise ApiError on a temporary failure.
+
+        `seen_at` is when a poll first saw the update. Without it, a backlog would wait again in every poll.
+        """
         update = RefUpdate(ref, after)
         if update not in self.logins:
             try:
-                self.logins[update] = await self._wait_for_entry(update, before) or UNKNOWN_USER
+                deadline = min(self._deadline, seen_at + WAIT_S_MAX)
+                self.logins[update] = await self._wait_for_entry(update, before, deadline) or UNKNOWN_USER
             except (RateLimited, ForgeUnreachable):
                 raise
             except ApiError as error:
@@ -76,10 +81,10 @@ class PusherFinder:
                 self.logins[update] = UNKNOWN_USER
         return self.logins[update]
 
-    async def _wait_for_entry(self, update: RefUpdate, before: str) -> str:
+    async def _wait_for_entry(self, update: RefUpdate, before: str, deadline: float) -> str:
         is_expected = self.api.host.kind != "github" or not update.ref.startswith(TAG)  # GitHub logs only branches
         while not (login := await self._search(update, before)):
-            if not is_expected or trio.current_time() >= self._deadline:
+            if not is_expected or trio.current_time() >= deadline:
                 break
             await trio.sleep(RETRY_S)
         return login

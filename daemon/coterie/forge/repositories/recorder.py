@@ -11,7 +11,7 @@ from collections.abc import Iterator, Mapping, Sequence
 from dataclasses import dataclass, field, replace
 from itertools import islice
 from math import inf
-from typing import Final
+from typing import Final, NamedTuple
 
 import trio
 
@@ -37,14 +37,20 @@ BACKLOG_S_MAX: Final = 5.0
 RECENT_STATES_MAX: Final = 16
 
 
+class _Change(NamedTuple):
+    state: State
+    seen_at: float
+    was_tried: bool = False
+
+
 @dataclass(slots=True)
 class PollMemory:
     """What this machine remembers about a repository between polls. Times are on trio's clock."""
 
     known_since: dict[str, tuple[object, float]] = field(default_factory=dict[str, tuple[object, float]])
     """For each subject, its recorded state and a time by which this machine knew that state."""
-    unrecorded: dict[str, tuple[State, bool]] = field(default_factory=dict[str, tuple[State, bool]])
-    """The changes that earlier polls left behind, each with whether it has been tried."""
+    unrecorded: dict[str, _Change] = field(default_factory=dict[str, _Change])
+    """The changes that earlier polls left behind."""
     absences: Absences = field(default_factory=Absences)
 
     def learn(self, snapshot: CursorSnapshot) -> None:
@@ -110,19 +116,26 @@ class ChangeRecorder:
     def prioritize(self, changes: Mapping[str, State]) -> Iterator[str]:
         """Yield the subjects that have changed since the previous poll first, and stop if the rest takes too long."""
 
+        old = {subject: item for subject, item in self._earlier.items() if item.state == changes.get(subject)}
+
         def get_rank(subject: str) -> int:
-            state, was_tried = self._earlier.get(subject, (None, False))
-            return 0 if state != changes[subject] else 2 if was_tried else 1
+            return 0 if subject not in old else 2 if old[subject].was_tried else 1
 
         deadline, unrecorded = trio.current_time() + BACKLOG_S_MAX, self._memory.unrecorded
         self._prioritized.update(changes)
-        unrecorded |= {subject: (state, get_rank(subject) == 2) for subject, state in changes.items()}
+        unrecorded |= {
+            subject: old.get(subject, _Change(state, trio.current_time())) for subject, state in changes.items()
+        }
         for subject in sorted(changes, key=get_rank):
             if trio.current_time() >= deadline and get_rank(subject) < 2:
                 self.repeat_at = -inf
                 return
-            unrecorded[subject] = changes[subject], True
+            unrecorded[subject] = unrecorded[subject]._replace(was_tried=True)
             yield subject
+
+    def get_first_sighting(self, subject: str) -> float:
+        """Return when a poll first found the change that `prioritize` has just yielded."""
+        return self._memory.unrecorded[subject].seen_at
 
     async def record(self, subject: str, state: State, runs: Sequence[Submit] = ()) -> bool:
         """Record a subject's new state and the runs that it starts. Raise UserError if a run is refused.

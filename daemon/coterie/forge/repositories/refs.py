@@ -70,6 +70,7 @@ class RefSync:
             if self.finder is None:  # only a forge knows who pushed
                 actor = get_string_at(await read_commit(git, event.commit), "author", "name")
             else:
-                actor = await self.finder.find(ref, before, NULL_SHA if is_deleted else after)
+                seen_at = self.recorder.get_first_sighting(ref)
+                actor = await self.finder.find(ref, before, NULL_SHA if is_deleted else after, seen_at)
             selected.append(replace(event, actor=actor))
         return selected
