@@ -45,37 +45,65 @@ async def test_a_forks_commit_is_checked_out_only_on_request(tmp_path: Path, is_
     assert ("without a source tree" if is_allowed else "refusing to check out a fork's code") in harness.log.text
 
 
+async def check_out_after_a_later_push(directory: Path, event: str, inputs: str, branch: str) -> str:
+    """Return the job's log. Commit 2 is approved, and every ref that the fork's author can move has commit 3."""
+    checkout = CheckoutHarness(directory)
+    harness, (approved, later) = checkout.runner_harness, run_git(checkout.root, "rev-parse", "other", "main").split()
+    branch, inputs = branch.replace("LATER", later), inputs.replace("LATER", later)
+    moved = ("refs/pull/1/head", "refs/pull/1/merge", "refs/pull/2/head", "refs/tags/tagged")
+    run_git(checkout.root, "push", "-q", "origin", *(f"main:{ref}" for ref in moved))
+    for owner in ("eve", "Eve"):
+        run_git(directory, "clone", "-q", "--bare", str(checkout.remote), f"server/{owner}/it")
+    pull = {"number": 1, "merge_commit_sha": approved, "base": {"repo": OURS}}
+    pull["head"] = {"sha": approved, "ref": branch, "repo": FORK}
+    run = {"event": "pull_request", "head_sha": approved, "head_branch": branch, "head_repository": FORK}
+    payload = {"repository": OURS, **({event: run} if event == "workflow_run" else {"pull_request": pull})}
+    options = f"allow-unsafe-pr-checkout: true, github-server-url: 'file://{directory}/server', {inputs}"
+    report = 'echo "commit=$(cat file) later=$(git branch -r --list origin/main --contains ' + later + ')."'
+    workflow = make_single_job_workflow(f"- uses: actions/checkout@v7\n  with: {{{options}}}\n- run: {report}")
+    task = harness.make_task(workflow, source=checkout.pack_source_tree(workflow), payload=payload)
+    plan = replace(decode_submission_untrusted(harness.blobs.read_bytes(task.plan)), event=event)
+    await harness.run(replace(task, plan=harness.blobs.put(encode_submission(plan))), 60)
+    return harness.log.text
+
+
 @pytest.mark.parametrize(
-    ("event", "inputs"),
+    ("event", "inputs", "branch"),
     [
-        ("pull_request", "ref: refs/pull/1/head"),
-        ("pull_request", "repository: eve/it, ref: main"),
-        ("pull_request", "repository: Eve/it, fetch-depth: 0"),
-        ("pull_request_target", "ref: refs/pull/1/merge"),
-        ("workflow_run", "repository: eve/it, ref: main"),
-        ("workflow_run", "ref: refs/pull/1/head"),
+        ("pull_request", "ref: refs/pull/1/head", "main"),
+        ("pull_request", "repository: eve/it, ref: main", "main"),
+        ("pull_request", "repository: Eve/it, fetch-depth: 0", "main"),
+        ("pull_request", "repository: eve/it, ref: tagged", "tagged"),
+        ("pull_request_target", "ref: refs/pull/1/merge", "main"),
+        ("pull_request_target", "repository: eve/it, ref: 'LATER'", "LATER"),
+        ("pull_request_target", "repository: eve/it, ref: refs/heads/main", "refs/heads/main"),
+        ("workflow_run", "repository: eve/it, ref: main", "main"),
+        ("workflow_run", "ref: refs/pull/1/head", "main"),
     ],
 )
 async def test_a_forks_ref_gives_the_approved_commit_after_a_later_push(
-    tmp_path: Path, event: str, inputs: str
+    tmp_path: Path, event: str, inputs: str, branch: str
 ) -> None:
-    checkout = CheckoutHarness(tmp_path)
-    harness, approved = checkout.runner_harness, run_git(checkout.root, "rev-parse", "other")
-    run_git(checkout.root, "push", "-q", "origin", "main:refs/pull/1/head", "main:refs/pull/1/merge")
-    for owner in ("eve", "Eve"):
-        run_git(tmp_path, "clone", "-q", "--bare", str(checkout.remote), f"server/{owner}/it")
-    pull = {"number": 1, "merge_commit_sha": approved, "base": {"repo": OURS}}
-    pull["head"] = {"sha": approved, "ref": "main", "repo": FORK}
-    run = {"event": "pull_request", "head_sha": approved, "head_branch": "main", "head_repository": FORK}
-    details = {event: {**run, "pull_requests": [pull]}} if event == "workflow_run" else {"pull_request": pull}
-    options = f"allow-unsafe-pr-checkout: true, github-server-url: 'file://{tmp_path}/server', {inputs}"
-    workflow = make_single_job_workflow(f"- uses: actions/checkout@v7\n  with: {{{options}}}\n- run: grep -x 2 file")
-    task = harness.make_task(
-        workflow, source=checkout.pack_source_tree(workflow), payload={"repository": OURS, **details}
-    )
-    plan = replace(decode_submission_untrusted(harness.blobs.read_bytes(task.plan)), event=event)
-    result = await harness.run(replace(task, plan=harness.blobs.put(encode_submission(plan))), 60)
-    assert result.status == "success", harness.log.text
+    assert "commit=2 later=." in await check_out_after_a_later_push(tmp_path, event, inputs, branch)
+
+
+@pytest.mark.parametrize(
+    ("inputs", "branch"),
+    [
+        ("repository: eve/it, ref: main", "topic"),
+        ("ref: 'LATER'", "LATER"),
+        ("ref: '\u2003LATER'", "\u2003LATER"),
+        ("ref: refs/pull/2/head", "refs/pull/2/head"),
+    ],
+)
+async def test_a_ref_that_the_approval_does_not_cover_is_refused(tmp_path: Path, inputs: str, branch: str) -> None:
+    assert "refusing to check out" in await check_out_after_a_later_push(tmp_path, "pull_request", inputs, branch)
+
+
+@pytest.mark.parametrize(("branch", "is_refused"), [("cd" * 20, True), ("refs/remotes/x", True), ("main", False)])
+def test_a_forks_branch_name_cannot_select_a_commit_without_the_request(branch: str, is_refused: bool) -> None:
+    pull: Json = {"head": {"sha": HEAD, "ref": branch, "repo": FORK}, "base": {"repo": OURS}}
+    assert selects_fork("pull_request_target", {"pull_request": pull}, "me/it", branch) == is_refused
 
 
 def build_update(event: str, branch: str, author: str = "ada", is_merged: bool = False) -> dict[str, Json]:

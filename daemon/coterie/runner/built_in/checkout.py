@@ -20,7 +20,7 @@ from coterie.runner.built_in.action import (
     get_lenient_boolean_input,
     get_multiline_input,
 )
-from coterie.runner.built_in.fork_checkout import list_approved_refs, selects_dependabot, selects_fork
+from coterie.runner.built_in.fork_checkout import find_approved_target, selects_dependabot, selects_fork
 from coterie.runner.built_in.helper_process import copy_to_job, run_helper
 from coterie.runner.job_helpers.git_program import KEY_VARIABLE, TOKEN_VARIABLE
 from coterie.runner.jobs.contexts import REMOTE_VARIABLE
@@ -40,8 +40,9 @@ async def _check_out(call: ActionCall) -> None:
     if is_run_repository and call.source is None:
         raise ActionFailed("cannot check out: the run was submitted without a source tree")
     url, ref = "" if is_run_repository else _build_url(call, repository), get_input(call, "ref")
-    pinned = list_approved_refs(call.submission.event, call.submission.payload, repository, is_own=is_run_repository)
-    mirror = None if is_run_repository or pinned else call.find_mirror(*repository.split("/"))
+    event, payload = call.submission.event, call.submission.payload
+    approved = find_approved_target(event, payload, repository, ref, is_own=is_run_repository)
+    mirror = None if is_run_repository or approved else call.find_mirror(*repository.split("/"))
     if call.withholds_mirrors and not is_run_repository:
         call.write(f"Fetching {repository} from its host. {WITHHELD_HINT}")
     if call.source is not None and is_run_repository:
@@ -51,7 +52,8 @@ async def _check_out(call: ActionCall) -> None:
     provenance = call.submission.git.provenance
     is_fetched = call.submission.git.is_packed_by_poller
     options = _build_options(call, "" if is_run_repository and _is_submitted(call, ref, is_fetched) else ref)
-    options["pinned"] = {**pinned}
+    if approved and (options["ref"] or not is_run_repository):
+        options |= {"ref": approved[0] or approved[1], "pinned": approved[1]}
     if is_run_repository:
         hosted_url = provenance.url if provenance and provenance.host_type != "directory" and is_fetched else ""
         options |= {"origin": call.variables.get(REMOTE_VARIABLE) or hosted_url, "fetched": is_fetched, "own": True}

@@ -7,11 +7,12 @@ import re
 from collections.abc import Iterable, Mapping
 from typing import Final, NamedTuple
 
+from coterie.runner.built_in.action import ActionFailed
 from coterie_protocols.scheduling.trust import DEPENDABOT_LOGIN, is_dependabot_branch
 from coterie_protocols.workflow.model import Json
 from coterie_protocols.workflow.trigger_filters import get_string_at
 
-_PULL_REF: Final = re.compile(r"(refs/)?(remotes/)?pull/\d+/(head|merge)", re.IGNORECASE)
+_PULL_REF: Final = re.compile(r"(refs/)?(remotes/)?pull/(?P<number>\d+)/(?P<kind>head|merge)", re.IGNORECASE)
 _COMMIT: Final = re.compile(r"[0-9a-f]{40}|[0-9a-f]{64}")
 _COMMIT_CHARS_MIN: Final = 7
 
@@ -32,17 +33,46 @@ def selects_fork(event: str, payload: Mapping[str, Json], repository: str, ref: 
     if event == "pull_request" or (change := _find_fork_change(event, payload)) is None:
         return False
     other = get_string_at(payload, "workflow_run", "head_commit", "id") or ("" if change.is_merged else change.merge)
-    return _names_pull_request(ref, (change.head, other)) or _is_fork(repository, change)
+    is_named = _names_pull_request(ref, (change.head, other)) or _is_misleading_branch(ref, change)
+    return is_named or _is_fork(repository, change)
 
 
-def list_approved_refs(event: str, payload: Mapping[str, Json], repository: str, *, is_own: bool) -> dict[str, str]:
-    """Return the commits that were approved for the refs of `repository` that the fork's author can move."""
-    if (change := _find_fork_change(event, payload)) is None:
-        return {}
-    refs = {f"refs/heads/{change.branch}": change.head} if _is_fork(repository, change) else {}
-    for number in change.numbers if is_own else ():
-        refs |= {f"refs/pull/{number}/head": change.head, f"refs/pull/{number}/merge": change.merge or change.head}
-    return {ref: commit for ref, commit in refs.items() if _COMMIT.fullmatch(commit)}
+def find_approved_target(
+    event: str, payload: Mapping[str, Json], repository: str, ref: str, *, is_own: bool
+) -> tuple[str, str] | None:
+    """Return the full ref name, if any, and the approved commit for inputs that a fork's author controls.
+
+    That author chooses the branch's name and can move every ref of the fork, so none of them is ever resolved. Raise
+    ActionFailed for a ref that the approval does not cover.
+    """
+    change = _find_fork_change(event, payload)
+    if change is None or not _COMMIT.fullmatch(change.head):
+        return None
+    if _is_fork(repository, change):
+        branch = f"refs/heads/{change.branch}"
+        if ref not in ("", change.branch, branch) and ref.lower() != change.head:
+            raise ActionFailed(
+                f"refusing to check out '{ref}' of the fork {change.fork}, of which only {change.head} is approved. "
+                "Set `ref` to that commit or to the pull request's branch"
+            )
+        return branch if change.branch and ref.lower() != change.head else "", change.head
+    if _is_misleading_branch(ref, change) and ref.lower() != change.head:
+        raise ActionFailed(
+            f"refusing to check out '{ref}', which is the name of the fork's branch but would select something else. "
+            "Open the pull request from a branch with another name"
+        )
+    match = _PULL_REF.fullmatch(ref) if is_own else None
+    # The payload of `workflow_run` does not list a fork's pull request.
+    if match is None or (change.numbers and match["number"] not in map(str, change.numbers)):
+        return None
+    is_merge = match["kind"].lower() == "merge" and _COMMIT.fullmatch(change.merge)
+    return f"refs/pull/{match['number']}/{match['kind'].lower()}", change.merge if is_merge else change.head
+
+
+def _is_misleading_branch(ref: str, change: _ForkChange) -> bool:
+    """Return whether `ref` is the name of the fork's branch, but reads as a commit or as another kind of ref."""
+    is_other_kind = ref.startswith("refs/") and not ref.startswith("refs/heads/")
+    return ref == change.branch.strip() and (is_other_kind or _COMMIT.fullmatch(ref.lower()) is not None)
 
 
 def _find_fork_change(event: str, payload: Mapping[str, Json]) -> _ForkChange | None:

@@ -61,8 +61,8 @@ class _CheckoutOptions:
     ssh_user: str
     ssh_hosts: str
     ssh_strict: bool
-    pinned: dict[str, str]
-    """The commits to use for some refs, wherever the remote has them now."""
+    pinned: str = ""
+    """The commit to use for `ref`, which is then a full name or that commit, whatever the remote has now."""
     own: bool = False
     """Whether this is the run's repository, as opposed to a local mirror of another one."""
     origin: str = ""
@@ -270,6 +270,8 @@ def _fetch(git: Git, ref: str, commit: str, options: _CheckoutOptions) -> None:
         "fetch", "--quiet", "--no-tags", "--no-recurse-submodules", "--update-shallow", *limit_options, "origin", *specs
     )
     (git.directory / ".git" / "FETCH_HEAD").unlink(missing_ok=True)
+    if options.pinned and ref:
+        git.run("update-ref", to_tracking_ref(ref), commit)
 
 
 def _point_head(git: Git, ref: str, commit: str) -> None:
@@ -319,10 +321,12 @@ def _check_out_remote(dest: Path, url: str, options: _CheckoutOptions) -> str:
     return _finish(git, options)
 
 
-def _resolve_remote_ref(git: Git, requested: str, pinned: dict[str, str]) -> tuple[str, str]:
+def _resolve_remote_ref(git: Git, requested: str, pinned: str) -> tuple[str, str]:
     """Return the full name and the commit of a remote ref, which defaults to the remote's HEAD."""
     if _COMMIT.fullmatch(requested):
         return "", requested.lower()
+    if pinned:
+        return requested, pinned
     if not requested:
         lines = git.run("ls-remote", "--symref", "origin", "HEAD").splitlines()
         requested = next((line.split()[1] for line in lines if line.startswith("ref:")), "")
@@ -331,7 +335,7 @@ def _resolve_remote_ref(git: Git, requested: str, pinned: dict[str, str]) -> tup
     commits = {name: id_ for id_, name in (line.split("\t", 1) for line in ref_lines)}
     for name in names:
         if name in commits:
-            return name, pinned.get(name) or commits.get(f"{name}^{{}}", commits[name])
+            return name, commits.get(f"{name}^{{}}", commits[name])
     raise UserError(f"A branch or tag with the name '{requested}' could not be found")
 
 
