@@ -1,7 +1,7 @@
 """Tests for repositories on GitHub, against the fake that validates requests and responses."""
 
 import json
-from collections.abc import AsyncGenerator, Generator
+from collections.abc import AsyncGenerator, Callable, Generator
 from dataclasses import replace
 from functools import partial
 from pathlib import Path
@@ -12,18 +12,24 @@ import pytest
 from coterie.cluster.repository_records import EDIT_PENDING, record_job_edit, save_repository
 from coterie.forge.api import PAGE_ITEMS, GitHubApi
 from coterie.forge.hosts import parse_host
+from coterie.forge.reporting.commit_runs import find_commit
 from coterie.forge.reporting.problems import publish_report_problems
+from coterie.forge.reporting.wanted import compute_wanted
 from coterie.forge.repositories.absences import ABSENT_ANSWERS_MIN
 from coterie.forge.repositories.forge_queries import RECENT_ITEMS
 from coterie.forge.sync.poller import DiscoveryRules
 from coterie.runner.caches import get_cache_scopes
 from coterie_protocols.policy import Policy
+from coterie_protocols.results import PULL_REQUEST_CLOSED
+from coterie_protocols.scheduling.run import Run
 from coterie_protocols.scheduling.trust import get_declared_origin, get_planned_origin
+from coterie_protocols.sync.messages import VERSION
 from support.fake_forge.forge import FakeForge
 from support.fake_forge.server import serve_forge
 from support.git_repository import WorkTree
 from support.relay_harness import open_relayed_job
 from support.repository_harness import JOBS, WORKFLOWS_DIR, RepositoryHarness
+from support.service_harness import ServiceHarness
 
 CI = f"{WORKFLOWS_DIR}/ci.yml"
 TRIGGERS = """
@@ -132,6 +138,73 @@ async def test_the_request_to_approve_a_fork_needs_no_machine_for_untrusted_code
     assert [(get_planned_origin(plan), list(plan.files)) for plan in plans] == [("", ["fork-approval"])] * 3
     groups = {(plan.git.provenance.pull_request, op.group.name) for op, plan in zip(ops, plans, strict=True)}
     assert len(groups) == len({name for _, name in groups}) == 2
+
+
+async def wait_until(harness: RepositoryHarness, condition: Callable[[], object]) -> None:
+    with harness.peer.changes.watch() as changes:
+        while not condition():
+            await changes.wait()
+
+
+def list_wanted_states(harness: RepositoryHarness, request: Run) -> list[str]:
+    """Return the statuses that the requests for the commit of `request` should have on the forge."""
+    commit = find_commit(request, harness.replica.runs, harness.replica.coterie.repositories)
+    assert commit is not None
+    return [report.state for report in compute_wanted(commit, harness.replica, harness.node.service).reports]
+
+
+async def approve(harness: RepositoryHarness, request: Run) -> None:
+    await harness.peer.decide(request.id, next(iter(request.specs)), False, "")
+    await wait_until(harness, lambda: harness.replica.runs.get_approval(request, "approve"))
+
+
+@pytest.fixture
+async def approver(tmp_path: Path, github: FakeForge) -> AsyncGenerator[RepositoryHarness]:
+    """A member without slots, on which the job of an approved request stays queued."""
+    node = ServiceHarness(tmp_path / "node", slots=0, version=VERSION, runs_steps=True)
+    harness = RepositoryHarness(tmp_path, github.get_environment(), node=node)
+    github.state.push("bob/app", {"a": "1"})
+    async with harness.start():
+        await harness.service.add(f"{github.url}/acme/app", "", "", None)
+        yield harness
+
+
+@pytest.mark.parametrize(("is_approved", "state"), [(True, "success"), (False, "pending")])
+async def test_a_restored_commit_of_a_fork_does_not_keep_the_status_of_its_cancelled_request(
+    approver: RepositoryHarness, github: FakeForge, is_approved: bool, state: str
+) -> None:
+    pull, runs = open_pull_request(github, {"b": "1"}, fork="bob/app"), approver.replica.runs
+    await approver.poll()
+    (request,), first = runs.all, pull["head"]["sha"]
+    if is_approved:
+        await approve(approver, request)
+    pull["head"]["sha"] = push(github, "refs/pull/1/head", {"b": "2"})
+    await approver.poll()
+    await wait_until(approver, lambda: runs.has_ended(request))
+    assert (runs.get_status(request), list_wanted_states(approver, request)) == (
+        "cancelled",
+        ["success" if is_approved else "error"],
+    )
+    WorkTree(github.state.git_root / "work").git("push", "-qf", "origin", f"{first}:refs/pull/1/head")
+    pull["head"]["sha"] = first
+    github.state.repos["acme/app"].pushed_at += 1
+    approver.node.peer_harness.wall_ms -= 1000  # as on a second poller whose system time is behind
+    await approver.poll()
+    assert sum(plan.plan.file != "fork-approval" for plan in approver.list_plans()) == is_approved
+    assert list_wanted_states(approver, request) == [state]
+
+
+async def test_a_withdrawn_request_does_not_hide_an_approval_in_another_pull_request(
+    approver: RepositoryHarness, github: FakeForge
+) -> None:
+    first = open_pull_request(github, {"b": "1"}, fork="bob/app")
+    WorkTree(github.state.git_root / "work").git("push", "-q", "origin", "HEAD:refs/pull/2/head")
+    github.state.repos["acme/app"].pulls.append(first | {"number": 2})
+    await approver.poll()
+    withdrawn, approved = approver.replica.runs.all
+    await approver.peer.cancel(withdrawn.id, PULL_REQUEST_CLOSED)
+    await approve(approver, approved)
+    assert list_wanted_states(approver, withdrawn) == ["success"]
 
 
 async def test_a_head_outside_the_branches_needs_approval_even_once_closed(

@@ -1,15 +1,18 @@
 """The statuses that a commit should have, as a function of the clock."""
 
 from collections.abc import Hashable
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from math import inf
 from typing import Protocol
 
 from coterie.cluster.views import JobStepsView, RunView
 from coterie.forge.reporting.commit_runs import Commit, list_commit_runs
 from coterie.forge.reporting.reports import JobReport, build_reports, merge_reports
+from coterie.forge.repositories.fork_approvals import is_withdrawn
+from coterie.forge.repositories.generated_workflows import APPROVAL_JOB
 from coterie_protocols.replica.queries.runs import RunQueries
 from coterie_protocols.replica.replica import Replica
+from coterie_protocols.scheduling.reruns import is_fork_request
 from coterie_protocols.scheduling.run import Run
 
 
@@ -46,15 +49,17 @@ def compute_wanted(commit: Commit, replica: Replica, views: RunViews) -> WantedS
     """Combine all runs of a workflow for a commit, so that the order of reporting does not matter.
 
     Invalidated runs count only if there is no other run, and then only to end the statuses that they left pending.
+    A withdrawn request to approve a fork's commit counts only until there is another request.
     """
     queries, names = replica.runs, replica.members.get_names()
     every_run = list_commit_runs(commit, queries, replica.coterie.repositories)
     valid = tuple(run for run in every_run if not run.invalidation)
+    current = [run for run in valid if not (is_fork_request(run) and is_withdrawn(run, queries))]
     reports = [
         ((origin.event, origin.ref), report if valid else report.as_unannounced())
-        for run in valid or every_run
+        for run in current or valid or every_run
         if (origin := queries.get_original(run).origin)
-        for report in build_reports(views.run(run.id), commit, names)
+        for report in build_reports(_build_view(run, queries, views), commit, names)
     ]
     has_duplicate = 0 < len(valid) < len(every_run)
     fingerprint = tuple(
@@ -63,3 +68,14 @@ def compute_wanted(commit: Commit, replica: Replica, views: RunViews) -> WantedS
     )
     ended_ms = max((get_ended_ms(run, queries) for run in every_run), default=0)
     return WantedStatuses(valid, merge_reports(reports), has_duplicate, ended_ms, (fingerprint, has_duplicate))
+
+
+def _build_view(run: Run, runs: RunQueries, views: RunViews) -> RunView:
+    """Return a run as it is reported. A fork's approval holds even if the request is cancelled before its job ends."""
+    view = views.run(run.id)
+    if view.status == "success" or run.invalidation or not is_fork_request(run):
+        return view
+    if not runs.get_approval(run, APPROVAL_JOB):
+        return view
+    jobs = tuple(replace(job, status="success", reason=job.approval) for job in view.jobs)
+    return replace(view, status="success", jobs=jobs)

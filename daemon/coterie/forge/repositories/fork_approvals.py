@@ -86,13 +86,13 @@ def _find_trigger_key(workflows: CommitWorkflows, number: int, head: str) -> Tri
     key = first = TriggerKey(f"{workflows.repository.id}/{APPROVAL_FILE}", f"pull_request/{number}/{head}")
     for count in range(1, REQUESTS_PER_COMMIT_MAX):
         run = runs.find_by_trigger(key)
-        if run is None or not _is_withdrawn(run, runs):
+        if run is None or not is_withdrawn(run, runs):
             break
         key = replace(first, key=f"{first.key}/{count}")
     return key
 
 
-def _is_withdrawn(request: Run, runs: RunQueries) -> bool:
+def is_withdrawn(request: Run, runs: RunQueries) -> bool:
     """Return whether a request ended because of a closure or a newer commit, and not by a person's decision."""
     if runs.get_status(request) != "cancelled" or runs.get_approval(request, APPROVAL_JOB):
         return False
