@@ -29,6 +29,8 @@ RAW: Final = "application/vnd.github.raw+json"
 """The `accept` value that requests a file's raw content instead of its JSON description."""
 PAGE_ITEMS: Final = {"github": 100, "gitea": 50, "forgejo": 50}
 """The maximum page size of each forge. A Gitea administrator can configure a different one."""
+COUNTED_PAGES_MAX: Final = 100
+"""The most pages that are read of a list that has a total count but no links."""
 REQUEST_S_MAX: Final = 30.0
 """The timeout for connecting and for each read. GitHub aborts requests after 10 s."""
 
@@ -106,12 +108,21 @@ class GitHubApi:
         return response
 
     async def iter_pages(self, path: str, params: Mapping[str, str | int] | None = None) -> AsyncGenerator[ApiResponse]:
-        """Yield every page of a paginated list by following the `next` links, or else by number."""
+        """Yield every page of a paginated list by following the `next` links, or else by number.
+
+        Raise ApiError if the caller reads beyond COUNTED_PAGES_MAX, so that it never takes a part for the whole list.
+        """
         size = {"per_page" if self.host.kind == "github" else "limit": PAGE_ITEMS[self.host.kind]}
         response = await self.get(path, {**size, **(params or {})})
         yield response
         if self.host.kind != "github" and not response.find_link("next"):
             for number in range(2, response.count_pages() + 1):  # some of Gitea's lists have only a total count
+                if number > COUNTED_PAGES_MAX:
+                    raise ApiError(
+                        f"cannot read all of {path}: the list has more than {COUNTED_PAGES_MAX} pages",
+                        "check that no proxy removes the forge's Link header, or delete items that are obsolete",
+                        response,
+                    )
                 yield await self.get(path, {**size, **(params or {}), "page": number})
         while next_url := response.find_link("next"):
             if self.host.kind != "github":  # Gitea builds its links from ROOT_URL, which may not be the URL in use

@@ -16,7 +16,6 @@ _CODES: Final = {4: "not-allowed", 5: "not-found", 75: "try-later"}
 _NO_TOKEN_HINT: Final = (
     "sign in with `gh auth login` or set GH_TOKEN; see docs/repositories.md for the variables for other hosts"
 )
-COUNTED_PAGES_MAX: Final = 100
 _LINK: Final = re.compile(r'<([^<>]+)>((?:\s*;\s*[^;,"=]+(?:="[^"]*"|=[^;,"]*)?)*)')
 
 
@@ -65,7 +64,7 @@ class ApiResponse:
         """Return the number of pages of the list that this response starts, according to `X-Total-Count`."""
         total = self.headers.get("x-total-count", "")
         items = self.json() if total.isdecimal() else None
-        return min(-(-int(total) // len(items)), COUNTED_PAGES_MAX) if isinstance(items, list) and items else 1
+        return -(-int(total) // len(items)) if isinstance(items, list) and items else 1
 
     def find_link(self, relation: str) -> str:
         """Return the URL for a `Link` relation such as `next` or `last`, or an empty string if there is none."""

@@ -1,13 +1,13 @@
 """Tests for the forge API client: pagination, caching, rate limits and errors, in virtual time."""
 
-from contextlib import asynccontextmanager
+from contextlib import aclosing, asynccontextmanager
 
 import httpx
 import pytest
 import trio
 import trio.testing
 
-from coterie.forge.api import GitHubApi, http_client
+from coterie.forge.api import COUNTED_PAGES_MAX, GitHubApi, http_client
 from coterie.forge.hosts import apply_kind, parse_host
 from coterie.forge.rate_limits import Bucket, RateLimiter
 from coterie.forge.responses import ApiError, RateLimited
@@ -184,6 +184,21 @@ async def test_gitea_is_paged_at_the_address_in_use_whatever_its_links_say(autoj
         api = GitHubApi(apply_kind(parse_host(gitea.url, {}), "gitea"), Token("token", "GITEA_TOKEN"), http)
         pages = [page async for page in api.iter_pages("/repos/search")]
     assert pages[1].url == f"{gitea.url}/api/v1/repos/search?page=2"
+
+
+async def test_a_counted_list_is_complete_or_fails(autojump_clock):
+    def respond(request):
+        page = int(request.url.params.get("page", 1))
+        return httpx.Response(200, headers={"X-Total-Count": request.url.params["total"]}, json=[{"id": page}])
+
+    async with httpx.AsyncClient(transport=httpx.MockTransport(respond)) as http:
+        api = GitHubApi(apply_kind(parse_host("https://forge.test", {}), "gitea"), None, http)
+        assert len(await api.list_all("/items", dict, params={"total": COUNTED_PAGES_MAX})) == COUNTED_PAGES_MAX
+        too_long = {"total": COUNTED_PAGES_MAX + 1}
+        with pytest.raises(ApiError, match=f"has more than {COUNTED_PAGES_MAX} pages"):
+            await api.list_all("/items", dict, params=too_long)
+        async with aclosing(api.iter_pages("/items", too_long)) as pages:  # a poller reads only the newest items
+            assert [(await anext(pages)).json() for _ in range(2)] == [[{"id": 1}], [{"id": 2}]]
 
 
 async def test_graphql_returns_partial_data_with_errors(autojump_clock, github):
