@@ -82,7 +82,7 @@ class JobAuthority:
 
     def get_default_permissions(self, level: str) -> Permissions:
         """Return the permissions of a job that declares none, given its repository's `default_permissions`."""
-        return get_default_permissions("read" if self.token == "declared" else level)
+        return get_default_permissions(level if self.is_trusted else "read")
 
     def limit_permissions(self, permissions: Permissions) -> Permissions:
         return intersect_permissions(permissions, READ_ALL) if self.token == "read" else permissions

@@ -137,6 +137,12 @@ def test_delegation_never_gains_authority_or_loses_the_requester(trigger: Trigge
         assert (again.origin, again.requester) == (original.origin, "ada")
 
 
+def test_a_repositorys_default_write_access_lets_a_fork_read_nothing_more() -> None:
+    authority = Trigger("pull_request", MERGE, replace(PULL, is_fork=True), FORK).derive()
+    assert authority.get_default_permissions("write") == {"contents": "read", "packages": "read"}
+    assert authority.limit_permissions({"issues": "write"}) == {"issues": "read"}
+
+
 def test_dependabot_ignores_a_repositorys_default_write_access() -> None:
     authority = Trigger("push", BUMP, FETCHED, {}).derive()
     assert "write" not in authority.get_default_permissions("write").values()
