@@ -3,9 +3,11 @@
 from dataclasses import replace
 from pathlib import Path
 
-from coterie.cluster.views import EnvironmentView
+import pytest
+
+from coterie.cluster.views import EnvironmentView, ValueView
 from support.cli_runner import Cli
-from support.fake_daemon import OTHER, PEER, RUN, FakeDaemon, make_job_view, make_run_view
+from support.fake_daemon import OTHER, PEER, RUN, T0, FakeDaemon, make_job_view, make_run_view
 from support.git_repository import WorkTree
 
 AWAITING_APPROVAL = make_job_view(
@@ -33,6 +35,29 @@ def test_rules_are_set_shown_and_removed(cli: Cli, fake_daemon: FakeDaemon) -> N
     assert cli("environment", "remove", "prod").code == 0
     assert cli("environment", "remove", "prod").code == 5
     assert cli("environment", "set", "prod", "main").code == 2
+
+
+def test_removing_rules_names_the_secrets_that_remain(
+    cli: Cli, fake_daemon: FakeDaemon, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    app = "github.com/acme/app"
+    secrets = (
+        ValueView("KEY", "prod", T0, None, app, is_shared=True),
+        ValueView("DOCS", "prod", T0, None, "github.com/acme/docs", is_shared=True),
+        ValueView("OWN", "prod", T0, None),
+        ValueView("OTHER", "test", T0, None),
+    )
+    monkeypatch.setattr(fake_daemon.secrets, "list", lambda: secrets)
+    for repository in ("", app):
+        fake_daemon.environments.set(EnvironmentView("prod", repository, ("main",), (), ()))
+    assert cli("environment", "remove", "PROD", "--repository", app).err.splitlines()[1:] == [
+        f"  the shared secret KEY for environment prod of {app} remains",
+        f"    in {app}, trusted jobs of any branch can read it without approval",
+        f"    to remove it: coterie secret remove KEY --environment prod --repository {app} --shared",
+        "  the local secret OWN for environment prod remains",
+        "    the local rules for all repositories apply; see: coterie environment list",
+        "    to remove it: coterie secret remove OWN --environment prod --local",
+    ]
 
 
 def test_submit_sends_the_repository_if_rules_are_scoped_to_one(

@@ -6,7 +6,13 @@ from pathlib import Path
 
 import click
 
-from coterie.cli.cluster.secrets import format_scope_options, format_sharing, sharing_option, warn_about_registrations
+from coterie.cli.cluster.secrets import (
+    format_scope_options,
+    format_sharing,
+    sharing_option,
+    warn_about_registrations,
+    warn_about_remaining_secrets,
+)
 from coterie.cli.lazy import CommandGroup
 from coterie.cli.options import (
     AdvisedCommand,
@@ -173,8 +179,13 @@ def list_(socket: Path | None, as_json: bool) -> None:
 @text_argument("name")
 def remove(socket: Path | None, as_json: bool, repository: str | None, shared: bool | None, name: str) -> None:
     """Remove the rules of the environment NAME, so that any branch can use it. Its secrets are kept."""
-    document = get_client(socket).remove_environment(name, parse_repository_option(repository), shared)
+    client = get_client(socket)
+    previous = client.environments()["environments"]
+    document = client.remove_environment(name, parse_repository_option(repository), shared)
     if as_json:
         print_json(document)
-    else:
-        print_message(f"{colorize('✓', 'green', sys.stderr)} removed the rules of environment {name}")
+        return
+    print_message(f"{colorize('✓', 'green', sys.stderr)} removed the rules of environment {name}")
+    for rules in previous:
+        if rules not in document["environments"]:
+            warn_about_remaining_secrets(client, rules, document["environments"])

@@ -232,17 +232,44 @@ def _warn_repository_access(client: Client, secret: ValueDocument) -> None:
 def _warn_branch_access(client: Client, secret: ValueDocument) -> None:
     """Warn if the secret belongs to an environment that has no rules."""
     environment = secret["environment"]
-    ruled_repositories = [
-        rules["repository"]
-        for rules in list_environment_rules(client)
-        if rules["name"] == environment and (rules.get("is_shared") or not secret.get("is_shared"))
-    ]
-    if environment not in ("", DEPENDABOT_SCOPE) and not {"", secret.get("repository", "")}.intersection(
-        ruled_repositories
-    ):
+    rules = _find_rules(list_environment_rules(client), secret, secret.get("repository", ""))
+    if environment not in ("", DEPENDABOT_SCOPE) and rules is None:
         command = f"coterie environment set {shlex.quote(environment)} --branch main"
         command += " --shared" if secret.get("is_shared") else ""
         print_message(f"  jobs of any branch can read it; to restrict it: {command}")
+
+
+def _find_rules(
+    environments: Sequence[EnvironmentDocument], secret: ValueDocument, repository: str
+) -> EnvironmentDocument | None:
+    """Return the most specific rules that protect a secret in `repository`. A shared secret needs shared rules."""
+    applicable = (
+        rules
+        for rules in environments
+        if rules["name"] == secret["environment"]
+        and rules["repository"] in ("", repository)
+        and (rules.get("is_shared") or not secret.get("is_shared"))
+    )
+    return max(applicable, key=lambda rules: rules["repository"], default=None)
+
+
+def warn_about_remaining_secrets(
+    client: Client, removed: EnvironmentDocument, remaining: Sequence[EnvironmentDocument]
+) -> None:
+    """Name the secrets to which the `removed` rules applied, what protects them now, and how to remove them."""
+    for entry in client.list_values("secret")["values"]:
+        repository = entry.get("repository") or removed["repository"]
+        if entry["environment"] != removed["name"] or removed["repository"] not in ("", repository):
+            continue
+        print_message(f"  the {format_sharing(entry)} secret {entry['name']}{_format_scope(entry)} remains")
+        if rules := _find_rules(remaining, entry, repository):
+            scope = rules["repository"] or "all repositories"
+            print_message(f"    the {format_sharing(rules)} rules for {scope} apply; see: coterie environment list")
+        else:
+            scope = f"in {repository}" if repository else "in a repository without its own rules"
+            print_message(f"    {scope}, trusted jobs of any branch can read it without approval")
+        options = format_scope_options(entry["environment"], entry.get("repository", ""))
+        print_message(f"    to remove it: coterie secret remove {entry['name']}{options} --{format_sharing(entry)}")
 
 
 def _read_value(name: str, file: Path | None) -> str:
