@@ -133,7 +133,7 @@ class ChangeRecorder:
             unrecorded[subject] = unrecorded[subject]._replace(was_tried=True)
             yield subject
 
-    def get_first_sighting(self, subject: str) -> float:
+    def get_detection_time(self, subject: str) -> float:
         """Return when a poll first found the change that `prioritize` has just yielded."""
         return self._memory.unrecorded[subject].seen_at
 

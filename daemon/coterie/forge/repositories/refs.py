@@ -70,7 +70,7 @@ class RefSync:
             if self.finder is None:  # only a forge knows who pushed
                 actor = get_string_at(await read_commit(git, event.commit), "author", "name")
             else:
-                seen_at = self.recorder.get_first_sighting(ref)
+                seen_at = self.recorder.get_detection_time(ref)
                 actor = await self.finder.find(ref, before, NULL_SHA if is_deleted else after, seen_at)
             selected.append(replace(event, actor=actor))
         return selected
