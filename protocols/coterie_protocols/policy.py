@@ -11,6 +11,7 @@ from typing import TYPE_CHECKING, Final, Literal, cast
 
 from coterie_protocols.errors import UserError
 from coterie_protocols.fields import Fields
+from coterie_protocols.formats.commit_ids import COMMIT_ID
 from coterie_protocols.names import CONTAINERS_LABEL, OFFLINE_LABEL, PeerId
 from coterie_protocols.workflow.action_reference import IMAGE_PREFIX
 
@@ -21,7 +22,7 @@ PATTERNS_MAX: Final = 64
 """The maximum number of patterns in one allowlist."""
 POLICY_BYTES_MAX: Final = 3072
 """The maximum encoded size of a policy. A policy of this size always fits into an announcement."""
-_FULL_COMMIT: Final = re.compile(r".*@([0-9a-f]{40}|[0-9a-f]{64})", re.DOTALL)
+_FULL_COMMIT: Final = re.compile(rf".*@{COMMIT_ID}", re.DOTALL)
 _IMAGE_DIGEST: Final = re.compile(r".*@sha256:[0-9a-f]{64}", re.DOTALL)
 
 Allowlist = tuple[str, ...] | None

@@ -1,1 +1,1 @@
-"""Externally defined data formats: protobuf, DAG-PB and UnixFS. Coterie's own messages are defined elsewhere."""
+"""Externally defined data formats, such as protobuf and UnixFS. Coterie's own messages are defined elsewhere."""

@@ -73,6 +73,16 @@ async def test_resolves_tags_branches_and_commits(hub: Path, tmp_path: Path, kin
         await download_action_file(sources, out, "me/nothing@v1")
 
 
+@pytest.mark.parametrize("kind", ["mirror", "url"])
+@pytest.mark.parametrize("digits", [40, 64])
+async def test_a_tag_cannot_pose_as_a_pinned_commit(hub: Path, tmp_path: Path, kind: str, digits: int) -> None:
+    url = ActionSources(url=hub.as_uri(), cache=tmp_path / "cache")
+    git(hub / "me" / "hello", "tag", "a" * digits)
+    uses = f"me/hello@{'a' * digits}"
+    with pytest.raises(ActionNotFound):
+        await download_action_file(ActionSources(mirrors=hub) if kind == "mirror" else url, tmp_path / "out", uses)
+
+
 async def test_checkout_ignores_git_filters_of_the_mirror(hub: Path, tmp_path: Path) -> None:
     repository = hub / "me" / "hello"
     (repository / ".gitattributes").write_text("*.yml filter=evil\n")

@@ -10,6 +10,7 @@ import click
 from coterie.cli.options import daemon_options, get_client, text_argument
 from coterie.cli.render.formatting import format_age, format_duration, seconds_between, shorten_run_id
 from coterie.cli.render.output import format_status, print_json, print_message, print_table
+from coterie_protocols.formats.commit_ids import COMMIT_ID
 
 if TYPE_CHECKING:
     from coterie.formats.documents import RegistrationDocument
@@ -89,9 +90,9 @@ def format_trigger(trigger_key: str | None) -> str:
         return (
             f"schedule {source}, due {format_local_time(datetime.fromtimestamp(int(instance) / 1000, UTC).isoformat())}"
         )
-    if kind == "push" and (push := re.fullmatch(r"(.+)/([0-9a-f]{40,64})(?:/\d+)?", remainder)):
+    if kind == "push" and (push := re.fullmatch(rf"(.+)/({COMMIT_ID})(?:/\d+)?", remainder)):
         return f"push of {push[2][:COMMIT_CHARS]} to {push[1]}"
-    if kind.startswith("pull_request") and (pull := re.match(r"(\d+)/(\w+)/([0-9a-f]{40})", remainder)):
+    if kind.startswith("pull_request") and (pull := re.match(rf"(\d+)/(\w+)/({COMMIT_ID})", remainder)):
         return f"pull request #{pull[1]} at {pull[3][:COMMIT_CHARS]} ({pull[2]})"
     if kind == "workflow_run" and source:
         return f"workflow_run, because {shorten_run_id(source)} was {instance}"

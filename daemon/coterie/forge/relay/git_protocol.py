@@ -5,15 +5,15 @@ from dataclasses import dataclass
 from typing import IO, Final
 
 from coterie_protocols.errors import BadMessage
+from coterie_protocols.formats.commit_ids import COMMIT_ID
 
 FLUSH: Final = b"0000"
 UPDATES_MAX: Final = 100
 LINES_MAX: Final = 10_000
 REF_CHARS_MAX: Final = 1024
 TOO_MANY_UPDATES: Final = f"a job may update at most {UPDATES_MAX} refs in one push; split it into several"
-_ID: Final = "[0-9a-f]{40}|[0-9a-f]{64}"
-_UPDATE: Final = re.compile(rf"({_ID}) ({_ID}) ([^\x00-\x20\x7f]+)")
-_SHALLOW: Final = re.compile(rf"shallow ({_ID})")
+_UPDATE: Final = re.compile(rf"({COMMIT_ID}) ({COMMIT_ID}) ([^\x00-\x20\x7f]+)")
+_SHALLOW: Final = re.compile(rf"shallow ({COMMIT_ID})")
 _KNOWN_CAPABILITY: Final = re.compile(
     r"report-status(?:-v2)?|side-band-64k|quiet|atomic|(?:object-format|agent)=[!-~]+"
 )

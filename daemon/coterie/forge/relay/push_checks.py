@@ -15,11 +15,11 @@ from coterie.forge.relay.git_protocol import RefUpdate
 from coterie.forge.relay.ref_names import BRANCH, TAG, is_valid_ref
 from coterie.source.git.git_command import GitFailed, git
 from coterie.source.git.git_view import git_view
+from coterie_protocols.formats.commit_ids import is_commit_id
 
 WORKFLOW_DIRS: Final = (".github/workflows", ".gitea/workflows", ".forgejo/workflows")
 GIT_S_MAX: Final = 900.0
 NEW_COMMITS_MAX: Final = 10_000
-_FULL_ID: Final = re.compile("[0-9a-f]{40}|[0-9a-f]{64}")
 _ABBREVIATED_ID: Final = re.compile("[0-9a-f]{7,63}")
 _NO_WORKFLOWS: Final = ("",) * len(WORKFLOW_DIRS)
 
@@ -59,7 +59,7 @@ class Quarantine:
 
     async def find_commit(self, name: str) -> str:
         """Return the commit that a full ID, a branch, a tag or an abbreviated ID names, or an empty string."""
-        id_ = name if _FULL_ID.fullmatch(name) else ""
+        id_ = name if is_commit_id(name) else ""
         for ref in (name,) if name.startswith((BRANCH, TAG)) else (BRANCH + name, TAG + name):
             id_ = id_ or await self.read_ref(ref)
         if not id_ and not _ABBREVIATED_ID.fullmatch(name):

@@ -4,6 +4,7 @@ import re
 from typing import Final
 
 from coterie.forge.relay.grant import RelayError
+from coterie_protocols.formats.commit_ids import COMMIT_ID
 
 BRANCH: Final = "refs/heads/"
 TAG: Final = "refs/tags/"
@@ -12,7 +13,7 @@ _MALFORMED: Final = re.compile(
     r"[\x00-\x20\x7f~^:?*\[\\\ud800-\udfff]|\.\.|@\{|(?:^|/)(?:[./]|\Z)|\.lock(?:/|\Z)|\.\Z|^@\Z"
 )
 _AMBIGUOUS: Final = re.compile(
-    r"(?:refs|heads|tags|pull/\d+)/.*|-.*|\s.*|.*\s|(?:[A-Z]+_)?HEAD|[0-9a-fA-F]{40}|[0-9a-fA-F]{64}", re.DOTALL
+    rf"(?:refs|heads|tags|pull/\d+)/.*|-.*|\s.*|.*\s|(?:[A-Z]+_)?HEAD|(?i:{COMMIT_ID})", re.DOTALL
 )
 """Valid names that a forge may trim, or read as another ref, a commit ID or an option."""
 

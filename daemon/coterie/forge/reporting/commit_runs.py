@@ -4,13 +4,13 @@ import re
 from dataclasses import dataclass
 from typing import Final
 
+from coterie_protocols.formats.commit_ids import COMMIT_ID
 from coterie_protocols.replica.queries.repositories import RepositoryQueries
 from coterie_protocols.replica.queries.runs import RunQueries
 from coterie_protocols.scheduling.run import Run
 
 REPORTED_EVENTS: Final = ("push", "pull_request", "pull_request_target", "merge_group")
 """The events whose runs judge a commit. A failed schedule or deployment must not block a pull request."""
-_SHA: Final = "([0-9a-f]{64}|[0-9a-f]{40})"
 
 
 @dataclass(frozen=True, slots=True)
@@ -42,7 +42,7 @@ def find_commit(run: Run, runs: RunQueries, repositories: RepositoryQueries) -> 
         return None
     # The key is EVENT/REF/SHA, and may continue. A long ref is shortened in it.
     key = origin.trigger_key.key.removeprefix(f"{origin.event}/")
-    match = re.match(rf"{re.escape(origin.ref)}/{_SHA}(?:/|$)", key) or re.search(rf"/{_SHA}(?:/|$)", key)
+    match = re.match(rf"{re.escape(origin.ref)}/({COMMIT_ID})(?:/|$)", key) or re.search(rf"/({COMMIT_ID})(?:/|$)", key)
     provenance = repositories.get_provenance(original)
     if match is None or (provenance is not None and not provenance.is_fetched):
         return None

@@ -11,10 +11,11 @@ from typing import Final
 from coterie.forge.repositories.git import GitRepository
 from coterie.forge.repositories.names import shorten_name
 from coterie.forge.repositories.pushes import BRANCH, Push, read_commit
+from coterie_protocols.formats.commit_ids import COMMIT_ID
 from coterie_protocols.workflow.model import Json
 from coterie_protocols.workflow.static_contexts import parse_ref_metadata
 
-_MERGE_QUEUE_BRANCH: Final = re.compile(r"refs/heads/gh-readonly-queue/(?P<base>.+)/pr-\d+-(?P<base_sha>[0-9a-f]{40,})")
+_MERGE_QUEUE_BRANCH: Final = re.compile(rf"refs/heads/gh-readonly-queue/(?P<base>.+)/pr-\d+-(?P<base_sha>{COMMIT_ID})")
 
 
 @dataclass(frozen=True, slots=True)

@@ -31,13 +31,13 @@ from coterie.forge.repositories.pushes import BRANCH, Refs, read_commit
 from coterie.forge.repositories.recorder import ChangeRecorder
 from coterie.source.git.changes import NULL_SHA
 from coterie_protocols.errors import TryLater
+from coterie_protocols.formats.commit_ids import is_commit_id
 from coterie_protocols.results import PULL_REQUEST_CLOSED
 from coterie_protocols.workflow.model import Json
 from coterie_protocols.workflow.trigger_filters import find_skip_marker, get_string_at
 
 NEWEST_KEY: Final = "pulls"
 _STATE_KEY: Final = re.compile(r"pull/(\d+)/(\w+)")
-_COMMIT: Final = re.compile(r"[0-9a-f]{40,64}")
 
 
 @dataclass(slots=True)
@@ -204,7 +204,7 @@ def _parse_states(cursors: Mapping[str, str]) -> dict[int, dict[str, str]]:
 
 def _get_commit(value: object) -> str:
     """Return a commit ID from the forge. Anything else must not reach Git's command line."""
-    if not isinstance(value, str) or not _COMMIT.fullmatch(value):
+    if not isinstance(value, str) or not is_commit_id(value):
         raise ValueError(f"invalid commit ID {value!r:.80}")
     return value
 

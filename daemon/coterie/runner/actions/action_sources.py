@@ -26,13 +26,13 @@ from coterie.sandbox.untrusted_files import move_directory_into
 from coterie.source.git.anonymous import build_anonymous_environment
 from coterie.source.git.git_command import GitFailed, git
 from coterie.source.git.git_view import LOCAL_CONFIG_ONLY_ENV, git_view
+from coterie_protocols.formats.commit_ids import is_commit_id
 from coterie_protocols.workflow.action_reference import RepositoryAction
 
 QUERY_S_MAX: Final = 30.0
 FETCH_S_MAX: Final = 300.0
 RETENTION_S: Final = 30 * 24 * 3600.0
 """How long an unused commit is retained. Pruning runs when another commit of the same repository is fetched."""
-_COMMIT: Final = re.compile(r"[0-9a-f]{40}")
 _SHORT_COMMIT: Final = re.compile(r"[0-9a-f]{7,39}")
 _NAME: Final = re.compile(r"(?!\.\.?$)[\w.-]+", re.ASCII)
 _REF: Final = re.compile(r"(?!-)[\w./+#-]+")
@@ -186,7 +186,7 @@ class ActionSources:
     async def _fetch_cached(self, action: RepositoryAction, cache_dir: Path, write: Callable[[str], None]) -> _Commit:
         url = f"{self.url.rstrip('/')}/{action.repository}"
         ref_file, marker = cache_dir / "refs" / quote(action.ref, safe=""), cache_dir / _PUBLIC_MARKER
-        plain_url, pinned = _USER_INFO.sub("", url), action.ref if _COMMIT.fullmatch(action.ref) else ""
+        plain_url, pinned = _USER_INFO.sub("", url), action.ref if is_commit_id(action.ref) else ""
         is_public = marker.exists() and marker.read_text() == plain_url
         has_credentials = self.uses_credentials or url != plain_url
         commit = pinned if is_public or has_credentials else ""
@@ -253,9 +253,9 @@ async def _resolve(git_dir: Path, action: RepositoryAction) -> str:
     output = await git("--git-dir", str(git_dir), "for-each-ref", *format_options, *names, timeout_s=QUERY_S_MAX)
     commits = dict(line.split(" ", 1) for line in output.splitlines())
     ref_commit = next((commits[name] for name in names if name in commits), None)
-    if ref_commit is not None and not _COMMIT.fullmatch(action.ref):  # a tag must not pose as a pinned commit
+    if ref_commit is not None and not is_commit_id(action.ref):  # a tag must not pose as a pinned commit
         return ref_commit
-    if not (_COMMIT.fullmatch(action.ref) or _SHORT_COMMIT.fullmatch(action.ref)):
+    if not (is_commit_id(action.ref) or _SHORT_COMMIT.fullmatch(action.ref)):
         raise GitFailed(f"unable to find version `{action.ref}`")
     commit = await git(
         "--git-dir", str(git_dir), "rev-parse", "--verify", f"{action.ref}^{{commit}}", timeout_s=QUERY_S_MAX
@@ -276,7 +276,7 @@ async def _resolve_remote_ref(url: str, action: RepositoryAction, env: Mapping[s
     """Resolve the action's ref to a commit in the repository at `url`. Raise GitFailed if that cannot be read."""
     names = [f"refs/tags/{action.ref}^{{}}", f"refs/tags/{action.ref}", f"refs/heads/{action.ref}"]
     output = await git("ls-remote", url, *names, timeout_s=QUERY_S_MAX, base_env=env)
-    if _COMMIT.fullmatch(action.ref):
+    if is_commit_id(action.ref):
         return action.ref
     commits = {name: commit for commit, name in (line.split("\t", 1) for line in output.splitlines())}
     ref_commit = next((commits[name] for name in names if name in commits), None)

@@ -8,12 +8,12 @@ from collections.abc import Iterable, Mapping
 from typing import Final, NamedTuple
 
 from coterie.runner.built_in.action import ActionFailed
+from coterie_protocols.formats.commit_ids import is_commit_id
 from coterie_protocols.scheduling.trust import DEPENDABOT_LOGIN, is_dependabot_branch
 from coterie_protocols.workflow.model import Json
 from coterie_protocols.workflow.trigger_filters import get_string_at
 
 _PULL_REF: Final = re.compile(r"(refs/)?(remotes/)?pull/(?P<number>\d+)/(?P<kind>head|merge)", re.IGNORECASE)
-_COMMIT: Final = re.compile(r"[0-9a-f]{40}|[0-9a-f]{64}")
 _COMMIT_CHARS_MIN: Final = 7
 
 
@@ -46,7 +46,7 @@ def find_approved_target(
     ActionFailed for a ref that the approval does not cover.
     """
     change = _find_fork_change(event, payload)
-    if change is None or not _COMMIT.fullmatch(change.head):
+    if change is None or not is_commit_id(change.head):
         return None
     if _is_fork(repository, change):
         branch = f"refs/heads/{change.branch}"
@@ -65,14 +65,14 @@ def find_approved_target(
     # The payload of `workflow_run` does not list a fork's pull request.
     if match is None or (change.numbers and match["number"] not in map(str, change.numbers)):
         return None
-    is_merge = match["kind"].lower() == "merge" and _COMMIT.fullmatch(change.merge)
+    is_merge = match["kind"].lower() == "merge" and is_commit_id(change.merge)
     return f"refs/pull/{match['number']}/{match['kind'].lower()}", change.merge if is_merge else change.head
 
 
 def _is_misleading_branch(ref: str, change: _ForkChange) -> bool:
     """Return whether `ref` is the name of the fork's branch, but reads as a commit or as another kind of ref."""
     is_other_kind = ref.startswith("refs/") and not ref.startswith("refs/heads/")
-    return ref == change.branch.strip() and (is_other_kind or _COMMIT.fullmatch(ref.lower()) is not None)
+    return ref == change.branch.strip() and (is_other_kind or is_commit_id(ref.lower()))
 
 
 def _find_fork_change(event: str, payload: Mapping[str, Json]) -> _ForkChange | None:
