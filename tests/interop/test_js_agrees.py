@@ -64,7 +64,7 @@ def is_accepted(data: bytes) -> bool:
         return False
 
 
-@pytest.mark.parametrize("share", [5, *mark_nightly([1])])
+@pytest.mark.parametrize("share", [15, *mark_nightly([1])])
 def test_both_implementations_reject_the_same_events(tmp_path: Path, share: int) -> None:
     """Test one in `share` of all events that have a single mutation."""
     bodies: dict[str, Any] = {}

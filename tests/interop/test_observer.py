@@ -5,6 +5,8 @@ import subprocess
 from pathlib import Path
 from typing import Any
 
+import pytest
+
 from coterie.app.init_and_join import init_coterie, join
 from coterie.client.calls.client import Document
 from interop.js_process import OBSERVER, js_process
@@ -80,6 +82,7 @@ def test_observer_follows_a_coterie_by_gossip(tmp_path: Path) -> None:
             assert again.until(lambda document: is_in_sync(one.client.clock(), document))["peer"] == peer
 
 
+@pytest.mark.nightly
 def test_observer_syncs_from_a_pruned_clock(tmp_path: Path) -> None:
     one = make_pruning_daemon(tmp_path / "one")
     with kill_on_exit(one):

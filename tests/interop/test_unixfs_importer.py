@@ -2,6 +2,8 @@
 
 import json
 
+import pytest
+
 from coterie_protocols.formats.unixfs import LEAF_BYTES, LINKS_MAX, compute_file_cid
 from support.node_packages import install_node_packages, run_node
 
@@ -24,6 +26,7 @@ console.log(JSON.stringify(names))
 """
 
 
+@pytest.mark.nightly
 def test_cids_match_the_importer() -> None:
     directory = install_node_packages("ipfs-unixfs-importer@15.4.0")
     importer_cids = json.loads(run_node(directory, SCRIPT, json.dumps(SIZES)))

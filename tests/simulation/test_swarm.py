@@ -16,8 +16,9 @@ from simulation.scenario import Outcome, simulate_seed
 SEEDS: Final = ((1, 20), (3, 6), (16, 6), (219, 6))
 """Seeds with their sizes. With the seeds of past failures, they cover every fault, Byzantine behavior and setting."""
 LARGE_SEEDS: Final = tuple(pytest.param(seed, 20, marks=pytest.mark.nightly) for seed in (2, 3, 13, 42))
-MACHINES: Final = 20
-"""The total number of machines across the seeds of `select_seeds`. Each costs about half a second."""
+MACHINES: Final = 8
+"""The total number of machines across the seeds of `select_seeds`. The cost of a swarm grows faster than its size."""
+_CANDIDATES: Final = 20
 
 
 def select_seeds() -> list[int]:
@@ -28,7 +29,7 @@ def select_seeds() -> list[int]:
     git = ("git", "-C", str(Path(__file__).parent), "rev-parse", "HEAD^{tree}")
     tree = subprocess.run(git, capture_output=True, text=True, check=False).stdout  # empty outside a Git checkout
     chosen: list[int] = []
-    for seed in Random(tree).sample(range(NIGHTLY_SEEDS), MACHINES):
+    for seed in Random(tree).sample(range(NIGHTLY_SEEDS), _CANDIDATES):
         if sum(map(size_of, (*chosen, seed))) <= MACHINES:
             chosen.append(seed)
     return chosen

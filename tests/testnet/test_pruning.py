@@ -39,6 +39,7 @@ def test_pruning_reclaims_space_and_new_members_get_the_remaining_history(tmp_pa
         assert one.client.clock()["pending"] == 0
 
 
+@pytest.mark.nightly
 def test_offline_member_blocks_pruning_until_it_is_removed(tmp_path: Path) -> None:
     one = make_pruning_daemon(tmp_path / "one", keep={"days": 30})
     two = DaemonProcess(tmp_path / "two", settings={**OFFLINE_SETTINGS, "slots": 0})

@@ -20,6 +20,7 @@ SYNC_S_MAX = 120.0
 CI = {"on": "workflow_dispatch", "jobs": {"job": {"runs-on": "new", "steps": [{"run": "true"}]}}}
 
 
+@pytest.mark.nightly
 def test_new_member_runs_jobs_and_completes_its_sync_after_a_crash(tmp_path: Path) -> None:
     old = make_daemon_with_history(tmp_path / "old", EVENTS, unix_ms() - DAY_MS)
     new = DaemonProcess(tmp_path / "new", settings={**OFFLINE_SETTINGS, "slots": 1, "labels": ["new"]})

@@ -54,6 +54,7 @@ def directory(tmp_path: Path) -> Iterator[Path]:
         run_cli("testnet", "down", "--dir", str(path))
 
 
+@pytest.mark.nightly  # test_demo.py runs the same commands
 def test_up_status_down(directory: Path) -> None:
     up = run_cli_json("testnet", "up", "--peers", "2", "--dir", str(directory), "--slots", "3")
     listed = run_cli_json("testnet", "status", "--dir", str(directory))

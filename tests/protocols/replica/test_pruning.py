@@ -413,6 +413,7 @@ def crowd() -> EventBuilder:
 
 
 @pytest.mark.usefixtures("_low_prune_threshold")
+@pytest.mark.nightly
 def test_prunes_a_coterie_with_hundreds_of_members(crowd: EventBuilder) -> None:
     initial_events = list(crowd.events)
     sender = ReplicaHarness(crowd, 1)
