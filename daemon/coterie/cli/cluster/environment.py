@@ -6,13 +6,13 @@ from pathlib import Path
 
 import click
 
-from coterie.cli.cluster.secrets import (
+from coterie.cli.cluster.secret_scopes import (
     format_scope_options,
     format_sharing,
-    sharing_option,
     warn_about_registrations,
     warn_about_remaining_secrets,
 )
+from coterie.cli.cluster.secrets import sharing_option
 from coterie.cli.lazy import CommandGroup
 from coterie.cli.options import (
     AdvisedCommand,

@@ -8,6 +8,14 @@ from typing import Literal, TypeVar
 
 import click
 
+from coterie.cli.cluster.secret_scopes import (
+    format_scope,
+    format_scope_options,
+    format_sharing,
+    list_environment_rules,
+    warn_about_registrations,
+    warn_repository_access,
+)
 from coterie.cli.lazy import CommandGroup
 from coterie.cli.options import (
     AdvisedCommand,
@@ -20,8 +28,7 @@ from coterie.cli.options import (
 from coterie.cli.render.formatting import format_age
 from coterie.cli.render.output import colorize, print_json, print_message, print_table
 from coterie.cli.workflow.secret_options import SecretsAndVariables, prompt_secret, warn_unset_secrets
-from coterie.cli.workflow.targets import HTTP_NOT_FOUND
-from coterie.client.calls.client import Client, RequestRejected, ValueKind
+from coterie.client.calls.client import Client, ValueKind
 from coterie.formats.documents import EnvironmentDocument, ValueDocument
 from coterie.system.input_files import STDIN
 from coterie_protocols.errors import UserError
@@ -48,7 +55,6 @@ dependabot_option = click.option(
     "--dependabot", is_flag=True, help="Apply only to Dependabot's runs, which get no other secrets."
 )
 VALUE_CHARS_SHOWN = 60
-REGISTRATIONS_SHOWN_MAX = 5
 
 
 @click.group("secret", cls=CommandGroup)
@@ -169,7 +175,7 @@ def _report_value(client: Client, kind: Kind, document: ValueDocument, as_json: 
     if as_json:
         print_json(document)
         return
-    print_message(f"{colorize('✓', 'green', sys.stderr)} {kind} {document['name']}{_format_scope(document)} is set")
+    print_message(f"{colorize('✓', 'green', sys.stderr)} {kind} {document['name']}{format_scope(document)} is set")
     if document["environment"] == DEPENDABOT_SCOPE:
         print_message("  shared: Dependabot's runs use it, so the dependencies that they update can read it")
     elif document.get("is_shared"):
@@ -182,94 +188,7 @@ def _report_value(client: Client, kind: Kind, document: ValueDocument, as_json: 
         )
         warn_about_registrations(client)
     if kind == "secret":
-        _warn_repository_access(client, document)
-
-
-def format_scope_options(environment: str, repository: str) -> str:
-    """Return the options that select a scope, each preceded by a space."""
-    options = (("environment", environment), ("repository", repository))
-    return "".join(f" --{option} {shlex.quote(value)}" for option, value in options if value)
-
-
-def format_sharing(entry: ValueDocument | EnvironmentDocument) -> str:
-    return "shared" if entry.get("is_shared") else "local"
-
-
-def warn_about_registrations(client: Client) -> None:
-    """Name the workflows that this machine registered, which hold a copy of its local values and rules."""
-    local_peer = client.members()["members"][0]["peer"]
-    try:
-        registrations = client.registrations()["registrations"]
-    except RequestRejected as error:
-        if error.problem.get("status") != HTTP_NOT_FOUND:
-            raise
-        return
-    names = [registration["name"] for registration in registrations if registration["registered_by"] == local_peer]
-    if names:
-        listed = ", ".join(names[:REGISTRATIONS_SHOWN_MAX]) + (", …" if len(names) > REGISTRATIONS_SHOWN_MAX else "")
-        print_message(f"  registered workflows hold a copy of the previous local values and rules: {listed}")
-        print_message(
-            "  those of a repository are updated at its next poll; for others: coterie workflow register FILE"
-        )
-
-
-def _warn_repository_access(client: Client, secret: ValueDocument) -> None:
-    """Warn if runs of any repository can read a secret with this name."""
-    _warn_branch_access(client, secret)
-    if not secret.get("repository"):
-        print_message("  runs of any repository can read it; use --repository REPO to restrict it")
-        return
-    for existing in client.list_values("secret")["values"]:
-        is_same_audience = (existing["environment"] == DEPENDABOT_SCOPE) == (secret["environment"] == DEPENDABOT_SCOPE)
-        if existing["name"] == secret["name"] and not existing["repository"] and is_same_audience:
-            option = format_scope_options(existing["environment"], "")
-            print_message(
-                "  other repositories can still read an older value; to remove it: coterie secret remove "
-                f"{existing['name']}{option}"
-            )
-
-
-def _warn_branch_access(client: Client, secret: ValueDocument) -> None:
-    """Warn if the secret belongs to an environment that has no rules."""
-    environment = secret["environment"]
-    rules = _find_rules(list_environment_rules(client), secret, secret.get("repository", ""))
-    if environment not in ("", DEPENDABOT_SCOPE) and rules is None:
-        command = f"coterie environment set {shlex.quote(environment)} --branch main"
-        command += " --shared" if secret.get("is_shared") else ""
-        print_message(f"  jobs of any branch can read it; to restrict it: {command}")
-
-
-def _find_rules(
-    environments: Sequence[EnvironmentDocument], secret: ValueDocument, repository: str
-) -> EnvironmentDocument | None:
-    """Return the most specific rules that protect a secret in `repository`. A shared secret needs shared rules."""
-    applicable = (
-        rules
-        for rules in environments
-        if rules["name"] == secret["environment"]
-        and rules["repository"] in ("", repository)
-        and (rules.get("is_shared") or not secret.get("is_shared"))
-    )
-    return max(applicable, key=lambda rules: rules["repository"], default=None)
-
-
-def warn_about_remaining_secrets(
-    client: Client, removed: EnvironmentDocument, remaining: Sequence[EnvironmentDocument]
-) -> None:
-    """Name the secrets to which the `removed` rules applied, what protects them now, and how to remove them."""
-    for entry in client.list_values("secret")["values"]:
-        repository = entry.get("repository") or removed["repository"]
-        if entry["environment"] != removed["name"] or removed["repository"] not in ("", repository):
-            continue
-        print_message(f"  the {format_sharing(entry)} secret {entry['name']}{_format_scope(entry)} remains")
-        if rules := _find_rules(remaining, entry, repository):
-            scope = rules["repository"] or "all repositories"
-            print_message(f"    the {format_sharing(rules)} rules for {scope} apply; see: coterie environment list")
-        else:
-            scope = f"in {repository}" if repository else "in a repository without its own rules"
-            print_message(f"    {scope}, trusted jobs of any branch can read it without approval")
-        options = format_scope_options(entry["environment"], entry.get("repository", ""))
-        print_message(f"    to remove it: coterie secret remove {entry['name']}{options} --{format_sharing(entry)}")
+        warn_repository_access(client, document)
 
 
 def _read_value(name: str, file: Path | None) -> str:
@@ -339,11 +258,6 @@ def share_variable(socket: Path | None, as_json: bool, environment: str, reposit
     client = get_client(socket)
     document = client.share_value("variable", name, environment, parse_repository_option(repository))
     _report_value(client, "variable", document, as_json)
-
-
-def _format_scope(value: ValueDocument) -> str:
-    environment = f" for environment {value['environment']}" if value["environment"] else ""
-    return environment + (f" of {value['repository']}" if value.get("repository") else "")
 
 
 @secret.command("list", epilog="Example:  coterie secret list --json | jq -r '.values[].name'")
@@ -480,16 +394,6 @@ def _build_secret_hints(workflow: str) -> Mapping[str, str]:
         for secret, names in find_environments_by_secret(workflow).items()
         if names
     }
-
-
-def list_environment_rules(client: Client) -> list[EnvironmentDocument]:
-    """Return the environments that have local or shared rules."""
-    try:
-        return list(client.environments()["environments"])
-    except RequestRejected as error:
-        if error.problem.get("status") == HTTP_NOT_FOUND:
-            return []  # Older daemons do not support environment rules.
-        raise
 
 
 def filter_by_repository(values: Sequence[Scoped], names: Sequence[str]) -> list[Scoped]:

@@ -179,7 +179,8 @@ def watch(socket: Path | None, as_json: bool, directory: Path, branches: tuple[s
 
 
 def _print_readable_secrets(client: Client, repository: RepositoryDocument) -> None:
-    from coterie.cli.cluster.secrets import filter_by_repository, list_environment_rules
+    from coterie.cli.cluster.secret_scopes import list_environment_rules
+    from coterie.cli.cluster.secrets import filter_by_repository
 
     names = repository.get("bound_names", ())
     secrets = filter_by_repository(client.list_values("secret")["values"], names)

@@ -1,0 +1,114 @@
+"""Describes the scope of secrets and variables, and warns about who can read them."""
+
+import shlex
+from collections.abc import Sequence
+
+from coterie.cli.render.output import print_message
+from coterie.cli.workflow.targets import HTTP_NOT_FOUND
+from coterie.client.calls.client import Client, RequestRejected
+from coterie.formats.documents import EnvironmentDocument, ValueDocument
+from coterie_protocols.workflow.secret_validation import DEPENDABOT_SCOPE
+
+REGISTRATIONS_SHOWN_MAX = 5
+
+
+def list_environment_rules(client: Client) -> list[EnvironmentDocument]:
+    """Return the environments that have local or shared rules."""
+    try:
+        return list(client.environments()["environments"])
+    except RequestRejected as error:
+        if error.problem.get("status") == HTTP_NOT_FOUND:
+            return []  # Older daemons do not support environment rules.
+        raise
+
+
+def format_scope(value: ValueDocument) -> str:
+    environment = f" for environment {value['environment']}" if value["environment"] else ""
+    return environment + (f" of {value['repository']}" if value.get("repository") else "")
+
+
+def format_scope_options(environment: str, repository: str) -> str:
+    """Return the options that select a scope, each preceded by a space."""
+    options = (("environment", environment), ("repository", repository))
+    return "".join(f" --{option} {shlex.quote(value)}" for option, value in options if value)
+
+
+def format_sharing(entry: ValueDocument | EnvironmentDocument) -> str:
+    return "shared" if entry.get("is_shared") else "local"
+
+
+def warn_about_registrations(client: Client) -> None:
+    """Name the workflows that this machine registered, which hold a copy of its local values and rules."""
+    local_peer = client.members()["members"][0]["peer"]
+    try:
+        registrations = client.registrations()["registrations"]
+    except RequestRejected as error:
+        if error.problem.get("status") != HTTP_NOT_FOUND:
+            raise
+        return
+    names = [registration["name"] for registration in registrations if registration["registered_by"] == local_peer]
+    if names:
+        listed = ", ".join(names[:REGISTRATIONS_SHOWN_MAX]) + (", …" if len(names) > REGISTRATIONS_SHOWN_MAX else "")
+        print_message(f"  registered workflows hold a copy of the previous local values and rules: {listed}")
+        print_message(
+            "  those of a repository are updated at its next poll; for others: coterie workflow register FILE"
+        )
+
+
+def warn_repository_access(client: Client, secret: ValueDocument) -> None:
+    """Warn if runs of any repository can read a secret with this name."""
+    _warn_branch_access(client, secret)
+    if not secret.get("repository"):
+        print_message("  runs of any repository can read it; use --repository REPO to restrict it")
+        return
+    for existing in client.list_values("secret")["values"]:
+        is_same_audience = (existing["environment"] == DEPENDABOT_SCOPE) == (secret["environment"] == DEPENDABOT_SCOPE)
+        if existing["name"] == secret["name"] and not existing["repository"] and is_same_audience:
+            option = format_scope_options(existing["environment"], "")
+            print_message(
+                "  other repositories can still read an older value; to remove it: coterie secret remove "
+                f"{existing['name']}{option}"
+            )
+
+
+def _warn_branch_access(client: Client, secret: ValueDocument) -> None:
+    """Warn if the secret belongs to an environment that has no rules."""
+    environment = secret["environment"]
+    rules = _find_rules(list_environment_rules(client), secret, secret.get("repository", ""))
+    if environment not in ("", DEPENDABOT_SCOPE) and rules is None:
+        command = f"coterie environment set {shlex.quote(environment)} --branch main"
+        command += " --shared" if secret.get("is_shared") else ""
+        print_message(f"  jobs of any branch can read it; to restrict it: {command}")
+
+
+def _find_rules(
+    environments: Sequence[EnvironmentDocument], secret: ValueDocument, repository: str
+) -> EnvironmentDocument | None:
+    """Return the most specific rules that protect a secret in `repository`. A shared secret needs shared rules."""
+    applicable = (
+        rules
+        for rules in environments
+        if rules["name"] == secret["environment"]
+        and rules["repository"] in ("", repository)
+        and (rules.get("is_shared") or not secret.get("is_shared"))
+    )
+    return max(applicable, key=lambda rules: rules["repository"], default=None)
+
+
+def warn_about_remaining_secrets(
+    client: Client, removed: EnvironmentDocument, remaining: Sequence[EnvironmentDocument]
+) -> None:
+    """Name the secrets to which the `removed` rules applied, what protects them now, and how to remove them."""
+    for entry in client.list_values("secret")["values"]:
+        repository = entry.get("repository") or removed["repository"]
+        if entry["environment"] != removed["name"] or removed["repository"] not in ("", repository):
+            continue
+        print_message(f"  the {format_sharing(entry)} secret {entry['name']}{format_scope(entry)} remains")
+        if rules := _find_rules(remaining, entry, repository):
+            scope = rules["repository"] or "all repositories"
+            print_message(f"    the {format_sharing(rules)} rules for {scope} apply; see: coterie environment list")
+        else:
+            scope = f"in {repository}" if repository else "in a repository without its own rules"
+            print_message(f"    {scope}, trusted jobs of any branch can read it without approval")
+        options = format_scope_options(entry["environment"], entry.get("repository", ""))
+        print_message(f"    to remove it: coterie secret remove {entry['name']}{options} --{format_sharing(entry)}")
