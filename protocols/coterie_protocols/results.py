@@ -18,6 +18,8 @@ WITHHELD: Final = "it could publish an incomplete release"
 """The reason of a job that was skipped because it can publish, and depends on a job that had no machine."""
 OMISSIONS: Final = (WITHHELD, NO_MACHINE)
 """The reasons that leave a run incomplete, in order of precedence. A call reports the omission of its jobs."""
+BACKGROUND_FAILED: Final = "background steps failed: "
+"""The start of the reason of a step that waited for failed background steps."""
 RUN_CANCELLED: Final = "the run was cancelled"
 """The reason of a job that was ended by a cancel that has no reason of its own."""
 PULL_REQUEST_CLOSED: Final = "the pull request was closed"

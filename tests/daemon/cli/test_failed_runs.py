@@ -52,6 +52,7 @@ def test_the_error_is_shown_despite_concurrent_steps(coterie: Command, tmp_path:
     assert "got 41" in output
     assert "exit code 1" in output
     assert "earlier 2" not in output
+    assert "Wait for" not in output
 
     [path] = (tmp_path / "state").rglob("run.jsonl")
     entries = [json.loads(line) for line in path.read_text().splitlines()]

@@ -14,7 +14,7 @@ from coterie.cluster.views import StepView
 from coterie.formats.documents import JobDocument, RunDocument
 from coterie.formats.log_lines import select_job_lines, select_step_lines
 from coterie_protocols.names import CALL_SEPARATOR
-from coterie_protocols.results import classify
+from coterie_protocols.results import BACKGROUND_FAILED, classify
 
 BLOCK_LINES: Final = 1_000
 
@@ -33,6 +33,8 @@ def print_failed_steps(client: Client, run: RunDocument, selected: Collection[st
             continue
         steps = records.get(job["id"], ())
         failed = find_failed_steps(job["status"], steps)
+        # A step that only waited for failed steps has no output.
+        failed = [step for step in failed if not step.reason.startswith(BACKGROUND_FAILED)] or failed
         is_explained = not job["reason"] or (bool(failed) and classify(job["status"], job["reason"]) != "timeout")
         try:
             lines = _read_failed_lines(client, run, job, steps, failed)

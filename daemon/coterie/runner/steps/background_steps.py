@@ -11,6 +11,7 @@ from typing import Final
 import trio
 
 from coterie.runner.steps.step_use import JobStepFailed, StepInstance, StepStopped
+from coterie_protocols.results import BACKGROUND_FAILED
 
 CONCURRENT_MAX: Final = 10
 """The maximum number of concurrent background steps. Additional steps are queued."""
@@ -75,9 +76,7 @@ class BackgroundSteps:
             _collect(entry)
         if failed := [entry.use for entry in waited if entry.use.conclusion == "failure"]:
             names = ", ".join(f"'{_get_name(use)}'" for use in failed)
-            raise JobStepFailed(
-                f"background steps failed: {names}", already_logged=True
-            )  # each step logged its own error
+            raise JobStepFailed(f"{BACKGROUND_FAILED}{names}", already_logged=True)  # each step logged its own error
         if any(entry.use.conclusion == "cancelled" and not entry.is_stopped for entry in waited):
             raise StepStopped(already_logged=True)
 
