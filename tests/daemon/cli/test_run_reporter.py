@@ -102,3 +102,11 @@ def test_json_reporter_includes_service_startup(capsys: pytest.CaptureFixture[st
         reporter.on_line("it", line)
     messages = [json.loads(line)["msg"] for line in capsys.readouterr().out.splitlines()]
     assert messages == ["▸ Starting the service cache\n", "pulled\n"]
+
+
+def test_a_notice_before_the_first_step_is_printed(capsys: pytest.CaptureFixture[str]) -> None:
+    reporter = LineReporter(1, quiet=False, verbose=False)
+    reporter.on_job_started("a")
+    reporter.on_line("a", "Isolation: bwrap")
+    reporter.on_line("a", "##[notice]Preparing the sandbox")
+    assert capsys.readouterr().out == "a |   notice: Preparing the sandbox\n"

@@ -1,6 +1,7 @@
 """Tests the parts of a job's environment that imitate GitHub's runners: paths, the tool cache, mirrors and tools."""
 
 import os
+import threading
 import tomllib
 from dataclasses import replace
 from pathlib import Path
@@ -9,11 +10,12 @@ import pytest
 import trio
 
 from coterie.runner.jobs.hosted_tools import explain_missing_programs
-from coterie.runner.jobs.job_runner import RunnerSettings, filter_environment
+from coterie.runner.jobs.job_runner import JobRequest, RunnerSettings, filter_environment
 from coterie.runner.jobs.package_mirrors import read_package_mirrors
 from coterie.sandbox.isolation import rootless_overlay
 from coterie.sandbox.isolation.isolation import IsolationSettings, Level
-from support.runner_harness import SHORT_GRACE, RunnerHarness
+from coterie_protocols.results import format_timeout
+from support.runner_harness import SHORT_GRACE, RunnerHarness, make_single_job_workflow
 
 SETTINGS = RunnerSettings(env=filter_environment({}), grace=SHORT_GRACE)
 
@@ -206,5 +208,33 @@ async def test_every_job_gets_the_overlay_and_reports_its_preparation(
     monkeypatch.setattr(rootless_overlay, "PROGRESS_INTERVAL_S", 0.01)
     monkeypatch.setattr(rootless_overlay, "_DPKG_STATUS", tmp_path)
     monkeypatch.setattr(os, "geteuid", lambda: 1000)
-    assert (await harness.run_steps("- run: exit 0")).status == "success", harness.log.text
+    assert (await harness.run_steps("- run: sudo false || true")).status == "success", harness.log.text
+    assert any(line.startswith("##[notice]Preparing the sandbox") for line in harness.log.lines)
     assert "Steps cannot install system packages" in harness.log.text
+    [hint] = [line for line in harness.log.lines if line.startswith("sudo false: ")]
+    assert "disk full" in hint
+    assert "`bwrap`" not in hint
+
+
+@pytest.mark.parametrize("times_out", [False, True])
+async def test_a_cancelled_job_stops_waiting_for_the_overlay(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch, times_out: bool
+) -> None:
+    harness, finish = make_harness(tmp_path, "bwrap"), threading.Event()
+    requests: list[JobRequest] = []
+    harness.jobs.configure(replace(harness.jobs.settings, on_job=requests.append))
+
+    def cancel_and_block(_: Path) -> None:
+        if not times_out:
+            trio.from_thread.run_sync(requests[0].cancellation.request, "by the test")
+        finish.wait()
+
+    monkeypatch.setattr(rootless_overlay, "update_skeleton", cancel_and_block)
+    monkeypatch.setattr(rootless_overlay, "_DPKG_STATUS", tmp_path)
+    monkeypatch.setattr(os, "geteuid", lambda: 1000)
+    workflow = make_single_job_workflow("- run: exit 1", job="timeout-minutes: 0.001" if times_out else "")
+    try:
+        result = await harness.run(harness.make_task(workflow))
+    finally:
+        finish.set()
+    assert (result.status, result.reason) == ("cancelled", format_timeout(0.001) if times_out else "by the test")

@@ -1,5 +1,6 @@
 """Tests that jobs of an unprivileged user can modify root-owned directories through a private overlay."""
 
+import fcntl
 import os
 import sys
 from collections.abc import Iterator
@@ -44,9 +45,10 @@ def machine(monkeypatch: pytest.MonkeyPatch) -> Iterator[Path]:
         yield top
 
 
-def run_as_nobody(machine: Path, script: str, mount_point: Path | None = None) -> str:
+def run_as_nobody(machine: Path, script: str, mount_point: Path | None = None, skeleton: str = "own/machine") -> str:
     """Run a script as `nobody` in a sandbox with overlays on that user's skeleton, and return its output.
 
+    `skeleton` is relative to `machine`.
     With a `mount_point`, a file system is mounted there first, and the overlays are treated as system directories.
     """
     read_end, write_end = os.pipe()
@@ -64,8 +66,8 @@ def run_as_nobody(machine: Path, script: str, mount_point: Path | None = None) -
             os.setresuid(NOBODY, NOBODY, NOBODY)
             LIBC.prctl(PR_SET_DUMPABLE, 1, 0, 0, 0)
             system_dirs = (f"{machine}/usr", f"{machine}/etc")
-            update_skeleton(machine / "own" / "machine", system_dirs)
-            job_dir, skeleton = f"{machine}/own", f"{machine}/own/machine"
+            update_skeleton(machine / skeleton, system_dirs)
+            job_dir = f"{machine}/own"
             enter_sandbox(
                 job_dir,
                 f"{job_dir}/tmp",
@@ -73,7 +75,7 @@ def run_as_nobody(machine: Path, script: str, mount_point: Path | None = None) -
                 [],
                 network=True,
                 overlay_dirs=system_dirs,
-                skeleton_dir=skeleton,
+                skeleton_dir=f"{machine}/{skeleton}",
             )  # The job has a private /tmp.
             os.execv("/bin/sh", ["sh", "-c", script])
         finally:
@@ -160,3 +162,32 @@ def test_a_mount_that_appears_just_before_the_job_starts_gets_its_own_overlay(ma
     (storage := machine / "usr/lib/engine storage").mkdir(parents=True)
     script = f"cd {machine}/usr; echo new > bin/new && cat bin/new && stat -f -c %T bin lib/*"
     assert run_as_nobody(machine, script, mount_point=storage) == "new\noverlayfs\noverlayfs\n"
+
+
+@as_root
+def test_the_skeleton_may_be_inside_a_system_directory(machine: Path) -> None:
+    """The kernel rejects an overlay in which one lower layer contains another."""
+    (home := machine / "usr/lib/home").mkdir(parents=True)
+    os.chown(home, NOBODY, NOBODY)
+    (storage := machine / "etc/storage").mkdir()
+    script = f"cd {machine}/usr; echo new > bin/new && cat bin/new"
+    assert run_as_nobody(machine, script, mount_point=storage, skeleton="usr/lib/home/machine") == "new\n"
+
+
+def test_an_update_excludes_others_and_counts_only_if_complete(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    (installed := tmp_path / "status").touch()
+    monkeypatch.setattr(rootless_overlay, "_DPKG_STATUS", installed)
+    skeleton, system_dir = tmp_path / "data" / "machine", tmp_path / "usr"
+    (system_dir / "bin").mkdir(parents=True)
+
+    def interrupt(_: str) -> tuple[str, ...]:
+        with (skeleton / "lock").open("a") as lock:
+            fcntl.flock(lock, fcntl.LOCK_EX | fcntl.LOCK_NB)
+        return ()
+
+    with monkeypatch.context() as patch:
+        patch.setattr(rootless_overlay, "_get_copied_suffixes", interrupt)
+        with pytest.raises(BlockingIOError):
+            update_skeleton(skeleton, (str(system_dir),))
+    update_skeleton(skeleton, (str(system_dir),))
+    assert Path(f"{skeleton}{system_dir}/bin").is_dir()

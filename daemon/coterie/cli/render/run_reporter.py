@@ -94,7 +94,7 @@ class LineReporter:
         if text.startswith(END_GROUP):
             state.in_header, state.in_group = state.between_steps, False
         elif message is None or (
-            state.in_header and (not self._verbose or text.startswith(GROUP)) and not _is_warning_or_error(text)
+            state.in_header and (not self._verbose or text.startswith(GROUP)) and not _is_for_the_user(text)
         ):
             return
         else:
@@ -150,9 +150,9 @@ class SilentReporter:
     def on_job_finished(self, job: "SavedJob") -> None: ...
 
 
-def _is_warning_or_error(text: str) -> bool:
-    """Return whether the line is a warning or an error, which is printed even within a hidden header."""
-    return text.startswith(("##[warning]", "##[error]"))
+def _is_for_the_user(text: str) -> bool:
+    """Return whether the line is a notice, warning or error, which is printed even within a hidden header."""
+    return text.startswith(("##[notice]", "##[warning]", "##[error]"))
 
 
 def shorten_job_name(job: str) -> str:

@@ -37,7 +37,10 @@ _APT_INDEX_TRIGGERS = ("/var/lib/man-db/auto-update", "/etc/apt/apt.conf.d/50app
 
 Jobs need neither, and the indexers print errors about host files that they do not own.
 """
-_OVERLAY_HINT = "run the job in a `container`, or use the isolation level `bwrap` (see `coterie doctor`)"
+REMEDY_VARIABLE = "COTERIE_OVERLAY_REMEDY"
+"""The variable in which the runner explains how to get an overlay mount, if the level is already `bwrap`."""
+_OVERLAY_REMEDY = os.environ.get(REMEDY_VARIABLE) or "use the isolation level `bwrap` (see `coterie doctor`)"
+_OVERLAY_HINT = f"run the job in a `container`, or {_OVERLAY_REMEDY}"
 _SUBUID_HINT = "run the job in a `container`, or give its user subordinate IDs (`apt install uidmap`; see subuid(5))"
 _DPKG_FORMAT = "${Package}\t${db:Status-Status}\t${Provides}\n"
 

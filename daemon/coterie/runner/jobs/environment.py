@@ -55,11 +55,12 @@ def build_base_environment(host_env: Mapping[str, str]) -> dict[str, str]:
 
 
 def prepare_job_environment(
-    workspace: Workspace, env: Mapping[str, str], confinement: Confinement, mirrors: PackageMirrors
+    workspace: Workspace, env: Mapping[str, str], confinement: Confinement, mirrors: PackageMirrors, overlay_remedy: str
 ) -> dict[str, str]:
     """Create the files that package managers and scripts expect, and return the job's environment."""
     level = confinement.level
-    commands = _create_shims(workspace, "commands", as_root.COMMANDS, "-S", as_root.__file__)
+    setup = f"export {as_root.REMEDY_VARIABLE}={shlex.quote(overlay_remedy)}\n" if level == "bwrap" else ""
+    commands = _create_shims(workspace, "commands", as_root.COMMANDS, "-S", as_root.__file__, setup=setup)
     on_demand = _create_shims(workspace, "on-demand", ON_DEMAND, "-m", "coterie.runner.job_helpers.on_demand")
     path = env.get("PATH", "")
     # Setuid programs do not work in a sandbox. Outside a sandbox, the host's sudo takes precedence if installed.
@@ -140,13 +141,18 @@ def _create_link_tree(directory: str, dest: Path, depth: int, token_files: tuple
             (dest / entry.name).symlink_to(entry.path)
 
 
-def _create_shims(workspace: Workspace, directory_name: str, names: Iterable[str], *arguments: str) -> Path:
-    """Create commands that run Coterie's Python with `arguments`, and return their directory in the job."""
+def _create_shims(
+    workspace: Workspace, directory_name: str, names: Iterable[str], *arguments: str, setup: str = ""
+) -> Path:
+    """Create commands that run Coterie's Python with `arguments`, and return their directory in the job.
+
+    `setup` is shell code that each command runs first.
+    """
     directory = workspace.support / directory_name
     directory.mkdir()
     program = shlex.join((sys.executable, "-I", *arguments))
     for name in names:
-        (directory / name).write_text(f'#!/bin/sh\nexec {program} {name} "$@"\n')
+        (directory / name).write_text(f'#!/bin/sh\n{setup}exec {program} {name} "$@"\n')
         (directory / name).chmod(0o755)
     return workspace.to_job(directory)
 

@@ -66,7 +66,7 @@ from coterie.system.disk import translate_disk_errors
 from coterie_protocols.names import OFFLINE_LABEL, Status, qualify_name
 from coterie_protocols.policy import ALLOW_ALL, DeniedByPolicy, Policy, describe_sandbox_gap
 from coterie_protocols.resources import parse_request
-from coterie_protocols.results import format_unmet_need
+from coterie_protocols.results import format_timeout, format_unmet_need
 from coterie_protocols.workflow.expressions import ExpressionError
 from coterie_protocols.workflow.job_access import FULL_CACHE_ACCESS, CacheAccess
 from coterie_protocols.workflow.job_authority import get_planned_authority
@@ -291,7 +291,14 @@ class JobRunner:
             request.config.submission.plan.file,
         )
         isolation = await self._select_isolation(request.config.submission)
-        isolation = await self._overlay.apply_to(isolation, self.supervisors, self._work_dir, log.handle_line)
+        timeout = request.job.timeout_minutes  # an expression cannot be evaluated before the job is set up
+        minutes = timeout if isinstance(timeout, int | float) and timeout > 0 else settings.limits.job_minutes
+        with trio.move_on_after(minutes * 60) as limit, request.cancellation.interruptible() as wait:
+            isolation = await self._overlay.apply_to(isolation, self.supervisors, self._work_dir, log.handle_line)
+        if limit.cancelled_caught or wait.cancelled_caught:
+            reason = request.cancellation.reason or format_timeout(minutes)
+            log.handle_line(f"The job was cancelled while it waited for the sandbox: {reason}")
+            return JobOutcome("cancelled", reason)
         if request.config.task.owners:  # without a daemon, a job has whatever its user gives it
             caches = " and ".join(sorted(request.cache_access)) or "no access"
             requested = f"; requested by {names}" if (names := request.config.task.requesters) else ""
@@ -310,7 +317,9 @@ class JobRunner:
             mirrors = mirrors.without_credentials()
         if request.job.container is not None:  # it shares HOME, while built-in actions still run on the host
             mirrors = replace(mirrors, files=mirrors.select_for_containers().files)
-        env = prepare_job_environment(workspace, request.config.base_env, isolation.confinement, mirrors)
+        env = prepare_job_environment(
+            workspace, request.config.base_env, isolation.confinement, mirrors, self._overlay.remedy
+        )
         for credential in settings.mirrors.credentials:
             request.config.masker.add(credential)
         if gpus.reserved:

@@ -6,6 +6,7 @@ an empty copy of every directory, and the few files that are modified in place. 
 directories without extra privileges. The skeleton is created before the first job, and is reused afterward.
 """
 
+import fcntl
 import os
 import shutil
 from collections.abc import Callable
@@ -31,17 +32,19 @@ _EMPTY_FILES: Final = (
     *("/var/log/dpkg.log", "/var/log/alternatives.log", "/var/log/apt/term.log", "/var/log/apt/history.log"),
 )
 _DPKG_STATUS: Final = Path("/var/lib/dpkg/status")
-_SHALLOW_DIR: Final = "/opt"
-"""A directory whose content is not copied.
+_SHALLOW_DIRS: Final = ("/opt", "/var/tmp")
+"""Directories whose content is not copied, because it can be large.
 
-New programs create their own subdirectories in it, and the existing subdirectories are large.
+New programs create their own subdirectories in /opt, and every job has a private /var/tmp.
 """
+_LOCK: Final = "lock"
 _STAMP: Final = "made-for"
 _FORMAT_VERSION: Final = "2"
 """The skeleton's format version. A skeleton with a different version is updated."""
 _SHADOW_FILES: Final = (("passwd", "shadow", "*:1:0:99999:7:::"), ("group", "gshadow", "*::"))
 """For users and groups: the account file, its shadow file, and the shadow entry for an account with no password."""
 _OPAQUE_XATTR: Final = "user.overlay.opaque"
+_REQUIREMENTS: Final = "use Linux 5.11 or later with the data directory on a file system such as ext4, XFS or Btrfs"
 PROGRESS_INTERVAL_S: Final = 5.0
 
 
@@ -53,11 +56,22 @@ class RootlessOverlay:
         self._lock = trio.Lock()
         self._is_usable: bool | None = None
         self._subordinate: SubordinateIds = ()
+        self._remedy = f"{_REQUIREMENTS} (overlay mounts do not work here)"
+
+    @property
+    def remedy(self) -> str:
+        """What to do if system directories are read-only at the level `bwrap`, followed by the reason."""
+        if os.geteuid() != 0 and not _DPKG_STATUS.exists():
+            return "use Debian or Ubuntu (on other systems, an unprivileged user's jobs cannot change system files)"
+        return self._remedy
 
     async def apply_to(
         self, isolation: Isolation, supervisors: Supervisors, work_dir: Path, write: Callable[[str], None]
     ) -> Isolation:
-        """Return `isolation` with overlay mounts on the system directories, or unchanged if they do not work here."""
+        """Return `isolation` with overlay mounts on the system directories, or unchanged if they do not work here.
+
+        If the caller is cancelled, the skeleton's update continues until it is complete or the process exits.
+        """
         if os.geteuid() == 0 or isolation.level != "bwrap" or not _DPKG_STATUS.exists():
             return isolation
         base = isolation.confinement
@@ -83,26 +97,34 @@ class RootlessOverlay:
             await trio.to_thread.run_sync(update_skeleton, self._directory, abandon_on_cancel=True)
         except OSError as error:  # the destination is not writable, or the disk is full
             write(f"Steps cannot install system packages, because {self._directory} cannot be prepared: {error}")
+            self._remedy = f"restart Coterie when it can write to {self._directory} ({error})"
             return False
-        return await self._probe(isolation, supervisors, work_dir)
+        if (reason := await self._probe(isolation, supervisors, work_dir)) is not None:
+            write(f"Steps cannot install system packages, because overlay mounts do not work here: {reason}")
+            self._remedy = f"{_REQUIREMENTS} (overlay mounts do not work here: {reason})"
+        return reason is None
 
-    async def _probe(self, isolation: Isolation, supervisors: Supervisors, work_dir: Path) -> bool:
-        """Return whether the overlay works.
+    async def _probe(self, isolation: Isolation, supervisors: Supervisors, work_dir: Path) -> str | None:
+        """Return the reason why the overlay does not work, or None if it works.
 
         Try it with subordinate IDs first, because some packages, such as servers, add users.
         """
+        reason = None
         for self._subordinate in dict.fromkeys((read_subordinate_ids(), ())):
-            if await probe_isolation(_add_subordinate_ids(isolation, self._subordinate), supervisors, work_dir) is None:
-                return True
-        return False
+            reason = await probe_isolation(_add_subordinate_ids(isolation, self._subordinate), supervisors, work_dir)
+            if reason is None:
+                break
+        return reason
 
 
 async def _report_progress(write: Callable[[str], None]) -> None:
-    write("Preparing the sandbox for `sudo`. This can take a minute, and is repeated only after system updates.")
+    write(
+        "##[notice]Preparing the sandbox for `sudo`. This can take a minute, and is repeated only after system updates."
+    )
     start = trio.current_time()
     while True:
         await trio.sleep(PROGRESS_INTERVAL_S)
-        write(f"Still preparing the sandbox ({trio.current_time() - start:.0f} s)")
+        write(f"##[notice]Still preparing the sandbox ({trio.current_time() - start:.0f} s)")
 
 
 def _add_subordinate_ids(isolation: Isolation, subordinate: SubordinateIds) -> Isolation:
@@ -124,6 +146,16 @@ def update_skeleton(skeleton_dir: Path, directories: tuple[str, ...] = _SYSTEM_D
     """Create the skeleton, or update it if the host's installed packages have changed."""
     if _is_current(skeleton_dir):
         return
+    skeleton_dir.mkdir(parents=True, exist_ok=True)
+    with (skeleton_dir / _LOCK).open("a") as lock:
+        # An overlapping update would go on truncating files after this one has declared them complete.
+        fcntl.flock(lock, fcntl.LOCK_EX)
+        if not _is_current(skeleton_dir):
+            _write_skeleton(skeleton_dir, directories)
+
+
+def _write_skeleton(skeleton_dir: Path, directories: tuple[str, ...]) -> None:
+    """Write the stamp last, so that an interrupted update is repeated."""
     stamp = _compute_stamp()
     for directory in directories:
         os.makedirs(os.path.dirname(f"{skeleton_dir}{directory}"), exist_ok=True)
@@ -152,7 +184,7 @@ def _copy_skeleton(directory: str, skeleton_dir: Path) -> None:
     if directory == str(skeleton_dir.parent) or not os.access(directory, os.R_OK | os.X_OK):
         os.setxattr(target, _OPAQUE_XATTR, b"y")
         return
-    if directory == _SHALLOW_DIR:
+    if directory in _SHALLOW_DIRS:
         return
     suffixes = _get_copied_suffixes(directory)
     for entry in os.scandir(directory):

@@ -149,7 +149,11 @@ def _build_mounts(
     overlay_dirs, skeleton_dir = overlay_config
     system_dirs = [path for path in overlay_dirs if path not in shown]
     if system_dirs and os.geteuid() != 0:
-        system_dirs = exclude_submounts(system_dirs)
+        # The kernel rejects an overlay on a directory that contains the skeleton, which is one of its layers. The
+        # directories that the job does not see need no overlays.
+        skeleton = [os.path.realpath(skeleton_dir)] if skeleton_dir else []
+        unseen = [path for path in (*hidden, *PRIVATE_DIRS) if skeleton and skeleton[0].startswith(f"{path}/")]
+        system_dirs = exclude_submounts(system_dirs, [*skeleton, *unseen])
     overlays: dict[str, int] = {}
     for number, path in enumerate((*system_dirs, *(path for path in overlay_dirs if path in shown))):
         try:
