@@ -23,6 +23,7 @@ GATE_ENVIRONMENTS_MAX: Final = LABELS_MAX - APPROVERS_MAX
 """The maximum number of environments that one gate can name."""
 APPROVAL_FILE: Final = "fork-approval"
 """The workflow file of a run that only requests approval for a pull request from a fork."""
+APPROVAL_JOB: Final = "approve"
 _ENVIRONMENT: Final = "approval:"
 _APPROVER: Final = "approver:"
 

@@ -2,23 +2,28 @@
 
 import json
 from collections.abc import AsyncGenerator, Callable, Generator
+from contextlib import nullcontext
 from dataclasses import replace
 from functools import partial
 from pathlib import Path
+from unittest.mock import AsyncMock
 
 import httpx
 import pytest
 
 from coterie.cluster.repository_records import EDIT_PENDING, record_job_edit, save_repository
+from coterie.cluster.requests import RerunRequest
 from coterie.forge.api import PAGE_ITEMS, GitHubApi
 from coterie.forge.hosts import parse_host
 from coterie.forge.reporting.commit_runs import find_commit
 from coterie.forge.reporting.problems import publish_report_problems
 from coterie.forge.reporting.wanted import compute_wanted
+from coterie.forge.repositories import pull_requests
 from coterie.forge.repositories.absences import ABSENT_ANSWERS_MIN
 from coterie.forge.repositories.forge_queries import RECENT_ITEMS
 from coterie.forge.sync.poller import DiscoveryRules
 from coterie.runner.caches import get_cache_scopes
+from coterie_protocols.errors import UserError
 from coterie_protocols.policy import Policy
 from coterie_protocols.results import PULL_REQUEST_CLOSED
 from coterie_protocols.scheduling.run import Run
@@ -192,6 +197,28 @@ async def test_a_restored_commit_of_a_fork_does_not_keep_the_status_of_its_cance
     await approver.poll()
     assert sum(plan.plan.file != "fork-approval" for plan in approver.list_plans()) == is_approved
     assert list_wanted_states(approver, request) == [state]
+
+
+@pytest.mark.parametrize("is_rejected", [True, False])
+async def test_a_run_of_a_rejected_commit_cannot_be_rerun(
+    approver: RepositoryHarness, github: FakeForge, monkeypatch: pytest.MonkeyPatch, is_rejected: bool
+) -> None:
+    open_pull_request(github, {CI: f"on: pull_request\n{JOBS}"}, fork="bob/app")
+    await approver.poll()
+    (request,), service = approver.replica.runs.all, approver.node.service
+    if is_rejected:
+        await approver.peer.decide(request.id, next(iter(request.specs)), True, "")
+        await wait_until(approver, lambda: approver.replica.runs.has_ended(request))
+        # As on a member that was cut off and had approved the commit itself.
+        monkeypatch.setattr(pull_requests, "request_approval", AsyncMock(return_value=("approved", request)))
+    else:
+        await approve(approver, request)
+    await approver.poll()
+    _, run = approver.replica.runs.all
+    await service.cancel(run.id, "")
+    with pytest.raises(UserError, match="was rejected") if is_rejected else nullcontext():
+        await service.rerun(run.id, RerunRequest())
+    assert len(approver.replica.runs.all) == (2 if is_rejected else 3)
 
 
 async def test_a_withdrawn_request_does_not_hide_an_approval_in_another_pull_request(

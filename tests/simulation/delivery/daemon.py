@@ -20,7 +20,6 @@ from coterie.cluster.triggers.launcher import WorkflowLauncher
 from coterie.cluster.triggers.registry import WorkflowRegistry
 from coterie.forge.repositories import commit_files, dispatch
 from coterie.forge.repositories.commit_workflows import CommitWorkflows, RunStarter
-from coterie.forge.repositories.generated_workflows import APPROVAL_JOB
 from coterie.forge.repositories.git import GitRepository
 from coterie.forge.sync import added_list
 from coterie.forge.sync.mirrors import Mirrors
@@ -33,6 +32,7 @@ from coterie_protocols.clock.ops import RunId, TaskSpec
 from coterie_protocols.effects import StartTask
 from coterie_protocols.encoding import Cid
 from coterie_protocols.errors import UserError
+from coterie_protocols.scheduling.approval import APPROVAL_JOB
 from coterie_protocols.workflow.task_specs import format_placeholder_id
 from simulation import runner
 from simulation.delivery.forge import URL, Document

@@ -41,7 +41,8 @@ def list_authority_warnings(replica: Replica, run: Run) -> tuple[str, ...]:
         warnings.append(warning)
     original = replica.runs.get_original(run)
     is_automatic = original.origin and original.origin.trigger_key and not is_fork_request(original)
-    if is_automatic and not replica.runs.is_faithful_rerun(run):
+    is_debug = run.submission is not None and run.submission.op.is_debug  # never reported, whoever requested it
+    if is_automatic and not is_debug and not replica.runs.is_faithful_rerun(run):
         warnings.append(
             "this rerun is not reported to the forge, because a member with only the `submit` role changed the run's "
             f"secrets or files; rerun {original.id} without changes, or on an admin's or a poller's machine"

@@ -6,6 +6,7 @@ from dataclasses import dataclass, replace
 
 from coterie.cluster.requests import RerunRequest
 from coterie.cluster.runs.debug_reruns import replan_for_debugging, restrict_to_requester
+from coterie.cluster.runs.fork_requests import find_rejection
 from coterie.cluster.runs.large_inputs import attach_large_inputs
 from coterie.cluster.runs.submission import Submitter, attach_facts, require_debuggable
 from coterie.cluster.secrets.value_store import ValueStores
@@ -80,11 +81,7 @@ class RerunPlanner:
                 f"{run.id}`",
             )
         op, author = run.submission.op, run.submission.header.author
-        if is_fork_request(self.replica.runs.get_original(run)):
-            raise UserError(
-                f"run {run.id} is the request to approve a fork's commit, which is decided once and cannot be rerun",
-                "ask the author to push a new commit, for example with `git commit --amend --no-edit`",
-            )
+        self._require_fork_approval(run)
         if op.is_debug:
             repeated = self.replica.runs.get(op.rerun.run) if op.rerun else None
             if repeated is not None and repeated.submission is not None:
@@ -123,6 +120,18 @@ class RerunPlanner:
         )
         rerun_op = attach_facts(self.submitter.protect_rerun(rerun_op, submission), submission)
         return attach_large_inputs(rerun_op, submission, self.blobs, self.replica)
+
+    def _require_fork_approval(self, run: Run) -> None:
+        """Raise UserError if a rerun would undo the decision about a fork's commit."""
+        original = self.replica.runs.get_original(run)
+        hint = "ask the author to push a new commit, for example with `git commit --amend --no-edit`"
+        if is_fork_request(original):
+            raise UserError(
+                f"run {run.id} is the request to approve a fork's commit, which is decided once and cannot be rerun",
+                hint,
+            )
+        if request := find_rejection(original, self.replica):
+            raise UserError(f"run {run.id} cannot be rerun: its commit was rejected in run {request.id}", hint)
 
     def _keeps_fetch(self, run: Run, request: RerunRequest) -> bool:
         """Return whether the rerun's plan may still say that a poller fetched the commit.

@@ -5,13 +5,13 @@ from dataclasses import dataclass, replace
 from math import inf
 from typing import Protocol
 
+from coterie.cluster.runs.fork_requests import is_withdrawn
 from coterie.cluster.views import JobStepsView, RunView
 from coterie.forge.reporting.commit_runs import Commit, list_commit_runs
 from coterie.forge.reporting.reports import JobReport, build_reports, merge_reports
-from coterie.forge.repositories.fork_approvals import is_withdrawn
-from coterie.forge.repositories.generated_workflows import APPROVAL_JOB
 from coterie_protocols.replica.queries.runs import RunQueries
 from coterie_protocols.replica.replica import Replica
+from coterie_protocols.scheduling.approval import APPROVAL_JOB
 from coterie_protocols.scheduling.reruns import is_fork_request
 from coterie_protocols.scheduling.run import Run
 

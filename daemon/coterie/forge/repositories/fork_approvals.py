@@ -6,31 +6,26 @@ like the states of a ref, so that the voters choose among those of several polle
 """
 
 from dataclasses import replace
-from typing import Final, Literal
 
+from coterie.cluster.runs.fork_requests import Decision, find_request_key, get_decision
 from coterie.forge.repositories.commit_workflows import CommitWorkflows
 from coterie.forge.repositories.events import RepositoryEvent
-from coterie.forge.repositories.generated_workflows import APPROVAL_FILE, APPROVAL_JOB, build_approval_workflow
+from coterie.forge.repositories.generated_workflows import build_approval_workflow
 from coterie.forge.repositories.recorder import ChangeRecorder
-from coterie_protocols.clock.ops import Submit, TriggerKey
+from coterie_protocols.clock.ops import Submit
 from coterie_protocols.errors import NotAllowed
-from coterie_protocols.replica.queries.runs import RunQueries
-from coterie_protocols.results import is_withdrawal
-from coterie_protocols.scheduling.approval import APPROVERS_MAX, Gate
+from coterie_protocols.scheduling.approval import APPROVAL_FILE, APPROVAL_JOB, APPROVERS_MAX, Gate
 from coterie_protocols.scheduling.run import Run
 from coterie_protocols.scheduling.trust import FORK_GATE
 from coterie_protocols.workflow.model import Json
 from coterie_protocols.workflow.task_specs import format_placeholder_id
 from coterie_protocols.workflow.trigger_filters import get_string_at
 
-REQUESTS_PER_COMMIT_MAX: Final = 10
-
-Decision = Literal["approved", "rejected", "pending"]
-
 
 def find_request(workflows: CommitWorkflows, number: int, head: str) -> Run | None:
     """Return the run that requests approval for a head commit, unless it was withdrawn."""
-    return workflows.starter.peer.replica.runs.find_by_trigger(_find_trigger_key(workflows, number, head))
+    runs = workflows.starter.peer.replica.runs
+    return runs.find_by_trigger(find_request_key(runs, workflows.repository.id, number, head))
 
 
 async def request_approval(
@@ -54,9 +49,7 @@ async def request_approval(
             f"the approval of pull request #{event.pull_request} was not requested by an authorized poller",
             "push a new commit to the pull request",
         )
-    if replica.runs.get_approval(run, APPROVAL_JOB):
-        return "approved", run
-    return "rejected" if replica.runs.has_ended(run) else "pending", run
+    return get_decision(run, replica.runs), run
 
 
 async def _build_request(workflows: CommitWorkflows, event: RepositoryEvent, head: str) -> Submit:
@@ -72,29 +65,9 @@ async def _build_request(workflows: CommitWorkflows, event: RepositoryEvent, hea
     text = build_approval_workflow(workflows.repository.id, number, head)
     request = workflows.build_request(APPROVAL_FILE, {APPROVAL_FILE: text}, event)
     request = replace(request, payload={"repository": request.payload["repository"], **payload})
-    trigger_key = _find_trigger_key(workflows, number, head)
+    trigger_key = find_request_key(peer.replica.runs, workflows.repository.id, number, head)
     op = await workflows.starter.registry.submitter.build_op(
         request, None, trigger_key, workflows.build_provenance(event)
     )
     placeholder = replace(op.tasks[0], id=format_placeholder_id(APPROVAL_JOB), labels=gate.to_labels(), deferred=True)
     return replace(op, tasks=(placeholder,))
-
-
-def _find_trigger_key(workflows: CommitWorkflows, number: int, head: str) -> TriggerKey:
-    """Return the key of the current request. A pull request that returns to a commit after a withdrawal asks again."""
-    runs = workflows.starter.peer.replica.runs
-    key = first = TriggerKey(f"{workflows.repository.id}/{APPROVAL_FILE}", f"pull_request/{number}/{head}")
-    for count in range(1, REQUESTS_PER_COMMIT_MAX):
-        run = runs.find_by_trigger(key)
-        if run is None or not is_withdrawn(run, runs):
-            break
-        key = replace(first, key=f"{first.key}/{count}")
-    return key
-
-
-def is_withdrawn(request: Run, runs: RunQueries) -> bool:
-    """Return whether a request ended because of a closure or a newer commit, and not by a person's decision."""
-    if runs.get_status(request) != "cancelled" or runs.get_approval(request, APPROVAL_JOB):
-        return False
-    cancellation = runs.get_cancellation(request)
-    return cancellation is not None and is_withdrawal(cancellation[1].reason)

@@ -13,9 +13,9 @@ import structlog
 import trio
 
 from coterie.cluster.repository_records import delete_repository, read_notes, save_repository, update_notes
+from coterie.cluster.runs.fork_requests import get_decision
 from coterie.forge.repositories.commit_workflows import CommitWorkflows, RunStarter
 from coterie.forge.repositories.cursors import CursorSnapshot, compare_refs, list_recorded_refs
-from coterie.forge.repositories.generated_workflows import APPROVAL_JOB
 from coterie.forge.repositories.git import GitReadError
 from coterie.forge.repositories.job_pushes import JobPushes
 from coterie.forge.repositories.names import build_name_prefix
@@ -109,10 +109,7 @@ class RepositorySync:
     def has_decision(self, state: SyncState) -> bool:
         """Return whether someone has approved or rejected a pull request that the last sync left waiting."""
         runs = self.replica.runs
-        return any(
-            run is None or runs.has_ended(run) or runs.get_approval(run, APPROVAL_JOB) is not None
-            for run in map(runs.get, state.approvals)
-        )
+        return any(run is None or get_decision(run, runs) != "pending" for run in map(runs.get, state.approvals))
 
     async def sync(
         self,
