@@ -60,6 +60,14 @@ def test_removing_rules_names_the_secrets_that_remain(
     ]
 
 
+def test_rules_for_all_repositories_name_the_repositories_with_their_own(cli: Cli, fake_daemon: FakeDaemon) -> None:
+    for name, repository in (("prod", "github.com/acme/app"), ("test", "github.com/acme/docs")):
+        fake_daemon.environments.set(EnvironmentView(name, repository, (), (), ()))
+    stderr = cli("environment", "set", "prod", "--branch", "main").err
+    assert "these repositories keep their own rules for prod: github.com/acme/app\n" in stderr
+    assert "own rules" not in cli("environment", "set", "prod", "--repository", "github.com/acme/docs").err
+
+
 def test_submit_sends_the_repository_if_rules_are_scoped_to_one(
     cli: Cli, fake_daemon: FakeDaemon, tmp_path: Path
 ) -> None:

@@ -158,6 +158,18 @@ def test_secret_set_reports_its_scope(cli: Cli, stores: ValueStores, monkeypatch
     assert stores.secrets.list() == ()
 
 
+@pytest.mark.parametrize(("older", "is_named"), [("", True), ("prod", True), ("test", False)])
+def test_secret_set_advises_removing_only_a_value_that_it_replaces(
+    cli: Cli, stores: ValueStores, monkeypatch: pytest.MonkeyPatch, older: str, is_named: bool
+) -> None:
+    set_stdin(monkeypatch, b"hunter2\n")
+    assert cli("secret", "set", "TOKEN", "--environment", older).code == 0
+    set_stdin(monkeypatch, b"hunter3\n")
+    stderr = cli("secret", "set", "TOKEN", "--environment", "prod", "--repository", "github.com/acme/app").err
+    assert ("coterie secret remove TOKEN" in stderr) == is_named
+    assert "coterie environment set prod --branch main --repository github.com/acme/app" in stderr
+
+
 def test_relative_repository_is_resolved_from_the_working_directory(
     cli: Cli, stores: ValueStores, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:

@@ -9,6 +9,7 @@ import click
 from coterie.cli.cluster.secret_scopes import (
     format_scope_options,
     format_sharing,
+    warn_about_overriding_rules,
     warn_about_registrations,
     warn_about_remaining_secrets,
 )
@@ -120,6 +121,7 @@ def _report_rules(client: Client, document: EnvironmentDocument, as_json: bool) 
     elif document.get("protected") is None:
         print_message("  except in added repositories, a job can run twice after a machine failure")
         print_message("  to prevent that, repeat this command with --protected")
+    warn_about_overriding_rules(client, document)
     if document.get("is_shared"):
         print_message("  shared: the rules apply to all runs, on any machine")
         return

@@ -61,9 +61,9 @@ def warn_repository_access(client: Client, secret: ValueDocument) -> None:
     if not secret.get("repository"):
         print_message("  runs of any repository can read it; use --repository REPO to restrict it")
         return
+    scopes = (DEPENDABOT_SCOPE,) if secret["environment"] == DEPENDABOT_SCOPE else ("", secret["environment"])
     for existing in client.list_values("secret")["values"]:
-        is_same_audience = (existing["environment"] == DEPENDABOT_SCOPE) == (secret["environment"] == DEPENDABOT_SCOPE)
-        if existing["name"] == secret["name"] and not existing["repository"] and is_same_audience:
+        if existing["name"] == secret["name"] and not existing["repository"] and existing["environment"] in scopes:
             option = format_scope_options(existing["environment"], "")
             print_message(
                 "  other repositories can still read an older value; to remove it: coterie secret remove "
@@ -77,8 +77,27 @@ def _warn_branch_access(client: Client, secret: ValueDocument) -> None:
     rules = _find_rules(list_environment_rules(client), secret, secret.get("repository", ""))
     if environment not in ("", DEPENDABOT_SCOPE) and rules is None:
         command = f"coterie environment set {shlex.quote(environment)} --branch main"
+        command += format_scope_options("", secret.get("repository", ""))
         command += " --shared" if secret.get("is_shared") else ""
         print_message(f"  jobs of any branch can read it; to restrict it: {command}")
+
+
+def warn_about_overriding_rules(client: Client, rules: EnvironmentDocument) -> None:
+    """Name the repositories to which rules for all repositories do not apply."""
+    if rules["repository"]:
+        return
+    repositories = {
+        other["repository"]
+        for other in list_environment_rules(client)
+        if other["name"] == rules["name"]
+        and other["repository"]
+        and (other.get("is_shared") or not rules.get("is_shared"))
+    }
+    if repositories:
+        print_message(
+            f"  these repositories keep their own rules for {rules['name']}: {', '.join(sorted(repositories))}"
+        )
+        print_message("  to change those, repeat this command with --repository REPO")
 
 
 def _find_rules(
