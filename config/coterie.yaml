@@ -112,7 +112,7 @@ pause:
 # or run on other machines. The defaults guard against a member that floods the coterie; normal use does not reach them.
 #   limits:
 #     disk: 20GiB     # space for the member's events, source trees, plans, logs, artifacts and caches. Default: half of
-#                     # the available space (free at startup, plus what members already use), which leaves the other
+#                     # the available space (what is free, plus what members already use), which leaves the other
 #                     # half for this machine and the other members
 #     queued: 2000    # tasks queued here at a time. The default exceeds normal use but keeps sorting fast
 #     running: 4      # tasks running at a time. Default: all slots, as members with fewer running tasks go first
@@ -201,7 +201,7 @@ job_tool_cache: null
 job_cpus: 0.0
 # Maximum memory. null: seven eighths of this machine's memory.
 job_memory: null
-# Maximum disk space for the job's files, including its /tmp. null: half of the free space at daemon startup.
+# Maximum disk space for the job's files, including its /tmp. null: half of the free space when the job starts.
 job_disk: null
 # Maximum number of concurrent processes.
 job_processes: 4096

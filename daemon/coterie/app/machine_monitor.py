@@ -9,8 +9,9 @@ from typing import Final
 import structlog
 import trio
 
-from coterie.settings.job_defaults import compute_default_job_disk, compute_default_job_memory
+from coterie.settings.job_defaults import compute_default_job_memory
 from coterie.settings.settings import Settings
+from coterie.system.disk import compute_default_job_disk
 from coterie.system.gpus import detect_gpus
 from coterie.system.machine import count_cpus
 from coterie.system.owner_activity import is_on_battery, read_cpu_times
@@ -22,7 +23,7 @@ MEASUREMENT_INTERVAL_S: Final = 10.0
 log = structlog.get_logger(__name__)
 
 
-def measure_machine(settings: Settings, job_disk: int, owner_cpu_percent: float = 0.0) -> MachineStatus:
+def measure_machine(settings: Settings, owner_cpu_percent: float = 0.0) -> MachineStatus:
     """Measure the machine once, and evaluate the `pause` setting."""
     gpus = detect_gpus()
     total = Resources(
@@ -32,6 +33,7 @@ def measure_machine(settings: Settings, job_disk: int, owner_cpu_percent: float 
         gpus=len(gpus),
     )
     job_millicpus = round(1000 * settings.job_cpus) or total.millicpus
+    job_disk = settings.job_disk or compute_default_job_disk(settings.data_dir)
     return MachineStatus(
         total=total,
         per_job=total.combine(Resources(job_millicpus, settings.job_memory, job_disk, total.gpus), min),
@@ -54,11 +56,10 @@ class MachineMonitor:
 
     async def run(self, settings: Settings) -> None:
         """Deliver measurements until cancelled, the first one immediately."""
-        job_disk = settings.job_disk or compute_default_job_disk(settings.data_dir)
         while True:
             cpu_times = read_cpu_times() if settings.pause.above_cpu_percent else None
             try:
-                machine = await trio.to_thread.run_sync(measure_machine, settings, job_disk, self._owner_cpu_percent)
+                machine = await trio.to_thread.run_sync(measure_machine, settings, self._owner_cpu_percent)
             except OSError as error:
                 log.warning("cannot measure this machine; announcing the previous values", reason=str(error))
             else:

@@ -20,7 +20,6 @@ from coterie.runner.jobs.job_runner import RunnerSettings, filter_environment
 from coterie.sandbox.isolation.isolation import Isolation
 from coterie.sandbox.isolation.strict import StrictUnavailable
 from coterie.sandbox.processes.client import STEP_NICENESS
-from coterie.settings.job_defaults import compute_default_job_disk
 from coterie.settings.settings import IPFS_NODES, SLOTS_MAX, Settings
 from coterie.settings.settings_file import read_network_key
 from coterie.store.sqlite import SqliteStore
@@ -116,7 +115,7 @@ def build_replica_settings(settings: Settings, machine: MachineProfile, policy: 
             policy=policy,
             member_queued=settings.policy.limits.queued,
             member_running=settings.policy.limits.running,
-            machine=measure_machine(settings, settings.job_disk or compute_default_job_disk(settings.data_dir)),
+            machine=measure_machine(settings),
         ),
         announce_interval_s=settings.announce_interval_s,
         presence_interval_s=settings.presence_interval_s,

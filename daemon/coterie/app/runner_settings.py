@@ -26,7 +26,6 @@ from coterie.sandbox.isolation.strict import (
 from coterie.sandbox.isolation.supervisors import Supervisors
 from coterie.sandbox.isolation.toolchains import find_toolchains, get_user_homes
 from coterie.sandbox.processes.tracking import make_tracking_prefix
-from coterie.settings.job_defaults import compute_default_job_disk
 from coterie.system.locations import get_home_dir
 from coterie_protocols.errors import UserError
 
@@ -72,9 +71,10 @@ def build_runner_settings(settings: "Settings | JobSettings") -> RunnerSettings:
             cpus=settings.job_cpus,
             memory=settings.job_memory,
             processes=settings.job_processes,
-            disk=settings.job_disk or compute_default_job_disk(settings.data_dir),
+            disk=settings.job_disk or 0,
             files=settings.job_files,
         ),
+        measures_disk_limit=settings.job_disk is None,
         containers=settings.container_engine,
         uses_registry_logins=settings.container_credentials,
     )

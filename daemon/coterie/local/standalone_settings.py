@@ -19,9 +19,9 @@ from coterie.settings.job_defaults import (
     ACTION_URL,
     JOB_FILES,
     JOB_PROCESSES,
-    compute_default_job_disk,
     compute_default_job_memory,
 )
+from coterie.system.disk import compute_default_job_disk
 from coterie.system.gpus import detect_gpus
 from coterie.system.locations import (
     CONFIG_VARIABLE,
@@ -66,9 +66,9 @@ def load_standalone_settings() -> RunnerSettings:
         job_limits=ResourceLimits(
             memory=compute_default_job_memory(),
             processes=JOB_PROCESSES,
-            disk=compute_default_job_disk(data_dir),
             files=JOB_FILES,
         ),
+        measures_disk_limit=True,
     )
 
 

@@ -1,5 +1,6 @@
 """Per-member disk quotas: tracks the space used by each other member's runs and rejects writes over the limit."""
 
+import math
 import shutil
 import sqlite3
 import threading
@@ -23,6 +24,8 @@ from coterie_protocols.sync.messages import DISK, MemberUsage
 
 FULL_THRESHOLD: Final = 15 / 16
 """The fraction of its quota at which a member's runs are no longer accepted, since they would run out of space."""
+MEASUREMENT_INTERVAL_S: Final = 10.0
+"""How often the default quota is derived from the free space."""
 _TABLE: Final = """
 CREATE TABLE IF NOT EXISTS kept (name TEXT PRIMARY KEY, member TEXT NOT NULL, size INTEGER NOT NULL) WITHOUT ROWID
 """
@@ -54,15 +57,25 @@ class DiskQuotas:
         self._db = _open_database(file)
         rows = self._db.execute("SELECT member, sum(size) FROM kept GROUP BY member")
         self._stored = Counter({PeerId(member): int(size) for member, size in rows})
-        self._default_bytes_max = (shutil.disk_usage(file.parent).free + self._stored.total()) // 2
         self._reserved: Counter[PeerId] = Counter()
+        self._directory = file.parent
+        self._default_bytes_max = self._measure_default()
         self._token: trio.lowlevel.TrioToken | None = None
         self._changed = trio.Event()
         self.set_limit(bytes_max)
 
     def set_limit(self, bytes_max: int | None) -> None:
-        self.bytes_max = self._default_bytes_max if bytes_max is None else bytes_max
+        self._limit = bytes_max
         self._notify()
+
+    @property
+    def bytes_max(self) -> int:
+        """The quota of each member."""
+        return self._default_bytes_max if self._limit is None else self._limit
+
+    def _measure_default(self) -> int:
+        with self._lock:
+            return (shutil.disk_usage(self._directory).free + self._stored.total() + self._reserved.total()) // 2
 
     def get_usage(self, member: PeerId) -> int:
         """Return the bytes that count against a member's quota."""
@@ -183,12 +196,19 @@ class DiskQuotas:
     ) -> None:
         """Report the members with exhausted quotas to the peer on every change, until cancelled.
 
-        Each such member is logged only once.
+        Each such member is logged only once. Meanwhile, the default quota follows the free space.
         """
         self._token = trio.lowlevel.current_trio_token()
         reported: tuple[MemberUsage, ...] = ()
         logged = set[PeerId]()
+        measure_at = trio.current_time() + MEASUREMENT_INTERVAL_S
         while True:
+            if trio.current_time() >= measure_at:
+                measure_at = trio.current_time() + MEASUREMENT_INTERVAL_S
+                try:
+                    self._default_bytes_max = self._measure_default()
+                except OSError as error:
+                    log.warning("cannot measure the free space; keeping the previous quota", reason=str(error))
             self._changed = trio.Event()
             exhausted = self.find_exhausted()
             if exhausted != reported:
@@ -198,7 +218,8 @@ class DiskQuotas:
                 if usage.member not in logged:
                     logged.add(usage.member)
                     _log_full(usage, get_name(usage.member))
-            await self._changed.wait()
+            with trio.move_on_at(measure_at if self._limit is None else math.inf):
+                await self._changed.wait()
 
     def _notify(self) -> None:
         """Wake `report_changes`. This may be called from any thread."""

@@ -18,7 +18,8 @@ from coterie.peer.worker_tasks import INPUT, WorkerTasks
 from coterie.ports.blobs import Blobs
 from coterie.ports.tasks import Logs, Runner
 from coterie.system.changes import ChangeNotifier
-from coterie.system.exception_groups import find_user_error, unwrap_single
+from coterie.system.disk import describe_full_disk
+from coterie.system.exception_groups import find_user_error, flatten_exceptions, unwrap_single
 from coterie_protocols.clock.ops import Artifact, RunId
 from coterie_protocols.effects import StartTask, StopTask
 from coterie_protocols.encoding import Cid
@@ -125,9 +126,7 @@ class RunningTasks:
             if user_error is None:
                 # A bug triggered by one job must not crash this peer and every other peer that retries the job.
                 log.exception("task failed with an internal error", run=task.run, task=task.task)
-                result = TaskResult(
-                    "failure", reason=INTERNAL_ERROR_MESSAGE.format(type(unwrap_single(errors)).__name__)
-                )
+                result = TaskResult("failure", reason=self._describe_unexpected(errors))
             else:
                 reason, ineligible = (
                     user_error.message,
@@ -145,6 +144,13 @@ class RunningTasks:
         self._cleaning_up.discard(task.claim)
         unstarted = self.steps.pop(task.claim, None) is None and task.worker is None
         await self.deliver(TaskEnded(task.run, task.task, task.claim, result, reason, ineligible, unstarted))
+
+    def _describe_unexpected(self, errors: BaseException) -> str:
+        """Return the failure reason for an unhandled exception. A full disk is the likely cause of any other error."""
+        for error in flatten_exceptions(errors):
+            if reason := describe_full_disk(error, self.get_name(self.replica.me)):
+                return reason
+        return INTERNAL_ERROR_MESSAGE.format(type(unwrap_single(errors)).__name__)
 
     def _track_unfinished(self, task: StartTask) -> AbstractContextManager[None]:
         """Record a running job on disk, so that the job is a suspected cause if this daemon is killed.

@@ -3,6 +3,7 @@
 import errno
 import os
 import re
+import shutil
 from collections.abc import Generator
 from contextlib import contextmanager
 from pathlib import Path
@@ -35,6 +36,8 @@ _ERRNO_MESSAGES: Final = {
 DISK_FULL_ERRNOS: Final = (errno.ENOSPC, errno.EDQUOT)
 RESERVED_BYTES_MAX: Final = 256 * 1024**2
 _RESERVED_DIVISOR: Final = 16
+_JOB_DISK_MIN: Final = 1024**2
+"""The lowest default disk limit of a job. Zero would mean no limit."""
 
 
 class DiskFailed(UserError):
@@ -72,11 +75,24 @@ def is_disk_full(directory: Path) -> bool:
     return disk.f_blocks > 0 and disk.f_bavail * disk.f_frsize < FULL_BELOW_BYTES
 
 
-def format_no_space_hint(data_dir: Path) -> str:
-    """Return the hint for a full disk on which Coterie has nothing more to delete."""
-    return (
-        f"delete other files on that disk, or move {data_dir} to a larger one and run: coterie config set data_dir PATH"
-    )
+def compute_default_job_disk(directory: Path) -> int:
+    """Return half of the free space on the file system of `directory`, which need not exist yet."""
+    nearest = next(path for path in (directory, *directory.parents) if os.path.isdir(path))
+    return max(shutil.disk_usage(nearest).free // 2, _JOB_DISK_MIN)
+
+
+def describe_full_disk(error: BaseException, machine: str) -> str | None:
+    """Return the problem and its remedy if `error` means that a disk is full. The text contains no path."""
+    if not isinstance(error, OSError) or error.errno not in DISK_FULL_ERRNOS:
+        return None
+    message, hint = _ERRNO_MESSAGES[error.errno]
+    return f"{message} on {machine}; {hint}"
+
+
+def format_no_space_hint(data_dir: Path | None) -> str:
+    """Return the hint for a full disk on which Coterie has nothing more to delete. Pass None for a running daemon."""
+    move = "stop the daemon, move its data directory" if data_dir is None else f"move {data_dir}"
+    return f"delete other files on that disk, or {move} to a larger one and run: coterie config set data_dir PATH"
 
 
 def is_writable_dir(directory: Path) -> bool:

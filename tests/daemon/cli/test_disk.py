@@ -47,6 +47,13 @@ def test_frees_disk_space(cli: Cli, disk: FakeDisk) -> None:
     assert "512MB or 2GiB" in invalid.err
 
 
+def test_suggests_a_next_step_if_too_little_was_freed(cli: Cli) -> None:
+    result = cli("disk", "free", "5GiB")
+    assert result.code == 0
+    assert "delete other files on that disk, or stop the daemon, move its data directory" in result.err
+    assert "delete other files" not in cli("disk", "free", "1MiB").err
+
+
 def test_keeps_a_run_and_restores_its_retention(cli: Cli) -> None:
     assert cli("workflow", "keep", RUN[:6]).err.startswith("pinned ")
     assert "unpinned" in cli("workflow", "keep", RUN[:6], "--undo").err

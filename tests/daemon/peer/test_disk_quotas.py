@@ -1,9 +1,11 @@
 """Tests the disk quota that applies to the runs of each other member."""
 
 from pathlib import Path
+from types import SimpleNamespace
 
 import pytest
 import trio
+from trio.testing import MockClock
 
 from coterie.peer.disk_quotas import DiskQuotas, QuotaExceeded
 from coterie.ports.blobs import StoredBlob
@@ -86,6 +88,24 @@ def test_compression_reduces_usage(tmp_path: Path, blobs: FileBlobs) -> None:
 def test_corrupt_database_is_recreated(tmp_path: Path) -> None:
     (tmp_path / "room.db").write_text("no database" * 100)
     assert DiskQuotas(tmp_path / "room.db", ME, 100, lambda member: 0).get_all_usage() == {}
+
+
+async def test_default_quota_follows_the_free_space(
+    tmp_path: Path, autojump_clock: MockClock, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    disk = SimpleNamespace(free=20)
+    monkeypatch.setattr("shutil.disk_usage", lambda _: disk)
+    quotas = DiskQuotas(tmp_path / "room.db", ME, None, lambda member: 0)
+    quotas.charge("log", BEA, 10)
+    sender, receiver = trio.open_memory_channel[DiskQuotaChanged](0)
+    with trio.fail_after(600):
+        async with trio.open_nursery() as nursery:
+            nursery.start_soon(quotas.report_changes, sender.send, str)
+            await receiver.receive()
+            disk.free = 990
+            assert await receiver.receive() == DiskQuotaChanged(())
+            nursery.cancel_scope.cancel()
+    assert quotas.bytes_max == 500
 
 
 def test_default_quota_is_derived_from_the_disk_size(tmp_path: Path, blobs: FileBlobs) -> None:

@@ -1,5 +1,6 @@
 """Tests the task lifecycle and shutdown in the peer loop."""
 
+import errno
 from collections.abc import Callable
 from dataclasses import replace
 from pathlib import Path
@@ -165,6 +166,25 @@ async def test_internal_error_details_are_not_replicated(autojump_clock: MockClo
         assert await wait_for_task_status(harness, await harness.peer.submit(make_submit_op(harness))) == "failure"
     (done,) = [op for op in iter_stored_ops(harness) if isinstance(op, Done)]
     assert done.reason == "internal error in the peer (ValueError); see its log for details"
+
+
+@pytest.mark.parametrize(
+    ("code", "problem", "hint"),
+    [(errno.ENOSPC, "the disk is full", "coterie disk free"), (errno.EDQUOT, "quota is exceeded", "raise the quota")],
+)
+async def test_a_full_disk_is_not_an_internal_error(
+    autojump_clock: MockClock, harness: PeerHarness, code: int, problem: str, hint: str
+) -> None:
+    async def fail(task: StartTask, log: LogWriter, report: Callable[[str], None]) -> TaskResult:
+        raise ExceptionGroup("job", [ValueError("cleanup"), OSError(code, "no room", "/work/hunter2")])
+
+    harness.runner.work = fail
+    async with harness.start():
+        assert await wait_for_task_status(harness, await harness.peer.submit(make_submit_op(harness))) == "failure"
+    (done,) = [op for op in iter_stored_ops(harness) if isinstance(op, Done)]
+    assert problem in done.reason
+    assert hint in done.reason
+    assert "hunter2" not in done.reason
 
 
 async def test_a_cancelled_task_keeps_its_log(autojump_clock: MockClock, harness: PeerHarness) -> None:

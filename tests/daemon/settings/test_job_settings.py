@@ -69,7 +69,6 @@ def test_cached_settings_equal_validated_settings(file: Path, text: str, monkeyp
     file.write_text(text)
     assert_current()
     monkeypatch.delattr("coterie.settings.settings.load_settings")
-    monkeypatch.setattr("coterie.app.runner_settings.compute_default_job_disk", lambda _: 1)
     monkeypatch.chdir(file.parent / "two")
     assert build_runner_settings(load_job_settings()) == build_runner_settings(load_settings())
 

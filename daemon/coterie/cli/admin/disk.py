@@ -143,8 +143,16 @@ def free(
         print_json(document)
         return
     _print_deletions(document, size, dry_run)
-    if not isinstance(result, dict) and not dry_run:
+    if dry_run:
+        return
+    if not isinstance(result, dict):
         _print_next_step(result.data_dir)
+    elif _is_short_of(document, size):
+        print_message(f"if you need more space: {format_no_space_hint(None)}")
+
+
+def _is_short_of(document: FreedDocument, size: int | None) -> bool:
+    return sum(deletion["bytes"] for deletion in document["gone"]) < (size or 0)
 
 
 def _print_next_step(data_dir: Path) -> None:
@@ -162,8 +170,7 @@ def _print_deletions(document: FreedDocument, size: int | None, dry_run: bool) -
             f"{verb} {format_count(deletion['files'], 'file')} ({format_binary_size(deletion['bytes'])}) "
             f"{deletion['why']}"
         )
-    total = sum(deletion["bytes"] for deletion in document["gone"])
-    if total < (size or 0):
+    if _is_short_of(document, size):
         print_message("cannot free more: the remaining files belong to active or pinned runs, or were used recently")
     elif not document["gone"]:
         print_message("nothing has expired; to delete files early, pass a size: coterie disk free 5GiB")

@@ -62,7 +62,7 @@ from coterie.sandbox.isolation.token_files import find_token_files
 from coterie.sandbox.kill_switch import KillSwitch
 from coterie.sandbox.processes.tracking import kill_orphans, make_tracking_prefix
 from coterie.sandbox.workspace import Workspace, WorkspaceCleaner, Workspaces, link_repository_name, make_workspace
-from coterie.system.disk import translate_disk_errors
+from coterie.system.disk import compute_default_job_disk, translate_disk_errors
 from coterie_protocols.names import OFFLINE_LABEL, Status, qualify_name
 from coterie_protocols.policy import ALLOW_ALL, DeniedByPolicy, Policy, describe_sandbox_gap
 from coterie_protocols.resources import parse_request
@@ -105,6 +105,8 @@ class RunnerSettings:
     strict: StrictSettings | None = None
     """The sandbox for untrusted jobs. Without it, they run like other jobs, as they do in `coterie run`."""
     job_limits: ResourceLimits = field(default_factory=ResourceLimits)
+    measures_disk_limit: bool = False
+    """Whether each job's disk limit comes from the free space when it starts, instead of from `job_limits`."""
     actions: ActionSources = field(default_factory=ActionSources)
     containers: EngineChoice = "auto"
     uses_registry_logins: bool = False
@@ -280,6 +282,9 @@ class JobRunner:
     async def _run_steps(self, request: JobRequest, gpus: GpuAccess) -> JobOutcome:
         self.settings.on_job(request)
         settings, log = self.settings, MaskedLog(request.log, request.config.masker)
+        if settings.measures_disk_limit:
+            disk = compute_default_job_disk(self._work_dir)
+            settings = replace(settings, job_limits=replace(settings.job_limits, disk=disk))
         log.handle_line(f"Job {request.job.id} on {settings.name} ({platform.system()} {platform.machine()})")
         authority = get_planned_authority(request.config.submission)
         actions = ActionFinder(
