@@ -275,11 +275,11 @@ class Machine:
         self.repair_s = repair_s
         self.store.fail_next_append()
 
-    def restore(self, events: Sequence[bytes]) -> None:
+    def restore(self, events: Sequence[bytes], promises: bytes = FORGOTTEN_PROMISES) -> None:
         """Replace the store with these events, as if restoring a backup."""
         self.store = self._new_store()
         self.store.append([decode_event_untrusted(data, verify=False) for data in events])
-        self.store.set_metadata(PROMISES_KEY, FORGOTTEN_PROMISES.hex())
+        self.store.set_metadata(PROMISES_KEY, promises.hex())
 
     def _hold(self) -> None:
         if self._may_start.is_set():

@@ -10,6 +10,7 @@ from coterie_protocols.clock.decisions import Decision
 from coterie_protocols.clock.ops import RunId, Submit, TaskSpec
 from coterie_protocols.errors import NotAllowed, TryLater
 from coterie_protocols.replica import partial_snapshots, pruning
+from coterie_protocols.replica.finality.promises import LOST_HISTORY_PROMISES
 from coterie_protocols.replica.replica import Replica
 from coterie_protocols.replica.state_transfer import StateTransfer
 from coterie_protocols.scheduling.run import Run
@@ -296,6 +297,28 @@ def test_a_restored_voter_counts_again_only_after_all_voters_have_answered() -> 
         assert describe(swarm, "b", after) == ("success", "final")
 
     simulate(scenario, isolate("c", 6, 50), LoseTail("founder", 8, 1, events=1), isolate("c", 74, 1000))
+
+
+def test_a_founder_that_lost_its_database_starts_no_protected_job_until_it_reaches_a_member() -> None:
+    async def scenario(swarm: Swarm) -> None:
+        founder = swarm.machines["founder"]
+        await swarm.until(25)
+        founder.kill()
+        founder.restore([founder.settings.founding[0].data], LOST_HISTORY_PROMISES)
+        swarm.checkers.forget("founder")
+        founder.allow_start()
+        await swarm.until(35)
+        alone = await submit(swarm, "founder", replace(DEPLOY, needs=()))
+        await swarm.until(55)
+        founder.kill()  # the loss is remembered across restarts
+        founder.allow_start()
+        await swarm.until(85)
+        assert not [attempt for attempt in swarm.journal.attempts if attempt.run == alone]
+        assert founder.replica.finality.missing_voters
+        await swarm.until(200)
+        assert {describe(swarm, name, alone) for name in NAMES} == {("success", "final")}
+
+    simulate(scenario, isolate("founder", 20, 90))
 
 
 def test_a_founder_restored_from_its_first_day_reopens_no_run() -> None:

@@ -168,6 +168,17 @@ def test_corrupt_database_is_refilled_by_the_other_member(founder: Shell, open_s
     until(lambda: len({shell.client.clock()["digest"] for shell in (founder, laptop)}), lambda n: n == 1, START_S_MAX)
 
 
+def test_founder_with_a_corrupt_database_decides_nothing_alone_until_it_is_forced(open_shell: OpenShell) -> None:
+    founder = open_shell("founder")
+    (founder.data_dir / STORE_FILE).write_bytes(b"not a database" * 1000)
+    error = founder.run("coterie up")
+    founder.follow([error.find("mkdir"), error.find("coterie up")])
+    status = founder.follow("coterie status")
+    assert "lost its history" in status.text
+    founder.follow(founder.follow(status.find("coterie recovery")).get_procedure("To regain a quorum"))
+    assert_recovered(founder)
+
+
 def test_machine_with_a_corrupt_membership_record_joins_again(founder: Shell, open_shell: OpenShell) -> None:
     laptop = open_shell("laptop")
     (laptop.data_dir / MEMBERSHIP_FILE).write_bytes(b"damaged")

@@ -9,6 +9,7 @@ from typing import Final
 
 import structlog
 
+from coterie.app.data_directory import QUOTAS_FILE, has_run_before
 from coterie.app.peer_settings import (
     MachineProfile,
     build_engine_settings,
@@ -25,7 +26,7 @@ from coterie.peer.checks.signature_checks import SubprocessVerifier
 from coterie.peer.disk_quotas import DiskQuotas
 from coterie.peer.fetch_server import UploadProgress
 from coterie.peer.named_submitters import SubmitterResolver
-from coterie.peer.peer import Peer, PeerSettings
+from coterie.peer.peer import PROMISES_KEY, Peer, PeerSettings
 from coterie.peer.task_log import ExecutionLog
 from coterie.peer.unfinished_tasks import UnfinishedTasks
 from coterie.runner.jobs.job_runner import JobRunner
@@ -36,6 +37,7 @@ from coterie.store.blobs.source_chunks import StoredSourceChunks
 from coterie.store.sqlite import SqliteStore
 from coterie.system.wall_clock import unix_ms
 from coterie_protocols.identity import SigningKey
+from coterie_protocols.replica.finality.promises import LOST_HISTORY_PROMISES
 from coterie_protocols.replica.replica import Replica
 
 KILLED_HINT: Final = "if you did not kill it, check the kernel log (journalctl -k); a job may have exhausted memory"
@@ -74,6 +76,9 @@ def build_components(
 ) -> DaemonComponents:
     """Build the components and load the stored state."""
     membership = machine.membership
+    if not store.count() and has_run_before(settings.data_dir):
+        log.warning("the database is empty; this machine does not vote until another member has resent the history")
+        store.set_metadata(PROMISES_KEY, LOST_HISTORY_PROMISES.hex())
     missing_events = [event for event in membership.events if store.header(event.cid) is None]
     store.append(missing_events)
     store_invitation_contacts(membership, store)
@@ -107,7 +112,7 @@ def build_components(
     peer = Peer(replica, store, blobs, logs, unix_ms, peer_settings, checks, unfinished)
     executions, tracing = _build_executions(settings, blobs, peer)
     quotas = DiskQuotas(
-        settings.data_dir / "room.db",
+        settings.data_dir / QUOTAS_FILE,
         key.peer_id,
         settings.policy.limits.disk,
         replica.log.get_author_bytes,

@@ -28,6 +28,7 @@ MEMBERSHIP_FILE: Final = "founding.cbor"
 IDENTITY_FILE: Final = "identity.key"
 STORE_FILE: Final = "coterie.db"
 SNAPSHOT_FILE: Final = "state.snapshot"
+QUOTAS_FILE: Final = "room.db"
 MEMBERSHIP_BYTES_MAX: Final = 256 * 1024
 _FORMAT: Final = "coterie.founding/1"
 """The format that is assumed for a file without a `format` key. Any later format must include that key."""
@@ -80,6 +81,11 @@ def read_membership(data_dir: Path, key: SigningKey) -> MembershipRecord:
         # A key must have only one history.
         hint = "restore a backup, or get a new invitation and join as a new member: coterie join --replace TOKEN"
         raise UserError(f"{path} is corrupt: {error}", hint) from None
+
+
+def has_run_before(data_dir: Path) -> bool:
+    """Return whether a daemon has stored events with the current key. It creates these files only afterwards."""
+    return any((data_dir / name).exists() for name in (QUOTAS_FILE, SNAPSHOT_FILE))
 
 
 def build_no_coterie_error(data_dir: Path) -> UserError:

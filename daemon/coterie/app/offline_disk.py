@@ -17,7 +17,14 @@ from typing import Final, TypeVar
 
 import trio
 
-from coterie.app.data_directory import IDENTITY_FILE, SNAPSHOT_FILE, STORE_FILE, instance_lock, read_membership
+from coterie.app.data_directory import (
+    IDENTITY_FILE,
+    QUOTAS_FILE,
+    SNAPSHOT_FILE,
+    STORE_FILE,
+    instance_lock,
+    read_membership,
+)
 from coterie.app.log import configure_log
 from coterie.app.peer_settings import build_retention_limits, resolve_retention_days
 from coterie.app.snapshot_file import SnapshotFile
@@ -120,7 +127,7 @@ def _call_service(settings: Settings, call: Callable[[DiskService], Awaitable[T]
         with closing(SqliteJournal(data_dir / JOURNAL_FILE)) as journal:
             sources = set(map(Cid, journal.sources()))
         replica = _load_replica(settings, store)
-        quotas = DiskQuotas(data_dir / "room.db", replica.me, None, replica.log.get_author_bytes)
+        quotas = DiskQuotas(data_dir / QUOTAS_FILE, replica.me, None, replica.log.get_author_bytes)
         stack.enter_context(closing(quotas))
         inventory = Inventory(
             replica=replica,

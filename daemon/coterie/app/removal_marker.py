@@ -8,14 +8,21 @@ import time
 from pathlib import Path
 from typing import Final
 
-from coterie.app.data_directory import IDENTITY_FILE, MEMBERSHIP_FILE, SNAPSHOT_FILE, STORE_FILE, instance_lock
+from coterie.app.data_directory import (
+    IDENTITY_FILE,
+    MEMBERSHIP_FILE,
+    QUOTAS_FILE,
+    SNAPSHOT_FILE,
+    STORE_FILE,
+    instance_lock,
+)
 from coterie.system.disk import translate_disk_errors, write_file_durably
 
 REMOVAL_FILE: Final = "removal.txt"
 NOTICE_CHARS_MAX: Final = 4_096
 MEMBERSHIP_FILES: Final = (
     *(IDENTITY_FILE, MEMBERSHIP_FILE, STORE_FILE, SNAPSHOT_FILE),
-    *("room.db", "logs", "unfinished", REMOVAL_FILE),
+    *(QUOTAS_FILE, "logs", "unfinished", REMOVAL_FILE),
 )
 """The files that are tied to the current key. Blobs, settings, secrets and local runs are not moved."""
 

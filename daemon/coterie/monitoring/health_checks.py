@@ -221,6 +221,9 @@ def check_voters(status: StatusView) -> Iterator[CheckView]:
     if status.to_upgrade:
         message = "results cannot become final, and jobs cannot be protected, while some members run an older release"
         yield CheckView("voters", "warn", message, f"upgrade or remove {format_names(status.to_upgrade)}")
+    elif status.missing_voters and status.members == 1:
+        message = "this machine has lost its history, so results stay provisional and protected jobs wait"
+        yield CheckView("voters", "warn", message, "start the other members, or run: coterie recovery status")
     elif status.missing_voters:
         message = "no quorum: results stay provisional, and protected jobs wait"
         fix = (

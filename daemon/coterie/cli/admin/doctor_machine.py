@@ -11,7 +11,7 @@ from pathlib import Path
 from typing import Literal
 
 from coterie.app.data_checks import verify_identity, verify_journal, verify_membership, verify_store
-from coterie.app.data_directory import IDENTITY_FILE, MEMBERSHIP_FILE, SNAPSHOT_FILE, STORE_FILE
+from coterie.app.data_directory import IDENTITY_FILE, MEMBERSHIP_FILE, STORE_FILE, has_run_before
 from coterie.client.calls.client import Document
 from coterie.settings.settings import Settings
 from coterie.system.disk import is_writable_dir
@@ -67,7 +67,7 @@ def _check_data_files(data_dir: Path, running: bool) -> Iterator[Check]:
     else:
         yield Check("coterie", "ok", "member")
     store, journal = data_dir / STORE_FILE, data_dir / JOURNAL_FILE
-    if not store.exists() and (data_dir / SNAPSHOT_FILE).exists():  # Only a daemon that had a store writes this file.
+    if not store.exists() and has_run_before(data_dir):
         fix = "restore a backup if you have one, and run `coterie up -d`; the other peers will resend the events"
         yield Check("store", "warn", f"{store} is missing, although the daemon has run before", fix)
     elif not store.exists():

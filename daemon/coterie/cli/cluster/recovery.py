@@ -68,11 +68,14 @@ def status(socket: Path | None, as_json: bool) -> None:
         return
     admins = [member["name"] for member in members if "admin" in member["roles"]]
     print_text(flatten_line(f"admins: {format_names(admins)}"))
-    if not offline:
+    if offline:
+        print_text(flatten_line(f"offline: {format_names(offline)}"))
+    elif len(members) == 1 and procedures:
+        print_text("this machine has lost its history; other members resend it when they connect")
+    else:
         print_text("all members are online, so there is nothing to recover")
         return
-    print_text(flatten_line(f"offline: {format_names(offline)}"))
-    print_text("Start them if you can. If they are lost for good, choose one of these procedures.")
+    print_text("Start the other members if you can. If none will return, choose one of these procedures.")
     for title, commands in procedures:
         print_text(f"\n{flatten_line(title)}:")
         for command in commands:

@@ -108,6 +108,8 @@ def _format_voters(status: StatusDocument) -> str:
     if outdated := status.get("to_upgrade"):
         return flatten_line(f"results cannot become final until these members are upgraded: {format_names(outdated)}")
     missing = status.get("missing_voters")
+    if missing and status["members"] == 1:
+        return "this machine has lost its history, and does not vote until another member resends it"
     problem = f"; no quorum, so results are provisional; unreachable: {format_names(missing)}" if missing else ""
     return flatten_line(", ".join(status.get("voters", ())) + problem)
 

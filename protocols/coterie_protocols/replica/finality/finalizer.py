@@ -61,7 +61,8 @@ class Finalizer:
     @property
     def awaits_sync(self) -> bool:
         """Whether this peer was restored and has not heard from another member since. The voters may have changed."""
-        return self.promises.has_forgotten and not self._recovery.is_synced and len(self._state.members) > 1
+        may_have_others = len(self._state.members) > 1 or self.promises.has_lost_history
+        return self.promises.has_forgotten and not self._recovery.is_synced and may_have_others
 
     @property
     def _is_active(self) -> bool:

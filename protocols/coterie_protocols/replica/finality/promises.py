@@ -16,6 +16,8 @@ from coterie_protocols.sync.votes import accepted_to_value, parse_accepted_untru
 OPEN_SLOTS_MAX: Final = 1_024
 FORGOTTEN_PROMISES: Final = encode({"slots": [], "reliable": MS_MAX})
 """The stored state of a peer that was restored from a backup."""
+LOST_HISTORY_PROMISES: Final = encode({"slots": [], "reliable": MS_MAX, "lost_history": True})
+"""The stored state of a peer that has lost its database. The next vote replaces it."""
 
 Votes = Acceptor[DecisionValue]
 _NO_VOTES: Final[Votes] = Acceptor()
@@ -28,6 +30,8 @@ class Promises:
         self.reliable_from = 0
         self.loss_count = 0
         """How often this peer has noticed lost votes since it started."""
+        self.has_lost_history = False
+        """Whether the coterie may have members that this peer has forgotten."""
         self._votes: dict[Slot, Votes] = {}
         self._unsaved: set[Slot] = set()
         self._saved_reliable_from = 0
@@ -40,6 +44,7 @@ class Promises:
             fields = Fields(decode_value_untrusted(stored, len(stored)), "promises")
             self._votes = dict(fields.items("slots", OPEN_SLOTS_MAX, _parse_votes))
             self.reliable_from = self._saved_reliable_from = fields.integer("reliable", 0, MS_MAX)
+            self.has_lost_history = fields.has("lost_history") and fields.flag("lost_history")
         except BadMessage:
             self.mark_forgotten()
 

@@ -53,7 +53,8 @@ class FinalityQueries:
     def _find_missing(self, epoch: Epoch) -> tuple[PeerId, ...]:
         quorum = self._scheduler.quorum
         if self._finalizer.awaits_sync:  # any of the other members may have become a voter since the backup
-            return tuple(peer for peer in quorum.state.authority.ranking if peer != quorum.me)[:VOTERS_MAX]
+            others = tuple(peer for peer in quorum.state.authority.ranking if peer != quorum.me)[:VOTERS_MAX]
+            return others or (quorum.me,)  # without its history, it knows no other member and cannot vote itself
         missing = tuple(voter for voter in epoch.voters if not quorum.is_reachable(voter))
         is_restored = self._finalizer.promises.is_restored(epoch.position)
         reliable = [
