@@ -14,6 +14,7 @@ from typing import Final
 
 from nacl.signing import SigningKey as NaclKey
 
+from coterie.system.disk import DISK_FULL_ERRNOS, format_no_space_hint
 from coterie_protocols.errors import UserError
 from coterie_protocols.identity import SigningKey
 
@@ -52,7 +53,8 @@ def create_identity(path: Path) -> SigningKey:
     except FileExistsError:
         raise UserError(f"{path} already exists", "remove it only if this peer needs a new identity") from None
     except OSError as error:
-        raise UserError(f"cannot write the identity file {path}: {error.strerror}", _OWNER_HINT) from error
+        hint = format_no_space_hint(path.parent) if error.errno in DISK_FULL_ERRNOS else _OWNER_HINT
+        raise UserError(f"cannot write the identity file {path}: {error.strerror}", hint) from error
     return key
 
 

@@ -7,7 +7,7 @@ from collections.abc import Generator
 from contextlib import contextmanager
 from pathlib import Path
 
-from coterie.system.disk import DISK_FULL_HINT, is_disk_full
+from coterie.system.disk import DISK_FULL_HINT, LOST_STORE_HINT, is_disk_full
 from coterie_protocols.errors import UserError
 
 _PRIMARY_CODE = 0xFF  # the low byte of an extended result code: sqlite.org/rescode.html
@@ -48,7 +48,7 @@ def build_corruption_error(path: Path, detail: str) -> StoreFailed:
     return StoreFailed(
         f"{path} is corrupt or not a database: {detail}",
         f"stop the daemon, move the database aside with `mkdir -p {aside} && mv {shlex.quote(str(path))}* {aside}`, "
-        "restore a backup if you have one, and run `coterie up -d`; the other peers will resend the events",
+        f"and {LOST_STORE_HINT}",
     )
 
 

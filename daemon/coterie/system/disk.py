@@ -13,6 +13,10 @@ from coterie_protocols.errors import UserError
 
 DISK_FULL_HINT: Final = "free some space on that disk; to delete the files of old runs: coterie disk free 5GiB"
 """Ends with the command, so that options can be appended."""
+LOST_STORE_HINT: Final = (
+    "run `coterie up -d`, and the other members will resend the events; if there are none, first restore a backup "
+    "of this machine: coterie restore FILE --replace"
+)
 FULL_BELOW_BYTES: Final = 512 * 1024
 """With less free space, the daemon's databases may not even open."""
 _DENIED: Final = (

@@ -8,6 +8,8 @@ import pytest
 
 from support.cli_runner import Cli, open_cli
 from support.fake_daemon import RUN, FakeDaemon, FakeDisk, make_run_view, serve_fake_daemon
+from support.real_daemon import run_coterie
+from support.small_disk import fill_disk
 
 
 @pytest.fixture
@@ -52,6 +54,12 @@ def test_suggests_a_next_step_if_too_little_was_freed(cli: Cli) -> None:
     assert result.code == 0
     assert "delete other files on that disk, or stop the daemon, move its data directory" in result.err
     assert "delete other files" not in cli("disk", "free", "1MiB").err
+
+
+def test_a_full_disk_before_the_first_start_is_not_a_dead_end(tiny_disk: Path) -> None:
+    fill_disk(tiny_disk / "filler")
+    run_coterie("init", "--data-dir", tiny_disk).assert_error(2, "delete other files on that disk")
+    run_coterie("disk", "free", "5GiB", "--data-dir", tiny_disk).assert_error(2, "delete other files on that disk")
 
 
 def test_keeps_a_run_and_restores_its_retention(cli: Cli) -> None:

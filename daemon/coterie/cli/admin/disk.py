@@ -18,7 +18,7 @@ from coterie.client.calls.client import Client, DaemonNotRunning
 from coterie.formats.documents import DiskDocument, FreedDocument, WorkflowSizeDocument
 from coterie.formats.humanize import format_binary_size
 from coterie.formats.quantities import parse_size_bytes
-from coterie.system.disk import RESERVED_BYTES_MAX, format_no_space_hint
+from coterie.system.disk import RESERVED_BYTES_MAX, format_no_space_hint, is_disk_full
 from coterie_protocols.errors import UserError
 
 if TYPE_CHECKING:
@@ -77,9 +77,8 @@ def _ask_daemon(
     if data_dir is not None or config is not None:
         settings = _load_settings(data_dir, config)
         if not _has_data(settings):
-            raise UserError(
-                f"cannot find a daemon's data in {settings.data_dir}", "check the path; for the system daemon, use sudo"
-            )
+            hint = _explain_full_disk(settings) or "check the path; for the system daemon, use sudo"
+            raise UserError(f"cannot find a daemon's data in {settings.data_dir}", hint)
         return settings
     try:
         return request(client)
@@ -91,8 +90,16 @@ def _ask_daemon(
         is_located = "data_dir" in settings.model_fields_set or "COTERIE_SOCKET" not in os.environ
         if is_located and client.path == settings.socket and _has_data(settings):
             return settings
-        error.hint = f"to use the data of a stopped daemon, pass --data-dir DIR or use sudo; otherwise, {error.hint}"
+        hint = f"to use the data of a stopped daemon, pass --data-dir DIR or use sudo; otherwise, {error.hint}"
+        error.hint = (is_located and not _has_data(settings) and _explain_full_disk(settings)) or hint
         raise
+
+
+def _explain_full_disk(settings: "Settings") -> str:
+    """Return the next step if the disk is too full for a daemon's first start, or ""."""
+    if not (os.path.isdir(settings.data_dir) and is_disk_full(settings.data_dir)):
+        return ""
+    return f"the disk is full, and Coterie has nothing to delete; {format_no_space_hint(settings.data_dir)}"
 
 
 def _load_settings(data_dir: Path | None, config: Path | None) -> "Settings":

@@ -14,7 +14,7 @@ from coterie.app.data_checks import verify_identity, verify_journal, verify_memb
 from coterie.app.data_directory import IDENTITY_FILE, MEMBERSHIP_FILE, STORE_FILE, has_run_before
 from coterie.client.calls.client import Document
 from coterie.settings.settings import Settings
-from coterie.system.disk import is_writable_dir
+from coterie.system.disk import LOST_STORE_HINT, is_writable_dir
 from coterie_protocols.errors import UserError
 
 FSYNC_SAMPLES = 20
@@ -68,8 +68,7 @@ def _check_data_files(data_dir: Path, running: bool) -> Iterator[Check]:
         yield Check("coterie", "ok", "member")
     store, journal = data_dir / STORE_FILE, data_dir / JOURNAL_FILE
     if not store.exists() and has_run_before(data_dir):
-        fix = "restore a backup if you have one, and run `coterie up -d`; the other peers will resend the events"
-        yield Check("store", "warn", f"{store} is missing, although the daemon has run before", fix)
+        yield Check("store", "warn", f"{store} is missing, although the daemon has run before", LOST_STORE_HINT)
     elif not store.exists():
         yield Check("store", "ok", "created on first start")
     elif running:  # The daemon verified the events when it started, and no other process may lock its files.
