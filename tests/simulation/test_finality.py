@@ -299,14 +299,22 @@ def test_a_restored_voter_counts_again_only_after_all_voters_have_answered() -> 
     simulate(scenario, isolate("c", 6, 50), LoseTail("founder", 8, 1, events=1), isolate("c", 74, 1000))
 
 
-def test_a_founder_that_lost_its_database_starts_no_protected_job_until_it_reaches_a_member() -> None:
+@pytest.mark.parametrize(
+    ("victims", "isolated"), [(("founder",), "founder"), (("founder", "b"), "c")], ids=["alone", "with a member"]
+)
+def test_a_founder_that_lost_its_database_starts_no_protected_job_until_it_has_the_history(
+    victims: tuple[str, ...], isolated: str
+) -> None:
     async def scenario(swarm: Swarm) -> None:
         founder = swarm.machines["founder"]
         await swarm.until(25)
-        founder.kill()
-        founder.restore([founder.settings.founding[0].data], LOST_HISTORY_PROMISES)
-        swarm.checkers.forget("founder")
-        founder.allow_start()
+        for machine in (swarm.machines[name] for name in victims):
+            machine.kill()
+            authors = (founder.peer_id, machine.peer_id)
+            events = [event.data for event in machine.settings.founding if event.header.author in authors]
+            machine.restore(events, LOST_HISTORY_PROMISES)
+            swarm.checkers.forget(machine.name)
+            machine.allow_start()
         await swarm.until(35)
         alone = await submit(swarm, "founder", replace(DEPLOY, needs=()))
         await swarm.until(55)
@@ -315,10 +323,11 @@ def test_a_founder_that_lost_its_database_starts_no_protected_job_until_it_reach
         await swarm.until(85)
         assert not [attempt for attempt in swarm.journal.attempts if attempt.run == alone]
         assert founder.replica.finality.missing_voters
+        assert len(founder.replica.members) == len(victims)
         await swarm.until(200)
         assert {describe(swarm, name, alone) for name in NAMES} == {("success", "final")}
 
-    simulate(scenario, isolate("founder", 20, 90))
+    simulate(scenario, isolate(isolated, 20, 90))
 
 
 def test_a_founder_restored_from_its_first_day_reopens_no_run() -> None:

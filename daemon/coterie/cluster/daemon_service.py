@@ -128,6 +128,7 @@ class DaemonService:
             paused=replica.capacity.get_pause_reason(replica.me),
             twin=replica.local.duplicate_identity,
             is_excerpt=replica.log.is_partial,
+            lacks_history=replica.finality.lacks_history,
             addresses=tuple(f"{address}/p2p/{replica.me}" for address in self.network.addresses()),
             members=len(replica.members),
             connected=len(self.network.connected() & replica.members.keys()),

@@ -425,6 +425,8 @@ class StatusView:
     voters: tuple[str, ...] = ()
     missing_voters: tuple[str, ...] = ()
     """The names of the unreachable voters, if too few are reachable for a quorum."""
+    lacks_history: bool = False
+    """Whether this machine has lost its database, and does not vote until a member has resent the history."""
     pauses: tuple[PauseView, ...] = ()
     """The paused jobs on all machines."""
     to_upgrade: tuple[str, ...] = ()

@@ -710,6 +710,7 @@ class StatusDocument(TypedDict):
     is_excerpt: NotRequired[bool]
     voters: NotRequired[list[str]]
     missing_voters: NotRequired[list[str]]
+    lacks_history: NotRequired[bool]
     pauses: NotRequired[list[PauseDocument]]
     to_upgrade: NotRequired[list[str]]
     schema: Literal["coterie.status/1"]

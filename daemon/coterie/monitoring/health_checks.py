@@ -221,7 +221,7 @@ def check_voters(status: StatusView) -> Iterator[CheckView]:
     if status.to_upgrade:
         message = "results cannot become final, and jobs cannot be protected, while some members run an older release"
         yield CheckView("voters", "warn", message, f"upgrade or remove {format_names(status.to_upgrade)}")
-    elif status.missing_voters and status.members == 1:
+    elif status.lacks_history:
         message = "this machine has lost its history, so results stay provisional and protected jobs wait"
         yield CheckView("voters", "warn", message, "start the other members, or run: coterie recovery status")
     elif status.missing_voters:

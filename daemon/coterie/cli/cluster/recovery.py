@@ -59,8 +59,8 @@ def status(socket: Path | None, as_json: bool) -> None:
     This command changes nothing.
     """
     client = get_client(socket)
-    members = client.members()["members"]
-    procedures = list(plan_recovery(client.status(), members))
+    status, members = client.status(), client.members()["members"]
+    procedures = list(plan_recovery(status, members))
     offline = [member["name"] for member in members if not _is_online(member)]
     if as_json:
         documents = [{"title": title, "commands": list(commands)} for title, commands in procedures]
@@ -70,7 +70,7 @@ def status(socket: Path | None, as_json: bool) -> None:
     print_text(flatten_line(f"admins: {format_names(admins)}"))
     if offline:
         print_text(flatten_line(f"offline: {format_names(offline)}"))
-    elif len(members) == 1 and procedures:
+    elif status.get("lacks_history"):
         print_text("this machine has lost its history; other members resend it when they connect")
     else:
         print_text("all members are online, so there is nothing to recover")

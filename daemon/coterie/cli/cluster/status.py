@@ -107,9 +107,9 @@ def _format_voters(status: StatusDocument) -> str:
     """Name the voters, or the reason why results cannot become final."""
     if outdated := status.get("to_upgrade"):
         return flatten_line(f"results cannot become final until these members are upgraded: {format_names(outdated)}")
-    missing = status.get("missing_voters")
-    if missing and status["members"] == 1:
+    if status.get("lacks_history"):
         return "this machine has lost its history, and does not vote until another member resends it"
+    missing = status.get("missing_voters")
     problem = f"; no quorum, so results are provisional; unreachable: {format_names(missing)}" if missing else ""
     return flatten_line(", ".join(status.get("voters", ())) + problem)
 

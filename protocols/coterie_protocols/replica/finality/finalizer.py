@@ -41,6 +41,7 @@ class Finalizer:
         recovery: StartupRecovery,
         request_events: Callable[[PeerId, Reaction], object],
     ) -> None:
+        self._clock = clock
         self._scheduler = scheduler
         self._state = scheduler.state
         self._versions = versions
@@ -61,8 +62,22 @@ class Finalizer:
     @property
     def awaits_sync(self) -> bool:
         """Whether this peer was restored and has not heard from another member since. The voters may have changed."""
-        may_have_others = len(self._state.members) > 1 or self.promises.has_lost_history
-        return self.promises.has_forgotten and not self._recovery.is_synced and may_have_others
+        is_unsynced = not self._recovery.is_synced and len(self._state.members) > 1
+        return (self.promises.has_forgotten and is_unsynced) or self.lacks_history
+
+    @property
+    def lacks_history(self) -> bool:
+        """Whether this peer has lost its database, and is the only voter merely because it knows no decision.
+
+        Reaching a member proves nothing, since that member may be new or may have lost its database too. This peer has
+        not voted since the loss, so any decision or checkpoint is part of the earlier history.
+        """
+        if not (self.promises.has_lost_history and self.promises.has_forgotten) or self._clock.horizon.seqs:
+            return False
+        authority = self._state.authority
+        epochs = self._state.sequence.get_epochs(authority)
+        is_first_voter = len(epochs) == 1 and self._scheduler.me in epochs[0].voters
+        return is_first_voter and all(run.sequence is None or run.awaits_seal(authority) for run in self._state.runs)
 
     @property
     def _is_active(self) -> bool:

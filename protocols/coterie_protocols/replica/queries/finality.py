@@ -52,9 +52,10 @@ class FinalityQueries:
 
     def _find_missing(self, epoch: Epoch) -> tuple[PeerId, ...]:
         quorum = self._scheduler.quorum
+        if self.lacks_history:
+            return (quorum.me,)
         if self._finalizer.awaits_sync:  # any of the other members may have become a voter since the backup
-            others = tuple(peer for peer in quorum.state.authority.ranking if peer != quorum.me)[:VOTERS_MAX]
-            return others or (quorum.me,)  # without its history, it knows no other member and cannot vote itself
+            return tuple(peer for peer in quorum.state.authority.ranking if peer != quorum.me)[:VOTERS_MAX]
         missing = tuple(voter for voter in epoch.voters if not quorum.is_reachable(voter))
         is_restored = self._finalizer.promises.is_restored(epoch.position)
         reliable = [
@@ -101,6 +102,11 @@ class FinalityQueries:
     def missing_voters(self) -> tuple[PeerId, ...]:
         """The current voters that are unreachable. Empty if a quorum is reachable."""
         return self._find_missing(self.epoch)
+
+    @property
+    def lacks_history(self) -> bool:
+        """Whether this peer has lost its database, and does not vote until a member has resent the history."""
+        return self._finalizer.lacks_history
 
     @property
     def desired_voters(self) -> tuple[PeerId, ...]:
