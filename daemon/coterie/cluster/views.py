@@ -146,6 +146,8 @@ class RunView:
     """A sentence about what the run's jobs may do, and who requested it."""
     duplicate_of: str | None = None
     """The run that counts for this run's event, if two members started one. Lists omit an ended duplicate."""
+    can_rerun: bool = True
+    """False for the request to approve a fork's commit, and for the runs of a rejected commit."""
     schema: Literal["coterie.run/1"] = "coterie.run/1"
 
     def __post_init__(self) -> None:

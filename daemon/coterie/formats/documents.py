@@ -525,6 +525,7 @@ class RunDocument(TypedDict):
     conclusion: NotRequired[Literal["queued", "running", "success", "failure", "cancelled", "skipped"]]
     authority: NotRequired[str]
     duplicate_of: NotRequired[str | None]
+    can_rerun: NotRequired[bool]
     schema: Literal["coterie.run/1"]
 
 

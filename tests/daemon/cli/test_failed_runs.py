@@ -133,6 +133,15 @@ def test_no_rerun_is_suggested_if_a_later_event_has_won(cli: Cli, fake_daemon: F
         assert "rerun" not in result.out + result.err
 
 
+def test_no_rerun_is_suggested_if_it_would_be_refused(cli: Cli, fake_daemon: FakeDaemon) -> None:
+    run = make_run_view(RUN_2)
+    jobs = (replace(run.jobs[0], status="failure", reason="rejected"),)
+    fake_daemon.run_views[RUN_2] = replace(run, status="failure", ended_at=run.submitted_at, jobs=jobs, can_rerun=False)
+    result = cli("workflow", "status", RUN_2)
+    assert "rejected" in result.out
+    assert "rerun" not in result.out + result.err
+
+
 def test_json_list_has_the_failure_of_a_cluster_run(cli: Cli, fake_daemon: FakeDaemon) -> None:
     run = make_run_view(RUN_2)
     job = replace(run.jobs[0], status="cancelled", reason=format_timeout(5))

@@ -336,9 +336,9 @@ def format_rerun_command(run: RunDocument) -> str:
     return f"coterie workflow rerun {shorten_run_id(run['run'])}" + (" --failed" if only_failed else "")
 
 
-def is_outdated(run: RunDocument) -> bool:
-    """Return whether another run has replaced this one, so that a rerun would repeat or undo a deployment."""
-    return any(job["reason"] == EVENT_LOST for job in run["jobs"])
+def should_suggest_rerun(run: RunDocument) -> bool:
+    """Return False if a rerun would be refused, or would repeat or undo the deployment of a run that replaced this."""
+    return run.get("can_rerun", True) and all(job["reason"] != EVENT_LOST for job in run["jobs"])
 
 
 def print_hints(run: RunDocument, jobs: Sequence[JobStepsDocument]) -> None:
@@ -352,9 +352,9 @@ def print_hints(run: RunDocument, jobs: Sequence[JobStepsDocument]) -> None:
         hints.append(f"summary: coterie workflow summary {name}")
     if counterpart := run.get("duplicate_of"):
         hints.append(f"this run is a duplicate; see: coterie workflow status {shorten_run_id(counterpart)}")
-    elif run["status"] in ("failure", "cancelled") and not is_outdated(run):
+    elif run["status"] in ("failure", "cancelled") and should_suggest_rerun(run):
         hints.append(f"rerun: {format_rerun_command(run)}")
-    if failed and run["ended_at"] and "folder" not in run and not counterpart:
+    if failed and run["ended_at"] and "folder" not in run and not counterpart and run.get("can_rerun", True):
         hints.append(f"debug: {format_rerun_command(run)} --debug")
     if hints:
         print()

@@ -50,9 +50,9 @@ from coterie.cli.workflow.status import (
     format_job_note,
     format_job_peer,
     format_rerun_command,
-    is_outdated,
     print_omissions,
     print_steps,
+    should_suggest_rerun,
 )
 from coterie.cli.workflow.targets import (
     HTTP_NOT_FOUND,
@@ -229,7 +229,7 @@ def watch_run(client: Client, run: str, as_json: bool, final_only: bool = False,
     if document and (counterpart := document.get("duplicate_of")):
         print_message(f"this run is a duplicate; the run that counts is {shorten_run_id(counterpart)}")
         return watch_run(client, counterpart, as_json, final_only, until_final)
-    if document and not as_json and not is_outdated(document):
+    if document and not as_json and should_suggest_rerun(document):
         if list_failed_jobs(document):
             print_message(f"to see the logs: coterie workflow logs {shorten_run_id(run)} --log-failed")
             print_message(f"to rerun the failed jobs: {format_rerun_command(document)}")

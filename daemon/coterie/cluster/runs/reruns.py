@@ -123,14 +123,13 @@ class RerunPlanner:
 
     def _require_fork_approval(self, run: Run) -> None:
         """Raise UserError if a rerun would undo the decision about a fork's commit."""
-        original = self.replica.runs.get_original(run)
         hint = "ask the author to push a new commit, for example with `git commit --amend --no-edit`"
-        if is_fork_request(original):
+        if is_fork_request(self.replica.runs.get_original(run)):
             raise UserError(
                 f"run {run.id} is the request to approve a fork's commit, which is decided once and cannot be rerun",
                 hint,
             )
-        if request := find_rejection(original, self.replica):
+        if request := find_rejection(run, self.replica):
             raise UserError(f"run {run.id} cannot be rerun: its commit was rejected in run {request.id}", hint)
 
     def _keeps_fetch(self, run: Run, request: RerunRequest) -> bool:
