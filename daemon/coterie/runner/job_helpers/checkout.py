@@ -4,11 +4,12 @@ Source: actions/checkout, src/{git-source-provider,ref-helper,git-directory-help
 """
 
 import os
+import re
 import shutil
 from dataclasses import dataclass, replace
 from pathlib import Path
 from tempfile import TemporaryFile
-from typing import Any
+from typing import Any, Final
 
 from coterie.runner.job_helpers import log_line
 from coterie.runner.job_helpers.git_configuration import ignore_machine_configuration
@@ -38,7 +39,9 @@ from coterie.runner.job_helpers.submitted_source import (
 from coterie.source.extraction import unpack_history, unpack_source
 from coterie.source.history import COTERIE_REFS, FILES, REMOTE, HistoryFacts, read_facts
 from coterie_protocols.errors import BadMessage, UserError
-from coterie_protocols.formats.commit_ids import is_commit_id
+
+_COMMIT: Final = re.compile(r"[0-9a-fA-F]{40}|[0-9a-fA-F]{64}")
+"""Not shared with `formats.commit_ids`, because job helpers import only the errors of the core."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -205,7 +208,7 @@ def _resolve_target(git: Git, facts: HistoryFacts, requested: str) -> tuple[str,
     """Return the full ref name (empty for a bare commit) and the commit to check out."""
     if not requested:
         return facts.ref, facts.commit
-    if is_commit_id(requested.lower()):
+    if _COMMIT.fullmatch(requested):
         if not git.query("rev-parse", "--verify", "--quiet", f"{requested}^{{commit}}"):
             raise UserError(f"commit {requested} was not submitted with the run")
         return "", requested.lower()
@@ -321,7 +324,7 @@ def _check_out_remote(dest: Path, url: str, options: _CheckoutOptions) -> str:
 
 def _resolve_remote_ref(git: Git, requested: str, pinned: str) -> tuple[str, str]:
     """Return the full name and the commit of a remote ref, which defaults to the remote's HEAD."""
-    if is_commit_id(requested.lower()):
+    if _COMMIT.fullmatch(requested):
         return "", requested.lower()
     if pinned:
         return requested, pinned
