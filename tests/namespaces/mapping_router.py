@@ -73,6 +73,9 @@ class MappingRouter:
         self.process.terminate()
         self.process.wait(STOP_S_MAX)
 
+    def read_log(self) -> str:
+        return (self.folder / "miniupnpd.log").read_text()
+
     def ports(self) -> set[int]:
         """Return the external ports that are currently mapped."""
         rules = self.machine.run("nft", "list", "chain", "inet", "filter", "prerouting_miniupnpd")

@@ -2,7 +2,6 @@
 
 import subprocess
 import sys
-import time
 from collections.abc import Generator
 from dataclasses import dataclass
 from importlib.util import find_spec
@@ -75,6 +74,7 @@ table ip by_hand {
     }
 }
 """
+EXPIRED = "because it has expired"
 INVITATION = {"roles": ["work", "submit"], "uses": 1, "valid_s": 600.0}
 
 
@@ -129,13 +129,14 @@ def test_mapping_lasts_only_while_it_is_renewed(topology: Topology, tmp_path: Pa
         renewer = subprocess.Popen([*topology.laptop.prefix, sys.executable, "-c", RENEW])
         try:
             until(router.ports, lambda ports: ports == {7000}, 20.0)
-            started_at = time.monotonic()
-            while time.monotonic() < started_at + 2 * 8:  # The router removes a mapping after 8 s without renewal.
-                assert router.ports() == {7000}
-                time.sleep(0.5)
+            # A renewal removes the rule for a moment, so only the log shows whether the mapping has lapsed. Four
+            # renewals take at least twice its lifetime.
+            log = until(router.read_log, lambda log: log.count("added mapping") > 4, 60.0)
+            assert EXPIRED not in log
         finally:
             renewer.kill()
             renewer.wait()
+        until(router.read_log, lambda log: EXPIRED in log, 20.0)
         until(router.ports, lambda ports: not ports, 20.0)
 
 
