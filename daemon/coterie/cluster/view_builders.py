@@ -11,7 +11,6 @@ from coterie.cluster.diagnosis.finality import explain_finality
 from coterie.cluster.diagnosis.scheduling import explain_placement, explain_queued, find_rejections, format_limits
 from coterie.cluster.runs.artifacts import find_artifact_conflicts
 from coterie.cluster.runs.attempts import build_attempt_views
-from coterie.cluster.runs.fork_requests import can_rerun
 from coterie.cluster.views import (
     RUN_CHARS_SHOWN,
     AttemptView,
@@ -24,6 +23,7 @@ from coterie.cluster.views import (
     RunView,
 )
 from coterie.formats.short_names import match_jobs
+from coterie.peer.fork_requests import find_rerun_refusal
 from coterie.ports.network import KnownPeer
 from coterie.system.wall_clock import format_rfc3339, unix_ms
 from coterie_protocols.clock.ops import JobReport, TaskSpec
@@ -90,7 +90,7 @@ def build_run_view(replica: Replica, run: Run, steps: Mapping[Cid, str], now: fl
         cancelled_at=format_rfc3339(cancel[0].time_ms) if cancel else None,
         cancel_reason=cancel[1].reason if cancel else "",
         duplicate_of=counterpart.id if (counterpart := replica.runs.find_counterpart(run)) else None,
-        can_rerun=can_rerun(run, replica),
+        can_rerun=find_rerun_refusal(run, replica, blobs=None) is None,
     )
 
 

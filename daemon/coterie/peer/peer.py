@@ -320,6 +320,7 @@ class Peer:
                 self._nursery.start_soon(self.history.prune)
             case ViewChanged():
                 self._tasks.forward_cancellations(effect.run, self._runner)
+                self._tasks.stop_refused()
                 self.changes.notify(effect.run)
             case _:
                 assert_never(effect)

@@ -11,6 +11,7 @@ import trio
 from coterie.peer.artifact_store import BlobArtifactStore
 from coterie.peer.blob_fetcher import BlobFetcher
 from coterie.peer.disk_quotas import DiskQuotas, QuotaExceeded
+from coterie.peer.fork_requests import find_rejection
 from coterie.peer.metrics import Metrics
 from coterie.peer.task_log import find_canceller, log_end, log_start
 from coterie.peer.unfinished_tasks import UnfinishedTasks
@@ -64,6 +65,9 @@ class RunningTasks:
     _tasks: dict[Cid, StartTask] = field(default_factory=dict[Cid, StartTask])
     _stops: dict[Cid, StopTask] = field(default_factory=dict[Cid, StopTask])
     _cleaning_up: set[Cid] = field(default_factory=set[Cid])
+    _preparing: set[Cid] = field(default_factory=set[Cid])
+    """The admitted jobs that have not reached their first step."""
+    _refusals: dict[Cid, TaskResult] = field(default_factory=dict[Cid, TaskResult])
 
     def __len__(self) -> int:
         return len(self._scopes)
@@ -97,6 +101,13 @@ class RunningTasks:
             run = self.replica.runs.get(task.run) if task.run == run_id else None
             if run is not None and (cancel := self.replica.runs.get_survived_cancel(run, task.task)) is not None:
                 runner.cancel_workflow(task.claim, cancel.reason or RUN_CANCELLED)
+
+    def stop_refused(self) -> None:
+        """Fail the jobs whose commit was rejected while they waited for their secrets or their sandbox."""
+        for claim in self._preparing:
+            if refusal := self._find_refusal(self._tasks[claim]):
+                self._refusals[claim] = refusal
+                self._scopes[claim].cancel()
 
     def prepare_shutdown(self) -> None:
         """Prepare for daemon shutdown. Cancel the tasks that are cleaning up, since their results are not needed."""
@@ -132,8 +143,10 @@ class RunningTasks:
                     user_error.message,
                     isinstance(user_error, NotARecipient | DeniedByPolicy | QuotaExceeded),
                 )
+        self._preparing.discard(task.claim)
+        refusal = self._refusals.pop(task.claim, None)
         if scope.cancelled_caught:
-            result = TaskResult("cancelled")
+            result = refusal or TaskResult("cancelled")
         if result is not None:
             result = await self._complete(task, result, started_ms, blob_fetcher.quotas)
             result = replace(result, artifacts=store.added_artifacts, caches=store.added_caches)
@@ -202,6 +215,7 @@ class RunningTasks:
         def report(step: str) -> None:
             if task.claim not in self.steps:  # the run may have been cancelled while the blobs were fetched
                 self.forward_cancellations(task.run, runner)
+            self._preparing.discard(task.claim)
             self.steps[task.claim] = step
             self.changes.notify(task.run)
 
@@ -209,7 +223,16 @@ class RunningTasks:
             # After a suspension, this can run before the timer that kills the task, and after the next deployment.
             if self.replica.local.has_lost_lease(task.claim, trio.current_time()):
                 raise TryLater("the lease expired before the job could start")
+            if refusal := self._find_refusal(task):
+                return refusal
+            self._preparing.add(task.claim)
             return await runner.run(task, writer, report, store)
+
+    def _find_refusal(self, task: StartTask) -> TaskResult | None:
+        """Return the result of a job that must not start because its commit is from a fork and was rejected."""
+        run = None if task.gate else self.replica.runs.get(task.run)
+        request = None if run is None else find_rejection(run, self.replica, self.blobs)
+        return None if request is None else TaskResult("failure", reason=f"its commit was rejected in run {request.id}")
 
     def _describe_missing_input(self, task: StartTask, blob: Cid, error: TryLater) -> str:
         """Say which file of the submission is missing, and how to get it back."""

@@ -11,7 +11,6 @@ from coterie.runner.runs.workflow_instance import RunValues
 from coterie_protocols.bounded_cache import BoundedCache
 from coterie_protocols.clock.ops import Placement, RunFacts
 from coterie_protocols.encoding import Cid
-from coterie_protocols.errors import UserError
 from coterie_protocols.identity import PeerId, SigningKey
 from coterie_protocols.workflow.document import decode_submission_untrusted
 from coterie_protocols.workflow.model import Submission
@@ -21,10 +20,6 @@ from coterie_protocols.workflow.task_specs import build_run_facts
 CACHED_MAX: Final = 16
 CACHED_BYTES_MAX: Final = 4 * 1024 * 1024
 """The maximum total serialized size of the cached plans. Decoded plans use several times as much memory."""
-
-
-class RunRefused(UserError):
-    """No machine may run the jobs of this run, so they fail."""
 
 
 @dataclass(slots=True)

@@ -15,7 +15,7 @@ from coterie.runner.jobs.job import JobOutcome
 from coterie.runner.jobs.job_runner import JobRunner
 from coterie.runner.output.logs import PrefixedJobLog
 from coterie.runner.output.step_records import StepRecords, StepResult
-from coterie.runner.plans import CachedPlan, RunPlanCache, RunRefused, decrypt_run_values
+from coterie.runner.plans import CachedPlan, RunPlanCache, decrypt_run_values
 from coterie.runner.runs.job_task import JobTask
 from coterie.runner.runs.reservation import Reservation
 from coterie.runner.runs.workflow_instance import MatrixJob, RunValues, WorkflowInstance
@@ -85,8 +85,6 @@ class LocalRunner:
             workflow = await self._load_workflow(task, plan)
         except BadMessage as error:
             result = TaskResult("failure", reason=f"cannot read the plan: {error}")
-        except RunRefused as error:
-            result = TaskResult("failure", reason=error.message)
         else:
             observer = _TaskObserver(log, report, self._wall_ms, is_single_job=task.placement == "job")
             source = self._get_source_path(task)

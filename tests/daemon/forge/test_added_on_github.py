@@ -6,15 +6,13 @@ from contextlib import nullcontext
 from dataclasses import replace
 from functools import partial
 from pathlib import Path
-from unittest.mock import AsyncMock, Mock
+from unittest.mock import AsyncMock
 
 import httpx
 import pytest
 
 from coterie.cluster.repository_records import EDIT_PENDING, record_job_edit, save_repository
 from coterie.cluster.requests import RerunRequest
-from coterie.cluster.secrets.job_values import JobValueResolver
-from coterie.cluster.secrets.shared_store import SharedStore
 from coterie.forge.api import PAGE_ITEMS, GitHubApi
 from coterie.forge.hosts import parse_host
 from coterie.forge.reporting.commit_runs import find_commit
@@ -25,23 +23,17 @@ from coterie.forge.repositories.absences import ABSENT_ANSWERS_MIN
 from coterie.forge.repositories.forge_queries import RECENT_ITEMS
 from coterie.forge.sync.poller import DiscoveryRules
 from coterie.runner.caches import get_cache_scopes
-from coterie.runner.runner import LocalRunner
-from coterie.system.wall_clock import unix_ms
-from coterie_protocols.effects import StartTask
 from coterie_protocols.errors import UserError
-from coterie_protocols.names import Cid
 from coterie_protocols.policy import Policy
 from coterie_protocols.results import PULL_REQUEST_CLOSED
 from coterie_protocols.scheduling.run import Run
 from coterie_protocols.scheduling.trust import get_declared_origin, get_planned_origin
 from coterie_protocols.sync.messages import VERSION
-from protocols.builders import key
 from support.fake_forge.forge import FakeForge
 from support.fake_forge.server import serve_forge
 from support.git_repository import WorkTree
 from support.relay_harness import open_relayed_job
 from support.repository_harness import JOBS, WORKFLOWS_DIR, RepositoryHarness
-from support.runner_harness import NO_SERVICES
 from support.service_harness import ServiceHarness
 
 CI = f"{WORKFLOWS_DIR}/ci.yml"
@@ -208,7 +200,7 @@ async def test_a_restored_commit_of_a_fork_does_not_keep_the_status_of_its_cance
 
 
 @pytest.mark.parametrize("is_rejected", [True, False])
-async def test_a_run_of_a_rejected_commit_neither_starts_jobs_nor_can_be_rerun(
+async def test_a_run_of_a_rejected_commit_cannot_be_rerun(
     approver: RepositoryHarness, github: FakeForge, monkeypatch: pytest.MonkeyPatch, is_rejected: bool
 ) -> None:
     open_pull_request(github, {CI: f"on: pull_request\n{JOBS}"}, fork="bob/app")
@@ -223,23 +215,41 @@ async def test_a_run_of_a_rejected_commit_neither_starts_jobs_nor_can_be_rerun(
         await approve(approver, request)
     await approver.poll()
     _, run = approver.replica.runs.all
-    resolver = JobValueResolver(SharedStore(approver.replica, key(1)), approver.peer)
-    services = replace(NO_SERVICES, resolve_shared_values=resolver.resolve_when_readable)
-    runner = LocalRunner(approver.node.jobs, approver.node.blobs, unix_ms, key(1), services)
-    job, op = next(iter(run.specs)), run.submission.op
-    task = StartTask(
-        run.id, job, job, 1, Cid(""), "job", "", "pull_request", approver.replica.me, op.plan, None, {}, {}
-    )
-    if is_rejected:
-        result = await runner.run(task, Mock(), Mock(), Mock())
-        assert (result.status, result.reason) == ("failure", f"its commit was rejected in run {request.id}")
-    else:
-        resolver.resolve(task, approver.list_plans()[1], {})
     await service.cancel(run.id, "")
     assert [service.run(item.id).can_rerun for item in (request, run)] == [False, not is_rejected]
     with pytest.raises(UserError, match="was rejected") if is_rejected else nullcontext():
         await service.rerun(run.id, RerunRequest())
     assert len(approver.replica.runs.all) == (2 if is_rejected else 3)
+
+
+@pytest.mark.parametrize("is_merged", [True, False])
+@pytest.mark.parametrize(
+    "change", [{"state": "closed"}, {"labels": [LABEL | {"name": "bug"}]}], ids=["closed", "labeled"]
+)
+async def test_only_a_merge_lifts_the_rejection_of_a_pull_request_target_run(
+    approver: RepositoryHarness, github: FakeForge, monkeypatch: pytest.MonkeyPatch, change: dict, is_merged: bool
+) -> None:
+    workflow = f"on: {{pull_request_target: {{types: [opened, labeled, closed]}}}}\n{JOBS}"
+    base = github.state.push("acme/app", {CI: workflow}).commit
+    await approver.service.add(f"{github.url}/acme/app", "", "", True)
+    pull = open_pull_request(github, {"b": "1"}, fork="bob/app")
+    await approver.poll()
+    (request,), service = approver.replica.runs.all, approver.node.service
+    await approver.peer.decide(request.id, next(iter(request.specs)), True, "")
+    await wait_until(approver, lambda: approver.replica.runs.has_ended(request))
+    await approver.poll()
+    if is_merged:
+        pull |= {"merged_at": "2026-01-01T00:00:00Z", "merge_commit_sha": base}
+    else:  # as on a member that was cut off and had approved the commit itself
+        monkeypatch.setattr(pull_requests, "request_approval", AsyncMock(return_value=("approved", request)))
+    pull |= change
+    github.state.repos["acme/app"].pushed_at += 1
+    await approver.poll()
+    _, run = approver.replica.runs.all
+    await service.cancel(run.id, "")
+    with nullcontext() if is_merged else pytest.raises(UserError, match="was rejected"):
+        await service.rerun(run.id, RerunRequest())
+    assert len(approver.replica.runs.all) == (3 if is_merged else 2)
 
 
 async def test_a_withdrawn_request_does_not_hide_an_approval_in_another_pull_request(

@@ -6,12 +6,12 @@ from dataclasses import dataclass, replace
 
 from coterie.cluster.requests import RerunRequest
 from coterie.cluster.runs.debug_reruns import replan_for_debugging, restrict_to_requester
-from coterie.cluster.runs.fork_requests import find_rejection
 from coterie.cluster.runs.large_inputs import attach_large_inputs
 from coterie.cluster.runs.submission import Submitter, attach_facts, require_debuggable
 from coterie.cluster.secrets.value_store import ValueStores
 from coterie.cluster.view_builders import find_task_specs
 from coterie.peer.blob_fetcher import BlobFetcher
+from coterie.peer.fork_requests import find_rerun_refusal
 from coterie.ports.blobs import Blobs
 from coterie.runner.jobs.contexts import build_needs_context
 from coterie_protocols.clock.ops import RULES_V3, Rerun, Submit, get_referenced_blobs
@@ -20,7 +20,6 @@ from coterie_protocols.errors import BadMessage, NotFound, TryLater, UserError
 from coterie_protocols.identity import PeerId, SigningKey
 from coterie_protocols.replica.queries.runs import RunQueries
 from coterie_protocols.replica.replica import Replica
-from coterie_protocols.scheduling.reruns import is_fork_request
 from coterie_protocols.scheduling.run import Run
 from coterie_protocols.scheduling.run_numbers import get_first_run
 from coterie_protocols.workflow.deferred_jobs import expand_job
@@ -81,7 +80,6 @@ class RerunPlanner:
                 f"{run.id}`",
             )
         op, author = run.submission.op, run.submission.header.author
-        self._require_fork_approval(run)
         if op.is_debug:
             repeated = self.replica.runs.get(op.rerun.run) if op.rerun else None
             if repeated is not None and repeated.submission is not None:
@@ -90,6 +88,8 @@ class RerunPlanner:
         if request.pause_s:
             require_debuggable(op.guarantee, self.replica)
         submission = await self._fetch_plan(op, author)
+        if refusal := find_rerun_refusal(run, self.replica, self.blobs):
+            raise refusal
         attempt, job = self.replica.runs.get_next_attempt(run), self._resolve_job(run, submission, request.job)
         has_rules_v3 = self.replica.members.rules_version >= RULES_V3
         if not has_rules_v3 and any(task.role or task.always for task in op.tasks):
@@ -120,17 +120,6 @@ class RerunPlanner:
         )
         rerun_op = attach_facts(self.submitter.protect_rerun(rerun_op, submission), submission)
         return attach_large_inputs(rerun_op, submission, self.blobs, self.replica)
-
-    def _require_fork_approval(self, run: Run) -> None:
-        """Raise UserError if a rerun would undo the decision about a fork's commit."""
-        hint = "ask the author to push a new commit, for example with `git commit --amend --no-edit`"
-        if is_fork_request(self.replica.runs.get_original(run)):
-            raise UserError(
-                f"run {run.id} is the request to approve a fork's commit, which is decided once and cannot be rerun",
-                hint,
-            )
-        if request := find_rejection(run, self.replica):
-            raise UserError(f"run {run.id} cannot be rerun: its commit was rejected in run {request.id}", hint)
 
     def _keeps_fetch(self, run: Run, request: RerunRequest) -> bool:
         """Return whether the rerun's plan may still say that a poller fetched the commit.

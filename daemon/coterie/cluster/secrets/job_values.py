@@ -10,10 +10,8 @@ from typing import Final
 
 import trio
 
-from coterie.cluster.runs.fork_requests import find_rejection
 from coterie.cluster.secrets.shared_store import SharedStore
 from coterie.peer.peer import Peer
-from coterie.runner.plans import RunRefused
 from coterie_protocols.clock.provenance import Provenance
 from coterie_protocols.effects import StartTask
 from coterie_protocols.identity import PeerId
@@ -51,8 +49,7 @@ class JobValueResolver:
         """Return the submission with the restrictions of the shared rules, and the task's current secrets.
 
         The submission counts as fetched only if the clock confirms it, because the runner derives cache scopes from it.
-        `sealed` are the secrets that the submitter sent. Raise NotARecipient if another machine must run the task,
-        and RunRefused if its commit is from a fork and was rejected.
+        `sealed` are the secrets that the submitter sent. Raise NotARecipient if another machine must run the task.
         """
         records, run = self.shared.records.read_all().values(), self.peer.replica.runs.get(task.run)
         provenance = None if run is None else self._get_provenance(run)
@@ -60,8 +57,6 @@ class JobValueResolver:
             submission = replace(submission, git=submission.git.without_fetch())
         if run is None:
             return submission, sealed
-        if request := find_rejection(run, self.peer.replica):
-            raise RunRefused(f"its commit was rejected in run {request.id}")
         git = confirm_provenance(submission.git, provenance)
         is_rerun = run.origin is not None and run.origin.rerun is not None
         if provenance and provenance.is_fetched and not is_rerun:  # an older poller gives Dependabot its own secrets

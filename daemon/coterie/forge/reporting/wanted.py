@@ -5,10 +5,10 @@ from dataclasses import dataclass, replace
 from math import inf
 from typing import Protocol
 
-from coterie.cluster.runs.fork_requests import is_withdrawn
 from coterie.cluster.views import JobStepsView, RunView
 from coterie.forge.reporting.commit_runs import Commit, list_commit_runs
 from coterie.forge.reporting.reports import JobReport, build_reports, merge_reports
+from coterie.peer.fork_requests import is_withdrawn
 from coterie_protocols.replica.queries.runs import RunQueries
 from coterie_protocols.replica.replica import Replica
 from coterie_protocols.scheduling.approval import APPROVAL_JOB

@@ -13,7 +13,6 @@ import structlog
 import trio
 
 from coterie.cluster.repository_records import delete_repository, read_notes, save_repository, update_notes
-from coterie.cluster.runs.fork_requests import get_decision
 from coterie.forge.repositories.commit_workflows import CommitWorkflows, RunStarter
 from coterie.forge.repositories.cursors import CursorSnapshot, compare_refs, list_recorded_refs
 from coterie.forge.repositories.git import GitReadError
@@ -27,6 +26,7 @@ from coterie.forge.repositories.recorder import ChangeRecorder, PollMemory
 from coterie.forge.repositories.refs import RefSync
 from coterie.forge.repositories.releases import sync_releases
 from coterie.forge.repositories.subscription import Subscription
+from coterie.peer.fork_requests import get_decision
 from coterie.system.wall_clock import unix_ms
 from coterie_protocols.clock.ops import RunId
 from coterie_protocols.errors import UserError
