@@ -36,6 +36,7 @@ from coterie.runner.jobs.environment import (
 from coterie.runner.jobs.job import JobLimits, JobOutcome, JobRun
 from coterie.runner.jobs.job_state import GuardedArtifactStore, JobResources
 from coterie.runner.jobs.package_mirrors import PackageMirrors
+from coterie.runner.jobs.sandboxes import Sandboxes, complete_isolation
 from coterie.runner.jobs.task_access import grant_task_access
 from coterie.runner.jobs.tool_cache import link_tool_caches
 from coterie.runner.output.masks import MaskedLog
@@ -50,21 +51,17 @@ from coterie.sandbox.isolation.isolation import (
     Isolation,
     IsolationSettings,
     ResourceLimits,
-    build_confinement,
 )
 from coterie.sandbox.isolation.job_processes import CannotStart, Grace, JobProcesses, job_processes
-from coterie.sandbox.isolation.probe import find_isolation
 from coterie.sandbox.isolation.probe_cache import ProbeCache
-from coterie.sandbox.isolation.rootless_overlay import RootlessOverlay
-from coterie.sandbox.isolation.strict import StrictSettings, StrictUnavailable, find_strict_isolation
+from coterie.sandbox.isolation.strict import StrictSettings, StrictUnavailable
 from coterie.sandbox.isolation.supervisors import Supervisors
-from coterie.sandbox.isolation.token_files import find_token_files
 from coterie.sandbox.kill_switch import KillSwitch
 from coterie.sandbox.processes.tracking import kill_orphans, make_tracking_prefix
 from coterie.sandbox.workspace import Workspace, WorkspaceCleaner, Workspaces, link_repository_name, make_workspace
 from coterie.system.disk import compute_default_job_disk, translate_disk_errors
 from coterie_protocols.names import OFFLINE_LABEL, Status, qualify_name
-from coterie_protocols.policy import ALLOW_ALL, DeniedByPolicy, Policy, describe_sandbox_gap
+from coterie_protocols.policy import ALLOW_ALL, Policy
 from coterie_protocols.resources import parse_request
 from coterie_protocols.results import format_timeout, format_unmet_need
 from coterie_protocols.workflow.expressions import ExpressionError
@@ -168,11 +165,7 @@ class JobRunner:
         self.tracking = make_tracking_prefix(work_dir)
         self.supervisors = Supervisors(self.tracking, settings.niceness)
         self.engines = EngineProvider(settings.containers)
-        self._detection_lock = trio.Lock()
-        self._isolation: Isolation | None = None
-        self._strict: Isolation | StrictUnavailable | None = None
-        self._probe_cache = probe_cache
-        self._overlay = RootlessOverlay()
+        self._sandboxes = Sandboxes(work_dir, self.supervisors, probe_cache)
         self._gpus = GpuPool()
         self._env = build_base_environment(settings.env)
 
@@ -208,36 +201,11 @@ class JobRunner:
 
     async def find_isolation(self) -> Isolation:
         """Return the available isolation level, detecting it on first use."""
-        async with self._detection_lock:
-            if self._isolation is None:
-                with translate_disk_errors(self._work_dir):
-                    self._work_dir.mkdir(parents=True, exist_ok=True, mode=0o700)
-                settings = self.settings.isolation
-                confinement = build_confinement(settings, self._work_dir, self.settings.env.get("PATH", ""))
-                self._isolation = await find_isolation(
-                    settings, confinement, self.supervisors, self._work_dir, self._probe_cache
-                )
-        return self._isolation
+        return await self._sandboxes.find_isolation(self.settings)
 
     async def find_strict_isolation(self) -> Isolation | StrictUnavailable | None:
         """Return the sandbox for untrusted jobs, detecting it on first use, or None if they do not need one."""
-        async with self._detection_lock:
-            settings = self.settings
-            if self._strict is None and settings.strict is not None:
-                self._strict = await find_strict_isolation(
-                    settings.isolation, settings.strict, settings.env, self.supervisors, self._work_dir
-                )
-        return self._strict
-
-    async def _select_isolation(self, submission: Submission) -> Isolation:
-        """Return the isolation for a run's jobs. Raise DeniedByPolicy if this machine cannot provide it."""
-        if self.settings.strict is None or get_planned_authority(submission).is_trusted:
-            return await self.find_isolation()
-        strict = await self.find_strict_isolation()
-        assert strict is not None, "the strict sandbox is configured"
-        if isinstance(strict, StrictUnavailable):
-            raise DeniedByPolicy(describe_sandbox_gap(strict.gap))
-        return strict
+        return await self._sandboxes.find_strict_isolation(self.settings)
 
     def build_config(self, task: JobAttempt, submission: Submission) -> JobConfig:
         """Return the configuration for an attempt. Its workspace is a placeholder until `run` allocates one."""
@@ -254,7 +222,7 @@ class JobRunner:
 
         Raise DiskFailed on disk errors, and DeniedByPolicy if the job needs a sandbox that this machine lacks.
         """
-        isolation = await self._select_isolation(request.config.submission)
+        isolation = await self._sandboxes.select_isolation(self.settings, request.config.submission)
         with self._workspaces.allocate() as workspace:
             if isolation.level == "bwrap" and request.job.container is None:  # a container has its own fixed paths
                 workspace = workspace.with_fixed_paths(request.config.submission.git.repository)
@@ -295,11 +263,13 @@ class JobRunner:
             request.source,
             request.config.submission.plan.file,
         )
-        isolation = await self._select_isolation(request.config.submission)
+        isolation = await self._sandboxes.select_isolation(self.settings, request.config.submission)
         timeout = request.job.timeout_minutes  # an expression cannot be evaluated before the job is set up
         minutes = timeout if isinstance(timeout, int | float) and timeout > 0 else settings.limits.job_minutes
         with trio.move_on_after(minutes * 60) as limit, request.cancellation.interruptible() as wait:
-            isolation = await self._overlay.apply_to(isolation, self.supervisors, self._work_dir, log.handle_line)
+            isolation = await self._sandboxes.overlay.apply_to(
+                isolation, self.supervisors, self._work_dir, log.handle_line
+            )
         if limit.cancelled_caught or wait.cancelled_caught:
             reason = request.cancellation.reason or format_timeout(minutes)
             log.handle_line(f"The job was cancelled while it waited for the sandbox: {reason}")
@@ -309,7 +279,7 @@ class JobRunner:
             requested = f"; requested by {names}" if (names := request.config.task.requesters) else ""
             log.handle_line(f"Authority: {authority.describe()}; caches: {caches}{requested}")
         online = settings.policy.network == "any" and OFFLINE_LABEL not in map(str.lower, request.job.labels)
-        isolation = await _complete_isolation(isolation, settings, self._env.get("PATH", ""), online)
+        isolation = await complete_isolation(isolation, settings, self._env.get("PATH", ""), online)
         is_strict = isolation.confinement.is_strict
         log.handle_line(f"Isolation: {isolation}{', strict' if is_strict else ''}")
         if isolation.problem:
@@ -323,7 +293,7 @@ class JobRunner:
         if request.job.container is not None:  # it shares HOME, while built-in actions still run on the host
             mirrors = replace(mirrors, files=mirrors.select_for_containers().files)
         env = prepare_job_environment(
-            workspace, request.config.base_env, isolation.confinement, mirrors, self._overlay.remedy
+            workspace, request.config.base_env, isolation.confinement, mirrors, self._sandboxes.overlay.remedy
         )
         for credential in settings.mirrors.credentials:
             request.config.masker.add(credential)
@@ -401,8 +371,7 @@ class JobRunner:
                 finally:  # background processes must not run on while the containers are removed, which can be slow
                     with trio.CancelScope(shield=True):
                         await processes.kill_all()
-        if self._probe_cache is not None and self._isolation is not None and not self._isolation.rejected:
-            self._probe_cache.save(self._isolation.confinement)
+        self._sandboxes.save_probe()
         outcome.reason = request.config.masker.mask(outcome.reason)
         if processes.orphans_killed:
             log.handle_line(f"Killed {processes.orphans_killed} orphaned processes.")
@@ -436,24 +405,6 @@ class JobRunner:
                 granted = "those of the secret GITHUB_TOKEN" if token.is_supplied else granted or "none"
                 write(f"##[warning]{token.problem}" if token.problem else f"Token permissions: {granted}")
             yield gateway
-
-
-async def _complete_isolation(
-    isolation: Isolation, settings: RunnerSettings, search_path: str, online: bool
-) -> Isolation:
-    """Add what can change between jobs: the token files to hide, and the exceptions to the firewall."""
-    confinement, mirrors = isolation.confinement, settings.mirrors
-    if isolation.level == "host":
-        return isolation
-    files = await trio.to_thread.run_sync(find_token_files, settings.isolation, search_path, confinement.is_strict)
-    confinement = replace(confinement, token_files=files)
-    if settings.strict is not None and confinement.firewall_program and online:
-        from coterie.sandbox.isolation.destinations import resolve_destinations  # local runs do not need it
-
-        mirror_settings = (*mirrors.variables.values(), *mirrors.files.values())
-        reachable = await resolve_destinations(settings.strict.reachable, mirror_settings)
-        confinement = replace(confinement, reachable=reachable)
-    return replace(isolation, confinement=confinement)
 
 
 async def _open_port(processes: JobProcesses, port: int, job_port: int = 0) -> None:
