@@ -60,7 +60,7 @@ class ServiceHarness:
         logs = FileLogs(tmp_path / "logs", 1_000_000, unix_ms)
         self.jobs, runner, scheduler = None, None, None
         if runs_steps:
-            settings = RunnerSettings("home", filter_environment(os.environ), isolation=IsolationSettings("host"))
+            settings = RunnerSettings("home", env=filter_environment(os.environ), isolation=IsolationSettings("host"))
             self.jobs = JobRunner(tmp_path / "work", settings)
             runner = LocalRunner(self.jobs, blobs, unix_ms, key(number), NO_SERVICES)
             scheduler = SchedulerSettings(frozenset(labels), slots, settle_s=0, group_settle_s=0)

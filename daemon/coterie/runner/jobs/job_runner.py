@@ -35,8 +35,7 @@ from coterie.runner.jobs.environment import (
 )
 from coterie.runner.jobs.job import JobLimits, JobOutcome, JobRun
 from coterie.runner.jobs.job_state import GuardedArtifactStore, JobResources
-from coterie.runner.jobs.package_mirrors import PackageMirrors
-from coterie.runner.jobs.sandboxes import Sandboxes, complete_isolation
+from coterie.runner.jobs.sandboxes import Sandboxes, SandboxSettings, complete_isolation
 from coterie.runner.jobs.task_access import grant_task_access
 from coterie.runner.jobs.tool_cache import link_tool_caches
 from coterie.runner.output.masks import MaskedLog
@@ -46,15 +45,10 @@ from coterie.runner.steps.step_use import JobStepFailed
 from coterie.sandbox.gpu_pool import GpuAccess, GpuPool
 from coterie.sandbox.isolation.control_groups import ControlGroups, find_control_groups
 from coterie.sandbox.isolation.failure_hints import build_failure_hints
-from coterie.sandbox.isolation.isolation import (
-    Confinement,
-    Isolation,
-    IsolationSettings,
-    ResourceLimits,
-)
+from coterie.sandbox.isolation.isolation import Confinement, Isolation, ResourceLimits
 from coterie.sandbox.isolation.job_processes import CannotStart, Grace, JobProcesses, job_processes
 from coterie.sandbox.isolation.probe_cache import ProbeCache
-from coterie.sandbox.isolation.strict import StrictSettings, StrictUnavailable
+from coterie.sandbox.isolation.strict import StrictUnavailable
 from coterie.sandbox.isolation.supervisors import Supervisors
 from coterie.sandbox.kill_switch import KillSwitch
 from coterie.sandbox.processes.tracking import kill_orphans, make_tracking_prefix
@@ -88,19 +82,14 @@ SEARCH_PATH: Final = "/usr/local/sbin:/usr/local/bin:/usr/sbin:/usr/bin:/sbin:/b
 
 
 @dataclass(frozen=True, slots=True)
-class RunnerSettings:
-    """The settings for tasks on this machine. `env` is the part of the host environment that steps inherit."""
+class RunnerSettings(SandboxSettings):
+    """The settings for tasks on this machine."""
 
     name: str = "coterie"
-    env: Mapping[str, str] = field(default_factory=dict[str, str])
-    mirrors: PackageMirrors = field(default_factory=PackageMirrors)
     grace: Grace = field(default_factory=Grace)
     limits: JobLimits = field(default_factory=JobLimits)
     keep_failed: bool = False
     jobs_max: int = 2
-    isolation: IsolationSettings = field(default_factory=IsolationSettings)
-    strict: StrictSettings | None = None
-    """The sandbox for untrusted jobs. Without it, they run like other jobs, as they do in `coterie run`."""
     job_limits: ResourceLimits = field(default_factory=ResourceLimits)
     measures_disk_limit: bool = False
     """Whether each job's disk limit comes from the free space when it starts, instead of from `job_limits`."""

@@ -1,19 +1,17 @@
 """Detects the sandboxes that this machine provides, and prepares the one that a job needs."""
 
-from dataclasses import replace
+from collections.abc import Mapping
+from dataclasses import dataclass, field, replace
 from pathlib import Path
-from typing import TYPE_CHECKING
 
 import trio
 
-from coterie.sandbox.isolation.isolation import (
-    Isolation,
-    build_confinement,
-)
+from coterie.runner.jobs.package_mirrors import PackageMirrors
+from coterie.sandbox.isolation.isolation import Isolation, IsolationSettings, build_confinement
 from coterie.sandbox.isolation.probe import find_isolation
 from coterie.sandbox.isolation.probe_cache import ProbeCache
 from coterie.sandbox.isolation.rootless_overlay import RootlessOverlay
-from coterie.sandbox.isolation.strict import StrictUnavailable, find_strict_isolation
+from coterie.sandbox.isolation.strict import StrictSettings, StrictUnavailable, find_strict_isolation
 from coterie.sandbox.isolation.supervisors import Supervisors
 from coterie.sandbox.isolation.token_files import find_token_files
 from coterie.system.disk import translate_disk_errors
@@ -21,8 +19,16 @@ from coterie_protocols.policy import DeniedByPolicy, describe_sandbox_gap
 from coterie_protocols.workflow.job_authority import get_planned_authority
 from coterie_protocols.workflow.model import Submission
 
-if TYPE_CHECKING:
-    from coterie.runner.jobs.job_runner import RunnerSettings
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class SandboxSettings:
+    """What jobs see of this machine. `env` is the part of the host environment that steps inherit."""
+
+    env: Mapping[str, str] = field(default_factory=dict[str, str])
+    mirrors: PackageMirrors = field(default_factory=PackageMirrors)
+    isolation: IsolationSettings = field(default_factory=IsolationSettings)
+    strict: StrictSettings | None = None
+    """The sandbox for untrusted jobs. Without it, they run like other jobs, as they do in `coterie run`."""
 
 
 class Sandboxes:
@@ -37,7 +43,7 @@ class Sandboxes:
         self._strict: Isolation | StrictUnavailable | None = None
         self.overlay = RootlessOverlay()
 
-    async def find_isolation(self, settings: "RunnerSettings") -> Isolation:
+    async def find_isolation(self, settings: SandboxSettings) -> Isolation:
         """Return the available isolation level, detecting it on first use."""
         async with self._detection_lock:
             if self._isolation is None:
@@ -49,7 +55,7 @@ class Sandboxes:
                 )
         return self._isolation
 
-    async def find_strict_isolation(self, settings: "RunnerSettings") -> Isolation | StrictUnavailable | None:
+    async def find_strict_isolation(self, settings: SandboxSettings) -> Isolation | StrictUnavailable | None:
         """Return the sandbox for untrusted jobs, detecting it on first use, or None if they do not need one."""
         async with self._detection_lock:
             if self._strict is None and settings.strict is not None:
@@ -58,7 +64,7 @@ class Sandboxes:
                 )
         return self._strict
 
-    async def select_isolation(self, settings: "RunnerSettings", submission: Submission) -> Isolation:
+    async def select_isolation(self, settings: SandboxSettings, submission: Submission) -> Isolation:
         """Return the isolation for a run's jobs. Raise DeniedByPolicy if this machine cannot provide it."""
         if settings.strict is None or get_planned_authority(submission).is_trusted:
             return await self.find_isolation(settings)
@@ -75,7 +81,7 @@ class Sandboxes:
 
 
 async def complete_isolation(
-    isolation: Isolation, settings: "RunnerSettings", search_path: str, online: bool
+    isolation: Isolation, settings: SandboxSettings, search_path: str, online: bool
 ) -> Isolation:
     """Add what can change between jobs: the token files to hide, and the exceptions to the firewall."""
     confinement, mirrors = isolation.confinement, settings.mirrors
