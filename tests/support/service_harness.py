@@ -98,7 +98,11 @@ class ServiceHarness:
 
     @cached_property
     def registry(self) -> WorkflowRegistry:
-        return WorkflowRegistry(self.peer_harness.peer, self.blobs, self.peer_harness.blob_fetcher, self.submitter)
+        member = self.peer_harness
+        return WorkflowRegistry(member.peer, self.blobs, member.blob_fetcher, self.submitter, self.copy_blobs)
+
+    async def copy_blobs(self, blobs) -> None:
+        """There is no other member to copy them to."""
 
     async def trigger(self, request: TriggerRequest, dispatcher=None):
         """Send an event to the registered workflows. Only those of polled repositories need a `dispatcher`."""

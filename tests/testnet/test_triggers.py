@@ -57,7 +57,8 @@ def test_push_runs_once_and_registration_survives_a_killed_daemon(cluster: Three
     cluster.founder.stop(signal.SIGKILL)
     survivor = cluster.daemons[1]
     (outcome,) = survivor.client.trigger({"event": "workflow_dispatch"})["outcomes"]
-    assert survivor.wait_until_finished(outcome["run"], RUN_S_MAX)["status"] == "success", outcome
+    assert outcome["run"], outcome
+    assert survivor.wait_until_finished(outcome["run"], RUN_S_MAX)["status"] == "success"
     work.commit({"what": "third\n"})
     assert [run["event"] for run in wait_for_runs(survivor, 3)] == ["push", "workflow_dispatch", "push"]
     survivor.assert_store_valid()

@@ -120,9 +120,9 @@ def build_services(
     )
     runner_configs = [entry.to_queue_settings() for entry in settings.github.runners]
     queues = RunnerQueues(runner_configs, peer, daemon.submitter, singleton_tasks, settings.name)
-    registered = WorkflowRegistry(peer, components.blobs, blob_fetcher, daemon.submitter)
     copier = build_copier(peer.replica, network.streams, network.connected, blob_fetcher)
     network.streams.register(COPY_SERVICE, copier.handle_stream)
+    registered = WorkflowRegistry(peer, components.blobs, blob_fetcher, daemon.submitter, copier.copy)
     automatic = AutomaticSubmitter(peer, copier.copy)
     starter = RunStarter(peer, registered, automatic, components.blobs, settings.data_dir / "commits")
     repositories = RepositoryService(_build_repository_settings(settings), starter, blob_fetcher, singleton_tasks)

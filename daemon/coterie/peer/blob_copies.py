@@ -1,4 +1,4 @@
-"""Copies the blobs of an automatic run to a second member before the run is recorded.
+"""Copies the blobs of an automatic run or a registration to a second member before it is recorded.
 
 Members normally fetch the blobs once they see the run. If its submitter failed in between, no member could start the
 run, and none would submit it again, because its trigger already has a run.

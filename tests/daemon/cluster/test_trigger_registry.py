@@ -276,3 +276,16 @@ async def test_an_event_loads_only_listening_workflows_and_caches_them(
         harness.blobs.remove(blob)
         assert await harness.trigger(other_branch) == (first,)
         assert first.reason == "the branch next does not match main"
+
+
+async def test_another_member_gets_the_files_before_a_workflow_is_registered(harness: ServiceHarness) -> None:
+    copies = []
+
+    async def copy_blobs(blobs) -> None:
+        copies.append((tuple(blobs), list(harness.peer_harness.replica.coterie.registrations)))
+
+    harness.copy_blobs, source = copy_blobs, harness.blobs.put(b"tree")
+    async with harness.peer_harness.start():
+        for _ in range(2):
+            await harness.registry.ensure_registered("", NIGHTLY_REQUEST, source)
+    assert copies == [((harness.registry.get_registration("nightly").op.workflow, source), [])]

@@ -62,7 +62,7 @@ class RepositoryDaemon:
         machine, directory, key = self.machine, self._directory, self.machine.settings.key
         values = ValueStores.in_directory(directory, machine.wall_ms)
         submitter = Submitter(peer.replica, machine.files, values, ActionSources(), directory / "called", key)
-        registry = WorkflowRegistry(peer, machine.files, fetcher, submitter)
+        registry = WorkflowRegistry(peer, machine.files, fetcher, submitter, self._copy_blobs)
         automatic = AutomaticSubmitter(peer, self._copy_blobs)
         starter = RunStarter(peer, registry, automatic, machine.files, directory / "commits")
         settings = RepositorySettings(directory, POLL_INTERVAL_S)

@@ -17,18 +17,18 @@ from coterie_protocols.scheduling.registrations import Registration
 from coterie_protocols.scheduling.workflow_starter import SCHEDULE, is_still_triggered
 from coterie_protocols.stimuli import TriggerFilteredOut
 
+CopyBlobs = Callable[[Sequence[Cid]], Awaitable[None]]
+"""Returns once another member has stored the blobs, or once that has proved impossible."""
+
 log = structlog.get_logger(__name__)
 
 
 @dataclass(frozen=True, slots=True)
 class AutomaticSubmitter:
-    """Submits runs that have to survive the failure of this machine, because no user would submit them again.
-
-    `copy_blobs` returns once another member has stored the blobs, or once that has proved impossible.
-    """
+    """Submits runs that have to survive the failure of this machine, because no user would submit them again."""
 
     peer: Peer
-    copy_blobs: Callable[[Sequence[Cid]], Awaitable[None]]
+    copy_blobs: CopyBlobs
 
     async def copy_blobs_of(self, runs: Sequence[Submit]) -> None:
         for op in runs:

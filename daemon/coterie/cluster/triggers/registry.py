@@ -9,6 +9,7 @@ import trio
 
 from coterie.cluster.requests import RegisterRequest, SubmitRequest
 from coterie.cluster.runs.submission import Submitter
+from coterie.cluster.triggers.automatic_runs import CopyBlobs
 from coterie.cluster.triggers.launcher import read_registration
 from coterie.cluster.triggers.listeners import Listener, ListenerCache
 from coterie.cluster.triggers.registered_repositories import (
@@ -24,7 +25,7 @@ from coterie.peer.blob_fetcher import BlobFetcher
 from coterie.peer.peer import Peer
 from coterie.ports.blobs import Blobs
 from coterie.system.wall_clock import format_rfc3339, unix_ms
-from coterie_protocols.clock.ops import MissedRunPolicy, OverlapPolicy, Register, Unregister
+from coterie_protocols.clock.ops import MissedRunPolicy, OverlapPolicy, Register, Unregister, get_referenced_blobs
 from coterie_protocols.clock.provenance import Provenance
 from coterie_protocols.encoding import Cid
 from coterie_protocols.errors import BadMessage, NotFound, UserError, format_truncated_list
@@ -45,7 +46,10 @@ CRON_CHARS_MAX: Final = 200
 class WorkflowRegistry:
     """Registers, lists and unregisters workflows through the local peer."""
 
-    def __init__(self, peer: Peer, blobs: Blobs, blob_fetcher: BlobFetcher, submitter: Submitter) -> None:
+    def __init__(
+        self, peer: Peer, blobs: Blobs, blob_fetcher: BlobFetcher, submitter: Submitter, copy_blobs: CopyBlobs
+    ) -> None:
+        self._copy_blobs = copy_blobs
         self._peer = peer
         self._blobs = blobs
         self._blob_fetcher = blob_fetcher
@@ -120,6 +124,8 @@ class WorkflowRegistry:
             # A run may have ended before this takeover or commit, without anyone having seen that yet.
             op = replace(op, listening_since_ms=existing.listening_since_ms)
         if existing is None or existing.op != op or (shared and existing.header.author != self._peer.replica.me):
+            if not shared:  # no other member would register it again if this machine failed
+                await self._copy_blobs(get_referenced_blobs(op))
             await self._peer.register(op)
         return name
 
