@@ -455,9 +455,11 @@ def test_a_push_that_waits_out_the_lag_of_the_forge_keeps_its_priority(monkeypat
 
 
 def test_a_rolling_upgrade_loses_and_repeats_nothing() -> None:
+    pushed = []
+
     async def push_regularly(world: World) -> None:
         for number in range(9):
-            world.forge.push()
+            pushed.append(world.forge.names[world.forge.push()])
             world.forge.push(f"{TOPIC}{number}")
             await trio.sleep(7)
 
@@ -476,7 +478,24 @@ def test_a_rolling_upgrade_loses_and_repeats_nothing() -> None:
         assert {run.submission.op.forge_order is None for run in runs if run.submission} == {True, False}
 
     members = [replace(member, version=TRANSITIONS_VERSION - 1) for member in MEMBERS]
-    assert list_started(simulate(scene, "ci", "staging", members=members), "deploy")[-1] == "v17"
+    world = simulate(scene, "ci", "staging", members=members)
+    assert list_started(world, "deploy")[-1] == "v17"
+    assert [name for name in list_started(world, "test") if name in pushed] == pushed
+
+
+def test_polling_continues_soon_after_the_poller_has_restarted() -> None:
+    async def scene(world: World) -> None:
+        leader = world.find_leader()
+        leader.terminate(finish=True)
+        await trio.sleep(4)
+        leader.allow_start()
+        await world.wait_until(lambda: leader.peer is not None and len(leader.replica.members.online) == 3)
+        for _ in range(2):
+            world.forge.push()
+            await trio.sleep(7)
+        await world.settle()
+
+    assert list_started(simulate(scene, "ci"), "test") == ["v1", "v2"]
 
 
 def _join_and_roll_back(is_ready: Callable[[Machine], bool], keep_s: float, joins_at_s: float) -> World:

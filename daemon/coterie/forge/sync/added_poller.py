@@ -6,7 +6,7 @@ polls all of an owner's repositories and can ask about them in one request.
 """
 
 import hashlib
-from collections.abc import Container, Mapping, Sequence
+from collections.abc import Collection, Container, Mapping, Sequence
 from dataclasses import dataclass, field, replace
 from math import inf
 from typing import Any, Final
@@ -44,6 +44,10 @@ RECOVERY_INTERVAL_S: Final = 60.0
 """How often a member that handed a repository over checks whether it can reach it again, while another one can."""
 ELECTION_INTERVAL_S: Final = 2.0
 """How often leadership is checked. A member can go offline without any event."""
+STARTUP_ELECTION_INTERVAL_S: Final = 0.25
+"""The same right after a start, when the other members already leave the polling to this machine."""
+HANDOVER_S: Final = 1.0
+"""How long the previous leader has to record a sync that it began before it saw this machine return."""
 TICK_S_MIN: Final = 0.05
 
 Target = tuple[Repository, AddedEntry]
@@ -81,6 +85,8 @@ class AddedPoller:
     _busy: set[str] = field(default_factory=set[str])
     _absences: Absences = field(default_factory=Absences)
     _started_at: float = -inf
+    _heard_at: dict[PeerId, float] = field(default_factory=dict[PeerId, float])
+    """When each other poller's first announcement since the start was noticed."""
     _changes: Watcher[RunId | None] | None = None
 
     def is_leader(self, repository: Repository) -> bool:
@@ -89,11 +95,28 @@ class AddedPoller:
         After a start or a pause, it first waits for the cursors that another member may have saved in the meantime.
         """
         peer = self.added.peer
-        awake_since = max(self._started_at, peer.replica.local.get_resume_time(peer.now()))
-        is_catching_up = trio.current_time() < awake_since + SYNC_GRACE_PERIOD_S
-        if is_catching_up and read_pollers(peer, repository).keys() - {peer.replica.me}:
+        others = read_pollers(peer, repository).keys() - {peer.replica.me}
+        grace_began_at = trio.current_time() - SYNC_GRACE_PERIOD_S
+        # After a pause, the announcements that arrive first may be as old as the pause.
+        if others and peer.replica.local.get_resume_time(peer.now()) > grace_began_at:
+            return False
+        if self._started_at > grace_began_at and not self._has_cursors_of(others):
             return False
         return elect_leader(peer, repository) == peer.replica.me
+
+    def _has_cursors_of(self, pollers: Collection[PeerId]) -> bool:
+        """Return whether the pollers have had time to hand over, and this machine has all that they have announced."""
+        replica, now = self.added.peer.replica, trio.current_time()
+        for poller in pollers:
+            if replica.members.get_heads(poller):
+                self._heard_at.setdefault(poller, now)
+        return all(
+            self._heard_at.get(poller, inf) + HANDOVER_S <= now
+            and replica.members.is_online(poller)
+            and replica.log.has_events(replica.members.get_heads(poller))
+            and not replica.log.is_partial
+            for poller in pollers
+        )
 
     def find_leader(self, repository: Repository) -> PeerId | None:
         return elect_leader(self.added.peer, repository)
@@ -120,7 +143,9 @@ class AddedPoller:
                 while True:
                     try:
                         targets = await self.list_targets()
-                        deadline = trio.current_time() + ELECTION_INTERVAL_S if targets else inf
+                        is_starting = trio.current_time() < self._started_at + SYNC_GRACE_PERIOD_S
+                        interval_s = STARTUP_ELECTION_INTERVAL_S if is_starting else ELECTION_INTERVAL_S
+                        deadline = trio.current_time() + interval_s if targets else inf
                     except UserError as error:
                         log.warning("cannot update the list of pollers", reason=error.message)
                         targets, deadline = [], trio.current_time() + ELECTION_INTERVAL_S
