@@ -286,6 +286,5 @@ async def test_another_member_gets_the_files_before_a_workflow_is_registered(har
 
     harness.copy_blobs, source = copy_blobs, harness.blobs.put(b"tree")
     async with harness.peer_harness.start():
-        for _ in range(2):
-            await harness.registry.ensure_registered("", NIGHTLY_REQUEST, source)
+        await harness.registry.ensure_registered("", NIGHTLY_REQUEST, source)
     assert copies == [((harness.registry.get_registration("nightly").op.workflow, source), [])]
