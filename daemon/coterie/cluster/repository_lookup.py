@@ -3,7 +3,9 @@
 from coterie.source.git.repository_names import build_repository_facts
 from coterie_protocols.identity import PeerId
 from coterie_protocols.replica.queries.repositories import RepositoryQueries
+from coterie_protocols.replica.replica import Replica
 from coterie_protocols.scheduling.repositories import Repository
+from coterie_protocols.scheduling.trust import is_dependabot_branch
 from coterie_protocols.workflow.run_metadata import RunMetadata
 
 
@@ -17,6 +19,15 @@ def find_repository(repositories: RepositoryQueries, git: RunMetadata, member: P
     paths = (item.url for item in repositories if item.host_type == "directory" and item.url)
     matches = (path for path in paths if build_repository_facts((path,)).folder == git.folder)
     return repositories.find(matches, member)
+
+
+def mark_dependabot_commit(replica: Replica, repository: Repository, git: RunMetadata) -> RunMetadata:
+    """Mark the last commit of one of Dependabot's branches, which a clone may have fetched without that branch."""
+    refs = [ref for ref, cursor in replica.coterie.get_notes(repository.cursor_topic).items() if cursor.text == git.sha]
+    if not git.sha or git.dependabot_ref or f"refs/heads/{repository.default_branch}" in refs:
+        return git
+    ref = next(filter(is_dependabot_branch, refs), "")
+    return git | RunMetadata(dependabot_ref=ref) if ref else git
 
 
 def update_provenance(repositories: RepositoryQueries, git: RunMetadata, member: PeerId) -> RunMetadata:

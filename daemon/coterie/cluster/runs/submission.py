@@ -9,7 +9,7 @@ from typing import Final
 import structlog
 
 from coterie.cluster.diagnosis.scheduling import format_limits
-from coterie.cluster.repository_lookup import find_repository
+from coterie.cluster.repository_lookup import find_repository, mark_dependabot_commit
 from coterie.cluster.requests import SubmitRequest
 from coterie.cluster.runs.large_inputs import attach_large_inputs
 from coterie.cluster.secrets.run_values import OwnValues, RunValues, resolve_run_values
@@ -128,7 +128,8 @@ class Submitter:
             git = request.git.with_provenance(None)
             repository = repositories.find(request.repositories, me) or find_repository(repositories, git, me)
             provenance = repository.build_provenance() if repository else None
-            request = replace(request, git=request.git.with_requester(""))
+            git = mark_dependabot_commit(self._replica, repository, git) if repository else git
+            request = replace(request, git=git.with_requester(""))
         return replace(request, git=request.git.with_provenance(provenance))
 
     async def resolve_called_workflows(self, request: SubmitRequest) -> SubmitRequest:
