@@ -126,7 +126,8 @@ def is_faithful_rerun(run: Run, state: State) -> bool:
     """Return whether a run's result can stand for that of its original run. An original run is faithful.
 
     Any submitter can write a rerun with other files, jobs or secrets, so each rerun in the chain must either come from
-    an authorized poller or repeat the previous run unchanged.
+    an authorized poller or repeat the previous run unchanged. It cannot do that for a job with an environment, because
+    only a poller's run gets that environment's shared secrets.
     """
     while run.origin is not None and run.origin.rerun is not None:
         previous = state.run(run.origin.rerun.run)
@@ -134,9 +135,13 @@ def is_faithful_rerun(run: Run, state: State) -> bool:
             break
         if run.submission is None or previous.submission is None or is_fork_request(previous):
             return False
-        is_vouched_for = is_authorized_poller(run.submission.header, state.authority)
-        if not is_vouched_for and _describe_work(run.submission.op) != _describe_work(previous.submission.op):
-            return False
+        if not is_authorized_poller(run.submission.header, state.authority):
+            repeated = (
+                previous.specs[task] for task in select_tasks_to_rerun(previous, run.origin.rerun, state.authority)
+            )
+            uses_environment = any(spec.environment or spec.protected for spec in repeated)
+            if uses_environment or _describe_work(run.submission.op) != _describe_work(previous.submission.op):
+                return False
         run = previous
     return True
 

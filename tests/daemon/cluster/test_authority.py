@@ -77,7 +77,7 @@ async def test_a_pull_request_that_an_older_member_started_has_the_warning(
         )
 
 
-@pytest.mark.parametrize("change", ["", "secret", "source", "tasks"])
+@pytest.mark.parametrize("change", ["", "secret", "source", "tasks", "environment"])
 async def test_a_submitters_rerun_is_reported_only_if_it_changes_nothing(
     tmp_path: Path, change: str, autojump_clock: MockClock
 ) -> None:
@@ -86,14 +86,15 @@ async def test_a_submitters_rerun_is_reported_only_if_it_changes_nothing(
     async with team.start(ADMIN) as admin:
         await save_repository(admin.harness.service.peer, APP)
         await admin.shared.set_value("secret", APP.name, "", "token", "shared")
-        first = await poll(admin, PLAIN)
+        first = await poll(admin, replace(PLAIN, text=PUSH.text) if change == "environment" else PLAIN)
         op = admin.harness.peer_harness.replica.runs.get(first).submission.op
         plan = admin.harness.blobs.read_bytes(op.plan)
     async with team.start(SUBMITTER) as submitter:
         service = submitter.harness.service
         submitter.harness.blobs.put(plan)
-        if change in ("", "secret"):
-            rerun = (await service.rerun(first, RerunRequest(secrets={"TOKEN": "mine"} if change else {}))).run
+        if change in ("", "secret", "environment"):
+            secrets = {"TOKEN": "mine"} if change == "secret" else {}
+            rerun = (await service.rerun(first, RerunRequest(secrets=secrets))).run
         else:  # as a modified release could
             excused = tuple(replace(task, continue_on_error=True) for task in op.tasks)
             forged = replace(op, source=op.plan) if change == "source" else replace(op, tasks=excused)
@@ -110,6 +111,19 @@ async def test_a_submitters_rerun_is_reported_only_if_it_changes_nothing(
         assert [run.id for run in list_commit_runs(commit, *queries)] == [first if change else rerun]
         again = (await admin.harness.service.rerun(rerun, RerunRequest(failed=True))).run
         assert [run.id for run in list_commit_runs(commit, *queries)] == [first if change else again]
+
+
+@pytest.mark.parametrize("is_merged", [False, True])
+async def test_dependabots_commit_is_recognized_in_a_clone_without_its_branch(
+    tmp_path: Path, is_merged: bool, autojump_clock: MockClock
+) -> None:
+    cursors = {"refs/heads/dependabot/pip/trio": SHA, "refs/heads/main": SHA if is_merged else "f" * 40}
+    async with Team(tmp_path).start(ADMIN) as admin:
+        service = admin.harness.service
+        await save_repository(service.peer, replace(APP, default_branch="main"))
+        await service.peer.write_notes(APP.cursor_topic, cursors)
+        assert ("Dependabot" in service.run(await admin.submit(PLAIN)).authority) != is_merged
+        assert "Dependabot" not in service.run(await admin.submit(replace(PLAIN, git=PUSH.git))).authority
 
 
 async def test_a_rejected_fork_cannot_turn_green_through_a_rerun(tmp_path: Path, autojump_clock: MockClock) -> None:

@@ -45,7 +45,8 @@ def list_authority_warnings(replica: Replica, run: Run) -> tuple[str, ...]:
     if is_automatic and not is_debug and not replica.runs.is_faithful_rerun(run):
         warnings.append(
             "this rerun is not reported to the forge, because a member with only the `submit` role changed the run's "
-            f"secrets or files; rerun {original.id} without changes, or on an admin's or a poller's machine"
+            f"secrets or files, or reran a job with an environment; rerun {original.id} on an admin's or a poller's "
+            "machine"
         )
     if _needs_approval_without_fetch(replica, run, original):
         warnings.append(
