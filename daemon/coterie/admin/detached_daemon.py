@@ -51,7 +51,8 @@ def start_detached(arguments: Sequence[str], log_file: Path) -> int:
     hints = [line.removeprefix("hint: ") for line in lines if line.startswith("hint: ")]
     if not hints and is_disk_full(log_file.parent):  # the log is incomplete
         raise DiskFailed(f"the daemon failed to start: the disk of {log_file.parent} is full", DISK_FULL_HINT)
-    causes = (line.removeprefix("error: ") for line in lines if not line.startswith("hint: "))
+    first_error = next((index for index, line in enumerate(lines) if line.startswith("error: ")), 0)
+    causes = (line.removeprefix("error: ") for line in lines[first_error:] if not line.startswith("hint: "))
     hint = "; ".join([*hints, f"the daemon's log is {log_file}"])
     raise UserError("\n".join(["the daemon failed to start:", *causes]), hint)
 

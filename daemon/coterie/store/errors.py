@@ -59,12 +59,16 @@ def _build_disk_full_error(path: Path) -> StoreFailed:
 def _convert_sqlite_error(path: Path, error: sqlite3.Error) -> StoreFailed | None:
     if is_corruption(error):
         return build_corruption_error(path, str(error))
-    code = _get_primary_code(error)
-    # SQLite reports an I/O error if it cannot grow the index of its write-ahead log.
-    if code == sqlite3.SQLITE_FULL or (code == sqlite3.SQLITE_IOERR and is_disk_full(path.parent)):
+    if _get_primary_code(error) == sqlite3.SQLITE_FULL or is_caused_by_full_disk(path, error):
         return _build_disk_full_error(path)
     explanation = explain_sqlite_error(str(path), error, "only the daemon")
     return None if explanation is None else StoreFailed(*explanation)
+
+
+def is_caused_by_full_disk(path: Path, error: sqlite3.Error) -> bool:
+    """Return whether a write to the database at `path` failed while its disk has almost no space left."""
+    # SQLite reports an I/O error if it cannot grow the index of its write-ahead log.
+    return _get_primary_code(error) in (sqlite3.SQLITE_FULL, sqlite3.SQLITE_IOERR) and is_disk_full(path.parent)
 
 
 def is_corruption(error: sqlite3.Error) -> bool:

@@ -14,7 +14,7 @@ from coterie.app.data_checks import verify_identity, verify_journal, verify_memb
 from coterie.app.data_directory import IDENTITY_FILE, MEMBERSHIP_FILE, STORE_FILE, has_run_before
 from coterie.client.calls.client import Document
 from coterie.settings.settings import Settings
-from coterie.system.disk import LOST_STORE_HINT, is_writable_dir
+from coterie.system.disk import LOST_STORE_HINT, format_no_space_hint, is_writable_dir
 from coterie_protocols.errors import UserError
 
 FSYNC_SAMPLES = 20
@@ -127,7 +127,8 @@ def _check_disk(data_dir: Path) -> Iterator[Check]:
     level: Literal["ok", "warn", "fail"] = "ok"
     if free < FREE_WARN_BYTES:
         level = "fail" if free < FREE_FAIL_BYTES else "warn"
-    yield Check("disk free", level, f"{free / 1024**3:.1f} GiB", "" if level == "ok" else "coterie disk free 5GiB")
+    fix = "coterie disk free 5GiB" if os.path.exists(data_dir / STORE_FILE) else format_no_space_hint(data_dir)
+    yield Check("disk free", level, f"{free / 1024**3:.1f} GiB", "" if level == "ok" else fix)
     try:
         latency_ms = _measure_fsync_ms(existing_dir)
     except OSError as error:

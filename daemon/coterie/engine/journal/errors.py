@@ -1,11 +1,13 @@
 """Journal errors, with hints for fixing them."""
 
+import os
 import sqlite3
 from collections.abc import Generator
 from contextlib import contextmanager
+from pathlib import Path
 
-from coterie.store.errors import explain_sqlite_error, is_corruption
-from coterie.system.disk import DiskFailed
+from coterie.store.errors import explain_sqlite_error, is_caused_by_full_disk, is_corruption
+from coterie.system.disk import DISK_FULL_HINT, DiskFailed
 from coterie_protocols.errors import UserError
 
 _CORRUPTION_MESSAGES = ("Could not decode to UTF-8", "malformed JSON")  # SQLite has no error codes for these
@@ -75,5 +77,7 @@ def convert_sqlite_error(location: str, error: sqlite3.Error) -> JournalFailed |
     """Return a user-facing error for `error`, or None if it indicates a bug."""
     if is_corruption(error) or str(error).startswith(_CORRUPTION_MESSAGES):
         return build_corruption_error(location, str(error))
+    if os.path.isfile(location) and is_caused_by_full_disk(Path(location), error):
+        return JournalFailed(f"no disk space left for {location}; no partial data was written", DISK_FULL_HINT)
     explanation = explain_sqlite_error(location, error, "only one engine")
     return None if explanation is None else JournalFailed(*explanation)
