@@ -8,6 +8,7 @@ from pathlib import Path
 from tempfile import TemporaryDirectory
 
 import pytest
+import structlog
 from hypothesis import HealthCheck, settings
 
 import coterie.network  # noqa: F401 - must be imported before libp2p, parts of which it replaces
@@ -29,6 +30,9 @@ settings.register_profile(
 )
 settings.register_profile("explore", deadline=None, suppress_health_check=[HealthCheck.too_slow])
 settings.load_profile(os.environ.get("HYPOTHESIS_PROFILE", "the same each time"))
+
+# With Rich installed, structlog's default takes seconds to highlight each logged traceback.
+structlog.dev.ConsoleRenderer.get_active().exception_formatter = structlog.dev.plain_traceback
 
 QUICK_EXAMPLES = 20
 

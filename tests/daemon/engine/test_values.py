@@ -153,9 +153,15 @@ def test_steps_and_maps_preserve_values(values: list[Any]) -> None:
     anyio.run(main)
 
 
-@settings(max_examples=3, deadline=None)
-@given(some.lists(anything, min_size=40, max_size=40))
-def test_worker_processes_preserve_values(values: list[Any]) -> None:
+def test_worker_processes_preserve_values() -> None:
+    values: list[Any] = []
+
+    @settings(max_examples=120)
+    @given(anything)
+    def collect(value: Any) -> None:
+        values.append(value)
+
+    collect()  # one execution takes all examples, because starting its workers is slow
     engine = WorkflowEngine(settings=EngineSettings(isolate_functions=True, env=dict(os.environ)))
     anyio.run(handed_on.execute_on, engine, values)  # its last step compares them
     engine.close()
