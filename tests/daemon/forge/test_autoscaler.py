@@ -104,7 +104,7 @@ def provisioner() -> FakeProvisioner:
 
 
 def make_autoscaler(queue: FakeQueue, provisioner: FakeProvisioner) -> RunnerAutoscaler:
-    return RunnerAutoscaler(queue, provisioner, Fleet(10), "coterie-ab-")
+    return RunnerAutoscaler(queue, provisioner, Fleet(10), "coterie-ab-", trio.lowlevel.checkpoint)
 
 
 @asynccontextmanager

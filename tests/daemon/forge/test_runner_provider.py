@@ -93,6 +93,18 @@ async def test_provisioner_errors_appear_in_the_status(scale_set: FakeScaleSet) 
         nursery.cancel_scope.cancel()
 
 
+async def test_no_runner_starts_once_public_repositories_are_allowed(scale_set: FakeScaleSet) -> None:
+    provider, _ = make_provider(scale_set, "secret-token")
+    async with http_client() as http, trio.open_nursery() as nursery:
+        nursery.start_soon(provider.run, http)
+        await wait_for_status(provider, lambda status: status.listening)
+        scale_set.public_allowed = True
+        scale_set.queue_jobs()
+        await wait_for_status(provider, lambda status: "anyone's pull request" in status.problem)
+        nursery.cancel_scope.cancel()
+    assert not scale_set.runners
+
+
 async def test_a_personal_account_requires_a_repository_scope(scale_set: FakeScaleSet) -> None:
     provider, _ = make_provider(scale_set, "secret-token", RunnerConfig("ada", "coterie", 1))
     async with http_client() as http:

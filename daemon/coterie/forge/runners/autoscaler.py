@@ -1,6 +1,6 @@
 """The autoscaler: listens to one job queue and drives `Fleet` to maintain as many runners as its jobs need."""
 
-from collections.abc import Callable
+from collections.abc import Awaitable, Callable
 from dataclasses import dataclass
 from typing import Final
 
@@ -54,6 +54,7 @@ class RunnerAutoscaler:
         backend: RunnerBackend,
         fleet: Fleet,
         name_prefix: str,
+        check_access: Callable[[], Awaitable[None]],
         clock: Callable[[], float] = trio.current_time,
     ) -> None:
         self._queue = queue
@@ -61,7 +62,7 @@ class RunnerAutoscaler:
         self._fleet = fleet
         self._name_prefix = name_prefix
         self._clock = clock
-        self._provisioner = Provisioner(queue, backend, fleet, name_prefix, clock)
+        self._provisioner = Provisioner(queue, backend, fleet, name_prefix, check_access, clock)
         self._listening = False
         self._last_response_at = clock()
         self._failures = 0

@@ -83,11 +83,16 @@ class RunnerProvider:
         scope = self.scope
         api = GitHubApi(scope.host, token, http)
         await require_organization(scope, api)
-        if not self.config.allows_public:
-            await require_private(scope, api)
+
+        async def check_access() -> None:
+            if not self.config.allows_public:
+                await require_private(scope, api)
+
+        await check_access()
         queue = self._queue = self._create_queue(scope, api, http)
         fleet = Fleet(self.config.runners_max, self.config.shares_slots, queue.reports_assignments)
-        self._autoscaler = RunnerAutoscaler(queue, self._create_backend(scope.host.kind), fleet, self._name_prefix)
+        backend = self._create_backend(scope.host.kind)
+        self._autoscaler = RunnerAutoscaler(queue, backend, fleet, self._name_prefix, check_access)
         self.problem = ""
         try:
             await self._autoscaler.run()

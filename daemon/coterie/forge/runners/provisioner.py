@@ -20,6 +20,7 @@ class Provisioner:
     """The manager of one queue's runners. It touches only runners whose names start with `name_prefix`.
 
     Errors from the forge or a machine are logged and stored in `problem`. The next reconciliation tries again.
+    `check_access` raises UserError if the wrong people could use a runner that starts now.
     """
 
     def __init__(
@@ -28,6 +29,7 @@ class Provisioner:
         backend: RunnerBackend,
         fleet: Fleet,
         name_prefix: str,
+        check_access: Callable[[], Awaitable[None]],
         clock: Callable[[], float] = trio.current_time,
         generate_name: Callable[[], str] = lambda: secrets.token_hex(5),
     ) -> None:
@@ -35,6 +37,7 @@ class Provisioner:
         self._backend = backend
         self._fleet = fleet
         self._name_prefix = name_prefix
+        self._check_access = check_access
         self._clock = clock
         self._generate_name = generate_name
         self._connected: set[str] = set()
@@ -45,16 +48,29 @@ class Provisioner:
         """Start missing runners and stop surplus ones."""
         await self._replace_stranded()
         decision = self._fleet.reconcile(self._backend.get_capacity(), self._backend.get_phases(), self._clock())
-        limit = trio.CapacityLimiter(CONCURRENT_STARTS_MAX)
-        async with trio.open_nursery() as nursery:
-            for _ in range(decision.start):
-                nursery.start_soon(self._start, limit)
+        if decision.start:
+            await self._start_all(decision.start)
         if decision.surplus:
             await self._try_action("cannot stop idle runner", self._stop_idle, decision.surplus)
 
     async def sweep(self) -> None:
         """Unregister the runners of crashed machines, and runners that never connected."""
         await self._try_action("cannot check for lost runners", self._unregister_lost)
+
+    async def _start_all(self, count: int) -> None:
+        try:
+            await self._check_access()
+        except UserError as error:
+            self._record_failed_start(error)
+            return
+        limit = trio.CapacityLimiter(CONCURRENT_STARTS_MAX)
+        async with trio.open_nursery() as nursery:
+            for _ in range(count):
+                nursery.start_soon(self._start, limit)
+
+    def _record_failed_start(self, error: UserError) -> None:
+        self._fleet.record_failure(self._clock())
+        self._record_error("cannot start runner", error)
 
     async def _start(self, limit: trio.CapacityLimiter) -> None:
         async with limit:
@@ -64,8 +80,7 @@ class Provisioner:
             except RunnerNameTaken:
                 return  # the next reconciliation picks another name
             except UserError as error:
-                self._fleet.record_failure(self._clock())
-                self._record_error("cannot start runner", error)
+                self._record_failed_start(error)
                 return
             self.problem = ""
             self._fleet.record_start(name)
