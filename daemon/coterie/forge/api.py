@@ -145,7 +145,10 @@ class GitHubApi:
         async with aclosing(self.iter_pages(path, params)) as pages:
             async for page in pages:
                 with page.read() as document:
-                    items += map(read, (document[key] if key else document) or ())
+                    listed = document[key] if key else document
+                    if not isinstance(listed, list | None):  # Gitea sends null for some empty lists
+                        raise page.build_format_error()
+                    items += map(read, listed or ())
         return items
 
     async def send(self, method: str, path: str, body: object = None) -> ApiResponse:

@@ -42,7 +42,7 @@ async def test_a_list_is_read_page_by_page(autojump_clock, github):
         assert (len(set(names)), api.requests) == (250, 3)
 
 
-@pytest.mark.parametrize("document", [{"message": "hello"}, [{"title": "app"}], ["app"], 7])
+@pytest.mark.parametrize("document", [{"message": "hello"}, [{"title": "app"}], ["app"], 7, {}, ""])
 async def test_a_malformed_list_raises_an_api_error(autojump_clock, github, document):
     github.queued_replies = [make_json_reply(document)]
     async with open_api(github) as api:
