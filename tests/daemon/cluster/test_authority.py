@@ -15,8 +15,9 @@ from coterie.forge.reporting.commit_runs import find_commit, list_commit_runs
 from coterie.monitoring.health_checks import HealthChecks, check_isolation
 from coterie.runner.built_in.fork_checkout import selects_dependabot
 from coterie_protocols.clock.ops import Rerun, RunId, TriggerKey
-from coterie_protocols.errors import UserError
+from coterie_protocols.errors import TryLater, UserError
 from coterie_protocols.policy import ALLOW_ALL, Policy, find_policy_violation
+from coterie_protocols.replica.finality.promises import LOST_HISTORY_PROMISES, Promises
 from coterie_protocols.scheduling.approval import APPROVAL_FILE
 from coterie_protocols.scheduling.task_facts import collect_task_facts
 from coterie_protocols.sync.messages import FINALITY_VERSION, VERSION
@@ -124,6 +125,21 @@ async def test_dependabots_commit_is_recognized_in_a_clone_without_its_branch(
         await service.peer.write_notes(APP.cursor_topic, cursors)
         assert ("Dependabot" in service.run(await admin.submit(PLAIN)).authority) != is_merged
         assert "Dependabot" not in service.run(await admin.submit(replace(PLAIN, git=PUSH.git))).authority
+
+
+@pytest.mark.parametrize("number", [ADMIN, WORKER])
+async def test_a_member_that_lost_the_shared_rules_submits_no_job_with_an_environment(
+    tmp_path: Path, number: int, monkeypatch: pytest.MonkeyPatch, autojump_clock: MockClock
+) -> None:
+    restore = Promises.restore
+    monkeypatch.setattr(Promises, "restore", lambda self, _: restore(self, LOST_HISTORY_PROMISES))
+    team = Team(tmp_path)
+    team.version, team.policies = VERSION, {}
+    async with team.start(number) as member:
+        with pytest.raises(TryLater, match="lost its database"):
+            await member.submit(PUSH)
+        run = await member.submit(PLAIN)
+        assert member.harness.service.run(run).status == "queued"
 
 
 async def test_a_rejected_fork_cannot_turn_green_through_a_rerun(tmp_path: Path, autojump_clock: MockClock) -> None:

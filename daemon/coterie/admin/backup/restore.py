@@ -75,7 +75,8 @@ def restore_backup(archive: Path, data_dir: Path, replace: bool) -> RestoreResul
     if not replace and any((data_dir / name).exists() for name in (MEMBERSHIP_FILE, STORE_FILE)):
         raise UserError(
             f"{data_dir} already belongs to a coterie",
-            "--replace permanently deletes its key, history and secrets; save them first with `coterie backup`",
+            "--replace permanently deletes its key, history and secrets; save them first with `coterie backup`, "
+            "or copy the directory if its database is corrupt",
         )
     manifest = read_manifest(archive)
     with instance_lock(data_dir), _staging_directory(data_dir / _UNPACKED) as unpacked:

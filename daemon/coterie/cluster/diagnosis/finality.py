@@ -24,5 +24,7 @@ def explain_finality(replica: Replica, run: Run) -> str:
         )
     if missing:
         subject = "the result can still change" if state == "provisional" else "the result will be provisional"
+        if replica.finality.lacks_history:
+            return f"{subject}, because this machine has lost its history; see: coterie recovery status"
         return f"{subject}, because the voters have no quorum; unreachable: {list_names(missing)}"
     return "the result can still change until a quorum of the voters confirms it" if state == "provisional" else ""

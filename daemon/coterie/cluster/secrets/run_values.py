@@ -8,6 +8,7 @@ import structlog
 from coterie.cluster.requests import SubmitRequest
 from coterie.cluster.secrets.shared_store import SharedStore
 from coterie.cluster.secrets.value_store import apply_overrides, seal_for_members
+from coterie_protocols.errors import TryLater
 from coterie_protocols.replica.replica import Replica
 from coterie_protocols.workflow.environment_rules import EnvironmentRules, Rules
 from coterie_protocols.workflow.job_authority import JobAuthority, derive_authority
@@ -55,6 +56,11 @@ def resolve_run_values(
     Shared secrets are left to the machine that runs the job. Members of older releases cannot resolve them, so while
     there are any, the run carries copies and is sealed only for the readers of those secrets. May raise UserError.
     """
+    if used.environments - {""} and replica.finality.awaits_lost_events:
+        raise TryLater(
+            "this machine has lost its database, so it does not know the shared rules of the workflow's environments",
+            "start the other members; if they are lost, run: coterie recovery status",
+        )
     provenance = request.git.provenance
     selection = select_records(shared.records.read_all().values(), used, provenance)
     rules = _merge_rules(own.rules, selection.rules, request)

@@ -109,6 +109,11 @@ class FinalityQueries:
         return self._finalizer.lacks_history
 
     @property
+    def awaits_lost_events(self) -> bool:
+        """Whether this peer, voter or not, has lost its database and has not received the history again."""
+        return self._finalizer.promises.has_lost_history and self._finalizer.awaits_sync
+
+    @property
     def desired_voters(self) -> tuple[PeerId, ...]:
         """The members to which the current voters hand over once both have a quorum."""
         return self._finalizer.selection.select()
