@@ -53,6 +53,11 @@ def build_job_push_key(ref: str, after: str) -> str:
     return f"{hashlib.sha256(ref.encode(errors='surrogateescape')).hexdigest()[:16]}/{after}"
 
 
+def build_release_edit_key(tag: str, nonce: str) -> str:
+    """Return the key of the note that announces a job's change to a tag's release, until its outcome is recorded."""
+    return build_job_push_key(f"{RELEASES}/{tag}", nonce)
+
+
 def build_release_version(release_id: int, state: str) -> str:
     """Return the value that stands for a state of a release in the pseudo-ref RELEASES."""
     return f"{release_id}-{hashlib.sha256(state.encode(errors='replace')).hexdigest()[:16]}"

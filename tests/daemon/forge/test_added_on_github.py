@@ -6,7 +6,7 @@ from contextlib import nullcontext
 from dataclasses import replace
 from functools import partial
 from pathlib import Path
-from unittest.mock import AsyncMock
+from unittest.mock import AsyncMock, Mock
 
 import httpx
 import pytest
@@ -15,6 +15,7 @@ from coterie.cluster.repository_records import EDIT_PENDING, record_job_edit, sa
 from coterie.cluster.requests import RerunRequest
 from coterie.forge.api import PAGE_ITEMS, GitHubApi
 from coterie.forge.hosts import parse_host
+from coterie.forge.relay import edit_recording
 from coterie.forge.reporting.commit_runs import find_commit
 from coterie.forge.reporting.problems import publish_report_problems
 from coterie.forge.reporting.wanted import compute_wanted
@@ -363,6 +364,27 @@ async def test_merge_queues_and_new_releases_run(harness: RepositoryHarness, git
     await harness.poll()
     events = [(plan.event, plan.git.sha) for plan in harness.list_plans()]
     assert events == [("merge_group", queued), ("release", released)]
+
+
+async def test_a_jobs_release_starts_nothing_even_if_the_forge_fails_after_creating_it(
+    harness: RepositoryHarness, github: FakeForge, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    repo = github.state.repos["acme/app"]
+    commits = [push(github, f"refs/tags/v{number}", {"b": str(number)}) for number in (1, 2)]
+    view = await harness.service.add(f"{github.url}/acme/app", "", "", None)
+    await harness.poll()
+    rules = Mock(grant=Mock(record_edit=partial(record_job_edit, harness.peer, view.id)))
+    monkeypatch.setattr(edit_recording, "list_releases", AsyncMock(side_effect=[[], UserError("502")]))
+
+    async def create() -> Mock:
+        repo.releases.append({"id": 1, "tag_name": "v1"})
+        return Mock(status=502)
+
+    await edit_recording.EditRecorder(rules).forward("/releases", {"tag_name": "v1"}, create)
+    repo.releases.append({"id": 2, "tag_name": "v2"})
+    await harness.poll()
+    await harness.poll()
+    assert [(plan.event, plan.git.sha) for plan in harness.list_plans()] == [("release", commits[1])]
 
 
 @pytest.mark.parametrize("is_first_poll", [False, True])

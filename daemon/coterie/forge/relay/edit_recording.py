@@ -11,10 +11,17 @@ from contextlib import asynccontextmanager
 from dataclasses import dataclass
 from typing import Any, Final
 
+import httpx
 import structlog
 import trio
 
-from coterie.cluster.repository_records import EDIT_PENDING, RELEASES, build_job_push_key, build_release_version
+from coterie.cluster.repository_records import (
+    EDIT_PENDING,
+    RELEASES,
+    build_job_push_key,
+    build_release_edit_key,
+    build_release_version,
+)
 from coterie.forge.relay.git_protocol import RefUpdate
 from coterie.forge.relay.ref_rules import RefRules
 from coterie.forge.repositories.activities import (
@@ -88,22 +95,34 @@ class EditRecorder:
         """Create, edit or delete the release that has the ID or, if it is new, the tag."""
         grant, api = self.rules.grant, self.rules.create_api()
 
-        async def read_states() -> dict[int, str]:
+        async def read_releases() -> list[Document]:
             releases = await list_releases(api, grant.repository.full_name) or ()
-            selected = (item for item in releases if item["id"] == release_id or item["tag_name"] == tag)
-            return {int(item["id"]): describe_release(item) for item in selected}
+            return [item for item in releases if item["id"] == release_id or item["tag_name"] == tag]
 
         async def record() -> None:
-            after = await read_states()
+            before, after = (
+                {int(item["id"]): describe_release(item) for item in items} for items in (found, await read_releases())
+            )
             for id_ in before.keys() | after.keys():
                 old, new = (build_release_version(id_, states.get(id_, "")) for states in (before, after))
                 if old != new:
                     await grant.record_push(RefUpdate(RELEASES, old, new))
+            if before != after or is_answered:
+                await grant.record_edit(announcement, "")
 
-        before = await read_states()
+        found, is_answered = await read_releases(), False
+        # The release's commit may be a fork's, so it must start nothing even if its outcome is never recorded.
+        name = str(tag or (found[0]["tag_name"] if found else ""))
+        announcement = build_release_edit_key(name, secrets.token_hex(4))
         async with self.suspend_ref(RELEASES):
+            await grant.record_edit(announcement, EDIT_PENDING)
             try:
-                return await forward()
+                response = await forward()
+                # A new release that is not listed yet, or a server error, leaves the outcome open.
+                is_answered = httpx.codes.is_client_error(response.status) or (
+                    bool(found) and httpx.codes.is_success(response.status)
+                )
+                return response
             finally:
                 await _finish(record)
 

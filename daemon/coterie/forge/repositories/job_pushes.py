@@ -8,6 +8,7 @@ from coterie.cluster.repository_records import (
     EDIT_PREFIX,
     JOB_PUSHES,
     build_job_push_key,
+    build_release_edit_key,
     read_notes,
     update_notes,
 )
@@ -57,6 +58,13 @@ class JobPushes:
             if not include_handled:
                 self._handled[key] = _HANDLED + after
         return after
+
+    def take_unrecorded_release(self, tag: str) -> bool:
+        """Return whether a job announced a change to a tag's release whose outcome is unknown. That counts once."""
+        prefix = EDIT_PREFIX + build_release_edit_key(tag, "")
+        keys = [key for key in self.peer.replica.coterie.get_notes(self._topic) if key.startswith(prefix)]
+        self._handled |= dict.fromkeys(keys, "")
+        return bool(keys)
 
     def find_edits(self, number: int) -> set[str]:
         """Return the fingerprints of the changes that jobs made to a pull request.

@@ -68,6 +68,7 @@ async def sync_releases(
                 continue
             before, after = (build_release_version(id_, state) for state in (old, new))
             is_by_job = job_pushes.rewind(RELEASES, before, after) == before
+            is_by_job = is_by_job or job_pushes.take_unrecorded_release(release["tag_name"])
             if not is_by_job and ref in refs and workflows.subscription.allows(ref):
                 events = [_build_event(action, release, new, ref, refs[ref]) for action in actions]
         await recorder.record(subject, state, await workflows.build_runs(events))
