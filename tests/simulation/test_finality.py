@@ -290,11 +290,15 @@ def test_a_restored_voter_counts_again_only_after_all_voters_have_answered() -> 
         before = await submit(swarm, "b", BUILD)
         await swarm.until(45)
         assert describe(swarm, "b", before) == ("success", "provisional")
+        # The restored founder is reachable, so only its votes tell "b" that there is no quorum.
+        for name in ("founder", "b"):
+            assert swarm.machines[name].replica.finality.missing_voters == (swarm.machines["c"].peer_id,)
         await swarm.until(75)
         assert describe(swarm, "b", before) == ("success", "final")
         after = await submit(swarm, "b", BUILD)
         await swarm.until(110)
         assert describe(swarm, "b", after) == ("success", "final")
+        assert not swarm.machines["b"].replica.finality.missing_voters
 
     simulate(scenario, isolate("c", 6, 50), LoseTail("founder", 8, 1, events=1), isolate("c", 74, 1000))
 

@@ -53,6 +53,7 @@ class Finalizer:
         self._rounds = Rounds(clock, scheduler.quorum, self._voter, event_log)
         self._proposer = Proposer(scheduler, self._voter, self._rounds, self.selection, event_log)
         self._leases = LeaseRenewal(scheduler, self._voter)
+        self._restored_in: dict[PeerId, int] = {}  # the latest epoch in which each voter has answered as restored
         self._voters_view: object = None
         self._presence_changed_at: float | None = None
 
@@ -78,6 +79,12 @@ class Finalizer:
         epochs = self._state.sequence.get_epochs(authority)
         is_first_voter = len(epochs) == 1 and self._scheduler.me in epochs[0].voters
         return is_first_voter and all(run.sequence is None or run.awaits_seal(authority) for run in self._state.runs)
+
+    def is_restored(self, voter: PeerId, epoch: int) -> bool:
+        """Return whether a voter is known to have lost votes of an epoch. Other voters reveal that when they vote."""
+        if voter == self._scheduler.me:
+            return self.promises.is_restored(epoch)
+        return voter in self._restored_in and epoch <= self._restored_in[voter]
 
     @property
     def _is_active(self) -> bool:
@@ -114,6 +121,7 @@ class Finalizer:
                 if message.slot.sequence == COTERIE_SEQUENCE:
                     self._proposer.watch_open_vote(reaction.now.monotonic)
             case Vote():
+                self._note_restore(peer, message, reaction)
                 self._rounds.on_vote(peer, message, reaction)
             case LeaseRequest():
                 if (ack := self._voter.acknowledge(message)) is not None:
@@ -122,6 +130,13 @@ class Finalizer:
                 self._leases.on_acknowledgement(peer, message, reaction.now.monotonic)
             case _:
                 assert_never(message)
+
+    def _note_restore(self, peer: PeerId, vote: Vote, reaction: Reaction) -> None:
+        election = self._scheduler.quorum.get_election(vote.slot.sequence) if vote.restored else None
+        if election is None or not self._rounds.expects(peer, vote) or self.is_restored(peer, election.epoch.position):
+            return
+        self._restored_in[peer] = election.epoch.position
+        reaction.effects.append(ViewChanged(None))
 
     def detect_rollback(self, reaction: Reaction) -> None:
         """Distrust the stored votes if another member sent one of our own events: our data was rolled back."""

@@ -100,12 +100,17 @@ class Rounds:
             reaction.effects += [Send(voter, data) for voter in others]
         self._count(current, me, own_vote, reaction)
 
-    def on_vote(self, peer: PeerId, vote: Vote, reaction: Reaction) -> None:
+    def expects(self, peer: PeerId, vote: Vote) -> bool:
+        """Return whether a vote answers a round that can still succeed, and comes from one of its voters."""
         current = self._rounds.get(vote.slot.sequence)
         if current is None or (vote.slot, vote.ballot) != (current.election.slot, current.ballot):
+            return False
+        return peer in current.election.epoch.voters and self._is_open(current)
+
+    def on_vote(self, peer: PeerId, vote: Vote, reaction: Reaction) -> None:
+        if not self.expects(peer, vote):
             return
-        if peer not in current.election.epoch.voters or not self._is_open(current):
-            return
+        current = self._rounds[vote.slot.sequence]
         if vote.promised != vote.ballot:
             current.highest_round = max(current.highest_round, vote.promised.round)
         elif self._belongs_to_phase(current, peer, vote):

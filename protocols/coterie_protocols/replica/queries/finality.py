@@ -57,10 +57,8 @@ class FinalityQueries:
         if self._finalizer.awaits_sync:  # any of the other members may have become a voter since the backup
             return tuple(peer for peer in quorum.state.authority.ranking if peer != quorum.me)[:VOTERS_MAX]
         missing = tuple(voter for voter in epoch.voters if not quorum.is_reachable(voter))
-        is_restored = self._finalizer.promises.is_restored(epoch.position)
-        reliable = [
-            voter for voter in epoch.voters if voter not in missing and not (is_restored and voter == quorum.me)
-        ]
+        is_restored = self._finalizer.is_restored
+        reliable = [voter for voter in epoch.voters if voter not in missing and not is_restored(voter, epoch.position)]
         return () if is_quorum(epoch.voters, reliable) else missing
 
     def get_wait_reason(self, run: Run, task: str) -> str:
