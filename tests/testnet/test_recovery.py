@@ -168,6 +168,38 @@ def test_corrupt_database_is_refilled_by_the_other_member(founder: Shell, open_s
     until(lambda: len({shell.client.clock()["digest"] for shell in (founder, laptop)}), lambda n: n == 1, START_S_MAX)
 
 
+def test_quorum_returns_after_one_of_three_voters_lost_its_database_and_another_was_removed(
+    founder: Shell, open_shell: OpenShell
+) -> None:
+    laptop, desk = open_shell("laptop"), open_shell("desk")
+    laptop.start()
+    desk.follow("coterie join TOKEN", TOKEN=invite(founder))
+    desk.start()
+    for shell in (founder, laptop):
+        until(shell.client.list_voters, lambda document: len(document["voters"]) == 3, START_S_MAX)
+    desk.follow("coterie down")
+    laptop.follow("coterie down")
+    for file in laptop.data_dir.glob(f"{STORE_FILE}*"):
+        file.unlink()
+    laptop.env["COTERIE_BOOTSTRAP"] = ",".join(founder.client.status()["addresses"])
+    laptop.start()
+    until(laptop.client.list_voters, lambda document: len(document["voters"]) == 3, START_S_MAX)
+    guide = until(lambda: founder.follow("coterie recovery status"), lambda o: "offline: desk\n" in o.text, START_S_MAX)
+    assert "--force" in guide.text
+    founder.follow(guide.get_procedure("To remove"))
+    status = until(lambda: founder.follow("coterie status"), lambda output: "no quorum" in output.text, START_S_MAX)
+    founder.follow(founder.follow(status.find("coterie recovery")).get_procedure("To regain a quorum"))
+    assert_recovered(founder)
+
+
+def test_corrupt_journal_is_moved_aside(open_shell: OpenShell) -> None:
+    founder = open_shell("founder")
+    (founder.data_dir / "engine.db").write_bytes(b"not a database" * 1000)
+    founder.follow(founder.run("coterie up").find("mkdir"))
+    founder.start()
+    assert_recovered(founder)
+
+
 def test_founder_with_a_corrupt_database_decides_nothing_alone_until_it_is_forced(open_shell: OpenShell) -> None:
     founder = open_shell("founder")
     (founder.data_dir / STORE_FILE).write_bytes(b"not a database" * 1000)
@@ -175,7 +207,9 @@ def test_founder_with_a_corrupt_database_decides_nothing_alone_until_it_is_force
     founder.follow([error.find("mkdir"), error.find("coterie up")])
     status = founder.follow("coterie status")
     assert "lost its history" in status.text
-    founder.follow(founder.follow(status.find("coterie recovery")).get_procedure("To regain a quorum"))
+    guide = founder.follow(status.find("coterie recovery"))
+    assert "environment rules" in guide.text
+    founder.follow(guide.get_procedure("To regain a quorum"))
     assert_recovered(founder)
 
 

@@ -44,12 +44,16 @@ def translate_store_errors(path: Path) -> Generator[None, None, None]:
 
 def build_corruption_error(path: Path, detail: str) -> StoreFailed:
     """Return the error for a corrupt database file."""
-    aside = shlex.quote(str(path.with_name("damaged")))
     return StoreFailed(
         f"{path} is corrupt or not a database: {detail}",
-        f"stop the daemon, move the database aside with `mkdir -p {aside} && mv {shlex.quote(str(path))}* {aside}`, "
-        f"and {LOST_STORE_HINT}",
+        f"stop the daemon, move the database aside with `{build_move_aside_command(path)}`, and {LOST_STORE_HINT}",
     )
+
+
+def build_move_aside_command(path: Path) -> str:
+    """Return the shell command that moves a database, with its write-ahead log, into a directory beside it."""
+    aside = shlex.quote(str(path.with_name("damaged")))
+    return f"mkdir -p {aside} && mv {shlex.quote(str(path))}* {aside}"
 
 
 def _build_disk_full_error(path: Path) -> StoreFailed:

@@ -60,7 +60,9 @@ def status(socket: Path | None, as_json: bool) -> None:
     """
     client = get_client(socket)
     status, members = client.status(), client.members()["members"]
-    procedures = list(plan_recovery(status, members))
+    voters = client.list_voters()["voters"]
+    lacks_voter = not all(voter["reachable"] for voter in voters)
+    procedures = list(plan_recovery(status, members, lacks_voter=lacks_voter))
     offline = [member["name"] for member in members if not _is_online(member)]
     if as_json:
         documents = [{"title": title, "commands": list(commands)} for title, commands in procedures]
@@ -70,10 +72,15 @@ def status(socket: Path | None, as_json: bool) -> None:
     print_text(flatten_line(f"admins: {format_names(admins)}"))
     if offline:
         print_text(flatten_line(f"offline: {format_names(offline)}"))
-    elif status.get("lacks_history"):
+    if status.get("lacks_history"):
         print_text("this machine has lost its history; other members resend it when they connect")
-    else:
+        print_text("If none does, set the shared secrets, environment rules and repositories again after the recovery.")
+    elif not offline and not lacks_voter:
         print_text("all members are online, so there is nothing to recover")
+        if voters and voters[0]["peer"] != status["peer"]:  # only the first voter knows that it has lost its history
+            print_text(
+                flatten_line(f"If results stay provisional, run on {voters[0]['name']}: coterie recovery status")
+            )
         return
     print_text("Start the other members if you can. If none will return, choose one of these procedures.")
     for title, commands in procedures:
@@ -82,17 +89,26 @@ def status(socket: Path | None, as_json: bool) -> None:
             print_raw(f"    {flatten_line(command)}")
 
 
-def plan_recovery(status: "StatusDocument", members: Sequence["MemberDocument"]) -> Iterator[Procedure]:
-    """Yield the procedures that apply if the offline members do not return, the least disruptive one first."""
+def plan_recovery(
+    status: "StatusDocument", members: Sequence["MemberDocument"], *, lacks_voter: bool
+) -> Iterator[Procedure]:
+    """Yield the procedures that apply if the offline members do not return, the least disruptive one first.
+
+    `lacks_voter` is whether any voter is unreachable, even if the others seem to form a quorum.
+    """
     online = [member for member in members if _is_online(member)]
     offline = [member for member in members if not _is_online(member)]
     admins = [member["name"] for member in online if "admin" in member["roles"]]
     lost_admins = [member for member in offline if "admin" in member["roles"]]
     voters = " ".join([member["peer"] for member in online if "work" in member["roles"]][:VOTERS_MAX])
+    force = [f"coterie voters set {voters} --force"]
     if admins and voters and status.get("missing_voters"):
-        yield Procedure(f"To regain a quorum, on {admins[0]}", [f"coterie voters set {voters} --force"])
+        yield Procedure(f"To regain a quorum, on {admins[0]}", force)
     if admins and offline:
         yield Procedure(f"To remove the members that are lost, on {admins[0]}", _list_removals(offline))
+    # A member learns that another voter was restored only by asking for its vote.
+    if admins and voters and lacks_voter and not status.get("missing_voters"):
+        yield Procedure(f"Only if results stay provisional because a voter was restored, on {admins[0]}", force)
     if not lost_admins:
         return
     addresses = sorted(status["addresses"], key=lambda address: address.startswith(LOOPBACK))[:ADDRESSES_MAX]

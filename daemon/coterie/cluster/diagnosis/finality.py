@@ -27,4 +27,8 @@ def explain_finality(replica: Replica, run: Run) -> str:
         if replica.finality.lacks_history:
             return f"{subject}, because this machine has lost its history; see: coterie recovery status"
         return f"{subject}, because the voters have no quorum; unreachable: {list_names(missing)}"
-    return "the result can still change until a quorum of the voters confirms it" if state == "provisional" else ""
+    if state != "provisional":
+        return ""
+    note = "the result can still change until a quorum of the voters confirms it"
+    has_all_voters = all(map(replica.finality.is_reachable, replica.finality.voters))
+    return note if has_all_voters else f"{note}; if that does not happen, see: coterie recovery status"

@@ -6,7 +6,7 @@ from collections.abc import Generator
 from contextlib import contextmanager
 from pathlib import Path
 
-from coterie.store.errors import explain_sqlite_error, is_caused_by_full_disk, is_corruption
+from coterie.store.errors import build_move_aside_command, explain_sqlite_error, is_caused_by_full_disk, is_corruption
 from coterie.system.disk import DISK_FULL_HINT, DiskFailed
 from coterie_protocols.errors import UserError
 
@@ -68,8 +68,8 @@ def translate_journal_errors(location: str) -> Generator[None]:
 def build_corruption_error(location: str, reason: str) -> JournalDamaged:
     return JournalDamaged(
         f"{location} is damaged or is not a journal: {reason}",
-        "stop the engine, move away this file and all files that start with its name, and restore a backup if "
-        "you have one; without a backup the engine starts with an empty journal",
+        f"stop the daemon or program that uses it, move it aside with `{build_move_aside_command(Path(location))}`, "
+        "and restore a backup if you have one; without a backup the engine starts with an empty journal",
     )
 
 
