@@ -1,8 +1,12 @@
 """Tests for the guarantees about a repository's events, with the real pollers and a model forge."""
 
+import os
+import subprocess
+import sys
 from collections.abc import Awaitable, Callable, Sequence
 from contextlib import asynccontextmanager
 from dataclasses import replace
+from pathlib import Path
 from typing import Final
 
 import pytest
@@ -70,9 +74,15 @@ def test_the_guarantees_hold_for_all_events_under_random_faults(seed: int) -> No
     simulate_delivery(seed)
 
 
-@pytest.mark.nightly
-def test_a_seed_is_reproducible() -> None:
-    assert len({simulate_delivery(39).swarm.checkers.trace.hexdigest() for _ in range(2)}) == 1
+def test_a_seed_is_reproducible_in_a_process_with_other_hashes() -> None:
+    trace = "simulate_delivery(92).swarm.checkers.trace.hexdigest()"
+    program = f"from simulation.delivery.scenario import simulate_delivery; print({trace})"
+    environment = {**os.environ, "PYTHONPATH": str(Path(__file__).parent.parent)}
+    traces = {
+        subprocess.check_output([sys.executable, "-c", program], env=environment | {"PYTHONHASHSEED": key}, timeout=300)
+        for key in ("1", "2")
+    }
+    assert len(traces) == 1
 
 
 async def _wake_with_an_old_commit(world: World) -> None:

@@ -143,6 +143,7 @@ class WorkflowStarter:
             changed = [run.id for run in self.state.runs]
         if now.wall_ms < self._evaluated_ms - SKEW_TOLERANCE_MS:
             self._reset_schedules()
+        changed = sorted(changed)  # the order of a set differs between processes
         self._evaluate_schedules(now)
         self._repeat_lost_times(changed, now)
         self._add_workflow_run_triggers(changed, now)
