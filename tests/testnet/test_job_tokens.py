@@ -1,11 +1,14 @@
 """Jobs that push back and call the API, with two real daemons."""
 
+import base64
+import hashlib
 import shutil
 import signal
 from contextlib import contextmanager
 from pathlib import Path
 from random import Random
 
+import httpx
 import pytest
 
 from coterie.app.init_and_join import init_coterie, join
@@ -15,6 +18,7 @@ from support.gitea import ADMIN, serve_gitea
 from support.nightly import mark_nightly
 from support.real_daemon import DaemonProcess, kill_on_exit, until
 from support.relay_comparison import open_comparison, open_gitea_job
+from support.relay_harness import TOKEN
 from support.tools import require_tool
 
 pytestmark = pytest.mark.daemons
@@ -207,6 +211,50 @@ async def test_a_token_reveals_nothing_from_private_repositories_on_gitea(tmp_pa
         assert "Neighbor" in (await job.call_api("GET", "/repos/acme/open/issues/1/timeline")).text
         pull = {"title": "Fix", "head": "hidden:fix", "base": "main"}
         assert (await job.call_api("POST", "/repos/acme/open/pulls", pull)).status_code == 403
+
+
+@pytest.mark.needs_tool("gitea")
+async def test_a_job_gets_another_repositorys_large_file_only_by_uploading_it(tmp_path, gitea):
+    content, attributes = b"SECRET" * 1_000_000, "*.bin filter=lfs -text\n"
+    item = {"oid": hashlib.sha256(content).hexdigest(), "size": len(content)}
+    pointer = f"version https://git-lfs.github.com/spec/v1\noid sha256:{item['oid']}\nsize {item['size']}\n"
+    for name in ("vault", "assets"):
+        gitea.request("POST", "/orgs/acme/repos", {"name": name, "private": True, "auto_init": True})
+    path, media_type = f"objects/{item['oid']}/{item['size']}", "application/vnd.git-lfs+json"
+    headers = {"Authorization": f"token {TOKEN}", "Accept": media_type, "Content-Type": media_type}
+    async with (
+        open_gitea_job(gitea, tmp_path, "acme/assets", {"contents": "write"}) as job,
+        httpx.AsyncClient(trust_env=False, verify=False, headers=headers, timeout=DEADLINE_S) as http,
+    ):
+        vault, owner = f"{gitea.url}/acme/vault.git/info/lfs", (ADMIN, gitea.tokens[ADMIN])
+        assert (await http.put(f"{vault}/{path}", content=content, auth=owner)).is_success
+        url = httpx.URL(job.env["GITHUB_API_URL"]).join("/acme/assets.git/info/lfs")
+
+        async def request_actions(operation: str) -> dict:
+            response = await http.post(f"{url}/objects/batch", json={"operation": operation, "objects": [item]})
+            return response.json()["objects"][0].get("actions") or {}
+
+        actions = await request_actions("upload")
+        assert not await request_actions("download")
+        for wrong in (b"", b"x" * len(content)):
+            assert (await http.put(f"{url}/{path}", content=wrong)).status_code == 422
+        await http.post(f"{url}/verify", json=item)
+        pushed = await job.run_in_checkout(
+            f"printf %s '{pointer}' > a.bin && git add . && printf %s '{attributes}' > .gitattributes\n"
+            "git add .gitattributes && git commit -qm pointer && git push -q --no-verify origin main"
+        )
+        assert pushed.returncode == 0, pushed.stdout
+        for name in ("b.bin", "c.txt"):
+            file = {"content": base64.b64encode(pointer.encode()).decode()}
+            assert (await job.call_api("POST", f"/repos/acme/assets/contents/{name}", file)).is_success
+        for name in ("a.bin", "b.bin", "c.txt"):
+            assert (await job.call_api("GET", f"/repos/acme/assets/media/{name}")).text == pointer
+        assert not await request_actions("download")
+        assert (await http.get(f"{url}/objects/{item['oid']}")).status_code == 404
+
+        assert (await http.put(actions["upload"]["href"], content=content)).is_success
+        assert (await http.get((await request_actions("download"))["download"]["href"])).content == content
+        assert not await request_actions("upload")
 
 
 @pytest.mark.needs_tool("gitea")

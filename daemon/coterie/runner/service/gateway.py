@@ -38,6 +38,8 @@ if TYPE_CHECKING:
 CONNECTIONS_MAX: Final = 24
 HEAD_BYTES_MAX: Final = 8192
 HANDSHAKE_S_MAX: Final = 30.0
+LFS_SILENCE_S_MAX: Final = 3600
+"""The relay is silent while it passes a verified upload on to the forge, and git-lfs would give up after 30 s."""
 _READABLE: Final = 0o644
 """The mode of files that a container reads, since it may run as any user."""
 _NODE_HOOK: Final = Path(__file__).with_name("gateway_hook.cjs")
@@ -101,6 +103,7 @@ async def open_gateway(
         path = remote.path.rstrip("/").removesuffix(".git")
         paths = (path, f"{path}.git") if token.is_supplied else ("/",)
         tls = _route_git(env, f"{remote.scheme}://{remote.netloc}", paths, url, config.workspace.files)
+        _add_git_config(env, f"lfs.{remote.scheme}://{remote.netloc}.activityTimeout", str(LFS_SILENCE_S_MAX))
     else:
         _add_git_config(env, f"url.{url}{REPOSITORY_PATH}.insteadOf", token.remote)
     added = range(int(config.base_env.get("GIT_CONFIG_COUNT", "0")), int(env["GIT_CONFIG_COUNT"]))
