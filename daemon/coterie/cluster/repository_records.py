@@ -58,6 +58,11 @@ def build_release_edit_key(tag: str, nonce: str) -> str:
     return build_job_push_key(f"{RELEASES}/{tag}", nonce)
 
 
+def build_commit_edit_key(ref: str, nonce: str) -> str:
+    """Return the key of the note that announces a job's commit and names its parent, until its ID is recorded."""
+    return build_job_push_key(f"commit to {ref}", nonce)
+
+
 def build_release_version(release_id: int, state: str) -> str:
     """Return the value that stands for a state of a release in the pseudo-ref RELEASES."""
     return f"{release_id}-{hashlib.sha256(state.encode(errors='replace')).hexdigest()[:16]}"

@@ -181,7 +181,7 @@ async def test_a_file_committed_through_the_api_is_recorded_as_the_jobs(tmp_path
     async with open_job(tmp_path, WRITE_ALL) as (job, _):
         assert (await job.call_api("PUT", "/repos/acme/app/contents/data", {"branch": "data"})).is_success
     assert [(push.ref, push.old, push.new) for push in job.pushes] == [("refs/heads/data", "a", "b")]
-    assert list(job.edits.values()) == [""], "the commit is no longer pending"
+    assert list(job.edits.values()) == ["", ""], "the commit is neither pending nor announced"
 
 
 @pytest.mark.parametrize("env", [{}, {"GIT_SSL_CAINFO": "/nonexistent"}, {"no_proxy": ".test"}])

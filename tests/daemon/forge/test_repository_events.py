@@ -1,17 +1,21 @@
 """Tests for the events and the scoping of repositories that were added as directories."""
 
 from collections.abc import AsyncGenerator
+from functools import partial
 from pathlib import Path
 
+import httpx
 import pytest
 
 from coterie.cluster.repository_records import EDIT_PENDING, build_job_push_key, record_job_edit, record_job_push
 from coterie.cluster.requests import SubmitRequest, TriggerRequest
+from coterie.forge.hosts import parse_host
 from coterie.forge.repositories.absences import ABSENT_ANSWERS_MIN
 from coterie_protocols.clock.ops import TriggerKey
 from coterie_protocols.effects import StartWorkflow
 from coterie_protocols.errors import UserError
 from support.git_repository import WorkTree
+from support.relay_harness import open_relayed_job
 from support.repository_harness import JOBS, WORKFLOWS_DIR, RepositoryHarness
 
 CI = f"{WORKFLOWS_DIR}/ci.yml"
@@ -65,6 +69,37 @@ async def test_a_poll_waits_until_a_jobs_commit_through_the_api_is_recorded(harn
     by_person = work.commit({"a": "2"})
     await harness.poll()
     assert list_events(harness) == [("push", "main", by_person)]
+
+
+@pytest.mark.parametrize(("status", "is_committed"), [(502, True), (201, True), (422, False)])
+async def test_a_jobs_commit_through_the_api_starts_nothing_even_if_its_id_is_never_recorded(
+    harness: RepositoryHarness, tmp_path: Path, status: int, is_committed: bool
+) -> None:
+    work = await add(harness, f"on: push\n{JOBS}")
+    (view,), host = harness.service.list_repositories(), parse_host("https://forge.test", {})
+    earlier = work.commit({"a": "1"})
+
+    def respond(request: httpx.Request) -> httpx.Response:
+        if request.method == "GET":
+            return httpx.Response(200, json={"protected": False, "commit": {"sha": work.git("rev-parse", "HEAD")}})
+        if is_committed:
+            work.commit({"a": "by the job"})
+        return httpx.Response(status, json={})
+
+    async with open_relayed_job(
+        tmp_path,
+        f"{host.web}/acme/app",
+        {"contents": "write"},
+        host=host,
+        credential="credential",
+        transport=httpx.MockTransport(respond),
+        record_edit=partial(record_job_edit, harness.peer, view.id),
+    ) as job:
+        await job.call_api("PUT", "/repos/acme/app/contents/a", {})
+    await harness.poll()
+    later = work.commit({"a": "2"})
+    await harness.poll()
+    assert list_events(harness) == [("push", "main", earlier), ("push", "main", later)]
 
 
 async def test_creating_and_deleting_a_branch_are_events(harness: RepositoryHarness) -> None:

@@ -11,10 +11,9 @@ from urllib.parse import quote
 from coterie.forge.relay.api_routes import ApiRoute, RouteKind, find_route
 from coterie.forge.relay.api_writes import Fields, WriteChecker
 from coterie.forge.relay.edit_recording import EditRecorder
-from coterie.forge.relay.git_protocol import RefUpdate
 from coterie.forge.relay.grant import RelayError, build_permission_error
 from coterie.forge.relay.issue_rules import authorize_issue_read
-from coterie.forge.relay.ref_names import BRANCH, find_own_branch
+from coterie.forge.relay.ref_names import find_own_branch
 from coterie.forge.relay.ref_rules import RefRules
 from coterie.forge.relay.upstream import Upstream
 from coterie.forge.relay.visibility import AnswerFilter
@@ -118,16 +117,10 @@ class ApiRelay:
         return build_json_response([pull for pull in pulls if pull])
 
     async def _write_file(self, method: str, path: str, fields: Fields) -> Response:
-        """Commit one file. The commit's ID is not known in advance, so pollers wait until it is recorded."""
-        grant, branch = self.rules.grant, fields["branch"]
-        url = f"/repos/{grant.repository.full_name}{quote(path)}"
-        async with EditRecorder(self.rules).suspend_ref(BRANCH + branch):
-            response = await self.rules.create_api().send(method, url, fields)
-            with response.read() as document:
-                commit = document["commit"]
-                parent = commit["parents"][0]["sha"] if commit["parents"] else ""
-                await grant.record_push(RefUpdate(BRANCH + branch, parent, commit["sha"]))
-                return build_json_response(document, response.status)
+        url = f"/repos/{self.rules.grant.repository.full_name}{quote(path)}"
+        send = partial(self.rules.create_api().send, method, url, fields)
+        response = await EditRecorder(self.rules).commit(fields["branch"], send)
+        return build_json_response(response.json_object(), response.status)
 
 
 async def _read_fields(request: HttpRequest) -> dict[str, Any] | list[str]:

@@ -10,6 +10,7 @@ from collections.abc import AsyncGenerator, Awaitable, Callable, Mapping, Sequen
 from contextlib import asynccontextmanager
 from dataclasses import dataclass
 from typing import Any, Final
+from urllib.parse import quote
 
 import httpx
 import structlog
@@ -18,11 +19,13 @@ import trio
 from coterie.cluster.repository_records import (
     EDIT_PENDING,
     RELEASES,
+    build_commit_edit_key,
     build_job_push_key,
     build_release_edit_key,
     build_release_version,
 )
 from coterie.forge.relay.git_protocol import RefUpdate
+from coterie.forge.relay.ref_names import BRANCH
 from coterie.forge.relay.ref_rules import RefRules
 from coterie.forge.repositories.activities import (
     compute_fingerprints,
@@ -31,7 +34,9 @@ from coterie.forge.repositories.activities import (
     list_pull_request_activities,
 )
 from coterie.forge.repositories.forge_queries import Document, fetch_pull_request, list_pull_requests, list_releases
+from coterie.forge.responses import ApiError, ApiResponse
 from coterie.runner.service.http import Response
+from coterie.source.git.changes import NULL_SHA
 from coterie_protocols.errors import UserError
 
 RECORD_S_MAX: Final = 30.0
@@ -63,8 +68,45 @@ class EditRecorder:
             affected += (pull for pull in pulls if _has_item(pull, *match.groups()))
         return await self._edit_pull_requests([pull for pull in affected if pull], forward)
 
+    async def commit(self, branch: str, send: Callable[[], Awaitable[ApiResponse]]) -> ApiResponse:
+        """Make a commit on a branch by calling `send`, and record it.
+
+        Its ID is not known in advance, so it is announced by its parent. The announcement stays if the outcome is open.
+        """
+        grant, ref = self.rules.grant, BRANCH + branch
+        announcement = build_commit_edit_key(ref, secrets.token_hex(4))
+        async with self._suspend_ref(ref):
+            await grant.record_edit(announcement, await self._read_head(branch))
+            try:
+                response = await send()
+            except ApiError as error:
+                if httpx.codes.is_client_error(error.status):
+                    await _finish(lambda: grant.record_edit(announcement, ""))
+                raise
+            with response.read() as document:
+                commit = document["commit"]
+                update = RefUpdate(ref, commit["parents"][0]["sha"] if commit["parents"] else "", commit["sha"])
+
+            async def record() -> None:
+                await grant.record_push(update)
+                await grant.record_edit(announcement, "")
+
+            await _finish(record)
+            return response
+
+    async def _read_head(self, branch: str) -> str:
+        """Return the commit of a branch, or NULL_SHA if it does not exist, as in an empty repository."""
+        path = f"/repos/{self.rules.grant.repository.full_name}/branches/{quote(branch)}"
+        try:
+            with (await self.rules.create_api().get(path)).read() as document:
+                return str(document["commit"].get("sha") or document["commit"]["id"])
+        except ApiError as error:
+            if error.status != httpx.codes.NOT_FOUND:
+                raise
+        return NULL_SHA
+
     @asynccontextmanager
-    async def suspend_ref(self, ref: str) -> AsyncGenerator[None]:
+    async def _suspend_ref(self, ref: str) -> AsyncGenerator[None]:
         """Make pollers wait with `ref` until the context exits."""
         key = build_job_push_key(ref, secrets.token_hex(4))
         await self.rules.grant.record_edit(key, EDIT_PENDING)
@@ -114,7 +156,7 @@ class EditRecorder:
         # The release's commit may be a fork's, so it must start nothing even if its outcome is never recorded.
         name = str(tag or (found[0]["tag_name"] if found else ""))
         announcement = build_release_edit_key(name, secrets.token_hex(4))
-        async with self.suspend_ref(RELEASES):
+        async with self._suspend_ref(RELEASES):
             await grant.record_edit(announcement, EDIT_PENDING)
             try:
                 response = await forward()
@@ -140,4 +182,4 @@ async def _finish(record: Callable[[], Awaitable[None]]) -> None:
         try:
             await record()
         except UserError as error:
-            log.warning("cannot record a job's edit, so it may start workflows", reason=error.message)
+            log.warning("cannot record the outcome of a job's edit", reason=error.message)

@@ -7,6 +7,7 @@ from coterie.cluster.repository_records import (
     EDIT_PENDING,
     EDIT_PREFIX,
     JOB_PUSHES,
+    build_commit_edit_key,
     build_job_push_key,
     build_release_edit_key,
     read_notes,
@@ -46,18 +47,38 @@ class JobPushes:
         """Return where `ref` was before the job pushes that ended its move from `before` to `after`.
 
         The result is `before` if only jobs moved the ref, and `after` if the last push was not a job's. Raise
-        TryLater while a job is making a commit on the ref whose ID is not recorded yet.
+        TryLater while a job is making a commit on the ref whose ID is not recorded yet. If it never is, the next
+        unexplained move of the ref counts as that commit.
         """
         notes, prefix = dict(self.peer.replica.coterie.get_notes(self._topic)), build_job_push_key(ref, "")
         if any(key.startswith(EDIT_PREFIX + prefix) and self._is_pending(key) for key in notes):
             raise TryLater(f"a job is committing to {ref}")
-        while after != before and (note := notes.pop(key := build_job_push_key(ref, after), None)):
-            if note.text.startswith(_HANDLED) and not include_handled:
-                break
-            after = note.text.removeprefix(_HANDLED)
-            if not include_handled:
-                self._handled[key] = _HANDLED + after
+        announced = self._list_announced_commits(ref)
+        handled = {} if include_handled else self._handled
+        while after != before:
+            if note := notes.pop(key := build_job_push_key(ref, after), None):
+                if note.text.startswith(_HANDLED) and not include_handled:
+                    break
+                after = note.text.removeprefix(_HANDLED)
+            else:
+                # A commit that was announced on top of `after` has not arrived yet.
+                announced = {name: parent for name, parent in announced.items() if parent != after}
+                if not announced or not after.strip("0"):  # a commit cannot delete its branch
+                    handled |= dict.fromkeys(announced, "")
+                    break
+                after = next(reversed(announced.values()))
+            handled[key] = _HANDLED + after
+            # This push took the place of every commit that was announced on the same parent.
+            for name in [name for name, parent in announced.items() if parent == after]:
+                handled[name] = ""
+                del announced[name]
         return after
+
+    def _list_announced_commits(self, ref: str) -> dict[str, str]:
+        """Return the parents of the jobs' commits to `ref` whose outcome is unknown, by note key and oldest first."""
+        notes, prefix = self.peer.replica.coterie.get_notes(self._topic), EDIT_PREFIX + build_commit_edit_key(ref, "")
+        keys = sorted((key for key in notes if key.startswith(prefix)), key=lambda key: notes[key].time_ms)
+        return {key: notes[key].text for key in keys}
 
     def take_unrecorded_release(self, tag: str) -> bool:
         """Return whether a job announced a change to a tag's release whose outcome is unknown. That counts once."""
