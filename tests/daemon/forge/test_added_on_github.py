@@ -19,7 +19,7 @@ from coterie.forge.relay import edit_recording
 from coterie.forge.reporting.commit_runs import find_commit
 from coterie.forge.reporting.problems import publish_report_problems
 from coterie.forge.reporting.wanted import compute_wanted
-from coterie.forge.repositories import pull_requests
+from coterie.forge.repositories import job_pushes, pull_requests
 from coterie.forge.repositories.absences import ABSENT_ANSWERS_MIN
 from coterie.forge.repositories.forge_queries import RECENT_ITEMS
 from coterie.forge.sync.poller import DiscoveryRules
@@ -277,7 +277,7 @@ async def test_a_head_outside_the_branches_needs_approval_even_once_closed(
 
 
 async def test_a_jobs_edits_of_a_pull_request_start_nothing_but_a_persons_do(
-    harness: RepositoryHarness, github: FakeForge, tmp_path: Path
+    harness: RepositoryHarness, github: FakeForge, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     github.state.push(
         "acme/app", {CI: f"on: {{pull_request: {{types: [edited, labeled, unlabeled, closed]}}}}\n{JOBS}"}
@@ -322,6 +322,14 @@ async def test_a_jobs_edits_of_a_pull_request_start_nothing_but_a_persons_do(
         assert await poll() == []
         await record_edit("1/slow", "")
         assert await poll() == ["edited"]
+
+        await record_edit("1/lost", EDIT_PENDING)
+        pull["labels"] = [urgent, bug]
+        with monkeypatch.context() as patched:
+            patched.setattr(job_pushes, "EDIT_MS_MAX", 0)
+            assert await poll() == [], "an edit whose outcome is never recorded is still the job's"
+            pull["labels"] = [urgent]
+            assert await poll() == ["unlabeled"]
 
         await edit({"state": "closed"})
         assert await poll() == []

@@ -35,9 +35,11 @@ class JobPushes:
     repository_id: str
     _handled: dict[str, str] = field(default_factory=dict[str, str])
     _notes_at_start: dict[str, str] = field(init=False)
+    _pending_at_start: set[str] = field(init=False)
 
     def __post_init__(self) -> None:
         self._notes_at_start = read_notes(self.peer, self._topic)
+        self._pending_at_start = set(filter(self._is_pending, self._notes_at_start))
 
     @property
     def _topic(self) -> str:
@@ -95,10 +97,15 @@ class JobPushes:
         fingerprints: set[str] = set()
         for key, note in self.peer.replica.coterie.get_notes(self._topic).items():
             if key.startswith(f"{EDIT_PREFIX}{number}/"):
-                if self._is_pending(key) or self._notes_at_start.get(key) != note.text:
+                if key in self._pending_at_start or self._notes_at_start.get(key) != note.text:
                     raise TryLater(f"a job is editing pull request #{number}")
                 fingerprints.update(note.text.split())
         return fingerprints
+
+    def has_unrecorded_edit(self, number: int) -> bool:
+        """Return whether a job announced an edit of a pull request and never recorded its outcome."""
+        keys = (key for key in self._notes_at_start if key.startswith(f"{EDIT_PREFIX}{number}/"))
+        return any(self._notes_at_start[key] == EDIT_PENDING and key not in self._pending_at_start for key in keys)
 
     def _is_pending(self, key: str) -> bool:
         note = self.peer.replica.coterie.get_notes(self._topic)[key]
@@ -106,8 +113,8 @@ class JobPushes:
 
     def discard_edits(self, number: int) -> None:
         """Forget the edits that this sync has seen, so that a person who repeats one does start workflows."""
-        for key, text in self._notes_at_start.items():
-            if key.startswith(f"{EDIT_PREFIX}{number}/") and text != EDIT_PENDING:
+        for key in self._notes_at_start:
+            if key.startswith(f"{EDIT_PREFIX}{number}/") and key not in self._pending_at_start:
                 self._handled[key] = ""
 
     async def save(self) -> None:

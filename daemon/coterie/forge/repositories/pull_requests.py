@@ -102,6 +102,8 @@ class PullRequestSync:
         if activities and not _is_merged(pull_request):
             by_jobs = self.job_pushes.find_edits(number)
             activities = [item for item in activities if not compute_fingerprints(item, pull_request) <= by_jobs]
+            if self.job_pushes.has_unrecorded_edit(number):  # it may have caused any activity except these
+                activities = [item for item in activities if item.action in ("opened", "synchronize")]
         base_ref = BRANCH + str(pull_request["base"]["ref"])
         if not activities or not self.workflows.subscription.allows(base_ref):
             return []
