@@ -218,7 +218,7 @@ async def test_a_job_gets_another_repositorys_large_file_only_by_uploading_it(tm
     content, attributes = b"SECRET" * 1_000_000, "*.bin filter=lfs -text\n"
     item = {"oid": hashlib.sha256(content).hexdigest(), "size": len(content)}
     pointer = f"version https://git-lfs.github.com/spec/v1\noid sha256:{item['oid']}\nsize {item['size']}\n"
-    for name in ("vault", "assets"):
+    for name in ("designs", "assets"):
         gitea.request("POST", "/orgs/acme/repos", {"name": name, "private": True, "auto_init": True})
     path, media_type = f"objects/{item['oid']}/{item['size']}", "application/vnd.git-lfs+json"
     headers = {"Authorization": f"token {TOKEN}", "Accept": media_type, "Content-Type": media_type}
@@ -226,8 +226,8 @@ async def test_a_job_gets_another_repositorys_large_file_only_by_uploading_it(tm
         open_gitea_job(gitea, tmp_path, "acme/assets", {"contents": "write"}) as job,
         httpx.AsyncClient(trust_env=False, verify=False, headers=headers, timeout=DEADLINE_S) as http,
     ):
-        vault, owner = f"{gitea.url}/acme/vault.git/info/lfs", (ADMIN, gitea.tokens[ADMIN])
-        assert (await http.put(f"{vault}/{path}", content=content, auth=owner)).is_success
+        designs, owner = f"{gitea.url}/acme/designs.git/info/lfs", (ADMIN, gitea.tokens[ADMIN])
+        assert (await http.put(f"{designs}/{path}", content=content, auth=owner)).is_success
         url = httpx.URL(job.env["GITHUB_API_URL"]).join("/acme/assets.git/info/lfs")
 
         async def request_actions(operation: str) -> dict:
