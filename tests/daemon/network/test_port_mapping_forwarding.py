@@ -12,6 +12,7 @@ from trio.testing import MockClock
 
 from coterie.network.connections.network_changes import DefaultGateway
 from coterie.network.own_addresses import OwnAddresses
+from coterie.network.reachability.port_mapping import forwarding
 from coterie.network.reachability.port_mapping.forwarding import (
     PortMappingService,
     find_forwardable_port,
@@ -37,6 +38,8 @@ class FakeRouter:
     works: bool = True
     request_times: list[float] = field(default_factory=list[float])
     open: set[int] = field(default_factory=set[int])
+    started_at: float = 0.0
+    response_delay_s: float = 0.0
 
     async def add_mapping(self, port: int, wanted_port: int, lifetime_s: int) -> PortMapping:
         await trio.lowlevel.checkpoint()
@@ -44,7 +47,9 @@ class FakeRouter:
         if not self.works:
             raise PortMappingError("timed out")
         self.open.add(wanted_port)
-        return PortMapping(port, EXTERNAL_HOST, wanted_port, lifetime_s)
+        epoch_s = int(trio.current_time() - self.started_at)
+        await trio.sleep(self.response_delay_s)
+        return PortMapping(port, EXTERNAL_HOST, wanted_port, lifetime_s, epoch_s)
 
     async def remove_mapping(self, forwarded: PortMapping) -> None:
         await trio.sleep(0.1)
@@ -110,6 +115,25 @@ async def test_mapping_is_kept_until_its_lease_expires(autojump_clock: MockClock
         router.works = True
         await trio.sleep(SETTINGS.gateway_retry_s)
         assert service.report().external
+
+
+@pytest.mark.parametrize("restart_at", [0.05, 0.5, 1.9, 100.0])
+async def test_mapping_is_restored_when_the_gateway_announces_a_restart(autojump_clock, monkeypatch, restart_at):
+    router = FakeRouter("PCP", response_delay_s=0.1)
+
+    async def announce(gateway, on_epoch):
+        await trio.sleep(restart_at)
+        router.started_at, router.open = trio.current_time(), set()
+        on_epoch(0)
+        await trio.sleep(30)
+        on_epoch(30)
+
+    monkeypatch.setattr(forwarding, "listen_for_restarts", announce)
+    async with Harness((router,)).run_service():
+        await trio.sleep(restart_at + 1)
+        assert router.open == {7411}
+        await trio.sleep(60)
+        assert len(router.request_times) <= 3
 
 
 async def test_mapping_follows_a_gateway_change(autojump_clock: MockClock) -> None:

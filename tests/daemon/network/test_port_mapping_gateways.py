@@ -11,7 +11,6 @@ import trio
 
 from coterie.network.reachability.port_mapping.gateways import (
     UDP_PORT,
-    Epoch,
     PortMapping,
     PortMappingError,
     get_renewal_delay_s,
@@ -77,11 +76,3 @@ def test_renewal_is_retried_at_three_quarters_and_seven_eighths_of_the_lease() -
     assert 3 / 4 <= second <= 7 / 8
     assert 7 / 8 <= third <= 15 / 16 + 1 / 32
     assert get_renewal_delay_s(0.1, rng) == 4.0
-
-
-@pytest.mark.parametrize(
-    ("epoch_s", "after_s", "continues"),
-    [(1600, 600, True), (1570, 600, True), (1640, 600, True), (10, 600, False), (1500, 600, False), (3000, 600, False)],
-)
-def test_epoch_reveals_a_gateway_restart(epoch_s: int, after_s: float, continues: bool) -> None:
-    assert Epoch(1000, 50.0).is_consistent_with(Epoch(epoch_s, 50.0 + after_s)) is continues

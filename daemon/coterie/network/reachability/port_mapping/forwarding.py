@@ -20,7 +20,6 @@ from coterie.network.own_addresses import OwnAddresses
 from coterie.network.reachability.port_mapping.gateways import (
     RENEWAL_INTERVAL_S_MIN,
     RESPONSE_BYTES_MAX,
-    Epoch,
     Mapper,
     MappingRejected,
     PortMapping,
@@ -57,7 +56,7 @@ def create_mappers(
 
 @dataclass(frozen=True, slots=True)
 class ActiveMapping:
-    """A port mapping that expires at `ends_at` unless renewed. Times use trio's clock."""
+    """A port mapping that was requested at `since`, and expires at `ends_at` unless renewed (trio's clock)."""
 
     protocol: MappingProtocol
     mapping: PortMapping
@@ -65,9 +64,11 @@ class ActiveMapping:
     ends_at: float
 
     def is_valid_in_epoch(self, epoch_s: int, now: float) -> bool:
-        """Return whether a gateway that reports `epoch_s` still has the mapping."""
-        initial_epoch_s = self.mapping.epoch_s
-        return initial_epoch_s is None or Epoch(initial_epoch_s, self.since).is_consistent_with(Epoch(epoch_s, now))
+        """Return whether the mapping was requested after the start of a mapping table that is `epoch_s` old.
+
+        The comparison of two epochs in RFC 6887, section 8.5, would miss a restart within 2 s of the previous start.
+        """
+        return self.mapping.epoch_s is None or now - self.since < epoch_s
 
 
 class PortMappingService:
@@ -140,6 +141,7 @@ class PortMappingService:
         external_port = port
         try:
             while True:
+                requested_at = trio.current_time()
                 try:
                     mapping = validate_mapping(
                         await mapper.add_mapping(port, external_port, self._settings.mapping_lifetime_s)
@@ -148,16 +150,16 @@ class PortMappingService:
                     if self._get_remaining_s() <= RENEWAL_INTERVAL_S_MIN:
                         return str(error)
                 else:
-                    self._on_mapped(mapper.protocol, mapping)
+                    self._on_mapped(mapper.protocol, mapping, requested_at)
                     external_port = mapping.external_port
                 await self._wait_for_restart(get_renewal_delay_s(self._get_remaining_s(), self._rng))
         finally:
             await self._remove_mapping(mapper)
 
-    def _on_mapped(self, protocol: MappingProtocol, mapping: PortMapping) -> None:
-        now, previous = trio.current_time(), self._active
+    def _on_mapped(self, protocol: MappingProtocol, mapping: PortMapping, requested_at: float) -> None:
+        previous = self._active
         lifetime_s = min(mapping.lifetime_s, self._settings.mapping_lifetime_s)
-        self._active = ActiveMapping(protocol, mapping, now, now + lifetime_s)
+        self._active = ActiveMapping(protocol, mapping, requested_at, trio.current_time() + lifetime_s)
         external = f"/ip4/{mapping.host}/tcp/{mapping.external_port}"
         self._addresses.put("mapped", (external,), f"by {protocol}")
         if previous is None or previous.mapping.external_port != mapping.external_port:
@@ -180,10 +182,10 @@ class PortMappingService:
             self._restarted.set()
 
     async def _wait_for_restart(self, wait_s: float) -> None:
-        """Wait up to `wait_s` for the gateway to restart."""
-        self._restarted = trio.Event()
+        """Wait up to `wait_s` for the gateway to restart, unless it has done so since the previous wait."""
         with trio.move_on_after(wait_s):
             await self._restarted.wait()
+        self._restarted = trio.Event()
 
 
 def validate_mapping(mapping: PortMapping) -> PortMapping:

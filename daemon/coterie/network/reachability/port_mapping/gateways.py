@@ -138,21 +138,3 @@ def get_renewal_delay_s(remaining_s: float, rng: Random) -> float:
     Calling this again after each failure gives the series of RFC 6887, section 11.2.1: 1/2, 3/4, 7/8 and so on.
     """
     return max(RENEWAL_INTERVAL_S_MIN, remaining_s * rng.uniform(1 / 2, 5 / 8))
-
-
-@dataclass(frozen=True, slots=True)
-class Epoch:
-    """The age of a gateway's mapping table (`reported_s`), received at the monotonic time `at`."""
-
-    reported_s: int
-    at: float
-
-    def is_consistent_with(self, later: "Epoch") -> bool:
-        """Return whether the gateway has kept its mappings, allowing for clock drift of 2 s plus 1/16.
-
-        This is the rule of RFC 6887, section 8.5, which is slightly stricter than NAT-PMP's (RFC 6886, section 3.6).
-        """
-        if later.reported_s < self.reported_s - 1:
-            return False
-        client_delta_s, server_delta_s = later.at - self.at, later.reported_s - self.reported_s
-        return client_delta_s + 2 >= server_delta_s * 15 / 16 and server_delta_s + 2 >= client_delta_s * 15 / 16
