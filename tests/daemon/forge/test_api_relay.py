@@ -3,12 +3,18 @@
 import base64
 import json
 from contextlib import asynccontextmanager
-from itertools import product
+from dataclasses import replace
+from itertools import count, product
+from unittest.mock import AsyncMock, Mock
 
 import httpx
 import pytest
 
+from coterie.forge.api import GitHubApi
 from coterie.forge.hosts import parse_host
+from coterie.forge.relay.git_protocol import RefUpdate
+from coterie.forge.relay.protection import is_branch_protected, is_tag_protected
+from coterie.forge.responses import ApiError, ApiResponse, RateLimited
 from coterie.monitoring.notifications.pull_request_comments import MARKER
 from coterie_protocols.workflow.token_permissions import WRITE_ALL
 from support.relay_harness import TOKEN, open_relayed_job
@@ -130,6 +136,39 @@ async def test_tag_rulesets_apply_even_if_the_credential_may_bypass_them(tmp_pat
         ]
     assert [response.status_code for response in responses] == [403, 403, 403, 200, 200]
     assert "protected tag v1" in responses[0].json()["message"]
+
+
+@pytest.mark.parametrize("lost_answers", [1, 2, 10])
+@pytest.mark.parametrize("ref", ["refs/heads/main", "refs/heads/release", "refs/tags/v1"])
+async def test_a_forge_that_answers_404_for_a_while_unprotects_nothing(ref, lost_answers):
+    answers = {
+        "": {},
+        "/branches/main": {"protected": True},
+        "/branch_protections": [{"rule_name": "release"}],
+        "/tag_protections": [{"name_pattern": "v*"}],
+    }
+    requests = count(1)
+
+    def respond(request):
+        body = answers.get(request.url.path.partition("/acme/app")[2]) if next(requests) > lost_answers else None
+        return httpx.Response(404 if body is None else 200, stream=httpx.ByteStream(json.dumps(body or {}).encode()))
+
+    async with httpx.AsyncClient(transport=httpx.MockTransport(respond)) as http:
+        api = GitHubApi(replace(HOST, kind="gitea"), None, http)
+        try:
+            if ref.startswith("refs/tags/"):
+                verdict = await is_tag_protected(api, "acme/app", RefUpdate(ref, "", "a" * 40))
+            else:
+                verdict = await is_branch_protected(api, "acme/app", ref.removeprefix("refs/heads/"))
+        except ApiError as error:
+            verdict = error.status
+    assert verdict == (True if lost_answers == 1 else 404)
+
+
+async def test_a_rate_limit_does_not_count_as_hidden_rules():
+    api = Mock(host=HOST, list_all=AsyncMock(side_effect=RateLimited("limited", 60, ApiResponse(403, HOST.api))))
+    with pytest.raises(RateLimited):
+        await is_tag_protected(api, "acme/app", RefUpdate("refs/tags/v1", "", "a" * 40))
 
 
 async def test_an_lfs_batch_keeps_signed_links_but_never_reveals_the_credential(tmp_path):

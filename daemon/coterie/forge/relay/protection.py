@@ -3,8 +3,8 @@
 The relay's credential may be exempt from these rules, so the forge cannot be relied on to enforce them for a job.
 """
 
-from collections.abc import Mapping, Sequence
-from typing import Any, Final
+from collections.abc import Awaitable, Callable, Mapping, Sequence
+from typing import Any, Final, TypeVar
 from urllib.parse import quote
 
 import regex
@@ -12,7 +12,9 @@ from wcmatch import fnmatch, glob
 
 from coterie.forge.api import GitHubApi
 from coterie.forge.relay.git_protocol import RefUpdate
-from coterie.forge.responses import ApiError
+from coterie.forge.responses import ApiError, RateLimited
+
+T = TypeVar("T")
 
 MATCH_S_MAX: Final = 1.0
 _GITEA_FLAGS: Final = fnmatch.BRACE | fnmatch.DOTMATCH
@@ -21,15 +23,12 @@ _GITEA_FLAGS: Final = fnmatch.BRACE | fnmatch.DOTMATCH
 
 async def is_branch_protected(api: GitHubApi, full_name: str, branch: str) -> bool:
     """Return whether a branch is protected, or would be once it exists. Raise ApiError on failure."""
-    try:
-        with (await api.get(f"/repos/{full_name}/branches/{quote(branch)}")).read() as document:
+    if response := await _find(api, full_name, lambda: api.get(f"/repos/{full_name}/branches/{quote(branch)}")):
+        with response.read() as document:
             return bool(document["protected"])
-    except ApiError as error:
-        if error.status != 404:
-            raise
     if api.host.kind == "github":
-        return "creation" in await _list_values(api, f"/repos/{full_name}/rules/branches/{quote(branch)}", "type")
-    patterns = await _list_values(api, f"/repos/{full_name}/branch_protections", "rule_name")
+        return "creation" in await _list_values(api, full_name, f"rules/branches/{quote(branch)}", "type")
+    patterns = await _list_values(api, full_name, "branch_protections", "rule_name")
     # Gitea ignores the case of a rule that has no wildcards.
     return any(rule.lower() == branch.lower() or fnmatch.fnmatch(branch, rule, flags=_GITEA_FLAGS) for rule in patterns)
 
@@ -37,24 +36,43 @@ async def is_branch_protected(api: GitHubApi, full_name: str, branch: str) -> bo
 async def is_tag_protected(api: GitHubApi, full_name: str, update: RefUpdate) -> bool:
     """Return whether a rule restricts this creation, move or deletion of a tag. Raise ApiError on failure."""
     if api.host.kind != "github":
-        patterns = await _list_values(api, f"/repos/{full_name}/tag_protections", "name_pattern")
+        patterns = await _list_values(api, full_name, "tag_protections", "name_pattern")
         return any(_matches_gitea_pattern(update.ref.removeprefix("refs/tags/"), pattern) for pattern in patterns)
     restrictions = ("creation",) if not update.old else ("update", "non_fast_forward") if update.new else ("deletion",)
-    for id_ in await _list_values(api, f"/repos/{full_name}/rulesets", "id", {"targets": "tag"}):
+    for id_ in await _list_values(api, full_name, "rulesets", "id", {"targets": "tag"}):
         with (await api.get(f"/repos/{full_name}/rulesets/{quote(id_)}")).read() as ruleset:
             if _covers_tag(ruleset, update.ref) and any(rule["type"] in restrictions for rule in ruleset["rules"]):
                 return True
     return False
 
 
-async def _list_values(api: GitHubApi, path: str, key: str, params: Mapping[str, str] | None = None) -> list[str]:
+async def _list_values(
+    api: GitHubApi, full_name: str, route: str, key: str, params: Mapping[str, str] | None = None
+) -> list[str]:
     """Return one field of each rule. The list is empty if the forge lacks the feature or hides the rules."""
+    path = f"/repos/{full_name}/{route}"
     try:
-        return list(await api.list_all(path, lambda rule: str(rule[key]), params=params))
+        return await _find(api, full_name, lambda: api.list_all(path, lambda rule: str(rule[key]), params=params)) or []
     except ApiError as error:
-        if error.status not in (403, 404):
+        if error.status != 403 or isinstance(error, RateLimited):
             raise
         return []
+
+
+async def _find(api: GitHubApi, full_name: str, fetch: Callable[[], Awaitable[T]]) -> T | None:
+    """Return something from a repository, or None if it does not exist. Raise ApiError on failure.
+
+    A failing forge can answer every request with 404, so that answer counts only before and after a working request.
+    """
+    for is_confirmation in (False, True):
+        if is_confirmation:
+            await api.get(f"/repos/{full_name}")
+        try:
+            return await fetch()
+        except ApiError as error:
+            if error.status != 404:
+                raise
+    return None
 
 
 def _matches_gitea_pattern(tag: str, pattern: str) -> bool:
