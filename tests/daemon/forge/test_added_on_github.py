@@ -24,6 +24,7 @@ from coterie.forge.repositories.absences import ABSENT_ANSWERS_MIN
 from coterie.forge.repositories.forge_queries import RECENT_ITEMS
 from coterie.forge.sync.poller import DiscoveryRules
 from coterie.runner.caches import get_cache_scopes
+from coterie.system.wall_clock import format_rfc3339, unix_ms
 from coterie_protocols.errors import UserError
 from coterie_protocols.policy import Policy
 from coterie_protocols.results import PULL_REQUEST_CLOSED
@@ -396,12 +397,12 @@ async def test_a_jobs_release_starts_nothing_even_if_the_forge_fails_after_creat
 
 
 @pytest.mark.parametrize("is_first_poll", [False, True])
-async def test_a_404_for_the_lists_repeats_no_release_or_pull_request(
+async def test_a_404_for_the_lists_repeats_nothing_and_loses_no_new_pull_request(
     harness: RepositoryHarness, github: FakeForge, monkeypatch: pytest.MonkeyPatch, is_first_poll: bool
 ) -> None:
     push(github, "refs/tags/v1", {"b": "1"})
     github.state.repos["acme/app"].releases.append({"id": 1, "tag_name": "v1"})
-    open_pull_request(github, {"b": "2"})
+    open_pull_request(github, {"b": "2"})["created_at"] = "2020-01-01T00:00:00Z"
     add, get = partial(harness.service.add, f"{github.url}/acme/app", "", "", None), GitHubApi.get
 
     async def lose_lists(api: GitHubApi, path: str, params=None):
@@ -412,8 +413,10 @@ async def test_a_404_for_the_lists_repeats_no_release_or_pull_request(
     with monkeypatch.context() as patch:
         patch.setattr(GitHubApi, "get", lose_lists)
         await (add() if is_first_poll else harness.poll())
-    await harness.poll()
-    assert harness.list_plans() == []
+    open_pull_request(github, {"b": "3"})["created_at"] = format_rfc3339(unix_ms())
+    for _ in range(2):
+        await harness.poll()
+        assert [(plan.payload["action"], plan.payload["number"]) for plan in harness.list_plans()] == [("opened", 2)]
 
 
 async def test_a_pull_request_counts_as_deleted_only_if_it_stays_missing(

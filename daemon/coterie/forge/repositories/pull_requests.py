@@ -6,6 +6,8 @@ The cursor NEWEST_KEY is the highest number seen so far. Each open pull request 
 import re
 from collections.abc import Mapping, Sequence
 from dataclasses import dataclass, replace
+from datetime import datetime
+from math import inf
 from typing import Final
 
 from coterie.cluster.repository_records import OPENED_PULL
@@ -56,6 +58,7 @@ class PullRequestSync:
         """Handle every change since the cursors. Pull requests that exist at the first sync trigger nothing yet."""
         recorder, cursors = self.recorder, self.recorder.snapshot.values
         name, states = self.workflows.repository.full_name, _parse_states(cursors)
+        failed_ms = inf if NEWEST_KEY in cursors else recorder.begin_first_read(NEWEST_KEY)
         items = await list_pull_requests(self.api, name)
         recorder.is_incomplete |= items is None
         if items is None and (self.refs or NEWEST_KEY in cursors):  # an empty repository has no pull requests
@@ -66,9 +69,11 @@ class PullRequestSync:
             if found is not None or recorder.confirm_absence(f"{PULL_PREFIX}{number}"):
                 listed[number] = found
         newest, changes = int(cursors[NEWEST_KEY]) if NEWEST_KEY in cursors else None, dict[str, State]()
+        # Gitea, for example, hides the list until it has processed a repository's first push.
+        missed = {number for number, item in listed.items() if item and _is_open_since(item, failed_ms)}
         for number, pull_request in sorted(listed.items()):
             subject = f"{PULL_PREFIX}{number}"
-            if newest is not None and number > newest and not recorder.is_known(subject):
+            if (number in missed if newest is None else number > newest) and not recorder.is_known(subject):
                 states[number] = dict(UNOPENED)
                 await recorder.record(subject, _to_cursors(subject, UNOPENED))
             with self.progress.isolate():
@@ -81,7 +86,8 @@ class PullRequestSync:
             number = int(subject.removeprefix(PULL_PREFIX))
             old, pull_request = states.get(number, {}), listed[number]
             with self.progress.isolate():
-                events = [] if newest is None or pull_request is None else await self._handle(number, old, pull_request)
+                is_old = newest is None and number not in missed
+                events = [] if is_old or pull_request is None else await self._handle(number, old, pull_request)
                 if events is not None:
                     await recorder.record(subject, changes[subject], await self.workflows.build_runs(events))
                     self.job_pushes.discard_edits(number)
@@ -209,6 +215,13 @@ def _get_commit(value: object) -> str:
     if not isinstance(value, str) or not is_commit_id(value):
         raise ValueError(f"invalid commit ID {value!r:.80}")
     return value
+
+
+def _is_open_since(pull_request: Document, since_ms: float) -> bool:
+    """Return whether a pull request is open and was created at or after a Unix time. Forges round down to seconds."""
+    if since_ms == inf or pull_request["state"] != "open" or not pull_request.get("created_at"):
+        return False
+    return (datetime.fromisoformat(pull_request["created_at"]).timestamp() + 1) * 1000 > since_ms
 
 
 def _is_merged(pull_request: Document) -> bool:

@@ -52,9 +52,12 @@ class PollMemory:
     unrecorded: dict[str, _Change] = field(default_factory=dict[str, _Change])
     """The changes that earlier polls left behind."""
     absences: Absences = field(default_factory=Absences)
+    first_read_ms: dict[str, int] = field(default_factory=dict[str, int])
+    """For subjects without cursors, the Unix time at which a poll first asked the forge for them."""
 
     def learn(self, snapshot: CursorSnapshot) -> None:
         now, states, heads = trio.current_time(), group_by_subject(snapshot.values), snapshot.heads or {}
+        self.first_read_ms = {subject: ms for subject, ms in self.first_read_ms.items() if subject not in states}
         for subject in (*states, *heads, *self.known_since):
             version = states.get(subject), heads.get(subject)
             if subject not in self.known_since or self.known_since[subject][0] != version:
@@ -86,6 +89,12 @@ class ChangeRecorder:
     def is_known(self, subject: str) -> bool:
         """Return whether a subject has been recorded, even if it no longer exists."""
         return subject in self._states or self.snapshot.get_current_head(subject) is not None
+
+    def begin_first_read(self, subject: str) -> float:
+        """Return the Unix time of the earliest failed attempt to read a subject without cursors, or infinity."""
+        earliest_ms = self._memory.first_read_ms.get(subject, inf)
+        self._memory.first_read_ms.setdefault(subject, self._submitter.peer.now().wall_ms)
+        return earliest_ms
 
     def confirm_absence(self, key: str) -> bool:
         """Record that the forge does not show something, and return whether it counts as deleted by now."""
