@@ -79,6 +79,8 @@ class SystemdNotifier:
             return
         try:
             self._socket.sendto(message.encode(), self._address)
+        except ConnectionRefusedError:
+            log.debug("the service manager is not listening")  # `up --detach` exits once the daemon is ready
         except OSError as error:
             log.warning("cannot notify systemd", message=message.split("\n")[0], reason=str(error))
 

@@ -3,10 +3,12 @@
 import os
 import socket
 from collections.abc import Iterator
+from contextlib import closing
 from pathlib import Path
 
 import pytest
 import trio
+from structlog.testing import capture_logs
 from trio.testing import MockClock
 
 from coterie.app.service_notify import SystemdNotifier
@@ -82,6 +84,14 @@ def test_missing_socket_is_ignored(tmp_path: Path) -> None:
     notify = SystemdNotifier(str(tmp_path / "gone"))
     notify.ready("ignored")
     notify.close()
+
+
+def test_a_listener_that_has_exited_causes_no_warning(tmp_path):
+    with socket.socket(socket.AF_UNIX, socket.SOCK_DGRAM) as listener:
+        listener.bind(str(tmp_path / "notify"))
+    with capture_logs() as logs, closing(SystemdNotifier(str(tmp_path / "notify"))) as notify:
+        notify.stopping("releasing running jobs")
+    assert "warning" not in [entry["log_level"] for entry in logs]
 
 
 async def test_watchdog_returns_when_disabled() -> None:
