@@ -10,6 +10,11 @@ from pathlib import Path
 from coterie.system.disk import DISK_FULL_HINT, LOST_STORE_HINT, is_disk_full
 from coterie_protocols.errors import UserError
 
+BLOB_DATABASE_FILE = "packed.db"
+_LOST_BLOBS_HINT = (
+    "run `coterie up -d`; this machine loses its compressed logs, artifacts, source trees and caches, and fetches them "
+    "when needed if another member has them"
+)
 _PRIMARY_CODE = 0xFF  # the low byte of an extended result code: sqlite.org/rescode.html
 
 
@@ -44,9 +49,10 @@ def translate_store_errors(path: Path) -> Generator[None, None, None]:
 
 def build_corruption_error(path: Path, detail: str) -> StoreFailed:
     """Return the error for a corrupt database file."""
+    next_step = _LOST_BLOBS_HINT if path.name == BLOB_DATABASE_FILE else LOST_STORE_HINT
     return StoreFailed(
         f"{path} is corrupt or not a database: {detail}",
-        f"stop the daemon, move the database aside with `{build_move_aside_command(path)}`, and {LOST_STORE_HINT}",
+        f"stop the daemon, move the database aside with `{build_move_aside_command(path)}`, and {next_step}",
     )
 
 

@@ -12,7 +12,7 @@ import pytest
 
 from coterie.ports.blobs import BlobRemoval, StoredBlob
 from coterie.store.blobs import BlobStore
-from coterie.store.blobs.blob_database import FILE_NAME, BlobDatabase
+from coterie.store.blobs.blob_database import BlobDatabase
 from coterie.store.errors import StoreFailed
 from coterie_protocols.encoding import Cid
 from coterie_protocols.errors import BadMessage
@@ -307,8 +307,17 @@ def test_compressed_copy_replaces_a_damaged_file(blobs: BlobStore) -> None:
 def test_intact_file_is_not_replaced_with_a_damaged_compressed_copy(blobs: BlobStore, tmp_path: Path) -> None:
     cid = put(blobs, LOG)
     blobs.compress(find_blob(blobs, cid))
-    with closing(sqlite3.connect(tmp_path / "blobs" / FILE_NAME)) as connection, connection:
+    with closing(sqlite3.connect(tmp_path / "blobs" / "packed.db")) as connection, connection:
         connection.execute("UPDATE content SET data = x'00'")
     put(blobs, LOG)
     assert blobs.compress(find_blob(blobs, cid)) is None
     assert blobs.read_bytes(cid) == LOG
+
+
+def test_foreign_files_do_not_count_as_blobs(tmp_path):
+    with closing(BlobStore(tmp_path, 1000)) as blobs:
+        cid = blobs.put(b"content")
+        for path in ("damaged/packed.db", f"lost+found/{cid}", f"{cid[-2:]}/.DS_Store", f"{cid[-2:]}/{cid}~", "ab"):
+            (tmp_path / path).parent.mkdir(exist_ok=True)
+            (tmp_path / path).write_text("x")
+        assert blobs.list_cids() == [blob.cid for blob in blobs.list_blobs()] == [cid]

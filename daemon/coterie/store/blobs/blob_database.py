@@ -11,7 +11,6 @@ from typing import Any, Final
 from coterie.store.database import load_migrations, open_database
 from coterie.store.errors import translate_store_errors
 
-FILE_NAME: Final = "packed.db"
 VACUUM_STEP_PAGES: Final = 2_000
 """The number of pages released per vacuum step (8 MB). Other writers are blocked during a step."""
 LOW_SPACE_BYTES: Final = 64 * 1024 * 1024

@@ -25,11 +25,11 @@ import structlog
 import trio
 
 from coterie.ports.blobs import BlobRemoval, StoredBlob
-from coterie.store.blobs.blob_database import FILE_NAME, BlobDatabase
+from coterie.store.blobs.blob_database import BlobDatabase
 from coterie.store.blobs.compressed_blobs import HEAD_BYTES, CompressedBlobs, is_worth_compressing
-from coterie.store.blobs.file_blobs import INCOMING, FileBlobs, matches_cid
+from coterie.store.blobs.file_blobs import FileBlobs, matches_cid
 from coterie.store.blobs.reserve_file import allocate_reserve, release_reserve
-from coterie.store.errors import StoreFailed
+from coterie.store.errors import BLOB_DATABASE_FILE, StoreFailed
 from coterie.system.disk import is_disk_full, translate_disk_errors, write_with_reserve
 from coterie.system.wall_clock import unix_ms
 from coterie_protocols.encoding import Cid
@@ -52,7 +52,7 @@ class BlobStore(FileBlobs):
 
     def __init__(self, directory: Path, blob_bytes_max: int) -> None:
         super().__init__(directory, blob_bytes_max)
-        self._database = BlobDatabase(directory / FILE_NAME)
+        self._database = BlobDatabase(directory / BLOB_DATABASE_FILE)
         self._compressed = CompressedBlobs(self._database)
         self._removal_lock = threading.Lock()
         self._incompressible = set[Cid]()
@@ -158,13 +158,10 @@ class BlobStore(FileBlobs):
 
     def _scan_files(self) -> Iterator[StoredBlob]:
         with translate_disk_errors(self._directory):
-            for shard_dir in filter(os.DirEntry.is_dir, os.scandir(self._directory)):
-                for entry in os.scandir(shard_dir) if shard_dir.name != INCOMING else ():
-                    with suppress(FileNotFoundError):
-                        status = entry.stat()
-                        yield StoredBlob(
-                            Cid(entry.name), status.st_blocks * BLOCK_BYTES, status.st_mtime_ns // _NS_PER_MS
-                        )
+            for entry in self._scan_blob_files():
+                with suppress(FileNotFoundError):
+                    status = entry.stat()
+                    yield StoredBlob(Cid(entry.name), status.st_blocks * BLOCK_BYTES, status.st_mtime_ns // _NS_PER_MS)
 
     def compress(self, blob: StoredBlob, checkpoint: Callable[[], None] = lambda: None) -> StoredBlob | None:
         """Compress a blob and return its new disk usage.

@@ -111,7 +111,12 @@ class FileBlobs:
 
     def list_cids(self) -> list[Cid]:
         """Return the CIDs of all stored blobs."""
-        return [Cid(path.name) for path in self._directory.glob("??/*")]
+        return [Cid(entry.name) for entry in self._scan_blob_files()]
+
+    def _scan_blob_files(self) -> Iterator[os.DirEntry[str]]:
+        """Yield the files of blobs. People and other programs may have put other files among them."""
+        for shard in self._directory.glob("??/"):
+            yield from [entry for entry in os.scandir(shard) if _is_cid(entry.name) and entry.name[-2:] == shard.name]
 
     def get_removal(self, cid: Cid) -> BlobRemoval | None:
         """Return None, because this store does not record evictions."""
@@ -267,10 +272,14 @@ class FileBlobs:
             _sync_directory(blob_path.parent)
 
     def _get_blob_path(self, cid: Cid) -> Path:
-        # CIDs from peers are validated when they are decoded. This check only prevents path traversal.
-        if len(cid) != _CID_CHARS or not cid.isalnum():
+        if not _is_cid(cid):
             raise KeyError(cid)
         return self._directory / cid[-2:] / cid
+
+
+def _is_cid(name: str) -> bool:
+    """Check only enough to prevent path traversal. CIDs from peers are validated when they are decoded."""
+    return len(name) == _CID_CHARS and name.isalnum()
 
 
 def matches_cid(cid: Cid, open_file: Callable[[], BinaryIO]) -> bool:
