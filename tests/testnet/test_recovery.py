@@ -12,7 +12,7 @@ from pathlib import Path
 import pytest
 
 from coterie.app import init_and_join
-from coterie.app.data_directory import MEMBERSHIP_FILE, STORE_FILE
+from coterie.app.data_directory import IDENTITY_FILE, MEMBERSHIP_FILE, STORE_FILE
 from coterie.store.blobs.blob_store import BlobStore
 from coterie.store.sqlite import SqliteStore
 from coterie.system.wall_clock import unix_ms
@@ -192,12 +192,37 @@ def test_quorum_returns_after_one_of_three_voters_lost_its_database_and_another_
     assert_recovered(founder)
 
 
-def test_corrupt_journal_is_moved_aside(open_shell: OpenShell) -> None:
+@pytest.mark.parametrize("name", ["engine.db", "blobs/packed.db"])
+def test_other_corrupt_databases_are_moved_aside(open_shell: OpenShell, name: str) -> None:
     founder = open_shell("founder")
-    (founder.data_dir / "engine.db").write_bytes(b"not a database" * 1000)
-    founder.follow(founder.run("coterie up").find("mkdir"))
+    (founder.data_dir / name).write_bytes(b"not a database" * 1000)
+    error = founder.run("coterie up")
+    assert "resend the events" not in error.text
+    founder.follow(error.find("mkdir"))
     founder.start()
     assert_recovered(founder)
+    founder.follow("coterie disk")
+
+
+@pytest.mark.parametrize(
+    ("name", "content", "command"),
+    [
+        (MEMBERSHIP_FILE, b"x", "coterie init"),
+        (MEMBERSHIP_FILE, None, "coterie restore"),
+        (IDENTITY_FILE, b"x", "coterie restore"),
+        (IDENTITY_FILE, None, "coterie init"),
+    ],
+)
+def test_only_admin_that_lost_its_identity_starts_again(saved, open_shell, name, content, command) -> None:
+    founder = open_shell("founder")
+    path = founder.data_dir / name
+    path.write_bytes(content) if content else path.unlink()
+    error = founder.run("coterie up")
+    assert str(path) in error.text
+    assert founder.run("coterie doctor").find(command) == error.find(command)
+    founder.follow(error.find(command), FILE=saved / "backup.tar.gz")
+    founder.start()
+    assert invite(founder)
 
 
 def test_founder_with_a_corrupt_database_decides_nothing_alone_until_it_is_forced(open_shell: OpenShell) -> None:

@@ -33,7 +33,7 @@ from coterie.app.service_notify import SystemdNotifier
 from coterie.app.services import build_services
 from coterie.cluster.audit_log import JobAuditLog
 from coterie.network.adapter import Libp2pNetwork, open_network
-from coterie.network.identity_file import load_or_create_identity
+from coterie.network.identity_file import load_identity
 from coterie.peer.fetch_server import create_fetch_handler, create_log_finder
 from coterie.runner.containers.engine import Engine, NoEngine
 from coterie.runner.job_helpers.runner_program import detect_runner_labels
@@ -74,7 +74,7 @@ def run_daemon(reloader: SettingsReloader, log_file: Path | None = None) -> int:
     reloader.subscribe(("log_level", "log_format"), apply_log_settings)
     require_membership(settings.data_dir)
     with instance_lock(settings.data_dir):
-        key = load_or_create_identity(settings.data_dir / IDENTITY_FILE)
+        key = load_identity(settings.data_dir / IDENTITY_FILE)
         membership = read_membership(settings.data_dir, key)
         try:
             with (

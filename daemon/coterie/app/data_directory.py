@@ -12,7 +12,13 @@ from dataclasses import dataclass, replace
 from pathlib import Path
 from typing import Final
 
-from coterie.system.disk import make_private_dir, require_known_format, translate_disk_errors, write_file_durably
+from coterie.system.disk import (
+    LOST_IDENTITY_HINT,
+    make_private_dir,
+    require_known_format,
+    translate_disk_errors,
+    write_file_durably,
+)
 from coterie_protocols.clock.event import Event, decode_event_untrusted
 from coterie_protocols.clock.genesis_and_join import TOKEN_EVENTS_MAX
 from coterie_protocols.clock.ops import Genesis, Join, Role
@@ -79,8 +85,7 @@ def read_membership(data_dir: Path, key: SigningKey) -> MembershipRecord:
         return _parse_membership(fields, key)
     except BadMessage as error:
         # A key must have only one history.
-        hint = "restore a backup, or get a new invitation and join as a new member: coterie join --replace TOKEN"
-        raise UserError(f"{path} is corrupt: {error}", hint) from None
+        raise UserError(f"{path} is corrupt: {error}", LOST_IDENTITY_HINT) from None
 
 
 def has_run_before(data_dir: Path) -> bool:
@@ -89,7 +94,9 @@ def has_run_before(data_dir: Path) -> bool:
 
 
 def build_no_coterie_error(data_dir: Path) -> UserError:
-    """Return the error for a data directory in which no coterie was created or joined."""
+    """Return the error for a data directory without a membership record."""
+    if (data_dir / STORE_FILE).exists():
+        return UserError(f"{data_dir / MEMBERSHIP_FILE} is missing, although the daemon has run", LOST_IDENTITY_HINT)
     return UserError(f"{data_dir} does not belong to a coterie", "run `coterie init` or `coterie join TOKEN` first")
 
 

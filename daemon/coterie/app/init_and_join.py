@@ -17,7 +17,7 @@ from coterie.app.data_directory import MembershipRecord as MembershipRecord
 from coterie.app.data_directory import build_membership, build_no_coterie_error, instance_lock, write_membership
 from coterie.app.data_directory import read_membership as read_membership
 from coterie.app.removal_marker import archive_membership, read_removal_notice
-from coterie.network.identity_file import load_or_create_identity
+from coterie.network.identity_file import load_identity, load_or_create_identity
 from coterie.system.disk import make_private_dir
 from coterie.system.wall_clock import format_rfc3339, unix_ms
 from coterie_protocols.clock.event import Event
@@ -65,7 +65,7 @@ def init_coterie_with_recovery_key(
     """Create a coterie like `init_coterie`, and also return its recovery key, which is not stored anywhere."""
     secret = secrets.token_bytes(SECRET_BYTES)
     membership = init_coterie(data_dir, name, secret, start_over=start_over)
-    key, entry = load_or_create_identity(data_dir / IDENTITY_FILE), IssuerEntry(membership.coterie, 1)
+    key, entry = load_identity(data_dir / IDENTITY_FILE), IssuerEntry(membership.coterie, 1)
     return membership, invitation_to_text(create_recovery_invitation(key, membership.coterie, entry, secret, name))
 
 
@@ -99,14 +99,13 @@ def _prepare_data_dir(data_dir: Path, start_over: bool) -> SigningKey:
     has_membership = any((data_dir / name).exists() for name in (IDENTITY_FILE, MEMBERSHIP_FILE, STORE_FILE))
     if read_removal_notice(data_dir) or (start_over and has_membership):
         archive_membership(data_dir)
-    if (data_dir / MEMBERSHIP_FILE).exists() and not read_membership(
-        data_dir, load_or_create_identity(path)
-    ).is_admitted:
+    if (data_dir / MEMBERSHIP_FILE).exists() and not read_membership(data_dir, load_identity(path)).is_admitted:
         with instance_lock(data_dir):  # a running daemon may be about to be admitted
             (data_dir / MEMBERSHIP_FILE).unlink()
             path.unlink()  # peers may have seen the failed join event, and a key must have only one history
-    # A store without a membership record also counts: reusing the key would fork the history in that store.
-    if (data_dir / MEMBERSHIP_FILE).exists() or (data_dir / STORE_FILE).exists():
+    if (data_dir / STORE_FILE).exists():
+        require_membership(data_dir)  # reusing the key would fork the history in that store
+    if (data_dir / MEMBERSHIP_FILE).exists():
         raise UserError(
             f"{data_dir} already belongs to a coterie",
             "use another --data-dir, or add --replace to set its history aside and start over",
@@ -118,7 +117,7 @@ def _reject_repeated_join(data_dir: Path, certificate: Certificate) -> None:
     """Reject an invitation to the current coterie. The user is probably retrying because no member was reachable."""
     if not (data_dir / MEMBERSHIP_FILE).exists() or read_removal_notice(data_dir):
         return
-    membership = read_membership(data_dir, load_or_create_identity(data_dir / IDENTITY_FILE))
+    membership = read_membership(data_dir, load_identity(data_dir / IDENTITY_FILE))
     entry_op = membership.events[-1].ops[0]
     if not membership.is_admitted and isinstance(entry_op, Join) and entry_op.certificate.invite == certificate.invite:
         raise UserError("this machine has already accepted this invitation", "continue with: coterie up")

@@ -14,7 +14,7 @@ from typing import Final
 
 from nacl.signing import SigningKey as NaclKey
 
-from coterie.system.disk import DISK_FULL_ERRNOS, format_no_space_hint
+from coterie.system.disk import DISK_FULL_ERRNOS, LOST_IDENTITY_HINT, format_no_space_hint
 from coterie_protocols.errors import UserError
 from coterie_protocols.identity import SigningKey
 
@@ -37,7 +37,7 @@ def load_identity(path: Path) -> SigningKey:
             mode = os.fstat(file.fileno()).st_mode
             content = file.read(_FILE_BYTES_MAX + 1)
     except FileNotFoundError:
-        raise UserError(f"{path} does not exist", "run `coterie init` or `coterie join` first") from None
+        raise UserError(f"{path} does not exist", LOST_IDENTITY_HINT) from None
     except OSError as error:
         raise UserError(f"cannot read the identity file {path}: {error.strerror}", _OWNER_HINT) from error
     if mode & _GROUP_AND_OTHER_BITS:
@@ -68,7 +68,7 @@ _OWNER_HINT: Final = "the data directory must exist and be owned by the user tha
 
 def _decode(path: Path, content: bytes) -> SigningKey:
     header, seed, public = content[:4], content[4:36], content[36:]
-    hint = "restore it from a backup, or move it away and rejoin as a new peer"
+    hint = LOST_IDENTITY_HINT
     if not content:
         raise UserError(f"the identity file {path} is empty", hint)
     if (header, len(content)) not in {(_SEED_HEADER, 36), (_PAIR_HEADER, 68)}:

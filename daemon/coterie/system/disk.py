@@ -17,6 +17,11 @@ LOST_STORE_HINT: Final = (
     "run `coterie up -d`, and the other members will resend the events; if there are none, first restore a backup "
     "of this machine: coterie restore FILE --replace"
 )
+LOST_IDENTITY_HINT: Final = (
+    "restore a backup of this machine with `coterie restore FILE --replace`, or join as a new member with an "
+    "invitation and `coterie join --replace TOKEN`; if no other member is left, start over with "
+    "`coterie init --replace`"
+)
 FULL_BELOW_BYTES: Final = 512 * 1024
 """With less free space, the daemon's databases may not even open."""
 _DENIED: Final = (

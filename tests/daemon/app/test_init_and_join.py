@@ -110,7 +110,7 @@ def test_store_without_a_membership_record_is_not_reinitialized(tmp_path: Path, 
     """The same key would fork the history that is in the store."""
     (tmp_path / "founder" / MEMBERSHIP_FILE).unlink()
     (tmp_path / "founder" / "coterie.db").write_bytes(b"")
-    with pytest.raises(UserError, match="already belongs to a coterie"):
+    with pytest.raises(UserError, match=r"founding\.cbor is missing"):
         init_coterie(tmp_path / "founder", "office")
 
 
