@@ -214,6 +214,29 @@ async def test_a_token_reveals_nothing_from_private_repositories_on_gitea(tmp_pa
 
 
 @pytest.mark.needs_tool("gitea")
+async def test_a_jobs_commit_closes_only_the_issues_of_its_repository(tmp_path, gitea):
+    for name in ("widget", "tracker"):
+        gitea.request("POST", "/orgs/acme/repos", {"name": name, "private": True, "auto_init": True})
+        gitea.request("POST", f"/repos/acme/{name}/issues", {"title": "Open"})
+    async with open_gitea_job(gitea, tmp_path, "acme/widget", {"contents": "write"}) as job:
+        for ref, message in (
+            ("main", "Fixes acme/tracker#1"),
+            ("refs/tags/later", "Update (CLOSES: Acme/Tracker#1)"),
+            ("refs/heads/later", f"resolved {gitea.url}/acme/tracker/issues/1"),
+        ):
+            script = f"git commit -q --allow-empty -m '{message}' && git commit -q --allow-empty -m next"
+            pushed = await job.run_in_checkout(f"{script} && git push origin HEAD:{ref}")
+            assert "issues of acme/tracker" in pushed.stdout
+        file = {"content": "eAo=", "message": "Reopens acme/tracker#1"}
+        assert (await job.call_api("POST", "/repos/acme/widget/contents/a", file)).status_code == 403
+        message = "Fixes Acme/widget#1, and fixes upstream/elsewhere#1"
+        pushed = await job.run_in_checkout(f"git commit -q --allow-empty -m '{message}' && git push origin main")
+        assert pushed.returncode == 0, pushed.stdout
+    until(lambda: gitea.request("GET", "/repos/acme/widget/issues/1")["state"], "closed".__eq__, DEADLINE_S)
+    assert gitea.request("GET", "/repos/acme/tracker/issues/1")["state"] == "open"
+
+
+@pytest.mark.needs_tool("gitea")
 async def test_a_job_gets_another_repositorys_large_file_only_by_uploading_it(tmp_path, gitea):
     content, attributes = b"SECRET" * 1_000_000, "*.bin filter=lfs -text\n"
     item = {"oid": hashlib.sha256(content).hexdigest(), "size": len(content)}

@@ -2,7 +2,7 @@
 
 import base64
 import json
-from contextlib import asynccontextmanager
+from contextlib import asynccontextmanager, nullcontext
 from dataclasses import replace
 from itertools import count, product
 from unittest.mock import AsyncMock, Mock
@@ -12,7 +12,9 @@ import pytest
 
 from coterie.forge.api import GitHubApi
 from coterie.forge.hosts import parse_host
+from coterie.forge.relay.closing_keywords import reject_foreign_closing
 from coterie.forge.relay.git_protocol import RefUpdate
+from coterie.forge.relay.grant import RelayError
 from coterie.forge.relay.protection import is_branch_protected, is_tag_protected
 from coterie.forge.responses import ApiError, ApiResponse, RateLimited
 from coterie.monitoring.notifications.pull_request_comments import MARKER
@@ -163,6 +165,24 @@ async def test_a_forge_that_answers_404_for_a_while_unprotects_nothing(ref, lost
         except ApiError as error:
             verdict = error.status
     assert verdict == (True if lost_answers == 1 else 404)
+
+
+@pytest.mark.parametrize(
+    ("repository", "is_denied"),
+    [
+        ({"private": False, "permissions": {"push": False}}, False),
+        ({"private": False, "permissions": {"push": True}}, True),
+        ({"private": False, "permissions": {"triage": True}}, True),
+        ({"private": True, "permissions": {"push": False}}, True),
+        ({"private": True, "full_name": "acme/app"}, False),  # a former name
+    ],
+)
+async def test_a_commit_may_close_an_issue_on_github_that_the_credential_cannot_change(repository, is_denied):
+    response = ApiResponse(200, HOST.api, body=json.dumps({"full_name": "other/lib", **repository}).encode())
+    api = Mock(host=HOST, get=AsyncMock(return_value=response))
+    with pytest.raises(RelayError, match="other/lib") if is_denied else nullcontext():
+        await reject_foreign_closing(api, "acme/app", "Sync\n\nFixes other/lib#1. See third/lib#2. Fixes #3.")
+    api.get.assert_awaited_once_with("/repos/other/lib")
 
 
 async def test_a_rate_limit_does_not_count_as_hidden_rules():

@@ -70,6 +70,7 @@ class WriteChecker:
             raise RelayError(WORKFLOWS_DENIED)
         branch = _get_text(fields, "branch").removeprefix(BRANCH) or self.rules.grant.repository.default_branch
         await self.rules.require_unprotected(RefUpdate(BRANCH + require_plain_name(branch, "branch"), "-", "-"))
+        await self.rules.check_messages(f"{file}\n{_get_text(fields, 'message')}")  # the default message has the path
         return {**{key: fields[key] for key in _FILE_KEYS if key in fields}, "branch": branch}
 
     async def _check_ref(self, method: str, path: str, fields: Fields) -> Fields:

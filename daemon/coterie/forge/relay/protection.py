@@ -23,7 +23,9 @@ _GITEA_FLAGS: Final = fnmatch.BRACE | fnmatch.DOTMATCH
 
 async def is_branch_protected(api: GitHubApi, full_name: str, branch: str) -> bool:
     """Return whether a branch is protected, or would be once it exists. Raise ApiError on failure."""
-    if response := await _find(api, full_name, lambda: api.get(f"/repos/{full_name}/branches/{quote(branch)}")):
+    if response := await fetch_optional(
+        api, full_name, lambda: api.get(f"/repos/{full_name}/branches/{quote(branch)}")
+    ):
         with response.read() as document:
             return bool(document["protected"])
     if api.host.kind == "github":
@@ -52,17 +54,21 @@ async def _list_values(
     """Return one field of each rule. The list is empty if the forge lacks the feature or hides the rules."""
     path = f"/repos/{full_name}/{route}"
     try:
-        return await _find(api, full_name, lambda: api.list_all(path, lambda rule: str(rule[key]), params=params)) or []
+        return (
+            await fetch_optional(api, full_name, lambda: api.list_all(path, lambda rule: str(rule[key]), params=params))
+            or []
+        )
     except ApiError as error:
         if error.status != 403 or isinstance(error, RateLimited):
             raise
         return []
 
 
-async def _find(api: GitHubApi, full_name: str, fetch: Callable[[], Awaitable[T]]) -> T | None:
-    """Return something from a repository, or None if it does not exist. Raise ApiError on failure.
+async def fetch_optional(api: GitHubApi, full_name: str, fetch: Callable[[], Awaitable[T]]) -> T | None:
+    """Return the result of `fetch`, or None if the forge does not find it. Raise ApiError on failure.
 
-    A failing forge can answer every request with 404, so that answer counts only before and after a working request.
+    A failing forge can answer every request with 404, so that answer counts only if it comes both before and after the
+    forge has shown the repository `full_name`.
     """
     for is_confirmation in (False, True):
         if is_confirmation:

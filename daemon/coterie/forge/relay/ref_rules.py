@@ -10,6 +10,7 @@ from typing import Final
 import httpx
 
 from coterie.forge.api import GitHubApi
+from coterie.forge.relay.closing_keywords import reject_foreign_closing
 from coterie.forge.relay.git_protocol import RefUpdate
 from coterie.forge.relay.grant import Grant, RelayError
 from coterie.forge.relay.protection import is_branch_protected, is_tag_protected
@@ -79,7 +80,14 @@ class RefRules:
                 raise RelayError("the job's token cannot delete the default branch")
             if update.new and await copy.changes_workflows(update, update.ref == default_ref):
                 raise RelayError(WORKFLOWS_DENIED)
+            if update.new:
+                await self.check_messages(await copy.read_new_messages(update.new))
         return peeled
+
+    async def check_messages(self, messages: str) -> None:
+        """Deny commit messages that would act on another repository."""
+        if self.grant.host is not None:
+            await reject_foreign_closing(self.create_api(), self.grant.repository.full_name, messages)
 
     async def require_unprotected(self, update: RefUpdate) -> None:
         """Deny a change to a protected branch or tag, even if the relay's credential would be allowed to make it."""

@@ -1,0 +1,43 @@
+"""Keeps a job's commit messages from closing or reopening the issues of other repositories.
+
+A forge applies keywords such as `Fixes owner/name#1` with the rights of the pusher, who is the credential's owner.
+"""
+
+from functools import partial
+from typing import Final
+
+import regex
+import trio
+
+from coterie.forge.api import GitHubApi
+from coterie.forge.relay.grant import RelayError
+from coterie.forge.relay.protection import fetch_optional
+
+REPOSITORIES_MAX: Final = 100
+_REFERENCE: Final = regex.compile(
+    r"(?:close[sd]?|fix(?:e[sd])?|resolve[sd]?|reopen(?:s|ed)?)(?=\W)[\s:]*+\W{0,8}?(?:https?://\S{1,200}?/)?"
+    r"([\w.-]{1,100}/[\w.-]{1,100})(?:[#!]|/(?:issues|pulls?)/)\d",
+    regex.IGNORECASE | regex.ASCII,
+)
+
+
+async def reject_foreign_closing(api: GitHubApi, full_name: str, messages: str) -> None:
+    """Raise RelayError if commit messages in `full_name` could change another repository, or ApiError on failure.
+
+    Keywords that the forge would ignore are allowed, because a job may push the history of an upstream project.
+    """
+    found = await trio.to_thread.run_sync(partial(_REFERENCE.findall, messages, concurrent=True))
+    names = {name.lower() for name in found if not {".", ".."} & set(name.split("/"))} - {full_name.lower()}
+    if len(names) > REPOSITORIES_MAX:
+        raise RelayError(f"a job's commit messages may close issues of at most {REPOSITORIES_MAX} repositories at once")
+    for name in sorted(names):
+        if not (response := await fetch_optional(api, full_name, partial(api.get, f"/repos/{name}"))):
+            continue
+        with response.read() as other:
+            is_own, rights = other["full_name"].lower() == full_name.lower(), other.get("permissions") or {}
+            # On Gitea, an issue's author needs no permission, and `permissions` does not show the rights to issues.
+            may_close = api.host.kind != "github" or other["private"] or rights.get("push") or rights.get("triage")
+        if may_close and not is_own:
+            raise RelayError(
+                f"the job's token cannot close or reopen issues of {name}; remove the keyword from the commit message"
+            )
