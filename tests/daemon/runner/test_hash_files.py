@@ -6,8 +6,8 @@ from pathlib import Path
 
 import pytest
 
-from coterie.runner.files.hash_files import hash_files
-from coterie_protocols.workflow.expressions import ExpressionError
+from coterie.runner.job_helpers import hashing
+from coterie_protocols.errors import UserError
 from support.runner_harness import RunnerHarness, make_single_job_workflow
 
 FILES = ("a.txt", "b/a.txt", "b/c/a.txt", "b/c/z.lock", "b.lock", ".hidden/x.lock", "B/q.lock", "[x].txt")
@@ -20,6 +20,10 @@ def tree(tmp_path: Path) -> Path:
         (root / name).parent.mkdir(parents=True, exist_ok=True)
         (root / name).write_text(f"content of {name}")
     return root
+
+
+def hash_files(tree: Path, arguments: tuple[str, ...]) -> str:
+    return hashing.run(str(tree), str(tree.parent), arguments)["digest"]
 
 
 def compute_expected_hash(tree: Path, *names: str) -> str:
@@ -47,24 +51,24 @@ def compute_expected_hash(tree: Path, *names: str) -> str:
     ],
 )
 def test_hashes_matching_files_in_order(tree: Path, patterns: tuple[str, ...], expected: tuple[str, ...]) -> None:
-    assert hash_files(tree, patterns, lambda: None) == compute_expected_hash(tree, *expected)
+    assert hash_files(tree, patterns) == compute_expected_hash(tree, *expected)
 
 
 def test_no_match_gives_an_empty_string(tree: Path) -> None:
-    assert hash_files(tree, ("nothing*",), lambda: None) == ""
-    assert hash_files(tree, ("/etc/passwd",), lambda: None) == ""
-    assert hash_files(tree, (f"{tree}/a.txt",), lambda: None) == compute_expected_hash(tree, "a.txt")
+    assert hash_files(tree, ("nothing*",)) == ""
+    assert hash_files(tree, ("/etc/passwd",)) == ""
+    assert hash_files(tree, (f"{tree}/a.txt",)) == compute_expected_hash(tree, "a.txt")
 
 
 def test_skips_pipes_and_devices(tree: Path) -> None:
     os.mkfifo(tree / "b" / "pipe")
     (tree / "b" / "zero").symlink_to("/dev/zero")
-    assert hash_files(tree, ("b/pipe", "b/zero", "a.txt"), lambda: None) == compute_expected_hash(tree, "a.txt")
+    assert hash_files(tree, ("b/pipe", "b/zero", "a.txt")) == compute_expected_hash(tree, "a.txt")
 
 
 def test_rejects_parent_directory_segments(tree: Path) -> None:
-    with pytest.raises(ExpressionError, match="not allowed"):
-        hash_files(tree, ("b/../../x",), lambda: None)
+    with pytest.raises(UserError, match="not allowed"):
+        hash_files(tree, ("b/../../x",))
 
 
 def test_symlinks(tree: Path) -> None:
@@ -72,16 +76,16 @@ def test_symlinks(tree: Path) -> None:
     (tree / "links" / "folder").symlink_to("../b/c")
     (tree / "links" / "file").symlink_to("../a.txt")
     (tree / "links" / "circle").symlink_to("..")
-    assert hash_files(tree, ("links",), lambda: None) == compute_expected_hash(tree, "a.txt")
-    followed = hash_files(tree, ("--follow-symbolic-links", "links/f*"), lambda: None)
+    assert hash_files(tree, ("links",)) == compute_expected_hash(tree, "a.txt")
+    followed = hash_files(tree, ("--follow-symbolic-links", "links/f*"))
     assert followed == compute_expected_hash(tree, "a.txt", "b/c/a.txt", "b/c/z.lock")
-    assert hash_files(tree, ("--follow-symbolic-links", "links"), lambda: None)
+    assert hash_files(tree, ("--follow-symbolic-links", "links"))
 
 
 def test_reports_an_unreadable_file(tree: Path) -> None:
     os.symlink("nowhere", tree / "dangling")
-    with pytest.raises(ExpressionError, match="dangling"):
-        hash_files(tree, ("dangling",), lambda: None)
+    with pytest.raises(OSError, match="dangling"):
+        hash_files(tree, ("dangling",))
 
 
 async def test_hash_files_works_in_a_job(tmp_path: Path) -> None:

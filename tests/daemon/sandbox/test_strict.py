@@ -207,6 +207,24 @@ async def test_a_network_that_the_machine_joins_during_a_job_is_blocked(site: Si
     assert result.status == "success", harness.log.text
 
 
+async def test_the_runner_reads_no_hidden_file_for_a_job(site: Site, tmp_path: Path) -> None:
+    harness, hidden = make_harness(tmp_path / "runner"), tmp_path / "hidden"
+    hidden.mkdir()
+    (hidden / "key").write_text("{}")
+    steps = f"""
+- run: ln -s {hidden} directory && ln -s {hidden}/key file && ln -s "$PWD/client.py" own
+- run: echo "hashes ${{{{ hashFiles('directory/key') }}}}, ${{{{ hashFiles('own') == hashFiles('client.py') }}}}"
+- run: echo "leaked ${{{{ hashFiles('file') }}}}"
+  continue-on-error: true
+- run: echo ::add-matcher::{hidden}/key
+"""
+    with enter_network(site.here):
+        result = await run_fork(harness, steps)
+    assert "hashes , true" in harness.log.lines, harness.log.text
+    assert not any(line.startswith("leaked") for line in harness.log.lines)
+    assert (result.status, "no such file" in harness.log.text) == ("failure", True)
+
+
 async def test_a_container_action_never_starts(site: Site, tmp_path: Path) -> None:
     harness = make_harness(tmp_path, containers="none")
     action = {"it/action.yml": "name: it\nruns: {using: docker, image: 'docker://alpine'}\n"}

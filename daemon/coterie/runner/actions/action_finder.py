@@ -292,7 +292,7 @@ def _read_action(
             except UnplannableWorkflow as error:
                 raise JobStepFailed(error.message) from None
     for name in _DOCKERFILES:
-        if (directory / name).is_file():
+        if read_guarded(directory / name, root, 0) is not None:
             return ResolvedAction(reference, ActionFile(Docker(name)), directory)
     return None
 

@@ -32,7 +32,7 @@ from coterie.runner.steps.step_process import open_files, run_process
 from coterie.runner.steps.step_use import JobStepFailed
 from coterie.sandbox.isolation.job_processes import Exit, JobCommand
 from coterie.sandbox.output_reader import OutputListener
-from coterie.sandbox.untrusted_files import remove_tree
+from coterie.sandbox.untrusted_files import read_guarded, remove_tree
 from coterie_protocols.workflow.action_file import Docker, JavaScript
 from coterie_protocols.workflow.action_reference import IMAGE_PREFIX
 from coterie_protocols.workflow.expressions import evaluate_templates, interpolate
@@ -58,7 +58,7 @@ async def run_javascript(step: StepContext, action: JavaScript, directory: Path,
     }
     env.pop(_ICU_DATA_VARIABLE, None)
     await step.log_start((*format_section("with", inputs), *format_section("env", step.env)))
-    if not script.is_file():
+    if read_guarded(script, step.job.readable_root, 0) is None:
         raise JobStepFailed(f"File not found: '{script}'")
     node = await find_node(step, action.node, env) if container is None else await container.find_node()
     preload = ("--require", env[NODE_HOOK_VARIABLE]) if NODE_HOOK_VARIABLE in env else ()

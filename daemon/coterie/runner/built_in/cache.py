@@ -212,10 +212,7 @@ async def save_packages(call: ActionCall) -> None:
 
 
 async def _hash_dependency_files(call: ActionCall, patterns: str) -> str:
-    arguments = tuple(call.workspace.to_host(line.strip()) for line in patterns.splitlines())
     try:
-        return await trio.to_thread.run_sync(
-            hash_files, call.workspace.source, arguments, trio.from_thread.check_cancelled
-        )
+        return await hash_files(call.processes, call.workspace, patterns.splitlines())
     except ExpressionError as error:
         raise ActionFailed(str(error)) from None

@@ -7,6 +7,7 @@ import json
 import sys
 from collections.abc import Mapping
 from contextlib import suppress
+from dataclasses import replace
 from pathlib import Path
 from types import MappingProxyType
 from uuid import uuid4
@@ -16,7 +17,7 @@ import trio
 from coterie.runner.built_in.action import ActionCall, ActionFailed
 from coterie.runner.files.exchange import UnexpectedFile
 from coterie.runner.job_helpers.__main__ import REQUEST_VARIABLE, RESPONSE_PREFIX
-from coterie.sandbox.isolation.job_processes import CannotStart, JobCommand, SupervisorLost
+from coterie.sandbox.isolation.job_processes import CannotStart, JobCommand, JobProcesses, SupervisorLost
 from coterie.sandbox.output_reader import OutputListener
 from coterie_protocols.workflow.model import Json
 
@@ -24,7 +25,22 @@ from coterie_protocols.workflow.model import Json
 async def run_helper(
     call: ActionCall, task: str, env: Mapping[str, str] = MappingProxyType({}), **request: Json
 ) -> dict[str, Json]:
-    """Run a job helper in the workspace, log its output and return its response. Raise ActionFailed on failure.
+    """Run a job helper for an action in the workspace, and log its output. See `call_helper`."""
+    listener = OutputListener(call.write, split_policy=call.masker)
+    return await call_helper(
+        call.processes, task, request, {**call.variables, **env}, call.workspace.job_source, listener
+    )
+
+
+async def call_helper(
+    processes: JobProcesses,
+    task: str,
+    request: Mapping[str, Json],
+    env: Mapping[str, str],
+    cwd: Path,
+    listener: OutputListener,
+) -> dict[str, Json]:
+    """Run a job helper and return its response. Raise ActionFailed on failure.
 
     The response comes from the job and must be treated as untrusted input.
     """
@@ -34,15 +50,13 @@ async def run_helper(
         if line.startswith(RESPONSE_PREFIX):
             responses.append(line.removeprefix(RESPONSE_PREFIX))
         else:
-            call.write(line)
+            listener.on_line(line)
 
     argv = (sys.executable, "-I", "-m", "coterie.runner.job_helpers", task)
-    variables = {**call.variables, **env, REQUEST_VARIABLE: json.dumps(request)}
+    variables = {**env, REQUEST_VARIABLE: json.dumps(request)}
     variables.pop("LD_LIBRARY_PATH", None)  # after setup-python, it would give the helper another Python's library
     try:
-        exit_status = await call.processes.run(
-            JobCommand(argv, variables, call.workspace.job_source), OutputListener(on_line, split_policy=call.masker)
-        )
+        exit_status = await processes.run(JobCommand(argv, variables, cwd), replace(listener, on_line=on_line))
     except (CannotStart, SupervisorLost) as error:
         raise ActionFailed(str(error)) from None
     response = _decode_response(responses[-1]) if responses else None

@@ -1,25 +1,20 @@
-"""`hashFiles('**/package-lock.json')`: SHA-256 over the SHA-256 digests of the files, in the order of @actions/glob.
+"""`hashFiles('**/package-lock.json')`. A job helper reads the files, because symlinks may lead out of the sandbox."""
 
-Source: actions/runner, src/Misc/expressionFunc/hashFiles.
-"""
-
-import hashlib
-import os
-from collections.abc import Callable
+import re
+from collections.abc import Callable, Sequence
 from pathlib import Path
-from typing import TypeVar
+from typing import Final, TypeVar
 
-import trio
-
-from coterie.sandbox.untrusted_files import FILE_SYSTEM_ROOT, open_guarded
+from coterie.runner.built_in.action import ActionFailed
+from coterie.runner.built_in.helper_process import call_helper
+from coterie.sandbox.isolation.job_processes import JobProcesses, LimitExceeded
+from coterie.sandbox.output_reader import OutputListener
 from coterie.sandbox.workspace import Workspace
 from coterie_protocols.workflow.expressions import ExpressionError, to_text
 from coterie_protocols.workflow.model import Json
 
-FILES_MAX = 200_000
 HASHES_MAX = 50
-_CHUNK_BYTES = 1024 * 1024
-_FOLLOW = "--follow-symbolic-links"
+_DIGEST: Final = re.compile("(?:[0-9a-f]{64})?")
 T = TypeVar("T")
 
 
@@ -34,12 +29,12 @@ class NotHashed(ExpressionError):
 class FileHashes:
     """Provides `hashFiles` to the synchronous expression evaluator, although hashing is slow.
 
-    An expression that needs an uncached hash is aborted with an exception, the hash is computed in a thread, and the
+    An expression that needs an uncached hash is aborted with an exception, the hash is computed, and the
     expression is evaluated again. This is safe because evaluation has no side effects.
     """
 
-    def __init__(self, workspace: Workspace) -> None:
-        self._workspace = workspace
+    def __init__(self, processes: JobProcesses, workspace: Workspace) -> None:
+        self._processes, self._workspace = processes, workspace
         self._cache: dict[tuple[str, ...], str] = {}
 
     def get_hash(self, *patterns: Json) -> str:
@@ -59,50 +54,22 @@ class FileHashes:
             try:
                 return read()
             except NotHashed as missing:
-                self._cache[missing.patterns] = await trio.to_thread.run_sync(self._hash, missing.patterns)
+                self._cache[missing.patterns] = await hash_files(self._processes, self._workspace, missing.patterns)
         raise ExpressionError("evaluation", f"more than {HASHES_MAX} calls of hashFiles in one step")
 
-    def _hash(self, patterns: tuple[str, ...]) -> str:
-        lines = tuple(self._workspace.to_host(line.strip()) for pattern in patterns for line in pattern.split("\n"))
-        return hash_files(self._workspace.source, lines, trio.from_thread.check_cancelled)
 
-
-def hash_files(workspace: Path, arguments: tuple[str, ...], checkpoint: Callable[[], None]) -> str:
-    """Return the hex digest of the matching files under `workspace`, or "" if none match.
-
-    This call blocks. `checkpoint` is called periodically and may raise to abort. Raise ExpressionError on failure.
-    """
-    from coterie.runner.files.file_patterns import BadFilePattern, FilePatterns  # lazy: most jobs hash no files
-
-    follow = bool(arguments) and arguments[0].lower() == _FOLLOW
-    root = str(workspace)
-    total, count = hashlib.sha256(), 0
+async def hash_files(processes: JobProcesses, workspace: Workspace, patterns: Sequence[str]) -> str:
+    """Return the hex digest of the matching files in the workspace, or "" if none match. Raise ExpressionError."""
+    request: dict[str, Json] = {
+        "workspace": str(workspace.job_source),
+        "home": str(workspace.to_job(workspace.home)),
+        "arguments": [line.strip() for pattern in patterns for line in pattern.split("\n")],
+    }
     try:
-        patterns = FilePatterns("\n".join(arguments[follow:]), root, str(workspace.parent / "home"))
-        for match in patterns.find(follow=follow, within=root):
-            if match.is_directory or os.path.isdir(match.path):
-                continue
-            digest = _hash_file(Path(match.path), checkpoint)
-            if digest is None:
-                continue
-            count += 1
-            if count > FILES_MAX:
-                raise ExpressionError("evaluation", f"hashFiles: more than {FILES_MAX} files")
-            total.update(digest)
-    except (OSError, BadFilePattern) as error:
+        # A step may have deleted the workspace.
+        response = await call_helper(processes, "hashing", request, {}, Path("/"), OutputListener(lambda _: None))
+    except (ActionFailed, LimitExceeded) as error:
         raise ExpressionError("evaluation", f"hashFiles: {error}") from None
-    return total.hexdigest() if count else ""
-
-
-def _hash_file(path: Path, checkpoint: Callable[[], None]) -> bytes | None:
-    """Return the digest of a file, or None if it is not a regular file. Raise OSError for a broken symlink."""
-    digest = hashlib.sha256()
-    file = open_guarded(path, FILE_SYSTEM_ROOT)
-    if file is None:
-        path.stat()
-        return None
-    with file:
-        while chunk := file.read(_CHUNK_BYTES):
-            checkpoint()
-            digest.update(chunk)
-    return digest.digest()
+    if not isinstance(digest := response.get("digest"), str) or not _DIGEST.fullmatch(digest):
+        raise ExpressionError("evaluation", "hashFiles: the job helper process sent an invalid response")
+    return digest

@@ -354,6 +354,7 @@ class JobRunner:
                     failure_hints=build_failure_hints(confinement),
                     gateway=gateway,
                     debugger=request.debugger,
+                    is_strict=is_strict,
                 )
                 try:
                     outcome = await JobRun(config, request.job, tools, settings.limits).run()

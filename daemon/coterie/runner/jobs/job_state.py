@@ -31,6 +31,7 @@ from coterie.runner.steps.conditions import Progress, build_status_functions
 from coterie.runner.steps.environment_files import prepend_paths
 from coterie.runner.steps.step_use import JobStepFailed, StepEffects, StepInstance
 from coterie.sandbox.isolation.job_processes import CommandOutput, Exit, JobCommand, JobProcesses
+from coterie.sandbox.untrusted_files import FILE_SYSTEM_ROOT
 from coterie_protocols.clock.job_files import Artifact, Cache
 from coterie_protocols.errors import UserError
 from coterie_protocols.names import Cid
@@ -67,6 +68,7 @@ class JobResources:
     failure_hints: Mapping[str, str] = field(default_factory=dict[str, str])
     gateway: "Gateway | None" = None
     debugger: "Debugger | None" = None
+    is_strict: bool = False
 
 
 class JobRuntimeState:
@@ -78,7 +80,9 @@ class JobRuntimeState:
         self.exchange = resources.exchange
         self.masker = config.masker
         self.matchers = ProblemMatchers()
-        self.hashes = FileHashes(config.workspace)
+        self.hashes = FileHashes(resources.processes, config.workspace)
+        self.readable_root = config.workspace.root.resolve() if resources.is_strict else FILE_SYSTEM_ROOT
+        """The directory in which the runner may look at the files that steps name."""
         self.contexts = build_base_contexts(config, job)
         self.env: dict[str, str] = {}
         self.progress: Progress = "success"

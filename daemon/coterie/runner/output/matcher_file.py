@@ -55,9 +55,9 @@ class MatcherFile:
     patterns: tuple[Pattern, ...]
 
 
-def read_matchers(path: Path) -> tuple[MatcherFile, ...]:
-    """Read the matchers in a JSON file. Raise BadMatcher if it is invalid."""
-    data = read_guarded(path, FILE_SYSTEM_ROOT, FILE_BYTES_MAX)
+def read_matchers(path: Path, inside: Path = FILE_SYSTEM_ROOT) -> tuple[MatcherFile, ...]:
+    """Read the matchers in a JSON file under `inside`. Raise BadMatcher if it is invalid."""
+    data = read_guarded(path, inside, FILE_BYTES_MAX)
     if data is None:
         raise BadMatcher(f"cannot read {path}: no such file")
     try:

@@ -10,12 +10,13 @@ from typing import Final, cast
 
 from coterie.runner.jobs.hosted_tools import explain_missing_programs
 from coterie.runner.output.masks import Masker
-from coterie.runner.output.matcher_file import BadMatcher, read_matchers
+from coterie.runner.output.matcher_file import BadMatcher, MatcherFile, read_matchers
 from coterie.runner.output.problem_matchers import MatcherTooSlow, ProblemMatchers
 from coterie.runner.output.step_records import StepOutput, build_annotation
 from coterie.runner.steps.environment_files import ENV_BLOCKED
 from coterie.runner.steps.step_use import StepEffects
 from coterie.sandbox.output_reader import OutputListener
+from coterie.sandbox.untrusted_files import FILE_SYSTEM_ROOT
 from coterie_protocols.scheduling.step_records import Level
 
 _DATA_ESCAPES: Final = (("%0D", "\r"), ("%0A", "\n"), ("%25", "%"))
@@ -72,7 +73,7 @@ class CommandReader:
 
     `failure` is the error of the first failed command, which fails the step regardless of its exit code. `explanations`
     holds the `failure_hints` whose messages appeared in the output, and `missing_programs` holds installation
-    instructions. `to_host` translates the paths that the step prints.
+    instructions. `to_host` translates the paths that the step prints, which must lead into `readable_root`.
     """
 
     def __init__(
@@ -86,11 +87,13 @@ class CommandReader:
         failure_hints: Mapping[str, str] = _NO_HINTS,
         to_host: Callable[[str], str] = str,
         explanations: dict[str, None] | None = None,
+        readable_root: Path = FILE_SYSTEM_ROOT,
     ) -> None:
         self.failure: str | None = None
         self.explanations = {} if explanations is None else explanations
         self.missing_programs: dict[str, None] = {}
         self._to_host = to_host
+        self._readable_root = readable_root
         self._failure_hints = failure_hints
         self._output = output
         self._effects = effects
@@ -232,11 +235,14 @@ class CommandReader:
             )
         self._echo = word == "on"
 
+    def _read_matchers(self, file: str) -> tuple[MatcherFile, ...]:
+        return read_matchers(self._workspace / self._to_host(file), self._readable_root)
+
     def _add_matcher(self, file: str) -> None:
         if not file:
             self._output.warning("File path must be specified.")
             return
-        self._matchers.add(read_matchers(self._workspace / self._to_host(file)))
+        self._matchers.add(self._read_matchers(file))
 
     def _remove_matcher(self, owner: str, file: str) -> None:
         if bool(owner) == bool(file):
@@ -246,9 +252,7 @@ class CommandReader:
                 else "Either an owner name or a file path must be specified in ##[remove-matcher] command."
             )
             return
-        self._matchers.remove(
-            [owner] if owner else [matcher.owner for matcher in read_matchers(self._workspace / self._to_host(file))]
-        )
+        self._matchers.remove([owner] if owner else [matcher.owner for matcher in self._read_matchers(file)])
 
 
 def _require_name(command: WorkflowCommand) -> str:

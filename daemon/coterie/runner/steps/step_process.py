@@ -62,6 +62,7 @@ async def run_process(
         job.resources.failure_hints,
         job.config.workspace.to_host,
         job.explanations,
+        job.readable_root,
     )
     failure: str | None = None
     try:
