@@ -14,7 +14,7 @@ from coterie.app.data_checks import verify_identity, verify_journal, verify_memb
 from coterie.app.data_directory import IDENTITY_FILE, MEMBERSHIP_FILE, STORE_FILE, has_run_before
 from coterie.client.calls.client import Document
 from coterie.settings.settings import Settings
-from coterie.system.disk import LOST_IDENTITY_HINT, LOST_STORE_HINT, format_no_space_hint, is_writable_dir
+from coterie.system.disk import LOST_STORE_HINT, format_no_space_hint, is_writable_dir
 from coterie_protocols.errors import UserError
 
 FSYNC_SAMPLES = 20
@@ -89,11 +89,10 @@ def _report_errors(name: str, check: Callable[[Path], Check], path: Path) -> Che
 def _check_key(path: Path) -> Check:
     if not path.exists() and not path.with_name(MEMBERSHIP_FILE).exists():
         return Check("key", "warn", "none yet", JOIN_HINT)
-    if not path.exists():
-        return Check("key", "fail", f"{path} does not exist", LOST_IDENTITY_HINT)
-    if (permissions := check_permissions("key", path, 0o600)).level == "ok":
-        verify_identity(path)
-    return permissions
+    if path.exists() and (permissions := check_permissions("key", path, 0o600)).level != "ok":
+        return permissions
+    verify_identity(path)
+    return check_permissions("key", path, 0o600)
 
 
 def _check_membership(data_dir: Path) -> Check:
