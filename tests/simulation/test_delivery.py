@@ -14,6 +14,7 @@ import trio
 
 from coterie.cluster.runs.approvals import decide_approvals
 from coterie.forge.repositories import recorder
+from coterie.forge.repositories.pull_requests import PullRequestSync
 from coterie.forge.repositories.recorder import FORGE_LAG_S, ChangeRecorder
 from coterie.peer import event_streams
 from coterie_protocols.errors import TryLater
@@ -39,7 +40,7 @@ from support.nightly import mark_nightly
 LABELS: Final = frozenset({"ubuntu-latest"})
 MEMBERS: Final = tuple(Member(name, labels=LABELS, slots=4) for name in ("founder", "a", "b"))
 TOPIC: Final = "refs/heads/topic"
-PAST_FAILURES: Final = (1, 92, 421, 1058, 1210, 1336, 1405, 1477, 1941, 2022, 2037, 2178, 2206, 2718, 2815, 3444)
+PAST_FAILURES: Final = (1, 92, 421, 1058, 1210, 1336, 1405, 1477, 1941, 2022, 2037, 2178, 2206, 2589, 2718, 2815, 3444)
 
 Scene = Callable[[World], Awaitable[None]]
 
@@ -332,6 +333,34 @@ def test_a_404_for_the_list_of_pull_requests_closes_none(kind: str) -> None:
         await world.settle()
 
     assert list_started(simulate(scene, "staging", kind=kind), "deploy") == ["v1", "v1"]
+
+
+def test_a_lagging_replica_does_not_renew_a_withdrawn_request(monkeypatch: pytest.MonkeyPatch) -> None:
+    withdraw, numbers, deliveries = PullRequestSync._withdraw_request, range(1, 7), []
+
+    async def scene(world: World) -> None:
+        async def withdraw_and_pause(sync: PullRequestSync, number: int, head: str) -> None:
+            await withdraw(sync, number, head)
+            world.forge.lag_s = 0.99 * FORGE_LAG_S
+            await trio.sleep(0.5)
+            world.deliver_to_all(deliveries[-1])
+            await trio.sleep(5)
+
+        monkeypatch.setattr(PullRequestSync, "_withdraw_request", withdraw_and_pause)
+        forge = world.forge
+        forge.on_change = deliveries.append
+        for number in numbers:
+            forge.lag_s, head = 0, forge.commit(forge.newest.refs[MAIN])
+            forge.set_pull_request(number, FORK, head=head)
+            await trio.sleep(10)
+            world.deliver_to_all(deliveries[-1])  # the other poller learns the cursors
+            await trio.sleep(5)
+            forge.set_pull_request(number, FORK, head=head, is_open=False)
+            world.daemons[world.find_leader().name].deliver(deliveries[-1])
+            await trio.sleep(20)
+        assert len(world.swarm.machines["founder"].peer.replica.runs.all) == len(numbers)
+
+    simulate(scene, "ci")
 
 
 @pytest.mark.parametrize("is_closed", [True, False], ids=["reopened", "force-pushed back"])

@@ -1,7 +1,6 @@
 """Finds the request to approve a fork's commit, and reads its decision."""
 
 import re
-from dataclasses import replace
 from typing import Final, Literal
 
 from coterie.ports.blobs import Blobs
@@ -24,13 +23,23 @@ Decision = Literal["approved", "rejected", "pending"]
 
 def find_request_key(runs: RunQueries, repository_id: str, number: int, head: str) -> TriggerKey:
     """Return the key of the current request. A pull request that returns to a commit after a withdrawal asks again."""
-    key = first = TriggerKey(f"{repository_id}/{APPROVAL_FILE}", f"pull_request/{number}/{head}")
-    for count in range(1, REQUESTS_PER_COMMIT_MAX):
-        run = runs.find_by_trigger(key)
+    return _build_key(repository_id, number, head, len(list_withdrawn(runs, repository_id, number, head)))
+
+
+def list_withdrawn(runs: RunQueries, repository_id: str, number: int, head: str) -> list[Run]:
+    """Return the requests for a commit that precede the current one, oldest first."""
+    withdrawn: list[Run] = []
+    for count in range(REQUESTS_PER_COMMIT_MAX - 1):
+        run = runs.find_by_trigger(_build_key(repository_id, number, head, count))
         if run is None or not is_withdrawn(run, runs):
             break
-        key = replace(first, key=f"{first.key}/{count}")
-    return key
+        withdrawn.append(run)
+    return withdrawn
+
+
+def _build_key(repository_id: str, number: int, head: str, count: int) -> TriggerKey:
+    suffix = f"/{count}" if count else ""
+    return TriggerKey(f"{repository_id}/{APPROVAL_FILE}", f"pull_request/{number}/{head}{suffix}")
 
 
 def is_withdrawn(request: Run, runs: RunQueries) -> bool:

@@ -11,7 +11,7 @@ from coterie.forge.repositories.commit_workflows import CommitWorkflows
 from coterie.forge.repositories.events import RepositoryEvent
 from coterie.forge.repositories.generated_workflows import build_approval_workflow
 from coterie.forge.repositories.recorder import ChangeRecorder
-from coterie.peer.fork_requests import Decision, find_request_key, get_decision
+from coterie.peer.fork_requests import Decision, find_request_key, get_decision, list_withdrawn
 from coterie_protocols.clock.ops import Submit
 from coterie_protocols.errors import NotAllowed
 from coterie_protocols.scheduling.approval import APPROVAL_FILE, APPROVAL_JOB, APPROVERS_MAX, Gate
@@ -35,14 +35,16 @@ async def request_approval(
 
     There is no request if this poll may be outdated. The next poll then asks.
     """
-    head = get_string_at(event.payload, "pull_request", "head", "sha")
+    replica, head = workflows.starter.peer.replica, get_string_at(event.payload, "pull_request", "head", "sha")
     if find_request(workflows, event.pull_request, head) is None:
         subject = f"approval/{event.pull_request}"
+        if withdrawn := list_withdrawn(replica.runs, workflows.repository.id, event.pull_request, head):
+            recorder.note_withdrawal(subject, withdrawn[-1].id)
         if not recorder.may_record(subject, {}):
             return "pending", None
         if not await recorder.record(subject, {}, [await _build_request(workflows, event, head)]):
             return "pending", None
-    replica, run = workflows.starter.peer.replica, find_request(workflows, event.pull_request, head)
+    run = find_request(workflows, event.pull_request, head)
     provenance = run and replica.coterie.repositories.get_provenance(run)
     if run is None or not provenance or not provenance.is_fetched:  # its submitter chose the approvers
         raise NotAllowed(

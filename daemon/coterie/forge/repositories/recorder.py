@@ -54,6 +54,8 @@ class PollMemory:
     absences: Absences = field(default_factory=Absences)
     first_read_ms: dict[str, int] = field(default_factory=dict[str, int])
     """For subjects without cursors, the Unix time at which a poll first asked the forge for them."""
+    withdrawn: dict[str, str] = field(default_factory=dict[str, str])
+    """For each subject, the last of its runs that a poll found withdrawn."""
 
     def learn(self, snapshot: CursorSnapshot) -> None:
         now, states, heads = trio.current_time(), group_by_subject(snapshot.values), snapshot.heads or {}
@@ -101,6 +103,16 @@ class ChangeRecorder:
         is_deleted = self._memory.absences.record(key, self.read_at)
         self.is_incomplete |= not is_deleted
         return is_deleted
+
+    def note_withdrawal(self, subject: str, run_id: str) -> None:
+        """Count the withdrawal of a subject's run as its last change.
+
+        A poller withdraws a run before it records why, so the cursors may not show yet what that poller has read.
+        """
+        if self._memory.withdrawn.get(subject) != run_id:
+            self._memory.withdrawn[subject] = run_id
+            version = self._states.get(subject), (self.snapshot.heads or {}).get(subject)
+            self._memory.known_since[subject] = version, trio.current_time()
 
     def may_record(self, subject: str, state: State, *, is_reported: bool = False) -> bool:
         """Return whether `state` is certainly newer than the subject's cursors. If not, ask for another poll.
