@@ -148,6 +148,8 @@ def test_lost_voter_is_replaced_and_removed_and_rejoins_when_it_is_found(founder
     founder.follow("coterie voters set laptop")
     laptop.follow("coterie down")
     status = until(lambda: founder.follow("coterie status"), lambda output: "no quorum" in output.text, START_S_MAX)
+    founder.client.submit({"file": "ci.yml", "text": WORKFLOW, "event": "push"})
+    assert founder.follow("coterie explain last").find("coterie recovery") == status.find("coterie recovery")
     guide = founder.follow(status.find("coterie recovery"))
     founder.follow(guide.get_procedure("To regain a quorum"))
     assert_recovered(founder)

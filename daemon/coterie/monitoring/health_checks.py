@@ -237,12 +237,16 @@ def check_voters(status: StatusView) -> Iterator[CheckView]:
 
 def check_time_sync(members: Sequence[MemberView]) -> Iterator[CheckView]:
     """Compare this machine's time with that of connected members. Invitations and schedules need accurate time."""
-    offsets = [member.ahead_s for member in members if member.connected and member.ahead_s is not None]
-    if not offsets:
+    measured = [(member.name, member.ahead_s) for member in members if member.connected and member.ahead_s is not None]
+    if not (offsets := [offset_s for _, offset_s in measured]):
         return
     ahead_s = min(median_low(offsets), median_high(offsets), key=abs)  # if members disagree, trust the majority
     if abs(ahead_s) < CLOCK_SKEW_WARN_S:
-        yield CheckView("time", "ok", "in sync")
+        if wrong := [name for name, offset_s in measured if abs(offset_s) >= CLOCK_SKEW_WARN_S]:
+            message = f"the clocks of these members disagree with the others: {format_names(wrong)}"
+            yield CheckView("time", "warn", message, "run `timedatectl set-ntp true` on those machines")
+        else:
+            yield CheckView("time", "ok", "in sync")
         return
     message = (
         f"this machine's clock is {format_duration(abs(ahead_s))} "

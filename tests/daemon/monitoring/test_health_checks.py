@@ -62,7 +62,7 @@ def test_long_member_lists_are_truncated() -> None:
         ([0.4, None, -2.0], "in sync"),
         ([7200.0], "this machine's clock is 2 h behind the other members"),
         ([-300.0, -301.0, 0.0], "this machine's clock is 5 min ahead of the other members"),
-        ([7200.0, 0.1], "in sync"),  # The first member's clock is the wrong one.
+        ([7200.0, 0.1], "the clocks of these members disagree with the others: beta"),
     ],
 )
 def test_clock_skew_is_measured_against_the_majority(ahead_s: list[float | None], expected: str | None) -> None:

@@ -83,6 +83,7 @@ def status(socket: Path | None, as_json: bool) -> None:
             )
         return
     print_text("Start the other members if you can. If none will return, choose one of these procedures.")
+    print_text("Then run this command again, because one procedure may not be enough if several members are lost.")
     for title, commands in procedures:
         print_text(f"\n{flatten_line(title)}:")
         for command in commands:

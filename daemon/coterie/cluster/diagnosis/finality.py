@@ -26,7 +26,10 @@ def explain_finality(replica: Replica, run: Run) -> str:
         subject = "the result can still change" if state == "provisional" else "the result will be provisional"
         if replica.finality.lacks_history:
             return f"{subject}, because this machine has lost its history; see: coterie recovery status"
-        return f"{subject}, because the voters have no quorum; unreachable: {list_names(missing)}"
+        return (
+            f"{subject}, because the voters have no quorum; unreachable: {list_names(missing)}; "
+            "if they are lost, see: coterie recovery status"
+        )
     if state != "provisional":
         return ""
     note = "the result can still change until a quorum of the voters confirms it"
