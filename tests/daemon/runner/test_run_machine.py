@@ -38,6 +38,9 @@ class FakeDriver:
         self.events: list[str] = []
         self.called = ""
 
+    def find_exclusion(self, workflow: WorkflowInstance, job: PlannedJob) -> None:
+        return None
+
     def decide(self, workflow: WorkflowInstance, job: PlannedJob) -> JobOutcome | None:
         if job.if_ == "always()":
             return None

@@ -215,6 +215,21 @@ def test_both_schedulers_treat_each_condition_alike_after_a_cancellation(tmp_pat
     assert outcome.output["cleans-up"][0].startswith("skipped+cancelled")
 
 
+def test_combinations_that_wait_for_their_turn_are_cancelled_alike() -> None:
+    def build_matrix(condition: str, second: str, step: dict[str, str]) -> dict[str, Any]:
+        strategy = {"matrix": {"include": [{"n": 1, "os": "ubuntu-latest"}, {"n": 2, "os": second}]}, "max-parallel": 1}
+        return {"if": condition, "strategy": strategy, "runs-on": "${{ matrix.os }}", "steps": [step]}
+
+    workflow_jobs = {
+        "by-context": build_matrix(BY_CONTEXT, "ubuntu-latest", BLOCKING_STEP),
+        "left-out": build_matrix("true", "macos-14", BLOCKING_STEP),
+        "fails-fast": build_matrix("true", "macos-14", {"run": "exit 1"}),
+    }
+    text = json.dumps({"on": "push", "jobs": workflow_jobs})
+    outcome = compare_schedulers(WorkflowCase(text, skips_other_platforms=True, is_cancelled=True))
+    assert sorted(outcome.jobs.values()) == ["cancelled"] * 5 + ["failure"]
+
+
 @pytest.mark.parametrize("is_nested", [False, True])
 def test_both_schedulers_cancel_the_job_with_the_least_id_in_a_deadlock(is_nested: bool) -> None:
     outcome = compare_schedulers(build_crossed_calls({"y": "x", "x": "y"}, is_nested))

@@ -62,6 +62,10 @@ class JobDriver(Protocol):
         """Evaluate the job's `if`. Return None if the job should run, otherwise its outcome."""
         ...
 
+    def find_exclusion(self, workflow: WorkflowInstance, job: PlannedJob) -> JobOutcome | None:
+        """Return the outcome of a matrix combination that the run's options leave out, or None."""
+        ...
+
     def expand(self, workflow: WorkflowInstance, key: str) -> Sequence[PlannedJob]:
         """Expand a deferred job's matrix. Raise UserError if it yields no runnable job."""
         ...
@@ -237,7 +241,12 @@ class RunMachine:
         """Let as many combinations proceed as `max-parallel` allows."""
         while matrix.backlog and (not matrix.max_parallel or len(matrix.active) < matrix.max_parallel):
             job = matrix.backlog.popleft()
-            if job.state != "ended":
+            if job.state == "ended":
+                continue
+            # As in a coterie, a combination that is left out waits for its turn, and can be cancelled until then.
+            if (outcome := self._driver.find_exclusion(job.workflow, job.planned)) is not None:
+                self._complete(job, outcome)
+            else:
                 matrix.active.add(job)
                 self._join_group(job, job.planned.concurrency)
 

@@ -94,7 +94,7 @@ class WorkflowRun:
             request.workflow,
             self,
             jobs.settings.jobs_max,
-            lambda job: self.find_exclusion(job.workflow, job.planned) or request.preset_outcome(job),
+            lambda job: None if self.find_exclusion(job.workflow, job.planned) else request.preset_outcome(job),
             request.is_selected,
             request.reservation,
             allows_fail_fast=request.debugger is None,
@@ -178,10 +178,11 @@ class WorkflowRun:
             config, results = self._build_config(workflow, job, job.id), workflow.get_condition_results(job)
             needs = {need: results[need] for need in job.needs_jobs}
             task = replace(config.task, needs=needs, ancestors={key: need.result for key, need in results.items()})
-            is_cancelled = workflow.cancelled is not None
-            if outcome := evaluate_job_condition(replace(config, task=task), job, workflow.prefix, is_cancelled):
+            evaluate = partial(evaluate_job_condition, replace(config, task=task), job, workflow.prefix)
+            if outcome := evaluate(workflow.cancelled is not None):
                 has_failure = any(need.result == "failure" for need in results.values())
-                if workflow.cancelled is None or may_run_after_cancellation(job.if_, has_failure):
+                # A job that would have run without the cancellation counts as cancelled, as one that was queued does.
+                if workflow.cancelled is None or (may_run_after_cancellation(job.if_, has_failure) and evaluate(False)):
                     return outcome
                 return JobOutcome("cancelled", workflow.cancelled)
         is_withheld = workflow.is_incomplete(job) and workflow.may_publish(job)
