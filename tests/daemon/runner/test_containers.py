@@ -269,6 +269,30 @@ async def test_action_image_with_a_custom_user_can_write_job_files(harness: Runn
     assert "1234" in harness.log.lines
 
 
+async def test_a_build_reads_no_file_that_the_sandbox_hides(tmp_path: Path, engine: Engine) -> None:
+    hidden = tmp_path / "hidden"
+    hidden.mkdir(mode=0o700)
+    (hidden / "key").write_text("RUN echo hidden-$((40 + 2))\n")
+    (hidden / "Dockerfile").write_text(f"FROM {IMAGE}\nRUN echo hidden-$((40 + 2))\n")
+    await trio.run_process(["tar", "-cf", "backup.tar", "key"], cwd=hidden)
+    files = {
+        "plain/Dockerfile": f'FROM {IMAGE}\nCMD ["echo", "built-plain"]\n',
+        "archive/Dockerfile": f"FROM tarball:{hidden}/backup.tar AS a\nFROM {IMAGE}\nCOPY --from=a /key /",
+        "include/action.yml": "runs: {using: docker, image: Dockerfile.in}",
+        "include/Dockerfile.in": f'FROM {IMAGE}\n#include "{hidden}/key"\nCMD ["echo", "built-include"]\n',
+        **{f"{name}/action.yml": "runs: {using: docker, image: Dockerfile}" for name in ("link", "inner")},
+    }
+    steps = f"- run: ln -s {hidden}/Dockerfile link; ln -s ../plain/Dockerfile inner\n" + "".join(
+        f"- {{uses: ./{name}, id: {name}, continue-on-error: true}}\n"
+        for name in ("archive", "link", "include", "inner")
+    )
+    harness = make_harness(tmp_path / "runner", "bwrap")
+    await harness.run_with_files(files, steps + "- run: echo ${{ steps.archive.outcome }} ${{ steps.link.outcome }}")
+    assert "hidden-42" not in harness.log.text
+    assert "rejected by policy" in harness.log.text
+    assert {"failure failure", "built-include", "built-plain"} <= set(harness.log.lines), harness.log.text
+
+
 @pytest.mark.parametrize("in_job", [True, False])
 async def test_cancellation_signals_reach_the_container(harness: RunnerHarness, engine: Engine, in_job: bool) -> None:
     script = "trap 'echo interrupted; exit 1' INT; echo started; while :; do sleep 0.1; done"

@@ -14,13 +14,13 @@ from typing import Final, cast
 import trio
 
 from coterie.runner.actions.node_program import find_node
+from coterie.runner.containers.builds import prepare_context, write_image_policy
 from coterie.runner.containers.engine import EngineFailed
 from coterie.runner.containers.engines import ACTION_LABEL
 from coterie.runner.containers.factory import (
     CI_VARIABLES,
     ContainerFactory,
     build_env_options,
-    copy_context,
     split_command,
 )
 from coterie.runner.containers.job_container import HOME, map_action_paths, to_action_container
@@ -197,12 +197,15 @@ async def _build_image(step: StepContext, factory: ContainerFactory, dockerfile:
 
     factory.write(f"##[group]Building the image of {step.use.step.uses} ({client.engine})")
     try:
-        await trio.to_thread.run_sync(copy_context, dockerfile.parent, root, context)
+        file = await trio.to_thread.run_sync(prepare_context, dockerfile, root, context)
+        options = factory.rules.get_build_options()
+        if client.engine.is_podman and factory.rules.level != "host":
+            write_image_policy(policy := client.allocate_path("policy"))
+            options += ["--signature-policy", str(policy)]
         with factory.select_logins() as env:
             exit_status = await client.run(
                 *("build", "--label", f"{ACTION_LABEL}=1", "--tag", f"coterie-action:{name}"),
-                *("--iidfile", str(id_file), *factory.rules.get_build_options()),
-                *("--file", str(context / dockerfile.name), str(context)),
+                *("--iidfile", str(id_file), *options, "--file", str(file), str(context)),
                 env=env,
                 listener=write,
             )

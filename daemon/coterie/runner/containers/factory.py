@@ -1,12 +1,10 @@
-"""Creates the containers of one job, and pulls images or prepares build contexts for them.
+"""Creates the containers of one job and pulls their images.
 
 Source: actions/runner, DockerCommandManager.cs.
 """
 
-import os
 import re
 import shlex
-import stat
 from collections.abc import Callable, Mapping, Sequence
 from contextlib import AbstractContextManager, nullcontext
 from dataclasses import dataclass, field
@@ -170,35 +168,3 @@ async def has_image(engine: Engine, image: str) -> bool:
     except EngineFailed:
         return False
     return True
-
-
-def copy_context(source: Path, root: Path, dest: Path) -> None:
-    """Copy a build context to `dest`, where steps cannot replace its files.
-
-    The engine reads the context with the daemon's privileges, so no symlink may lead it to files that the job cannot
-    see. Raise JobStepFailed if `source` is outside `root`, which must be a resolved path.
-    """
-    try:
-        source_fd = os.open(source, os.O_RDONLY | os.O_DIRECTORY | os.O_CLOEXEC)
-    except OSError as error:
-        raise JobStepFailed(f"{source}: {error.strerror}") from None
-    try:
-        if not Path(os.readlink(f"/proc/self/fd/{source_fd}")).is_relative_to(root):
-            raise JobStepFailed(f"{source} is outside the job's directories")
-        dest.mkdir(mode=0o700, parents=True)
-        for path, directories, files, dir_fd in os.fwalk(".", dir_fd=source_fd):
-            for name in directories + files:
-                _link_entry(dir_fd, name, dest / path / name)
-    finally:
-        os.close(source_fd)
-
-
-def _link_entry(dir_fd: int, name: str, dest: Path) -> None:
-    """Hard-link a regular file, or recreate a directory or symlink, at `dest`. Skip other file types."""
-    mode = os.stat(name, dir_fd=dir_fd, follow_symlinks=False).st_mode
-    if stat.S_ISDIR(mode):
-        dest.mkdir(mode=stat.S_IMODE(mode) | 0o700)
-    elif stat.S_ISLNK(mode):
-        dest.symlink_to(os.readlink(name, dir_fd=dir_fd))
-    elif stat.S_ISREG(mode):
-        os.link(name, dest, src_dir_fd=dir_fd, follow_symlinks=False)
