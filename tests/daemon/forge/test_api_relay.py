@@ -142,7 +142,8 @@ async def test_tag_rulesets_apply_even_if_the_credential_may_bypass_them(tmp_pat
 
 @pytest.mark.parametrize("lost_answers", [1, 2, 10])
 @pytest.mark.parametrize("ref", ["refs/heads/main", "refs/heads/release", "refs/tags/v1"])
-async def test_a_forge_that_answers_404_for_a_while_unprotects_nothing(ref, lost_answers):
+@pytest.mark.parametrize("status", [403, 404])
+async def test_a_forge_that_hides_everything_for_a_while_unprotects_nothing(status, ref, lost_answers):
     answers = {
         "": {},
         "/branches/main": {"protected": True},
@@ -152,7 +153,9 @@ async def test_a_forge_that_answers_404_for_a_while_unprotects_nothing(ref, lost
     requests = count(1)
 
     def respond(request):
-        body = answers.get(request.url.path.partition("/acme/app")[2]) if next(requests) > lost_answers else None
+        if next(requests) <= lost_answers:
+            return httpx.Response(status, stream=httpx.ByteStream(b"{}"))
+        body = answers.get(request.url.path.partition("/acme/app")[2])
         return httpx.Response(404 if body is None else 200, stream=httpx.ByteStream(json.dumps(body or {}).encode()))
 
     async with httpx.AsyncClient(transport=httpx.MockTransport(respond)) as http:
@@ -164,7 +167,8 @@ async def test_a_forge_that_answers_404_for_a_while_unprotects_nothing(ref, lost
                 verdict = await is_branch_protected(api, "acme/app", ref.removeprefix("refs/heads/"))
         except ApiError as error:
             verdict = error.status
-    assert verdict == (True if lost_answers == 1 else 404)
+    is_retried = status == 404 or ref.startswith("refs/tags/")
+    assert verdict == (True if lost_answers == 1 and is_retried else status)
 
 
 @pytest.mark.parametrize(

@@ -3,7 +3,7 @@
 The relay's credential may be exempt from these rules, so the forge cannot be relied on to enforce them for a job.
 """
 
-from collections.abc import Awaitable, Callable, Mapping, Sequence
+from collections.abc import Awaitable, Callable, Container, Mapping, Sequence
 from typing import Any, Final, TypeVar
 from urllib.parse import quote
 
@@ -52,23 +52,20 @@ async def _list_values(
     api: GitHubApi, full_name: str, route: str, key: str, params: Mapping[str, str] | None = None
 ) -> list[str]:
     """Return one field of each rule. The list is empty if the forge lacks the feature or hides the rules."""
-    path = f"/repos/{full_name}/{route}"
-    try:
-        return (
-            await fetch_optional(api, full_name, lambda: api.list_all(path, lambda rule: str(rule[key]), params=params))
-            or []
-        )
-    except ApiError as error:
-        if error.status != 403 or isinstance(error, RateLimited):
-            raise
-        return []
+
+    async def list_rules() -> list[str]:
+        return await api.list_all(f"/repos/{full_name}/{route}", lambda rule: str(rule[key]), params=params)
+
+    return await fetch_optional(api, full_name, list_rules, (403, 404)) or []
 
 
-async def fetch_optional(api: GitHubApi, full_name: str, fetch: Callable[[], Awaitable[T]]) -> T | None:
-    """Return the result of `fetch`, or None if the forge does not find it. Raise ApiError on failure.
+async def fetch_optional(
+    api: GitHubApi, full_name: str, fetch: Callable[[], Awaitable[T]], absent: Container[int | None] = (404,)
+) -> T | None:
+    """Return the result of `fetch`, or None if it fails with a status in `absent`. Raise ApiError on other failures.
 
-    A failing forge can answer every request with 404, so that answer counts only if it comes both before and after the
-    forge has shown the repository `full_name`.
+    A failing forge can give that answer to every request, so it counts only if it comes both before and after the forge
+    has shown the repository `full_name`.
     """
     for is_confirmation in (False, True):
         if is_confirmation:
@@ -76,7 +73,7 @@ async def fetch_optional(api: GitHubApi, full_name: str, fetch: Callable[[], Awa
         try:
             return await fetch()
         except ApiError as error:
-            if error.status != 404:
+            if error.status not in absent or isinstance(error, RateLimited):
                 raise
     return None
 
