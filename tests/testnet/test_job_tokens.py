@@ -221,6 +221,7 @@ async def test_a_jobs_commit_closes_only_the_issues_of_its_repository(tmp_path, 
     async with open_gitea_job(gitea, tmp_path, "acme/widget", {"contents": "write"}) as job:
         for ref, message in (
             ("main", "Fixes acme/tracker#1"),
+            ("main", "Fixe\N{LATIN SMALL LETTER LONG S} acme/tracker#1"),
             ("refs/tags/later", "Update (CLOSES: Acme/Tracker#1)"),
             ("refs/heads/later", f"resolved {gitea.url}/acme/tracker/issues/1"),
         ):
@@ -229,6 +230,13 @@ async def test_a_jobs_commit_closes_only_the_issues_of_its_repository(tmp_path, 
             assert "issues of acme/tracker" in pushed.stdout
         file = {"content": "eAo=", "message": "Reopens acme/tracker#1"}
         assert (await job.call_api("POST", "/repos/acme/widget/contents/a", file)).status_code == 403
+        signer = {"name": "x fixes acme/tracker#1 y", "email": "x@example.org"}
+        file = {"content": "eAo=", "signoff": True, "committer": signer}
+        assert (await job.call_api("POST", "/repos/acme/widget/contents/a", file)).status_code == 403
+        file = {"content": "eAo=", "message": "Fixes acme/tracker#1", "new_branch": "topic"}
+        gitea.request("POST", "/repos/acme/widget/contents/a", file)
+        pushed = await job.run_in_checkout("git fetch -q origin topic && git push origin FETCH_HEAD:main")
+        assert "issues of acme/tracker" in pushed.stdout
         message = "Fixes Acme/widget#1, and fixes upstream/elsewhere#1"
         pushed = await job.run_in_checkout(f"git commit -q --allow-empty -m '{message}' && git push origin main")
         assert pushed.returncode == 0, pushed.stdout

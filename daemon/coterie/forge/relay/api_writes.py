@@ -70,7 +70,10 @@ class WriteChecker:
             raise RelayError(WORKFLOWS_DENIED)
         branch = _get_text(fields, "branch").removeprefix(BRANCH) or self.rules.grant.repository.default_branch
         await self.rules.require_unprotected(RefUpdate(BRANCH + require_plain_name(branch, "branch"), "-", "-"))
-        await self.rules.check_messages(f"{file}\n{_get_text(fields, 'message')}")  # the default message has the path
+        # The default message has the path, and `signoff` appends a name and an address.
+        signers = [person for key in ("author", "committer") if isinstance(person := fields.get(key), dict)]
+        signatures = [f"{_get_text(person, 'name')} <{_get_text(person, 'email')}>" for person in signers]
+        await self.rules.check_messages("\n".join((file, _get_text(fields, "message"), *signatures)))
         return {**{key: fields[key] for key in _FILE_KEYS if key in fields}, "branch": branch}
 
     async def _check_ref(self, method: str, path: str, fields: Fields) -> Fields:

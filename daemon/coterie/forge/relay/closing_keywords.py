@@ -17,7 +17,7 @@ REPOSITORIES_MAX: Final = 100
 _REFERENCE: Final = regex.compile(
     r"(?:close[sd]?|fix(?:e[sd])?|resolve[sd]?|reopen(?:s|ed)?)(?=\W)[\s:]*+\W{0,8}?(?:https?://\S{1,200}?/)?"
     r"([\w.-]{1,100}/[\w.-]{1,100})(?:[#!]|/(?:issues|pulls?)/)\d",
-    regex.IGNORECASE | regex.ASCII,
+    regex.ASCII,
 )
 
 
@@ -26,8 +26,9 @@ async def reject_foreign_closing(api: GitHubApi, full_name: str, messages: str) 
 
     Keywords that the forge would ignore are allowed, because a job may push the history of an upstream project.
     """
-    found = await trio.to_thread.run_sync(partial(_REFERENCE.findall, messages, concurrent=True))
-    names = {name.lower() for name in found if not {".", ".."} & set(name.split("/"))} - {full_name.lower()}
+    # Gitea folds the case of all of Unicode, so that a long s counts as an s.
+    found = await trio.to_thread.run_sync(lambda: _REFERENCE.findall(messages.casefold(), concurrent=True))
+    names = {name for name in found if not {".", ".."} & set(name.split("/"))} - {full_name.lower()}
     if len(names) > REPOSITORIES_MAX:
         raise RelayError(f"a job's commit messages may close issues of at most {REPOSITORIES_MAX} repositories at once")
     for name in sorted(names):

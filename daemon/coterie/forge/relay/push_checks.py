@@ -73,9 +73,10 @@ class Quarantine:
             raise GitFailed(f"{update.ref} must point to a commit")
         return RefUpdate(update.ref, old or update.old, new)
 
-    async def read_new_messages(self, commit: str) -> str:
-        """Return the messages of a commit and its ancestors, except those that are on a branch or tag."""
-        return await self.run_git("rev-list", "--encoding=none", "--format=%B", commit, "--not", "--branches", "--tags")
+    async def read_new_messages(self, update: RefUpdate, is_default_branch: bool) -> str:
+        """Return the messages of the commits that a peeled update adds to the repository, or to its default branch."""
+        known = filter(None, [await self.read_ref(update.ref)]) if is_default_branch else ("--branches", "--tags")
+        return await self.run_git("rev-list", "--encoding=none", "--format=%B", update.new, "--not", *known)
 
     async def changes_workflows(self, update: RefUpdate, is_default_branch: bool) -> bool:
         """Return whether a peeled update introduces a version of the workflow files that no person has pushed.

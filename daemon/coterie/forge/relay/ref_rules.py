@@ -81,7 +81,7 @@ class RefRules:
             if update.new and await copy.changes_workflows(update, update.ref == default_ref):
                 raise RelayError(WORKFLOWS_DENIED)
             if update.new:
-                await self.check_messages(await copy.read_new_messages(update.new))
+                await self.check_messages(await copy.read_new_messages(update, update.ref == default_ref))
         return peeled
 
     async def check_messages(self, messages: str) -> None:
