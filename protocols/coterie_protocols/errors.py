@@ -2,6 +2,7 @@
 
 from collections.abc import Collection, Iterable
 
+_VALUE_CHARS_MAX = 120
 LOST_ADMIN_HINT = "if an admin's machine is lost, use the recovery key; for the steps, run: coterie recovery status"
 """Follows every hint that sends the user to an admin's machine."""
 
@@ -85,3 +86,8 @@ def suggest_names(requested: str, available: Collection[str]) -> str:
         if similar
         else f"available: {format_truncated_list(available) or 'none'}"
     )
+
+
+def show_or_measure(text: str) -> str:
+    """Return a job's value for a message, or only its length if it is long. A shortened secret would not be masked."""
+    return text if len(text) <= _VALUE_CHARS_MAX else f"a value of about {len(text)} characters"

@@ -13,7 +13,7 @@ from collections.abc import Iterable
 from pathlib import Path
 from typing import TYPE_CHECKING, Final
 
-from coterie_protocols.errors import UserError
+from coterie_protocols.errors import UserError, show_or_measure
 
 if TYPE_CHECKING:
     from coterie_protocols.clock.ops import Artifact
@@ -67,11 +67,12 @@ def check_artifact_name(name: str) -> None:
 
     Code that reads artifacts must also call this, because events from other peers can contain any string.
     """
+    shown = show_or_measure(repr(name))
     for character in FORBIDDEN_PATH_CHARS + "\\/":
         if character in name:
-            raise UserError(f"The artifact name is not valid: {name[:NAME_CHARS_MAX]!r}. It contains {character!r}")
+            raise UserError(f"The artifact name is not valid: {shown}. It contains {character!r}")
     if not name or name in (".", "..") or len(name) > NAME_CHARS_MAX:
-        raise UserError(f"The artifact name is not valid: {name[:80]!r}. It must have 1 to {NAME_CHARS_MAX} characters")
+        raise UserError(f"The artifact name is not valid: {shown}. It must have 1 to {NAME_CHARS_MAX} characters")
 
 
 def plan_artifact_dirs(names: Iterable[str], directory: Path) -> dict[str, Path]:

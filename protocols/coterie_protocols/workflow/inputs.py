@@ -4,7 +4,7 @@ import math
 from collections.abc import Mapping
 from typing import Final, assert_never
 
-from coterie_protocols.errors import InvalidWorkflow, UserError
+from coterie_protocols.errors import InvalidWorkflow, UserError, show_or_measure
 from coterie_protocols.workflow.expressions.functions import to_json
 from coterie_protocols.workflow.expressions.template import OPEN, evaluate_template
 from coterie_protocols.workflow.expressions.values import (
@@ -102,7 +102,8 @@ def _resolve_call_input(name: str, spec: InputSpec, values: Mapping[str, Json], 
     if (spec.type == "boolean" and isinstance(value, bool)) or (spec.type == "number" and is_number):
         return value
     formatted = to_text(value) if is_primitive(value) else to_json(value)
-    raise InvalidWorkflow(f"the input '{name}' of the called workflow must be a {spec.type}, not '{formatted[:80]}'")
+    shown = show_or_measure(f"'{formatted}'")
+    raise InvalidWorkflow(f"the input '{name}' of the called workflow must be a {spec.type}, not {shown}")
 
 
 def _get_empty_value(spec: InputSpec) -> Json:

@@ -79,7 +79,7 @@ def test_invalid_artifact_name_aborts_before_any_download(
     daemon.artifact_contents = {"built": make_zip(a="1"), name: make_zip(a="2")}
     result = cli("workflow", "download", RUN, "-o", "deep/er")
     assert result.code != 0
-    assert f"The artifact name is not valid: {name[:80]!r}"[:100] in result.err
+    assert f"The artifact name is not valid: {'a value of about 258' if len(name) > 255 else repr(name)}" in result.err
     assert not (tmp_path / "deep").exists()
 
 

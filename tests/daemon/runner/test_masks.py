@@ -14,9 +14,12 @@ from hypothesis import given, settings
 from hypothesis import strategies as st
 
 from coterie.cli.render.terminal_text import flatten_line, strip_control_sequences
+from coterie.formats.artifact_file import check_artifact_name
 from coterie.runner.output import masks
 from coterie.runner.output.masks import COMPARED_CHARS_MAX, Masker
 from coterie.runner.output.secret_encodings import iter_encodings
+from coterie.runner.steps.conditions import decide_step
+from coterie_protocols.errors import UserError
 
 SECRET = "p&+q\"'s/<ü\\>=%?é k"
 
@@ -27,6 +30,14 @@ SECRET = "p&+q\"'s/<ü\\>=%?é k"
         ('say "hi"', r"say \"hi\""),
         ("it's", "it''s"),
         ("it's", "it'\\''s"),
+        ("it's", "it'\"'\"'s"),
+        ('a"b$c`d', r"a\"b\$c\`d"),
+        ("a/b", r"a\/b"),
+        ("<a b='\"'>", "&lt;a b='\"'&gt;"),
+        ("<é'\">", "&lt;&#233;'&quot;&gt;"),
+        ("<'\">", "&lt;&#39;&#34;&gt;"),
+        ("pass%25word%3A", "pass%word%3A"),
+        ("pass%25word%3A", "pass%word:"),
         ("tab\tend", r"tab\tend"),
         ("ünicode", r"\u00fcnicode"),
         ("a<b>&c", r"a\u003cb\u003e\u0026c"),
@@ -113,6 +124,16 @@ def test_masks_wrapped_base64() -> None:
         masked = [masker.mask(line) for line in printed.splitlines()]
         assert masked[:-1] == ["***"] * (len(masked) - 1)
         assert len(masked[-1].replace("***", "")) < 8
+
+
+@pytest.mark.parametrize("repeats", [10, 17, 100])
+def test_the_runner_does_not_shorten_a_secret_before_masking_it(repeats: int) -> None:
+    secret = "s3cr/t" * repeats + "!"
+    with pytest.raises(UserError) as error:
+        check_artifact_name(secret)
+    skipped = decide_step("always() && env.KEY == ''", {"env": {"KEY": secret}}, {"always": lambda: True})
+    assert "env.KEY is " in skipped.reason
+    assert "s3cr" not in Masker([secret]).mask(f"{error.value.message} {skipped.reason}")
 
 
 def test_masks_set_x_output() -> None:

@@ -14,7 +14,7 @@ from pathlib import Path
 from coterie.runner.job_helpers import log_line
 from coterie.runner.job_helpers.tools.tool import Release, Tool
 from coterie.runner.job_helpers.versions import Version, filter_versions, is_in_range, parse_version
-from coterie_protocols.errors import UserError
+from coterie_protocols.errors import UserError, show_or_measure
 
 _HINT = "Install it, or use --matrix to run only the installed versions"
 
@@ -39,8 +39,8 @@ def select(
         is_in_range(Version((0, 0, 0)), tool.get_offline_range(request) or request)
     except ValueError:
         raise UserError(
-            f"invalid or unsupported {tool.name} version {request[:100]!r}; use a version or range such as 3.12, 20.x "
-            "or >=18"
+            f"invalid or unsupported {tool.name} version {show_or_measure(repr(request))}; use a version or range "
+            "such as 3.12, 20.x or >=18"
         ) from None
     installed = tool.find_installed()
     version = _choose_version(tool, request, {*installed, *filter(None, map(parse_version, downloaded))})

@@ -2,7 +2,8 @@
 
 Source: actions/runner, src/Runner.Common/HostContext.cs and src/Sdk/DTLogging/Logging/ValueEncoders.cs. Additional
 encodings: base64 that is embedded in longer data, line-wrapped or URL-safe; `set -x` quoting; over-escaped and nested
-JSON; the URL encodings of other languages; Python's `repr`; bash's `%q`; and hex.
+JSON; the URL encodings of other languages; Python's `repr`; bash's `%q` and `export -p`; hex; and what is left
+of a value that a workflow command has decoded.
 """
 
 import json
@@ -13,6 +14,8 @@ from itertools import chain
 from typing import Final, NamedTuple
 from urllib.parse import quote, quote_plus
 
+from coterie.runner.output.command_escapes import COMMAND_ESCAPES, unescape
+
 POWERSHELL_CHARS_MIN: Final = 6
 QUOTED_CHARS_MIN: Final = 8
 BASE64_LINE_WIDTHS: Final = (76, 64)
@@ -20,6 +23,12 @@ BASE64_LINE_WIDTHS: Final = (76, 64)
 BASE64_LINE_CHARS_MIN: Final = 8
 URL_UNQUOTED: Final = ("", "/", "!'()*", ";,/?:@&=+$#!'()*")
 """The characters that .NET, Python's `quote`, JavaScript's `encodeURIComponent` and `encodeURI` do not escape."""
+XML_QUOTES: Final = (
+    ('"', "'"),
+    *(("&quot;", single) for single in ("'", "&apos;", "&#x27;", "&#39;")),
+    ("&#34;", "&#39;"),
+)
+"""What different libraries write for a double and a single quote."""
 HEX_CHARS_MIN: Final = 4
 _QUOTED_BY_BASH: Final = re.compile(r"""[\s'"\\|&;()<>!{}*\[?\]^$`,]""")
 _URL_ALPHABET: Final = str.maketrans("+/", "-_")
@@ -56,6 +65,8 @@ def _iter_escaped(value: str) -> Iterator[str]:
     yield value.replace('"', '\\"')
     yield value.replace("'", "''")
     yield value.replace("'", "'\\''")
+    yield value.replace("'", "'\"'\"'")
+    yield re.sub(r'["$`\\]', r"\\\g<0>", value)
     for unquoted in URL_UNQUOTED:
         text = quote(value, safe=unquoted, errors="replace")
         yield text
@@ -64,14 +75,19 @@ def _iter_escaped(value: str) -> Iterator[str]:
     yield repr(value)[1:-1]
     yield ascii(value)[1:-1]
     yield repr(value.encode("utf-8", "replace"))[2:-1]
-    yield html.escape(value).replace("&#x27;", "&apos;")
-    yield html.escape(value)
+    for double, single in XML_QUOTES:
+        text = html.escape(value, quote=False).replace('"', double).replace("'", single)
+        yield text
+        yield text.encode("ascii", "xmlcharrefreplace").decode()
     yield _QUOTED_BY_BASH.sub(r"\\\g<0>", value)
     for ascii_only in (False, True):
         text = json.dumps(value, ensure_ascii=ascii_only)[1:-1]
         yield text
         yield re.sub("[<>&]", lambda match: f"\\u{ord(match[0]):04x}", text)
+        yield text.replace("/", "\\/")
         yield json.dumps(text, ensure_ascii=ascii_only)[1:-1]
+    if "%" in value and len(value) > QUOTED_CHARS_MIN:
+        yield from (unescape(value, escapes) for escapes in COMMAND_ESCAPES)
     if len(value) > QUOTED_CHARS_MIN and value[0] == value[-1] == '"':
         yield value[1:-1]
 

@@ -9,6 +9,7 @@ from pathlib import Path
 from typing import Final, cast
 
 from coterie.runner.jobs.hosted_tools import explain_missing_programs
+from coterie.runner.output.command_escapes import BRACKET_ESCAPES, DATA_ESCAPES, PROPERTY_ESCAPES, unescape
 from coterie.runner.output.masks import Masker
 from coterie.runner.output.matcher_file import BadMatcher, MatcherFile, read_matchers
 from coterie.runner.output.problem_matchers import MatcherTooSlow, ProblemMatchers
@@ -18,10 +19,6 @@ from coterie.runner.steps.step_use import StepEffects
 from coterie.sandbox.output_reader import OutputListener
 from coterie.sandbox.untrusted_files import FILE_SYSTEM_ROOT
 from coterie_protocols.scheduling.step_records import Level
-
-_DATA_ESCAPES: Final = (("%0D", "\r"), ("%0A", "\n"), ("%25", "%"))
-_PROPERTY_ESCAPES: Final = (("%0D", "\r"), ("%0A", "\n"), ("%3A", ":"), ("%2C", ","), ("%25", "%"))
-_BRACKET_ESCAPES: Final = (("%3B", ";"), ("%0D", "\r"), ("%0A", "\n"), ("%5D", "]"), ("%25", "%"))
 
 
 @dataclass(frozen=True, slots=True)
@@ -277,8 +274,8 @@ def _parse_colons(line: str, registered: Collection[str]) -> WorkflowCommand | N
     name, _, properties = head.partition(" ")
     if not end or name.lower() not in registered:
         return None
-    pairs = _parse_properties(properties.strip(), ",", _PROPERTY_ESCAPES)
-    return WorkflowCommand(name.lower(), pairs, _unescape(data, _DATA_ESCAPES))
+    pairs = _parse_properties(properties.strip(), ",", PROPERTY_ESCAPES)
+    return WorkflowCommand(name.lower(), pairs, unescape(data, DATA_ESCAPES))
 
 
 def _parse_brackets(line: str, registered: Collection[str]) -> WorkflowCommand | None:
@@ -287,17 +284,10 @@ def _parse_brackets(line: str, registered: Collection[str]) -> WorkflowCommand |
     name, _, properties = head.partition(" ")
     if not start or not end or name.lower() not in registered:
         return None
-    pairs = _parse_properties(properties.strip(), ";", _BRACKET_ESCAPES)
-    return WorkflowCommand(name.lower(), pairs, _unescape(data, _BRACKET_ESCAPES))
+    pairs = _parse_properties(properties.strip(), ";", BRACKET_ESCAPES)
+    return WorkflowCommand(name.lower(), pairs, unescape(data, BRACKET_ESCAPES))
 
 
 def _parse_properties(text: str, separator: str, escapes: tuple[tuple[str, str], ...]) -> dict[str, str]:
     pairs = (part.partition("=") for part in text.split(separator))
-    return {name.strip().lower(): _unescape(value, escapes) for name, _, value in pairs if name and value}
-
-
-def _unescape(text: str, escapes: tuple[tuple[str, str], ...]) -> str:
-    if "%" in text:
-        for escape, character in escapes:
-            text = text.replace(escape, character)
-    return text
+    return {name.strip().lower(): unescape(value, escapes) for name, _, value in pairs if name and value}

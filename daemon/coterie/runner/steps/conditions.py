@@ -5,7 +5,7 @@ from collections.abc import Mapping
 from dataclasses import dataclass
 from typing import Literal
 
-from coterie.formats.humanize import truncate
+from coterie_protocols.errors import show_or_measure
 from coterie_protocols.names import Status
 from coterie_protocols.workflow.expressions import (
     Expression,
@@ -21,7 +21,6 @@ from coterie_protocols.workflow.expressions.syntax import Constant, Context, Ind
 from coterie_protocols.workflow.model import Json
 
 Progress = Literal["success", "failure", "cancelled"]
-_SHOWN_CHARS_MAX = 80
 _SHOWN_MAX = 6
 
 
@@ -111,4 +110,4 @@ def _format_path(node: Node) -> str | None:
 
 def _format_value(value: Json) -> str:
     text = repr(value) if isinstance(value, str) else json.dumps(value)
-    return truncate(text, _SHOWN_CHARS_MAX)
+    return show_or_measure(text)
