@@ -430,6 +430,16 @@ async def test_weaker_shared_rules_do_not_stand_in_for_local_ones(
                 await http.put(url, json=local)
 
 
+async def test_sharing_rules_does_not_lift_them_from_a_repository(team: Team, autojump_clock: MockClock) -> None:
+    async with team.start(ADMIN) as admin:
+        admin.harness.service.environments.set(EnvironmentView("prod", "", ("main",), (), ()))
+        await admin.shared.set_environment(EnvironmentView("prod", APP.name, ("**",), (), ()))
+        with pytest.raises(UserError, match="allow more"):
+            await admin.shared.share_environment("", "prod")
+        await admin.shared.set_environment(EnvironmentView("prod", APP.name, ("main",), (), ()))
+        assert (await admin.shared.share_environment("", "prod")).branches == ("main",)
+
+
 @pytest.mark.parametrize("seed", range(3))
 async def test_no_sequence_of_commands_leaves_a_shared_secret_with_weaker_rules(
     team: Team, seed: int, autojump_clock: MockClock

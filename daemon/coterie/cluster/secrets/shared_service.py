@@ -115,7 +115,23 @@ class SharedValueService:
         records = (self._find_record("environment", scope, name, "") for scope in (repository, ALL_REPOSITORIES))
         if (record := next(filter(None, records), None)) and self.peer.replica.local.may("admin"):
             rules = _combine_rules(name, read_rules(record), rules)
+        if repository == ALL_REPOSITORIES and self.peer.replica.local.may("admin"):
+            self._require_repeated(validate_environment(name))
         return await self._set_rules(repository, name, rules)
+
+    def _require_repeated(self, name: str) -> None:
+        """Raise UserError if a repository's shared rules would replace the local ones for all with weaker ones."""
+        local = self.local.environments
+        for record in self._list_records("environment"):
+            if record.environment != name or not record.repository_id:
+                continue
+            repository, rules = self._get_repository_name(record), local.get(name, ALL_REPOSITORIES)
+            if rules and local.get(name, repository) is None and not _covers(read_rules(record), rules):
+                raise UserError(
+                    f"the shared rules of the environment {name} in {repository} would replace the local rules for all "
+                    "repositories, but allow more",
+                    f"{_SET_ALL_RULES_HINT}, with --repository {shlex.quote(repository)}",
+                )
 
     async def _set_rules(self, repository: str, name: str, rules: EnvironmentRules) -> EnvironmentView:
         if not self.peer.replica.local.may("admin") and self.should_share_rules(repository, name):
