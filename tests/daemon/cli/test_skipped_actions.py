@@ -4,6 +4,8 @@ from pathlib import Path
 
 import pytest
 
+from coterie.runner.actions.reporting_actions import format_skip_hint
+from coterie_protocols.workflow.action_reference import read_reference
 from support.cli_runner import CliResult, run_command
 
 NEEDS_TOKEN = """
@@ -60,6 +62,7 @@ def test_advice_to_skip_harden_runner_says_that_egress_is_not_blocked(
 ) -> None:
     uses, action = "step-security/harden-runner@v2", "runs: {using: composite, steps: [{shell: sh, run: exit 1}]}"
     assert "nothing enforces" in run_action(tmp_path, capsys, uses, {"action.yml": action}).out
+    assert "nothing enforces" in format_skip_hint(read_reference(uses), {"egress-policy": "audit"})
     monkeypatch.setenv("COTERIE_SKIP_ACTIONS", "step-security/*")
     (skipped := tmp_path / "skipped").mkdir()
     assert "nothing enforces" in run_action(skipped, capsys, uses, {}).out

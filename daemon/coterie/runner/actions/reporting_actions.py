@@ -24,7 +24,10 @@ def find_matching_pattern(patterns: Iterable[str], action: RepositoryAction) -> 
 def format_skip_hint(action: RepositoryAction, inputs: Mapping[str, str]) -> str:
     """Return the instruction that skips an action, and what the job would lose."""
     line = f"skip_actions: [{action.repository.lower()}]"
-    return f"add this line to coterie.yaml on the machines that run the job: {line}{format_skip_caveat(action, inputs)}"
+    caveat = format_skip_caveat(action, inputs)
+    if action.repository.lower() == _HARDEN_RUNNER and not caveat:
+        caveat = " (this also skips the steps that block egress, and then nothing enforces their `allowed-endpoints`)"
+    return f"add this line to coterie.yaml on the machines that run the job: {line}{caveat}"
 
 
 def format_skip_caveat(action: RepositoryAction, inputs: Mapping[str, str]) -> str:
