@@ -14,10 +14,11 @@ from coterie_protocols.workflow.expressions.values import ExpressionError
 from coterie_protocols.workflow.model import Plan, Problem, Step
 
 _UNTRUSTED_PROPERTIES: Final = frozenset(
-    {"body", "default_branch", "email", "head_ref", "label", "message", "name", "page_name", "ref", "title"}
+    {"body", "description", "display_title", "email", "label", "message", "name", "page_name", "title"}
+    | {"default_branch", "head_branch", "head_ref", "ref"}
 )
 """The properties of `github.event` that can contain untrusted input."""
-_BRANCH_PATHS: Final = frozenset({"github.head_ref", "github.ref_name"})
+_BRANCH_PATHS: Final = frozenset({"github.head_ref", "github.ref", "github.ref_name"})
 
 
 def find_script_injections(plan: Plan) -> tuple[Problem, ...]:

@@ -27,6 +27,8 @@ def warned(script):
         ("github.event['comment'].body", "github.event.comment.body"),
         ("format('{0}', github.event.commits[0].message)", "github.event.commits[0].message"),
         ("join(github.event.commits.*.author.name)", "github.event.commits.*.author.name"),
+        ("github.event.workflow_run.head_branch", "github.event.workflow_run.head_branch"),
+        ("github.ref", "github.ref"),
         ("github.head_ref || github.sha", "github.head_ref"),
     ],
 )
