@@ -29,7 +29,8 @@ class TimeSlicer:
 
 LINE_CHARS_MAX: Final = 1024 * 1024
 """Longer lines are delivered in chunks. The limit is high because commands like `::set-output` carry whole outputs."""
-READ_BYTES: Final = 64 * 1024  # the default pipe capacity
+READ_BYTES: Final = 16 * 1024
+"""Limits a block of short lines, which is processed without a pause."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -55,6 +56,7 @@ class OutputReader:
         self._descriptor = descriptor
         self._listener = listener
         self._lines = LineSplitter(LINE_CHARS_MAX, listener.split_policy)
+        self._slicer = TimeSlicer()
         self.is_closed = False
 
     async def read(self) -> None:
@@ -67,15 +69,17 @@ class OutputReader:
                 continue
             if data:
                 await self._deliver(self._lines.feed_blocks(data))
+                await self._slicer.yield_if_due()  # the data may not have completed a line
                 await trio.lowlevel.checkpoint_if_cancelled()
             else:
                 await self._deliver(self._lines.finish())
                 self.close()
 
     async def _deliver(self, blocks: Iterator[str]) -> None:
-        slicer = TimeSlicer()
+        slicer = self._slicer
         for block in blocks:
             if self._listener.on_block(block):
+                await slicer.yield_if_due()
                 continue
             for line in block.split("\n"):
                 self._listener.on_line(line)

@@ -193,6 +193,16 @@ def test_text_that_exceeds_the_comparison_limit_is_fully_masked() -> None:
     assert masker.mask(text * 10) == "***"
 
 
+def test_text_with_too_many_matches_is_fully_masked() -> None:
+    assert Masker(["a" * length for length in range(1, 17)]).mask("a" * 10_000 + " visible") == "***"
+
+
+@pytest.mark.parametrize("offset", range(-20, 2, 3))
+def test_a_secret_is_found_at_the_edge_of_a_window(offset: int) -> None:
+    secret, before = "a-long-secret-of-26-letters", "." * (masks._WINDOW_CHARS + offset)
+    assert Masker([secret]).mask(f"{before}{secret}.") == f"{before}***."
+
+
 def test_many_masks_can_be_added_incrementally() -> None:
     masker = Masker()
     for number in range(2000):

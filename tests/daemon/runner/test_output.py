@@ -78,13 +78,16 @@ async def test_set_output_command_accepts_a_large_value(harness: RunnerHarness) 
     assert "200001" in harness.log.lines
 
 
-async def test_slow_lines_do_not_starve_other_tasks(monkeypatch: pytest.MonkeyPatch) -> None:
+@pytest.mark.parametrize("in_blocks", [False, True])
+async def test_slow_lines_do_not_starve_other_tasks(monkeypatch: pytest.MonkeyPatch, in_blocks: bool) -> None:
     monkeypatch.setattr(output_reader, "TIME_SLICE_S", 0.0)
+    if in_blocks:
+        monkeypatch.setattr(output_reader, "READ_BYTES", len("line\n"))
     reading, writing = os.pipe()
     os.write(writing, b"line\n" * 100)
     os.close(writing)
     seen: list[str] = []
-    output = OutputReader(reading, OutputListener(seen.append))
+    output = OutputReader(reading, OutputListener(seen.append, lambda block: in_blocks and not seen.append(block)))
 
     async def other() -> None:
         while not output.is_closed:

@@ -29,6 +29,10 @@ PREFIX_CHARS: Final = 16
 """The length of the prefixes in the automaton. Indexing whole values would make it as large as the secrets."""
 COMPARED_CHARS_MAX: Final = 64 * 1024 * 1024
 """The comparison budget for one text, about 10 ms. A text that exceeds it is masked entirely."""
+CANDIDATES_MAX: Final = 50_000
+"""The number of positions in one text at which secrets may start. A text with more is masked entirely."""
+_WINDOW_CHARS: Final = 16 * 1024
+"""The automata return all their matches at once, so they search a long text in parts."""
 ENCODED_CHARS_MAX: Final = 256 * 1024 * 1024
 """The maximum total length of all encodings. A GitHub secret is at most 48 KiB."""
 PREFIXES_MAX: Final = 4_000
@@ -118,7 +122,13 @@ class Masker:
         return _merge_all((*ranges, *map(visible.to_original_range, self._find_matches(visible.text))))
 
     def _find_matches(self, text: str) -> list[Range]:
-        candidates = [candidate for finder in self._finders for candidate in finder.find(text)]
+        candidates: list[tuple[int, str]] = []
+        for start in range(0, len(text), _WINDOW_CHARS):
+            window = text[start : start + _WINDOW_CHARS + PREFIX_CHARS]
+            for finder in self._finders:
+                candidates += [(start + at, prefix) for at, prefix in finder.find(window) if at < _WINDOW_CHARS]
+            if len(candidates) > CANDIDATES_MAX:
+                return [(0, len(text))]
         return self._verify_candidates(text, sorted(candidates)) if candidates else []
 
     def _verify_candidates(self, text: str, candidates: list[tuple[int, str]]) -> list[Range]:
