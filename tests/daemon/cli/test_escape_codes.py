@@ -15,6 +15,7 @@ import click
 import pytest
 
 from coterie.cli.main import coterie
+from coterie.cli.render.output import print_json
 from coterie.cli.workflow.typed_values import prompt_form
 from coterie.client.calls import connection
 from coterie.cluster.audit_log import JobAuditLog, ServedJob
@@ -369,6 +370,14 @@ def test_workflow_names_cannot_control_the_terminal(
     (tmp_path / ".github" / "workflows" / "ci.yml").write_text(FILE)
     arguments = FILE_COMMANDS.get(command, "ci.yml" if "run" in command.split() else "push")
     assert_no_codes(run_command(capsys, *command.split(), *arguments.split()))
+
+
+def test_json_escapes_what_could_control_the_terminal(capsys: pytest.CaptureFixture[str]) -> None:
+    document = {"name": "\x1b[2J \x9b2J \x7f \u202e ü"}
+    print_json(document)
+    printed = capsys.readouterr().out
+    assert printed.removesuffix("\n").isprintable()
+    assert json.loads(printed) == document
 
 
 def test_form_prompts_cannot_control_the_terminal(

@@ -11,7 +11,15 @@ import click
 from coterie.cli.lazy import CommandGroup
 from coterie.cli.options import Seconds, daemon_options, get_client, text_argument
 from coterie.cli.render.formatting import format_age, shorten_run_id
-from coterie.cli.render.output import format_status, print_fields, print_json, print_message, print_raw, print_table
+from coterie.cli.render.output import (
+    encode_json,
+    format_status,
+    print_fields,
+    print_json,
+    print_message,
+    print_raw,
+    print_table,
+)
 from coterie_protocols.errors import UserError
 
 if TYPE_CHECKING:
@@ -266,4 +274,4 @@ def _parse_json(text: str, option: str) -> Any:
 
 def _format_json(value: object) -> str:
     """Format a value as compact JSON."""
-    return json.dumps(value, ensure_ascii=False, separators=(",", ":"))
+    return encode_json(sys.stdout, value, is_compact=True)

@@ -1,11 +1,13 @@
 """Output helpers. Data goes to stdout and messages to stderr; color is used only where it is supported."""
 
 import os
+import re
 import sys
 from collections.abc import Mapping, Sequence
 from typing import TextIO
 
 from coterie.cli.render.terminal_text import ColoredText, flatten_line, strip_control_sequences
+from coterie.formats.lines import BIDI_CONTROLS
 from coterie_protocols.errors import UserError
 
 ANSI_CODES = {"bold": "1", "dim": "2", "red": "31", "green": "32", "yellow": "33", "blue": "34", "cyan": "36"}
@@ -48,14 +50,16 @@ def colorize(text: str, color: str, stream: TextIO | None = None) -> str:
 
 def print_json(document: Mapping[str, object]) -> None:
     """Print a JSON document as one line on stdout."""
-    print(_encode_json(sys.stdout, document), flush=True)
+    print(encode_json(sys.stdout, document), flush=True)
 
 
-def _encode_json(stream: TextIO, document: Mapping[str, object]) -> str:
-    """Encode a document, escaping non-ASCII characters unless `stream` is UTF-8."""
+def encode_json(stream: TextIO, value: object, *, is_compact: bool = False) -> str:
+    """Encode a value, escaping what could control a terminal, and all non-ASCII characters unless `stream` is UTF-8."""
     import json  # Not needed for --help.
 
-    return json.dumps(document, ensure_ascii=(stream.encoding or "utf-8").lower() != "utf-8")
+    is_ascii, separators = (stream.encoding or "utf-8").lower() != "utf-8", (",", ":") if is_compact else None
+    text = json.dumps(value, ensure_ascii=is_ascii, separators=separators)
+    return re.sub(rf"[\x7f-\x9f]|{BIDI_CONTROLS}", lambda match: f"\\u{ord(match[0]):04x}", text)
 
 
 def print_text(text: str) -> None:
@@ -104,7 +108,7 @@ def print_error(error: UserError, as_json: bool) -> None:
         problems = _list_problems(error)
         if problems:
             document["problems"] = problems
-        print(_encode_json(sys.stderr, {"schema": "coterie.error/1", "error": document}), file=sys.stderr)
+        print(encode_json(sys.stderr, {"schema": "coterie.error/1", "error": document}), file=sys.stderr)
         return
     for line in error.message.splitlines():
         print_message(f"{colorize('error:', 'red', sys.stderr)} {line}")
