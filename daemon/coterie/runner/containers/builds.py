@@ -25,13 +25,12 @@ def prepare_context(dockerfile: Path, root: Path, dest: Path) -> Path:
     The engine follows symlinks to the files that control the build, so those become copies of what the job can read.
     """
     _copy_context(dockerfile.parent, root, dest)
-    name = dockerfile.name
+    name = dockerfile.name + (".dockerfile" if dockerfile.name.endswith(_PREPROCESSED_SUFFIX) else "")
     for suffix in _IGNORE_SUFFIXES:
         for ignore_file in filter(os.path.lexists, (dest / suffix, dest / f"{name}{suffix}")):
             _copy_build_file(dockerfile.with_name(ignore_file.name), root, ignore_file)
-    copy = dest / (f"{name}.dockerfile" if name.endswith(_PREPROCESSED_SUFFIX) else name)
-    _copy_build_file(dockerfile, root, copy)
-    return copy
+    _copy_build_file(dockerfile, root, dest / name)
+    return dest / name
 
 
 def _copy_build_file(source: Path, root: Path, dest: Path) -> None:
