@@ -269,14 +269,14 @@ async def test_action_image_with_a_custom_user_can_write_job_files(harness: Runn
     assert "1234" in harness.log.lines
 
 
-async def test_a_build_reads_no_file_that_the_sandbox_hides(tmp_path: Path, engine: Engine) -> None:
+async def test_a_dockerfile_and_its_base_image_cannot_be_hidden_files(tmp_path: Path, engine: Engine) -> None:
     hidden = tmp_path / "hidden"
     hidden.mkdir(mode=0o700)
     (hidden / "key").write_text("RUN echo hidden-$((40 + 2))\n")
     (hidden / "Dockerfile").write_text(f"FROM {IMAGE}\nRUN echo hidden-$((40 + 2))\n")
     await trio.run_process(["tar", "-cf", "backup.tar", "key"], cwd=hidden)
     files = {
-        "plain/Dockerfile": f'FROM {IMAGE}\nCMD ["echo", "built-plain"]\n',
+        "plain/Dockerfile": f"FROM {IMAGE} AS a\nRUN echo built-plain >/f\nFROM a\nCOPY --from=a /f /g\nCMD cat /g",
         "archive/Dockerfile": f"FROM tarball:{hidden}/backup.tar AS a\nFROM {IMAGE}\nCOPY --from=a /key /",
         "include/action.yml": "runs: {using: docker, image: Dockerfile.in}",
         "include/Dockerfile.in": f'FROM {IMAGE}\n#include "{hidden}/key"\nCMD ["echo", "built-include"]\n',

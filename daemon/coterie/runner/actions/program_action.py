@@ -200,7 +200,7 @@ async def _build_image(step: StepContext, factory: ContainerFactory, dockerfile:
         file = await trio.to_thread.run_sync(prepare_context, dockerfile, root, context)
         options = factory.rules.get_build_options()
         if client.engine.is_podman and factory.rules.level != "host":
-            write_image_policy(policy := client.allocate_path("policy"))
+            write_image_policy(policy := client.allocate_path("policy"), client.engine.image_store)
             options += ["--signature-policy", str(policy)]
         with factory.select_logins() as env:
             exit_status = await client.run(

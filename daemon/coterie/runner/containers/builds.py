@@ -14,8 +14,6 @@ BUILD_FILE_BYTES_MAX: Final = 1024**2
 _IGNORE_SUFFIXES: Final = (".dockerignore", ".containerignore")
 _PREPROCESSED_SUFFIX: Final = ".in"
 """Podman passes a Dockerfile with this suffix through `cpp`, whose `#include` reads any file."""
-_IMAGE_TRANSPORTS: Final = ("docker", "containers-storage")
-"""Registries and the engine's own images. The other transports, such as `tarball:`, read the machine's files."""
 _SYSTEM_POLICY: Final = Path("/etc/containers/policy.json")
 
 
@@ -43,18 +41,24 @@ def _copy_build_file(source: Path, root: Path, dest: Path) -> None:
     dest.write_bytes(content)
 
 
-def write_image_policy(dest: Path) -> None:
-    """Write Podman's signature policy, limited to registries and local images. Raise JobStepFailed on failure."""
+def write_image_policy(dest: Path, image_store: str) -> None:
+    """Write Podman's signature policy, limited to registries and its own store. Raise JobStepFailed on failure.
+
+    Other sources, such as `tarball:`, read the machine's files.
+    """
     own = get_home_dir() / ".config/containers/policy.json"
     source = own if own.exists() else _SYSTEM_POLICY
     try:
         policy = json.loads(source.read_bytes())
-        scopes = policy.get("transports", {})
-        transports = {name: {"": policy["default"], **scopes.get(name, {})} for name in _IMAGE_TRANSPORTS}
+        registries = {"": policy["default"], **policy.get("transports", {}).get("docker", {})}
     except (OSError, ValueError, KeyError) as error:
         raise JobStepFailed(
             f"cannot read Podman's signature policy {source}: {error}; see containers-policy.json(5)"
         ) from None
+    transports = {
+        "docker": registries,
+        "containers-storage": {f"[{image_store}]": [{"type": "insecureAcceptAnything"}]},
+    }
     dest.write_text(json.dumps({"default": [{"type": "reject"}], "transports": transports}), encoding="utf-8")
 
 

@@ -54,6 +54,8 @@ class Engine:
     version: str
     is_rootless: bool
     limits: frozenset[str]
+    image_store: str = ""
+    """The directory of Podman's images."""
 
     def __str__(self) -> str:
         rootless = ", rootless" if self.is_rootless else ""
@@ -109,7 +111,8 @@ def _probe(program: str) -> Engine:
     if "host" in info:  # Podman, possibly installed under the name `docker`
         host, version = info["host"], str(info["version"]["Version"])
         limits = frozenset(host.get("cgroupControllers") or ())
-        return Engine(program, True, version, bool(host["security"]["rootless"]), limits & {"memory", "cpu", "pids"})
+        is_rootless, store = bool(host["security"]["rootless"]), str(info.get("store", {}).get("graphRoot", ""))
+        return Engine(program, True, version, is_rootless, limits & {"memory", "cpu", "pids"}, store)
     if process.returncode or not info.get("ServerVersion"):
         problems = info.get("ServerErrors") or [_decode_error(process.stderr) or f"exit code {process.returncode}"]
         raise NoEngine(str(problems[0]))
