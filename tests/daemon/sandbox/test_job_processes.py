@@ -6,6 +6,7 @@ import subprocess
 import sys
 import textwrap
 import time
+from dataclasses import replace
 from pathlib import Path
 
 import psutil
@@ -297,3 +298,19 @@ async def test_oversized_variable_or_argument_is_reported(tmp_path: Path) -> Non
             await processes.run(sh("true", tmp_path, **many), print)
         with pytest.raises(CannotStart, match=r"^argument 2 is 150001 bytes long"):
             await processes.run(sh("#" * 150_000, tmp_path), print)
+
+
+async def test_a_triggered_kill_switch_skips_even_the_first_signal(tmp_path: Path) -> None:
+    switch, sent = KillSwitch(), []
+
+    async def send_signal(number: signal.Signals) -> None:  # like the supervisor's socket, it does not wait
+        sent.append(number)
+
+    def stop(_: str) -> None:
+        switch.trigger()
+        scope.cancel()
+
+    async with job_processes(Supervisors("t-switch"), SHORT_GRACE, kill_switch=switch) as processes:
+        with trio.CancelScope() as scope:
+            await processes.run(replace(sh("echo started; sleep 60", tmp_path), send_signal=send_signal), stop)
+    assert sent == [signal.SIGKILL]

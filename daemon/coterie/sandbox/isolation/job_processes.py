@@ -208,6 +208,7 @@ class JobProcesses:
     async def _terminate(self, state: Command, command: JobCommand, waits_s: Mapping[signal.Signals, float]) -> None:
         with self._kill_switch.allow_grace():
             for number, wait_s in waits_s.items():
+                await trio.lowlevel.checkpoint_if_cancelled()  # sending a signal is not a cancellation point
                 if command.send_signal is None:
                     await self._client.send_signal(state, number)
                 else:
