@@ -43,6 +43,11 @@ class _Change(NamedTuple):
     was_tried: bool = False
 
 
+def _get_version(subject: str, states: Mapping[str, State], snapshot: CursorSnapshot) -> object:
+    """Return a value that differs whenever a poller has recorded a change of the subject."""
+    return states.get(subject), (snapshot.heads or {}).get(subject)
+
+
 @dataclass(slots=True)
 class PollMemory:
     """What this machine remembers about a repository between polls. Times are on trio's clock."""
@@ -61,7 +66,7 @@ class PollMemory:
         now, states, heads = trio.current_time(), group_by_subject(snapshot.values), snapshot.heads or {}
         self.first_read_ms = {subject: ms for subject, ms in self.first_read_ms.items() if subject not in states}
         for subject in (*states, *heads, *self.known_since):
-            version = states.get(subject), heads.get(subject)
+            version = _get_version(subject, states, snapshot)
             if subject not in self.known_since or self.known_since[subject][0] != version:
                 self.known_since[subject] = version, now
 
@@ -111,8 +116,7 @@ class ChangeRecorder:
         """
         if self._memory.withdrawn.get(subject) != run_id:
             self._memory.withdrawn[subject] = run_id
-            version = self._states.get(subject), (self.snapshot.heads or {}).get(subject)
-            self._memory.known_since[subject] = version, trio.current_time()
+            self._memory.known_since[subject] = _get_version(subject, self._states, self.snapshot), trio.current_time()
 
     def may_record(self, subject: str, state: State, *, is_reported: bool = False) -> bool:
         """Return whether `state` is certainly newer than the subject's cursors. If not, ask for another poll.
