@@ -14,6 +14,7 @@ import trio
 
 from coterie.cluster.runs.approvals import decide_approvals
 from coterie.forge.repositories import recorder
+from coterie.forge.repositories.fork_approvals import find_request
 from coterie.forge.repositories.pull_requests import PullRequestSync
 from coterie.forge.repositories.recorder import FORGE_LAG_S, ChangeRecorder
 from coterie.peer import event_streams
@@ -340,9 +341,11 @@ def test_a_lagging_replica_does_not_renew_a_withdrawn_request(monkeypatch: pytes
 
     async def scene(world: World) -> None:
         async def withdraw_and_pause(sync: PullRequestSync, number: int, head: str) -> None:
+            request = find_request(sync.workflows, number, head)
             await withdraw(sync, number, head)
             world.forge.lag_s = 0.99 * FORGE_LAG_S
-            await trio.sleep(0.5)
+            indexes = [world.swarm.machines[name].peer.replica.runs for name in world.daemons]
+            await world.wait_until(lambda: request is None or all(runs.has_ended(request) for runs in indexes))
             world.deliver_to_all(deliveries[-1])
             await trio.sleep(5)
 
