@@ -86,7 +86,7 @@ def list_parts(seed: int, pythons: Sequence[str]) -> list[Part]:
 
     def make_fuzz_part(name: str, *options: str) -> Part:
         command = (sys.executable, "tests/fuzz/run.py", *options, f"--seed={seed}")
-        return Part(f"fuzzing {name}", 1, lambda seconds: Command((*command, f"--seconds={int(seconds * 0.8)}")))
+        return Part(f"fuzzing {name}", 3, lambda seconds: Command((*command, f"--seconds={int(seconds * 0.8)}")))
 
     def make_python_part(python: str) -> Part:
         command = Command(("make", "check", f"VENV=.venv-{Path(python).name}"), {"PYTHON": python, **fresh})
