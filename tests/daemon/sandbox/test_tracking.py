@@ -9,6 +9,7 @@ import pytest
 from coterie.sandbox.processes import tracking
 from coterie.sandbox.processes.connection import start_interpreter
 from coterie.sandbox.processes.tracking import find_process_origin
+from support.real_daemon import until
 
 DAEMON, SHELL, CLIENT, SUPERVISOR = 10, 20, 30, 40
 RELEASED = "import sys; sys.path.insert(0, sys.argv[1]); from coterie.supervision.foreman import main; main()"
@@ -36,6 +37,8 @@ def test_shell_command_is_not_a_job_process(parents: dict[int, int]) -> None:
 def test_current_and_previous_release_recognize_the_fork_server() -> None:
     fork_server, control = start_interpreter("fork_server", "test-job-descent")
     with control.sock:
+        # posix_spawn returns before the kernel has set up the new command line.
+        until(lambda: tracking._read_command_line(fork_server), lambda arguments: b"-S" in arguments, 30)
         assert find_process_origin(fork_server) == "job"
         assert RELEASED.encode() in tracking._read_command_line(fork_server)
     os.waitpid(fork_server, 0)
