@@ -223,9 +223,8 @@ def _parse_body(body: bytes) -> Invitation:
             case _Field.LABEL, bytes():
                 labels.append(_decode_text(value))
             case _Field.ENTRY, bytes():
-                entry = IssuerEntry(
-                    event_cid_from_digest(value[:_KEY_BYTES]), read_varint_untrusted(value, _KEY_BYTES)[0]
-                )
+                lamport, _ = read_varint_untrusted(value, _KEY_BYTES)  # also rejects a truncated digest
+                entry = IssuerEntry(event_cid_from_digest(value[:_KEY_BYTES]), lamport)
             case _Field.NAME, bytes():
                 name = _decode_text(value)
             case _Field.PEER_NAME, bytes():

@@ -152,6 +152,15 @@ def test_unknown_fields_are_rejected_or_ignored(fields: bytes) -> None:
         assert invitation_from_text_untrusted(encode_token(body + fields)).secret == SECRET
 
 
+@pytest.mark.parametrize("number", range(1, 16))
+def test_a_field_of_any_length_is_rejected_or_ignored(number: int) -> None:
+    body = base58.b58decode(TEXT.removeprefix(INVITATION_PREFIX))[:-4]
+    for length in range(36):
+        field = bytes([number << 3 | 2, length]) + bytes([1]) * length
+        with suppress(BadMessage):
+            assert invitation_from_text_untrusted(encode_token(body + field)).secret == SECRET
+
+
 def test_rejects_more_permissions_than_were_signed() -> None:
     original = invitation()
     for escalated in (replace(original.certificate, roles=("admin",)), replace(original.certificate, uses=9)):
