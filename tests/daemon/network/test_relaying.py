@@ -21,6 +21,8 @@ from contracts.relay_helpers import (
     reserve,
     speed_up_relaying,
 )
+from coterie.network.connections.links import Route
+from coterie.network.connections.table import ConnectionTable
 from coterie.network.messaging.framing import StreamBroken, close_stream, open_stream, read_message, write_message
 from coterie.network.reachability import monitor, observed
 from coterie.network.reachability.autonat import AutoNat
@@ -50,7 +52,14 @@ async def send_frames(sender: Libp2pNode, receiver: Libp2pNode, frames: int) -> 
     await receiver.wait_until(lambda: receiver.get_frames()[before:] == sent)
 
 
-async def test_direct_connection_replaces_the_relayed_one() -> None:
+@pytest.mark.parametrize("dial_lag_s", [0, 0.3], ids=["quick dial", "dial returns after the connection is visible"])
+async def test_direct_connection_replaces_the_relayed_one(dial_lag_s: float, monkeypatch: pytest.MonkeyPatch) -> None:
+    async def connected(table, network, conn) -> None:
+        link = table.admit(conn)
+        if link and link.route is Route.DIRECT and len(table.get_session(link.peer).links) > 1:
+            await trio.sleep(dial_lag_s)
+
+    monkeypatch.setattr(ConnectionTable, "connected", connected)
     async with open_libp2p_node(2, UNDIALABLE_SETTINGS) as hidden, open_libp2p_node(3) as other:
         async with open_libp2p_node(1) as relay:
             await reserve(hidden, relay)

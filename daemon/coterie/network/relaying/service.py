@@ -111,31 +111,36 @@ class RelayedConnections:
 
     async def _manage(self, link: Link, circuit: Circuit) -> None:
         is_inbound = link.connection.direction is Direction.INBOUND
+        dialing = trio.Lock()
         async with trio.open_nursery() as nursery:
             if is_inbound and self._node.is_member(link.peer):
-                nursery.start_soon(self._upgrade_to_direct, link)
+                nursery.start_soon(self._upgrade_to_direct, link, dialing)
             while not self._is_replaced(link):
                 with trio.move_on_after(POLL_INTERVAL_S):
                     await link.connection.event_closed.wait()
                     break
                 if not is_inbound and circuit.needs_renewal:
                     await self._renew(link.peer, circuit)
+            if self._has_direct_link(link.peer):
+                # A connection is visible before its dial returns, and py-libp2p closes it if the dial is cancelled.
+                await dialing.acquire()
             nursery.cancel_scope.cancel()
         if not link.draining:
             self._upgrades.pop(link.peer, None)
         await self._drain_and_close(link)
         log.debug("relayed connection ended", peer=link.peer, circuit=str(circuit))
 
-    async def _upgrade_to_direct(self, link: Link) -> None:
-        """Retry until cancelled. The peer's backoff carries over from its previous circuit."""
+    async def _upgrade_to_direct(self, link: Link, dialing: trio.Lock) -> None:
+        """Retry until cancelled, holding `dialing` in each attempt. The backoff carries over to the next circuit."""
         upgrade = self._upgrades[link.peer]
         async with upgrade.lock:
             while True:
                 await trio.sleep_until(max(upgrade.next_at, link.since + SETTLE_S))
                 upgrade.next_at = trio.current_time() + next(upgrade.delays_s)
-                await self._dial_directly(link.peer)
-                if not self._is_replaced(link):
-                    await self._hole_puncher.initiate(link)
+                async with dialing:
+                    await self._dial_directly(link.peer)
+                    if not self._is_replaced(link):
+                        await self._hole_puncher.initiate(link)
 
     async def _dial_directly(self, peer: PeerId) -> None:
         """Try a plain dial first, since the remote peer may be reachable even if this peer is behind a NAT."""
@@ -164,8 +169,12 @@ class RelayedConnections:
 
     def _is_replaced(self, link: Link) -> bool:
         """Return whether a direct or newer connection has replaced `link`, or the peer has disconnected."""
-        session = self._node.connections.get_session(link.peer)
-        return link.draining or session is None or any(other.route is Route.DIRECT for other in session.links)
+        is_connected = self._node.connections.get_session(link.peer) is not None
+        return link.draining or not is_connected or self._has_direct_link(link.peer)
+
+    def _has_direct_link(self, peer: PeerId) -> bool:
+        session = self._node.connections.get_session(peer)
+        return session is not None and any(link.route is Route.DIRECT for link in session.links)
 
     async def _drain_and_close(self, link: Link) -> None:
         """Close the connection after a grace period, once its fetches have finished."""

@@ -33,6 +33,7 @@ READ_AHEAD_BYTES: Final = 256 * 1024
 WRITE_STALL_S: Final = 10.0
 """How long writing one muxer frame (64 KiB) may take before the connection is considered dead."""
 CLOSE_TIMEOUT_S: Final = 1.0
+_ABORTED: Final = "the connection was aborted"
 _LIBRARY_WRITE: Final = yamux.YamuxStream.write
 
 
@@ -168,13 +169,14 @@ class YamuxConnection:
         """
         async with self._muxed._write_lock:
             if self._aborted:
-                raise ConnectionClosedError("the connection was aborted")
+                raise ConnectionClosedError(_ABORTED)
             with trio.CancelScope(deadline=trio.current_time() + WRITE_STALL_S, shield=True) as scope:
                 self._write_scope = scope
                 await self._muxed.secured_conn.write(data)
             if scope.cancelled_caught:
+                reason = _ABORTED if self._aborted else "write timed out: the peer is not reading"
                 self.abort()
-                raise ConnectionClosedError("write timed out: the peer is not reading")
+                raise ConnectionClosedError(reason)
         await trio.lowlevel.checkpoint_if_cancelled()
 
     async def _close(self) -> None:
