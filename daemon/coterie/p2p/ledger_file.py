@@ -6,6 +6,7 @@ import threading
 from collections.abc import Generator, Iterator, Mapping, Sequence
 from contextlib import contextmanager
 from pathlib import Path
+from weakref import finalize
 
 from coterie.store.sqlite import SqliteStore
 from coterie.system.disk import make_private_dir, translate_disk_errors
@@ -86,13 +87,14 @@ class LedgerFile:
 
         A connection can only be used by the thread that opened it, so other threads get a temporary one.
         """
-        thread_key = os.getpid(), threading.get_ident()
+        thread_key = _get_thread_key()
         is_new = not self._path.exists() or self._path.stat().st_ino != self._inode
         should_cache = self._cached_store is None or (is_new and self._cached_store_owner == thread_key)
         if should_cache:
             if self._cached_store is not None:
                 self._cached_store.close()
             self._cached_store, self._cached_store_owner = SqliteStore(self._path), thread_key
+            finalize(self, _close_if_owned, self._cached_store, thread_key)  # the public classes have no `close`
         self._store = self._cached_store if self._cached_store_owner == thread_key else SqliteStore(self._path)
         self._inode = self._path.stat().st_ino
         try:
@@ -101,3 +103,13 @@ class LedgerFile:
             if self._store is not self._cached_store:
                 self._active_store.close()
             self._store = None
+
+
+def _get_thread_key() -> tuple[int, int]:
+    return os.getpid(), threading.get_ident()
+
+
+def _close_if_owned(store: SqliteStore, owner: tuple[int, int]) -> None:
+    """Close `store` unless another thread opened it, in which case only the garbage collector can close it."""
+    if owner == _get_thread_key():
+        store.close()
