@@ -8,12 +8,13 @@ import json
 import re
 from typing import Any, Final
 
-from hypothesis import Phase, assume, given, settings
+from hypothesis import Phase, assume, example, given, settings
 from hypothesis import strategies as st
 
 from conformance.adapter import parse
 from conformance.oracle import Oracle, oracle
 from coterie_protocols.workflow.file_shapes import EVENTS, JOB, WORKFLOW
+from coterie_protocols.workflow.parser import parse_workflow_untrusted
 from coterie_protocols.workflow.shapes import Shape
 
 __all__ = ["oracle"]
@@ -31,7 +32,7 @@ EXTRA_EXPRESSIONS: Final = (
 )
 WORDS: Final = ("a", "b", "", "main", "0 0 * * *", "a/b@c", "./a", "github.ref == 'a'")
 CONDITIONS: Final = ("always()", "github.ref == 'a'", "${{ needs.a.result }}", "${{ github.ref }} == 'a'", "", True)
-HINTS: Final = re.compile(r"; did you mean .*|: it (?:is not known here|must be) .*|\. Located at .*", re.DOTALL)
+HINTS: Final = re.compile(r"; did you mean .*|: it must be .*|\. Located at .*| \(\S+ -> .*\)$", re.DOTALL)
 SCALARS: Final = st.sampled_from(
     [*WORDS, 1, 0.5, True, False, None, *(f"${{{{ {one} }}}}" for one in CONTEXTS + EXTRA_EXPRESSIONS)]
 )
@@ -41,6 +42,10 @@ KEYS: Final = st.sampled_from(["a", "b", "c", "name", "uses", "${{ insert }}"])
 DEPTH_MAX: Final = 9
 EMPTY_VECTOR_ERROR: Final = "does not contain any values"
 """GitHub parses an empty matrix vector without error and fails the job later. Coterie reports it while parsing."""
+MISQUOTED_ERROR: Final = "Invalid runs-on group name"
+"""GitHub closes the quotation of the name at the end of the message."""
+UNKNOWN_KEY_WARNING: Final = ": it is not recognized and has no effect"
+"""GitHub rejects an unknown key. Coterie warns about its first occurrence; see docs/compatibility.md."""
 EXCLUDED_KEYS: Final = frozenset({"background", "wait", "wait-all", "cancel", "parallel", "permissions", "cache-mode"})
 """Keys that GitHub's parser rejects without a feature flag, and keys whose values Coterie ignores."""
 
@@ -92,16 +97,30 @@ def workflows(draw: st.DrawFn) -> str:
 
 def normalize_errors(errors: list[str]) -> set[str]:
     """Strip Coterie's hints, and drop errors that GitHub's servers report but its editor does not."""
-    return {HINTS.sub("", error) for error in errors if "Expected format {org}/{repo}" not in error}
+    kept = (HINTS.sub("", error) for error in errors if "Expected format {org}/{repo}" not in error)
+    return {error.replace("'", "") if MISQUOTED_ERROR in error else error for error in kept}
+
+
+def list_unknown_key_messages(text: str) -> tuple[str, ...]:
+    """Return Coterie's warnings about unknown keys, in the words of GitHub's errors."""
+    messages = (problem.message for problem in parse_workflow_untrusted(text)[1].problems)
+    return tuple(each.removesuffix(UNKNOWN_KEY_WARNING) for each in messages if each.endswith(UNKNOWN_KEY_WARNING))
 
 
 @settings(max_examples=30, phases=[Phase.explicit, Phase.reuse, Phase.generate])
 @given(workflows())
+@example("on: push\njobs: {a: {needs: a, runs-on: {group: a/b}}}")
+@example("on: push\ndefaults: {a: b}\njobs: {a: {runs-on: a, defaults: {a: b}}}")
+@example("on: push\ndefaults: {a: b}\njobs: {a: {runs-on: a, name: '${{ secrets.a }}'}}")
 def test_parse_errors_match_github(oracle: Oracle, text: str) -> None:
     response = oracle.query(text=text)
     assume(not any("Unexpected type" in error for error in response["errors"]))  # only the editor aborts here
     result: Any = parse("ci.yml", text, None)
     actual, expected = normalize_errors(result.get("errors", [])), normalize_errors(response["errors"])
+    warned = list_unknown_key_messages(text)
+    assert all(any(error.endswith(message) for error in expected) for message in warned)
+    expected = {error for error in expected if error in actual or not error.endswith(warned)}
     actual = {error for error in actual if not error.endswith(EMPTY_VECTOR_ERROR)}
     assert expected <= actual
-    assert bool(actual) == bool(expected), actual
+    if not warned:  # GitHub does not check the jobs of a file that has an unknown key
+        assert bool(actual) == bool(expected), actual
