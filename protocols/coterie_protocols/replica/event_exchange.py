@@ -262,10 +262,10 @@ class EventExchange:
         self._is_new = False
         if (announced_at := self._unconfirmed_heartbeats.pop(peer, None)) is not None:
             self._scheduler.held.renew(announced_at)
-        self._recovery.finish(reaction.now.monotonic)
+        missing = frozenset(self._clock.get_missing_parents())
+        self._recovery.finish(reaction.now.monotonic, lacks_parents=bool(missing))
         if message.reply_requested:
             self._send_events(peer, message.have, message.fingerprint, reaction, reply_wanted=False)
-        missing = frozenset(self._clock.get_missing_parents())
         # Only newly missing parents count, so that fabricated ones cannot cause endless requests.
         if missing - self._missing_parents:
             self.request_from_any_member(reaction, avoid=peer)

@@ -139,7 +139,7 @@ class StartupRecovery:
         self._duplicate_check_until = float("-inf")
         self.until = float("-inf")
         self.is_synced = False
-        """Whether another peer has completed a sync response, possibly an empty one."""
+        """Whether another peer has completed a sync response, possibly an empty one, that left no parent missing."""
 
     def start(self, now: float) -> None:
         """Start waiting for other peers, which may have more of this peer's log."""
@@ -160,7 +160,11 @@ class StartupRecovery:
         if self._duplicate_check_until == float("-inf"):
             self._duplicate_check_until = now + DUPLICATE_DETECTION_S
 
-    def finish(self, now: float) -> None:
-        """End the wait, because another peer has sent all missing events."""
-        self.is_synced = True
+    def finish(self, now: float, *, lacks_parents: bool = False) -> None:
+        """End the wait, because another peer has sent the events that this peer's frontier does not cover.
+
+        If this peer has appended to an old copy of its log, the frontier hides the events that it has lost. The events
+        that follow those then lack parents, and the decisions among them are still unknown.
+        """
+        self.is_synced |= not lacks_parents
         self.until = min(self.until, max(now, self._duplicate_check_until))
