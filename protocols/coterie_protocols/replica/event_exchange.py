@@ -185,8 +185,8 @@ class EventExchange:
         """Send a peer the events that it lacks. In the same response, request the events that we lack."""
         now = reaction.now.monotonic
         has_unknown_events = self._has_unknown_events(request)
-        if request.have and not has_unknown_events:  # our log is complete; an empty frontier would not prove that
-            self._recovery.finish(now)
+        if request.have and not has_unknown_events:  # our log is the longest; an empty frontier would not prove that
+            self._recovery.finish(now, may_lack_events=request.fingerprint != self._clock.fingerprint)
         wants_reply = has_unknown_events and self._sync.start_request(peer, now)
         snapshot = (
             self._partial_snapshots.build(peer, reaction.now.wall_ms, reply_wanted=wants_reply)
@@ -263,7 +263,7 @@ class EventExchange:
         if (announced_at := self._unconfirmed_heartbeats.pop(peer, None)) is not None:
             self._scheduler.held.renew(announced_at)
         missing = frozenset(self._clock.get_missing_parents())
-        self._recovery.finish(reaction.now.monotonic, lacks_parents=bool(missing))
+        self._recovery.finish(reaction.now.monotonic, may_lack_events=bool(missing))
         if message.reply_requested:
             self._send_events(peer, message.have, message.fingerprint, reaction, reply_wanted=False)
         # Only newly missing parents count, so that fabricated ones cannot cause endless requests.

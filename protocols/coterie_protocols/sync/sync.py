@@ -1,7 +1,8 @@
 """Scheduling of sync requests, and selection of the events to respond with. One exchange synchronizes two clocks.
 
 A frontier identifies exactly the missing events as long as each author's log is a chain. If an author has forked, equal
-frontiers can hide different sets of events. Only in that case are all of the author's events sent.
+frontiers can hide different sets of events. Only in that case are all of the author's events sent. A requester that is
+ahead in its own log may be on a branch that nobody knows yet, so it also gets the responder's last event of that log.
 
 `StartupRecovery` prevents a peer from writing events right after startup. The peer may have lost the end of its own
 log, which other peers still have. Appending to an old copy of the log (a restored backup or a cloned disk) would fork
@@ -12,7 +13,7 @@ from collections.abc import Sequence
 from typing import Final, Protocol, TypeVar
 
 from coterie_protocols.clock.clock import Clock
-from coterie_protocols.clock.event import ShortFrontier, hash_author
+from coterie_protocols.clock.event import ShortFrontier, Tip, hash_author, shorten_frontier
 from coterie_protocols.effects import SendEvents
 from coterie_protocols.identity import PeerId
 
@@ -124,7 +125,22 @@ def build_sync_response(
     if clock.forks and fingerprint != clock.fingerprint:
         forked = {hash_author(author) for author in clock.forks}
         have = tuple(tip for tip in have if tip.author not in forked)
-    return SendEvents(peer, have, reply_requested)
+    return SendEvents(peer, _uncover_last_event(peer, have, clock), reply_requested)
+
+
+def _uncover_last_event(peer: PeerId, have: ShortFrontier, clock: Clock) -> ShortFrontier:
+    """Return a frontier that does not cover our last event of `peer`, if the peer's own log is longer than our copy.
+
+    The peer ignores the event, unless it has lost it. It then learns that the response is incomplete.
+    """
+    author, last = hash_author(peer), clock.frontier.get(peer)
+    if last is None or not any(tip.author == author and tip.seq > last.seq for tip in have):
+        return have
+    header = clock.header(last.cid)
+    if header is None or header.prev is None:
+        return have
+    others = tuple(tip for tip in have if tip.author != author)
+    return others + shorten_frontier({peer: Tip(seq=last.seq - 1, cid=header.prev)})
 
 
 DUPLICATE_DETECTION_S: Final = 1.0
@@ -139,7 +155,7 @@ class StartupRecovery:
         self._duplicate_check_until = float("-inf")
         self.until = float("-inf")
         self.is_synced = False
-        """Whether another peer has completed a sync response, possibly an empty one, that left no parent missing."""
+        """Whether this peer has had all events of another peer at some time since the start."""
 
     def start(self, now: float) -> None:
         """Start waiting for other peers, which may have more of this peer's log."""
@@ -160,11 +176,11 @@ class StartupRecovery:
         if self._duplicate_check_until == float("-inf"):
             self._duplicate_check_until = now + DUPLICATE_DETECTION_S
 
-    def finish(self, now: float, *, lacks_parents: bool = False) -> None:
-        """End the wait, because another peer has sent the events that this peer's frontier does not cover.
+    def finish(self, now: float, *, may_lack_events: bool = False) -> None:
+        """End the wait, because another peer has no further events that this peer's frontier does not cover.
 
-        If this peer has appended to an old copy of its log, the frontier hides the events that it has lost. The events
-        that follow those then lack parents, and the decisions among them are still unknown.
+        If this peer has appended to an old copy of its log, the frontier hides the events that it has lost, and the
+        decisions among them. Set `may_lack_events` unless that is ruled out.
         """
-        self.is_synced |= not lacks_parents
+        self.is_synced |= not may_lack_events
         self.until = min(self.until, max(now, self._duplicate_check_until))
