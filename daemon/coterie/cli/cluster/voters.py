@@ -91,9 +91,10 @@ def _print_voters(document: "VotersDocument", as_json: bool) -> None:
         print_message(f"the voters change to {names} once both the current and the new voters have a quorum")
     if not document["has_quorum"]:
         print_message("no quorum: results stay provisional and protected jobs wait")
-        reachable = [PeerId(voter["peer"]) for voter in document["voters"] if voter["reachable"]]
-        if is_quorum([PeerId(voter["peer"]) for voter in document["voters"]], reachable):
-            print_message("this machine was restored or lost its database, so its vote does not count yet")
+        reachable = {PeerId(voter["peer"]): voter["name"] for voter in document["voters"] if voter["reachable"]}
+        if is_quorum([PeerId(voter["peer"]) for voter in document["voters"]], list(reachable)):
+            names = " or ".join(reachable.values())
+            print_message(f"{names} was restored or lost its database, so its vote does not count yet")
         print_message("if the missing voters will not return, run as an admin: coterie voters set NAME... --force")
         print_message(LOST_ADMIN_HINT)
     if document["outdated"]:
