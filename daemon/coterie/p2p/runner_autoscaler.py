@@ -47,9 +47,9 @@ class GitHubRunnerAutoscaler:
         scheduler: P2PWorkflowScheduler | None = None,
         since_days: int | None = None,
     ) -> None:
-        if max_runners is not None and not 1 <= max_runners <= RUNNERS_MAX:
-            raise ValueError(f"max_runners must be between 1 and {RUNNERS_MAX}, not {max_runners!r}")
-        if not poll_interval > 0:
+        if max_runners is not None and not (isinstance(max_runners, int) and 1 <= max_runners <= RUNNERS_MAX):
+            raise ValueError(f"max_runners must be an integer between 1 and {RUNNERS_MAX}, not {max_runners!r}")
+        if not (isinstance(poll_interval, int | float) and poll_interval > 0):
             raise ValueError(f"poll_interval must be a positive number of seconds, not {poll_interval!r}")
         self.owner = owner
         self.poll_interval = poll_interval

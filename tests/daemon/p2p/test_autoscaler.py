@@ -115,10 +115,11 @@ def test_class_runs_jobs_in_a_thread_until_it_is_stopped(home: Path, monkeypatch
 
 
 def test_class_reports_invalid_arguments_and_a_missing_runner(home: Path) -> None:
-    with pytest.raises(ValueError, match="max_runners must be between"):
-        GitHubRunnerAutoscaler("acme", max_runners=0)
-    with pytest.raises(ValueError, match="poll_interval must be"):
-        GitHubRunnerAutoscaler("acme", poll_interval=0)
+    for invalid in (0, "2"):
+        with pytest.raises(ValueError, match="max_runners must be"):
+            GitHubRunnerAutoscaler("acme", max_runners=invalid)
+        with pytest.raises(ValueError, match="poll_interval must be"):
+            GitHubRunnerAutoscaler("acme", poll_interval=invalid)
     scaler = GitHubRunnerAutoscaler("acme", enable_p2p=False, runner_dir=str(home))
     with pytest.raises(UserError, match="no runner program found"):
         scaler.start()
