@@ -136,7 +136,7 @@ def read_token(text: str) -> Invitation | LongToken:
         return extract_token_untrusted(text)
     except BadMessage as error:
         raise UserError(
-            f"invalid invitation: {error}", "paste the complete token printed by `coterie invite`"
+            f"invalid invitation: {error}", "paste the complete token from `coterie invite`, or the whole recovery key"
         ) from None
 
 

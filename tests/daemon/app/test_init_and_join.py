@@ -17,6 +17,7 @@ from coterie.app.init_and_join import (
     init_coterie_with_recovery_key,
     join,
     read_membership,
+    read_token,
 )
 from coterie.network.identity_file import load_identity
 from coterie.system.wall_clock import unix_ms
@@ -170,6 +171,12 @@ def test_rejects_a_modified_certificate(tmp_path: Path, token: LongToken) -> Non
 def test_rejects_a_malformed_token(tmp_path: Path, text: str) -> None:
     assert_join_fails(tmp_path, text, "invalid invitation")
     assert not (tmp_path / "new").exists()
+
+
+def test_the_hint_for_a_truncated_token_does_not_require_an_admin() -> None:
+    with pytest.raises(UserError) as raised:
+        read_token("coterie1.AAAA")
+    assert "recovery key" in raised.value.hint
 
 
 def test_rejects_a_truncated_token(tmp_path: Path, token: LongToken) -> None:

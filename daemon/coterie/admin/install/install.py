@@ -17,7 +17,6 @@ from coterie.admin.install import program
 from coterie.admin.install.membership import (
     create_or_join,
     is_invitation_used,
-    parse_invitation_certificate,
     read_service_membership,
 )
 from coterie.admin.install.paths import (
@@ -32,7 +31,7 @@ from coterie.admin.install.paths import (
 from coterie.admin.install.systemd import Systemd
 from coterie.admin.install.unit_files import find_units_dir
 from coterie.app.data_directory import instance_lock
-from coterie.app.init_and_join import MEMBERSHIP_FILE, MembershipRecord
+from coterie.app.init_and_join import MEMBERSHIP_FILE, MembershipRecord, read_token
 from coterie.settings.settings_file import read_settings_file
 from coterie.system.locations import UNIT_NAME
 from coterie_protocols.errors import NotFound, UserError
@@ -76,7 +75,7 @@ def install(paths: ServicePaths, options: InstallOptions, report: ProgressCallba
 
     Return the membership record, if there is one. Raise UserError on failure.
     """
-    invitation = None if options.token is None else parse_invitation_certificate(options.token)
+    invitation = None if options.token is None else read_token(options.token).certificate
     if options.containers:
         _require_podman(paths)
     if read_data_dir_setting(paths.settings) not in (None, paths.data_dir):

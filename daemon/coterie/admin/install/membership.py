@@ -9,8 +9,7 @@ from coterie.admin.install.paths import ServicePaths
 from coterie.app.init_and_join import IDENTITY_FILE, MEMBERSHIP_FILE, MembershipRecord, read_membership
 from coterie.network.identity_file import load_identity
 from coterie_protocols.clock.ops import Certificate, Join
-from coterie_protocols.errors import BadMessage, UserError
-from coterie_protocols.membership.invitation import extract_token_untrusted
+from coterie_protocols.errors import UserError
 
 
 def read_service_membership(paths: ServicePaths) -> MembershipRecord | None:
@@ -18,16 +17,6 @@ def read_service_membership(paths: ServicePaths) -> MembershipRecord | None:
     if not (paths.data_dir / MEMBERSHIP_FILE).exists():
         return None
     return read_membership(paths.data_dir, load_identity(paths.data_dir / IDENTITY_FILE))
-
-
-def parse_invitation_certificate(token: str) -> Certificate:
-    """Return the certificate in an invitation token. Raise UserError if the token is invalid."""
-    try:
-        return extract_token_untrusted(token).certificate
-    except BadMessage as error:
-        raise UserError(
-            f"invalid invitation: {error}", "paste the complete token printed by `coterie invite`"
-        ) from None
 
 
 def is_invitation_used(membership: MembershipRecord, certificate: Certificate) -> bool:
