@@ -215,6 +215,7 @@ class VoterDocument(TypedDict):
     peer: str
     name: str
     reachable: bool
+    restored: NotRequired[bool]
 
 
 class VotersDocument(TypedDict):

@@ -37,11 +37,12 @@ def test_list_explains_a_missing_quorum(cli: Cli, membership: FakeMembership) ->
 
 
 def test_list_explains_why_a_reachable_majority_is_no_quorum(cli: Cli, membership: FakeMembership) -> None:
-    voters = tuple(VoterView(name, name, reachable=name != "attic") for name in ("attic", "desk", "laptop"))
+    names = ("attic", "desk", "laptop")
+    voters = tuple(VoterView(name, name, reachable=name != "attic", restored=name == "desk") for name in names)
     membership.voters = VotersView(voters, has_quorum=False, named=False)
     message = cli("voters", "list").err
-    assert "desk or laptop was restored or lost its database, so its vote does not count yet" in message
-    assert "this machine was restored" not in message
+    assert "desk was restored or lost its database, so its vote does not count yet" in message
+    assert message.count("was restored") == 1
 
 
 def test_only_a_forced_change_needs_confirmation(cli: Cli, membership: FakeMembership) -> None:

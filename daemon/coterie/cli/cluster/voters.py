@@ -73,9 +73,6 @@ def _change_voters(socket: Path | None, names: Sequence[str], *, as_json: bool, 
 
 
 def _print_voters(document: "VotersDocument", as_json: bool) -> None:
-    from coterie_protocols.consensus.paxos import is_quorum
-    from coterie_protocols.names import PeerId
-
     if as_json:
         print_json(document)
         return
@@ -91,10 +88,8 @@ def _print_voters(document: "VotersDocument", as_json: bool) -> None:
         print_message(f"the voters change to {names} once both the current and the new voters have a quorum")
     if not document["has_quorum"]:
         print_message("no quorum: results stay provisional and protected jobs wait")
-        reachable = {PeerId(voter["peer"]): voter["name"] for voter in document["voters"] if voter["reachable"]}
-        if is_quorum([PeerId(voter["peer"]) for voter in document["voters"]], list(reachable)):
-            names = " or ".join(reachable.values())
-            print_message(f"{names} was restored or lost its database, so its vote does not count yet")
+        for name in (voter["name"] for voter in document["voters"] if voter.get("restored")):
+            print_message(f"{name} was restored or lost its database, so its vote does not count yet")
         print_message("if the missing voters will not return, run as an admin: coterie voters set NAME... --force")
         print_message(LOST_ADMIN_HINT)
     if document["outdated"]:

@@ -15,11 +15,12 @@ HANDOVER_TIMEOUT_S: Final = 10.0
 
 @dataclass(frozen=True, slots=True)
 class VoterView:
-    """A voter. `reachable` is whether this machine is connected to it."""
+    """A voter. `reachable` is whether this machine is connected to it. A `restored` voter has lost its votes."""
 
     peer: str
     name: str
     reachable: bool
+    restored: bool = False
 
 
 @dataclass(frozen=True, slots=True)
@@ -44,7 +45,9 @@ def build_voters_view(replica: Replica) -> VotersView:
     finality, get_name = replica.finality, replica.members.get_name
 
     def describe(peers: tuple[PeerId, ...]) -> tuple[VoterView, ...]:
-        return tuple(VoterView(peer, get_name(peer), finality.is_reachable(peer)) for peer in peers)
+        return tuple(
+            VoterView(peer, get_name(peer), finality.is_reachable(peer), finality.is_restored(peer)) for peer in peers
+        )
 
     return VotersView(
         voters=describe(finality.voters),

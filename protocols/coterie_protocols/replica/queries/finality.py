@@ -135,3 +135,7 @@ class FinalityQueries:
 
     def is_reachable(self, voter: PeerId) -> bool:
         return self._scheduler.quorum.is_reachable(voter)
+
+    def is_restored(self, voter: PeerId) -> bool:
+        """Return whether a current voter is known to have lost votes, so that it does not count toward a quorum."""
+        return self._finalizer.is_restored(voter, self.epoch.position)
