@@ -2,7 +2,7 @@
 
 A frontier identifies exactly the missing events as long as each author's log is a chain. If an author has forked, equal
 frontiers can hide different sets of events. Only in that case are all of the author's events sent. A requester that is
-ahead in its own log may be on a branch that nobody knows yet, so it also gets the responder's last event of that log.
+ahead in its own log may have forked it without knowing, so it also gets the responder's last event of that log.
 
 `StartupRecovery` prevents a peer from writing events right after startup. The peer may have lost the end of its own
 log, which other peers still have. Appending to an old copy of the log (a restored backup or a cloned disk) would fork
