@@ -41,7 +41,10 @@ from support.nightly import mark_nightly
 LABELS: Final = frozenset({"ubuntu-latest"})
 MEMBERS: Final = tuple(Member(name, labels=LABELS, slots=4) for name in ("founder", "a", "b"))
 TOPIC: Final = "refs/heads/topic"
-PAST_FAILURES: Final = (1, 92, 421, 1058, 1210, 1336, 1405, 1477, 1941, 2022, 2037, 2178, 2206, 2589, 2718, 2815, 3444)
+PAST_FAILURES: Final = (
+    *(1, 92, 421, 1058, 1210, 1336, 1405, 1477, 1941, 2022, 2037, 2178, 2206, 2589, 2718, 2815, 3444),
+    *(801526, 820042),
+)
 
 Scene = Callable[[World], Awaitable[None]]
 
@@ -234,6 +237,35 @@ def test_a_dispatch_survives_if_another_member_records_the_same_push() -> None:
     assert list_started(simulate(scene, "manual"), "deploy") == ["v1", "v1"]
 
 
+def _pause_before_start(world: World, monkeypatch: pytest.MonkeyPatch, matches: Callable[[Machine, str], bool]) -> None:
+    """Suspend the first machine that is about to hand a matching task to its runner."""
+    open_log, machines = MemoryFiles.open, world.swarm.machines.values()
+
+    @asynccontextmanager
+    async def pause_and_open(files: MemoryFiles, run, task: str, attempt: int):
+        [machine] = (machine for machine in machines if machine.files is files)
+        if matches(machine, task):
+            monkeypatch.setattr(MemoryFiles, "open", open_log)
+            world.swarm.start(machine.pause, Pause(machine.name, 0, 70))
+            with trio.CancelScope(shield=True):
+                await trio.sleep(0.001)
+        async with open_log(files, run, task, attempt) as log:
+            yield log
+
+    monkeypatch.setattr(MemoryFiles, "open", pause_and_open)
+
+
+def test_a_job_that_was_suspended_before_its_start_waits_for_the_voters_again(monkeypatch: pytest.MonkeyPatch) -> None:
+    async def scene(world: World) -> None:
+        leader = world.find_leader()
+        isolate(world, leader, 40)
+        _pause_before_start(world, monkeypatch, lambda machine, task: machine is leader)
+        world.forge.push()
+        await world.settle()
+
+    assert list_started(simulate(scene, "ci"), "test") == ["v1"]
+
+
 def test_a_member_that_cannot_reach_the_forge_hands_a_dispatch_to_the_poller() -> None:
     async def scene(world: World) -> None:
         [other] = set(world.pollers) - {world.find_leader().name}
@@ -243,6 +275,21 @@ def test_a_member_that_cannot_reach_the_forge_hands_a_dispatch_to_the_poller() -
         assert world.daemons[other].service.list_repositories()[0].looked_at is None  # it is not the poller
 
     assert list_started(simulate(scene, "manual"), "deploy") == ["v0"]
+
+
+def test_a_dispatch_is_placed_again_if_the_record_of_its_commit_loses() -> None:
+    async def scene(world: World) -> None:
+        isolate(world, world.swarm.machines["a"], 2)
+        world.forge.on_change = world.daemons["b"].deliver
+        world.forge.push()
+        await trio.sleep(1)
+        world.forge.on_change = lambda payload: None
+        world.forge.push()
+        world.daemons["a"].dispatch(MAIN, "first")
+        await world.settle()
+
+    world = simulate(scene, "staging", "manual")
+    assert [start.trigger.workflow for start in world.checker.starts].count("manual") == 1
 
 
 async def _overtake_a_build(world: World) -> None:
@@ -264,20 +311,7 @@ def test_a_deployment_that_was_suspended_before_its_start_yields_to_a_later_one(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
     async def scene(world: World) -> None:
-        open_log, machines = MemoryFiles.open, world.swarm.machines.values()
-
-        @asynccontextmanager
-        async def pause_and_open(files: MemoryFiles, run, task: str, attempt: int):
-            if task == "deploy":
-                monkeypatch.setattr(MemoryFiles, "open", open_log)
-                [machine] = (machine for machine in machines if machine.files is files)
-                world.swarm.start(machine.pause, Pause(machine.name, 0, 70))
-                with trio.CancelScope(shield=True):
-                    await trio.sleep(0.001)
-            async with open_log(files, run, task, attempt) as log:
-                yield log
-
-        monkeypatch.setattr(MemoryFiles, "open", pause_and_open)
+        _pause_before_start(world, monkeypatch, lambda machine, task: task == "deploy")
         world.forge.push()
         await trio.sleep(10)
         world.forge.push()

@@ -94,3 +94,22 @@ def test_a_failed_poll_does_not_put_a_push_behind_the_backlog(monkeypatch: pytes
         assert (Mirror.fetch, list_started(world, "test")) == (fetch, ["v41"])
 
     World(Swarm(SwarmSettings(work=Work(sigma=0)), MEMBERS), ("a",), ("ci",)).run(scene)
+
+
+def test_a_schedule_waits_while_its_commit_has_no_place_in_the_history() -> None:
+    async def scene(world: World) -> None:
+        forge, leader, now = world.forge, world.find_leader(), world.swarm.medium.now()
+        [other] = set(world.pollers) - {leader.name}
+        isolate(world, leader, 12)
+        forge.outages += [Outage(500, now, now + 2, leader.name), Outage(500, now + 2, now + 150, other)]
+        forge.outages.append(Outage(500, now + 11, now + 150, leader.name))
+        forge.on_change = world.daemons[other].deliver
+        forge.push()
+        await trio.sleep(3)
+        forge.on_change = world.daemons[leader.name].deliver
+        forge.push()  # the leader registers this commit, and its record loses
+        await trio.sleep(145)
+        assert list_started(world, "deploy") == []
+        await trio.sleep(90)
+
+    assert set(list_started(simulate(scene, "periodic"), "deploy")) == {"v2"}

@@ -220,9 +220,9 @@ class RunningTasks:
             self.changes.notify(task.run)
 
         async with self.logs.open(task.run, task.task, task.attempt) as writer:
-            # After a suspension, this can run before the timer that kills the task, and after the next deployment.
-            if self.replica.local.has_lost_lease(task.claim, trio.current_time()):
-                raise TryLater("the lease expired before the job could start")
+            # After a suspension, this can run before the timer or the effect that stops the task.
+            if obstacle := self.replica.local.find_start_obstacle(task.claim, trio.current_time()):
+                raise TryLater(obstacle)
             if refusal := self._find_refusal(task):
                 return refusal
             self._preparing.add(task.claim)

@@ -21,6 +21,16 @@ TRANSITIONS_BYTES_MAX: Final = 20 * 1024
 CURSORS_MAX: Final = 32
 AWAITED_MAX: Final = 8
 HASH_CHARS: Final = 24
+SYNCED_KEY: Final = "synced"
+"""The key of the Lamport time at which cursors were last saved without a transition. Older runs belong to earlier
+events.
+"""
+
+
+def parse_synced(cursors: Mapping[str, str]) -> int:
+    """Return the value of SYNCED_KEY, or 0 if it is missing or malformed."""
+    text = cursors.get(SYNCED_KEY, "")
+    return int(text) if text.isdecimal() else 0
 
 
 def derive_chain_id(topic: str, subject: str) -> str:
@@ -46,6 +56,10 @@ class Transition:
     @property
     def ref(self) -> TransitionRef:
         return TransitionRef(derive_chain_id(self.topic, self.subject), self.parent, self.id)
+
+    def is_current(self, notes: Mapping[str, str]) -> bool:
+        """Return False if a poller has moved or reset the cursors in `notes` without transitions since."""
+        return self.cursors.get(SYNCED_KEY) == str(parse_synced(notes))
 
 
 def build_transition(

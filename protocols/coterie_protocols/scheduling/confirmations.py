@@ -51,11 +51,14 @@ class ConfirmationGate:
 
     def get_resume_time(self, now: float) -> float:
         """Return when this machine last woke up, even if it has handled no stimulus since."""
-        return now if now - self.wakeup_due >= PAUSE_S_MIN else self._resumed_at
+        return now if self._has_just_woken(now) else self._resumed_at
+
+    def _has_just_woken(self, now: float) -> bool:
+        return now - self.wakeup_due >= PAUSE_S_MIN
 
     def record_wakeup(self, now: float) -> None:
         """Start all waits again after a pause, because its duration says nothing about the voters."""
-        if now - self.wakeup_due >= PAUSE_S_MIN:
+        if self._has_just_woken(now):
             self._resumed_at, self._without_quorum_since = now, None
             self._due = dict.fromkeys((*self._due, *self._overdue), now + CONFIRMATION_WAIT_S)
             self._interrupted, self._overdue = self._interrupted | self._overdue, set()
@@ -112,6 +115,10 @@ class ConfirmationGate:
             return False
         may_start = run.id in self._overdue and self.quorum.state.get_confirmation(run) == "pending"
         return task in run.protected_tasks or not may_start
+
+    def holds_again(self, run: Run, task: str, now: float) -> bool:
+        """Return whether a task that was allowed to start must wait, even after a pause that is not recorded yet."""
+        return self.holds(run, task) or (self._has_just_woken(now) and self.is_unconfirmed(run))
 
     def deadline(self) -> float:
         return min(self._due.values(), default=float("inf"))

@@ -13,6 +13,7 @@ from coterie_protocols.effects import StartWorkflow
 from coterie_protocols.encoding import Cid
 from coterie_protocols.errors import BadMessage, UserError
 from coterie_protocols.replica.replica import Replica
+from coterie_protocols.scheduling.chains import OutdatedTransition
 from coterie_protocols.scheduling.registrations import Registration
 from coterie_protocols.scheduling.workflow_starter import SCHEDULE, is_still_triggered
 from coterie_protocols.stimuli import TriggerFilteredOut
@@ -69,9 +70,16 @@ def find_cursor_topic(replica: Replica, op: Submit) -> str | None:
 
 
 def place_at_commit(replica: Replica, op: Submit, ref: str, commit: str) -> Submit:
-    """Give a scheduled or dispatched run the place of its commit in the history of its ref."""
+    """Give a scheduled or dispatched run the place of its commit in the history of its ref.
+
+    Raise OutdatedTransition if it has none, because the run could then not be ordered among the ref's deployments.
+    """
     topic = find_cursor_topic(replica, op)
-    return op if topic is None else replace(op, forge_order=replica.transitions.locate_commit(topic, ref, commit))
+    if topic is None:
+        return op
+    if (order := replica.transitions.locate_commit(topic, ref, commit)) is None:
+        raise OutdatedTransition(f"the push of {commit[:7]} to {ref} is not recorded", "see: coterie repository list")
+    return replace(op, forge_order=order)
 
 
 @dataclass(frozen=True, slots=True)

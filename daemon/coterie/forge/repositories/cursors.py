@@ -15,21 +15,19 @@ from coterie.peer.peer import Peer
 from coterie_protocols.clock.ops import NOTES_MAX, Note, Submit
 from coterie_protocols.clock.transitions import (
     CURSORS_MAX,
+    SYNCED_KEY,
     TRANSITIONS_BYTES_MAX,
     TRANSITIONS_PER_OP_MAX,
     Transition,
     build_transition,
     measure_transition,
+    parse_synced,
 )
 from coterie_protocols.policy import allows_discovered_workflows
 from coterie_protocols.scheduling.repositories import NOTE_CHARS_MAX
 
 ALL_REFS: Final = ("*@*",)
 """The `allow` patterns that match every ref."""
-SYNCED_KEY: Final = "synced"
-"""The key of the Lamport time at which cursors were last saved without a transition. Older runs belong to earlier
-events.
-"""
 PULL_PREFIX: Final = "pull/"
 _REF: Final = "refs/"
 
@@ -61,13 +59,12 @@ class CursorSnapshot:
 
     @property
     def synced(self) -> int:
-        text = self.values.get(SYNCED_KEY, "")
-        return int(text) if text.isdecimal() else 0
+        return parse_synced(self.values)
 
     def get_current_head(self, subject: str) -> Transition | None:
-        """Return a subject's head, unless a poller has moved or reset the cursors without transitions since."""
+        """Return a subject's head if it is current."""
         head = (self.heads or {}).get(subject)
-        return head if head and head.cursors.get(SYNCED_KEY) == str(self.synced) else None
+        return head if head and head.is_current(self.values) else None
 
 
 class CursorStore(Protocol):
@@ -96,11 +93,10 @@ class SharedCursors:
 
     def read_ref(self, ref: str) -> str:
         """Return the cursor of one ref, without reading the others."""
-        recorded = self.peer.replica.coterie.get_notes(self.topic)
-        notes = {key: recorded[key].text for key in (ref, SYNCED_KEY) if key in recorded}
-        head = next(self.peer.replica.transitions.iterate_history(self.topic, ref), None)
-        current = CursorSnapshot(notes, {ref: head} if head else {}).get_current_head(ref)
-        return (current.cursors if current else notes).get(ref, "")
+        if head := self.peer.replica.transitions.get_current_head(self.topic, ref):
+            return head.cursors.get(ref, "")
+        note = self.peer.replica.coterie.get_notes(self.topic).get(ref)
+        return note.text if note else ""
 
     def take_snapshot(self) -> CursorSnapshot:
         transitions = self.peer.replica.transitions

@@ -27,6 +27,7 @@ from coterie_protocols.clock.ops import RunId
 from coterie_protocols.encoding import blob_cid_from_text_untrusted
 from coterie_protocols.errors import BadMessage, NotAllowed, NotFound, TryLater, UserError
 from coterie_protocols.identity import PeerId
+from coterie_protocols.scheduling.chains import OutdatedTransition
 from coterie_protocols.scheduling.repositories import DISPATCH_TOPIC
 from coterie_protocols.workflow.inputs import DISPATCH
 
@@ -34,6 +35,8 @@ ANSWER_S_MAX: Final = 25.0
 REQUEST_AGE_MS_MAX: Final = 300_000
 """The age at which the request of a member that has gone away is no longer served."""
 REQUEST_BYTES_MAX: Final = 1024 * 1024
+PLACEMENTS_MAX: Final = 3
+"""How often a dispatch reads its ref, if the voters prefer another poller's record of that ref each time."""
 _REQUEST, _RUN, _ERROR = "request ", "run ", "error "
 
 log = structlog.get_logger(__name__)
@@ -121,6 +124,16 @@ class Dispatcher:
         return await self._start(subscription, DispatchRequest.model_validate_json(data), nonce, PeerId(member))
 
     async def _start(self, subscription: Subscription, request: DispatchRequest, nonce: str, member: PeerId) -> RunId:
+        for _ in range(PLACEMENTS_MAX - 1):
+            try:
+                return await self._start_at_head(subscription, request, nonce, member)
+            except OutdatedTransition as error:
+                log.info("reading a ref again for a dispatch", workflow=request.path, reason=error.message)
+        return await self._start_at_head(subscription, request, nonce, member)
+
+    async def _start_at_head(
+        self, subscription: Subscription, request: DispatchRequest, nonce: str, member: PeerId
+    ) -> RunId:
         name = subscription.repository.name
         async with self.sync.states.setdefault(subscription.repository.id, SyncState(subscription)).lock:
             git = await subscription.fetch(())

@@ -17,17 +17,10 @@ import trio
 
 from coterie.cluster.triggers.automatic_runs import AutomaticSubmitter
 from coterie.forge.repositories.absences import Absences
-from coterie.forge.repositories.cursors import (
-    SYNCED_KEY,
-    CursorSnapshot,
-    CursorStore,
-    SharedCursors,
-    State,
-    group_by_subject,
-)
+from coterie.forge.repositories.cursors import CursorSnapshot, CursorStore, SharedCursors, State, group_by_subject
 from coterie_protocols.clock.ops import Submit, TriggerKey
 from coterie_protocols.clock.submission import ForgeOrder
-from coterie_protocols.clock.transitions import Transition
+from coterie_protocols.clock.transitions import SYNCED_KEY, Transition
 from coterie_protocols.scheduling.chains import OutdatedTransition
 
 FORGE_LAG_S: Final = 3.0

@@ -161,7 +161,8 @@ class RepositorySync:
         Return in any case, because schedules and dispatches must also start without a quorum.
         """
         for _ in range(CONFIRMATION_CHECKS_MAX):  # the change feed reports only the confirmations that affect a run
-            if not self.replica.transitions.locate_commit(repository.cursor_topic, ref, commit).awaited:
+            order = self.replica.transitions.locate_commit(repository.cursor_topic, ref, commit)
+            if order is None or not order.awaited:
                 return
             await trio.sleep(CONFIRMATION_CHECK_INTERVAL_S)
 

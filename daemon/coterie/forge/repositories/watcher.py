@@ -14,7 +14,7 @@ import trio
 from coterie.forge.repositories.absences import Absences
 from coterie.forge.repositories.access import RepositoryAccess
 from coterie.forge.repositories.commit_workflows import CommitWorkflows
-from coterie.forge.repositories.cursors import ALL_REFS, SYNCED_KEY, CursorSnapshot, mark_applied
+from coterie.forge.repositories.cursors import ALL_REFS, CursorSnapshot, mark_applied
 from coterie.forge.repositories.directories import derive_repository_name, find_default_branch, find_root_commit
 from coterie.forge.repositories.git import GitRepository, open_repository
 from coterie.forge.repositories.pushers import Pushers
@@ -23,6 +23,7 @@ from coterie.forge.repositories.repository_sync import RepositorySync, format_wi
 from coterie.forge.repositories.subscription import Subscription
 from coterie.forge.repositories.watch_list import WatchEntry, WatchList
 from coterie.source.git.repository_names import build_host_facts, list_repository_names
+from coterie_protocols.clock.transitions import SYNCED_KEY
 from coterie_protocols.errors import NotFound, UserError
 from coterie_protocols.identity import PeerId
 from coterie_protocols.scheduling.repositories import Repository, derive_repository_id

@@ -7,6 +7,7 @@ from coterie_protocols.clock.ops import Role
 from coterie_protocols.encoding import Cid
 from coterie_protocols.identity import PeerId
 from coterie_protocols.replica.duplicate_identity import DuplicateIdentityDetector
+from coterie_protocols.scheduling.confirmations import WAIT_REASON
 from coterie_protocols.scheduling.open_tasks import TaskKey
 from coterie_protocols.scheduling.permissions import may_change
 from coterie_protocols.scheduling.scheduler import Scheduler
@@ -70,10 +71,17 @@ class LocalQueries:
         """Return whether this peer still holds a claim."""
         return claim in self._scheduler.held
 
-    def has_lost_lease(self, claim: Cid, now: float) -> bool:
-        """Return whether the lease of a protected task has expired at a monotonic time."""
-        held = self._scheduler.held.get(claim)
-        return held is not None and held.is_protected and held.lease_until <= now
+    def find_start_obstacle(self, claim: Cid, now: float) -> str:
+        """Return why a job may no longer start at a monotonic time, although `StartTask` was issued for it, or ""."""
+        held, confirmations = self._scheduler.held.get(claim), self._scheduler.confirmations
+        if held is None:
+            return ""
+        if held.stop in ("lost", "released"):
+            return held.reason
+        if held.is_protected:
+            return "the lease expired before the job could start" if held.lease_until <= now else ""
+        run = self._state.run(held.key[0])
+        return WAIT_REASON if run is not None and confirmations.holds_again(run, held.key[1], now) else ""
 
     def has_task_for(self, worker: int, tags: Tags) -> bool:
         """Return whether a task has been assigned to a worker, or is open for its tags."""

@@ -4,7 +4,7 @@ from collections.abc import Iterator, Mapping
 from dataclasses import dataclass, replace
 
 from coterie_protocols.clock.submission import ForgeOrder
-from coterie_protocols.clock.transitions import Transition, derive_chain_id
+from coterie_protocols.clock.transitions import SYNCED_KEY, Transition, derive_chain_id
 from coterie_protocols.replica.versions import MemberVersions
 from coterie_protocols.scheduling.run import Run
 from coterie_protocols.scheduling.state import State
@@ -32,15 +32,22 @@ class TransitionQueries:
         links = self._state.chains.iterate_history(derive_chain_id(topic, subject), self._state.authority)
         return (link.transition for link in links)
 
-    def locate_commit(self, topic: str, ref: str, commit: str) -> ForgeOrder:
-        """Return the place of the last time that a ref had a commit. An unknown commit precedes all known ones."""
+    def get_current_head(self, topic: str, subject: str) -> Transition | None:
+        """Return a subject's head if it is current. Otherwise, the notes of the topic have its cursors."""
+        head, synced = next(self.iterate_history(topic, subject), None), self._state.get_note(topic, SYNCED_KEY)
+        return head if head and head.is_current({SYNCED_KEY: synced.text} if synced else {}) else None
+
+    def locate_commit(self, topic: str, ref: str, commit: str) -> ForgeOrder | None:
+        """Return the place of the last time that a ref had a commit.
+
+        A commit that is missing from the history has no place, because it may be newer than the head: its record may
+        have lost, or be yet to come. While only notes describe the ref, it precedes all transitions.
+        """
         found = next((item for item in self.iterate_history(topic, ref) if item.cursors.get(ref) == commit), None)
         chain = derive_chain_id(topic, ref)
-        return (
-            ForgeOrder(chain)
-            if found is None
-            else self._omit_confirmed(ForgeOrder(chain, found.position, (found.ref,)))
-        )
+        if found is None:
+            return None if self.get_current_head(topic, ref) else ForgeOrder(chain)
+        return self._omit_confirmed(ForgeOrder(chain, found.position, (found.ref,)))
 
     def locate_run(self, run: Run) -> ForgeOrder:
         """Return the place of a run, which the runs that follow it share."""
