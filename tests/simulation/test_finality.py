@@ -194,6 +194,8 @@ def test_an_isolated_holder_stops_before_the_next_deployment_starts() -> None:
         assert lost.ended_s + 12 < following.started_s
         assert describe(swarm, "c", first) == ("failure", "final")
         assert get_reason(swarm, "c", first, "deploy").startswith("lost contact with b")
+        replica, run = look(swarm, "c", first)
+        assert replica.runs.get_ended_ms(run) - run.origin.submitted_ms > 12_000
         await settle(swarm)
 
     simulate(scenario, isolate("b", 8, 100), task_s=35)

@@ -101,13 +101,14 @@ class Run(RunTasks):
         """Return when the run ended (Unix milliseconds, by the clocks of the peers that ended it), or None."""
         if self._outcome is not None:
             return self._outcome.ended_ms
-        if (seal := self.get_decisions(authority).seal) is not None:
-            return seal.ended_ms
+        decisions = self.get_decisions(authority)
+        if decisions.seal is not None:
+            return decisions.seal.ended_ms
         if self.submission is None or self.get_status(authority) in ("queued", "running"):
             return None
         dones = [done for task in self.specs if (done := self.get_view(task, authority).done) is not None]
         end_times = [done.header.time_ms for done in dones] or [header.time_ms for header, _ in self.cancels.values()]
-        return max(end_times, default=self.submission.header.time_ms)
+        return max(decisions.aborted_ms, *(end_times or [self.submission.header.time_ms]))
 
     def has_ended(self, authority: Authority) -> bool:
         """Return whether the run is neither queued nor running."""

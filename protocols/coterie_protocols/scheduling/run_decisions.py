@@ -67,6 +67,8 @@ class RunDecisions:
     """The position of the grant or abort that fixed each of these states."""
     grants: dict[str, list[GrantRecord]] = field(default_factory=dict[str, list[GrantRecord]])
     has_grants: bool = False
+    aborted_ms: int = 0
+    """The time of the last abort. An aborted task has no result that could say when it ended."""
     seal: Seal | None = None
     seal_epoch: int = 0
     is_incomplete: bool = False
@@ -169,6 +171,8 @@ def resolve_decisions(valid: Iterable[DecisionRecord], events: RunEvents, author
                 return replace(decisions, fixed=states, seal=value, seal_epoch=record.op.epoch, is_incomplete=False)
         else:
             _apply_task_decision(decisions, record.op.slot.position, value, states, events, authority)
+            if isinstance(value, Abort):
+                decisions.aborted_ms = max(decisions.aborted_ms, record.header.time_ms)
     return decisions
 
 
