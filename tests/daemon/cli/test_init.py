@@ -116,3 +116,9 @@ def test_joining_with_a_recovery_key_suggests_creating_a_new_one(
     key = init("--json").json()["recovery_key"]
     stderr = run_command(capsys, "join", key, "--data-dir", str(tmp_path / "other")).err
     assert ("roles: admin" in stderr, "coterie recovery new" in stderr) == (True, True)
+
+
+def test_joining_with_a_new_key_says_how_to_remove_the_old_one(init: Cli, tmp_path: Path, capsys) -> None:
+    key = init("--json").json()["recovery_key"]
+    result = run_command(capsys, "join", key, "--replace", "--data-dir", str(tmp_path / "data"))
+    assert (result.code, "coterie peer remove NAME" in result.err) == (0, True)

@@ -177,6 +177,11 @@ def join(
     joined = init_and_join.join(
         settings.data_dir, text, settings.explicit_name, labels, settings.slots, start_over=replace
     )
+    if replace and not as_json:
+        print_message(
+            "this machine has a new key; if `coterie peer list` still shows its old one, which may be a voter, "
+            "run as an admin: coterie peer remove NAME"
+        )
     print_membership(joined, settings.data_dir, as_json, "joined" if joined.is_admitted else "invited to", settings)
     if detach:
         from coterie.cli.admin.detach import start_in_background
