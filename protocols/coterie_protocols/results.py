@@ -57,6 +57,8 @@ def format_unmet_need(need: str) -> str:
 
 def classify(status: str | None, reason: str) -> Cause | None:
     """Return the cause of an outcome, or None if its status says all that a program needs to know."""
+    if status == "cancelled" and _SUPERSEDED.search(reason):
+        return None  # the reason ends with the name of a group, which can be any text
     if status == "cancelled" and _TIMEOUT.search(reason):
         return "timeout"
     if status == "cancelled" and _DEADLOCK.search(reason):
@@ -71,6 +73,12 @@ def classify(status: str | None, reason: str) -> Cause | None:
 def is_withdrawal(reason: str) -> bool:
     """Return whether a cancel with this reason means that its run became obsolete, and not that a person refused it."""
     return reason == PULL_REQUEST_CLOSED or _SUPERSEDED.match(reason) is not None
+
+
+def escape_cancel_reason(text: str) -> str:
+    """Return a user's reason for a cancel, changed only if it would be mistaken for one of the compared reasons."""
+    is_ambiguous = classify("cancelled", text) or is_withdrawal(text) or text == EVENT_LOST
+    return '"' + text.replace(": ", " - ") + '"' if is_ambiguous else text
 
 
 def is_failed_job(status: str | None, reason: str) -> bool:

@@ -61,6 +61,7 @@ from coterie_protocols.identity import PeerId, SigningKey
 from coterie_protocols.replica.pruning import PINNED_RUNS_TOPIC
 from coterie_protocols.replica.replica import Replica
 from coterie_protocols.resources import NO_RESOURCES
+from coterie_protocols.results import escape_cancel_reason
 from coterie_protocols.scheduling.run import Run, RunStatus
 from coterie_protocols.scheduling.workers import is_for_workers, is_user_task
 
@@ -313,7 +314,7 @@ class DaemonService:
         """Record the cancellation of a run, unless it has finished. May raise NotFound or NotAllowed."""
         run = self._find_run(prefix)
         if not self._replica.runs.has_ended(run):
-            await self.peer.cancel(run.id, reason)
+            await self.peer.cancel(run.id, escape_cancel_reason(reason))
         return self._build_view(run)
 
     async def set_pinned(self, prefix: str, keep: bool) -> KeptRunView:
