@@ -89,7 +89,7 @@ def p2p_update_peer_state(peer_id: str, clock_data: dict[str, Any] | None = None
     """
     scheduler, clock = _get_scheduler(), clock_data or {}
     if isinstance(clock, dict):  # the scheduler rejects anything else
-        clock = clock.get("merkle_clock", clock)  # the whole status
+        clock = clock.get("merkle_clock") or clock  # the whole status
     scheduler.update_peer_state(peer_id, clock or None)
     held = scheduler.merkle_clock.vector
     missing = sum(max(0, count - held.get(peer, 0)) for peer, count in clock.get("vector", {}).items())

@@ -40,7 +40,7 @@ status = json.loads(json.dumps(other.get_status()))
 for clock, missing in ((status["merkle_clock"], 1), (status, 1), (other.merkle_clock.to_dict(), 0), (status, 0)):
     assert p2p_update_peer_state("worker-3", clock) == dict(success=True, peer_id="worker-3", missing_entries=missing)
 assert p2p_update_peer_state("self", p2p_scheduler_status()["merkle_clock"])["success"]
-for wrong in ({"colour": "red"}, "text", [1]):
+for wrong in ({"colour": "red"}, {"merkle_clock": None}, "text", [1]):
     assert "not a clock" in p2p_update_peer_state("worker-3", wrong)["error"]
 scheduler.update_peer_state("worker-3", status["merkle_clock"])
 assert not scheduler.check_peer_failure("worker-3")
