@@ -43,7 +43,7 @@ MEMBERS: Final = tuple(Member(name, labels=LABELS, slots=4) for name in ("founde
 TOPIC: Final = "refs/heads/topic"
 PAST_FAILURES: Final = (
     *(1, 92, 421, 1058, 1210, 1336, 1405, 1477, 1941, 2022, 2037, 2178, 2206, 2589, 2718, 2815, 3444),
-    *(801526, 820042),
+    *(801526, 820042, 840456),
 )
 
 Scene = Callable[[World], Awaitable[None]]

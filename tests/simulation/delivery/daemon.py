@@ -73,11 +73,11 @@ class RepositoryDaemon:
         return TriggerLauncher(automatic, fetcher, prepare, service.refresher.refresh)
 
     async def _run(self, peer: Peer) -> None:
-        try:
-            async with trio.open_nursery() as self._nursery:
+        async with trio.open_nursery() as self._nursery:
+            try:
                 await self.service.run()
-        finally:
-            self._nursery = None
+            finally:
+                self._nursery = None  # a nursery refuses new tasks before it has finished closing
 
     async def add_repository(self) -> None:
         """Do what `coterie repository add` does."""
