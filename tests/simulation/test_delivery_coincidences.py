@@ -113,3 +113,40 @@ def test_a_schedule_waits_while_its_commit_has_no_place_in_the_history() -> None
         await trio.sleep(90)
 
     assert set(list_started(simulate(scene, "periodic"), "deploy")) == {"v2"}
+
+
+@pytest.mark.parametrize("slow_path", ["", "/pulls"], ids=["repository", "pull requests"])
+def test_another_member_polls_while_a_request_hangs(slow_path: str, monkeypatch: pytest.MonkeyPatch) -> None:
+    read, is_released = ModelForge.read, trio.Event()
+
+    async def scene(world: World) -> None:
+        leader = world.find_leader()
+
+        async def hang(forge, machine, path=""):
+            if (machine, path) == (leader.name, slow_path):
+                await is_released.wait()
+            return await read(forge, machine, path)
+
+        monkeypatch.setattr(ModelForge, "read", hang)
+        await trio.sleep(6)
+        world.forge.push()
+        await trio.sleep(50)
+        assert list_started(world, "deploy") == ["v1"]
+        is_released.set()
+        await world.settle()
+        assert world.find_leader() is leader
+
+    assert list_started(simulate(scene, "staging"), "deploy") == ["v1"]
+
+
+def test_another_member_polls_while_one_waits_for_its_rate_limit(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(model, "RETRY_AFTER_S", 80)
+
+    async def scene(world: World) -> None:
+        now = world.swarm.medium.now()
+        world.forge.outages.append(Outage(429, now, now + 60, world.find_leader().name))
+        await trio.sleep(6)
+        world.forge.push()
+        await trio.sleep(50)
+
+    assert list_started(simulate(scene, "staging"), "deploy") == ["v1"]

@@ -4,7 +4,8 @@ A cursor is saved with or after its runs, so a member that takes over misses not
 repeating or reordering each other's work.
 """
 
-from collections.abc import Iterable, Mapping
+from collections.abc import AsyncGenerator, Iterable, Mapping
+from contextlib import asynccontextmanager
 from dataclasses import dataclass, field, replace
 from math import inf
 from typing import Final
@@ -75,6 +76,8 @@ class SyncState:
     registered_names: set[str] = field(default_factory=set[str])
     workflow_problems: dict[str, str] = field(default_factory=dict[str, str])
     lock: trio.Lock = field(default_factory=trio.Lock)
+    progress_at: float = -inf
+    """When a poll last began or ended, or infinity while one waits for the syncs of other repositories."""
 
 
 @dataclass(slots=True)
@@ -88,6 +91,7 @@ class RepositorySync:
     lag_s: float
     states: dict[str, SyncState] = field(default_factory=dict[str, SyncState])
     limit: trio.CapacityLimiter = field(default_factory=lambda: trio.CapacityLimiter(CONCURRENT_SYNCS_MAX))
+    _turn_began_at: float = -inf
 
     @property
     def replica(self) -> Replica:
@@ -126,13 +130,30 @@ class RepositorySync:
         """
         state = self.states.setdefault(subscription.repository.id, SyncState(subscription))
         for _ in range(POLLS_PER_SYNC_MAX):
-            async with state.lock, self.limit:
+            async with state.lock, self._take_turn(state):
                 state.subscription = self.track_renames(subscription)
                 repeat_at = await self._poll(state, version, is_leader, pushers)
             if repeat_at == inf or self.states.get(subscription.repository.id) is not state:
                 break
             await trio.sleep_until(repeat_at)
         return state
+
+    @asynccontextmanager
+    async def _take_turn(self, state: SyncState) -> AsyncGenerator[None]:
+        state.progress_at = inf
+        try:
+            async with self.limit:
+                state.progress_at = self._turn_began_at = trio.current_time()
+                yield
+        finally:
+            state.progress_at = trio.current_time()
+
+    def get_progress_time(self, repository: Repository) -> float:
+        """Return when a repository's sync last advanced. While it waits for its turn, any other sync counts."""
+        state = self.states.get(repository.id)
+        if state is None:
+            return -inf
+        return self._turn_began_at if state.progress_at == inf else state.progress_at
 
     async def _poll(self, state: SyncState, version: str, is_leader: bool, pushers: Pushers) -> float:
         """Read the repository once. Return when to do so again for the changes that remain, or infinity."""

@@ -48,6 +48,11 @@ STARTUP_ELECTION_INTERVAL_S: Final = 0.25
 """The same right after a start, when the other members already leave the polling to this machine."""
 HANDOVER_S: Final = 1.0
 """How long the previous leader has to record a sync that it began before it saw this machine return."""
+STALL_S: Final = 30.0
+"""How long a poll may take before another member takes over. The poll continues, because it may only be large."""
+STALL_PROBLEM: Final = (
+    f"a poll has not finished after {STALL_S:g} s (the host may be slow, or limit the rate of requests)"
+)
 TICK_S_MIN: Final = 0.05
 
 Target = tuple[Repository, AddedEntry]
@@ -82,7 +87,8 @@ class AddedPoller:
     _next_at: dict[str, float] = field(default_factory=dict[str, float])
     _urgent_at: dict[str, float] = field(default_factory=dict[str, float])
     """When to poll again instead, if this machine becomes the leader or no other member can poll."""
-    _busy: set[str] = field(default_factory=set[str])
+    _busy: dict[str, float] = field(default_factory=dict[str, float])
+    """When each poll in progress became due."""
     _absences: Absences = field(default_factory=Absences)
     _started_at: float = -inf
     _heard_at: dict[PeerId, float] = field(default_factory=dict[PeerId, float])
@@ -170,11 +176,21 @@ class AddedPoller:
         targets: list[Target] = []
         for repository in repositories if repositories.is_poller(replica.me) else ():
             entry = self.added.find_entry(repository)
-            is_listed = replica.me in read_pollers(self.added.peer, repository)
-            if is_listed != (entry is not None):
+            status = read_pollers(self.added.peer, repository).get(replica.me)
+            if (status is None) != (entry is None):
                 await self.publish(repository, READY if entry else "")
+            elif status == READY and self._is_stalled(repository):
+                await self.publish(repository, STALL_PROBLEM)
             targets += [(repository, entry)] if entry else []
         return targets
+
+    def _is_stalled(self, repository: Repository) -> bool:
+        if repository.id not in self._busy:
+            return False
+        peer = self.added.peer
+        resumed_at = peer.replica.local.get_resume_time(peer.now())
+        since = max(self._busy[repository.id], self.sync.get_progress_time(repository), resumed_at)
+        return since + STALL_S <= trio.current_time()
 
     async def publish(self, repository: Repository, status: str) -> None:
         """Record READY, this machine's error, or with an empty string that it has no access. May raise UserError."""
@@ -197,7 +213,7 @@ class AddedPoller:
                 next_at[repository.id] = min(next_at[repository.id], self._urgent_at.get(repository.id, inf))
         batches = self.group_into_batches([target for target in targets if target[0].id in next_at])
         due = [batch for batch in batches if any(next_at[repository.id] <= now for repository, _ in batch)]
-        self._busy |= {repository.id for batch in due for repository, _ in batch}
+        self._busy |= {repository.id: now for batch in due for repository, _ in batch}
         self._next_at = {id_: at for id_, at in next_at.items() if id_ not in self._busy}
         return due
 
@@ -219,7 +235,7 @@ class AddedPoller:
             interval_s = self._get_interval_s(entry) if self.is_leader(repository) else RECOVERY_INTERVAL_S
             self._next_at[repository.id] = trio.current_time() + max(wait_s, interval_s)
             self._urgent_at[repository.id] = trio.current_time() + max(wait_s, self._get_interval_s(entry))
-            self._busy.discard(repository.id)
+            del self._busy[repository.id]
         if self._changes is not None:
             self._changes.notify([None])
 
