@@ -419,6 +419,18 @@ async def test_a_404_for_the_lists_repeats_nothing_and_loses_no_new_pull_request
         assert [(plan.payload["action"], plan.payload["number"]) for plan in harness.list_plans()] == [("opened", 2)]
 
 
+async def test_pull_requests_that_are_opened_and_closed_between_polls_may_fill_several_pages(
+    harness: RepositoryHarness, github: FakeForge, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr("coterie.forge.repositories.forge_queries.RECENT_ITEMS", 2)
+    await harness.service.add(f"{github.url}/acme/app", "", "", None)
+    for number in range(3):
+        open_pull_request(github, {"b": str(number)})["state"] = "closed"
+    await harness.poll()
+    closed = [plan.payload["number"] for plan in harness.list_plans() if plan.payload["action"] == "closed"]
+    assert sorted(closed) == [1, 2, 3]
+
+
 async def test_a_pull_request_counts_as_deleted_only_if_it_stays_missing(
     harness: RepositoryHarness, github: FakeForge, monkeypatch: pytest.MonkeyPatch
 ) -> None:

@@ -1,6 +1,6 @@
 """The questions that polling asks a forge about one repository. All answers are untrusted input."""
 
-from collections.abc import Mapping, Sequence
+from collections.abc import Callable, Mapping, Sequence
 from contextlib import aclosing
 from dataclasses import dataclass, field
 from typing import Any, Final
@@ -10,8 +10,10 @@ from coterie.forge.responses import ApiError, GraphQLResponse, build_api_error
 from coterie.forge.rest_source import NOT_FOUND
 
 OPEN_PULL_REQUESTS_MAX: Final = 1000
+NEW_CLOSED_PULL_REQUESTS_MAX: Final = 1000
+"""The number of pull requests that may be both opened and closed between two polls."""
 RECENT_ITEMS: Final = 20
-"""The number of closed pull requests and releases that one poll reads."""
+"""The number of closed pull requests and releases that every poll reads."""
 BATCH_SIZE: Final = 100
 _ACTIVITY: Final = """
 databaseId nameWithOwner isArchived isPrivate pushedAt
@@ -122,16 +124,19 @@ def _parse_node(node: Document) -> RepositoryStatus:
     return RepositoryStatus(*names, bool(node["isPrivate"]), bool(node["isArchived"]), version=repr(node))
 
 
-async def list_pull_requests(api: GitHubApi, full_name: str) -> list[Document] | None:
+async def list_pull_requests(
+    api: GitHubApi, full_name: str, is_new: Callable[[Document], bool] = lambda _: False
+) -> list[Document] | None:
     """Return the open pull requests and the most recently updated closed ones, or None after a 404.
 
-    Raise ApiError on any other failure.
+    The list of closed ones continues until a page has none that `is_new`. Raise ApiError on any other failure.
     """
     path = f"/repos/{full_name}/pulls"
     newest = {"sort": "updated", "direction": "desc"} if api.host.kind == "github" else {"sort": "recentupdate"}
     pages = OPEN_PULL_REQUESTS_MAX // PAGE_ITEMS[api.host.kind]
     opened = await _list(api, path, {"state": "open", **newest}, pages)
-    closed = await _list(api, path, {"state": "closed", **newest, **_limit_page(api)})
+    closed_pages = NEW_CLOSED_PULL_REQUESTS_MAX // RECENT_ITEMS
+    closed = await _list(api, path, {"state": "closed", **newest, **_limit_page(api)}, closed_pages, is_new)
     return None if opened is None or closed is None else [*opened, *closed]
 
 
@@ -160,10 +165,15 @@ def _limit_page(api: GitHubApi, factor: int = 1) -> dict[str, int]:
 
 
 async def _list(
-    api: GitHubApi, path: str, params: Mapping[str, str | int], pages_max: int = 1
+    api: GitHubApi,
+    path: str,
+    params: Mapping[str, str | int],
+    pages_max: int = 1,
+    is_wanted: Callable[[Document], bool] = lambda _: True,
 ) -> list[Document] | None:
     """Return the first pages of a list, or None after a 404, which does not mean that the items are gone.
 
+    The list also ends with a page on which no item `is_wanted`.
     Gitea responds with 404 if the repository is empty or disables the feature, and some proxies while a forge restarts.
     """
     items: list[Document] = []
@@ -171,8 +181,10 @@ async def _list(
         async with aclosing(api.iter_pages(path, params)) as pages:
             async for page in pages:
                 with page.read() as document:
-                    items += map(dict, document or ())
-                if not (pages_max := pages_max - 1):
+                    page_items = list(map(dict, document or ()))
+                    is_last = bool(page_items) and not any(map(is_wanted, page_items))
+                items += page_items
+                if is_last or not (pages_max := pages_max - 1):
                     break
     except ApiError as error:
         if error.status != NOT_FOUND:

@@ -59,7 +59,10 @@ class PullRequestSync:
         recorder, cursors = self.recorder, self.recorder.snapshot.values
         name, states = self.workflows.repository.full_name, _parse_states(cursors)
         failed_ms = inf if NEWEST_KEY in cursors else recorder.begin_first_read(NEWEST_KEY)
-        items = await list_pull_requests(self.api, name)
+        newest = int(cursors[NEWEST_KEY]) if NEWEST_KEY in cursors else None
+        items = await list_pull_requests(
+            self.api, name, lambda item: newest is not None and int(item["number"]) > newest
+        )
         recorder.is_incomplete |= items is None
         if items is None and (self.refs or NEWEST_KEY in cursors):  # an empty repository has no pull requests
             return
@@ -68,7 +71,7 @@ class PullRequestSync:
             found = await fetch_pull_request(self.api, name, number)
             if found is not None or recorder.confirm_absence(f"{PULL_PREFIX}{number}"):
                 listed[number] = found
-        newest, changes = int(cursors[NEWEST_KEY]) if NEWEST_KEY in cursors else None, dict[str, State]()
+        changes = dict[str, State]()
         # Gitea, for example, hides the list until it has processed a repository's first push.
         missed = {number for number, item in listed.items() if item and _is_open_since(item, failed_ms)}
         for number, pull_request in sorted(listed.items()):

@@ -139,7 +139,8 @@ class AddedRepositories:
             self.record_statuses({repository.id: status})
         if status is None:
             error = RepositoryGone if api.token or repository.visibility == "public" else NotFound
-            raise error(f"{repository.name} was not found", format_access_hint(api.host, api.token))
+            hint = "; if it was deleted and created again, run `coterie repository add`"
+            raise error(f"{repository.name} was not found", format_access_hint(api.host, api.token) + hint)
         current = describe_on_forge(api.host, status)
         if current.id != repository.id or not (self.entries.get(entry.id) or self._allows(api.host, status.full_name)):
             raise NotAllowed(f"{current.name} is not allowed on this machine", "run `coterie repository add` here")
