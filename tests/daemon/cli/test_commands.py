@@ -285,6 +285,15 @@ def test_watch_exits_with_the_result_of_the_run(cli: Cli, fake_daemon: FakeDaemo
     assert "coterie workflow logs" in result.err
 
 
+@pytest.mark.parametrize("command", ["status", "watch", "explain"])
+def test_cancel_of_a_run_that_succeeded_is_shown(cli: Cli, fake_daemon: FakeDaemon, command: str) -> None:
+    run = make_run_view()
+    fake_daemon.run_views[RUN] = replace(run, cancelled_by=run.submitter, cancelled_at=run.submitted_at)
+    result = cli("workflow", command, "abc")
+    assert result.code == 0
+    assert "cancelled by alpha " in result.out + result.err
+
+
 def test_submit_with_watch_prints_one_json_document(cli: Cli, fake_daemon: FakeDaemon, workflow: Path) -> None:
     result = cli("workflow", "submit", str(workflow), "--watch", "--json")
     assert (result.code, result.json()["status"]) == (0, "success")

@@ -8,7 +8,7 @@ import click
 
 from coterie.cli.options import daemon_options, run_argument, text_argument
 from coterie.cli.render.execution_table import get_first_line
-from coterie.cli.render.formatting import format_clock_time, map_peer_names
+from coterie.cli.render.formatting import format_cancellation, format_clock_time, map_peer_names
 from coterie.cli.render.output import colorize, format_status, print_json, print_text, wrap_to_terminal
 from coterie.cli.render.terminal_text import flatten_line, sanitize_document
 from coterie.cli.workflow.status import format_attempts, has_superseded_attempts
@@ -39,7 +39,7 @@ def explain(socket: Path | None, as_json: bool, run: str, step: str | None) -> N
         print_json(document)
     else:
         print_explanation(document["steps"])
-        if note := document.get("finality_note"):
+        for note in filter(None, map(document.get, ("cancellation", "finality_note"))):
             print_text(wrap_to_terminal(flatten_line(str(note)), 2))
         if authority := document.get("authority"):
             print_text(wrap_to_terminal(f"authority: {flatten_line(str(authority))}", 2))
@@ -65,6 +65,7 @@ def explain_run(run: RunDocument, members: MembersDocument, job_name: str | None
         "schema": "coterie.run-explanation/1",
         "run": run["run"],
         "steps": steps,
+        "cancellation": format_cancellation(run, map_peer_names(members)),
         "finality": run.get("finality"),
         "finality_note": run.get("finality_note", ""),
         "authority": run.get("authority", ""),

@@ -25,6 +25,7 @@ from coterie.cli.render.execution_table import (
 from coterie.cli.render.failed_steps import explain_failures, fetch_failed_steps, print_failures
 from coterie.cli.render.formatting import (
     format_age,
+    format_cancellation,
     format_duration,
     format_finality,
     format_run_time,
@@ -255,6 +256,8 @@ def show_run(client: Client, run: str, as_json: bool, final_only: bool, until_fi
         final = _print_run_lines(client, follower)
     if not as_json:
         print_omissions(final)
+    if final.get("cancelled_by") and not as_json:
+        print_message(flatten_line(format_cancellation(final, map_peer_names(client.members()))))
     if final.get("finality") == "provisional" and not as_json:
         print_message(f"provisional: {flatten_line(final['finality_note'])}")
         print_message(f"to wait for the final result: coterie workflow watch {shorten_run_id(run)} --final")
