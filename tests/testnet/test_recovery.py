@@ -106,8 +106,15 @@ def test_every_refusal_leads_to_the_recovery_key_which_works_on_a_new_machine(
         assert "recovery key" in output.text, attempt
         assert output.find("coterie recovery status")
     assert laptop.run("coterie leave").find("coterie recovery status")
-    desk.follow(guide.get_procedure("With a recovery KEY, on a machine"), KEY=key)
+    procedure = guide.get_procedure("With a recovery KEY, on a machine")
+    desk.follow(procedure, KEY=key)
     assert_recovered(desk)
+
+    spare = open_shell("spare")
+    spare.follow(procedure[0])
+    refusal = spare.run(f"coterie join -d {key}")
+    assert "did not admit this machine" in refusal.text
+    assert refusal.find("coterie recovery status")
 
 
 def test_recovery_key_promotes_the_only_remaining_machine(saved: Path, open_shell: OpenShell) -> None:
@@ -116,6 +123,24 @@ def test_recovery_key_promotes_the_only_remaining_machine(saved: Path, open_shel
     open_shell("laptop").follow(procedure, KEY=(saved / "key").read_text())
     assert_recovered(laptop)
     assert laptop.client.status()["members"] == 1
+
+
+def test_founder_that_was_removed_with_the_recovery_key_rejoins_when_it_is_found(
+    saved: Path, open_shell: OpenShell
+) -> None:
+    laptop, founder = open_shell("laptop"), open_shell("founder")
+    procedure = ask_for_help(laptop).get_procedure("With a recovery KEY and no other machine")
+    open_shell("laptop").follow(procedure, KEY=(saved / "key").read_text())
+    assert_recovered(laptop)
+    founder.env["COTERIE_BOOTSTRAP"] = ",".join(laptop.client.status()["addresses"])
+    founder.start()
+    status = until(lambda: founder.follow("coterie status"), lambda output: "removed this" in output.text, START_S_MAX)
+    assert founder.run("coterie doctor").find("coterie recovery") == status.find("coterie recovery")
+    token = invite(laptop)
+    guide = founder.follow(founder.run(f"coterie join {token}").find("coterie recovery"))
+    assert "--force" not in guide.text
+    founder.follow(guide.get_procedure("To rejoin"), TOKEN=token)
+    founder.wait_for_connections(1)
 
 
 def test_backup_replaces_the_lost_founder(saved: Path, open_shell: OpenShell) -> None:
@@ -234,6 +259,7 @@ def test_founder_with_a_corrupt_database_decides_nothing_alone_until_it_is_force
     founder.follow([error.find("mkdir"), error.find("coterie up")])
     status = founder.follow("coterie status")
     assert "lost its history" in status.text
+    assert error.find("coterie recovery") == status.find("coterie recovery")
     guide = founder.follow(status.find("coterie recovery"))
     assert "environment rules" in guide.text
     founder.follow(guide.get_procedure("To regain a quorum"))
@@ -347,5 +373,6 @@ def test_full_disk_without_anything_to_delete_does_not_suggest_the_same_command_
         machine.follow("coterie init")
         SqliteStore(machine.data_dir / STORE_FILE).close()
         fill_disk(machine.data_dir / "filler")
+        assert "--data-dir" not in machine.run("coterie doctor").text  # an empty directory would be another machine
         error = machine.run(machine.run("coterie up").find("coterie disk free"))
         assert (error.code, error.commands) == (74, ["coterie config set data_dir PATH"]), error.text

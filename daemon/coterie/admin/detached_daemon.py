@@ -29,7 +29,7 @@ def start_detached(arguments: Sequence[str], log_file: Path) -> int:
     address = f"coterie-{secrets.token_hex(16)}"
     with translate_disk_errors(log_file):
         output = os.open(log_file, os.O_RDWR | os.O_CREAT | os.O_APPEND, 0o600)
-    with socket.socket(socket.AF_UNIX, socket.SOCK_DGRAM) as notifications, open(output, "rb") as log:
+    with socket.socket(socket.AF_UNIX, socket.SOCK_DGRAM) as notifications, open(output, "rb"):
         notifications.bind(f"\0{address}")
         start_offset = os.fstat(output).st_size
         # -P keeps modules in the working directory from shadowing the installed ones.
@@ -46,15 +46,21 @@ def start_detached(arguments: Sequence[str], log_file: Path) -> int:
             process.returncode = 0  # this process exits first, so `subprocess` must not expect to reap the daemon
             return process.pid
         process.wait()
+    raise read_start_failure(log_file, start_offset)
+
+
+def read_start_failure(log_file: Path, start_offset: int) -> UserError:
+    """Return the error of a daemon that has exited, from what it has logged since `start_offset`."""
+    with translate_disk_errors(log_file), log_file.open("rb") as log:
         log.seek(start_offset)
         lines = log.read().decode(errors="replace").strip().splitlines()[-_ERROR_LINES_MAX:]
     hints = [line.removeprefix("hint: ") for line in lines if line.startswith("hint: ")]
     if not hints and is_disk_full(log_file.parent):  # the log is incomplete
-        raise DiskFailed(f"the daemon failed to start: the disk of {log_file.parent} is full", DISK_FULL_HINT)
+        return DiskFailed(f"the daemon failed to start: the disk of {log_file.parent} is full", DISK_FULL_HINT)
     first_error = next((index for index, line in enumerate(lines) if line.startswith("error: ")), 0)
     causes = (line.removeprefix("error: ") for line in lines[first_error:] if not line.startswith("hint: "))
     hint = "; ".join([*hints, f"the daemon's log is {log_file}"])
-    raise UserError("\n".join(["the daemon failed to start:", *causes]), hint)
+    return UserError("\n".join(["the daemon failed to start:", *causes]), hint)
 
 
 def _wait_until_ready(pid: int, notifications: socket.socket, log_file: Path) -> bool:

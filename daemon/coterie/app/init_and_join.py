@@ -126,7 +126,8 @@ def _reject_repeated_join(data_dir: Path, certificate: Certificate) -> None:
             f"this machine already belongs to {membership.coterie_name}",
             "a recovery key admits only a new member; for the steps, run: coterie recovery status"
             if certificate.expires_ms == NEVER_EXPIRES_MS
-            else "start it with `coterie up`; if it finds no members, add a member's address to `bootstrap`",
+            else "start it with `coterie up`; if it finds no members, add a member's address to `bootstrap`; "
+            "if it was removed, then run: coterie recovery status",
         )
 
 

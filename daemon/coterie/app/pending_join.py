@@ -166,7 +166,8 @@ class _JoinHandshake(NoPeerStore):
         if rejection := self._joining_peer.rejection_reason:
             raise NotAllowed(
                 f"{self._membership.coterie_name or 'the coterie'} did not admit this machine: {rejection}",
-                "ask an admin for a new token (`coterie invite`), then run `coterie join TOKEN` here",
+                "ask an admin for a new token (`coterie invite`), then run `coterie join TOKEN` here; "
+                "if no admin is left, run on a member: coterie recovery status",
             )
         pending = self._membership
         return build_membership(

@@ -130,6 +130,7 @@ class DaemonService:
             twin=replica.local.duplicate_identity,
             is_excerpt=replica.log.is_partial,
             lacks_history=replica.finality.lacks_history,
+            unverified_removal=self._describe_unverified_removal(),
             addresses=tuple(f"{address}/p2p/{replica.me}" for address in self.network.addresses()),
             members=len(replica.members),
             connected=len(self.network.connected() & replica.members.keys()),
@@ -159,6 +160,12 @@ class DaemonService:
             unsafe_members=describe_unsafe_members(replica) if any(replica.coterie.repositories) else "",
             old_runs=describe_pruning_blocker(replica) or "",
         )
+
+    def _describe_unverified_removal(self) -> str:
+        claim, members = self.peer.unverified_removal, self._replica.members
+        if claim is None or claim.peer not in members:
+            return ""
+        return f"{members.get_name(claim.peer)} reports that {claim.reason}"
 
     def _count_tasks(self) -> Mapping[str, int]:
         """Return the number of worker tasks by status."""

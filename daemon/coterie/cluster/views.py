@@ -429,6 +429,8 @@ class StatusView:
     """The names of the unreachable voters, if too few are reachable for a quorum."""
     lacks_history: bool = False
     """Whether this machine has lost its database, and does not vote until a member has resent the history."""
+    unverified_removal: str = ""
+    """A member's report that this machine was removed, if this machine cannot verify it."""
     pauses: tuple[PauseView, ...] = ()
     """The paused jobs on all machines."""
     to_upgrade: tuple[str, ...] = ()

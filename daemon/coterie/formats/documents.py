@@ -713,6 +713,7 @@ class StatusDocument(TypedDict):
     voters: NotRequired[list[str]]
     missing_voters: NotRequired[list[str]]
     lacks_history: NotRequired[bool]
+    unverified_removal: NotRequired[str]
     pauses: NotRequired[list[PauseDocument]]
     to_upgrade: NotRequired[list[str]]
     schema: Literal["coterie.status/1"]

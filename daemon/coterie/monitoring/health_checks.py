@@ -66,8 +66,11 @@ class HealthChecks:
         if status.isolation is not None:
             yield check_isolation(status.isolation)
         yield from check_draining(members)
-        yield check_members(members)
-        yield from check_voters(status)
+        if status.unverified_removal:
+            yield CheckView("members", "fail", status.unverified_removal, "for the steps, run: coterie recovery status")
+        else:
+            yield check_members(members)
+            yield from check_voters(status)
         if status.unsafe_members:
             fix = "upgrade them, or remove their `work` and `submit` roles"
             yield CheckView("untrusted code", "warn", status.unsafe_members, fix)

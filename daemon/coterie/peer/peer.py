@@ -66,6 +66,7 @@ from coterie_protocols.effects import (
 )
 from coterie_protocols.encoding import Cid
 from coterie_protocols.identity import PeerId
+from coterie_protocols.replica.removal_notices import REJOIN_ADVICE
 from coterie_protocols.replica.replica import Replica
 from coterie_protocols.stimuli import (
     ApprovalDecided,
@@ -157,6 +158,8 @@ class Peer:
         self.removal = ""
         """Who removed this machine from the coterie and when. Empty while it is a member."""
         self.removed = trio.Event()
+        self.unverified_removal: MembershipRejected | None = None
+        """A member's claim that this machine was removed. It stops nothing, because any member could make it."""
         self._idle = trio.Event()
 
     @property
@@ -310,8 +313,7 @@ class Peer:
             case LocalPeerRemoved():
                 self._end_membership(effect)
             case MembershipRejected():
-                hint = "join with a new invitation and a different --data-dir"
-                log.warning("a member rejected this machine", peer=effect.peer, reason=effect.reason, hint=hint)
+                self._note_rejection(effect)
             case Drain():
                 self._drain(effect)
             case Reply():
@@ -343,6 +345,12 @@ class Peer:
         log.info(f"this machine {description}", by=self._get_name(effect.by))
         if effect.on:
             self.workers.release_singletons("this machine is draining")
+
+    def _note_rejection(self, effect: MembershipRejected) -> None:
+        hint = "with a new invitation, run `coterie down`, then `coterie join --replace TOKEN`"
+        log.warning("a member rejected this machine", peer=effect.peer, reason=effect.reason, hint=hint)
+        if effect.reason.endswith(REJOIN_ADVICE):
+            self.unverified_removal = effect
 
     def _end_membership(self, effect: LocalPeerRemoved) -> None:
         """Signal the daemon to stop after this machine is removed.

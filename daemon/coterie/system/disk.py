@@ -15,7 +15,8 @@ DISK_FULL_HINT: Final = "free some space on that disk; to delete the files of ol
 """Ends with the command, so that options can be appended."""
 LOST_STORE_HINT: Final = (
     "run `coterie up -d`, and the other members will resend the events; if there are none, first restore a backup "
-    "of this machine: coterie restore FILE --replace"
+    "of this machine with `coterie restore FILE --replace`; without a backup, start the daemon and run: "
+    "coterie recovery status"
 )
 LOST_IDENTITY_HINT: Final = (
     "restore a backup of this machine with `coterie restore FILE --replace`, or join as a new member with an "

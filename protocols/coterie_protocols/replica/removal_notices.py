@@ -1,11 +1,13 @@
 """Removal notices: tells former members who removed them and when, then disconnects them.
 
 The notice includes the event that removed the peer. The removed peer may lack that event's ancestors and will not
-receive them, but it can still verify that the author was an admin with the right to perform the removal.
+receive them, but it can still verify that the author was an admin with the right to perform the removal. If the author
+became an admin while the peer was away, it cannot, and has only the word of the member that sent the notice.
 """
 
 from collections.abc import Callable, Sequence
 from datetime import UTC, datetime
+from typing import Final
 
 from coterie_protocols.clock.event import decode_event_untrusted
 from coterie_protocols.effects import LocalPeerRemoved, SendRemovalNotice
@@ -17,6 +19,10 @@ from coterie_protocols.replica.reaction import Reaction
 from coterie_protocols.scheduling.state import State
 from coterie_protocols.sync.message_encoding import encode_message
 from coterie_protocols.sync.messages import Events, JoinRejected
+
+REJOIN_ADVICE: Final = "; to rejoin, use a new invitation"
+"""The end of a rejection that is due to a removal."""
+_DESCRIPTION_CHARS_MAX: Final = 512 - len(REJOIN_ADVICE)
 
 
 class RemovalNotices:
@@ -53,8 +59,8 @@ class RemovalNotices:
 
     def _build_notice(self, former: FormerMember) -> tuple[bytes, ...]:
         event = self._credentials.get_revocation(former.event)
-        reason = f"{format_removal(former, self._get_name)}; to rejoin, use a new invitation"
-        return encode_message(Events((event.data,))), encode_message(JoinRejected(reason[:512]))
+        reason = format_removal(former, self._get_name)[:_DESCRIPTION_CHARS_MAX] + REJOIN_ADVICE
+        return encode_message(Events((event.data,))), encode_message(JoinRejected(reason))
 
     def on_events(self, events: Sequence[bytes], reaction: Reaction) -> None:
         """Detect a removal notice for this peer, even if the notice's event is still pending.

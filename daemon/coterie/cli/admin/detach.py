@@ -7,7 +7,7 @@ from collections.abc import Iterator, Mapping
 from pathlib import Path
 from typing import Final
 
-from coterie.admin.detached_daemon import LOG_FILE, START_TIMEOUT_S, start_detached
+from coterie.admin.detached_daemon import LOG_FILE, START_TIMEOUT_S, read_start_failure, start_detached
 from coterie.cli.options import get_client
 from coterie.cli.render.output import print_message
 from coterie.cli.workflow.targets import HTTP_NOT_FOUND
@@ -33,12 +33,15 @@ def start_in_background(config: Path | None, overrides: Mapping[str, object], lo
             raise UserError("the options were not applied", "run `coterie down` first, or use `coterie config set`")
         return
     log_file = (log_file or settings.data_dir / LOG_FILE).absolute()
+    start_offset = os.path.getsize(log_file) if os.path.exists(log_file) else 0
     pid = start_detached(list(_format_options({"config": config, **overrides})), log_file)
     print_message(f"the daemon is running as process {pid}; its log is {log_file}")
     try:
         _wait_for_status(client, pid, ADMISSION_TIMEOUT_S)
     except TryLater as error:  # the daemon keeps trying to reach a member
         print_message(f"warning: {error.message}")
+    except UserError:  # it has exited, for example because its invitation was rejected
+        raise read_start_failure(log_file, start_offset) from None
     print_message("to stop it: coterie down; to start it at boot: coterie service install --user")
 
 

@@ -1,5 +1,6 @@
 """The checks of `coterie doctor` for this machine: data, disk, isolation, containers."""
 
+import errno
 import os
 import shutil
 import stat
@@ -133,7 +134,8 @@ def _check_disk(data_dir: Path) -> Iterator[Check]:
     try:
         latency_ms = _measure_fsync_ms(existing_dir)
     except OSError as error:
-        yield Check("fsync", "fail", f"{existing_dir}: {error.strerror}", "choose a writable directory with --data-dir")
+        fix = fix if error.errno == errno.ENOSPC else "choose a writable directory with --data-dir"
+        yield Check("fsync", "fail", f"{existing_dir}: {error.strerror}", fix)
         return
     slow = latency_ms > FSYNC_WARN_MS
     fix = "every job result waits for an fsync: move the data directory to a faster disk" if slow else ""

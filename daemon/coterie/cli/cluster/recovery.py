@@ -68,6 +68,11 @@ def status(socket: Path | None, as_json: bool) -> None:
         documents = [{"title": title, "commands": list(commands)} for title, commands in procedures]
         print_json({"schema": "coterie.recovery-status/1", "offline": offline, "procedures": documents})
         return
+    if removal := status.get("unverified_removal"):
+        print_text(flatten_line(removal))
+        print_text("This machine cannot verify that, so it still runs jobs. Ask that member's owner to confirm it.")
+        _print_procedures(procedures)
+        return
     admins = [member["name"] for member in members if "admin" in member["roles"]]
     print_text(flatten_line(f"admins: {format_names(admins)}"))
     if offline:
@@ -84,6 +89,10 @@ def status(socket: Path | None, as_json: bool) -> None:
         return
     print_text("Start the other members if you can. If none will return, choose one of these procedures.")
     print_text("Then run this command again, because one procedure may not be enough if several members are lost.")
+    _print_procedures(procedures)
+
+
+def _print_procedures(procedures: Sequence[Procedure]) -> None:
     for title, commands in procedures:
         print_text(f"\n{flatten_line(title)}:")
         for command in commands:
@@ -97,6 +106,9 @@ def plan_recovery(
 
     `lacks_voter` is whether any voter is unreachable, even if the others seem to form a quorum.
     """
+    if status.get("unverified_removal"):  # every other procedure would split the coterie
+        yield Procedure("To rejoin with a new invitation TOKEN", ["coterie down", "coterie join --replace -d TOKEN"])
+        return
     online = [member for member in members if _is_online(member)]
     offline = [member for member in members if not _is_online(member)]
     admins = [member["name"] for member in online if "admin" in member["roles"]]

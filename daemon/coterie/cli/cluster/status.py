@@ -75,7 +75,7 @@ def _print_status(status: StatusDocument, network: str) -> None:
             "addresses": "  ".join(status["addresses"]),
             "network": network,
             "clock": f"{format_count(status['events'], 'event')}, digest {shorten_digest(status['digest'])}",
-            "runs": _format_counts(status["runs"]) or "none yet",
+            "runs": _format_run_counts(status["runs"]) or "none yet",
             "history": PARTIAL_HISTORY if status.get("is_excerpt") else "",
             "tasks": _format_counts(status.get("tasks", {})),
             "workers": f"{status['workers']} local" if status.get("workers") else "",
@@ -89,7 +89,7 @@ def _print_status(status: StatusDocument, network: str) -> None:
             "old files": _format_old_files(status.get("found_bytes", 0)),
             "old runs": _format_pruning_blocker(status.get("old_runs", "")),
             "voters": _format_voters(status),
-            "recovery": "if they are lost, run: coterie recovery status" if status.get("missing_voters") else "",
+            "recovery": _format_recovery(status),
             "update": "; ".join(map(flatten_line, status.get("outdated", ()))),
             "data": status["data_dir"],
             "process": f"{status['pid']}, up {format_duration(status['uptime_s'])}, version {status['version']}",
@@ -112,6 +112,12 @@ def _format_voters(status: StatusDocument) -> str:
     missing = status.get("missing_voters")
     problem = f"; no quorum, so results are provisional; unreachable: {format_names(missing)}" if missing else ""
     return flatten_line(", ".join(status.get("voters", ())) + problem)
+
+
+def _format_recovery(status: StatusDocument) -> str:
+    if removal := status.get("unverified_removal"):
+        return f"{flatten_line(removal)}; for the steps, run: coterie recovery status"
+    return "if they are lost, run: coterie recovery status" if status.get("missing_voters") else ""
 
 
 def _format_isolation(isolation: IsolationDocument | None) -> dict[str, str]:
@@ -143,6 +149,11 @@ def _format_old_files(size: int) -> str:
 
 def _format_pruning_blocker(blocker: str) -> str:
     return f"pruning is blocked: {flatten_line(blocker)}" if blocker else ""
+
+
+def _format_run_counts(counts: dict[str, Any]) -> str:
+    """Format the number of runs by status. To count skipped runs separately, the daemon would have to load them all."""
+    return _format_counts(counts).replace("success", "success or skipped")
 
 
 def _format_counts(counts: dict[str, Any]) -> str:
