@@ -126,7 +126,7 @@ class Proposals:
                 return None  # the positions of their runs may be unknown
             newer = next((item for item in grants if self._supersedes(item, run, group in ref_groups)), None)
             if newer is not None:
-                place = f"in concurrency group {group}" if group in groups else "for a later commit"
+                place = f"in concurrency group {group}" if group in groups else "for a later state of its ref"
                 reason = f"run {newer.run} is newer and has already started {newer.task} {place}"
                 return Abort(run.id, task, Ending("cancelled", truncate_reason(reason), get_event_prefix(claim.cid)))
         outcomes = self._collect_outcomes(run, [*ancestors, task])
