@@ -43,7 +43,7 @@ MEMBERS: Final = tuple(Member(name, labels=LABELS, slots=4) for name in ("founde
 TOPIC: Final = "refs/heads/topic"
 PAST_FAILURES: Final = (
     *(1, 92, 421, 1058, 1210, 1336, 1405, 1477, 1941, 2022, 2037, 2178, 2206, 2589, 2718, 2815, 3444),
-    *(801526, 820042, 840456),
+    *(801526, 820042, 840456, 862506),
 )
 
 Scene = Callable[[World], Awaitable[None]]
@@ -261,6 +261,22 @@ def test_a_job_that_was_suspended_before_its_start_waits_for_the_voters_again(mo
         isolate(world, leader, 40)
         _pause_before_start(world, monkeypatch, lambda machine, task: machine is leader)
         world.forge.push()
+        await world.settle()
+
+    assert list_started(simulate(scene, "ci"), "test") == ["v1"]
+
+
+def test_short_suspensions_of_an_idle_machine_do_not_count_as_waiting_for_the_voters() -> None:
+    async def scene(world: World) -> None:
+        leader = world.find_leader()
+        isolate(world, leader, 65)
+        await trio.sleep(10)
+        world.forge.push()
+        await world.wait_until(lambda: any(leader.replica.runs.workflow_runs))
+        for _ in range(8):
+            await leader.pause(Pause(leader.name, 0, 6.5))
+            await trio.sleep(0.5)
+        assert leader.name not in {start.attempt.machine for start in world.checker.starts}
         await world.settle()
 
     assert list_started(simulate(scene, "ci"), "test") == ["v1"]

@@ -20,6 +20,8 @@ EXTENSIONS_MAX: Final = 5
 """How often a run's wait is repeated. Reachable voters may be unable to decide, for example if one was restored."""
 PAUSE_S_MIN: Final = 5.0
 """A timer that is this late shows that the machine was suspended."""
+PAUSE_CHECK_S: Final = 1.0
+"""The longest timer while a run waits. A pause between the distant timers of an idle machine would go unnoticed."""
 WAIT_REASON: Final = "waiting for the voters to confirm that no other member has started a run for this event"
 
 
@@ -31,6 +33,7 @@ class ConfirmationGate:
     can_confirm: Callable[[PeerId], bool]
     wakeup_due: float = float("inf")
     """The replica's latest deadline."""
+    _awake_at: float = float("inf")
     _resumed_at: float = float("-inf")
     _without_quorum_since: float | None = None
     _due: dict[RunId, float] = field(default_factory=dict[RunId, float])
@@ -58,6 +61,7 @@ class ConfirmationGate:
 
     def record_wakeup(self, now: float) -> None:
         """Start all waits again after a pause, because its duration says nothing about the voters."""
+        self._awake_at = now
         if self._has_just_woken(now):
             self._resumed_at, self._without_quorum_since = now, None
             self._due = dict.fromkeys((*self._due, *self._overdue), now + CONFIRMATION_WAIT_S)
@@ -121,4 +125,6 @@ class ConfirmationGate:
         return self.holds(run, task) or (self._has_just_woken(now) and self.is_unconfirmed(run))
 
     def deadline(self) -> float:
-        return min(self._due.values(), default=float("inf"))
+        if not self._due and not self._overdue:
+            return float("inf")
+        return min((*self._due.values(), self._awake_at + PAUSE_CHECK_S))
