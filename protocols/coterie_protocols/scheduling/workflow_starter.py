@@ -124,6 +124,13 @@ class WorkflowStarter:
     presence: Presence
     candidates: Candidates
     due: dict[TriggerKey, _DueTrigger] = field(default_factory=dict[TriggerKey, _DueTrigger])
+    _due_times: dict[TriggerKey, _DueTrigger] = field(default_factory=dict[TriggerKey, _DueTrigger])
+    """The part of `due` that comes from schedules."""
+    _added: list[TriggerKey] = field(default_factory=list[TriggerKey])
+    _review_at: float = _NEVER
+    """No `workflow_run` trigger can start earlier, as long as `_reviewed_for` holds."""
+    _reviewed_at: float = 0.0
+    _reviewed_for: tuple[object, ...] = ()
     _cursors: dict[tuple[str, str, str], _ScheduleCursor] = field(
         default_factory=dict[tuple[str, str, str], _ScheduleCursor]
     )
@@ -148,7 +155,7 @@ class WorkflowStarter:
         self._repeat_lost_times(changed, now)
         self._add_workflow_run_triggers(changed, now)
         starts: list[StartWorkflow] = []
-        for trigger_key, due in list(self.due.items()):
+        for trigger_key, due in self._select_for_review(changed, now).items():
             if due.attempts >= ATTEMPTS_MAX or now.monotonic >= due.expires_at or self._is_resolved(due, now):
                 self._dismiss(trigger_key)
                 continue
@@ -157,7 +164,27 @@ class WorkflowStarter:
                 due.attempts += 1
                 due.opens_at = now.monotonic + RETRY_S * due.attempts
                 starts.append(due.start)
+            if trigger_key not in self._due_times:
+                self._review_at = min(self._review_at, self._get_start_time(due))
         return starts
+
+    def _select_for_review(self, changed: Iterable[RunId], now: Instant) -> dict[TriggerKey, _DueTrigger]:
+        """Return the triggers for which the decision may have changed.
+
+        A member can hold thousands of `workflow_run` triggers, far too many to review after every stimulus.
+        """
+        added, self._added = self._added, []
+        if len(self.due) == len(self._due_times):
+            return dict(self.due)
+        submitters = (peer for peer in self.state.members if self.state.authority.has_role(peer, "submit"))
+        alive = {peer: self.presence.is_alive(peer) for peer in submitters}
+        conditions = (self.state.registrations, alive, self._get_common_block(now))
+        is_old = now.monotonic >= min(self._review_at, self._reviewed_at + CLOCK_CHECK_S_MAX)
+        if is_old or conditions != self._reviewed_for:
+            self._review_at, self._reviewed_at, self._reviewed_for = _NEVER, now.monotonic, conditions
+            return dict(self.due)
+        started = (run.origin.trigger_key for run in map(self.state.run, changed) if run and run.origin)
+        return {key: self.due[key] for key in (*self._due_times, *added, *started) if key and key in self.due}
 
     def cancel_superseded(self, submit: Submit) -> Iterator[Cancel]:
         """Yield ops that cancel unfinished scheduled runs that a new one replaces, if `overlap` is `cancel`."""
@@ -174,7 +201,9 @@ class WorkflowStarter:
 
     def deadline(self, now: Instant) -> float:
         """Return the time at which `decide` next has work to do, or infinity if only new events can create work."""
-        times = [self._get_start_time(due) for due in self.due.values()]
+        times = [self._get_start_time(due) for due in self._due_times.values()]
+        if len(self.due) > len(self._due_times):
+            times.append(self._review_at)
         if self._cursors:
             wait_s = (self._next_ms - self._correct_time(now).wall_ms) / 1000
             times.append(now.monotonic + min(max(wait_s, 0.001), CLOCK_CHECK_S_MAX))
@@ -203,18 +232,25 @@ class WorkflowStarter:
     def _dismiss(self, trigger_key: TriggerKey) -> None:
         """Drop a trigger and remember it, so that new events of its run do not add it again."""
         del self.due[trigger_key]
+        self._due_times.pop(trigger_key, None)
         self._dismissed.put(trigger_key, None)
 
     # -- choosing the starting peer -------------------------------------------------------------------------------
 
     def _update_block(self, due: _DueTrigger, now: Instant) -> None:
         """Block a trigger while it may not start. The rank-based delay restarts when the block is lifted."""
-        unblock_delay_s = 0.0 if self._must_wait_for_previous(due) or self._should_defer_to_others(now) else None
-        if self.candidates.is_isolated() and self.candidates.requires_connectivity(careful=False):
-            unblock_delay_s = SYNC_GRACE_PERIOD_S
+        unblock_delay_s = self._get_common_block(now)
+        if unblock_delay_s is None and self._must_wait_for_previous(due):
+            unblock_delay_s = 0.0
         if unblock_delay_s is None and due.unblock_delay_s is not None:
             due.opens_at = max(due.opens_at, now.monotonic + due.unblock_delay_s)
         due.unblock_delay_s = unblock_delay_s
+
+    def _get_common_block(self, now: Instant) -> float | None:
+        """Return None unless all triggers are blocked, and then the delay that applies once the block is lifted."""
+        if self.candidates.is_isolated() and self.candidates.requires_connectivity(careful=False):
+            return SYNC_GRACE_PERIOD_S
+        return 0.0 if self._should_defer_to_others(now) else None
 
     def _should_defer_to_others(self, now: Instant) -> bool:
         """Return whether to leave a trigger to other online members.
@@ -268,7 +304,9 @@ class WorkflowStarter:
         op = due.start.register
         if not due.is_missed or (op.missed != "all" and op.overlap == "allow"):
             return False
-        missed = (other for other in self.due.values() if other.is_missed and other.start.register.name == op.name)
+        missed = (
+            other for other in self._due_times.values() if other.is_missed and other.start.register.name == op.name
+        )
         if any(other.at_ms < due.at_ms for other in missed):
             return True
         return any(run.get_ended_ms(self.state.authority) is None for run in self._get_scheduled_runs(op.name))
@@ -283,7 +321,7 @@ class WorkflowStarter:
     def _reset_schedules(self) -> None:
         """Evaluate the schedules as after a restart, because all that was derived from the previous time is suspect."""
         self.due = {key: due for key, due in self.due.items() if due.start.event != SCHEDULE}
-        self._cursors, self._dismissed = {}, BoundedCache(DISMISSED_MAX)
+        self._due_times, self._cursors, self._dismissed = {}, {}, BoundedCache(DISMISSED_MAX)
 
     def _evaluate_schedules(self, now: Instant) -> None:
         registrations = self.state.registrations
@@ -342,7 +380,7 @@ class WorkflowStarter:
 
     def _drop_older(self, name: str, cron: str, at_ms: int) -> None:
         """Drop the earlier times of a schedule for which no peer started a run."""
-        for trigger_key, due in list(self.due.items()):
+        for trigger_key, due in list(self._due_times.items()):
             if trigger_key.workflow == name and due.start.subject == cron and due.at_ms < at_ms:
                 self._dismiss(trigger_key)
 
@@ -353,7 +391,11 @@ class WorkflowStarter:
             opens_at = now.monotonic + (SYNC_GRACE_PERIOD_S if was_offline else 0.0)
             # Only the member that evaluates the filters learns that they exclude an activity. The others forget it.
             expires_at = _NEVER if start.event == SCHEDULE else now.monotonic + TRIGGER_AGE_MS_MAX / 1000
-            self.due[start.trigger_key] = _DueTrigger(start, at_ms, is_missed, opens_at, expires_at)
+            due = self.due[start.trigger_key] = _DueTrigger(start, at_ms, is_missed, opens_at, expires_at)
+            if start.event == SCHEDULE:
+                self._due_times[start.trigger_key] = due
+            else:
+                self._added.append(start.trigger_key)
 
     # -- workflow_run triggers ------------------------------------------------------------------------------------
 

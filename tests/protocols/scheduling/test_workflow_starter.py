@@ -19,6 +19,7 @@ from coterie_protocols.clock.ops import (
 from coterie_protocols.clock.submission import RunFacts
 from coterie_protocols.effects import Effect, Reply, StartWorkflow
 from coterie_protocols.presence.member_clocks import READING_AGE_S_MAX, MemberClocks
+from coterie_protocols.scheduling import workflow_starter
 from coterie_protocols.scheduling.assignment import hash_task, rank
 from coterie_protocols.scheduling.run_records import compute_run_id
 from coterie_protocols.scheduling.workflow_starter import (
@@ -442,3 +443,18 @@ def test_new_owner_of_a_shared_workflow_starts_the_missed_run() -> None:
     assert starts(stage.wait(70.0)) == []
     happened = [(0.0, item) for item in stage.handle(RegistrationChanged(1, register(shared=True)))]
     assert [key for _, key in starts([*happened, *stage.wait(20.0)])] == [tick(1)]
+
+
+def test_a_backlog_of_activities_costs_each_other_stimulus_nothing(monkeypatch: pytest.MonkeyPatch) -> None:
+    """Only the author learns which activities the filters exclude, so the others keep all of the last hour."""
+    backlog, shared = 40, replace(AFTER, shared=True)
+    stage, checks = make_harness(shared, members=2, me=2), []
+    monkeypatch.setattr(workflow_starter, "is_still_triggered", lambda start, *_: checks.append(start) or True)
+    for number in range(backlog):
+        stage.handle(RunSubmitted(number, submit(NOWHERE, workflow=f"ci-{number}")))
+    taken_over = of(stage.handle(RegistrationChanged(backlog, shared)), StartWorkflow)
+    assert len(taken_over) == backlog
+    for start in taken_over:
+        stage.handle(TriggerFilteredOut(start.trigger_key))
+    assert not stage.replica.starter.due
+    assert len(checks) <= 4 * backlog

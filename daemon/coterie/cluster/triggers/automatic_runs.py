@@ -1,9 +1,12 @@
 """Submits the runs that no user asked for: those of pushes, schedules and `workflow_run` triggers."""
 
 from collections.abc import Awaitable, Callable, Sequence
-from dataclasses import dataclass, replace
+from dataclasses import dataclass, field, replace
+from typing import Final
+from weakref import WeakValueDictionary
 
 import structlog
+import trio
 
 from coterie.peer.blob_fetcher import BlobFetcher
 from coterie.peer.peer import Peer
@@ -18,6 +21,8 @@ from coterie_protocols.scheduling.registrations import Registration
 from coterie_protocols.scheduling.workflow_starter import SCHEDULE, is_still_triggered
 from coterie_protocols.stimuli import TriggerFilteredOut
 
+LAUNCHES_PER_WORKFLOW_MAX: Final = 4
+"""A member that takes over a workflow evaluates all activities of the last hour, while it must renew its leases."""
 CopyBlobs = Callable[[Sequence[Cid]], Awaitable[None]]
 """Returns once another member has stored the blobs, or once that has proved impossible."""
 
@@ -94,8 +99,14 @@ class TriggerLauncher:
     blob_fetcher: BlobFetcher
     prepare: Callable[[StartWorkflow, Replica], Submit | None]
     refresh_workflow: Callable[[StartWorkflow], Awaitable[None]]
+    _limiters: WeakValueDictionary[str, trio.CapacityLimiter] = field(default_factory=WeakValueDictionary)
 
     async def launch(self, start: StartWorkflow) -> None:
+        limiter = self._limiters.setdefault(start.trigger_key.workflow, trio.CapacityLimiter(LAUNCHES_PER_WORKFLOW_MAX))
+        async with limiter:
+            await self._launch(start)
+
+    async def _launch(self, start: StartWorkflow) -> None:
         peer, workflow, trigger_key = self.submitter.peer, start.trigger_key.workflow, start.trigger_key.key
         try:
             await self.refresh_workflow(start)

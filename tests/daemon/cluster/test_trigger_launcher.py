@@ -1,0 +1,29 @@
+"""Tests that a backlog of triggers cannot occupy the daemon."""
+
+from collections import Counter
+from types import SimpleNamespace
+
+import trio
+import trio.testing
+
+from coterie.cluster.triggers.automatic_runs import LAUNCHES_PER_WORKFLOW_MAX, TriggerLauncher
+from coterie_protocols.clock.ops import TriggerKey
+from coterie_protocols.errors import TryLater
+
+
+async def test_a_backlog_is_launched_gradually_and_delays_no_other_workflow() -> None:
+    begun, may_end = Counter(), trio.Event()
+
+    async def refresh(start) -> None:
+        begun[start.trigger_key.workflow] += 1
+        await may_end.wait()
+        raise TryLater("the forge is down")
+
+    launcher = TriggerLauncher(SimpleNamespace(peer=None), None, None, refresh)
+    async with trio.open_nursery() as nursery:
+        for number, workflow in enumerate([*["busy"] * 50, "other"]):
+            nursery.start_soon(launcher.launch, SimpleNamespace(trigger_key=TriggerKey(workflow, str(number))))
+        await trio.testing.wait_all_tasks_blocked()
+        assert begun == {"busy": LAUNCHES_PER_WORKFLOW_MAX, "other": 1}
+        may_end.set()
+    assert begun == {"busy": 50, "other": 1}
