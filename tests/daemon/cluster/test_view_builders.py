@@ -327,7 +327,7 @@ def test_a_run_that_succeeds_despite_a_cancel_shows_who_cancelled_it() -> None:
     assert (view.status, view.cancelled_by, view.cancelled_at) == ("success", ME, "1970-01-01T00:01:02.000Z")
     line = format_cancellation(cast("RunDocument", asdict(view)), {ME: "anna"})
     assert line.startswith("cancelled by anna ")
-    assert line.endswith(" ago: wrong branch; its jobs finished before they could be stopped")
+    assert line.endswith(" ago: wrong branch; its jobs succeeded anyway")
 
 
 def test_out_of_range_times_are_clamped() -> None:

@@ -35,7 +35,7 @@ def start_in_background(config: Path | None, overrides: Mapping[str, object], lo
     log_file = (log_file or settings.data_dir / LOG_FILE).absolute()
     start_offset = os.path.getsize(log_file) if os.path.exists(log_file) else 0
     pid = start_detached(list(_format_options({"config": config, **overrides})), log_file)
-    print_message(f"the daemon is running as process {pid}; its log is {log_file}")
+    print_message(f"started the daemon as process {pid}; its log is {log_file}")
     try:
         _wait_for_status(client, pid, ADMISSION_TIMEOUT_S)
     except TryLater as error:  # the daemon keeps trying to reach a member

@@ -116,7 +116,7 @@ def _format_voters(status: StatusDocument) -> str:
 
 def _format_recovery(status: StatusDocument) -> str:
     if removal := status.get("unverified_removal"):
-        return f"{flatten_line(removal)}; for the steps, run: coterie recovery status"
+        return f"{flatten_line(removal)}. It still runs jobs; for the steps, run: coterie recovery status"
     return "if they are lost, run: coterie recovery status" if status.get("missing_voters") else ""
 
 

@@ -81,7 +81,7 @@ def format_cancellation(run: "RunDocument", names: Mapping[str, str]) -> str:
         return ""
     text = f"cancelled by {names.get(peer) or shorten_peer_id(peer)} {format_age(run.get('cancelled_at'))}"
     text += f": {reason}" if (reason := run.get("cancel_reason")) else ""
-    return f"{text}; its jobs finished before they could be stopped" if run["status"] == "success" else text
+    return f"{text}; its jobs succeeded anyway" if run["status"] == "success" else text
 
 
 def format_finality(run: "RunDocument") -> str:

@@ -39,6 +39,7 @@ from coterie_protocols.workflow.model import Json
 from coterie_protocols.workflow.trigger_filters import find_skip_marker, get_string_at
 
 NEWEST_KEY: Final = "pulls"
+_CLOSED_FORK: Final = "from a fork is closed; to run the workflows for `closed` on"
 _STATE_KEY: Final = re.compile(r"pull/(\d+)/(\w+)")
 
 
@@ -130,8 +131,9 @@ class PullRequestSync:
             decision, request = await request_approval(self.workflows, self.recorder, events[0])
             if decision == "pending" and request is not None:
                 self.progress.approvals.add(request.id)
+                what = "is from a fork; to run" if pull_request["state"] == "open" else _CLOSED_FORK
                 self.progress.notices[f"pull/{number}"] = (
-                    f"pull request #{number} is from a fork; to run {head[:7]}: coterie workflow approve {request.id}"
+                    f"pull request #{number} {what} {head[:7]}: coterie workflow approve {request.id}"
                 )
             if decision != "approved":
                 return [] if decision == "rejected" else None
