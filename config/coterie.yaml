@@ -177,7 +177,9 @@ untrusted_shows: []
 # such as [10.1.0.0/16, db.lan:5432, localhost:8080].
 untrusted_reaches: []
 # Network access for steps. A job can always opt out of network access with `runs-on: [self-hosted, offline]`.
-# true: steps share this machine's network, including the servers on its 127.0.0.1.
+# true: each job has its own ports if possible (apt install slirp4netns nftables), and also reaches the TCP servers on
+#   this machine's 127.0.0.1.
+# shared: steps share this machine's network and its ports.
 # own: each job has a private network, with outbound access through slirp4netns (apt install slirp4netns). Requires the
 #   bwrap level. The job can listen on any port and reach its own services, but cannot reach this machine's 127.0.0.1.
 # false: no network access.
@@ -209,9 +211,10 @@ job_processes: 4096
 job_files: 65536
 
 # Container engine for job containers, service containers and container actions: podman, docker, none, or auto (the
-# first engine that responds). If an engine is available at startup, this machine gets the label `containers`. When jobs
-# are isolated, containers are unprivileged and cannot mount this machine's directories. However, anyone who can use
-# Docker can still become root with a specially crafted image.
+# first engine that responds). If an engine is available at startup, this machine gets the label `containers`. With
+# Podman, a sandboxed job runs them inside its sandbox if possible; see docs/containers.md. Otherwise, its containers are
+# unprivileged and cannot mount this machine's directories, but anyone who can use Docker can still become root with a
+# specially crafted image.
 container_engine: auto
 # Whether the images of sandboxed jobs are pulled with this user's registry logins (`docker login`). Trusted jobs can
 # then read every image that the user can. Jobs from forks and Dependabot never get the logins.

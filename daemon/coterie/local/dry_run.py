@@ -2,11 +2,19 @@
 
 from collections.abc import Sequence
 from dataclasses import asdict, dataclass, replace
+from functools import cache, partial
 from pathlib import Path
 from typing import Any, Final
 
 from coterie.local.execute import build_run_work
-from coterie.local.preflight import Capabilities, InspectedJob, Obstacle, find_obstacles, get_search_path
+from coterie.local.preflight import (
+    Capabilities,
+    InspectedJob,
+    Obstacle,
+    find_obstacles,
+    get_search_path,
+    probe_job_engine,
+)
 from coterie.local.preparation import PreparedRun
 from coterie.local.request import RunRequest
 from coterie.local.resume import ReusableOutcomes
@@ -90,6 +98,7 @@ class _DryRun(WorkflowRun):
             search_path=request.env.get("PATH") or get_search_path(self._settings),
             label_fix="if this machine is suitable, add --label {}",
             token_fix="" if TOKEN_NAME in request.secrets else f"add --secret {TOKEN_NAME}",
+            probe_job_engine=cache(partial(probe_job_engine, self._settings)),
         )
         jobs = (
             InspectedJob(job.id, job.planned, job.workflow.submission)

@@ -2,17 +2,23 @@
 
 import re
 import shutil
+import tempfile
 from collections.abc import Callable, Collection, Iterable, Iterator, Sequence
 from dataclasses import dataclass
 from pathlib import Path
 from typing import Final, Literal
 
+import trio
+
 from coterie.formats.humanize import format_names
 from coterie.runner.actions.reporting_actions import REPORTING_ACTIONS, find_matching_pattern, format_skip_hint
+from coterie.runner.containers.engine import NoEngine
 from coterie.runner.containers.engines import INSTALL_HINT
+from coterie.runner.containers.job_engine import find_job_engine
 from coterie.runner.jobs.environment import build_base_environment
 from coterie.runner.jobs.hosted_tools import DOWNLOAD_PAGES, PACKAGES
-from coterie.runner.jobs.job_runner import RunnerSettings
+from coterie.runner.jobs.job_runner import JobRunner, RunnerSettings
+from coterie.sandbox.isolation.isolation import IsolationFailed
 from coterie.source.requirements import expand_local_actions
 from coterie_protocols.names import CONTAINERS_LABEL
 from coterie_protocols.workflow.action_reference import RepositoryAction, read_reference
@@ -39,6 +45,7 @@ _SETUP_ACTIONS: Final = {
     "conda": ("miniconda",),
 }
 """Words in the names of the actions that install a program, besides the name of the program itself."""
+_ENGINE_CLIENTS: Final = ("docker", "podman")
 _ALWAYS_PRESENT: Final = frozenset({"sudo", "time"})
 _FOR_OTHER_PLATFORM: Final = re.compile(r"[^|!]*(?:==|,)\s*'(?:windows|macos)[^|!]*", re.IGNORECASE)
 """Matches conditions such as `runner.os == 'Windows'`, unless they have a negation or an alternative."""
@@ -59,7 +66,8 @@ class Capabilities:
     """What is available to jobs.
 
     `find_missing_labels` returns the labels that prevent a job from running. `search_path` is the PATH of steps.
-    `token_fix` says how to provide `github.token`, and is empty if jobs have one.
+    `token_fix` says how to provide `github.token`, and is empty if jobs have one. `probe_job_engine` is called only
+    for a job that runs Docker or Podman; see the function of that name.
     """
 
     find_missing_labels: Callable[[PlannedJob], Sequence[str]]
@@ -68,6 +76,7 @@ class Capabilities:
     search_path: str
     label_fix: str
     token_fix: str
+    probe_job_engine: Callable[[], str | None] = lambda: None
 
 
 @dataclass(frozen=True, slots=True)
@@ -82,6 +91,21 @@ class InspectedJob:
 def get_search_path(settings: RunnerSettings) -> str:
     """Return the PATH that steps start with on this machine."""
     return build_base_environment(settings.env).get("PATH", "")
+
+
+def probe_job_engine(settings: RunnerSettings) -> str | None:
+    """Return what jobs lack to have their own container engine, or "" if nothing. Without a sandbox, return None."""
+    with tempfile.TemporaryDirectory(prefix="coterie-") as directory:
+        try:
+            isolation = trio.run(JobRunner(Path(directory), settings).find_isolation)
+            if isolation.level == "host":
+                return None
+            find_job_engine(isolation.confinement, get_search_path(settings))
+        except IsolationFailed as error:
+            return error.hint
+        except NoEngine as error:
+            return str(error)
+    return ""
 
 
 def find_obstacles(jobs: Iterable[InspectedJob], capabilities: Capabilities, root: Path) -> list[Obstacle]:
@@ -118,7 +142,7 @@ def _inspect_job(job: InspectedJob, capabilities: Capabilities, root: Path) -> I
             fix = f"provide its token, or {format_skip_hint(action, step.with_)}"
             yield Obstacle("service", f"{name} reports to an outside service", fix)
     if job.planned.container is None:
-        yield from _find_missing_tools(steps, capabilities.search_path)
+        yield from _find_missing_tools(steps, capabilities)
     if steps and requests_identity(job.submission, job.planned.job):
         fix = "give the job a secret for that service instead; only GitHub issues these tokens"
         yield Obstacle("token", "OpenID Connect tokens (id-token: write) are not available", fix)
@@ -143,7 +167,7 @@ def _uses_token(job: InspectedJob, steps: Iterable[Step]) -> bool:
     return any(map(_USES_TOKEN.search, (*job.submission.plan.env.values(), *job.planned.env.values(), *texts)))
 
 
-def _find_missing_tools(steps: Iterable[Step], search_path: str) -> Iterator[Obstacle]:
+def _find_missing_tools(steps: Iterable[Step], capabilities: Capabilities) -> Iterator[Obstacle]:
     """Report the programs of GitHub's image that scripts call, unless an earlier step may have installed them."""
     installed: set[str] = set()
     for step in steps:
@@ -152,10 +176,14 @@ def _find_missing_tools(steps: Iterable[Step], search_path: str) -> Iterator[Obs
             installed.update(re.split(r"[^a-z0-9+]+", text.lower()), text.split())
         shell = (step.shell or "bash").split(" ")[0]
         for name in dict.fromkeys((shell, *(_COMMAND.findall(script) if shell in ("bash", "sh") else ()))):
+            if name in _ENGINE_CLIENTS and (remedy := capabilities.probe_job_engine()) is not None:
+                if remedy:
+                    yield Obstacle("service", "steps have no container engine in this machine's sandbox", remedy)
+                continue
             if name in _ALWAYS_PRESENT or not (name in PACKAGES or name in DOWNLOAD_PAGES):
                 continue
             if installed & {name, PACKAGES.get(name), *_SETUP_ACTIONS.get(name, ())}:
                 continue
-            if shutil.which(name, path=search_path) is None:
+            if shutil.which(name, path=capabilities.search_path) is None:
                 fix = f"apt install {PACKAGES[name]}" if name in PACKAGES else f"install it from {DOWNLOAD_PAGES[name]}"
                 yield Obstacle("tool", f"{name} is not installed on this machine", fix)

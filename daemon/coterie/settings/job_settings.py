@@ -51,7 +51,7 @@ class JobSettings(NamedTuple):
     grace_s: float
     isolation: Literal["auto", "walled", "bwrap", "landlock", "host"]
     isolation_shows: tuple[Path, ...]
-    job_network: bool | Literal["own"]
+    job_network: bool | Literal["own", "shared"]
     job_env: tuple[str, ...]
     job_mirror_credentials: bool
     job_tool_cache: Path | None

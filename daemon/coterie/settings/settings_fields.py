@@ -77,12 +77,12 @@ def _has_unit(value: object) -> bool:
 
 
 def _parse_job_network(value: object) -> object:
-    if value == "own":
+    if value in ("own", "shared"):
         return value
     try:
         return _BOOL_ADAPTER.validate_python(value)
     except ValidationError:
-        raise ValueError(f"must be true, false or own; got {value!r}") from None
+        raise ValueError(f"must be true, false, own or shared; got {value!r}") from None
 
 
 def _split(value: object) -> object:
@@ -253,7 +253,7 @@ def deduplicate(items: tuple[str, ...]) -> tuple[str, ...]:
     return tuple(dict.fromkeys(items))
 
 
-JobNetwork = Annotated[bool | Literal["own"], BeforeValidator(_parse_job_network)]
+JobNetwork = Annotated[bool | Literal["own", "shared"], BeforeValidator(_parse_job_network)]
 AbsolutePath = Annotated[Path, AfterValidator(_make_absolute)]
 Directories = Annotated[tuple[AbsolutePath, ...], NoDecode, BeforeValidator(_split), Field(max_length=ITEMS_MAX)]
 VariablePatterns = Annotated[

@@ -6,7 +6,7 @@ from pathlib import Path
 import pytest
 
 from coterie.runner.containers.engine import Engine, append_hints, find_error_line
-from coterie.runner.containers.factory import validate_image_name
+from coterie.runner.containers.pulls import validate_image_name
 from coterie.runner.containers.rules import ContainerRules
 from coterie.runner.containers.services import remove_fixed_ports
 from coterie.runner.containers.spec import ContainerSpec

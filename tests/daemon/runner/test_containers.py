@@ -141,7 +141,7 @@ async def test_reports_a_tool_that_is_only_on_the_host(harness: RunnerHarness) -
 FAKE_DOCKER = """#!/bin/sh
 case $1 in
     info) echo '{"ServerVersion": "0"}' ;;
-    create) while [ "$1" != --cidfile ]; do shift; done; echo it >"$2" ;;
+    create) printf '%064d\\n' 1 ;;
     inspect) echo '[{"Id": "it", "Config": {}, "State": {"Running": true}, "NetworkSettings": {}}]' ;;
     exec) while [ "$1" != --env-file ]; do shift; done; grep ^PATH= "$2" ;;
 esac
@@ -269,7 +269,12 @@ async def test_action_image_with_a_custom_user_can_write_job_files(harness: Runn
     assert "1234" in harness.log.lines
 
 
-async def test_a_dockerfile_and_its_base_image_cannot_be_hidden_files(tmp_path: Path, engine: Engine) -> None:
+@pytest.mark.parametrize("level", ["bwrap", "landlock"])
+async def test_a_dockerfile_and_its_base_image_cannot_be_hidden_files(
+    tmp_path: Path, engine: Engine, level: Level, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """At `landlock`, the machine's Podman builds, which Coterie allows only for later versions than this may be."""
+    monkeypatch.setattr("coterie.runner.containers.builds._CONFINED_BUILDS_PODMAN", ())
     hidden = tmp_path / "hidden"
     hidden.mkdir(mode=0o700)
     (hidden / "key").write_text("RUN echo hidden-$((40 + 2))\n")
@@ -286,11 +291,16 @@ async def test_a_dockerfile_and_its_base_image_cannot_be_hidden_files(tmp_path: 
         f"- {{uses: ./{name}, id: {name}, continue-on-error: true}}\n"
         for name in ("archive", "link", "include", "inner")
     )
-    harness = make_harness(tmp_path / "runner", "bwrap")
-    await harness.run_with_files(files, steps + "- run: echo ${{ steps.archive.outcome }} ${{ steps.link.outcome }}")
+    harness = make_harness(tmp_path / "runner", level)
+    steps = (
+        "- uses: actions/checkout@v5\n" + steps + "- run: echo ${{ steps.archive.outcome }} ${{ steps.link.outcome }}"
+    )
+    await harness.run(harness.make_task(make_single_job_workflow(steps), source=harness.store_tree(files)), TIMEOUT_S)
     assert "hidden-42" not in harness.log.text
-    assert "rejected by policy" in harness.log.text
-    assert {"failure failure", "built-include", "built-plain"} <= set(harness.log.lines), harness.log.text
+    assert {"failure failure", "built-plain"} <= set(harness.log.lines), harness.log.text
+    if level == "landlock":
+        assert "rejected by policy" in harness.log.text
+        assert "built-include" in harness.log.lines
 
 
 @pytest.mark.parametrize("in_job", [True, False])
@@ -334,15 +344,18 @@ async def test_a_killed_job_sends_no_signals_and_leaves_no_container(
     assert not list_leftovers(engine)
 
 
-async def test_sandboxed_job_rejects_a_privileged_container(tmp_path: Path, engine: Engine) -> None:
+async def test_the_machines_engine_starts_no_privileged_container_for_a_sandboxed_job(
+    tmp_path: Path, engine: Engine
+) -> None:
     job = f"container: {{image: {IMAGE}, options: --privileged}}"
-    result = await run(make_harness(tmp_path, "bwrap"), "- run: echo ran", job)
+    result = await run(make_harness(tmp_path, "landlock"), "- run: echo ran", job)
     assert result.status == "failure"
     assert result.reason.startswith("container option '--privileged' is not allowed because jobs are isolated")
 
 
-async def test_volumes_belong_to_one_job(tmp_path: Path, engine: Engine) -> None:
-    harness = make_harness(tmp_path, "bwrap")
+@pytest.mark.parametrize("level", ["bwrap", "landlock"])
+async def test_volumes_belong_to_one_job(tmp_path: Path, engine: Engine, level: Level) -> None:
+    harness = make_harness(tmp_path, level)
     volumes = "['data:/data', '${{ github.workspace }}/sub:/sub']"
     job = f"container: {{image: {IMAGE}, volumes: {volumes}}}"
     for _ in range(2):

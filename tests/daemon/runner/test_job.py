@@ -423,7 +423,7 @@ async def test_port_conflict_on_a_shared_network_gets_a_hint(harness: RunnerHarn
     listen = "import socket; a, b = socket.socket(), socket.socket(); a.bind(('127.0.0.1', 0)); b.bind(a.getsockname())"
     result = await harness.run_steps(f"""- run: {listen}\n  shell: python""")
     assert result.status == "failure"
-    assert "`job_network: own`" in result.reason
+    assert "give each job a private network" in result.reason
 
 
 async def test_script_from_another_workspace_gets_a_hint(harness: RunnerHarness) -> None:
@@ -431,8 +431,8 @@ async def test_script_from_another_workspace_gets_a_hint(harness: RunnerHarness)
     assert "Add `${{ github.workspace }}` to the cache key" in result.reason
 
 
-def test_docker_hint_requires_an_existing_socket(tmp_path: Path) -> None:
+def test_docker_hint_says_what_the_job_engine_lacks() -> None:
     confinement = Confinement(level="bwrap", slirp_program="slirp4netns")
-    assert build_failure_hints(confinement, str(tmp_path / "none")) == {}
-    (explanation,) = build_failure_hints(confinement, str(tmp_path)).values()
-    assert "--isolation host" in explanation
+    assert build_failure_hints(confinement) == {}
+    (explanation,) = set(build_failure_hints(confinement, "apt install crun").values())
+    assert "apt install crun" in explanation

@@ -38,7 +38,7 @@ PIDFD_OPEN, PIDFD_GETFD = 434, 438
 
 
 def make_harness(
-    directory: Path, level: Level | str, *, network: bool = True, shown: tuple[Path, ...] = ()
+    directory: Path, level: Level | str, *, network: bool | str = True, shown: tuple[Path, ...] = ()
 ) -> RunnerHarness:
     """Return a runner harness with a daemon key next to the workspaces."""
     (directory / "identity.key").write_text(SECRET)
@@ -254,7 +254,7 @@ async def test_host_abstract_sockets_are_unreachable(tmp_path: Path, level: Leve
         listener.bind(f"\0{name}")
         listener.listen()
         log = await run_script(
-            make_harness(tmp_path, level), f"if {make_abstract_client_command(name)}; then exit 1; fi"
+            make_harness(tmp_path, level, network="shared"), f"if {make_abstract_client_command(name)}; then exit 1; fi"
         )
     assert "Operation not permitted" in log
 

@@ -32,12 +32,13 @@ PYTHON = "/usr/bin/python3"
 needs_tun = pytest.mark.skipif(not os.access("/dev/net/tun", os.R_OK | os.W_OK), reason="needs /dev/net/tun")
 
 
-def make_harness(directory: Path, level: str = "bwrap") -> RunnerHarness:
+def make_harness(directory: Path, level: str = "bwrap", network: bool | str = "own", **settings) -> RunnerHarness:
     """Return a runner harness that gives each job a private network."""
     directory.mkdir(exist_ok=True)
-    isolation = IsolationSettings(level, network="own")
+    isolation = IsolationSettings(level, network=network)
     return RunnerHarness(
-        directory, RunnerSettings(env=filter_environment(os.environ), grace=SHORT_GRACE, isolation=isolation)
+        directory,
+        RunnerSettings(env=filter_environment(os.environ), grace=SHORT_GRACE, isolation=isolation, **settings),
     )
 
 
@@ -84,13 +85,64 @@ async def test_host_loopback_and_abstract_sockets_are_unreachable(tmp_path: Path
     assert harness.log.lines[-1] == "ConnectionRefusedError: [Errno 111] Connection refused"
 
 
+LOCALHOST_SCRIPT = """
+import socket, sys
+shared, free = map(int, sys.argv[1:])
+def ask(address, port):
+    try:
+        return socket.create_connection((address, port), 5).recv(99).decode()
+    except ConnectionError as error:
+        return type(error).__name__
+print("machine:", ask("127.0.0.1", shared), ask("::1", shared))
+print("free:", ask("127.0.0.1", free))
+own = socket.create_server(("127.0.0.1", shared))
+socket.create_connection(("127.0.0.1", shared), 5).sendall(b"own")
+print("job:", own.accept()[0].recv(99).decode())
+print("other address:", ask("::1", shared))
+"""
+
+
 @needs_tun
 @pytest.mark.needs_tool("slirp4netns")
-async def test_two_jobs_listen_on_the_same_port(tmp_path: Path) -> None:
+@pytest.mark.needs_tool("nft")
+async def test_by_default_localhost_has_the_servers_of_the_job_and_then_those_of_the_machine(tmp_path: Path) -> None:
+    """The machine's server starts after the job's network has been prepared."""
+    harness = make_harness(tmp_path, network=True)
+    async with harness.jobs.prepare():
+        await harness.run_steps("- run: 'true'")
+        with socket.socket() as free, serve_greeting(listener := socket.create_server(("127.0.0.1", 0))):
+            free.bind(("127.0.0.1", 0))
+            ports = f"{listener.getsockname()[1]} {free.getsockname()[1]}"
+            result = await harness.run_with_files({"it.py": LOCALHOST_SCRIPT}, f"- run: {PYTHON} it.py {ports}")
+    assert result.status == "success", harness.log.text
+    machine, free_port, job, other_address = harness.log.lines[-4:]
+    assert (machine, free_port, job) == (f"machine: {GREETING} {GREETING}", "free: ConnectionRefusedError", "job: own")
+    assert other_address.startswith("other address: Connection")
+
+
+@needs_tun
+@pytest.mark.needs_tool("slirp4netns")
+@pytest.mark.needs_tool("nft")
+async def test_a_server_that_the_machine_starts_during_a_job_becomes_reachable(tmp_path: Path) -> None:
+    harness, listener = make_harness(tmp_path, network=True), socket.socket()
+    listener.bind(("127.0.0.1", 0))
+    client = make_client_command(*listener.getsockname())
+    async with trio.open_nursery() as nursery:
+        nursery.start_soon(harness.run_steps, f"- run: |\n    until {client}; do :; done")
+        await harness.log.wait_for("ConnectionRefusedError")
+        listener.listen()
+        with serve_greeting(listener):
+            await harness.log.wait_for(GREETING)
+
+
+@needs_tun
+@pytest.mark.needs_tool("slirp4netns")
+@pytest.mark.parametrize("network", ["own", True])
+async def test_two_jobs_listen_on_the_same_port(tmp_path: Path, network: bool | str) -> None:
     """The port is below 1024, which must work for any user."""
     serve = "import socket, time; listener = socket.create_server(('127.0.0.1', 80)); "
     serve += "print('listening', flush=True); time.sleep(60)"
-    harnesses = [make_harness(tmp_path / name) for name in ("one", "other")]
+    harnesses = [make_harness(tmp_path / name, network=network) for name in ("one", "other")]
 
     async def run(harness: RunnerHarness) -> None:
         await harness.run_steps(f'- run: {PYTHON} -c "{serve}"')
@@ -127,8 +179,8 @@ async def test_opened_port_is_forwarded_to_the_host(tmp_path: Path) -> None:
 
 ENGINE = """#!/bin/sh
 case $1 in
-    info) echo '{"host": {"security": {"rootless": true}}, "version": {"Version": "0"}}' ;;
-    create) while [ "$1" != --cidfile ]; do shift; done; echo web >"$2" ;;
+    info) echo '{"ServerVersion": "0"}' ;;
+    create) printf '%064d\\n' 1 ;;
     inspect) echo '[{"Id": "web", "Config": {}, "State": {"Running": true},
                      "NetworkSettings": {"Ports": {"80/tcp": [{"HostPort": "PORT"}]}}}]' ;;
 esac
@@ -138,12 +190,12 @@ esac
 @needs_tun
 @pytest.mark.needs_tool("slirp4netns")
 async def test_a_job_reaches_its_services(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-    """A script fakes the container engine, and this process acts as the service."""
+    """A script fakes the machine's Docker, and this process acts as the service."""
     listener = socket.create_server(("127.0.0.1", 0))
-    (engine := tmp_path / "podman").write_text(ENGINE.replace("PORT", str(listener.getsockname()[1])))
+    (engine := tmp_path / "docker").write_text(ENGINE.replace("PORT", str(listener.getsockname()[1])))
     engine.chmod(0o755)
     monkeypatch.setenv("PATH", f"{tmp_path}:{os.environ['PATH']}")
-    harness = make_harness(tmp_path / "harness")
+    harness = make_harness(tmp_path / "harness", containers="docker")
     steps = f"- run: {make_client_command('127.0.0.1', 4711)}".replace("4711", "${{ job.services.web.ports['80'] }}")
     with serve_greeting(listener):
         result = await harness.run(
@@ -194,9 +246,9 @@ def test_network_helper_preserves_host_mounts(tmp_path: Path) -> None:
 UNPRIVILEGED_SCRIPT = """
 import os, socket, sys
 from coterie.sandbox.processes.private_network import PrivateNetwork
-from coterie.sandbox.processes.namespaces import enter_sandbox
+from coterie.sandbox.processes.namespaces import enter_network, enter_sandbox
 program, directory = sys.argv[1:]
-network = PrivateNetwork(program, [], [directory])
+enter_network(network := PrivateNetwork(program, [], [directory]))
 enter_sandbox(f"{directory}/own", f"{directory}/own/tmp", [], [directory], network=True, private_network=network)
 print(os.geteuid(), *(name for _, name in socket.if_nameindex()))
 """

@@ -111,12 +111,12 @@ def test_sudo_switches_users_and_ownership_is_reclaimed(top: Path, monkeypatch: 
     assert {path.stat().st_uid for path in (top / "own").rglob("*")} == {NOBODY}
 
 
-def test_subordinate_ids_need_an_unprivileged_user_and_a_large_range(
+def test_subordinate_ids_of_an_unprivileged_user_need_a_large_range(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     (ids := tmp_path / "subuid").write_text(f"{NOBODY}:{FIRST}:10\n")
     monkeypatch.setattr(users, "_SUBID_FILES", (str(ids), str(ids)))
-    assert read_subordinate_ids() == ()
+    assert read_subordinate_ids() == users.ROOT_IDS
     monkeypatch.setattr(os, "geteuid", lambda: NOBODY)
     assert read_subordinate_ids() == ()
     ids.write_text(f"nobody:{FIRST}:{COUNT}\nother:1:70000\n")

@@ -43,6 +43,7 @@ EXCLUDED_NAMES: Final = frozenset(
         "commits",
         "found-commits",
         "mirrors",
+        "images",
         "incoming",
         "work",
         "unfinished",

@@ -175,14 +175,18 @@ def check_toolchains() -> Check:
 
 def check_container_engine(settings: Settings) -> Check:
     """Check the container engine. Only jobs that use containers need one."""
-    from coterie.app.runner_settings import detect_container_engine
+    from coterie.app.runner_settings import build_runner_settings, detect_container_engine
+    from coterie.local.preflight import probe_job_engine
 
     if settings.container_engine == "none":
         return Check("containers", "ok", "disabled by container_engine")
     try:
-        return Check("containers", "ok", detect_container_engine(settings))
+        engine = detect_container_engine(settings)
     except UserError as error:
         return Check("containers", "warn", error.message, f"for jobs that need containers, {error.hint}")
+    if remedy := probe_job_engine(build_runner_settings(settings)):
+        return Check("containers", "warn", f"{engine}, but sandboxed steps cannot use Docker", remedy)
+    return Check("containers", "ok", engine)
 
 
 def check_runner_programs(settings: Settings) -> Iterator[Check]:

@@ -1,7 +1,7 @@
 """The checks of `coterie doctor` for the workflows of the repository in the current directory."""
 
 from collections.abc import Iterator, Sequence
-from functools import partial
+from functools import cache, partial
 from pathlib import Path
 
 from coterie.app.runner_settings import build_runner_settings
@@ -11,7 +11,7 @@ from coterie.cli.options import find_workflows_dir
 from coterie.client.calls.client import Client
 from coterie.formats.documents import MemberDocument
 from coterie.formats.humanize import format_names
-from coterie.local.preflight import Capabilities, InspectedJob, find_obstacles, get_search_path
+from coterie.local.preflight import Capabilities, InspectedJob, find_obstacles, get_search_path, probe_job_engine
 from coterie.local.standalone_settings import LocalLabels
 from coterie.settings.settings import Settings
 from coterie.source.git.repository_names import find_repository_names
@@ -77,6 +77,7 @@ def _find_capabilities(settings: Settings, client: Client | None, directory: Pat
         search_path=get_search_path(build_runner_settings(settings)),
         label_fix="add {} to `labels` in the coterie.yaml of a suitable machine",
         token_fix="" if has_token or is_added else token_fix,
+        probe_job_engine=cache(partial(probe_job_engine, build_runner_settings(settings))),
     )
 
 

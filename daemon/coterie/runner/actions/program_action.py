@@ -3,7 +3,6 @@
 Source: actions/runner, src/Runner.Worker/Handlers/{NodeScriptActionHandler,ContainerActionHandler}.cs.
 """
 
-import hashlib
 import re
 from collections.abc import Mapping
 from dataclasses import dataclass
@@ -14,9 +13,8 @@ from typing import Final, cast
 import trio
 
 from coterie.runner.actions.node_program import find_node
-from coterie.runner.containers.builds import prepare_context, write_image_policy
+from coterie.runner.containers.builds import build_image
 from coterie.runner.containers.engine import EngineFailed
-from coterie.runner.containers.engines import ACTION_LABEL
 from coterie.runner.containers.factory import (
     CI_VARIABLES,
     ContainerFactory,
@@ -32,7 +30,7 @@ from coterie.runner.steps.step_process import open_files, run_process
 from coterie.runner.steps.step_use import JobStepFailed
 from coterie.sandbox.isolation.job_processes import Exit, JobCommand
 from coterie.sandbox.output_reader import OutputListener
-from coterie.sandbox.untrusted_files import read_guarded, remove_tree
+from coterie.sandbox.untrusted_files import read_guarded
 from coterie_protocols.workflow.action_file import Docker, JavaScript
 from coterie_protocols.workflow.action_reference import IMAGE_PREFIX
 from coterie_protocols.workflow.expressions import evaluate_templates, interpolate
@@ -72,9 +70,6 @@ def build_input_variables(inputs: Mapping[str, str]) -> dict[str, str]:
     return {f"INPUT_{name.replace(' ', '_').upper()}": value for name, value in inputs.items()}
 
 
-_PULL_DENIED: Final = re.compile(
-    r"unauthorized|denied:|pull access denied|authentication|basic auth|toomanyrequests", re.I
-)
 _DOCKERFILE: Final = re.compile(r"dockerfile\..*|.*dockerfile", re.IGNORECASE)
 
 
@@ -137,38 +132,39 @@ class _ActionContainer:
         paths = map_action_paths(factory.rules.workspace)
         env = {name: to_container(value) for name, value in command.env.items()}
         env_options, client_env = build_env_options(env, client.allocate_path("env"))
-        id_file = client.allocate_path("id")
-        factory.usage.track_later(id_file)
+        name = f"{factory.rules.owner}-{client.allocate_path('action').name}"
         network = self.network or (() if factory.rules.network else ("--network", "none"))
         finished = False
         try:
-            exit_ = await client.run(
-                *("run", "--rm", "--cidfile", str(id_file), "--workdir", to_container(str(command.cwd))),
-                *network,
-                *(["--entrypoint", self.entrypoint] if self.entrypoint else []),
-                *(
-                    *paths.build_mount_options(),
-                    *env_options,
-                    *factory.build_enforced_options(),
-                    self.image,
-                    *map(to_container, self.arguments),
-                ),
-                env=client_env,
-                listener=listener,
-            )
+            with factory.usage.track_by_name(name):
+                exit_ = await client.run(
+                    *("run", "--rm", "--name", name, "--workdir", to_container(str(command.cwd))),
+                    *network,
+                    *(["--entrypoint", self.entrypoint] if self.entrypoint else []),
+                    *(
+                        *paths.build_mount_options(),
+                        *env_options,
+                        *factory.build_enforced_options(),
+                        self.image,
+                        *map(to_container, self.arguments),
+                    ),
+                    env=client_env,
+                    listener=listener,
+                )
             finished = True
         finally:
-            if not finished and id_file.exists():
+            if not finished:
                 with trio.CancelScope(shield=True):
-                    await _remove_container(factory, id_file.read_text().strip())
+                    await _remove_container(factory, name)
         return exit_
 
 
-async def _remove_container(factory: ContainerFactory, id_: str) -> None:
+async def _remove_container(factory: ContainerFactory, name: str) -> None:
     try:
-        await factory.client.engine.query("rm", "--force", "--volumes", id_)
+        await factory.client.engine.query("rm", "--force", "--volumes", name)
     except EngineFailed as error:
-        factory.write(f"##[warning]cannot remove the action's container yet: {error}")
+        if "no such container" not in str(error).lower():
+            factory.write(f"##[warning]cannot remove the action's container yet: {error}")
 
 
 async def _prepare_image(step: StepContext, factory: ContainerFactory, action: Docker, directory: Path) -> str:
@@ -177,43 +173,10 @@ async def _prepare_image(step: StepContext, factory: ContainerFactory, action: D
         if action.image.lower().startswith(IMAGE_PREFIX):
             step.use.image = await factory.ensure_image(ContainerSpec(action.image[len(IMAGE_PREFIX) :]))
         elif _DOCKERFILE.fullmatch(Path(action.image).name):
-            step.use.image = await _build_image(step, factory, directory / action.image)
+            repository, remedy = step.job.config.submission.git.repository, step.job.resources.containers.engine_remedy
+            step.use.image = await build_image(
+                factory, directory / action.image, repository, step.use.step.uses or "", remedy
+            )
         else:
             raise JobStepFailed(f"'{action.image}' should be either '[path]/Dockerfile' or 'docker://image[:tag]'.")
     return step.use.image
-
-
-async def _build_image(step: StepContext, factory: ContainerFactory, dockerfile: Path) -> str:
-    client, root = factory.client, factory.rules.workspace.root.resolve()
-    context, id_file = client.allocate_path("context"), client.allocate_path("image")
-    repository = step.job.config.submission.git.repository
-    name = hashlib.sha256(f"{repository} {step.use.step.uses} {dockerfile.name}".encode()).hexdigest()[:16]
-    is_denied = False
-
-    def write(line: str) -> None:
-        nonlocal is_denied
-        is_denied = is_denied or _PULL_DENIED.search(line) is not None
-        factory.write(line)
-
-    factory.write(f"##[group]Building the image of {step.use.step.uses} ({client.engine})")
-    try:
-        file = await trio.to_thread.run_sync(prepare_context, dockerfile, root, context)
-        options = factory.rules.get_build_options()
-        if client.engine.is_podman and factory.rules.level != "host":
-            write_image_policy(policy := client.allocate_path("policy"), client.engine.image_store)
-            options += ["--signature-policy", str(policy)]
-        with factory.select_logins() as env:
-            exit_status = await client.run(
-                *("build", "--label", f"{ACTION_LABEL}=1", "--tag", f"coterie-action:{name}"),
-                *("--iidfile", str(id_file), *options, "--file", str(file), str(context)),
-                env=env,
-                listener=write,
-            )
-    finally:
-        factory.write("##[endgroup]")
-        await trio.to_thread.run_sync(remove_tree, context)
-    if not exit_status.ok:
-        raise JobStepFailed(f"cannot build the action's image: {exit_status}{factory.logins_hint if is_denied else ''}")
-    image = id_file.read_text().strip()
-    factory.images.append(image)
-    return image

@@ -1,13 +1,23 @@
-"""Prepares the build of an action's image, which the engine performs outside the job's sandbox."""
+"""Builds the image of an action. The machine's engine does that outside the job's sandbox, so it needs precautions."""
 
+import hashlib
 import json
 import os
+import re
 import stat
+from collections.abc import Callable
 from pathlib import Path
 from typing import Final
 
+import trio
+
+from coterie.runner.containers.engines import ACTION_LABEL
+from coterie.runner.containers.factory import ContainerFactory
+from coterie.runner.containers.images import list_base_images
+from coterie.runner.containers.spec import ContainerSpec
 from coterie.runner.steps.step_use import JobStepFailed
-from coterie.sandbox.untrusted_files import read_guarded
+from coterie.sandbox.isolation.job_processes import Exit
+from coterie.sandbox.untrusted_files import read_guarded, remove_tree
 from coterie.system.locations import get_home_dir
 
 BUILD_FILE_BYTES_MAX: Final = 1024**2
@@ -15,6 +25,83 @@ _IGNORE_SUFFIXES: Final = (".dockerignore", ".containerignore")
 _PREPROCESSED_SUFFIX: Final = ".in"
 """Podman passes a Dockerfile with this suffix through `cpp`, whose `#include` reads any file."""
 _SYSTEM_POLICY: Final = Path("/etc/containers/policy.json")
+_CONFINED_BUILDS_PODMAN: Final = (5, 3, 2)
+"""In earlier versions, `RUN --mount` reaches any file of Podman's user: CVE-2024-1753, 2024-9675 and 2024-11218."""
+_PULL_DENIED: Final = re.compile(
+    r"unauthorized|denied:|pull access denied|authentication|basic auth|toomanyrequests", re.I
+)
+
+
+async def build_image(factory: ContainerFactory, dockerfile: Path, repository: str, uses: str, remedy: str) -> str:
+    """Build an action's image and return its ID or name. Raise JobStepFailed on failure.
+
+    `remedy` says how the job can get its own engine, if it has none.
+    """
+    tag = "coterie-action:" + hashlib.sha256(f"{repository} {uses} {dockerfile.name}".encode()).hexdigest()[:16]
+    is_denied = False
+
+    def write(line: str) -> None:
+        nonlocal is_denied
+        is_denied = is_denied or _PULL_DENIED.search(line) is not None
+        factory.write(line)
+
+    factory.write(f"##[group]Building the image of {uses} ({factory.client.engine})")
+    try:
+        if factory.stored is None:
+            exit_status, image = await _build_on_machine(factory, dockerfile, tag, write, remedy)
+        else:
+            exit_status, image = await _build_in_job(factory, dockerfile, tag, write)
+    finally:
+        factory.write("##[endgroup]")
+    if not exit_status.ok:
+        hint = factory.puller.logins_hint if is_denied else ""
+        raise JobStepFailed(f"cannot build the action's image: {exit_status}{hint}")
+    factory.images.append(image)
+    return image
+
+
+async def _build_in_job(
+    factory: ContainerFactory, dockerfile: Path, tag: str, write: Callable[[str], None]
+) -> tuple[Exit, str]:
+    text = read_guarded(dockerfile, factory.rules.workspace.root.resolve(), BUILD_FILE_BYTES_MAX) or b""
+    for base in list_base_images(text.decode("utf-8", "replace")):
+        try:
+            await factory.ensure_image(ContainerSpec(base))
+        except JobStepFailed as error:  # the build may not need this stage, or a step may have logged in
+            factory.write(str(error))
+    tag = f"localhost/{tag}-{factory.client.allocate_path('build').name}"
+    arguments = (*factory.rules.get_build_options(), "--file", str(dockerfile), str(dockerfile.parent))
+    return await factory.client.run("build", "--tag", tag, *arguments, listener=write), tag
+
+
+async def _build_on_machine(
+    factory: ContainerFactory, dockerfile: Path, tag: str, write: Callable[[str], None], remedy: str
+) -> tuple[Exit, str]:
+    client, options = factory.client, factory.rules.get_build_options()
+    if client.engine.is_podman and factory.rules.level != "host":
+        if tuple(map(int, re.findall(r"\d+", client.engine.version))) < _CONFINED_BUILDS_PODMAN:
+            own_engine = f", give jobs their own engine ({remedy})" if remedy else ""
+            raise JobStepFailed(
+                f"{client.engine} would let the Dockerfile read and change files outside the job's sandbox. Install "
+                f"Podman {'.'.join(map(str, _CONFINED_BUILDS_PODMAN))} or later{own_engine}, or set `isolation: host`"
+            )
+        write_image_policy(policy := client.allocate_path("policy"), client.engine.image_store)
+        options += ["--signature-policy", str(policy)]
+    context, id_file = client.allocate_path("context"), client.allocate_path("image")
+    try:
+        file = await trio.to_thread.run_sync(
+            prepare_context, dockerfile, factory.rules.workspace.root.resolve(), context
+        )
+        with factory.puller.select_logins() as env:
+            exit_status = await client.run(
+                *("build", "--label", f"{ACTION_LABEL}=1", "--tag", tag, "--iidfile", str(id_file)),
+                *(*options, "--file", str(file), str(context)),
+                env=env,
+                listener=write,
+            )
+    finally:
+        await trio.to_thread.run_sync(remove_tree, context)
+    return exit_status, id_file.read_text().strip() if exit_status.ok else ""
 
 
 def prepare_context(dockerfile: Path, root: Path, dest: Path) -> Path:

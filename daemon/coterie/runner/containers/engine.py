@@ -10,9 +10,12 @@ import re
 import shutil
 import signal
 import subprocess
+from collections import deque
 from collections.abc import Awaitable, Callable, Mapping, Sequence
 from contextlib import AbstractAsyncContextManager
+from copy import copy
 from dataclasses import dataclass
+from itertools import count
 from pathlib import Path
 from types import MappingProxyType
 from typing import Any, Final, Literal
@@ -26,6 +29,7 @@ from coterie.sandbox.isolation.job_processes import (
     Exit,
     JobCommand,
     JobProcesses,
+    LimitExceeded,
     SupervisorLost,
 )
 
@@ -56,6 +60,17 @@ class Engine:
     limits: frozenset[str]
     image_store: str = ""
     """The directory of Podman's images."""
+    arguments: tuple[str, ...] = ()
+    """The arguments that precede those of each command."""
+    env: Mapping[str, str] | None = None
+    """The environment of the client, if it is not that of this process."""
+
+    @property
+    def command(self) -> tuple[str, ...]:
+        return self.program, *self.arguments
+
+    def build_environment(self) -> dict[str, str]:
+        return dict(os.environ if self.env is None else self.env)
 
     def __str__(self) -> str:
         rootless = ", rootless" if self.is_rootless else ""
@@ -65,16 +80,21 @@ class Engine:
         """Run a command that leaves no process behind and return its output. Raise EngineFailed on failure."""
         try:
             with trio.fail_after(timeout_s):
-                process = await trio.run_process(
-                    [self.program, *arguments], capture_stdout=True, capture_stderr=True, check=False, cwd="/"
-                )
+                code, output, errors = await self._run(arguments)
         except trio.TooSlowError:
             raise EngineFailed(f"{arguments[0]} timed out after {timeout_s:g} s") from None
+        if code:
+            raise EngineFailed(decode_error(errors) or f"exit code {code}")
+        return output.decode("utf-8", "replace")
+
+    async def _run(self, arguments: Sequence[str]) -> tuple[int, bytes, bytes]:
+        try:
+            process = await trio.run_process(
+                [*self.command, *arguments], capture_stdout=True, capture_stderr=True, check=False, cwd="/"
+            )
         except OSError as error:
             raise EngineFailed(f"{self.program}: {error.strerror}") from None
-        if process.returncode:
-            raise EngineFailed(_decode_error(process.stderr) or f"exit code {process.returncode}")
-        return process.stdout.decode("utf-8", "replace")
+        return process.returncode, process.stdout, process.stderr
 
 
 def find_engine(choice: EngineChoice) -> Engine:
@@ -114,7 +134,7 @@ def _probe(program: str) -> Engine:
         is_rootless, store = bool(host["security"]["rootless"]), str(info.get("store", {}).get("graphRoot", ""))
         return Engine(program, True, version, is_rootless, limits & {"memory", "cpu", "pids"}, store)
     if process.returncode or not info.get("ServerVersion"):
-        problems = info.get("ServerErrors") or [_decode_error(process.stderr) or f"exit code {process.returncode}"]
+        problems = info.get("ServerErrors") or [decode_error(process.stderr) or f"exit code {process.returncode}"]
         raise NoEngine(str(problems[0]))
     limit_keys = {"memory": "MemoryLimit", "cpu": "CpuCfsQuota", "pids": "PidsLimit"}
     rootless = any("rootless" in str(option) for option in info.get("SecurityOptions") or ())
@@ -122,7 +142,7 @@ def _probe(program: str) -> Engine:
     return Engine(program, False, str(info["ServerVersion"]), rootless, limits)
 
 
-def _decode_error(data: bytes) -> str:
+def decode_error(data: bytes) -> str:
     return find_error_line(data.decode("utf-8", "replace").splitlines())
 
 
@@ -137,7 +157,7 @@ def find_error_line(lines: Sequence[str]) -> str:
 
 _PORT_IN_USE_HINT: Final = (
     "another job or server is using this port. Let the engine choose one (`ports: [80]`, then "
-    "`job.services.ID.ports['80']` in steps), or give each job a separate network (`job_network: own`)"
+    "`job.services.ID.ports['80']` in steps), or give each job a separate network (see `coterie doctor`)"
 )
 _HINTS: Final = (
     (r"address already in use|port is already allocated", _PORT_IN_USE_HINT),
@@ -152,35 +172,30 @@ def append_hints(message: str) -> str:
 
 
 NO_VARIABLES: Final[Mapping[str, str]] = MappingProxyType({})
-LineWriter = Callable[[str], None]
+_LINES_MAX: Final = 100
+_CONTAINER_ID: Final = re.compile(r"[0-9a-f]{64}")
 
 
 class EngineClient:
-    """Runs engine commands for one job. They are supervised like step processes, but are not sandboxed.
+    """Runs engine commands for one job, with the processes that `get_processes` returns.
 
-    `directory` must be inaccessible to steps.
+    Steps must not be able to modify `directory`.
     """
 
-    def __init__(
-        self,
-        engine: Engine,
-        directory: Path,
-        nursery: trio.Nursery,
-        start: Callable[[], AbstractAsyncContextManager[JobProcesses]],
-    ) -> None:
+    def __init__(self, engine: Engine, directory: Path, get_processes: Callable[[], Awaitable[JobProcesses]]) -> None:
         self.engine = engine
         self._directory = directory
-        self._nursery = nursery
-        self._start = start
-        self._processes: JobProcesses | None = None
-        self._closed = trio.Event()
-        self._start_lock = trio.Lock()
-        self._count = 0
+        self._get_processes = get_processes
+        self._numbers = count(1)
+
+    def with_engine(self, engine: Engine) -> "EngineClient":
+        client = copy(self)
+        client.engine = engine
+        return client
 
     def allocate_path(self, kind: str) -> Path:
         """Return an unused path for a file or directory."""
-        self._count += 1
-        return self._directory / f"{kind}-{self._count}"
+        return self._directory / f"{kind}-{next(self._numbers)}"
 
     async def run(
         self,
@@ -193,21 +208,33 @@ class EngineClient:
 
         Raise CannotStart, SupervisorLost or LimitExceeded.
         """
-        processes = await self._ensure_supervisor()
-        command = JobCommand((self.engine.program, *arguments), {**os.environ, **env}, Path("/"), send_signal)
+        processes, argv = await self._get_processes(), (*self.engine.command, *arguments)
+        command = JobCommand(argv, {**self.engine.build_environment(), **env}, Path("/"), send_signal)
         return await processes.run(command, listener)
 
-    async def run_checked(self, *arguments: str, env: Mapping[str, str] = NO_VARIABLES) -> None:
-        """Run a command and discard its output. Raise JobStepFailed if it fails."""
-        output = list[str]()
+    async def run_checked(self, *arguments: str, env: Mapping[str, str] = NO_VARIABLES) -> str:
+        """Run a command and return the container ID that it printed, if any. Raise JobStepFailed if it fails."""
+        output = deque[str](maxlen=_LINES_MAX)
         try:
             exit_status = await self.run(*arguments, env=env, listener=output.append)
-        except (CannotStart, SupervisorLost) as error:
+        except (CannotStart, LimitExceeded, SupervisorLost) as error:
             raise JobStepFailed(f"{self.engine}: {error}") from None
         if not exit_status.ok:
             raise JobStepFailed(f"{self.engine}: {append_hints(find_error_line(output)) or exit_status}")
+        return next(filter(_CONTAINER_ID.fullmatch, reversed(output)), "")
 
-    async def _ensure_supervisor(self) -> JobProcesses:
+
+class MachineSupervisor:
+    """Supervises one job's commands to the machine's engine, which are not sandboxed. It starts on first use."""
+
+    def __init__(self, nursery: trio.Nursery, start: Callable[[], AbstractAsyncContextManager[JobProcesses]]) -> None:
+        self._nursery = nursery
+        self._start = start
+        self._processes: JobProcesses | None = None
+        self._closed = trio.Event()
+        self._start_lock = trio.Lock()
+
+    async def get_processes(self) -> JobProcesses:
         async with self._start_lock:
             processes = self._processes
             if processes is None:
@@ -215,7 +242,7 @@ class EngineClient:
             return processes
 
     async def _run_supervisor(self, task_status: trio.TaskStatus[JobProcesses]) -> None:
-        """Keep the supervisor alive until the client is closed.
+        """Keep the supervisor alive until `close`.
 
         This is shielded from cancellation, because cleanup still needs the supervisor.
         """

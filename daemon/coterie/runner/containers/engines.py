@@ -150,7 +150,14 @@ class ContainerInfo:
 
 async def inspect(engine: Engine, id_: str) -> ContainerInfo:
     """Inspect a container. Raise EngineFailed on failure."""
-    details: dict[str, Any] = json.loads(await engine.query("inspect", "--type", "container", id_))[0]
+    output = await engine.query("inspect", "--type", "container", id_)
+    try:
+        return _parse_container(json.loads(output)[0])
+    except (ValueError, TypeError, LookupError, AttributeError):  # a job controls the answers of its own engine
+        raise EngineFailed("the engine's description of a container is malformed") from None
+
+
+def _parse_container(details: dict[str, Any]) -> ContainerInfo:
     config, state = details["Config"], details["State"]
     ports: dict[str, list[dict[str, Any]] | None] = details["NetworkSettings"].get("Ports") or {}
     networks: dict[str, dict[str, Any]] = details["NetworkSettings"].get("Networks") or {}

@@ -13,8 +13,9 @@ from typing import TYPE_CHECKING, Final
 import trio
 
 from coterie.formats.humanize import format_binary_size
-from coterie.runner.containers.engine import EngineClient, EngineFailed, NoEngine
+from coterie.runner.containers.engine import EngineClient, EngineFailed, MachineSupervisor, NoEngine
 from coterie.runner.containers.engines import INSTALL_HINT, EngineProvider, generate_owner_id, remove_owned
+from coterie.runner.containers.job_engine import JobEngineService
 from coterie.runner.containers.workspace_mover import WorkspaceMover
 from coterie.runner.files.exchange import ExchangeDirectory
 from coterie.runner.steps.step_use import JobStepFailed
@@ -30,6 +31,7 @@ from coterie_protocols.workflow.model import Json
 
 if TYPE_CHECKING:  # imported lazily, because most jobs use no containers
     from coterie.runner.containers.factory import ContainerFactory
+    from coterie.runner.containers.image_stores import JobImageStores
     from coterie.runner.containers.job_container import JobContainer
     from coterie.runner.containers.services import OpenPort, ServiceContainers
     from coterie.runner.containers.spec import ContainerSpec
@@ -44,7 +46,8 @@ class ContainerJobConfig:
     """The directories, log, limits and network access of the job that the containers belong to.
 
     `variables` are the machine's defaults for steps in containers. `tools` are the installations in its tool cache.
-    The `token_files` in those are hidden. A job that `is_strict` cannot have containers.
+    The `token_files` in those are hidden. A job that `is_strict` cannot have containers. `own_engine` is set if
+    steps have an engine, and `engine_remedy` otherwise says what is missing.
     """
 
     repository: str
@@ -62,6 +65,8 @@ class ContainerJobConfig:
     is_strict: bool = False
     uses_machine_logins: bool = False
     kill_switch: KillSwitch = field(default_factory=KillSwitch)
+    own_engine: "tuple[JobEngineService, JobImageStores] | None" = None
+    engine_remedy: str = ""
 
 
 class JobContainers:
@@ -84,7 +89,9 @@ class JobContainers:
         self.variables = setup.variables
         self._nursery = nursery
         self._directory = directory
-        self._start = start
+        self._supervisor = MachineSupervisor(nursery, start)
+        self.engine_remedy = setup.engine_remedy
+        self._lock = trio.Lock()
         self._open_port = open_port
         self._factory: ContainerFactory | None = None
         self._sampling = trio.CancelScope()
@@ -93,35 +100,46 @@ class JobContainers:
         self.workspace_mover = WorkspaceMover(setup.workspace)
         self._services: ServiceContainers | None = None
 
-    async def open(self) -> "ContainerFactory":
-        """Detect the engine and make the job's directories writable by any container user.
+    async def open(self, *, needs_gpus: bool = False) -> "ContainerFactory":
+        """Select the engine and make the job's directories writable by any container user.
 
         Raise JobStepFailed on failure.
         """
-        if self._factory is None:
-            from coterie.runner.containers.factory import ContainerFactory
-            from coterie.runner.containers.rules import ContainerRules
+        async with self._lock:
+            if self._factory is None:
+                self._factory = await self._create_factory(needs_gpus or bool(self._setup.gpus.reserved))
+            return self._factory
 
-            setup = self._setup
-            if setup.is_strict:  # the engine creates a container's network outside the job's firewall
-                raise JobStepFailed(describe_sandbox_gap("containers"))
-            try:
-                engine = await self._engines.find()
-            except NoEngine as error:
-                raise JobStepFailed(
-                    f"no container engine is available on this machine ({error}); {INSTALL_HINT}"
-                ) from None
-            make_world_writable(setup.workspace, setup.tools)
-            setup.exchange.make_world_writable()
+    async def _create_factory(self, needs_gpus: bool) -> "ContainerFactory":
+        from coterie.runner.containers.factory import ContainerFactory
+        from coterie.runner.containers.images import StoredImages
+        from coterie.runner.containers.pulls import ImagePuller
+        from coterie.runner.containers.rules import ContainerRules
+
+        setup = self._setup
+        if setup.is_strict:  # the engine creates a container's network outside the job's firewall
+            raise JobStepFailed(describe_sandbox_gap("containers"))
+        try:
+            engine = await self._engines.find()
+        except NoEngine as error:
+            raise JobStepFailed(f"no container engine is available on this machine ({error}); {INSTALL_HINT}") from None
+        make_world_writable(setup.workspace, setup.tools)
+        setup.exchange.make_world_writable()
+        self._directory.mkdir(mode=0o700)
+        client = EngineClient(engine, self._directory, self._supervisor.get_processes)
+        puller, stored = ImagePuller(client, setup.write, setup.uses_machine_logins), None
+        if setup.own_engine is not None and engine.is_podman and not needs_gpus:
+            service, stores = setup.own_engine
+            job_puller = ImagePuller(service.create_client(), setup.write, setup.uses_machine_logins)
+            puller, stored, engine = job_puller, StoredImages(stores, job_puller, puller), job_puller.client.engine
+        rules = ContainerRules(
+            engine, generate_owner_id(), setup.workspace, setup.level, setup.limits, setup.network, setup.gpus
+        )
+        factory = ContainerFactory(puller, rules, setup.write, stored)
+        if stored is None:
             self._nursery.start_soon(self._engines.remove_orphans)
-            self._directory.mkdir(mode=0o700)
-            client = EngineClient(engine, self._directory, self._nursery, self._start)
-            rules = ContainerRules(
-                engine, generate_owner_id(), setup.workspace, setup.level, setup.limits, setup.network, setup.gpus
-            )
-            self._factory = ContainerFactory(client, rules, setup.write, setup.uses_machine_logins)
-            self._nursery.start_soon(self._sample_usage, self._factory)
-        return self._factory
+            self._nursery.start_soon(self._sample_usage, factory)
+        return factory
 
     async def _sample_usage(self, factory: "ContainerFactory") -> None:
         with self._sampling:
@@ -156,7 +174,8 @@ class JobContainers:
         from coterie.runner.containers.job_container import map_job_paths, start_job_container
         from coterie.runner.containers.services import ServiceContainers
 
-        factory = await self.open()
+        specs = (*services.values(), *([job] if job else []))
+        factory = await self.open(needs_gpus=any("--gpus" in spec.options for spec in specs))
         rules, engine, write = factory.rules, factory.client.engine, self._setup.write
         network = f"{rules.owner}-network"
         try:
@@ -165,7 +184,7 @@ class JobContainers:
             raise JobStepFailed(f"{engine} cannot create a network for the job's containers: {error}") from None
         self.network = network
         service_containers = self._services = ServiceContainers(
-            factory, self._open_port if self._setup.has_private_network else None
+            factory, self._open_port if self._setup.has_private_network and factory.stored is None else None
         )
         for name, spec in services.items():
             await service_containers.start(name, spec, self.build_network_options())
@@ -188,25 +207,38 @@ class JobContainers:
             volumes += (f"{tool}:{tool}:ro", *(f"{os.devnull}:{tool / file.relative_to(target)}:ro" for file in files))
         return volumes
 
+    @property
+    def has_used_own_engine(self) -> bool:
+        return self._setup.own_engine is not None and self._setup.own_engine[0].has_started
+
+    async def stop_own_engine(self) -> None:
+        """Stop the job's own engine. Call this before killing the job's processes, which include its containers."""
+        if self._setup.own_engine is not None:
+            if self._factory is not None and self._factory.stored is not None:
+                await self._write_service_logs()
+            await self._setup.own_engine[0].stop()
+
+    async def _write_service_logs(self) -> None:
+        if self._services is not None:
+            with self._setup.kill_switch.allow_grace(), trio.move_on_after(LOGS_S_MAX):
+                await self._services.write_logs()
+
     async def close(self) -> None:
-        """Remove the job's engine resources. Any that cannot be removed now are cleaned up after the next start."""
-        factory = self._factory
-        if factory is None:
-            return
+        """Remove the job's resources from the machine's engine. What cannot be removed now is after the next start."""
         self._sampling.cancel()
-        client, owner = factory.client, factory.rules.owner
-        with trio.CancelScope(shield=True):
-            if self._services is not None:
-                with self._setup.kill_switch.allow_grace(), trio.move_on_after(LOGS_S_MAX):
-                    await self._services.write_logs()
-            try:
-                with trio.fail_after(REMOVAL_S_MAX):
-                    await remove_owned(client.engine, lambda other: other == owner)
-                    await restore_ownership(factory)
-            except (EngineFailed, trio.TooSlowError) as error:
-                reason = str(error) or f"timed out after {REMOVAL_S_MAX:g} s"
-                self._setup.write(f"##[warning]cannot remove the job's containers: {reason}")
-            client.close()
+        if self._setup.own_engine is not None:
+            self._setup.own_engine[0].cancel()
+        if (factory := self._factory) is not None and factory.stored is None:
+            with trio.CancelScope(shield=True):
+                await self._write_service_logs()
+                try:
+                    with trio.fail_after(REMOVAL_S_MAX):
+                        await remove_owned(factory.client.engine, lambda other: other == factory.rules.owner)
+                        await restore_ownership(factory)
+                except (EngineFailed, trio.TooSlowError) as error:
+                    reason = str(error) or f"timed out after {REMOVAL_S_MAX:g} s"
+                    self._setup.write(f"##[warning]cannot remove the job's containers: {reason}")
+        self._supervisor.close()
 
 
 @asynccontextmanager
@@ -218,6 +250,8 @@ async def job_containers(
     try:
         async with trio.open_nursery() as nursery:
             containers = JobContainers(engines, setup, nursery, directory, start, open_port)
+            if setup.own_engine is not None:
+                nursery.start_soon(setup.own_engine[0].serve, setup.write)
             try:
                 yield containers
             finally:

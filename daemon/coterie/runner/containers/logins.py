@@ -31,6 +31,17 @@ def encode_login(registry: str, username: str, password: str) -> dict[str, objec
 
 
 @contextmanager
+def use_login(file: Path, logins: Mapping[str, object]) -> Generator[dict[str, str]]:
+    """Yield the variables with which Podman's client has `logins`."""
+    file.touch(0o600)
+    try:
+        file.write_text(json.dumps({"auths": logins}), encoding="utf-8")
+        yield {"REGISTRY_AUTH_FILE": str(file)}
+    finally:
+        file.unlink()
+
+
+@contextmanager
 def replace_logins(directory: Path, logins: Mapping[str, object]) -> Generator[dict[str, str]]:
     """Yield the variables with which a client has only `logins`, but the rest of the user's configuration.
 

@@ -15,7 +15,8 @@ from typing import Final
 import trio
 
 from coterie.runner.containers.engine import EngineFailed
-from coterie.runner.containers.factory import ContainerFactory, has_image
+from coterie.runner.containers.factory import ContainerFactory
+from coterie.runner.containers.pulls import has_image
 from coterie.runner.steps.step_use import JobStepFailed
 from coterie.system.locations import shorten_socket_path
 
@@ -52,21 +53,20 @@ async def _run_helper(
     factory: ContainerFactory, network: Sequence[str], mode: str, port: int
 ) -> tuple[str, trio.SocketListener]:
     await _import_empty_image(factory)
-    path, id_file = factory.client.allocate_path("socket"), factory.client.allocate_path("id")
+    path = factory.client.allocate_path("socket")
     python, mounted = _locate_python()
     with trio.socket.socket(socket.AF_UNIX) as server, trio.move_on_after(HELPER_S_MAX):
         with shorten_socket_path(path) as address:
             await server.bind(address)
         server.listen()
         path.chmod(0o666)  # the engine may map users, and the directory is private
-        await factory.client.run_checked(
-            *("run", mode, "--cidfile", str(id_file), *network, "--security-opt", "label=disable"),
+        container_id = await factory.client.run_checked(
+            *("run", mode, *network, "--security-opt", "label=disable"),
             *(word for source in mounted for word in ("--volume", f"{source}:{source}:ro")),
             *("--volume", f"{path}:/socket", *factory.build_enforced_options()),
             *(EMPTY_IMAGE, python, "-I", "-S", "-c", _HELPER, str(port), mode),
         )
-        container_id = id_file.read_text().strip() if mode == "--detach" else ""
-        if container_id:
+        if mode == "--detach":
             await _wait_until_connected(factory, container_id, server)
         connection, _ = await server.accept()
         with connection:

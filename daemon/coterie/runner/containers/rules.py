@@ -1,6 +1,7 @@
 """Validates and builds container options.
 
-When jobs are isolated, a container must not bypass the isolation: it can access only the job's directories.
+When jobs are isolated, a container of the machine's engine must not bypass the isolation: it can access only the job's
+directories. A job's own engine is inside the sandbox, so it accepts every option.
 """
 
 import os
@@ -13,6 +14,7 @@ from typing import Final
 
 from coterie.runner.containers.engine import Engine
 from coterie.runner.containers.gpu_options import build_gpu_options
+from coterie.runner.containers.job_engine import JobEngine
 from coterie.runner.steps.step_use import JobStepFailed
 from coterie.sandbox.gpu_pool import NO_GPU_ACCESS, GpuAccess
 from coterie.sandbox.isolation.isolation import Level, ResourceLimits
@@ -46,6 +48,10 @@ class ContainerRules:
     network: bool
     gpus: GpuAccess = NO_GPU_ACCESS
 
+    @property
+    def _is_restricted(self) -> bool:
+        return self.level != "host" and not isinstance(self.engine, JobEngine)
+
     def parse_options(self, text: str) -> list[str]:
         """Split a container's `options` into arguments.
 
@@ -65,7 +71,7 @@ class ContainerRules:
         return [*self._isolate_options(others), *shared]
 
     def _isolate_options(self, arguments: list[str]) -> list[str]:
-        if self.level != "host":
+        if self._is_restricted:
             for name, value in _iter_options(arguments):
                 # `--env NAME` without a value would copy the variable from the daemon's environment.
                 if name not in _ALLOWED_FLAGS | _ALLOWED_VALUE_OPTIONS or (
@@ -88,11 +94,11 @@ class ContainerRules:
         if not colon or target in ("ro", "rw"):
             return text  # an anonymous volume
         if not source.startswith(("/", ".", "~")):
-            return f"{self.owner}-{source}:{target}"
+            return text if isinstance(self.engine, JobEngine) else f"{self.owner}-{source}:{target}"
         directory, job_root = os.path.normpath(self.workspace.to_host(source)), os.path.realpath(self.workspace.root)
         if os.path.realpath(directory).startswith(job_root + "/"):
             os.makedirs(directory, exist_ok=True)  # as Docker does
-        elif self.level != "host":
+        elif self._is_restricted:
             raise JobStepFailed(
                 f"volume '{text}' is not allowed because jobs are isolated ({self.level}) and can mount only "
                 "their own directories. The machine's owner can allow it with `isolation: host`."
@@ -105,7 +111,7 @@ class ContainerRules:
         return [*limits, *([] if self.network else ["--network", "none"])]
 
     def build_enforced_options(self, workflow_options: Sequence[str] = ()) -> list[str]:
-        """Return the options for every container: the job's limits and GPUs and, without isolation, the Docker socket.
+        """Return the options for every container: the job's limits and GPUs and the Docker socket, if steps have one.
 
         These go last and override the workflow's options, but lower limits in `workflow_options` are honored.
         """
@@ -123,7 +129,8 @@ class ContainerRules:
             arguments += ["--pids-limit", str(limit)]
         if self.gpus.reserved:
             arguments += build_gpu_options(self.gpus, is_podman=self.engine.is_podman)
-        if self.level == "host" and not self.engine.is_podman and os.path.exists(_SOCKET):
+        has_docker = self.level == "host" and not self.engine.is_podman and os.path.exists(_SOCKET)
+        if has_docker or isinstance(self.engine, JobEngine):
             arguments += ["--volume", f"{_SOCKET}:{_SOCKET}"]
         return arguments
 

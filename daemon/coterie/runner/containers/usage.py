@@ -1,9 +1,11 @@
 """Measures the CPU time and memory of a job's containers, from the cgroups that the engine creates for them.
 
-The engine starts containers outside the job's process tree, so the job's supervisor does not see them.
+The machine's engine starts containers outside the job's process tree, so the job's supervisor does not see them.
 """
 
 import re
+from collections.abc import Generator
+from contextlib import contextmanager
 from dataclasses import dataclass, field
 from pathlib import Path
 from typing import Final
@@ -46,13 +48,6 @@ def _read_values(path: Path) -> dict[str, int]:
     return {name: int(value) for name, value in map(str.split, path.read_text(encoding="ascii").splitlines())}
 
 
-def _read_id(id_file: Path) -> str:
-    try:
-        return id_file.read_text(encoding="ascii").strip()
-    except FileNotFoundError:
-        return ""
-
-
 def _find_cgroup(container: ContainerInfo, root: Path) -> _Cgroup | None:
     """Return the container's own cgroup, or None if it has exited, runs on another host or shares a cgroup."""
     try:
@@ -75,7 +70,7 @@ class ContainerUsage:
 
     root: Path = Path("/")
     _counters: dict[_Cgroup, _Counters] = field(default_factory=dict[_Cgroup, _Counters])
-    _id_files: list[Path] = field(default_factory=list[Path])
+    _starting: set[str] = field(default_factory=set[str])
     _cpu_ms: int = 0
     _peak_memory: int = 0
     _oom_kills: int = 0
@@ -85,25 +80,30 @@ class ContainerUsage:
         if cgroup := _find_cgroup(container, self.root):
             self._counters[cgroup] = _Counters()
 
-    def track_later(self, id_file: Path) -> None:
-        """Measure the container whose ID the engine is about to write to `id_file`."""
-        self._id_files.append(id_file)
+    @contextmanager
+    def track_by_name(self, name: str) -> Generator[None]:
+        """Measure a container that starts during the block."""
+        self._starting.add(name)
+        try:
+            yield
+        finally:
+            self._starting.discard(name)
 
     async def run(self, engine: Engine) -> None:
         """Sample the containers until cancelled."""
         while True:
             await trio.sleep(SAMPLE_INTERVAL_S)
-            for id_file in list(self._id_files):
-                if (id_ := _read_id(id_file)) and await self._try_tracking(engine, id_):
-                    self._id_files.remove(id_file)
+            for name in list(self._starting):
+                if await self._try_tracking(engine, name):
+                    self._starting.discard(name)
             self._sample()
 
-    async def _try_tracking(self, engine: Engine, id_: str) -> bool:
+    async def _try_tracking(self, engine: Engine, name: str) -> bool:
         """Return False if the container has not started yet."""
         try:
-            container = await inspect(engine, id_)
-        except EngineFailed:  # the container has exited, and the engine has removed it
-            return True
+            container = await inspect(engine, name)
+        except EngineFailed:  # the engine has not created it yet
+            return False
         self.track(container)
         return container.is_running
 

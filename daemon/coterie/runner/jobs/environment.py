@@ -26,6 +26,8 @@ from coterie.sandbox.isolation.toolchains import (
 )
 from coterie.sandbox.workspace import Workspace
 
+LAST_RESORT_DIR: Final = "on-demand"
+"""The last directory on a job's PATH, in `Workspace.support`. It has stand-ins for programs that the machine lacks."""
 _USER_BIN_DIRS: Final = (".local/bin", ".cargo/bin", ".config/composer/vendor/bin", ".dotnet/tools")
 """The directories under the job's HOME where installers put programs. They are added to PATH."""
 _SBIN_DIRS: Final = ("/usr/local/sbin", "/usr/sbin", "/sbin")
@@ -61,7 +63,7 @@ def prepare_job_environment(
     level = confinement.level
     setup = f"export {as_root.REMEDY_VARIABLE}={shlex.quote(overlay_remedy)}\n" if level == "bwrap" else ""
     commands = _create_shims(workspace, "commands", as_root.COMMANDS, "-S", as_root.__file__, setup=setup)
-    on_demand = _create_shims(workspace, "on-demand", ON_DEMAND, "-m", "coterie.runner.job_helpers.on_demand")
+    on_demand = _create_shims(workspace, LAST_RESORT_DIR, ON_DEMAND, "-m", "coterie.runner.job_helpers.on_demand")
     path = env.get("PATH", "")
     # Setuid programs do not work in a sandbox. Outside a sandbox, the host's sudo takes precedence if installed.
     system_path = f"{path}:{commands}" if level == "host" else f"{commands}:{path}"

@@ -17,6 +17,7 @@ from coterie.runner.actions.action_finder import ActionFinder, may_use_toolkit
 from coterie.runner.actions.action_sources import ActionSources
 from coterie.runner.containers.engine import EngineChoice
 from coterie.runner.containers.engines import EngineProvider
+from coterie.runner.containers.image_stores import keep_stores_clean
 from coterie.runner.containers.job_containers import ContainerJobConfig, job_containers
 from coterie.runner.files.exchange import ExchangeDirectory
 from coterie.runner.jobs.cancellation import Cancellation
@@ -28,6 +29,7 @@ from coterie.runner.jobs.contexts import (
     build_condition_contexts,
     build_needs_context,
 )
+from coterie.runner.jobs.engine_setup import ImageAccess, prepare_engine
 from coterie.runner.jobs.environment import (
     build_base_environment,
     prepare_container_environment,
@@ -95,6 +97,8 @@ class RunnerSettings(SandboxSettings):
     """Whether each job's disk limit comes from the free space when it starts, instead of from `job_limits`."""
     actions: ActionSources = field(default_factory=ActionSources)
     containers: EngineChoice = "auto"
+    image_dir: Path | None = None
+    """The directory of the image stores for the engines of jobs. The default is next to the work directory."""
     uses_registry_logins: bool = False
     """Whether the images of trusted, sandboxed jobs are pulled with the logins of this process's user."""
     niceness: int = 0
@@ -148,6 +152,7 @@ class JobRunner:
     ) -> None:
         self.settings = settings
         self._work_dir = work_dir
+        self._image_dir = settings.image_dir or work_dir.with_name("images")
         self._workspaces = Workspaces(work_dir)
         self._removal = WorkspaceCleaner(work_dir, defer_large_removals)
         self._groups = ControlGroups({}) if settings.job_limits == ResourceLimits() else find_control_groups()
@@ -170,8 +175,10 @@ class JobRunner:
         """
         async with self.supervisors.hold():
             isolation = await self.find_isolation()
+            await self.supervisors.prepare_network(self._sandboxes.plan_job_network())
             async with self._removal.run_in_background(), trio.open_nursery() as nursery:
                 nursery.start_soon(self.engines.remove_orphans)
+                nursery.start_soon(keep_stores_clean, self._image_dir)
                 yield isolation
                 nursery.cancel_scope.cancel()
 
@@ -234,6 +241,7 @@ class JobRunner:
         finally:
             if not (self.settings.keep_failed and outcome.status == "failure"):
                 await self._removal.remove(workspace)
+        await self.supervisors.prepare_network(self._sandboxes.plan_job_network())
         return outcome
 
     async def _run_steps(self, request: JobRequest, gpus: GpuAccess) -> JobOutcome:
@@ -293,7 +301,6 @@ class JobRunner:
         installations = link_tool_caches(workspace, settings.isolation.tool_caches)
         link_repository_name(request.config.workspace, repository)
         store = GuardedArtifactStore(request.store, request.config.masker, request.cache_access, request.debugger)
-        request = replace(request, config=replace(request.config, base_env=env), store=store)
         confinement = isolation.build_job_confinement(request.config.workspace, settings.job_limits, network=online)
         log.handle_line(f"Network: {confinement.network_description}")
         with (
@@ -325,14 +332,21 @@ class JobRunner:
                 and (settings.uses_registry_logins or isolation.level == "host"),
                 kill_switch=request.kill_switch,
             )
+            images = ImageAccess(self._image_dir, authority.cache_scopes, request.cache_access)
             async with (
-                job_processes(self.supervisors, settings.grace, confinement, request.kill_switch) as processes,
-                self._grant_token(request, processes, log.handle_line, online) as gateway,
+                prepare_engine(request.job, workspace, confinement, env, images) as engine,
+                job_processes(self.supervisors, settings.grace, engine.confinement, request.kill_switch) as processes,
+                self._grant_token(
+                    request := _prepare_request(request, {**engine.variables, **env}, store),
+                    processes,
+                    log.handle_line,
+                    online,
+                ) as gateway,
                 grant_task_access(request.api, gateway.config if gateway else request.config, request.job) as config,
                 _open_toolkit_service(request, settings, partial(_open_port, processes), isolation.level) as service,
                 job_containers(
                     self.engines,
-                    setup,
+                    replace(setup, own_engine=engine.create_service(processes), engine_remedy=engine.remedy),
                     lambda: job_processes(self.supervisors, settings.grace, engine_confinement, request.kill_switch),
                     partial(_open_port, processes),
                 ) as containers,
@@ -351,7 +365,7 @@ class JobRunner:
                     report=request.report,
                     on_step=request.on_step,
                     cancellation=request.cancellation,
-                    failure_hints=build_failure_hints(confinement),
+                    failure_hints=build_failure_hints(confinement, engine.remedy),
                     gateway=gateway,
                     debugger=request.debugger,
                     is_strict=is_strict,
@@ -360,10 +374,11 @@ class JobRunner:
                     outcome = await JobRun(config, request.job, tools, settings.limits).run()
                 finally:  # background processes must not run on while the containers are removed, which can be slow
                     with trio.CancelScope(shield=True):
+                        await containers.stop_own_engine()
                         await processes.kill_all()
         self._sandboxes.save_probe()
         outcome.reason = request.config.masker.mask(outcome.reason)
-        if processes.orphans_killed:
+        if processes.orphans_killed and not containers.has_used_own_engine:
             log.handle_line(f"Killed {processes.orphans_killed} orphaned processes.")
         return outcome
 
@@ -395,6 +410,10 @@ class JobRunner:
                 granted = "those of the secret GITHUB_TOKEN" if token.is_supplied else granted or "none"
                 write(f"##[warning]{token.problem}" if token.problem else f"Token permissions: {granted}")
             yield gateway
+
+
+def _prepare_request(request: JobRequest, env: Mapping[str, str], store: ArtifactStore) -> JobRequest:
+    return replace(request, config=replace(request.config, base_env=env), store=store)
 
 
 async def _open_port(processes: JobProcesses, port: int, job_port: int = 0) -> None:

@@ -14,6 +14,7 @@ from coterie.sandbox.isolation.rootless_overlay import RootlessOverlay
 from coterie.sandbox.isolation.strict import StrictSettings, StrictUnavailable, find_strict_isolation
 from coterie.sandbox.isolation.supervisors import Supervisors
 from coterie.sandbox.isolation.token_files import find_token_files
+from coterie.sandbox.processes.network_config import NetworkPlan
 from coterie.system.disk import translate_disk_errors
 from coterie_protocols.policy import DeniedByPolicy, describe_sandbox_gap
 from coterie_protocols.workflow.job_authority import get_planned_authority
@@ -73,6 +74,10 @@ class Sandboxes:
         if isinstance(strict, StrictUnavailable):
             raise DeniedByPolicy(describe_sandbox_gap(strict.gap))
         return strict
+
+    def plan_job_network(self) -> NetworkPlan | None:
+        """Return the private network of the next trusted job, if the isolation has been detected."""
+        return None if self._isolation is None else self._isolation.plan_job_network()
 
     def save_probe(self) -> None:
         """Store the detected isolation, once a job has run with it."""

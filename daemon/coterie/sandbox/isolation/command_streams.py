@@ -13,7 +13,7 @@ from typing import Final
 
 import trio
 
-from coterie.sandbox.isolation.job_processes import StandardStreams
+from coterie.sandbox.isolation.job_processes import StandardStreams, open_pipe
 
 READ_BYTES: Final = 32 * 1024
 DRAIN_BYTES_MAX: Final = 1024 * 1024
@@ -92,7 +92,7 @@ class Pipes:
 
 @contextmanager
 def open_pipes() -> Generator[Pipes]:
-    (child_in, stdin), (stdout, child_out), (stderr, child_error) = (os.pipe() for _ in range(3))
+    (child_in, stdin), (stdout, child_out), (stderr, child_error) = (open_pipe() for _ in range(3))
     with ExitStack() as stack:
         streams = stack.enter_context(closing(StandardStreams("ioe", [child_in, child_out, child_error])))
         yield Pipes(streams, *(stack.enter_context(closing(Endpoint(end))) for end in (stdin, stdout, stderr)))

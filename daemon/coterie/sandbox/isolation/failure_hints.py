@@ -1,16 +1,14 @@
 """Hints for step failures that are caused by job isolation rather than by the workflow."""
 
-import os
 from collections.abc import Mapping
 from typing import Final
 
 from coterie.sandbox.isolation.isolation import Confinement
 
-DOCKER_SOCKET: Final = "/var/run/docker.sock"
 _PORT_ERRORS: Final = ("already in use", "EADDRINUSE", "port is already allocated")
 _PORT_HINT: Final = (
-    "If another job or program on this machine is using the port, set `job_network: own` "
-    "(COTERIE_JOB_NETWORK=own) to give each job a private network."
+    "If another job or program on this machine is using the port, give each job a private network: "
+    "`apt install slirp4netns nftables`, and use `isolation: bwrap` with `job_network: true`."
 )
 _MOVED_SCRIPT_ERRORS: Final = ("bad interpreter", "cannot execute: required file not found")
 _MOVED_SCRIPT_HINT: Final = (
@@ -22,13 +20,15 @@ _STRICT_HINT: Final = (
     "Code from a fork or Dependabot cannot reach this machine or local networks, including proxies. The machine's "
     "owner can allow a host with `untrusted_reaches`."
 )
-_DOCKER_HINT: Final = (
-    "Isolated jobs cannot access the host's Docker daemon. To allow it, set `isolation: host` (--isolation host)."
-)
+_NOT_STARTED_HINT: Final = "The container did not start. To see why, run the same command with `podman`."
+_DOCKER_ERRORS: Final = ("connect to the Docker daemon", "connect to the docker API", "newuidmap")
 
 
-def build_failure_hints(confinement: Confinement, docker_socket: str = DOCKER_SOCKET) -> Mapping[str, str]:
-    """Return a mapping from substrings of step output to the hints that explain them."""
+def build_failure_hints(confinement: Confinement, engine_remedy: str = "") -> Mapping[str, str]:
+    """Return a mapping from substrings of step output to the hints that explain them.
+
+    `engine_remedy` says what is missing if the job has no container engine of its own.
+    """
     hints: dict[str, str] = {}
     if confinement.network and confinement.slirp_program is None:
         hints |= dict.fromkeys(_PORT_ERRORS, _PORT_HINT)
@@ -36,6 +36,8 @@ def build_failure_hints(confinement: Confinement, docker_socket: str = DOCKER_SO
         hints |= dict.fromkeys(_MOVED_SCRIPT_ERRORS, _MOVED_SCRIPT_HINT)
     if confinement.is_strict:
         hints |= dict.fromkeys(_CONNECTION_ERRORS, _STRICT_HINT)
-    elif confinement.level != "host" and os.path.exists(docker_socket):
-        hints["connect to the Docker daemon"] = _DOCKER_HINT
+    if not engine_remedy and confinement.subordinate:
+        hints["unable to upgrade to tcp"] = _NOT_STARTED_HINT
+    if engine_remedy and confinement.level != "host":
+        hints |= dict.fromkeys(_DOCKER_ERRORS, f"The job has no container engine of its own: {engine_remedy}.")
     return hints

@@ -14,7 +14,8 @@ import coterie_protocols
 from coterie.sandbox.hosted_paths import HOSTED_TOOL_CACHE, SHADOWED_TOOL_CACHE
 from coterie.sandbox.isolation.toolchains import find_installation_root, find_toolchain_dirs, get_user_homes
 from coterie.sandbox.processes.landlock import can_scope_abstract_sockets
-from coterie.sandbox.processes.network_config import Destination
+from coterie.sandbox.processes.network_config import TUN_DEVICE, Destination, NetworkPlan
+from coterie.sandbox.processes.users import read_subordinate_ids
 from coterie.sandbox.workspace import Workspace
 from coterie.system.locations import SYSTEM_DATA_DIR, get_user_data_dir
 from coterie_protocols.errors import UserError
@@ -28,10 +29,15 @@ LEVEL_DESCRIPTIONS: Final[Mapping[Level, str]] = {
     "landlock": "the host is read-only; users' files and the daemon's files are inaccessible; processes are visible",
     "host": "separate directories only, no sandbox",
 }
-JobNetwork = bool | Literal["own"]
-"""The network that steps use: the host's (True), none (False), or a private one for each job (`own`)."""
+JobNetwork = bool | Literal["own", "shared"]
+"""The network that steps use: none (False), the host's (`shared`), or a private one for each job (`own`).
+
+True is a private network that also reaches the host's loopback interface, or else the host's network.
+"""
+FIREWALL_PROGRAM: Final = "nft"
 SLIRP_PROGRAM: Final = "slirp4netns"
 """The program that connects a job's private network to the outside. Its package has the same name."""
+_NETWORK_FIELDS: Final = ("slirp_program", "firewall_program", "reachable", "divert_program")
 _PRIVATE_DIRS: Final = frozenset({"/tmp", "/var/tmp"})
 _NEVER_HIDDEN: Final = _PRIVATE_DIRS | {"/"}  # may contain a socket; jobs get a private /tmp anyway
 _HIDDEN_DIRS: Final = ("/home", "/root", "/run")
@@ -94,7 +100,8 @@ class Confinement:
     directories.
 
     With `is_strict`, the job sees only the system directories and the shown paths. `firewall_program` is the path of
-    nft, in the same form as `slirp_program`, and `reachable` has the exceptions to the firewall.
+    nft, in the same form as `slirp_program`, and `reachable` has the exceptions to the firewall. `divert_program` is
+    the path of nft if connections to localhost that the job does not serve itself go to the machine.
     """
 
     level: Level = "host"
@@ -115,11 +122,29 @@ class Confinement:
     is_strict: bool = False
     firewall_program: str | None = None
     reachable: tuple[Destination, ...] = ()
+    divert_program: str | None = None
     limits: ResourceLimits = ResourceLimits()
 
     def to_arguments(self) -> tuple[object, ...]:
-        """Return the field values in the order that the fork server expects."""
-        return (*(getattr(self, definition.name) for definition in fields(self)[:-1]), astuple(self.limits))
+        """Return the field values that are not part of `network_plan`, in the order that the fork server expects."""
+        names = (definition.name for definition in fields(self)[:-1] if definition.name not in _NETWORK_FIELDS)
+        return (*(getattr(self, name) for name in names), astuple(self.limits))
+
+    @property
+    def network_plan(self) -> NetworkPlan | None:
+        """What the supervisor's private network depends on, if it has one."""
+        if not (self.network and self.slirp_program):
+            return None
+        firewall = None if self.firewall_program is None else (self.firewall_program, self.reachable)
+        files = ("/etc/resolv.conf", self.slirp_program, self.firewall_program or self.divert_program or "/")
+        needed = tuple(map(os.path.realpath, files))
+        shown = tuple(path for path in self.shown if any(is_below(f"{file}/", (path,)) for file in needed))
+        return self.slirp_program, shown, self.hidden, firewall, self.divert_program, self.subordinate
+
+    @property
+    def requires_private_network(self) -> bool:
+        """Whether the settings keep steps away from the host's loopback interface."""
+        return self.slirp_program is not None and self.divert_program is None
 
     @property
     def loopback_ports(self) -> list[int]:
@@ -133,6 +158,10 @@ class Confinement:
             return "none"
         if self.firewall_program is not None:
             return "private to the job; only public addresses, package mirrors and `untrusted_reaches` are reachable"
+        if self.divert_program is not None:
+            return (
+                "private to the job; localhost also has this machine's servers, on the ports that the job leaves free"
+            )
         if self.slirp_program is not None:
             return f"private to the job, with outbound access through {SLIRP_PROGRAM}"
         has_scoped_sockets = self.level != "host" and can_scope_abstract_sockets()
@@ -205,7 +234,7 @@ class Isolation:
         if not self.rejected:
             return ""
         fallback = "have the permissions of the daemon's user: `isolation: host`"
-        if self.confinement.slirp_program is not None:
+        if self.confinement.requires_private_network:
             fallback = "share the host's network: `job_network: true`"
         alternative = f". Or accept that jobs {fallback}" if self.problem else ""
         return f"{format_slirp_hint(self.confinement.slirp_program)}; then restart the daemon{alternative}"
@@ -215,13 +244,19 @@ class Isolation:
         """The runner labels that this level lets a peer offer."""
         return (OFFLINE_LABEL,) if self.level == "bwrap" else ()
 
+    def _list_hidden(self) -> tuple[str, ...]:
+        return tuple(filter(os.path.isdir, self.confinement.hidden))  # some may have been created since startup
+
+    def plan_job_network(self) -> NetworkPlan | None:
+        """Return the private network that the next job will have, unless it is offline."""
+        return replace(self.confinement, hidden=self._list_hidden()).network_plan
+
     def build_job_confinement(self, workspace: Workspace, limits: ResourceLimits, network: bool) -> Confinement:
         """Return the confinement for the job that uses `workspace`. Raise IsolationFailed if no jobs are accepted."""
         if not self.accepts_jobs:
             raise IsolationFailed(self.problem, self.remedy)
         base, job_dir = self.confinement, os.path.realpath(workspace.root)
         tmp = os.path.join(job_dir, workspace.system_temp.name)
-        hidden = tuple(path for path in base.hidden if os.path.isdir(path))  # may have been created since startup
         # A toolchain may have been removed since startup.
         overlay_dirs = tuple(path for path in base.overlay_dirs if os.path.isdir(path))
         shown = tuple(filter(os.path.exists, base.shown))
@@ -234,7 +269,7 @@ class Isolation:
             job_dir=job_dir,
             tmp=tmp,
             shown=shown,
-            hidden=hidden,
+            hidden=self._list_hidden(),
             overlay_dirs=overlay_dirs,
             aliases=aliases,
             limits=limits,
@@ -286,13 +321,32 @@ def build_confinement(settings: IsolationSettings, work_dir: Path, search_path: 
     tool_caches = {str(path) for path in settings.tool_caches if not os.path.isdir(path) or os.access(path, os.W_OK)}
     overlay_dirs |= tool_caches - covered
     shown |= tool_caches - covered
+    slirp_program, divert_program = _select_network_programs(settings, search_path)
     return Confinement(
         shown=tuple(sorted(shown)),
         hidden=tuple(sorted(hidden)),
         overlay_dirs=tuple(sorted(overlay_dirs)),
         network=bool(settings.network),
-        slirp_program=shutil.which(SLIRP_PROGRAM, path=search_path) or "" if settings.network == "own" else None,
+        subordinate=read_subordinate_ids(),
+        slirp_program=slirp_program,
+        divert_program=divert_program,
     )
+
+
+def _select_network_programs(settings: IsolationSettings, search_path: str) -> tuple[str | None, str | None]:
+    """Return the values of `Confinement.slirp_program` and `Confinement.divert_program`."""
+    if settings.network == "own":
+        return find_system_program(SLIRP_PROGRAM, search_path), None
+    has_namespaces = "bwrap" in list_candidate_levels(settings.level)
+    if settings.network is not True or not has_namespaces or not os.access(TUN_DEVICE, os.R_OK | os.W_OK):
+        return None, None
+    slirp, nft = (find_system_program(name, search_path) for name in (SLIRP_PROGRAM, FIREWALL_PROGRAM))
+    return (slirp, nft) if slirp and nft else (None, None)
+
+
+def find_system_program(name: str, search_path: str) -> str:
+    """Return the path of a program, which may be missing from an ordinary user's PATH, or an empty string."""
+    return shutil.which(name, path=f"{search_path}:/usr/sbin:/sbin") or ""
 
 
 def _find_linked_programs(search_path: str) -> Iterator[str]:

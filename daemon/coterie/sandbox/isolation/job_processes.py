@@ -83,6 +83,13 @@ class StandardStreams:
             os.close(self.descriptors.pop())
 
 
+def open_pipe() -> tuple[int, int]:
+    """Return the ends of a pipe that any user of a job can open again, as /dev/stdout for example."""
+    read_end, write_end = os.pipe()
+    os.fchmod(read_end, 0o666)
+    return read_end, write_end
+
+
 CommandOutput = Callable[[str], None] | OutputListener | StandardStreams
 
 
@@ -156,7 +163,7 @@ class JobProcesses:
     async def _run_with_listener(
         self, command: JobCommand, listener: Callable[[str], None] | OutputListener
     ) -> Command:
-        read_end, write_end = os.pipe2(os.O_CLOEXEC)
+        read_end, write_end = open_pipe()
         output = OutputReader(read_end, listener if isinstance(listener, OutputListener) else OutputListener(listener))
         state: Command | None = None
         try:

@@ -2,8 +2,9 @@
 
 import os
 import tempfile
-from collections.abc import Iterable, Iterator
+from collections.abc import Collection, Iterable
 from dataclasses import replace
+from itertools import product
 from pathlib import Path
 from typing import Final
 
@@ -17,7 +18,6 @@ from coterie.sandbox.isolation.isolation import (
     IsolationSettings,
     Level,
     NotConfined,
-    RequestedLevel,
     ResourceLimits,
     format_slirp_hint,
     list_candidate_levels,
@@ -28,6 +28,8 @@ from coterie.sandbox.isolation.supervisors import Supervisors
 from coterie.sandbox.workspace import Workspace, make_workspace
 from coterie.system.disk import translate_disk_errors
 
+_FEATURES: Final = ("overlays", "network", "users")
+"""The optional features of `bwrap`, the most important first."""
 _PROBE_COMMAND: Final = ("/bin/sh", "-c", 'touch here && ! cat "$0" 2>/dev/null')
 
 
@@ -40,19 +42,27 @@ async def find_isolation(
 ) -> Isolation:
     """Return the configured level, or the strongest level that works.
 
-    Raise IsolationFailed if the configured level does not work. A result in `probe_cache` is only used for the first
-    candidate.
+    The result has those optional features of `confinement` that work too. Raise IsolationFailed if the configured level
+    does not work. A result in `probe_cache` is only used for the first level.
     """
     rejected: dict[Level, str] = {}
-    for candidate in _list_candidates(confinement, settings.level):
-        isolation = Isolation(candidate, rejected, settings.level)
-        if probe_cache is not None and not rejected and probe_cache.take(candidate):
-            return isolation
-        reason = await probe_isolation(isolation, supervisors, work_dir)
-        if reason is None:
-            rejected.pop(candidate.level, None)
-            return isolation
-        rejected[candidate.level] = reason
+    plain = _remove_features(confinement, _FEATURES)
+
+    async def probe(candidate: Confinement) -> str | None:
+        return await probe_isolation(Isolation(candidate), supervisors, work_dir)
+
+    for level in list_candidate_levels(settings.level):
+        best, *others = candidates = _list_candidates(replace(confinement if level == "bwrap" else plain, level=level))
+        if probe_cache is not None and not rejected and (cached := probe_cache.take(*candidates)):
+            return Isolation(cached, rejected, settings.level)
+        if (reason := await probe(best)) is None:
+            return Isolation(best, rejected, settings.level)
+        if others and (reason := await probe(others[-1])) is None:
+            for candidate in others:
+                if candidate == others[-1] or await probe(candidate) is None:
+                    return Isolation(candidate, rejected, settings.level)
+        rejected[level] = reason or ""
+    confinement = plain
     if settings.level == "walled":
         return Isolation(confinement, rejected, "walled", accepts_jobs=False)
     hint = "set `isolation: auto` to use the strongest available level; `coterie doctor` shows which one that is"
@@ -63,15 +73,20 @@ async def find_isolation(
     )
 
 
-def _list_candidates(confinement: Confinement, requested: RequestedLevel) -> Iterator[Confinement]:
-    """Yield the confinements to probe, strongest first.
+def _list_candidates(confinement: Confinement) -> list[Confinement]:
+    """Return the confinement with each combination of its optional features, from all of them to none."""
+    choices = product(*(((), (feature,)) for feature in _FEATURES))
+    return list(dict.fromkeys(_remove_features(confinement, sum(removed, ())) for removed in choices))
 
-    Some file systems, such as a container's, do not support overlay mounts, so `bwrap` is also tried without them.
-    """
-    for level in list_candidate_levels(requested):
-        if level == "bwrap" and confinement.overlay_dirs:
-            yield replace(confinement, level=level)
-        yield replace(confinement, level=level, overlay_dirs=())
+
+def _remove_features(confinement: Confinement, features: Collection[str]) -> Confinement:
+    if "overlays" in features:  # some file systems, such as a container's, do not support them
+        confinement = replace(confinement, overlay_dirs=())
+    if "network" in features and confinement.divert_program:
+        confinement = replace(confinement, slirp_program=None, divert_program=None)
+    # On the host's network, root's jobs need the machine's UID 0 to listen on ports below 1024.
+    needs_real_root = os.geteuid() == 0 and confinement.network and confinement.slirp_program is None
+    return replace(confinement, subordinate=()) if "users" in features or needs_real_root else confinement
 
 
 async def probe_isolation(isolation: Isolation, supervisors: Supervisors, work_dir: Path) -> str | None:

@@ -27,15 +27,15 @@ class ProbeCache:
         self._path = path
         self._saved: Confinement | None = None
 
-    def take(self, confinement: Confinement) -> bool:
-        """Remove the cache entry, and return whether it matches `confinement` and the current system state."""
+    def take(self, *candidates: Confinement) -> Confinement | None:
+        """Remove the cache entry, and return the candidate that it confirms for the current system state."""
         self._saved = None
         try:
             fingerprint = self._path.read_text(encoding="utf-8")
             self._path.unlink()
         except (OSError, ValueError):
-            return False
-        return fingerprint == _build_fingerprint(confinement)
+            return None
+        return next((candidate for candidate in candidates if fingerprint == _build_fingerprint(candidate)), None)
 
     def save(self, confinement: Confinement) -> None:
         """Record that a job has run with `confinement`."""

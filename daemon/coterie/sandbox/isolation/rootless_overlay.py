@@ -20,7 +20,6 @@ import trio
 from coterie.sandbox.isolation.isolation import Isolation
 from coterie.sandbox.isolation.probe import probe_isolation
 from coterie.sandbox.isolation.supervisors import Supervisors
-from coterie.sandbox.processes.users import SubordinateIds, read_subordinate_ids
 from coterie.system.locations import get_default_data_dir
 
 _SYSTEM_DIRS: Final = ("/usr", "/etc", "/opt", "/var")
@@ -55,7 +54,6 @@ class RootlessOverlay:
         self._directory = get_default_data_dir() / "machine"
         self._lock = trio.Lock()
         self._is_usable: bool | None = None
-        self._subordinate: SubordinateIds = ()
         self._remedy = f"{_REQUIREMENTS} (overlay mounts do not work here)"
 
     @property
@@ -87,7 +85,7 @@ class RootlessOverlay:
                     if self._is_usable is None:
                         self._is_usable = await self._prepare(overlaid, supervisors, work_dir, write)
                 nursery.cancel_scope.cancel()
-        return _add_subordinate_ids(overlaid, self._subordinate) if self._is_usable else isolation
+        return overlaid if self._is_usable else isolation
 
     async def _prepare(
         self, isolation: Isolation, supervisors: Supervisors, work_dir: Path, write: Callable[[str], None]
@@ -99,22 +97,10 @@ class RootlessOverlay:
             write(f"Steps cannot install system packages, because {self._directory} cannot be prepared: {error}")
             self._remedy = f"restart Coterie when it can write to {self._directory} ({error})"
             return False
-        if (reason := await self._probe(isolation, supervisors, work_dir)) is not None:
+        if (reason := await probe_isolation(isolation, supervisors, work_dir)) is not None:
             write(f"Steps cannot install system packages, because overlay mounts do not work here: {reason}")
             self._remedy = f"{_REQUIREMENTS} (overlay mounts do not work here: {reason})"
         return reason is None
-
-    async def _probe(self, isolation: Isolation, supervisors: Supervisors, work_dir: Path) -> str | None:
-        """Return the reason why the overlay does not work, or None if it works.
-
-        Try it with subordinate IDs first, because some packages, such as servers, add users.
-        """
-        reason = None
-        for self._subordinate in dict.fromkeys((read_subordinate_ids(), ())):
-            reason = await probe_isolation(_add_subordinate_ids(isolation, self._subordinate), supervisors, work_dir)
-            if reason is None:
-                break
-        return reason
 
 
 async def _report_progress(write: Callable[[str], None]) -> None:
@@ -125,10 +111,6 @@ async def _report_progress(write: Callable[[str], None]) -> None:
     while True:
         await trio.sleep(PROGRESS_INTERVAL_S)
         write(f"##[notice]Still preparing the sandbox ({trio.current_time() - start:.0f} s)")
-
-
-def _add_subordinate_ids(isolation: Isolation, subordinate: SubordinateIds) -> Isolation:
-    return replace(isolation, confinement=replace(isolation.confinement, subordinate=subordinate))
 
 
 def _compute_stamp() -> str:

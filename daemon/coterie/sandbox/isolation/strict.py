@@ -1,18 +1,19 @@
 """The strict sandbox, in which untrusted jobs run: `bwrap`, none of the owner's files, and a firewall."""
 
 import os
-import shutil
 from collections.abc import Mapping
 from dataclasses import dataclass, replace
 from pathlib import Path
 from typing import Final
 
 from coterie.sandbox.isolation.isolation import (
+    FIREWALL_PROGRAM,
     Confinement,
     Isolation,
     IsolationFailed,
     IsolationSettings,
     build_confinement,
+    find_system_program,
     format_slirp_hint,
     is_below,
     list_runtime_paths,
@@ -24,7 +25,6 @@ from coterie.sandbox.processes.masking import PROGRAM_DIRS
 from coterie.sandbox.processes.network_config import TUN_DEVICE
 from coterie_protocols.policy import SandboxGap
 
-FIREWALL_PROGRAM: Final = "nft"
 UNTRUSTED_DECLINED: Final = "; jobs from forks and Dependabot are declined"
 """Starts the part of an isolation's description that says why the strict sandbox is unavailable."""
 _CERTIFICATE_VARIABLES: Final = (
@@ -92,7 +92,7 @@ def build_strict_confinement(settings: IsolationSettings, work_dir: Path, env: M
     shown = {path for path in paths if path in base.shown or not is_below(path, PROGRAM_DIRS)}
     overlays = shown & set(base.overlay_dirs)
     shown = overlays | {path for path in shown if not is_below(path, overlays)}
-    firewall_program = shutil.which(FIREWALL_PROGRAM, path=f"{search_path}:/usr/sbin:/sbin") or ""
+    firewall_program = find_system_program(FIREWALL_PROGRAM, search_path)
     return replace(
         base, shown=tuple(sorted(shown)), is_strict=True, firewall_program=firewall_program if base.network else None
     )

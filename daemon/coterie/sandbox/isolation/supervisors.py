@@ -14,6 +14,7 @@ from coterie.sandbox.processes.connection import (
     start_interpreter,
     stop_interpreter,
 )
+from coterie.sandbox.processes.network_config import NetworkPlan
 from coterie.sandbox.processes.tracking import kill_tracked, new_spawner_id
 
 EXIT_S_MAX: Final = 8.0
@@ -61,13 +62,19 @@ class Supervisors:
                     with local_socket:
                         with remote_socket, remote_exit_socket:
                             descriptors = (remote_socket.fileno(), remote_exit_socket.fileno())
-                            await self._request("supervise", id_, confinement.to_arguments(), descriptors=descriptors)
+                            request = ("supervise", id_, confinement.network_plan, confinement.to_arguments())
+                            await self._request(*request, descriptors=descriptors)
                         yield SupervisorSocket(name, local_socket)
                 finally:
                     with trio.CancelScope(shield=True):
                         await self._wait_for_exit(id_, exit_socket.fileno())
                         if fork_server is not self._fork_server or self._restart_if_killed():
                             kill_tracked(name)
+
+    async def prepare_network(self, plan: NetworkPlan | None) -> None:
+        """Have a private network set up for the next supervisor. That takes longer than all the rest of a sandbox."""
+        if plan is not None and self._fork_server is not None:
+            await self._request("prepare", plan)
 
     async def _wait_for_exit(self, id_: int, exit_descriptor: int) -> None:
         """Wait until the fork server closes the exit socket. Have the supervisor killed if that takes too long."""

@@ -1,23 +1,19 @@
 """Lists this machine's addresses and directly attached networks, and reports changes to them. See rtnetlink(7)."""
 
 import errno
-import os
 import socket
-import struct
 from collections.abc import Iterator
 from ipaddress import IPv4Network, IPv6Network, ip_address, ip_network
 
+from coterie.sandbox.processes.netlink import READ_BYTES, dump, parse_attributes
+
 Network = IPv4Network | IPv6Network
 
-_HEADER = struct.Struct("=IHHII")  # length, type, flags, sequence number, port
-_ATTRIBUTE = struct.Struct("=HH")  # length, type
-_ERROR, _DONE, _GET_ADDRESSES, _GET_ROUTES = 2, 3, 22, 26
-_DUMP_REQUEST = 0x301
+_GET_ADDRESSES, _GET_ROUTES = 22, 26
 _ADDRESS_HEADER_BYTES, _ROUTE_HEADER_BYTES = 8, 12
 _IFA_ADDRESS, _IFA_LOCAL = 1, 2
 _RTA_DST, _RTA_GATEWAY, _RTA_MULTIPATH, _RTA_VIA = 1, 5, 9, 18
 _CHANGE_GROUPS = 0x10 | 0x40 | 0x100 | 0x400  # addresses and routes, of IPv4 and IPv6
-_READ_BYTES = 64 * 1024
 _ROUTE_PREFIX_MIN: dict[int, int] = {socket.AF_INET: 8, socket.AF_INET6: 16}
 """A wider route without a gateway is a tunnel to the Internet, such as 0.0.0.0/1, and not an attached network."""
 _IPV6_LINK_PREFIX = 64
@@ -48,7 +44,7 @@ def subscribe_to_changes() -> socket.socket:
 def wait_for_change(changes: socket.socket) -> None:
     """Block until an address or a route has changed."""
     try:
-        changes.recv(_READ_BYTES)
+        changes.recv(READ_BYTES)
     except OSError as error:
         if error.errno != errno.ENOBUFS:  # notifications were dropped, which also means that something has changed
             raise
@@ -61,21 +57,6 @@ def _to_network(address: bytes, prefix: int) -> Network:
 def _dump(request: int, header_bytes: int) -> Iterator[tuple[int, int, dict[int, bytes]]]:
     """Yield the family, the prefix length and the attributes of each IP address or route."""
     with socket.socket(socket.AF_NETLINK, socket.SOCK_RAW, socket.NETLINK_ROUTE) as kernel:
-        kernel.send(_HEADER.pack(_HEADER.size + header_bytes, request, _DUMP_REQUEST, 0, 0) + bytes(header_bytes))
-        while True:
-            for kind, body in _split(kernel.recv(_READ_BYTES), _HEADER):
-                if kind in (_DONE, _ERROR):
-                    if code := -struct.unpack_from("=i", body)[0]:
-                        raise OSError(code, os.strerror(code), "rtnetlink")
-                    return
-                if body[0] in _ROUTE_PREFIX_MIN:
-                    yield body[0], body[1], dict(_split(body[header_bytes:], _ATTRIBUTE))
-
-
-def _split(data: bytes, header: struct.Struct) -> Iterator[tuple[int, bytes]]:
-    """Yield the type and the payload of each message or attribute. Both are padded to four bytes."""
-    offset = 0
-    while offset < len(data):
-        length, kind, *_ = header.unpack_from(data, offset)
-        yield kind, data[offset + header.size : offset + length]
-        offset += (length + 3) & ~3
+        for body in dump(kernel, request, bytes(header_bytes)):
+            if body[0] in _ROUTE_PREFIX_MIN:
+                yield body[0], body[1], parse_attributes(body[header_bytes:])

@@ -4,9 +4,7 @@ The rules are in the job's network namespace, where no step has CAP_NET_ADMIN or
 because a socket that is bound to a device can bypass routes. The network helper installs and updates them.
 """
 
-import errno
 import os
-import subprocess
 from collections.abc import Iterable
 from ipaddress import IPv4Network, IPv6Network, collapse_addresses, ip_network
 
@@ -16,12 +14,10 @@ from coterie.sandbox.processes.attached_networks import (
     subscribe_to_changes,
     wait_for_change,
 )
+from coterie.sandbox.processes.job_rules import JobRules
 from coterie.sandbox.processes.network_config import NAME_SERVER, Destination
-from coterie.sandbox.processes.system_calls import CLONE_NEWNET, CLONE_NEWUSER, enter_namespace, keep_capability_on_exec
 
-UPDATE_S_MAX = 10
 DNS_PORT = 53
-_CAP_NET_ADMIN = 12
 _NOT_PUBLIC = (
     *("0.0.0.0/8", "10.0.0.0/8", "100.64.0.0/10", "127.0.0.0/8", "169.254.0.0/16", "172.16.0.0/12", "192.0.0.0/24"),
     *("192.168.0.0/16", "224.0.0.0/3"),
@@ -32,35 +28,20 @@ _NOT_PUBLIC = (
 
 
 class Firewall:
-    """The firewall of one job. `program` is the path of nft, and `namespaces` are the job's user and network ones."""
+    """The firewall of one job."""
 
-    def __init__(self, program: str, reachable: Iterable[Destination], namespaces: list[int]) -> None:
-        self._program = program
+    def __init__(self, rules: JobRules, reachable: Iterable[Destination]) -> None:
+        self._rules = rules
         self._reachable = tuple(reachable)
-        self._user_namespace, self._net_namespace = map(os.dup, namespaces)
         self._changes = subscribe_to_changes()
         self._attached: frozenset[Network] | None = None
 
     def update(self) -> None:
         """Replace the rules atomically if the machine's networks have changed. Raise OSError on failure."""
         attached = list_attached_networks()
-        if attached == self._attached:
-            return
-        try:
-            result = subprocess.run(
-                (self._program, build_rules(attached, self._reachable)),
-                env={},
-                capture_output=True,
-                text=True,
-                timeout=UPDATE_S_MAX,
-                check=False,
-                preexec_fn=self._enter_job_network,
-            )
-        except subprocess.SubprocessError as error:
-            raise OSError(errno.EPERM, f"cannot run nft in the job's network: {type(error).__name__}") from error
-        if result.returncode:
-            raise OSError(errno.EPERM, "nft failed: " + result.stderr.partition("\n")[0])
-        self._attached = attached
+        if attached != self._attached:
+            self._rules.apply(build_rules(attached, self._reachable))
+            self._attached = attached
 
     def follow_changes(self) -> None:
         """Update the rules whenever the machine joins a network. On failure, exit, which disconnects the job."""
@@ -70,12 +51,6 @@ class Firewall:
                 self.update()
         finally:
             os._exit(1)
-
-    def _enter_job_network(self) -> None:
-        if os.geteuid() != 0:
-            enter_namespace(self._user_namespace, CLONE_NEWUSER)
-            keep_capability_on_exec(_CAP_NET_ADMIN)
-        enter_namespace(self._net_namespace, CLONE_NEWNET)
 
 
 def build_rules(attached: Iterable[Network], reachable: Iterable[Destination]) -> str:

@@ -2,9 +2,10 @@
 
 Descriptor 3 is a SOCK_SEQPACKET socket connected to the runner. Requests are marshaled tuples:
 
-- ("supervise", id, confinement): fork a supervisor. `confinement` holds the arguments of `confine`. Two sockets are
-  attached: one for the supervisor to serve, and one that is closed when the supervisor and all its descendants are
-  dead.
+- ("supervise", id, network, confinement): start a supervisor. `network` is a NetworkPlan or None, and `confinement`
+  holds the other arguments of `confine`. Two sockets are attached: one for the supervisor to serve, and one that is
+  closed when the supervisor and all its descendants are dead.
+- ("prepare", network): fork a spare supervisor, which sets up this network and waits for a "supervise" with the same.
 - ("kill", id): kill an unresponsive supervisor.
 
 There are no replies. A supervisor that cannot confine itself sends ("failed", UNKNOWN, text) and exits.
@@ -21,13 +22,12 @@ import os
 import select
 import sys
 import time
-from collections.abc import Callable
 
-from coterie.sandbox.processes.landlock import apply_landlock, scope_abstract_sockets
+from coterie.sandbox.processes.landlock import apply_landlock
 from coterie.sandbox.processes.limits import LimitEnforcer
 from coterie.sandbox.processes.masking import list_private_paths
-from coterie.sandbox.processes.namespaces import enter_sandbox
-from coterie.sandbox.processes.network_config import Destination
+from coterie.sandbox.processes.namespaces import enter_network, enter_sandbox
+from coterie.sandbox.processes.network_config import NetworkPlan
 from coterie.sandbox.processes.private_network import PrivateNetwork
 from coterie.sandbox.processes.process_table import (
     READ_BYTES,
@@ -71,6 +71,8 @@ class ForkServer:
         self._supervisors: dict[int, int] = {}
         self._exit_sockets: dict[int, int] = {}
         """The exit sockets of supervisors that are running or whose orphans are still being killed, by ID."""
+        self._spare: tuple[NetworkPlan | None, int, socket.socket] | None = None
+        """The network, the PID and the socket of a supervisor that has no job yet."""
         self._children = open_children_file()
         self._stopped: set[int] = set()
         self._killing_since = 0.0
@@ -91,6 +93,7 @@ class ForkServer:
                 self._reap()
             if ENGINE_FD in ready and not self._serve_request():
                 poll.unregister(ENGINE_FD)
+                self._discard_spare()
                 disconnected_at = time.monotonic()
             if disconnected_at and time.monotonic() > disconnected_at + HANG_UP_S_MAX:
                 for pid in self._supervisors:
@@ -108,14 +111,14 @@ class ForkServer:
         if not data:
             return False
         match marshal.loads(data):
-            case ("supervise", id_, confinement):
-                control, exit_socket = array.array("i", ancillary[0][2])
-                pid = os.fork()
-                if pid == 0:
-                    _supervise(control, lambda: confine(*confinement))
+            case ("supervise", id_, network, confinement):
+                control, self._exit_sockets[id_] = array.array("i", ancillary[0][2])
+                self._supervisors[self._start_supervisor(network, marshal.dumps(confinement), control)] = id_
                 os.close(control)
-                self._supervisors[pid] = id_
-                self._exit_sockets[id_] = exit_socket
+            case ("prepare", network):
+                if self._spare is None or self._spare[0] != network:
+                    self._discard_spare()
+                    self._spare = (network, *_fork_supervisor(network))
             case ("kill", id_):
                 for pid in [pid for pid, supervisor_id in self._supervisors.items() if supervisor_id == id_]:
                     try_signal(pid, signal.SIGKILL)
@@ -123,15 +126,42 @@ class ForkServer:
                 raise ValueError(f"unknown request: {request!r}")
         return True
 
+    def _start_supervisor(self, network: NetworkPlan | None, confinement: bytes, control: int) -> int:
+        """Give a job to the spare supervisor if its network matches, or else to a new one. Return its PID."""
+        if self._spare is not None and self._spare[0] == network:
+            (_, pid, channel), self._spare = self._spare, None
+        else:
+            pid, channel = _fork_supervisor(network)
+        rights = [(socket.SOL_SOCKET, socket.SCM_RIGHTS, array.array("i", [control]))]
+        try:
+            channel.sendmsg([confinement], rights)
+        except (BrokenPipeError, ConnectionResetError):
+            return pid  # it was killed, which the runner notices when `control` is closed
+        finally:
+            channel.close()
+        return pid
+
+    def _discard_spare(self) -> None:
+        if self._spare is not None:
+            (_, pid, channel), self._spare = self._spare, None
+            channel.close()
+            try_signal(pid, signal.SIGKILL)  # its helpers exit with it
+
+    def _list_known(self) -> list[int]:
+        return [*self._supervisors, *([self._spare[1]] if self._spare else [])]
+
     def _reap(self) -> None:
         try:
             while (dead := os.waitpid(-1, os.WNOHANG)[0]) != 0:
                 self._supervisors.pop(dead, None)
+                if self._spare is not None and self._spare[1] == dead:
+                    self._spare[2].close()
+                    self._spare = None
         except ChildProcessError:
             return  # no children remain
 
     def _list_orphans(self) -> list[int]:
-        return [pid for pid in list_children(self._children) if pid not in self._supervisors]
+        return [pid for pid in list_children(self._children) if pid not in self._list_known()]
 
     def _kill_orphans(self) -> None:
         """Run one round of killing orphans. When none remain, close the exit sockets of the dead supervisors.
@@ -139,14 +169,14 @@ class ForkServer:
         Each process is first stopped, so that it cannot fork, and killed in the next round. The rounds have a timeout,
         because a process that is stuck in the kernel cannot be killed.
         """
-        if len(self._exit_sockets) == len(self._supervisors) and not self._stopped:
+        if len(self._exit_sockets) == len(self._supervisors) and not self._stopped and not self._list_orphans():
             return
         orphans: set[int] = set()
         if not self._stopped:
             self._killing_since = time.monotonic()
         if self._list_orphans() and time.monotonic() < self._killing_since + KILL_S_MAX:
             parents = {pid: state[0] for pid, state in list_live_processes().items()}
-            owners = dict.fromkeys(self._supervisors, _SUPERVISED)
+            owners = dict.fromkeys(self._list_known(), _SUPERVISED)
             orphans = {pid for pid in parents if find_owner(pid, parents, owners) == UNKNOWN}
             for pid in orphans:
                 try_signal(pid, signal.SIGKILL if pid in self._stopped else signal.SIGSTOP)
@@ -156,14 +186,36 @@ class ForkServer:
                 os.close(self._exit_sockets.pop(id_))
 
 
-def _supervise(control: int, apply_confinement: Callable[[], tuple[LimitEnforcer, PrivateNetwork | None]]) -> None:
+def _fork_supervisor(network: NetworkPlan | None) -> tuple[int, socket.socket]:
+    """Return the PID of a new supervisor, and the socket on which it expects its job."""
+    channel, child_channel = socket.socketpair(socket.AF_UNIX, socket.SOCK_SEQPACKET)
+    if (pid := os.fork()) == 0:
+        _supervise(child_channel.detach(), network)
+    child_channel.close()
+    return pid, channel
+
+
+def _supervise(channel: int, network: NetworkPlan | None) -> None:
     """Run a supervisor in the forked child. Never returns."""
     try:
-        os.dup2(control, ENGINE_FD, inheritable=False)
+        os.dup2(channel, ENGINE_FD, inheritable=False)
         close_descriptors(ENGINE_FD + 1)
-        engine = socket.socket(fileno=ENGINE_FD)
+        engine, private_network, failure = socket.socket(fileno=ENGINE_FD), None, None
         try:
-            limits, private_network = apply_confinement()
+            if network is not None:
+                enter_network(private_network := PrivateNetwork(*network[:-1]), network[-1])
+        except OSError as error:
+            failure = error
+        data, ancillary, _, _ = engine.recvmsg(MESSAGE_BYTES_MAX, socket.CMSG_SPACE(array.array("i").itemsize))
+        if not data:
+            return
+        [control] = array.array("i", ancillary[0][2])
+        os.dup2(control, ENGINE_FD, inheritable=False)
+        os.close(control)
+        try:
+            if failure is not None:
+                raise failure
+            limits = confine(private_network, *marshal.loads(data))
             deny_tracing()  # steps run as the same user, and the runner trusts this process's replies
         except OSError as error:
             engine.send(marshal.dumps(("failed", UNKNOWN, f"{error.strerror or error} ({error.filename})")))
@@ -178,6 +230,7 @@ def _supervise(control: int, apply_confinement: Callable[[], tuple[LimitEnforcer
 
 
 def confine(
+    private_network: PrivateNetwork | None,
     level: str,
     job_dir: str,
     tmp: str,
@@ -188,32 +241,27 @@ def confine(
     subordinate: tuple[int, ...],
     aliases: tuple[tuple[str, str], ...],
     network: bool,
-    slirp_program: str | None,
     cgroup_files: list[str],
     oom_event_files: list[str],
     devices: tuple[str, ...],
     token_files: tuple[str, ...],
     is_strict: bool,
-    firewall_program: str | None,
-    reachable: tuple[Destination, ...],
     limits: tuple[float, int, int, int, int],
-) -> tuple[LimitEnforcer, PrivateNetwork | None]:
+) -> LimitEnforcer:
     """Apply the resource limits and enter the sandbox for `level`: "bwrap", "landlock" or "host" (no sandbox).
 
     All of the job's files are under `job_dir`, including the directory that becomes its /tmp. `overlay_dirs`,
     `skeleton_dir` and `aliases` apply only to "bwrap". `cgroup_files` are the `cgroup.procs` files to join. For
-    `oom_event_files` and `limits`, see `LimitEnforcer`. `slirp_program` connects the job's private network, or is None
-    to use the host's network. `devices` are additional device nodes that the job may open. For the remaining
-    arguments, see `Confinement`. Raise OSError on failure.
+    `oom_event_files` and `limits`, see `LimitEnforcer`. `devices` are additional device nodes that the job may open.
+    For the remaining arguments, see `Confinement`. Raise OSError on failure.
     """
     os.umask(0o022)  # as on GitHub; the service's stricter umask would end up in packages and container images
     for cgroup_file in cgroup_files:
-        with open(cgroup_file, "w") as file:
-            file.write("0")
+        for pid in (0, *(private_network.helper_pids if private_network else ())):
+            with open(cgroup_file, "w") as file:
+                file.write(str(pid))
     _, memory, *_ = limits
     enforcer = LimitEnforcer(*limits, [job_dir], oom_event_files)
-    firewall = None if firewall_program is None else (firewall_program, reachable)
-    private_network = PrivateNetwork(slirp_program, shown, hidden, firewall) if slirp_program and network else None
     match level:
         case "bwrap":
             enter_sandbox(
@@ -230,8 +278,8 @@ def confine(
                 aliases,
                 devices,
                 (*token_files, *(list_private_paths() if is_strict else ())),
+                allows_setuid=not is_strict,
             )
-            scope_abstract_sockets()
         case "landlock":
             isolate_shared_memory(memory)
             apply_landlock([job_dir, *devices], shown, hidden, token_files)
@@ -240,4 +288,4 @@ def confine(
         case _:
             raise ValueError(f"unknown isolation level: {level}")
     enforcer.apply(has_user_namespace=level == "bwrap" and os.geteuid() != 0)
-    return enforcer, private_network
+    return enforcer

@@ -13,7 +13,8 @@ from coterie.sandbox.processes.system_calls import (
     LANDLOCK_ADD_RULE,
     LANDLOCK_CREATE_RULESET,
     LANDLOCK_RESTRICT_SELF,
-    drop_privileges,
+    disable_setuid,
+    drop_capabilities,
     syscall,
 )
 
@@ -55,7 +56,8 @@ def apply_landlock(
                 _allow(ruleset, readable_path, rights & _READ)
     for path in (*writable, "/dev/shm", "/dev/pts", "/dev/ptmx", *(f"/dev/{name}" for name in DEVICES)):
         _allow(ruleset, path, rights)
-    drop_privileges(ROOT_CAPABILITIES if os.geteuid() == 0 else ())
+    disable_setuid()
+    drop_capabilities(ROOT_CAPABILITIES if os.geteuid() == 0 else ())
     _enforce_ruleset(ruleset)
 
 
@@ -70,7 +72,7 @@ def can_scope_abstract_sockets() -> bool:
 def scope_abstract_sockets() -> None:
     """Restrict this process and its descendants to the abstract sockets that they create. File access is unaffected.
 
-    Privileges must already have been dropped. Do nothing if the kernel lacks support.
+    The process must have disabled setuid programs, or have CAP_SYS_ADMIN. Do nothing if the kernel lacks support.
     """
     if can_scope_abstract_sockets():
         _enforce_ruleset(_create_ruleset(0, _SCOPE_ABSTRACT_SOCKETS))

@@ -12,8 +12,10 @@ import _signal as signal  # see supervisor.py
 import _socket as socket
 import fcntl
 import os
+import stat
 import struct
 
+from coterie.sandbox.processes.landlock import scope_abstract_sockets
 from coterie.sandbox.processes.masking import Masks
 from coterie.sandbox.processes.overlayfs import (
     attach_overlay,
@@ -24,6 +26,7 @@ from coterie.sandbox.processes.overlayfs import (
 )
 from coterie.sandbox.processes.permissions import DEVICES, ROOT_CAPABILITIES
 from coterie.sandbox.processes.private_network import PrivateNetwork, build_resolv_conf
+from coterie.sandbox.processes.shifted_root import ShiftedRoot, copy_device
 from coterie.sandbox.processes.system_calls import (
     CLONE_NEWIPC,
     CLONE_NEWNET,
@@ -39,7 +42,8 @@ from coterie.sandbox.processes.system_calls import (
     clone_tree,
     close_descriptors,
     die_with_parent,
-    drop_privileges,
+    disable_setuid,
+    drop_capabilities,
     make_read_only,
     mount,
     unshare,
@@ -72,6 +76,21 @@ def build_shm_options(memory: int) -> str:
     return f"mode=1777,size={max(memory - _SHARED_MEMORY_SPARE, memory // 2)}" if memory else "mode=1777"
 
 
+def enter_network(private_network: PrivateNetwork, subordinate: SubordinateIds = ()) -> None:
+    """Enter a job's private network, and the user namespace that owns it. Raise OSError on failure."""
+    _enter_namespaces(CLONE_NEWNET, subordinate)
+    private_network.connect()
+
+
+def _enter_namespaces(flags: int, subordinate: SubordinateIds) -> None:
+    if os.geteuid() == 0:
+        unshare(flags)
+    else:
+        enter_namespaces(flags, subordinate)
+    if flags & CLONE_NEWNET:
+        _bring_up_loopback()
+
+
 def enter_sandbox(
     job_dir: str,
     tmp: str,
@@ -86,6 +105,7 @@ def enter_sandbox(
     aliases: tuple[tuple[str, str], ...] = (),
     extra_devices: tuple[str, ...] = (),
     masked: tuple[str, ...] = (),
+    allows_setuid: bool = False,
 ) -> None:
     """Enter the sandbox and continue as PID 1 of its namespace. Raise OSError if the kernel denies it.
 
@@ -93,29 +113,21 @@ def enter_sandbox(
     inside `hidden` ones, and a hidden directory inside a shown one stays hidden. Paths must be absolute and free of
     symlinks.
 
-    `memory` is the job's memory limit. Without a `private_network`, the job shares the host's network. `overlay_dirs`
-    are writable, but only the job sees its changes. For `skeleton_dir`, see `create_overlay`. `subordinate` IDs let an
-    unprivileged user's job have other users. `aliases` pairs directories with additional paths to mount them on.
+    `memory` is the job's memory limit. A `private_network` must have been entered with `enter_network`. `overlay_dirs`
+    are writable, but only the job sees its changes. For `skeleton_dir`, see `create_overlay`. `subordinate` IDs become
+    the job's users. With them, `allows_setuid` lets programs switch between those users, as `sudo` in a container does.
+    `aliases` pairs directories with additional paths to mount them on.
     `extra_devices` are device nodes that appear in /dev in addition to the standard ones. `masked` files are missing,
     empty or redacted. `masked` directories are writable, and empty except for the `shown` paths inside them.
     """
     is_root = os.geteuid() == 0
-    flags = (
-        CLONE_NEWNS
-        | CLONE_NEWUTS
-        | CLONE_NEWIPC
-        | CLONE_NEWPID
-        | (CLONE_NEWNET if private_network or not network else 0)
-    )
-    if is_root:
-        unshare(flags)
-    else:
-        enter_namespaces(flags, subordinate)
-    mount("", "/", MS_REC | MS_PRIVATE)
-    if private_network or not network:
-        _bring_up_loopback()
     if private_network:
-        private_network.connect()
+        private_network.activate()
+    else:
+        _enter_namespaces(0 if network else CLONE_NEWNET, subordinate)
+    unshare(CLONE_NEWNS)
+    mount("", "/", MS_REC | MS_PRIVATE)
+    shifted_root = ShiftedRoot(subordinate) if is_root and subordinate else None
     features = {"has_gateway": private_network is not None, "has_users": bool(subordinate)}
     devices = [*(f"/dev/{name}" for name in DEVICES), *extra_devices]
     _build_mounts(
@@ -130,7 +142,22 @@ def enter_sandbox(
         Masks([path for path in masked if path not in hidden], f"{job_dir}/layers/masks"),
         **features,
     )
-    _fork_init(is_root, subordinate)
+    if private_network:
+        private_network.wait_until_active()
+    _fork_init()
+    if shifted_root:
+        shifted_root.enter()
+    elif is_root:
+        for name in _HOST_PROC_ENTRIES:
+            _remount_read_only(f"/proc/{name}")
+    elif subordinate:
+        create_root_namespace(subordinate)
+    unshare(CLONE_NEWUTS | CLONE_NEWIPC)
+    scope_abstract_sockets()
+    if not (subordinate and allows_setuid):
+        disable_setuid()
+    drop_capabilities(ROOT_CAPABILITIES if is_root else (CAP_DAC_READ_SEARCH,) if subordinate else ())
+    die_with_parent(signal.SIGKILL)
 
 
 def _build_mounts(
@@ -165,7 +192,10 @@ def _build_mounts(
         masks.delete_from_overlay(overlay, path)
     system_overlays = [path for path in system_dirs if path in overlays]
     submounts = clone_submounts(system_overlays) if system_overlays else {}
-    mount_points = {path: os.path.isdir(path) for path in sorted({job_dir, *shown, *devices}) if os.path.exists(path)}
+    is_shifted = has_users and os.geteuid() == 0
+    copied_devices = {path: os.stat(path) for path in devices if is_shifted and _is_device(path)}
+    mounted = sorted({job_dir, *shown, *devices} - copied_devices.keys())
+    mount_points = {path: os.path.isdir(path) for path in mounted if os.path.exists(path)}
     trees = {path: overlays[path] if path in overlays else clone_tree(path) for path in mount_points}
     private = [(path, clone_tree(tmp)) for path in PRIVATE_DIRS if os.path.isdir(path)]
     for path in (trees.keys() & set(shown)) - overlays.keys():
@@ -190,7 +220,9 @@ def _build_mounts(
     masks.cover_files()
     covers += _mount_aliases(aliases, list(mount_points))
     _populate_dev(shared_memory)
-    if has_users:
+    for path, original in copied_devices.items():
+        copy_device(path, original)
+    if has_users and not is_shifted:
         _create_mount_point(ROOT_NAMESPACE_FILE, is_dir=False)
     if has_gateway and os.path.exists(_RESOLV_CONF):
         _replace_resolv_conf()
@@ -241,8 +273,12 @@ def _mount_tmpfs(path: str, options: str) -> bool:
     """Mount an empty tmpfs on a directory. Return False if the directory does not exist."""
     if not os.path.isdir(path):
         return False
-    mount("tmpfs", path, MS_NOSUID | MS_NODEV, options)
+    mount("tmpfs", path, MS_NOSUID | (0 if path == "/dev" else MS_NODEV), options)
     return True
+
+
+def _is_device(path: str) -> bool:
+    return path.startswith("/dev/") and os.path.exists(path) and stat.S_ISCHR(os.stat(path).st_mode)
 
 
 def _create_mount_point(path: str, is_dir: bool) -> None:
@@ -266,34 +302,28 @@ def _populate_dev(shared_memory: str) -> None:
 def _replace_resolv_conf() -> None:
     """Bind-mount the job's resolv.conf.
 
-    The source is a temporary file in the new /dev, which is the only suitable writable directory.
+    The source is in the new /dev, which is the only suitable writable directory. It stays there, because the job's
+    container engine could not mount over a deleted file.
     """
     with open(_RESOLV_CONF, errors="surrogateescape") as file:
         text = build_resolv_conf(file.read())
-    with open(temporary_path := "/dev/resolv.conf", "w", errors="surrogateescape") as file:
+    with open(source := "/dev/.resolv.conf", "w", errors="surrogateescape") as file:
         file.write(text)
-    tree = clone_tree(temporary_path)
+    tree = clone_tree(source)
     make_read_only(tree)
     attach_tree(tree, os.path.realpath(_RESOLV_CONF))
     os.close(tree)
-    os.unlink(temporary_path)
 
 
-def _fork_init(is_root: bool, subordinate: SubordinateIds) -> None:
-    """Fork PID 1 of the new PID namespace and return in it. The parent waits outside, then exits."""
+def _fork_init() -> None:
+    """Fork PID 1 of a new PID namespace and return in it. The parent waits outside, then exits."""
+    unshare(CLONE_NEWPID)
     inner = os.fork()
     if inner:
         close_descriptors(0)
         os.waitpid(inner, 0)
         os._exit(0)
     mount("proc", "/proc", MS_NOSUID | MS_NODEV | MS_NOEXEC)
-    if is_root:
-        for name in _HOST_PROC_ENTRIES:
-            _remount_read_only(f"/proc/{name}")
-    if subordinate:
-        create_root_namespace(subordinate)
-    drop_privileges(ROOT_CAPABILITIES if is_root else (CAP_DAC_READ_SEARCH,) if subordinate else ())
-    die_with_parent(signal.SIGKILL)
 
 
 def _remount_read_only(path: str) -> None:

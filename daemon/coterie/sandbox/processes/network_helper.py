@@ -2,24 +2,31 @@
 
 slirp4netns(1) forwards traffic that leaves the job's network namespace, without needing privileges. This process
 proxies connections to ports on the host's 127.0.0.1, for service containers and for the servers that Coterie provides
-to the job. In the strict sandbox, it also maintains the firewall. Both processes are in the job's cgroups and exit with
-the supervisor.
+to the job. It also maintains either the firewall of the strict sandbox or the diversion to the machine's ports. Both
+processes are in the job's cgroups and exit with the supervisor.
 
-The supervisor first sends descriptors for its user and network namespaces. The reply is `connected` or an error
-message. The supervisor then sends sockets that listen in the job's network, each with the host port to forward to.
+The supervisor first sends descriptors for its user and network namespaces, followed by the sockets for the diversion.
+Its second message says that the job is starting. The reply to each is the PID of slirp4netns or an error message. The
+supervisor then sends sockets that listen in the job's network, each with the host port to forward to.
 """
 
+import errno
 import marshal
 import os
 import select
 import socket
+import struct
 import subprocess
 import threading
+from collections.abc import Callable
+from functools import partial
 
 from coterie.sandbox.processes.firewall import Firewall
+from coterie.sandbox.processes.job_rules import JobRules
 from coterie.sandbox.processes.landlock import apply_landlock
+from coterie.sandbox.processes.machine_ports import MachinePorts
 from coterie.sandbox.processes.network_config import TUN_DEVICE, FirewallConfig
-from coterie.sandbox.processes.system_calls import CLONE_NEWNS, MS_PRIVATE, MS_REC, mount, unshare
+from coterie.sandbox.processes.system_calls import CLONE_NEWNS, MS_REC, MS_SLAVE, mount, unshare
 
 READY_S_MAX = 10
 CONNECTIONS_MAX = 400
@@ -28,39 +35,65 @@ CONNECTIONS_MAX = 400
 Each connection uses two of the process's 1024 file descriptors.
 """
 _MESSAGE_BYTES_MAX = 4096
+_DESCRIPTORS_MAX = 5
 _CHUNK_BYTES = 256 * 1024
+_RESET_ON_CLOSE = struct.pack("ii", 1, 0)  # SO_LINGER without a timeout
+Connector = Callable[[socket.socket], socket.socket]
+"""Returns the connection on the host for a client in the job. Raises OSError on failure."""
 
 
 def serve(
-    channel: int, program: str, shown: list[str], hidden: list[str], firewall_config: FirewallConfig | None
+    channel: int,
+    program: str,
+    shown: list[str],
+    hidden: list[str],
+    firewall_config: FirewallConfig | None,
+    divert_program: str | None,
 ) -> None:
     """Serve the supervisor on `channel` until it disconnects."""
     supervisor = socket.socket(fileno=channel)
-    message, namespaces, _, _ = socket.recv_fds(supervisor, _MESSAGE_BYTES_MAX, 2)
+    message, descriptors, _, _ = socket.recv_fds(supervisor, _MESSAGE_BYTES_MAX, _DESCRIPTORS_MAX)
     if not message:
         return
+    namespaces, listeners = descriptors[:2], list[tuple[socket.socket, Connector]]()
+    rules: Firewall | MachinePorts | None = None
     try:
-        firewall = Firewall(*firewall_config, namespaces) if firewall_config else None
-        if firewall:
-            firewall.update()
+        if firewall_config:
+            rules = Firewall(JobRules(firewall_config[0], namespaces), firewall_config[1])
+        elif divert_program:
+            job_kernel, *diverted = (socket.socket(fileno=descriptor) for descriptor in descriptors[2:])
+            families: list[int] = [listener.family for listener in diverted]
+            rules = MachinePorts(JobRules(divert_program, namespaces), job_kernel, families)
+            listeners = [(listener, partial(_connect_diverted, rules)) for listener in diverted]
+        if rules:
+            rules.update()
+        slirp = _start_slirp(program, namespaces, shown, hidden)
+        supervisor.send(str(slirp.pid).encode())
+        if not supervisor.recv(_MESSAGE_BYTES_MAX):
+            return
+        if slirp.poll() is not None:
+            raise OSError(errno.ESRCH, "it has exited")
+        if rules:
+            rules.update()
+            threading.Thread(target=rules.follow_changes, daemon=True).start()
+        supervisor.send(str(slirp.pid).encode())
+    except (BrokenPipeError, ConnectionResetError):
+        return  # a spare supervisor was discarded
     except OSError as error:
-        supervisor.send(f"cannot set up the firewall: {error.strerror}".encode())
+        supervisor.send(str(error.strerror).encode())
         return
-    running, reply = _start_slirp(program, namespaces, shown, hidden)
-    if firewall:
-        threading.Thread(target=firewall.follow_changes, daemon=True).start()
-    supervisor.send(reply.encode())
     slots = threading.BoundedSemaphore(CONNECTIONS_MAX)
-    while running:
-        message, listeners, _, _ = socket.recv_fds(supervisor, _MESSAGE_BYTES_MAX, 1)
+    while True:
+        for listener, connect in listeners:
+            threading.Thread(target=_accept, args=(listener, connect, slots), daemon=True).start()
+        message, descriptors, _, _ = socket.recv_fds(supervisor, _MESSAGE_BYTES_MAX, 1)
         if not message:
             return
-        arguments = socket.socket(fileno=listeners[0]), marshal.loads(message), slots
-        threading.Thread(target=_accept, args=arguments, daemon=True).start()
+        listeners = [(socket.socket(fileno=descriptors[0]), partial(_connect_to_port, marshal.loads(message)))]
 
 
-def _start_slirp(program: str, namespaces: list[int], shown: list[str], hidden: list[str]) -> tuple[bool, str]:
-    """Start slirp4netns. Return whether it is running, and the reply for the supervisor."""
+def _start_slirp(program: str, namespaces: list[int], shown: list[str], hidden: list[str]) -> "subprocess.Popen[bytes]":
+    """Start slirp4netns and wait until it is ready. Raise OSError on failure."""
     user_namespace, net_namespace = namespaces
     options = ["--configure", "--mtu=65520", "--enable-ipv6", "--disable-host-loopback", "--enable-seccomp"]
     if os.geteuid() == 0:
@@ -73,7 +106,7 @@ def _start_slirp(program: str, namespaces: list[int], shown: list[str], hidden: 
     errors, errors_writer = os.pipe()
     exit_reader, _ = os.pipe()  # closes when this process exits, which stops slirp4netns
     inherited = (user_namespace, net_namespace, ready_writer, exit_reader)
-    subprocess.Popen(
+    process = subprocess.Popen(
         [
             *(program, *options, f"--ready-fd={ready_writer}", f"--exit-fd={exit_reader}"),
             *("--netns-type=path", f"/proc/self/fd/{net_namespace}", "tap0"),
@@ -87,20 +120,19 @@ def _start_slirp(program: str, namespaces: list[int], shown: list[str], hidden: 
     for descriptor in (*inherited, errors_writer):
         os.close(descriptor)
     if not select.select([ready], [], [], READY_S_MAX)[0]:
-        return False, f"not ready after {READY_S_MAX} s"
+        raise OSError(errno.ETIMEDOUT, f"not ready after {READY_S_MAX} s")
     if os.read(ready, 1):
         os.close(errors)  # otherwise slirp4netns would block when the pipe is full
-        return True, "connected"
+        return process
     lines = os.read(errors, _MESSAGE_BYTES_MAX).decode("utf-8", "replace").splitlines()
-    return False, "; ".join(
-        line for line in lines if not line.startswith("WARNING")
-    ) or "exited without an error message"
+    reason = "; ".join(line for line in lines if not line.startswith("WARNING"))
+    raise OSError(errno.ENETUNREACH, reason or "exited without an error message")
 
 
 def _unshare_mounts() -> None:
-    """Enter a private mount namespace, so that unmounts by slirp4netns do not propagate to the host."""
+    """Enter a new mount namespace, so that unmounts by slirp4netns do not propagate to the host."""
     unshare(CLONE_NEWNS)
-    mount("", "/", MS_REC | MS_PRIVATE)
+    mount("", "/", MS_REC | MS_SLAVE)  # a private copy would keep the file systems that the host unmounts busy
 
 
 def _hide_files(shown: list[str], hidden: list[str]) -> None:
@@ -111,24 +143,43 @@ def _hide_files(shown: list[str], hidden: list[str]) -> None:
         return  # the kernel does not support Landlock
 
 
-def _accept(listener: socket.socket, port: int, slots: threading.BoundedSemaphore) -> None:
+def _connect_to_port(port: int, _: socket.socket) -> socket.socket:
+    return socket.create_connection(("127.0.0.1", port))
+
+
+def _connect_diverted(ports: MachinePorts, client: socket.socket) -> socket.socket:
+    """Connect to the address that the client asked for, or else to the same port at the other loopback address."""
+    address, port = client.getsockname()[:2]
+    if ports.is_used_by_job(port):
+        ports.update()
+        raise ConnectionRefusedError
+    try:
+        return socket.create_connection((address, port))
+    except OSError:  # the client believes that it is connected, so it will not try the other address itself
+        return socket.create_connection(("::1" if client.family == socket.AF_INET else "127.0.0.1", port))
+
+
+def _accept(listener: socket.socket, connect: Connector, slots: threading.BoundedSemaphore) -> None:
     while True:
         slots.acquire()
         client, _ = listener.accept()
-        threading.Thread(target=_proxy_connection, args=(client, port, slots), daemon=True).start()
+        threading.Thread(target=_proxy_connection, args=(client, connect, slots), daemon=True).start()
 
 
-def _proxy_connection(client: socket.socket, port: int, slots: threading.BoundedSemaphore) -> None:
+def _proxy_connection(client: socket.socket, connect: Connector, slots: threading.BoundedSemaphore) -> None:
     """Proxy one connection in both directions until it closes."""
     try:
-        with client, socket.create_connection(("127.0.0.1", port)) as server:
+        with connect(client) as server:
+            for connection in (client, server):
+                connection.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
             upstream = threading.Thread(target=_copy, args=(client, server), daemon=True)
             upstream.start()
             _copy(server, client)
             upstream.join()
-    except OSError:
-        return  # nothing listens on the port; the client sees its connection close
+    except OSError:  # nothing listens on the port
+        client.setsockopt(socket.SOL_SOCKET, socket.SO_LINGER, _RESET_ON_CLOSE)
     finally:
+        client.close()
         slots.release()
 
 

@@ -87,7 +87,7 @@ def exclude_submounts(paths: list[str], omitted: list[str]) -> list[str]:
 
     The `omitted` directories count as mount points, and are left out of the result.
     """
-    mount_points = [*_list_mount_points(), *omitted]
+    mount_points = [*list_mount_points(), *omitted]
     pending, directories = list(paths), set[str]()
     while pending:
         directory = pending.pop()
@@ -103,7 +103,7 @@ def exclude_submounts(paths: list[str], omitted: list[str]) -> list[str]:
 def clone_submounts(paths: list[str]) -> dict[str, int]:
     """Clone the mounts under `paths` recursively, and return their descriptors by mount point."""
     submounts: dict[str, int] = {}
-    for mount_point in _list_mount_points():
+    for mount_point in list_mount_points():
         if _is_below(mount_point, paths) and not _is_below(mount_point, list(submounts)):
             try:
                 submounts[mount_point] = clone_tree(mount_point)
@@ -112,9 +112,15 @@ def clone_submounts(paths: list[str]) -> dict[str, int]:
     return submounts
 
 
-def _list_mount_points() -> list[str]:
-    with open(_MOUNTINFO, errors="surrogateescape") as file:
-        return sorted({line.split(" ")[4].replace("\\040", " ") for line in file})
+def list_mount_points() -> list[str]:
+    """Return the mount points of this process, with parents first."""
+    with open(_MOUNTINFO, errors="surrogateescape", newline="\n") as file:
+        return sorted({_unescape(line.split(" ")[4]) for line in file})
+
+
+def _unescape(path: str) -> str:
+    first, *escaped = path.split("\\")
+    return first + "".join(chr(int(part[:3], 8)) + part[3:] for part in escaped)
 
 
 def _is_below(path: str, directories: list[str]) -> bool:

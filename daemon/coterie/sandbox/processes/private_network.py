@@ -6,28 +6,44 @@ import errno
 import marshal
 import os
 import sys
+from collections.abc import Sequence
 
-from coterie.sandbox.processes.network_config import NAME_SERVER, FirewallConfig
+from coterie.sandbox.processes.network_config import (
+    DIVERSION_ADDRESSES,
+    DIVERSION_PORT,
+    NAME_SERVER,
+    NETLINK_SOCK_DIAG,
+    FirewallConfig,
+)
 from coterie.sandbox.processes.system_calls import close_descriptors
 
 _MESSAGE_BYTES_MAX = 4096
 _FIRST_NONSTANDARD_FD = 3
 _UNPRIVILEGED_PORT_SYSCTL = "/proc/sys/net/ipv4/ip_unprivileged_port_start"
+_IPV6_SYSCTLS = "/proc/sys/net/ipv6"
 
 
 class PrivateNetwork:
     """A job's private network, connected through the network helper. `program` is the path of slirp4netns.
 
-    Create it before entering the sandbox, with the same `shown` and `hidden` paths.
+    Create it before entering the sandbox, with the job's `shown` and `hidden` paths. With `divert_program`, the path of
+    nft, the job can reach the servers on the machine's loopback interface.
     """
 
     def __init__(
-        self, program: str, shown: list[str], hidden: list[str], firewall: FirewallConfig | None = None
+        self,
+        program: str,
+        shown: Sequence[str],
+        hidden: Sequence[str],
+        firewall: FirewallConfig | None = None,
+        divert_program: str | None = None,
     ) -> None:
         self._program = program
+        self._diverts = divert_program is not None
         self._channel, helper_socket = socket.socketpair(socket.AF_UNIX, socket.SOCK_SEQPACKET)
-        if os.fork() == 0:
-            _run_network_helper(helper_socket.detach(), program, shown, hidden, firewall)
+        self.helper_pids = [os.fork()]
+        if self.helper_pids == [0]:
+            _run_network_helper(helper_socket.detach(), program, shown, hidden, firewall, divert_program)
         helper_socket.close()
 
     def connect(self) -> None:
@@ -35,12 +51,26 @@ class PrivateNetwork:
         with open(_UNPRIVILEGED_PORT_SYSCTL, "w") as file:
             file.write("0")  # let steps and services listen on any port
         namespaces = [os.open(f"/proc/self/ns/{kind}", os.O_RDONLY | os.O_CLOEXEC) for kind in ("user", "net")]
-        self._send(b"connect", namespaces)
-        for namespace in namespaces:
-            os.close(namespace)
+        descriptors = [*namespaces, *(_open_diversion_sockets() if self._diverts else ())]
+        self._send(b"connect", descriptors)
+        for descriptor in descriptors:
+            os.close(descriptor)
+        self.helper_pids.append(self._receive())
+
+    def activate(self) -> None:
+        """Ask the helper to bring the rules up to date, because a job is about to start."""
+        self._channel.send(b"activate")
+
+    def wait_until_active(self) -> None:
+        """Raise OSError if the network has failed since `connect`."""
+        self._receive()
+
+    def _receive(self) -> int:
         reply = self._channel.recv(_MESSAGE_BYTES_MAX)
-        if reply != b"connected":
-            raise OSError(errno.ENETUNREACH, reply.decode("utf-8", "replace"), self._program)
+        if not reply.isdigit():
+            reason = reply.decode("utf-8", "replace") or "the network helper has exited"
+            raise OSError(errno.ENETUNREACH, reason, self._program)
+        return int(reply)
 
     def open_port(self, port: int, job_port: int) -> None:
         """Forward `job_port` in the job's network to `port` on the host's 127.0.0.1. Raise OSError on failure."""
@@ -56,6 +86,18 @@ class PrivateNetwork:
         self._channel.sendmsg([message], [(socket.SOL_SOCKET, socket.SCM_RIGHTS, array.array("i", descriptors))])
 
 
+def _open_diversion_sockets() -> list[int]:
+    """Return a socket that lists this network's listeners, and one for the diverted connections of each family."""
+    sockets = [socket.socket(socket.AF_NETLINK, socket.SOCK_RAW, NETLINK_SOCK_DIAG)]
+    for family, address in DIVERSION_ADDRESSES.items():
+        if family == socket.AF_INET or os.path.exists(_IPV6_SYSCTLS):
+            sockets.append(listener := socket.socket(family, socket.SOCK_STREAM))
+            listener.setsockopt(socket.SOL_IP, socket.IP_TRANSPARENT, 1)
+            listener.bind((address, DIVERSION_PORT))
+            listener.listen(socket.SOMAXCONN)
+    return [sock.detach() for sock in sockets]
+
+
 def build_resolv_conf(text: str) -> str:
     """Derive the job's /etc/resolv.conf from the host's, replacing loopback resolvers, which the job cannot reach."""
     lines = [line for line in text.splitlines() if not line.startswith(("nameserver 127.", "nameserver ::1"))]
@@ -63,7 +105,12 @@ def build_resolv_conf(text: str) -> str:
 
 
 def _run_network_helper(
-    channel: int, program: str, shown: list[str], hidden: list[str], firewall: FirewallConfig | None
+    channel: int,
+    program: str,
+    shown: Sequence[str],
+    hidden: Sequence[str],
+    firewall: FirewallConfig | None,
+    divert_program: str | None,
 ) -> None:
     """Run the network helper in the forked child until the supervisor exits. Never returns."""
     try:
@@ -71,7 +118,7 @@ def _run_network_helper(
         close_descriptors(channel + 1)
         from coterie.sandbox.processes.network_helper import serve  # lazy: its imports slow down forks
 
-        serve(channel, program, shown, hidden, firewall)
+        serve(channel, program, list(shown), list(hidden), firewall, divert_program)
     except BaseException as error:  # noqa: BLE001 - a forked child must not return into its parent's code
         sys.excepthook(type(error), error, error.__traceback__)
     finally:

@@ -14,10 +14,10 @@ LANDLOCK_CREATE_RULESET, LANDLOCK_ADD_RULE, LANDLOCK_RESTRICT_SELF = 444, 445, 4
 
 CLONE_NEWNS, CLONE_NEWUTS, CLONE_NEWIPC = 0x00020000, 0x04000000, 0x08000000
 CLONE_NEWUSER, CLONE_NEWPID, CLONE_NEWNET = 0x10000000, 0x20000000, 0x40000000
-MS_NOSUID, MS_NODEV, MS_NOEXEC, MS_REC, MS_PRIVATE = 2, 4, 8, 1 << 14, 1 << 18
-ATTR_RDONLY = 1
+MS_NOSUID, MS_NODEV, MS_NOEXEC, MS_REC, MS_PRIVATE, MS_SLAVE = 2, 4, 8, 1 << 14, 1 << 18, 1 << 19
+ATTR_RDONLY, _ATTR_IDMAP = 1, 1 << 20
 _MNT_DETACH, _UMOUNT_NOFOLLOW = 2, 8
-_AT_FDCWD, _AT_EMPTY_PATH, _AT_RECURSIVE = -100, 0x1000, 0x8000
+_AT_FDCWD, _AT_NO_AUTOMOUNT, _AT_EMPTY_PATH, _AT_RECURSIVE = -100, 0x800, 0x1000, 0x8000
 _OPEN_TREE_CLONE, _MOVE_MOUNT_F_EMPTY_PATH = 1, 4
 _PR_SET_PDEATHSIG, _PR_SET_DUMPABLE, _PR_CAPBSET_DROP, _PR_SET_CHILD_SUBREAPER, _PR_SET_NO_NEW_PRIVS = 1, 4, 24, 36, 38
 _PR_CAP_AMBIENT, _PR_CAP_AMBIENT_RAISE = 47, 2
@@ -70,9 +70,9 @@ def mount(kind: str, target: str, flags: int, options: str = "") -> None:
     check_result(LIBC.mount(source, target.encode(), source, ctypes.c_ulong(flags), options.encode() or None), target)
 
 
-def clone_tree(path: str) -> int:
-    """Return a descriptor for a recursive clone of the mounts at `path`. See open_tree(2)."""
-    flags = _OPEN_TREE_CLONE | _AT_RECURSIVE | os.O_CLOEXEC
+def clone_tree(path: str, recursive: bool = True) -> int:
+    """Return a descriptor for a clone of the mounts at `path`. See open_tree(2)."""
+    flags = _OPEN_TREE_CLONE | _AT_NO_AUTOMOUNT | (_AT_RECURSIVE if recursive else 0) | os.O_CLOEXEC
     return syscall(_OPEN_TREE, path, _AT_FDCWD, os.fsencode(path), ctypes.c_uint(flags))
 
 
@@ -83,11 +83,30 @@ def attach_tree(tree: int, path: str) -> None:
 
 def make_read_only(target: str | int, recursive: bool = True) -> None:
     """Make the mount at a path, or a cloned tree, read-only. Requires Linux 5.12; see mount_setattr(2)."""
+    _set_mount_attribute(target, ATTR_RDONLY, 0, recursive)
+
+
+def map_owners(tree: int, user_namespace: int) -> None:
+    """Make the files in a cloned mount appear in a user namespace with the owners that they have outside it."""
+    _set_mount_attribute(tree, _ATTR_IDMAP, user_namespace, recursive=False)
+
+
+def _set_mount_attribute(target: str | int, attribute: int, user_namespace: int, recursive: bool) -> None:
     tree, path = (target, b"") if isinstance(target, int) else (_AT_FDCWD, os.fsencode(target))
-    attributes = (ctypes.c_uint64 * 4)(ATTR_RDONLY, 0, 0, 0)  # attr_set, attr_clr, propagation, userns_fd
+    attributes = (ctypes.c_uint64 * 4)(attribute, 0, 0, user_namespace)  # attr_set, attr_clr, propagation, userns_fd
     flags = ctypes.c_uint((_AT_RECURSIVE if recursive else 0) | (_AT_EMPTY_PATH if isinstance(target, int) else 0))
     size = ctypes.c_size_t(ctypes.sizeof(attributes))
     syscall(_MOUNT_SETATTR, str(target), tree, path, flags, ctypes.byref(attributes), size)
+
+
+def make_root(tree: int) -> None:
+    """Replace all mounts of this process's mount namespace by a tree from `clone_tree`. See pivot_root(2)."""
+    attach_tree(tree, "/")
+    os.fchdir(tree)
+    os.close(tree)
+    check_result(LIBC.pivot_root(b".", b"."), "pivot_root")
+    detach_mount(".")
+    os.chdir("/")
 
 
 def detach_mount(path: str) -> None:
@@ -118,9 +137,13 @@ def deny_tracing() -> None:
     check_result(LIBC.prctl(_PR_SET_DUMPABLE, 0, 0, 0, 0), "prctl(PR_SET_DUMPABLE)")
 
 
-def drop_privileges(retained: tuple[int, ...] = ()) -> None:
-    """Permanently drop all capabilities except `retained`. Neither setuid programs nor root can regain them."""
+def disable_setuid() -> None:
+    """Make the kernel ignore the setuid bits and capabilities of programs, for this process and its descendants."""
     check_result(LIBC.prctl(_PR_SET_NO_NEW_PRIVS, 1, 0, 0, 0), "prctl(PR_SET_NO_NEW_PRIVS)")
+
+
+def drop_capabilities(retained: tuple[int, ...] = ()) -> None:
+    """Permanently drop all capabilities except `retained`. Neither setuid programs nor root can regain them."""
     for number in range(_CAPABILITIES):
         if number not in retained and LIBC.prctl(_PR_CAPBSET_DROP, number, 0, 0, 0) != 0:
             break  # unknown capability, or this process cannot drop any
@@ -128,6 +151,15 @@ def drop_privileges(retained: tuple[int, ...] = ()) -> None:
     halves = bits & 0xFFFFFFFF, bits >> 32
     header = (ctypes.c_uint32 * 2)(_CAPABILITY_VERSION_3, 0)
     sets = (ctypes.c_uint32 * 6)(halves[0], halves[0], 0, halves[1], halves[1], 0)  # effective, permitted, inheritable
+    check_result(LIBC.capset(header, sets), "capset")
+
+
+def set_file_system_ids(user: int, group: int) -> None:
+    """Create files as another user, without losing the capabilities that setfsuid(2) disables."""
+    header, sets = (ctypes.c_uint32 * 2)(_CAPABILITY_VERSION_3, 0), (ctypes.c_uint32 * 6)()
+    check_result(LIBC.capget(header, sets), "capget")
+    LIBC.setfsgid(group)
+    LIBC.setfsuid(user)
     check_result(LIBC.capset(header, sets), "capset")
 
 

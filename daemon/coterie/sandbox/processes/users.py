@@ -12,7 +12,7 @@ import errno
 import os
 import pwd
 
-from coterie.sandbox.processes.system_calls import CLONE_NEWUSER, attach_tree, clone_tree, unshare
+from coterie.sandbox.processes.system_calls import CLONE_NEWUSER, attach_tree, clone_tree, enter_namespace, unshare
 
 ROOT_NAMESPACE_FILE = "/dev/coterie-root"
 """A file in the job's /dev. The runner's `as_root.py` uses the same path."""
@@ -20,6 +20,8 @@ CAP_DAC_READ_SEARCH = 2
 """The capability that lets the supervisor measure files written by the job's other users. See capabilities(7)."""
 SubordinateIds = tuple[int, ...]
 """The first UID, the first GID, and the number of each. Empty if there are no subordinate IDs."""
+ROOT_IDS = (0x7800_0000, 0x7800_0000, 0x400_0000)
+"""The subordinate IDs of root; see shifted_root.py. They are above the ranges that shadow, systemd and SSSD assign."""
 
 _SUBID_FILES = ("/etc/subuid", "/etc/subgid")
 _COUNT_MIN = 1000
@@ -52,23 +54,54 @@ def enter_namespaces(flags: int, subordinate: SubordinateIds) -> None:
 
 def create_root_namespace(subordinate: SubordinateIds) -> None:
     """Create the nested namespace in which the user is root, and mount it on the empty file ROOT_NAMESPACE_FILE."""
-    user, group = os.geteuid(), os.getegid()
+    namespace = _create_nested_namespace(subordinate)
+    attach_tree(tree := clone_tree(f"/proc/self/fd/{namespace}"), ROOT_NAMESPACE_FILE)
+    os.close(tree)
+    os.close(namespace)
+
+
+def _create_nested_namespace(subordinate: SubordinateIds) -> int:
+    users, groups = (_build_id_map(own_id, 0, 1, subordinate[2]) for own_id in (os.geteuid(), os.getegid()))
+    return create_user_namespace(users, groups)
+
+
+def enter_root_namespace(*, is_in_job: bool) -> None:
+    """Enter a user namespace that has the users of a job, as root with every capability."""
+    if os.geteuid() == 0:
+        same_ids = [f"0 0 {ROOT_IDS[2]}"]
+        namespace = create_user_namespace(same_ids, same_ids)
+    elif is_in_job:
+        namespace = os.open(ROOT_NAMESPACE_FILE, os.O_RDONLY | os.O_CLOEXEC)
+    else:
+        enter_namespaces(0, subordinate := read_subordinate_ids())
+        namespace = _create_nested_namespace(subordinate)
+    enter_namespace(namespace, CLONE_NEWUSER)
+    os.close(namespace)
+
+
+def create_user_namespace(users: list[str], groups: list[str]) -> int:
+    """Return a descriptor for a new user namespace with these ID maps. Raise OSError on failure."""
     wait_reader, wait_writer = os.pipe()
     ready_reader, ready_writer = os.pipe()
     if (holder := os.fork()) == 0:
-        os.close(wait_writer)
-        unshare(CLONE_NEWUSER)
-        os.write(ready_writer, b".")
-        os.read(wait_reader, 1)
-        os._exit(0)
+        try:
+            os.close(wait_writer)
+            unshare(CLONE_NEWUSER)
+            os.write(ready_writer, b".")
+            os.read(wait_reader, 1)
+        finally:
+            os._exit(0)
     os.close(ready_writer)
-    os.read(ready_reader, 1)
-    for file, own_id in (("uid_map", user), ("gid_map", group)):
-        _write(f"/proc/{holder}/{file}", "\n".join(_build_id_map(own_id, 0, 1, subordinate[2])))
-    attach_tree(tree := clone_tree(f"/proc/{holder}/ns/user"), ROOT_NAMESPACE_FILE)
-    for descriptor in (tree, ready_reader, wait_reader, wait_writer):
-        os.close(descriptor)
-    os.waitpid(holder, 0)
+    try:
+        if not os.read(ready_reader, 1):
+            raise OSError(errno.EPERM, "cannot create a user namespace", "unshare")
+        for file, lines in (("uid_map", users), ("gid_map", groups)):
+            _write(f"/proc/{holder}/{file}", "\n".join(lines))
+        return os.open(f"/proc/{holder}/ns/user", os.O_RDONLY | os.O_CLOEXEC)
+    finally:
+        for descriptor in (ready_reader, wait_reader, wait_writer):
+            os.close(descriptor)
+        os.waitpid(holder, 0)
 
 
 def _build_id_map(own_id: int, mapped_id: int, first: int, count: int) -> list[str]:
@@ -82,10 +115,11 @@ def _build_id_map(own_id: int, mapped_id: int, first: int, count: int) -> list[s
 
 
 def read_subordinate_ids() -> SubordinateIds:
-    """Return the current user's subordinate IDs. Root needs none, so its result is empty."""
-    user = os.geteuid()
+    """Return the current user's subordinate IDs."""
+    if (user := os.geteuid()) == 0:
+        return ROOT_IDS
     try:
-        names = (pwd.getpwuid(user).pw_name, str(user)) if user else ()
+        names = (pwd.getpwuid(user).pw_name, str(user))
         ranges = [_find_largest_range(file, names) for file in _SUBID_FILES]
     except (KeyError, OSError, ValueError):
         return ()

@@ -1,0 +1,76 @@
+"""Makes the images that a workflow names available to a job's own engine, through the machine's image stores."""
+
+import re
+from dataclasses import dataclass
+from typing import Final
+
+from coterie.runner.containers.engine import Engine, EngineFailed
+from coterie.runner.containers.image_stores import ImageStore, JobImageStores, StoredImage
+from coterie.runner.containers.pulls import ImagePuller, find_image, qualify_image_name, validate_image_name
+from coterie.runner.containers.spec import ContainerSpec
+from coterie.runner.steps.step_use import JobStepFailed
+
+COPY_S_MAX: Final = 1800.0
+_FROM: Final = re.compile(r"^[ \t]*FROM[ \t]+(?:--\S+[ \t]+)*(\S+)(?:[ \t]+AS[ \t]+(\S+))?", re.I | re.M)
+
+
+@dataclass(frozen=True, slots=True)
+class StoredImages:
+    """The images of one job. `job` pulls with the job's engine, and `machine` with the machine's."""
+
+    stores: JobImageStores
+    job: ImagePuller
+    machine: ImagePuller
+
+    async def ensure(self, spec: ContainerSpec) -> str:
+        """Return the ID or name of the image in the job's engine. Raise JobStepFailed on failure.
+
+        An image that a step has built comes first, and then one that the machine's own engine has.
+        """
+        name, stores = validate_image_name(spec.image), self.stores
+        stored = next(filter(None, (store.find(name) for store in (*stores.scoped, stores.shared))), None)
+        visible = await find_image(self.job.client.engine, name)
+        if visible and (stored is None or stored.id != visible.id):
+            return visible.id
+        if local := await find_image(self.machine.client.engine, name):
+            if visible is None or stored is None or stored.source_id != local.id:
+                stored = await self._copy(local.id, local.tags)
+                stores.shared.record(name, stored)
+            return stored.id
+        if visible:
+            return visible.id
+        store = stores.private if spec.username else stores.shared
+        return await (self.job.ensure(spec) if store is None else self._pull(spec, store))
+
+    async def _pull(self, spec: ContainerSpec, store: ImageStore) -> str:
+        engine = self._open(store)
+        await self.machine.with_engine(engine).pull(spec)
+        if (image := await find_image(engine, qualify_image_name(spec.image))) is None:
+            raise JobStepFailed(f"image {spec.image} was pulled, but is missing from {store.directory}")
+        store.record(spec.image, StoredImage(image.id))
+        return image.id
+
+    async def _copy(self, source_id: str, tags: tuple[str, ...]) -> StoredImage:
+        client, engine = self.machine.client, self._open(self.stores.shared)
+        archive = client.allocate_path("archive")
+        try:
+            await client.engine.query("save", "--output", str(archive), source_id, timeout_s=COPY_S_MAX)
+            output = await engine.query("pull", "--quiet", f"docker-archive:{archive}", timeout_s=COPY_S_MAX)
+            image = StoredImage(output.split()[-1], source_id)
+            if tags:
+                await engine.query("tag", image.id, *map(qualify_image_name, tags))
+        except EngineFailed as error:
+            raise JobStepFailed(f"cannot copy an image from {client.engine} to the job's engine: {error}") from None
+        finally:
+            archive.unlink(missing_ok=True)
+        return image
+
+    def _open(self, store: ImageStore) -> Engine:
+        return store.build_engine(self.job.client.engine.program)
+
+
+def list_base_images(dockerfile: str) -> list[str]:
+    """Return the images that a Dockerfile names literally after FROM."""
+    instructions = _FROM.findall(dockerfile)
+    stages = {"scratch", *(stage.lower() for _, stage in instructions)}
+    return list(dict.fromkeys(image for image, _ in instructions if image.lower() not in stages and "$" not in image))

@@ -1,0 +1,104 @@
+"""Finds images in an engine, and pulls them with the logins that the job may use."""
+
+import json
+import re
+from collections.abc import Callable, Mapping
+from contextlib import AbstractContextManager, nullcontext
+from dataclasses import dataclass, replace
+from typing import Final
+
+from coterie.runner.containers.engine import NO_VARIABLES, Engine, EngineClient, EngineFailed
+from coterie.runner.containers.job_engine import JobEngine
+from coterie.runner.containers.logins import HUB, LOGINS_HINT, encode_login, replace_logins, use_login
+from coterie.runner.containers.spec import ContainerSpec
+from coterie.runner.steps.step_use import JobStepFailed
+
+_REFERENCE: Final = re.compile(
+    r"([\w.-]+(:\d+)?/)?[\w][\w.-]*(/[\w][\w.-]*)*(:[\w][\w.-]{0,127})?(@sha256:[0-9a-f]{64})?", re.ASCII
+)
+"""Matches a valid image reference. It excludes options and local files, which Podman would otherwise accept."""
+
+
+@dataclass(frozen=True, slots=True)
+class Image:
+    id: str
+    tags: tuple[str, ...]
+
+
+@dataclass(frozen=True, slots=True)
+class ImagePuller:
+    """Pulls one job's images with the engine of `client`."""
+
+    client: EngineClient
+    write: Callable[[str], None]
+    uses_machine_logins: bool = False
+
+    def with_engine(self, engine: Engine) -> "ImagePuller":
+        return replace(self, client=self.client.with_engine(engine))
+
+    async def ensure(self, spec: ContainerSpec) -> str:
+        """Pull the image if necessary and return its local name. Raise JobStepFailed on failure."""
+        engine, image = self.client.engine, validate_image_name(spec.image)
+        if not await has_image(engine, image):
+            image = qualify_image_name(image)
+            if not await has_image(engine, image):
+                await self.pull(spec)
+        return image
+
+    async def pull(self, spec: ContainerSpec) -> None:
+        """Pull the image. Raise JobStepFailed on failure."""
+        with self.select_logins(spec) as env:
+            exit_status = await self.client.run("pull", qualify_image_name(spec.image), env=env, listener=self.write)
+        if not exit_status.ok:
+            hint = "" if spec.username else self.logins_hint
+            raise JobStepFailed(f"image {spec.image} is not available locally and cannot be pulled{hint}")
+
+    def select_logins(self, spec: ContainerSpec | None = None) -> AbstractContextManager[Mapping[str, str]]:
+        """Provide the variables for a client that may pull images. A container's own `credentials` take precedence."""
+        logins: Mapping[str, object] = {}
+        if spec is not None and spec.username:
+            logins = encode_login(qualify_image_name(spec.image).partition("/")[0], spec.username, spec.password)
+        if isinstance(self.client.engine, JobEngine):  # its client sees only the logins that steps have made
+            return use_login(self.client.allocate_path("login"), logins) if logins else nullcontext(NO_VARIABLES)
+        if self.uses_machine_logins and not logins:
+            return nullcontext(NO_VARIABLES)
+        return replace_logins(self.client.allocate_path("logins"), logins)
+
+    @property
+    def logins_hint(self) -> str:
+        """The text to append to the error of a pull that had no `credentials`."""
+        return "" if self.uses_machine_logins else f". {LOGINS_HINT}"
+
+
+def validate_image_name(image: str) -> str:
+    """Return `image` unchanged. Raise JobStepFailed if it is not a valid image name."""
+    if not _REFERENCE.fullmatch(image) or image.startswith("-"):
+        raise JobStepFailed(f"invalid container image name '{image}'")
+    return image
+
+
+def qualify_image_name(image: str) -> str:
+    """Return the image name with its registry, which defaults to Docker Hub."""
+    registry, slash, _ = image.partition("/")
+    if slash and (registry == "localhost" or "." in registry or ":" in registry):
+        return image
+    return f"{HUB}/{image}" if slash else f"{HUB}/library/{image}"
+
+
+async def has_image(engine: Engine, image: str) -> bool:
+    try:
+        await engine.query("image", "inspect", image)
+    except EngineFailed:
+        return False
+    return True
+
+
+async def find_image(engine: Engine, name: str) -> Image | None:
+    """Return the image that has a name, with or without its registry, or None."""
+    for candidate in dict.fromkeys((name, qualify_image_name(name))):
+        try:
+            [details] = json.loads(await engine.query("image", "inspect", candidate))
+            return Image(str(details["Id"]).removeprefix("sha256:"), tuple(details.get("RepoTags") or ()))
+        except (EngineFailed, ValueError, TypeError, KeyError):
+            continue
+    return None

@@ -1,0 +1,143 @@
+"""Runs rootless Podman as root of a user namespace that has the users of a job.
+
+- `serve PODMAN STORAGE [STORE...]` is a job's container engine. It runs inside the job's sandbox, and serves the Docker
+  API on the listening socket that it inherits as descriptor 3. The images of each STORE are available read-only.
+- `store PODMAN STORE ARGUMENT...` runs a Podman command on an image store, outside any sandbox. The files get the
+  owners and the format that the engines of jobs expect.
+
+Podman cannot create the namespace itself, because a job is not allowed to run newuidmap(1).
+"""
+
+import json
+import os
+import shutil
+import signal
+import sys
+import threading
+from collections.abc import Mapping, Sequence
+from pathlib import Path
+from typing import Final
+
+from coterie.runner.job_helpers.health_checks import run_health_checks
+from coterie.sandbox.hosted_paths import DOCKER_SOCKET, ENGINE_RUNTIME_DIR
+from coterie.sandbox.processes.system_calls import (
+    CLONE_NEWNS,
+    MS_NODEV,
+    MS_NOSUID,
+    MS_PRIVATE,
+    MS_REC,
+    die_with_parent,
+    mount,
+    unshare,
+)
+from coterie.sandbox.processes.users import enter_root_namespace
+
+_Tables = Mapping[str, Mapping[str, object]]
+_LISTENER_FD: Final = 3
+_ANY_ORDINARY_USER: Final = "1000"
+_CGROUP_DIR: Final = "/sys/fs/cgroup"
+_STORE_RUNTIME_DIR: Final = "/dev/shm"
+"""Any short path would do. Podman rejects long ones, because it creates sockets there."""
+_REGISTRIES: Final = """
+unqualified-search-registries = ["docker.io"]
+[[registry]]
+location = "localhost"
+insecure = true
+[[registry]]
+location = "127.0.0.1"
+insecure = true
+"""
+"""Docker's defaults."""
+_READ_ONLY_SYSFS_HOOK: Final = """
+import json, sys
+container = json.load(sys.stdin)
+for mount in container["mounts"]:
+    if mount.get("type") == "sysfs":
+        mount["options"] = ["nosuid", "noexec", "nodev", "ro"]
+json.dump(container, sys.stdout)
+"""
+"""A privileged container asks for a writable /sys, and would not start because the job's is read-only."""
+
+
+def main() -> None:
+    mode, podman, storage, *arguments = sys.argv[1:]
+    enter_root_namespace(is_in_job=mode == "serve")
+    unshare(CLONE_NEWNS)
+    mount("", "/", MS_REC | MS_PRIVATE)
+    if mode == "serve":
+        sys.exit(_serve(podman, _configure(Path(ENGINE_RUNTIME_DIR), storage, arguments)))
+    os.execve(podman, [podman, "--root", storage, *arguments], _configure(Path(_STORE_RUNTIME_DIR), storage, ()))
+
+
+def _configure(runtime_dir: Path, storage: str, stores: Sequence[str]) -> dict[str, str]:
+    """Write Podman's settings to a new file system on `runtime_dir`, and return its environment."""
+    mount("tmpfs", str(runtime_dir), MS_NOSUID | MS_NODEV, "mode=700")
+    mount("tmpfs", _CGROUP_DIR, MS_NOSUID | MS_NODEV, "size=1m")  # the job's own limits apply to its containers
+    settings: _Tables = {
+        "containers": {"cgroups": "disabled", "keyring": False, "label": False, "log_driver": "k8s-file"},
+        "network": {
+            "network_backend": "netavark",
+            "network_config_dir": f"{runtime_dir}/networks",
+            "default_rootless_network_cmd": "pasta" if shutil.which("pasta") else "slirp4netns",
+        },
+        "engine": {
+            "cgroup_manager": "cgroupfs",
+            "events_logger": "file",
+            "lock_type": "file",
+            "runtime": "crun",
+            "hooks_dir": [f"{runtime_dir}/hooks"],
+            "tmp_dir": f"{runtime_dir}/libpod/tmp",
+        },
+    }
+    hook = {"path": sys.executable, "args": [sys.executable, "-I", "-S", "-c", _READ_ONLY_SYSFS_HOOK]}
+    (runtime_dir / "hooks").mkdir()
+    (runtime_dir / "hooks/sysfs.json").write_text(
+        json.dumps({"version": "1.0.0", "hook": hook, "when": {"always": True}, "stages": ["precreate"]}),
+        encoding="utf-8",
+    )
+    storage_settings: _Tables = {
+        "storage": {
+            "driver": "overlay",
+            "graphroot": storage,
+            "rootless_storage_path": storage,
+            "runroot": f"{runtime_dir}/containers",
+        },
+        "storage.options": {"additionalimagestores": list(stores)},
+    }
+    return {
+        **os.environ,
+        "CONTAINERS_CONF": _write_settings(runtime_dir / "containers.conf", settings),
+        "CONTAINERS_STORAGE_CONF": _write_settings(runtime_dir / "storage.conf", storage_settings),
+        "XDG_RUNTIME_DIR": str(runtime_dir),
+        # `podman unshare` sets these for the Podman commands that run in its namespace.
+        "_CONTAINERS_USERNS_CONFIGURED": "done",
+        "_CONTAINERS_ROOTLESS_UID": _ANY_ORDINARY_USER,
+        "_CONTAINERS_ROOTLESS_GID": _ANY_ORDINARY_USER,
+    }
+
+
+def _write_settings(file: Path, tables: _Tables) -> str:
+    """Write a TOML file and return its path."""
+    with file.open("w", encoding="utf-8") as output:
+        for name, table in tables.items():
+            output.write(f"[{name}]\n")
+            output.writelines(f"{key} = {json.dumps(value, ensure_ascii=False)}\n" for key, value in table.items())
+    return str(file)
+
+
+def _serve(podman: str, env: Mapping[str, str]) -> int:
+    """Run the service until it exits, and return its exit code."""
+    home = Path(env["XDG_RUNTIME_DIR"], "home")
+    (registries := home / ".config/containers/registries.conf.d").mkdir(parents=True)
+    (registries / "docker.conf").write_text(_REGISTRIES, encoding="utf-8")
+    if (service := os.fork()) == 0:
+        die_with_parent(signal.SIGKILL)
+        activation = {"LISTEN_FDS": "1", "LISTEN_PID": str(os.getpid())}  # see sd_listen_fds(3)
+        os.execve(podman, [podman, "system", "service", "--time=0"], {**env, **activation, "HOME": str(home)})
+    os.close(_LISTENER_FD)
+    threading.Thread(target=run_health_checks, args=(DOCKER_SOCKET,), daemon=True).start()
+    return os.waitstatus_to_exitcode(os.waitpid(service, 0)[1])
+
+
+if __name__ == "__main__":
+    main()

@@ -1,0 +1,267 @@
+"""Tests a job's own container engine with the real Podman, Docker client, Compose and registry."""
+
+import os
+import subprocess
+import sys
+from collections.abc import Iterator
+from pathlib import Path
+from tempfile import TemporaryDirectory
+
+import pytest
+import trio
+
+from coterie.local.preflight import probe_job_engine
+from coterie.runner.containers.engine import NoEngine
+from coterie.runner.containers.image_stores import UNUSED_S_MAX, ImageStore, open_job_stores
+from coterie.runner.containers.images import list_base_images
+from coterie.runner.containers.job_engine import find_job_engine
+from coterie.runner.jobs.job_runner import RunnerSettings, filter_environment
+from coterie.sandbox.isolation.isolation import Confinement, IsolationSettings
+from coterie.system.wall_clock import unix_ms
+from coterie_protocols.stimuli import TaskResult
+from coterie_protocols.workflow.run_metadata import RunMetadata
+from support.container_engine import IMAGE, require_container_engine
+from support.image_registry import PASSWORD, USER, ImageRegistry, serve_registry
+from support.ordinary_user import NOBODY, run_as_ordinary_user
+from support.runner_harness import SHORT_GRACE, RunnerHarness, make_single_job_workflow
+
+TIMEOUT_S = 180
+pytestmark = [
+    pytest.mark.skipif(os.geteuid() != 0, reason="the tests set up both kinds of users"),
+    *map(pytest.mark.needs_tool, ("podman", "crun", "slirp4netns", "nft", "docker", "docker-compose", "newuidmap")),
+]
+
+
+def make_harness(directory: Path, **isolation) -> RunnerHarness:
+    require_container_engine()
+    directory.mkdir(exist_ok=True)
+    settings = RunnerSettings(
+        env=filter_environment(os.environ),
+        grace=SHORT_GRACE,
+        isolation=IsolationSettings("bwrap", **isolation),
+        image_dir=directory.parent / "images",
+    )
+    return RunnerHarness(directory, settings)
+
+
+async def run(harness: RunnerHarness, steps: str, job: str = "", files: dict[str, str] | None = None) -> TaskResult:
+    workflow = make_single_job_workflow("- uses: actions/checkout@v5\n" + steps.strip("\n"), job=job)
+    task = harness.make_task(workflow, source=harness.store_tree(files or {"file": ""}))
+    return await harness.run(task, TIMEOUT_S)
+
+
+APPLICATION = {
+    "Dockerfile": "FROM scratch\nCOPY root /\nRUN touch /owned && chown 70:70 /owned\n",
+    "compose.yml": """
+services:
+  db:
+    image: app
+    command: httpd -f -p 80 -h /bin
+    ports: ["5432:80"]
+    healthcheck: {test: [CMD, wget, -qO/dev/null, "http://localhost/true"], interval: 1s}
+  client:
+    image: app
+    command: wget -qO/dev/null http://db/true
+    depends_on: {db: {condition: service_healthy}}
+""",
+    "ci.yml": """
+on: push
+jobs:
+  it:
+    runs-on: ubuntu-latest
+    strategy: {matrix: {copy: [1, 2]}}
+    steps:
+      - uses: actions/checkout@v5
+      - run: |
+          mkdir -p root/bin && cp "$(command -v busybox)" root/bin
+          for name in $(busybox --list); do test -e root/bin/$name || ln -s busybox root/bin/$name; done
+          docker build --quiet --tag app .
+          test "$(podman run --rm app stat -c %u /owned)" = 70
+          docker-compose run --rm -T client
+          curl --fail --silent --output /dev/null localhost:5432/true
+          docker run --rm --volume "$PWD:/out" --user 70 app id -u | grep -x 70
+          docker run --rm -v "$PWD:/out" app sh -c 'cd /out && mkdir -m 700 made && touch made/x && chown -R 70 made'
+      - name: A privileged container gains nothing
+        run: |
+          docker run --rm --privileged --volume /:/host app sh -c "
+            ! cat /host$KEY && ! (: >>/proc/sys/kernel/core_pattern) &&
+            ! mount -o remount,rw /host/sys && echo confined-\\$((40 + 2))"
+        env: {KEY: "${{ vars.KEY }}"}
+""",
+}
+
+
+@pytest.mark.parametrize("user", [0, NOBODY])
+def test_two_jobs_build_an_image_and_publish_the_same_port(user: int) -> None:
+    with TemporaryDirectory(dir="/tmp") as name:
+        top = Path(name)
+        for path, text in {
+            "data/key": "the key",
+            **{f"app/{name}": text for name, text in APPLICATION.items()},
+        }.items():
+            (top / path).parent.mkdir(exist_ok=True)
+            (top / path).write_text(text)
+        subprocess.run(["chown", "-R", f"{user}:{user}", top], check=True)
+        run_workflow = f"{sys.executable} -m coterie.cli run ci.yml --jobs-max 2 --var KEY={top}/data/key"
+        command = [
+            "sh",
+            "-c",
+            f"git init -q && git add . && git -c user.name=a -c user.email=a@b commit -qm a && {run_workflow}",
+        ]
+        env = {
+            **filter_environment(os.environ),
+            "HOME": str(top),
+            "XDG_STATE_HOME": f"{top}/state",
+            "COTERIE_DATA_DIR": f"{top}/data",
+            "COTERIE_SOCKET": f"{top}/data/socket",
+        }
+        options = {"cwd": top / "app", "env": env, "capture_output": True, "text": True, "timeout": TIMEOUT_S}
+        result = run_as_ordinary_user(command, **options) if user else subprocess.run(command, **options)
+        assert result.returncode == 0, result.stdout + result.stderr
+        assert result.stdout.count("confined-42") == 2
+        assert subprocess.run(["pgrep", "-f", name], capture_output=True, text=True).stdout == ""
+
+
+async def test_steps_share_the_engine_with_services_and_actions(tmp_path: Path) -> None:
+    options = "--entrypoint /bin/httpd --mount type=tmpfs,target=/data --restart always --cap-add NET_ADMIN --name web"
+    job = f"services: {{web: {{image: {IMAGE}, command: -f -v -h /bin, ports: ['8080:80'], options: '{options}'}}}}"
+    steps = """
+- run: |
+    docker exec ${{ job.services.web.id }} touch /data/file && docker exec web ls /data/file
+    curl --fail --silent --output /dev/null localhost:8080/true
+    printf 'FROM %s\\nCMD ["echo", "built by a step"]' IMAGE | docker build --quiet --tag mine -
+- uses: docker://mine
+""".replace("IMAGE", IMAGE)
+    harness = make_harness(tmp_path / "runner")
+    result = await run(harness, steps, job)
+    assert result.status == "success", harness.log.text
+    assert "built by a step" in harness.log.lines
+    assert "response:200" in harness.log.text.rpartition("##[group]Logs of service web")[2]
+    assert "orphaned" not in harness.log.text
+    assert not list(harness.work_dir.iterdir())
+
+
+async def test_the_steps_of_a_cancelled_job_still_have_their_container(tmp_path: Path) -> None:
+    harness = make_harness(tmp_path / "runner")
+    steps = "- run: echo started-$((40 + 2)); sleep 60\n- if: always()\n  run: test ! -e /usr/lib && echo last"
+    task = harness.make_task(make_single_job_workflow(steps, job=f"container: {IMAGE}"))
+    async with trio.open_nursery() as nursery:
+        nursery.start_soon(harness.run, task, TIMEOUT_S)
+        await harness.log.wait_for("started-42")
+        assert harness.runner.interrupt(task.claim, "enough")
+    assert "last" in harness.log.lines
+
+
+async def test_a_build_reaches_neither_hidden_files_nor_the_machines_loopback(tmp_path: Path) -> None:
+    """Podman 4.3 follows the symbolic link out of the build's context."""
+    (hidden := tmp_path / "hidden").mkdir()
+    (hidden / "key").write_text("hidden-42")
+    with serve_registry(tmp_path / "registry") as registry:
+        dockerfiles = {
+            "mount": f"FROM {IMAGE} AS a\nRUN ln -s / /link\nFROM {IMAGE}\n"
+            f"RUN --mount=type=bind,from=a,source=/link,target=/m,rw cat /m{hidden}/key; touch /m{hidden}/new",
+            "add": f"FROM {IMAGE}\nADD http://{registry.address}/v2/ /",
+        }
+        files = {f"{name}/Dockerfile": text for name, text in dockerfiles.items()}
+        steps = "".join(f"- {{uses: ./{name}, continue-on-error: true}}\n" for name in dockerfiles)
+        harness = make_harness(tmp_path / "runner", hidden=(hidden,), network="own")
+        await run(harness, steps, files=files)
+    assert "No such file" in harness.log.text
+    assert "connection refused" in harness.log.text
+    assert "hidden-42" not in harness.log.text
+    assert os.listdir(hidden) == ["key"]
+
+
+@pytest.fixture
+def registry(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Iterator[ImageRegistry]:
+    with serve_registry(tmp_path / "registry") as registry:
+        monkeypatch.setenv("CONTAINERS_REGISTRIES_CONF", str(registry.client_settings))
+        yield registry
+
+
+async def test_an_image_is_pulled_once_and_no_job_can_change_it(tmp_path: Path, registry: ImageRegistry) -> None:
+    image = registry.push(IMAGE, "public")
+    change = f"""
+- uses: docker://{image}
+  with: {{args: test ! -e /changed}}
+- run: |
+    printf 'FROM {image}\\nRUN touch /changed' | docker build --quiet --tag {image} -
+    layer=$(echo {tmp_path}/images/shared/storage/overlay/*/diff/bin)
+    test -e $layer/sh && ! touch $layer/changed
+"""
+    harness = make_harness(tmp_path / "runner")
+    assert (await run(harness, change)).status == "success", harness.log.text
+    downloads = registry.count_downloads()
+    assert (await run(harness, change)).status == "success", harness.log.text
+    assert registry.count_downloads() == downloads > 0
+
+    store, podman = ImageStore(tmp_path / "images/shared"), require_container_engine().program
+    later_s = unix_ms() / 1000 + UNUSED_S_MAX + 1
+    async with open_job_stores(tmp_path / "images", (), saves=False):
+        await store.remove_unused(podman, later_s)
+    assert store.find(image)
+    await store.remove_unused(podman, later_s + 60)
+    assert not store.find(image)
+    assert not list(store.storage.glob("overlay/*/diff"))
+
+
+async def test_an_image_with_credentials_stays_in_its_cache_scope(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    harness = make_harness(tmp_path / "runner")
+    with serve_registry(tmp_path / "registry", has_login=True) as registry:
+        monkeypatch.setenv("CONTAINERS_REGISTRIES_CONF", str(registry.client_settings))
+        image = registry.push(IMAGE, "private")
+        job = f"container: {{image: '{image}', credentials: {{username: {USER}, password: {PASSWORD}}}}}"
+        assert (await run(harness, "- run: 'true'", job)).status == "success", harness.log.text
+        inspect = f"- run: docker image inspect {image}"
+        assert (await run(harness, inspect)).status == "success", harness.log.text
+        monkeypatch.setattr(
+            "support.runner_harness.RunMetadata", lambda **git: RunMetadata(**git | {"repository": "me/other"})
+        )
+        assert (await run(harness, inspect)).status == "failure"
+        push = f"""
+- run: |
+    echo {PASSWORD} | docker login --username {USER} --password-stdin {registry.address}
+    docker pull {image} && docker tag {image} {image}-copy && docker push {image}-copy
+"""
+        assert (await run(harness, push)).status == "success", harness.log.text
+
+
+async def test_a_job_without_an_engine_is_told_why_and_builds_nothing_on_an_old_podman(tmp_path: Path) -> None:
+    harness = make_harness(tmp_path / "runner", network="shared")
+    result = await run(harness, "- run: docker ps")
+    assert "no container engine of its own: give jobs a private network" in result.reason
+    result = await run(harness, "- uses: ./action", files={"action/Dockerfile": f"FROM {IMAGE}\nCMD true"})
+    is_fixed = tuple(map(int, require_container_engine().version.split(".")[:3])) >= (5, 3, 2)
+    assert (result.status == "success") if is_fixed else ("outside the job's sandbox" in result.reason)
+
+
+@pytest.mark.parametrize(
+    ("confinement", "path", "remedy"),
+    [
+        (Confinement("landlock"), None, "isolation level `bwrap`"),
+        (Confinement("bwrap", is_strict=True), None, "forks"),
+        (Confinement("bwrap"), "/nonexistent", "apt install podman crun"),
+        (Confinement("bwrap", network=False), None, "Linux 5.19"),
+    ],
+)
+def test_names_what_an_engine_needs(confinement: Confinement, path: str | None, remedy: str) -> None:
+    with pytest.raises(NoEngine, match=remedy):
+        find_job_engine(confinement, path or os.environ["PATH"])
+
+
+def test_lists_the_base_images_of_a_dockerfile() -> None:
+    text = "from --platform=$P go:1 as Build\r\nFROM build\nFROM scratch\nFROM ${BASE}\n  FROM go:1\nFROM b/c AS d"
+    assert list_base_images(text) == ["go:1", "b/c"]
+
+
+@pytest.mark.parametrize(("level", "expected"), [("bwrap", ""), ("landlock", "bwrap"), ("host", None)])
+def test_the_dry_run_predicts_whether_steps_can_use_docker(tmp_path: Path, level: str, expected: str | None) -> None:
+    remedy = probe_job_engine(RunnerSettings(env=filter_environment(os.environ), isolation=IsolationSettings(level)))
+    assert expected in remedy if expected else remedy == expected
+    (tmp_path / "ci.yml").write_text(make_single_job_workflow("- run: docker ps").replace("any", "ubuntu-latest"))
+    env = {**os.environ, "COTERIE_ISOLATION": level, "XDG_STATE_HOME": str(tmp_path / "state")}
+    command = [sys.executable, "-m", "coterie.cli", "run", "ci.yml", "--dry-run"]
+    result = subprocess.run(command, cwd=tmp_path, env=env, stdout=subprocess.PIPE, stderr=subprocess.STDOUT, text=True)
+    assert ("steps have no container engine" in result.stdout) == bool(expected), result.stdout

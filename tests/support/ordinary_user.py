@@ -1,0 +1,60 @@
+"""Runs a command as a user who has subordinate IDs and /dev/net/tun, without changing this machine. Requires root."""
+
+import os
+import stat
+import subprocess
+import sys
+import tempfile
+from pathlib import Path
+
+from coterie.sandbox.isolation.isolation import list_runtime_paths
+from coterie.sandbox.processes.system_calls import (
+    CLONE_NEWNS,
+    MS_PRIVATE,
+    MS_REC,
+    attach_tree,
+    clone_tree,
+    mount,
+    unshare,
+)
+
+NOBODY = 65534
+_TUN = "/dev/net/tun"
+
+
+def run_as_ordinary_user(command: list[str], **options) -> subprocess.CompletedProcess:
+    with tempfile.TemporaryDirectory() as directory:
+        return subprocess.run([sys.executable, "-P", __file__, directory, *command], **options)
+
+
+def _enter(directory: Path) -> None:
+    unshare(CLONE_NEWNS)
+    mount("", "/", MS_REC | MS_PRIVATE)
+    (ids := directory / "ids").write_text(f"{NOBODY}:1000000:65536\n")
+    ids.chmod(0o644)
+    for path in ("/etc/subuid", "/etc/subgid"):
+        attach_tree(clone_tree(str(ids)), path)
+    tun = os.stat(_TUN)
+    mount("tmpfs", os.path.dirname(_TUN), 0, "mode=755")
+    os.mknod(_TUN, stat.S_IFCHR, tun.st_rdev)
+    os.chmod(_TUN, 0o666)
+    mount("tmpfs", "/var/lib/dpkg", 0)  # preparing the overlays for `sudo` would take a minute
+    _expose({*map(os.path.realpath, list_runtime_paths())})
+    os.setgroups([])
+    os.setresgid(NOBODY, NOBODY, NOBODY)
+    os.setresuid(NOBODY, NOBODY, NOBODY)
+
+
+def _expose(paths: set[str]) -> None:
+    """Make `paths` reachable even if they are inside a private directory, such as root's home."""
+    trees = {path: clone_tree(path) for path in sorted(paths)}
+    for path, tree in trees.items():
+        if closed := [parent for parent in Path(path).parents if parent.exists() and not parent.stat().st_mode & 1]:
+            mount("tmpfs", str(closed[-1]), 0, "mode=755")
+        os.makedirs(path, exist_ok=True)
+        attach_tree(tree, path)
+
+
+if __name__ == "__main__":
+    _enter(Path(sys.argv[1]))
+    os.execvp(sys.argv[2], sys.argv[2:])
