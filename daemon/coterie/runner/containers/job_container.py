@@ -82,14 +82,19 @@ _NODE_PATH: Final = "/__e/node"
 _DEFAULT_PATH: Final = "/usr/local/sbin:/usr/local/bin:/usr/sbin:/usr/bin:/sbin:/bin"
 """Docker's PATH for images that do not set one. `docker inspect` does not report it."""
 _PID_CHARS_MAX: Final = 20
-_START_SCRIPT: Final = 'echo $$ >"$0"; exec "$@"'
-"""Records the step's PID, because terminating the engine's client does not terminate the process in the container."""
-_SIGNAL_SCRIPT: Final = 'kill -s "$0" -- "-$1"'
+_START_SCRIPT: Final = (
+    'echo $$ >"$0"; kill -0 -$$ 2>/dev/null || ! command -v setsid >/dev/null || exec setsid "$@"; exec "$@"'
+)
+"""Records the step's PID, because terminating the engine's client does not terminate the process in the container.
+
+runc starts the step in a new session, but crun does not.
+"""
+_SIGNAL_SCRIPT: Final = 'kill "-$0" "-$1" || kill "-$0" "$1"'
 _CHECK_LINKS_SCRIPT: Final = 'test -d "$0" && for f in "$0"/*; do test -e "$f" || exit 1; done'
 """Fails if a directory is missing or has symlinks to programs that do not exist in the container."""
 _KILL_SCRIPT: Final = (
     'for s in /proc/[0-9]*/stat; do read -r l <"$s" || continue; p=${s#/proc/}; set -- "$1" ${l##*) }; '
-    'if [ "$5" = "$1" ]; then kill -s KILL "${p%/stat}"; fi; done'
+    'if [ "$5" = "$1" ]; then kill -s KILL "${p%/stat}"; fi; done; kill -s KILL "$1"'
 )
 """Kills all processes in a step's session; see proc(5)."""
 
