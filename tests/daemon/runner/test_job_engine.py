@@ -79,7 +79,10 @@ jobs:
           test "$(podman run --rm app stat -c %u /owned)" = 70
           docker-compose run --rm -T client
           curl --fail --silent --output /dev/null localhost:5432/true
-          docker run --rm --volume "$PWD:/out" --user 70 app id -u | grep -x 70
+          docker run --rm --volume "$PWD:/out" --user 65534:65534 app cp /out/ci.yml /out/copy
+          docker run --rm --name again app sh -c 'exit 7' || echo "run-$?"
+          docker run --rm --name again app true
+          docker-compose run --rm -T client sh -c 'exit 8' || echo "compose-$?"
           docker run --rm -v "$PWD:/out" app sh -c 'cd /out && mkdir -m 700 made && touch made/x && chown -R 70 made'
       - name: A privileged container gains nothing
         run: |
@@ -118,8 +121,11 @@ def test_two_jobs_build_an_image_and_publish_the_same_port(user: int) -> None:
         options = {"cwd": top / "app", "env": env, "capture_output": True, "text": True, "timeout": TIMEOUT_S}
         result = run_as_ordinary_user(command, **options) if user else subprocess.run(command, **options)
         assert result.returncode == 0, result.stdout + result.stderr
-        assert result.stdout.count("confined-42") == 2
-        assert subprocess.run(["pgrep", "-f", name], capture_output=True, text=True).stdout == ""
+        assert [result.stdout.count(text) for text in ("run-7", "compose-8", "confined-42")] == [2, 2, 2]
+        assert (
+            subprocess.run(["pgrep", "-af", f"(podman|conmon|aardvark).*{name}"], capture_output=True, text=True).stdout
+            == ""
+        )
 
 
 async def test_steps_share_the_engine_with_services_and_actions(tmp_path: Path) -> None:
@@ -141,15 +147,19 @@ async def test_steps_share_the_engine_with_services_and_actions(tmp_path: Path) 
     assert not list(harness.work_dir.iterdir())
 
 
-async def test_the_steps_of_a_cancelled_job_still_have_their_container(tmp_path: Path) -> None:
+async def test_cancellation_stops_a_step_but_leaves_its_container_for_the_next(tmp_path: Path) -> None:
     harness = make_harness(tmp_path / "runner")
-    steps = "- run: echo started-$((40 + 2)); sleep 60\n- if: always()\n  run: test ! -e /usr/lib && echo last"
+    steps = """
+- run: trap 'echo interrupted' INT; trap '' TERM; (trap '' INT; echo started-$((40 + 2)); exec sleep 60) & wait || wait
+- if: always()
+  run: test ! -e /usr/lib && ! ps | grep 'sleep 6[0]' && echo last
+"""
     task = harness.make_task(make_single_job_workflow(steps, job=f"container: {IMAGE}"))
     async with trio.open_nursery() as nursery:
         nursery.start_soon(harness.run, task, TIMEOUT_S)
         await harness.log.wait_for("started-42")
         assert harness.runner.interrupt(task.claim, "enough")
-    assert "last" in harness.log.lines
+    assert {"interrupted", "last"} <= set(harness.log.lines), harness.log.text
 
 
 async def test_a_build_reaches_neither_hidden_files_nor_the_machines_loopback(tmp_path: Path) -> None:

@@ -119,7 +119,7 @@ async def test_writes_outside_the_workspace_do_not_reach_the_host(tmp_path: Path
 @pytest.mark.skipif(os.geteuid() != 0, reason="overlay mounts on system directories require root")
 async def test_system_changes_by_root_are_private_to_the_job(tmp_path: Path) -> None:
     harness = make_harness(tmp_path, "bwrap")
-    paths = ["/usr/local/bin/of-the-job", "/var/lib/of-the-job", "/of-the-job"]
+    paths = ["/usr/local/bin/of-the-job", "/var/lib/of-the-job", "/home/of-the-job", "/of-the-job"]
     steps = f"- run: echo changed | sudo tee {' '.join(paths)}\n- run: cat {' '.join(paths)}"
     assert (await harness.run_steps(steps)).status == "success", harness.log.text
     assert harness.log.lines.count("changed") == 1 + len(paths)

@@ -137,7 +137,7 @@ async def test_a_server_that_the_machine_starts_during_a_job_becomes_reachable(t
 
 @needs_tun
 @pytest.mark.needs_tool("slirp4netns")
-@pytest.mark.parametrize("network", ["own", True])
+@pytest.mark.parametrize("network", ["own", True, False])
 async def test_two_jobs_listen_on_the_same_port(tmp_path: Path, network: bool | str) -> None:
     """The port is below 1024, which must work for any user."""
     serve = "import socket, time; listener = socket.create_server(('127.0.0.1', 80)); "

@@ -87,7 +87,7 @@ class ImageStore:
                 return
             for entry in unused:
                 entry.unlink()
-            used = {entry.read_text(encoding="ascii").split()[0] for entry in entries if entry not in unused}
+            used = {entry.read_text(encoding="ascii").partition(" ")[0] for entry in entries if entry not in unused}
             engine = self.build_engine(podman)
             stored = (await engine.query("images", "--all", "--no-trunc", "--format", "{{.ID}}")).split()
             if ids := {id_.removeprefix("sha256:") for id_ in stored} - used:

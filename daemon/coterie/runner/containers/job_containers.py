@@ -7,6 +7,7 @@ import os
 from collections.abc import AsyncGenerator, Callable, Mapping, Sequence
 from contextlib import AbstractAsyncContextManager, asynccontextmanager, suppress
 from dataclasses import dataclass, field
+from functools import partial
 from pathlib import Path
 from typing import TYPE_CHECKING, Final
 
@@ -251,7 +252,8 @@ async def job_containers(
         async with trio.open_nursery() as nursery:
             containers = JobContainers(engines, setup, nursery, directory, start, open_port)
             if setup.own_engine is not None:
-                nursery.start_soon(setup.own_engine[0].serve, setup.write)
+                on_start = partial(make_world_writable, setup.workspace, setup.tools)
+                nursery.start_soon(setup.own_engine[0].serve, on_start, setup.write)
             try:
                 yield containers
             finally:
@@ -269,12 +271,16 @@ def make_world_writable(workspace: Workspace, tools: Sequence[Path] = ()) -> Non
     prepared = (workspace.home / ".config", workspace.home / ".cargo", *versions, *(path.parent for path in versions))
     for directory in (workspace.source, workspace.home, workspace.temp, workspace.tools, workspace.files, *prepared):
         with (
-            suppress(NotADirectoryError, FileNotFoundError),  # a step has replaced the directory
+            suppress(NotADirectoryError, FileNotFoundError, PermissionError),  # a step has replaced it
             open_directory(workspace.root, directory.relative_to(workspace.root).parts) as descriptor,
         ):
             os.fchmod(descriptor, 0o777)
-    for directory in (workspace.root, workspace.actions):
-        directory.chmod(0o755)
+    workspace.root.chmod(0o755)
+    with (
+        suppress(NotADirectoryError, FileNotFoundError, PermissionError),
+        open_directory(workspace.actions, ()) as descriptor,
+    ):
+        os.fchmod(descriptor, 0o755)
 
 
 async def restore_ownership(factory: "ContainerFactory") -> None:

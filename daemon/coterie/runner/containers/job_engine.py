@@ -32,7 +32,7 @@ from coterie.system.locations import shorten_socket_path
 
 STARTS_MAX: Final = 3
 OUTPUT_BYTES_MAX: Final = 4 * 1024**2
-HELPER_COMMAND: Final = (sys.executable, "-I", "-m", "coterie.runner.job_helpers.container_engine")
+HELPER_COMMAND: Final = (sys.executable, "-I", "-m", "coterie.runner.job_helpers.engine")
 STEP_VARIABLES: Final[Mapping[str, str]] = {"CONTAINER_HOST": f"unix://{DOCKER_SOCKET}", "DOCKER_BUILDKIT": "0"}
 """These make `podman` use the engine, and `docker build` use its builder instead of starting BuildKit."""
 _PACKAGES: Final = ("podman", "crun", SLIRP_PROGRAM, "iptables")
@@ -156,12 +156,13 @@ class JobEngineService:
         engine = JobEngine(self.config.podman, True, "", True, frozenset(), env=env, processes=self._processes)
         return EngineClient(engine, self.config.client_dir, get_processes)
 
-    async def serve(self, write: Callable[[str], None]) -> None:
+    async def serve(self, on_start: Callable[[], None], write: Callable[[str], None]) -> None:
         """Run until `stop`. The engine restarts if it is killed, as it is when the job exceeds a limit."""
         with self._scope, self._listener:
             for _ in range(STARTS_MAX):
                 await trio.lowlevel.wait_readable(self._listener)
                 self.has_started = True
+                on_start()
                 write(f"##[warning]The job's container engine stopped: {await self._run()}")
         self._stopped.set()
 

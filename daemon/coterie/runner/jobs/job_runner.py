@@ -303,14 +303,13 @@ class JobRunner:
         store = GuardedArtifactStore(request.store, request.config.masker, request.cache_access, request.debugger)
         confinement = isolation.build_job_confinement(request.config.workspace, settings.job_limits, network=online)
         log.handle_line(f"Network: {confinement.network_description}")
-        with (
-            ExchangeDirectory(request.config.workspace.files) as exchange,
-            self._groups.create_for_job(request.config.workspace.root.name, settings.job_limits) as group,
-        ):
+        async with AsyncExitStack() as stack:
+            exchange = stack.enter_context(ExchangeDirectory(workspace.files))
+            group = stack.enter_context(self._groups.create_for_job(workspace.root.name, settings.job_limits))
             devices = gpus.list_sandbox_nodes(shares_graphics=settings.shares_graphics)
             confinement = replace(confinement, groups=group.procs_files, events=group.oom_event_files, devices=devices)
-            # The container engine's clients are subject to the job's disk quota, but are otherwise trusted.
-            engine_confinement = Confinement(
+            # The clients of the machine's engine are subject to the job's disk quota, but are otherwise trusted.
+            client_confinement = Confinement(
                 job_dir=confinement.job_dir, limits=ResourceLimits(disk=settings.job_limits.disk)
             )
             setup = ContainerJobConfig(
@@ -333,21 +332,19 @@ class JobRunner:
                 kill_switch=request.kill_switch,
             )
             images = ImageAccess(self._image_dir, authority.cache_scopes, request.cache_access)
+            engine = await stack.enter_async_context(prepare_engine(request.job, workspace, confinement, env, images))
+            request = replace(
+                request, config=replace(request.config, base_env={**engine.variables, **env}), store=store
+            )
             async with (
-                prepare_engine(request.job, workspace, confinement, env, images) as engine,
                 job_processes(self.supervisors, settings.grace, engine.confinement, request.kill_switch) as processes,
-                self._grant_token(
-                    request := _prepare_request(request, {**engine.variables, **env}, store),
-                    processes,
-                    log.handle_line,
-                    online,
-                ) as gateway,
+                self._grant_token(request, processes, log.handle_line, online) as gateway,
                 grant_task_access(request.api, gateway.config if gateway else request.config, request.job) as config,
                 _open_toolkit_service(request, settings, partial(_open_port, processes), isolation.level) as service,
                 job_containers(
                     self.engines,
                     replace(setup, own_engine=engine.create_service(processes), engine_remedy=engine.remedy),
-                    lambda: job_processes(self.supervisors, settings.grace, engine_confinement, request.kill_switch),
+                    lambda: job_processes(self.supervisors, settings.grace, client_confinement, request.kill_switch),
                     partial(_open_port, processes),
                 ) as containers,
             ):
@@ -410,10 +407,6 @@ class JobRunner:
                 granted = "those of the secret GITHUB_TOKEN" if token.is_supplied else granted or "none"
                 write(f"##[warning]{token.problem}" if token.problem else f"Token permissions: {granted}")
             yield gateway
-
-
-def _prepare_request(request: JobRequest, env: Mapping[str, str], store: ArtifactStore) -> JobRequest:
-    return replace(request, config=replace(request.config, base_env=env), store=store)
 
 
 async def _open_port(processes: JobProcesses, port: int, job_port: int = 0) -> None:

@@ -61,9 +61,10 @@ _EMPTY_TMPFS_OPTIONS = "size=1m,mode=755"
 _SHARED_MEMORY_SPARE = 64 * 2**20
 _DEV_SYMLINKS = {"fd": "/proc/self/fd", "stdin": "fd/0", "stdout": "fd/1", "stderr": "fd/2", "ptmx": "pts/ptmx"}
 _HOST_PROC_ENTRIES = ("sys", "sysrq-trigger", "irq", "bus")
+_UNPRIVILEGED_PORT_SYSCTL = "/proc/sys/net/ipv4/ip_unprivileged_port_start"
 _RESOLV_CONF = "/etc/resolv.conf"
-_RUN_DIR = "/run"
-"""The directory for server sockets. It stays writable for jobs with system overlays, which can install servers."""
+_INSTALLATION_DIRS = ("/run", "/home")
+"""The hidden directories that stay writable for jobs with system overlays, which can add servers and users."""
 _SIOCGIFFLAGS, _SIOCSIFFLAGS, _IFF_UP = 0x8913, 0x8914, 1
 
 
@@ -89,6 +90,8 @@ def _enter_namespaces(flags: int, subordinate: SubordinateIds) -> None:
         enter_namespaces(flags, subordinate)
     if flags & CLONE_NEWNET:
         _bring_up_loopback()
+        with open(_UNPRIVILEGED_PORT_SYSCTL, "w") as file:
+            file.write("0")  # let steps and services listen on any port
 
 
 def enter_sandbox(
@@ -227,7 +230,7 @@ def _build_mounts(
     if has_gateway and os.path.exists(_RESOLV_CONF):
         _replace_resolv_conf()
     for path in covers:
-        if path != _RUN_DIR or not system_overlays:
+        if path not in _INSTALLATION_DIRS or not system_overlays:
             make_read_only(path, recursive=False)
     if system_overlays:
         enter_private_root(f"{job_dir}/layers/root")

@@ -26,6 +26,7 @@ from coterie.sandbox.processes.job_rules import JobRules
 from coterie.sandbox.processes.landlock import apply_landlock
 from coterie.sandbox.processes.machine_ports import MachinePorts
 from coterie.sandbox.processes.network_config import TUN_DEVICE, FirewallConfig
+from coterie.sandbox.processes.socket_copy import copy_until_eof
 from coterie.sandbox.processes.system_calls import CLONE_NEWNS, MS_REC, MS_SLAVE, mount, unshare
 
 READY_S_MAX = 10
@@ -36,7 +37,6 @@ Each connection uses two of the process's 1024 file descriptors.
 """
 _MESSAGE_BYTES_MAX = 4096
 _DESCRIPTORS_MAX = 5
-_CHUNK_BYTES = 256 * 1024
 _RESET_ON_CLOSE = struct.pack("ii", 1, 0)  # SO_LINGER without a timeout
 Connector = Callable[[socket.socket], socket.socket]
 """Returns the connection on the host for a client in the job. Raises OSError on failure."""
@@ -172,30 +172,12 @@ def _proxy_connection(client: socket.socket, connect: Connector, slots: threadin
         with connect(client) as server:
             for connection in (client, server):
                 connection.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
-            upstream = threading.Thread(target=_copy, args=(client, server), daemon=True)
+            upstream = threading.Thread(target=copy_until_eof, args=(client, server), daemon=True)
             upstream.start()
-            _copy(server, client)
+            copy_until_eof(server, client)
             upstream.join()
     except OSError:  # nothing listens on the port
         client.setsockopt(socket.SOL_SOCKET, socket.SO_LINGER, _RESET_ON_CLOSE)
     finally:
         client.close()
         slots.release()
-
-
-def _copy(source: socket.socket, target: socket.socket) -> None:
-    """Copy data until EOF. If either socket fails, shut down both."""
-    try:
-        while chunk := source.recv(_CHUNK_BYTES):
-            target.sendall(chunk)
-        target.shutdown(socket.SHUT_WR)
-    except OSError:
-        for connection in (source, target):
-            _shut_down(connection)
-
-
-def _shut_down(connection: socket.socket) -> None:
-    try:
-        connection.shutdown(socket.SHUT_RDWR)
-    except OSError:
-        return  # already disconnected

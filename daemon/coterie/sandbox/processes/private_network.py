@@ -19,7 +19,6 @@ from coterie.sandbox.processes.system_calls import close_descriptors
 
 _MESSAGE_BYTES_MAX = 4096
 _FIRST_NONSTANDARD_FD = 3
-_UNPRIVILEGED_PORT_SYSCTL = "/proc/sys/net/ipv4/ip_unprivileged_port_start"
 _IPV6_SYSCTLS = "/proc/sys/net/ipv6"
 
 
@@ -48,8 +47,6 @@ class PrivateNetwork:
 
     def connect(self) -> None:
         """Connect this process's empty network namespace to the outside. Raise OSError on failure."""
-        with open(_UNPRIVILEGED_PORT_SYSCTL, "w") as file:
-            file.write("0")  # let steps and services listen on any port
         namespaces = [os.open(f"/proc/self/ns/{kind}", os.O_RDONLY | os.O_CLOEXEC) for kind in ("user", "net")]
         descriptors = [*namespaces, *(_open_diversion_sockets() if self._diverts else ())]
         self._send(b"connect", descriptors)

@@ -41,8 +41,8 @@ def enter_namespaces(flags: int, subordinate: SubordinateIds) -> None:
     if (helper := os.fork()) == 0:  # only a process outside the namespace can map subordinate IDs
         os.close(wait_writer)
         os.read(wait_reader, 1)
-        users = "newuidmap", _build_id_map(user, user, first_user, count)
-        groups = "newgidmap", _build_id_map(group, group, first_group, count)
+        users = "newuidmap", _build_id_map(user, user, first_user, count, first_user + user - 1)
+        groups = "newgidmap", _build_id_map(group, group, first_group, count, first_group + group - 1)
         commands = [(program, str(os.getppid()), *" ".join(ranges).split()) for program, ranges in (users, groups)]
         os._exit(any(os.spawnvp(os.P_WAIT, command[0], command) for command in commands))
     os.close(wait_reader)
@@ -61,22 +61,37 @@ def create_root_namespace(subordinate: SubordinateIds) -> None:
 
 
 def _create_nested_namespace(subordinate: SubordinateIds) -> int:
-    users, groups = (_build_id_map(own_id, 0, 1, subordinate[2]) for own_id in (os.geteuid(), os.getegid()))
+    count = subordinate[2]
+    users, groups = (_build_id_map(own_id, 0, 1, count, count + 1) for own_id in (os.geteuid(), os.getegid()))
     return create_user_namespace(users, groups)
 
 
-def enter_root_namespace(*, is_in_job: bool) -> None:
-    """Enter a user namespace that has the users of a job, as root with every capability."""
-    if os.geteuid() == 0:
-        same_ids = [f"0 0 {ROOT_IDS[2]}"]
-        namespace = create_user_namespace(same_ids, same_ids)
-    elif is_in_job:
-        namespace = os.open(ROOT_NAMESPACE_FILE, os.O_RDONLY | os.O_CLOEXEC)
-    else:
-        enter_namespaces(0, subordinate := read_subordinate_ids())
-        namespace = _create_nested_namespace(subordinate)
+def enter_engine_namespace(*, is_in_job: bool) -> None:
+    """Enter a user namespace for containers, as root with every capability. Its IDs have no gap."""
+    user, group, subordinate = os.geteuid(), os.getegid(), read_subordinate_ids()
+    if user != 0 and is_in_job:
+        _enter(os.open(ROOT_NAMESPACE_FILE, os.O_RDONLY | os.O_CLOEXEC))
+    elif user != 0:
+        enter_namespaces(0, subordinate)
+        _enter(_create_nested_namespace(subordinate))
+    _enter(create_user_namespace(_fill_gap(user, subordinate[2]), _fill_gap(group, subordinate[2])))
+
+
+def _enter(namespace: int) -> None:
     enter_namespace(namespace, CLONE_NEWUSER)
     os.close(namespace)
+
+
+def _fill_gap(own_id: int, count: int) -> list[str]:
+    """Return an ID map for a child of the nested namespace, in which the spare ID takes the place of `own_id`."""
+    if not 0 < own_id <= count:
+        return _format_id_map([(0, 0, 1), (1, 1, count if own_id else count - 1)])
+    above = own_id + 1
+    return _format_id_map([(0, 0, 1), (1, 1, own_id - 1), (own_id, count + 1, 1), (above, above, count - own_id)])
+
+
+def _format_id_map(lines: list[tuple[int, int, int]]) -> list[str]:
+    return [" ".join(map(str, line)) for line in lines if line[2] > 0]
 
 
 def create_user_namespace(users: list[str], groups: list[str]) -> int:
@@ -104,14 +119,15 @@ def create_user_namespace(users: list[str], groups: list[str]) -> int:
         os.waitpid(holder, 0)
 
 
-def _build_id_map(own_id: int, mapped_id: int, first: int, count: int) -> list[str]:
+def _build_id_map(own_id: int, mapped_id: int, first: int, count: int, spare: int) -> list[str]:
     """Return the lines of an ID map in which `own_id` appears as `mapped_id`.
 
-    The other IDs from 1 to `count` map to the range that starts at `first`.
+    The other IDs from 1 to `count` map to the range that starts at `first`. That leaves one ID over if `own_id` is
+    among them, and `count` + 1 then maps to that `spare`.
     """
     lower_count = min(own_id - 1, count)
     lines = [(mapped_id, own_id, 1), (1, first, lower_count), (own_id + 1, first + own_id, count - own_id)]
-    return [" ".join(map(str, line)) for line in lines if line[2] > 0]
+    return _format_id_map([*lines, (count + 1, spare, int(0 < own_id <= count))])
 
 
 def read_subordinate_ids() -> SubordinateIds:

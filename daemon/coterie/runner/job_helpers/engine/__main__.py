@@ -12,14 +12,19 @@ import json
 import os
 import shutil
 import signal
+import socket
 import sys
 import threading
 from collections.abc import Mapping, Sequence
+from contextlib import suppress
+from http.client import HTTPException
 from pathlib import Path
 from typing import Final
 
-from coterie.runner.job_helpers.health_checks import run_health_checks
-from coterie.sandbox.hosted_paths import DOCKER_SOCKET, ENGINE_RUNTIME_DIR
+from coterie.runner.job_helpers.engine.health_checks import check_health
+from coterie.runner.job_helpers.engine.podman_api import PodmanApi
+from coterie.runner.job_helpers.engine.removal_waits import RemovalWaits
+from coterie.sandbox.hosted_paths import ENGINE_RUNTIME_DIR
 from coterie.sandbox.processes.system_calls import (
     CLONE_NEWNS,
     MS_NODEV,
@@ -30,7 +35,7 @@ from coterie.sandbox.processes.system_calls import (
     mount,
     unshare,
 )
-from coterie.sandbox.processes.users import enter_root_namespace
+from coterie.sandbox.processes.users import enter_engine_namespace
 
 _Tables = Mapping[str, Mapping[str, object]]
 _LISTENER_FD: Final = 3
@@ -61,7 +66,7 @@ json.dump(container, sys.stdout)
 
 def main() -> None:
     mode, podman, storage, *arguments = sys.argv[1:]
-    enter_root_namespace(is_in_job=mode == "serve")
+    enter_engine_namespace(is_in_job=mode == "serve")
     unshare(CLONE_NEWNS)
     mount("", "/", MS_REC | MS_PRIVATE)
     if mode == "serve":
@@ -83,6 +88,7 @@ def _configure(runtime_dir: Path, storage: str, stores: Sequence[str]) -> dict[s
         "engine": {
             "cgroup_manager": "cgroupfs",
             "events_logger": "file",
+            "events_logfile_max_size": "0",  # a reader can miss events when the file is rotated
             "lock_type": "file",
             "runtime": "crun",
             "hooks_dir": [f"{runtime_dir}/hooks"],
@@ -130,13 +136,29 @@ def _serve(podman: str, env: Mapping[str, str]) -> int:
     home = Path(env["XDG_RUNTIME_DIR"], "home")
     (registries := home / ".config/containers/registries.conf.d").mkdir(parents=True)
     (registries / "docker.conf").write_text(_REGISTRIES, encoding="utf-8")
-    if (service := os.fork()) == 0:
-        die_with_parent(signal.SIGKILL)
-        activation = {"LISTEN_FDS": "1", "LISTEN_PID": str(os.getpid())}  # see sd_listen_fds(3)
-        os.execve(podman, [podman, "system", "service", "--time=0"], {**env, **activation, "HOME": str(home)})
-    os.close(_LISTENER_FD)
-    threading.Thread(target=run_health_checks, args=(DOCKER_SOCKET,), daemon=True).start()
+    api = PodmanApi(f"{env['XDG_RUNTIME_DIR']}/podman.sock")
+    with socket.socket(socket.AF_UNIX) as listener:
+        listener.bind(api.socket_path)
+        listener.listen(socket.SOMAXCONN)
+        if (service := os.fork()) == 0:
+            die_with_parent(signal.SIGKILL)
+            os.dup2(listener.fileno(), _LISTENER_FD)
+            activation = {"LISTEN_FDS": "1", "LISTEN_PID": str(os.getpid())}  # see sd_listen_fds(3)
+            os.execve(podman, [podman, "system", "service", "--time=0"], {**env, **activation, "HOME": str(home)})
+    waits = RemovalWaits(api)
+    threading.Thread(target=_accept, args=(socket.socket(fileno=_LISTENER_FD), waits), daemon=True).start()
+    with suppress(ConnectionError, HTTPException):  # the service has exited, and its output says why
+        for event in api.follow_events():
+            waits.record(event)
+            if event["Action"] == "start":
+                threading.Thread(target=check_health, args=(api, event["id"]), daemon=True).start()
+    os.kill(service, signal.SIGKILL)  # without its events, clients would wait forever
     return os.waitstatus_to_exitcode(os.waitpid(service, 0)[1])
+
+
+def _accept(listener: socket.socket, waits: RemovalWaits) -> None:
+    while True:
+        threading.Thread(target=waits.serve, args=(listener.accept()[0],), daemon=True).start()
 
 
 if __name__ == "__main__":

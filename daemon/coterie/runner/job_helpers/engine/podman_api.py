@@ -1,0 +1,44 @@
+"""Queries Podman's service through its socket."""
+
+import json
+import socket
+from collections.abc import Iterator
+from contextlib import closing
+from dataclasses import dataclass
+from http import HTTPStatus
+from http.client import HTTPConnection, HTTPResponse
+from typing import Any, Final
+from urllib.parse import urlencode
+
+_PREFIX: Final = "/v4.0.0/libpod"
+
+
+@dataclass(frozen=True, slots=True)
+class PodmanApi:
+    socket_path: str
+
+    def connect(self) -> socket.socket:
+        connection = socket.socket(socket.AF_UNIX)
+        connection.connect(self.socket_path)
+        return connection
+
+    def follow_events(self) -> Iterator[dict[str, Any]]:
+        """Yield all events of containers since the service started, until it exits."""
+        query = urlencode({"since": "1", "filters": json.dumps({"type": ["container"]})})
+        with closing(self._get(f"/events?{query}")) as events:
+            yield from map(json.loads, events)
+
+    def inspect(self, container: str) -> dict[str, Any]:
+        """Return the details of a container, or nothing if it does not exist."""
+        with closing(self._get(f"/containers/{container}/json")) as response:
+            details: dict[str, Any] = json.load(response) if response.status == HTTPStatus.OK else {}
+            return details
+
+    def run_health_check(self, container: str) -> None:
+        self._get(f"/containers/{container}/healthcheck").close()
+
+    def _get(self, path: str) -> HTTPResponse:
+        connection = HTTPConnection("localhost")
+        connection.sock = self.connect()
+        connection.request("GET", _PREFIX + path, headers={"Connection": "close"})
+        return connection.getresponse()

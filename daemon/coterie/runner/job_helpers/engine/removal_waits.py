@@ -1,0 +1,61 @@
+"""Gives `docker run --rm` the exit code of its container.
+
+The client waits for the container's removal, and Podman 4.3 answers that request with the exit code 0. This module
+answers it instead, from Podman's events. It copies all other traffic unchanged, and protects nothing.
+"""
+
+import json
+import re
+import socket
+import threading
+from collections.abc import Mapping
+from contextlib import suppress
+from typing import Any, Final
+
+from coterie.runner.job_helpers.engine.podman_api import PodmanApi
+from coterie.sandbox.processes.socket_copy import CHUNK_BYTES, copy_until_eof
+
+_WAIT_REQUEST: Final = re.compile(rb"POST (?:/v[\d.]+)?/containers/([\w.-]+)/wait\?condition=removed HTTP/1\.1\r\n")
+_RESPONSE_HEAD: Final = b"HTTP/1.1 200 OK\r\nContent-Type: application/json\r\nConnection: close\r\n\r\n"
+_NEVER_RAN: Final = 125
+
+
+class RemovalWaits:
+    """Serves the clients of one engine."""
+
+    def __init__(self, api: PodmanApi) -> None:
+        self._api = api
+        self._changed = threading.Condition()
+        self._exit_codes: dict[str, int] = {}
+        self._removed: set[str] = set()
+
+    def record(self, event: Mapping[str, Any]) -> None:
+        with self._changed:
+            if event["Action"] == "died":
+                self._exit_codes[event["id"]] = int(event["Actor"]["Attributes"]["containerExitCode"])
+            elif event["Action"] == "remove":
+                self._removed.add(event["id"])
+                self._changed.notify_all()
+
+    def serve(self, client: socket.socket) -> None:
+        """Serve one connection until it closes."""
+        with client, self._api.connect() as podman:
+            responses = threading.Thread(target=copy_until_eof, args=(podman, client), daemon=True)
+            responses.start()
+            with suppress(OSError):  # either side has disconnected
+                # A client sends the head of a request in one piece, after it has read the previous response.
+                while chunk := client.recv(CHUNK_BYTES):
+                    request = _WAIT_REQUEST.match(chunk)
+                    if request and (container := self._api.inspect(request[1].decode()).get("Id")):
+                        self._answer(client, container)
+                        break
+                    podman.sendall(chunk)
+            with suppress(OSError):
+                podman.shutdown(socket.SHUT_WR)
+            responses.join()
+
+    def _answer(self, client: socket.socket, container: str) -> None:
+        client.sendall(_RESPONSE_HEAD)  # only then does the client start the container
+        with self._changed:
+            self._changed.wait_for(lambda: container in self._removed)
+        client.sendall(json.dumps({"StatusCode": self._exit_codes.get(container, _NEVER_RAN)}).encode())
