@@ -54,7 +54,9 @@ def serve_registry(directory: Path, has_login: bool = False) -> Iterator[ImageRe
         process = subprocess.Popen(command, stdout=log, stderr=subprocess.PIPE, text=True)
     drain = threading.Thread(target=process.stderr.read)  # the registry would block on a full pipe
     try:
-        address = next(match[1] for line in process.stderr if (match := re.search(r"listening on ([\d.:]+)", line)))
+        address = next(
+            f"localhost:{m[1]}" for line in process.stderr if (m := re.search(r"listening on \S+:(\d+)", line))
+        )
         drain.start()
         (settings := directory / "registries.conf").write_text(
             f'[[registry]]\nlocation = "{address}"\ninsecure = true\n'

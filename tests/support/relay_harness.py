@@ -64,7 +64,7 @@ class RelayedJob:
         return await self.run(f"gh {arguments}")
 
     async def call_api(self, method: str, path: str, body: object = None, **headers: str) -> httpx.Response:
-        async with httpx.AsyncClient(trust_env=False, verify=False) as http:
+        async with httpx.AsyncClient(trust_env=False, verify=False, timeout=60) as http:
             url = self.env["GITHUB_API_URL"] + path
             return await http.request(method, url, json=body, headers={"Authorization": f"token {TOKEN}", **headers})
 

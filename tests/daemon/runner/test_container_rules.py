@@ -107,9 +107,9 @@ def test_private_network_maps_fixed_ports_to_free_host_ports() -> None:
     [
         (
             "Error: listen tcp4 127.0.0.1:80: bind: address already in use",
-            "job_network: own",
+            "a separate network",
         ),
-        ("Bind for 127.0.0.1:80 failed: port is already allocated", "job_network: own"),
+        ("Bind for 127.0.0.1:80 failed: port is already allocated", "a separate network"),
         ("Error: netavark: No such file or directory (os error 2)", "apt install iptables"),
         ('Error: netavark: nftables error: unable to execute "nft": No such file', "apt install nftables"),
     ],

@@ -297,10 +297,9 @@ async def test_a_dockerfile_and_its_base_image_cannot_be_hidden_files(
     )
     await harness.run(harness.make_task(make_single_job_workflow(steps), source=harness.store_tree(files)), TIMEOUT_S)
     assert "hidden-42" not in harness.log.text
-    assert {"failure failure", "built-plain"} <= set(harness.log.lines), harness.log.text
+    assert {"failure failure", "built-include", "built-plain"} <= set(harness.log.lines), harness.log.text
     if level == "landlock":
         assert "rejected by policy" in harness.log.text
-        assert "built-include" in harness.log.lines
 
 
 @pytest.mark.parametrize("in_job", [True, False])

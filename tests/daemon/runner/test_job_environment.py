@@ -165,7 +165,7 @@ async def test_hints_reach_the_result_of_a_later_step(tmp_path: Path) -> None:
 - run: PATH=/nonexistent; shellcheck
 """
     result = await RunnerHarness(tmp_path).run_steps(steps)
-    assert "`job_network: own`" in result.reason
+    assert "give each job a private network" in result.reason
     assert "apt install shellcheck" in result.reason
 
 

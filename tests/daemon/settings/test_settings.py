@@ -134,7 +134,7 @@ def test_all_errors_are_reported_with_their_locations(tmp_path: Path, monkeypatc
         (b"7: 1\n", ":1: unknown setting `7`"),
         (b"name: |\n  two\n  lines\n", ":1: `name`: "),
         (b"lease_s: .inf\n", ":1: `lease_s`: must be"),
-        (b"job_network: none\n", ":1: `job_network`: must be true, false or own; got 'none'"),
+        (b"job_network: none\n", ":1: `job_network`: must be true, false, own or shared; got 'none'"),
         *(
             (f"untrusted_reaches: ['{text}']\n".encode(), ":1: `untrusted_reaches")
             for text in ("http://db.lan", "db.lan:0", "10.0.0.256", "10.0.0.0/33", "localhost", "a; flush", "fe80::1%a")

@@ -46,13 +46,16 @@ async def build_image(factory: ContainerFactory, dockerfile: Path, repository: s
         factory.write(line)
 
     factory.write(f"##[group]Building the image of {uses} ({factory.client.engine})")
+    context, root = factory.client.allocate_path("context"), factory.rules.workspace.root.resolve()
     try:
+        file = await trio.to_thread.run_sync(prepare_context, dockerfile, root, context)
         if factory.stored is None:
-            exit_status, image = await _build_on_machine(factory, dockerfile, tag, write, remedy)
+            exit_status, image = await _build_on_machine(factory, file, tag, write, remedy)
         else:
-            exit_status, image = await _build_in_job(factory, dockerfile, tag, write)
+            exit_status, image = await _build_in_job(factory, file, tag, write)
     finally:
         factory.write("##[endgroup]")
+        await trio.to_thread.run_sync(remove_tree, context)
     if not exit_status.ok:
         hint = factory.puller.logins_hint if is_denied else ""
         raise JobStepFailed(f"cannot build the action's image: {exit_status}{hint}")
@@ -63,8 +66,7 @@ async def build_image(factory: ContainerFactory, dockerfile: Path, repository: s
 async def _build_in_job(
     factory: ContainerFactory, dockerfile: Path, tag: str, write: Callable[[str], None]
 ) -> tuple[Exit, str]:
-    text = read_guarded(dockerfile, factory.rules.workspace.root.resolve(), BUILD_FILE_BYTES_MAX) or b""
-    for base in list_base_images(text.decode("utf-8", "replace")):
+    for base in list_base_images(await trio.Path(dockerfile).read_text(encoding="utf-8", errors="replace")):
         try:
             await factory.ensure_image(ContainerSpec(base))
         except JobStepFailed as error:  # the build may not need this stage, or a step may have logged in
@@ -87,20 +89,14 @@ async def _build_on_machine(
             )
         write_image_policy(policy := client.allocate_path("policy"), client.engine.image_store)
         options += ["--signature-policy", str(policy)]
-    context, id_file = client.allocate_path("context"), client.allocate_path("image")
-    try:
-        file = await trio.to_thread.run_sync(
-            prepare_context, dockerfile, factory.rules.workspace.root.resolve(), context
+    id_file = client.allocate_path("image")
+    with factory.puller.select_logins() as env:
+        exit_status = await client.run(
+            *("build", "--label", f"{ACTION_LABEL}=1", "--tag", tag, "--iidfile", str(id_file)),
+            *(*options, "--file", str(dockerfile), str(dockerfile.parent)),
+            env=env,
+            listener=write,
         )
-        with factory.puller.select_logins() as env:
-            exit_status = await client.run(
-                *("build", "--label", f"{ACTION_LABEL}=1", "--tag", tag, "--iidfile", str(id_file)),
-                *(*options, "--file", str(file), str(context)),
-                env=env,
-                listener=write,
-            )
-    finally:
-        await trio.to_thread.run_sync(remove_tree, context)
     return exit_status, id_file.read_text().strip() if exit_status.ok else ""
 
 

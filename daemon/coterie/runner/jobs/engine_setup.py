@@ -1,7 +1,6 @@
 """Prepares a job's own container engine before its sandbox starts."""
 
 import os
-import shutil
 import socket
 from collections.abc import AsyncGenerator, Mapping
 from contextlib import asynccontextmanager
@@ -16,6 +15,7 @@ from coterie.runner.containers.job_engine import STEP_VARIABLES, JobEngineConfig
 from coterie.runner.jobs.environment import LAST_RESORT_DIR
 from coterie.sandbox.isolation.isolation import Confinement
 from coterie.sandbox.isolation.job_processes import JobProcesses
+from coterie.sandbox.untrusted_files import remove_tree
 from coterie.sandbox.workspace import Workspace
 from coterie.system.disk import translate_disk_errors
 from coterie_protocols.workflow.job_access import CacheAccess
@@ -74,5 +74,4 @@ async def prepare_engine(
             with listener:
                 yield EngineSetup(config.extend(confinement), "", STEP_VARIABLES, (config, listener, stores))
         finally:
-            if config.client_dir.exists():
-                shutil.rmtree(config.client_dir)
+            remove_tree(config.client_dir)
