@@ -216,19 +216,24 @@ async def test_a_rest_path_does_not_reach_the_graphql_endpoint(tmp_path):
     assert (response.status_code, received) == (400, [])
 
 
-async def test_editing_a_draft_release_cannot_tag_changed_workflows(tmp_path):
+@pytest.mark.parametrize("file", [".github/workflows/ci.yml", "script.sh"])
+async def test_the_api_cannot_put_a_forks_commit_on_a_tag_or_branch(tmp_path, file):
     remote, draft = tmp_path / "remote", {"draft": True, "tag_name": "v1", "target_commitish": "main"}
     async with open_job(tmp_path, WRITE_ALL, str(remote / ".git"), draft) as (job, received):
         result = await job.run(f"""
             git init -q -b main {remote} && cd {remote} && git commit -q --allow-empty -m base
-            git checkout -q --detach && mkdir -p .github/workflows && touch .github/workflows/ci.yml
+            git checkout -q --detach && mkdir -p .github/workflows && touch {file}
             git add . && git commit -q -m fork && git rev-parse HEAD
         """)
-        edit = {"draft": False, "target_commitish": result.stdout.strip()}
-        denied = await job.call_api("PATCH", "/repos/acme/app/releases/1", edit)
+        fork = result.stdout.strip()
+        denied = [
+            await job.call_api("PATCH", "/repos/acme/app/releases/1", {"draft": False, "target_commitish": fork}),
+            await job.call_api("POST", "/repos/acme/app/releases", {"tag_name": "v2", "target_commitish": fork[:9]}),
+            await job.call_api("POST", "/repos/acme/app/git/refs", {"ref": "refs/heads/x", "sha": fork}),
+        ]
         published = await job.call_api("PATCH", "/repos/acme/app/releases/1", {"draft": False})
-    assert (denied.status_code, published.status_code) == (403, 200)
-    assert "workflow files" in denied.json()["message"]
+    assert [response.status_code for response in (*denied, published)] == [422, 422, 422, 200]
+    assert "not a commit on one of the repository's branches" in denied[0].json()["message"]
     assert [request.method for request in received].count("PATCH") == 1
     assert [push.ref for push in job.pushes] == ["refs/tags/v1"]
 

@@ -147,7 +147,8 @@ def _check_review(fields: Fields) -> Fields:
 
 
 async def _require_commit(copy: Quarantine, name: str) -> str:
-    if commit := await copy.find_commit(name):
+    """Return the commit that `name` refers to. The copy also has those of forks, which a ref would make trusted."""
+    if (commit := await copy.find_commit(name)) and await copy.is_on_branch_or_tag(commit):
         return commit
     raise RelayError(f"{name[:200]!r} is not a commit on one of the repository's branches or tags", 422)
 

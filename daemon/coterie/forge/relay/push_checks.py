@@ -66,6 +66,9 @@ class Quarantine:
             return ""
         return (await self.resolve([f"{id_ or name}^{{commit}}"]))[0]
 
+    async def is_on_branch_or_tag(self, commit: str) -> bool:
+        return not await self.run_git("rev-list", "--max-count=1", commit, "--not", "--branches", "--tags")
+
     async def peel(self, update: RefUpdate) -> RefUpdate:
         """Return the update with commit IDs in place of tag IDs. Raise GitFailed if the new value is no commit."""
         old, new = await self.resolve([f"{id_ or '-'}^{{commit}}" for id_ in (update.old, update.new)])
