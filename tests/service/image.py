@@ -16,7 +16,7 @@ SUITES = {(3, 11): "bookworm", (3, 13): "trixie"}
 PACKAGES = (
     *("systemd", "systemd-sysv", "dbus", "dbus-user-session", "libpam-systemd", "sudo", "procps", "iproute2"),
     *("git", "pipx", "python3-venv", "libgmp10", "ca-certificates"),
-    *("podman", "uidmap", "crun", "slirp4netns", "nftables", "fuse-overlayfs"),
+    *("podman", "uidmap", "crun", "slirp4netns", "nftables", "fuse-overlayfs", "netavark", "aardvark-dns"),
 )
 USER_SETUP = """
 useradd --create-home --shell /bin/bash --groups sudo alice

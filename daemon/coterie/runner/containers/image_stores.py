@@ -24,7 +24,9 @@ from coterie.system.wall_clock import unix_ms
 UNUSED_S_MAX: Final = 14 * 24 * 3600.0
 CLEANUP_INTERVAL_S: Final = 3600.0
 _SHARED: Final = "shared"
-_LOCK_FILES: Final = ("overlay-images/images.lock", "overlay-layers/layers.lock")
+_LOCK_FILES: Final = tuple(
+    f"{driver}-{kind}/{kind}.lock" for driver in ("overlay", "vfs") for kind in ("images", "layers")
+)
 """Podman cannot open a read-only store without these."""
 
 

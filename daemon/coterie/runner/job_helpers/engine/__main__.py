@@ -19,12 +19,14 @@ from collections.abc import Mapping, Sequence
 from contextlib import suppress
 from http.client import HTTPException
 from pathlib import Path
+from tempfile import TemporaryDirectory
 from typing import Final
 
 from coterie.runner.job_helpers.engine.health_checks import check_health
 from coterie.runner.job_helpers.engine.podman_api import PodmanApi
 from coterie.runner.job_helpers.engine.removal_waits import RemovalWaits
 from coterie.sandbox.hosted_paths import ENGINE_RUNTIME_DIR
+from coterie.sandbox.processes.overlayfs import create_overlay
 from coterie.sandbox.processes.system_calls import (
     CLONE_NEWNS,
     MS_NODEV,
@@ -103,7 +105,7 @@ def _configure(runtime_dir: Path, storage: str, stores: Sequence[str]) -> dict[s
     )
     storage_settings: _Tables = {
         "storage": {
-            "driver": "overlay",
+            "driver": _select_driver(storage),
             "graphroot": storage,
             "rootless_storage_path": storage,
             "runroot": f"{runtime_dir}/containers",
@@ -120,6 +122,17 @@ def _configure(runtime_dir: Path, storage: str, stores: Sequence[str]) -> dict[s
         "_CONTAINERS_ROOTLESS_UID": _ANY_ORDINARY_USER,
         "_CONTAINERS_ROOTLESS_GID": _ANY_ORDINARY_USER,
     }
+
+
+def _select_driver(storage: str) -> str:
+    """Return `overlay` if the file system can hold overlay mounts, and otherwise `vfs`, which copies every layer."""
+    with TemporaryDirectory(dir=os.path.dirname(storage)) as directory:
+        os.mkdir(lower := f"{directory}/lower")
+        try:
+            os.close(create_overlay(lower, directory))
+        except OSError:
+            return "vfs"
+    return "overlay"
 
 
 def _write_settings(file: Path, tables: _Tables) -> str:
