@@ -90,7 +90,7 @@ import socket, sys
 shared, free = map(int, sys.argv[1:])
 def ask(address, port):
     try:
-        return socket.create_connection((address, port), 5).recv(99).decode()
+        return socket.create_connection((address, port), 5).makefile().read()
     except ConnectionError as error:
         return type(error).__name__
 print("machine:", ask("127.0.0.1", shared), ask("::1", shared))

@@ -90,6 +90,8 @@ def _open_diversion_sockets() -> list[int]:
         if family == socket.AF_INET or os.path.exists(_IPV6_SYSCTLS):
             sockets.append(listener := socket.socket(family, socket.SOCK_STREAM))
             listener.setsockopt(socket.SOL_IP, socket.IP_TRANSPARENT, 1)
+            # A diverted connection has the port that its client asked for, where the job may listen later.
+            listener.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, 1)
             listener.bind((address, DIVERSION_PORT))
             listener.listen(socket.SOMAXCONN)
     return [sock.detach() for sock in sockets]
