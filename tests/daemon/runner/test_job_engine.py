@@ -80,9 +80,9 @@ jobs:
           docker-compose run --rm -T client
           curl --fail --silent --output /dev/null localhost:5432/true
           docker run --rm --volume "$PWD:/out" --user 65534:65534 app cp /out/ci.yml /out/copy
-          docker run --rm --name again app sh -c 'exit 7' || echo "run-$?"
+          docker run --rm --name again app sh -c 'exit 7' || echo "docker exited with $?."
           docker run --rm --name again app true
-          docker-compose run --rm -T client sh -c 'exit 8' || echo "compose-$?"
+          docker-compose run --rm -T client sh -c 'exit 8' || echo "Compose exited with $?."
           docker run --rm -v "$PWD:/out" app sh -c 'cd /out && mkdir -m 700 made && touch made/x && chown -R 70 made'
       - name: A privileged container gains nothing
         run: |
@@ -121,7 +121,8 @@ def test_two_jobs_build_an_image_and_publish_the_same_port(user: int) -> None:
         options = {"cwd": top / "app", "env": env, "capture_output": True, "text": True, "timeout": TIMEOUT_S}
         result = run_as_ordinary_user(command, **options) if user else subprocess.run(command, **options)
         assert result.returncode == 0, result.stdout + result.stderr
-        assert [result.stdout.count(text) for text in ("run-7", "compose-8", "confined-42")] == [2, 2, 2]
+        markers = ("docker exited with 7.", "Compose exited with 8.", "confined-42")
+        assert [result.stdout.count(marker) for marker in markers] == [2, 2, 2], result.stdout
         assert (
             subprocess.run(["pgrep", "-af", f"(podman|conmon|aardvark).*{name}"], capture_output=True, text=True).stdout
             == ""
