@@ -143,14 +143,14 @@ def test_two_repositories_through_pull_requests_rotation_and_failover(
     app, data = (gitea.create_repository(name, tmp_path / name, private=name == "data") for name in ("app", "data"))
     for name in ("app", "data"):
         run(one, "repository", "add", f"{gitea.url}/acme/{name}")
-    set_secret(one, "KEY", "12345", "--repository", f"{gitea.url}/acme/app")
-    set_secret(one, "ALL", "123", "--shared")
+    set_secret(one, "KEY", "first-key", "--repository", f"{gitea.url}/acme/app")
+    set_secret(one, "ALL", "for-everyone", "--shared")
     check_push_and_push_back(gitea, one, app, data)
     check_dispatch_and_pull_request(gitea, one, two, app)
     check_fork(gitea, one, tmp_path / "fork")
     # The job's own push started nothing, and neither did the other repository's CI.
     assert (len(list_runs(one, "Generate")), list_runs(one, "Deploy")) == (1, [])
-    set_secret(one, "KEY", "1234567", "--repository", f"{gitea.url}/acme/app")
+    set_secret(one, "KEY", "rotated-key", "--repository", f"{gitea.url}/acme/app")
     check_failover(gitea, one, two, app)
 
 
@@ -162,7 +162,9 @@ def set_secret(daemon: DaemonProcess, name: str, value: str, *options: str) -> N
 def check_push_and_push_back(gitea: GiteaServer, one: DaemonProcess, app: WorkTree, data: WorkTree) -> None:
     push(data, {f"{WORKFLOWS}/generate.yml": GENERATE % "push", f"{WORKFLOWS}/deploy.yml": DEPLOY})
     first = push(app, {f"{WORKFLOWS}/ci.yml": CI, "a": "1"})
-    assert "push by ada, secrets 5 3, files a." in read_ci_log(one, 1)
+    log = read_ci_log(one, 1)
+    assert "push by ada, secrets 9 12, files a." in log, log
+    assert "Cache saved" in log, log
     wait_until_green(gitea, "acme/app", first)
     assert wait_for_run(one, "Generate", 1)["status"] == "success"
     data.git("pull", "--quiet", "origin", "main")
@@ -174,10 +176,10 @@ def check_dispatch_and_pull_request(gitea: GiteaServer, one: DaemonProcess, two:
     wait_for_value(lambda: get_repository(two, "app").get("polled_by"), "one")
     head = push(app, {"b": "1"}, "topic")
     run(two, "workflow", "trigger", "workflow_dispatch", "--workflow", "ci.yml", "--ref", "topic")
-    assert "workflow_dispatch by two, secrets 5 3, files a b." in read_ci_log(two, 2)
+    assert "workflow_dispatch by two, secrets 9 12, files a b." in read_ci_log(two, 2)
     gitea.open_pull_request("acme/app", "topic")
     log = read_ci_log(one, 3)
-    assert "pull_request by ada, secrets 5 3, files a b." in log
+    assert "pull_request by ada, secrets 9 12, files a b." in log
     assert "pushed yes, API 201" in log
     wait_until_green(gitea, "acme/app", head)
 
@@ -193,7 +195,7 @@ def check_fork(gitea: GiteaServer, one: DaemonProcess, directory: Path) -> None:
     run(one, "workflow", "approve", request["run"])
     log = read_ci_log(one, 4)
     for expected in ("pull_request by bob, secrets 0 0, files a c.", "cache [ada]", "pushed no, API 403"):
-        assert expected in log
+        assert expected in log, log
     assert "Isolation: bwrap, strict" in log
     push(fork, {"d": "1"})
     run(one, "workflow", "trigger", "workflow_dispatch", "--workflow", "ci.yml")
@@ -212,7 +214,7 @@ def check_failover(gitea: GiteaServer, one: DaemonProcess, two: DaemonProcess, a
     gitea.request("PATCH", "/repos/acme/app", {"name": "shop"})
     app.git("push", "--quiet", gitea.get_push_url("acme/shop", "bob"), "HEAD:main")
     log = read_ci_log(survivor, 6)
-    assert "push by bob, secrets 7 3, files a b e." in log
+    assert "push by bob, secrets 11 12, files a b e." in log
     wait_until_green(gitea, "acme/shop", last)
     assert get_repository(survivor, "shop")["state"] == "active"
 

@@ -305,6 +305,21 @@ async def test_rejects_names_and_keys_that_contain_a_secret(harness: RunnerHarne
     assert not harness.store.added_caches
 
 
+async def test_a_short_secret_that_occurs_in_a_hash_by_chance_does_not_block_names_or_keys(
+    harness: RunnerHarness,
+) -> None:
+    result = await harness.run_steps("""
+- run: echo '::add-mask::22'; echo '::add-mask::123'; echo x >x
+- uses: actions/cache/save@v4
+  with: {key: key-438433123681273, path: x}
+- uses: actions/upload-artifact@v4
+  with: {name: app-9f22c0e, path: x}
+""")
+    assert result.status == "success"
+    assert [cache.key for cache in harness.store.added_caches] == ["key-438433123681273"]
+    assert [artifact.name for artifact in harness.store.added_artifacts] == ["app-9f22c0e"]
+
+
 async def test_failed_upload_leaves_no_temporary_file(harness: RunnerHarness) -> None:
     result = await harness.run_steps(
         """

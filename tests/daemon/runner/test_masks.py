@@ -175,6 +175,26 @@ def test_blank_values_are_not_secrets() -> None:
     assert not masker.contains_secret("")
 
 
+@pytest.mark.parametrize(
+    ("secret", "name", "is_revealed"),
+    [
+        ("22", "app-9f22c0e", False),
+        ("5432", "deps-" + "a5432b".ljust(64, "0"), False),
+        ("1234567", "run-981234567000011", False),
+        ("22", "port-22", True),
+        ("22", "app-a22b", True),
+        ("22", "app-9f22c0e-22", True),
+        ("123456", "a123456b", True),
+        ("12345678", "deps-" + "a12345678b".ljust(64, "0"), True),
+        ("e-x", "9f22c0e-x", True),
+    ],
+)
+def test_only_a_short_secret_inside_an_id_counts_as_chance(secret: str, name: str, is_revealed: bool) -> None:
+    masker = Masker([secret])
+    assert masker.reveals_secret(name) == is_revealed
+    assert secret not in masker.mask(name)
+
+
 def test_lone_surrogate_does_not_break_masking() -> None:
     assert Masker(["s3cret"]).mask("\ud800 s3cret") == "\ud800 ***"
 

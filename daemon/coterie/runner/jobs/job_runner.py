@@ -437,7 +437,7 @@ def _open_toolkit_service(
     task = config.task
     return ToolkitService(
         *(request.store, directory, task.run, task.task, scopes, bytes_max, open_port),
-        is_secret=config.masker.contains_secret,
+        is_secret=config.masker.reveals_secret,
         address=reachable_address(level),
     ).open()
 

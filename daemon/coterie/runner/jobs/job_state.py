@@ -301,7 +301,7 @@ class GuardedArtifactStore:
         return await self._store.fetch(blob)
 
     def _reject_secret(self, description: str, text: str) -> None:
-        if self._masker.contains_secret(text):
+        if self._masker.reveals_secret(text):
             raise UserError(
                 f"{description} contains a secret, which would be visible to all members",
                 "use a hash of the secret instead",

@@ -40,7 +40,7 @@ async def grant_task_access(api: JobApi | None, config: JobConfig, job: PlannedJ
     if api is None or hosts_runner or not get_planned_authority(config.submission).is_trusted:
         yield replace(config, base_env=env)
         return
-    identity = JobIdentity(config.task.run, config.task.owners, config.masker.contains_secret)
+    identity = JobIdentity(config.task.run, config.task.owners, config.masker.reveals_secret)
     async with api.open(socket_path, identity) as token:
         config.masker.add(token)
         yield replace(config, base_env={**env, JOB_TOKEN_VARIABLE: token})

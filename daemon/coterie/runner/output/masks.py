@@ -37,6 +37,9 @@ ENCODED_CHARS_MAX: Final = 256 * 1024 * 1024
 """The maximum total length of all encodings. A GitHub secret is at most 48 KiB."""
 PREFIXES_MAX: Final = 4_000
 """The maximum number of prefixes in one automaton, so that it is built in a few milliseconds."""
+CHANCE_MATCH_CHARS_MAX: Final = 7
+"""A longer secret occurs in a hash or a run ID less than once in ten million."""
+_HEXADECIMAL_ID: Final = re.compile(r"[0-9a-f]{7,}")
 _STARS: Final = "***"
 _EXHAUSTED: Final = object()
 _RESET_COLOR: Final = "\x1b[0m"
@@ -102,6 +105,14 @@ class Masker:
         if not self._margins and not self._pending:
             return False
         return bool(self._find_ranges(text))
+
+    def reveals_secret(self, text: str) -> bool:
+        """Return whether `text` contains a secret, other than by chance.
+
+        A short secret, such as the port 22, often occurs in a hash, a commit ID or a run ID. Refusing such a name would
+        make jobs fail at random.
+        """
+        return self.contains_secret(text) and not all(_is_chance(text, *found) for found in self._find_ranges(text))
 
     def find_split(self, text: str, at: int) -> int:
         """Return a position at or near `at` where `text` can be split without dividing a secret."""
@@ -192,6 +203,18 @@ class Masker:
         while finders and len(finders[-1].prefixes) <= min(2 * len(prefixes), PREFIXES_MAX - len(prefixes)):
             prefixes = [*finders.pop().prefixes, *prefixes]
         self._finders = [*finders, _PrefixFinder(prefixes)]
+
+
+def _is_chance(text: str, start: int, end: int) -> bool:
+    """Return whether a match is short, and is at most half of a hexadecimal ID."""
+    length = end - start
+    if length > CHANCE_MATCH_CHARS_MAX:
+        return False
+    reach = 2 * CHANCE_MATCH_CHARS_MAX
+    return any(
+        found.start() <= start and end <= found.end() and 2 * length <= len(found[0])
+        for found in _HEXADECIMAL_ID.finditer(text, max(start - reach, 0), end + reach)
+    )
 
 
 def _iter_variants(value: str) -> Iterator[str]:
