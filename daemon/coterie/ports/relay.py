@@ -19,6 +19,8 @@ API_PATH: Final = "/api/v3"
 """The path at which a relay serves the forge's API."""
 REPOSITORY_PATH: Final = "/origin"
 """The path at which a relay serves a repository that has no HTTP URL."""
+SHARED_PATH: Final = "/-/shared"
+"""The path under which a relay serves the private actions that are shared with a job's repository."""
 
 PermissionResolver = Callable[[Mapping[str, str]], Mapping[str, str]]
 """Returns the permissions of a job, given the default permissions of its repository."""

@@ -6,6 +6,7 @@ from dataclasses import dataclass
 from typing import Final
 
 _REPOSITORY: Final = re.compile(r"(?P<owner>[^/\\@]+)[/\\](?P<name>[^/\\@]+)(?P<path>[/\\][^@]+)?@(?P<ref>[^@]+)")
+_SERVER: Final = re.compile(r"https://([A-Za-z0-9][A-Za-z0-9.-]*(?::[0-9]{1,5})?)/")
 IMAGE_PREFIX: Final = "docker://"
 SELF_PREFIX: Final = "$/"
 
@@ -42,12 +43,21 @@ class ImageAction:
 
 @dataclass(frozen=True, slots=True)
 class RepositoryAction:
-    """An action in a git repository at a tag, branch or commit. `path` is relative to the root and can be empty."""
+    """An action in a git repository at a tag, branch or commit. `path` is relative to the root and can be empty.
+
+    `host` is set if `uses` is a URL, as Gitea and Forgejo allow, of a server other than github.com.
+    """
 
     owner: str
     name: str
     path: str
     ref: str
+    host: str = ""
+
+    @property
+    def location(self) -> str:
+        """The repository, preceded by its host if it has one."""
+        return f"{self.host}/{self.repository}".removeprefix("/")
 
     @property
     def repository(self) -> str:
@@ -60,7 +70,7 @@ class RepositoryAction:
         return f"{self.repository}/{self.path}".rstrip("/").lower()
 
     def __str__(self) -> str:
-        return f"{self.repository}/{self.path}".rstrip("/") + f"@{self.ref}"
+        return f"{'https://' if self.host else ''}{self.location}/{self.path}".rstrip("/") + f"@{self.ref}"
 
 
 ActionReference = LocalAction | SelfAction | ImageAction | RepositoryAction
@@ -74,11 +84,13 @@ def read_reference(uses: str) -> ActionReference | None:
         return LocalAction(uses.replace("\\", "/"))
     if uses.startswith(SELF_PREFIX):
         return SelfAction(uses.removeprefix(SELF_PREFIX))
-    match = _REPOSITORY.fullmatch(uses)
+    server = _SERVER.match(uses)
+    match = _REPOSITORY.fullmatch(uses, server.end() if server else 0)
     if match is None:
         return None
     path = (match["path"] or "").replace("\\", "/").strip("/")
-    return RepositoryAction(match["owner"], match["name"], path, match["ref"])
+    host = server[1].lower() if server else ""
+    return RepositoryAction(match["owner"], match["name"], path, match["ref"], "" if host == "github.com" else host)
 
 
 def iter_action_names(uses: str | None) -> Iterator[str]:
@@ -88,7 +100,7 @@ def iter_action_names(uses: str | None) -> Iterator[str]:
     """
     match read_reference(uses or ""):
         case RepositoryAction() as action:
-            yield f"{action.repository.lower()}@{action.ref}"
+            yield f"{action.location.lower()}@{action.ref}"
         case ImageAction() as image:
             yield str(image)
         case _:

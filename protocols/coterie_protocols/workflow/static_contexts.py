@@ -104,7 +104,7 @@ def build_repository_payload(git: RunMetadata) -> dict[str, Json]:
 
 def build_user_payload(name: str) -> dict[str, Json]:
     """Build the object that represents a user in a payload."""
-    return {"login": name, "type": "User"}
+    return {"login": name, "type": "Bot" if name.endswith("[bot]") else "User"}
 
 
 def merge_git_metadata(event: str, payload: Mapping[str, Json], git: RunMetadata) -> RunMetadata:

@@ -6,6 +6,7 @@ from dataclasses import replace
 from functools import lru_cache
 from typing import Final
 
+from coterie_protocols.workflow.action_reference import read_reference
 from coterie_protocols.workflow.diagnostics import Diagnostics
 from coterie_protocols.workflow.model import Step
 from coterie_protocols.workflow.node_values import (
@@ -30,8 +31,6 @@ _ILLEGAL: Final = re.compile(r"[^A-Za-z0-9_-]")
 
 STEPS_MAX: Final = 1_000
 
-_REFERENCE: Final = re.compile(r"[^/\\@]+[/\\][^/\\@]+([/\\][^@]+)?@[^@]+")
-_LOCAL_OR_IMAGE_PREFIXES: Final = ("./", ".\\", "$/", "docker://")
 """The prefixes of actions that are in the source tree or in a container registry."""
 
 _CONTROL_KEYS: Final = ("wait", "wait-all", "cancel", "parallel")
@@ -142,7 +141,7 @@ def _read_explicit_id(diagnostics: Diagnostics, ids: StepIds, nodes: Fields) -> 
 
 def _read_step(diagnostics: Diagnostics, ids: StepIds, node: Node, nodes: Fields, name: str | None) -> Step:
     uses = read_literal(nodes["uses"]) if "uses" in nodes else None
-    if uses is not None and not (uses.startswith(_LOCAL_OR_IMAGE_PREFIXES) or _REFERENCE.fullmatch(uses)):
+    if uses is not None and read_reference(uses) is None:
         diagnostics.error(nodes["uses"], f"Expected format {{org}}/{{repo}}[/path]@ref. Actual '{uses}'")
     if "wait-all" in nodes and read_flag(nodes["wait-all"]) is False and read_template(nodes["wait-all"]):
         diagnostics.error(nodes["wait-all"], "The value of 'wait-all' must be true or omitted")

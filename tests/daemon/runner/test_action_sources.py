@@ -331,3 +331,13 @@ async def test_a_forks_job_cannot_read_a_mirror(hub: Path, tmp_path: Path, step:
     fork = replace(submission, git=submission.git.with_provenance(Provenance("id", "git", is_fork=True)))
     result = await harness.run(replace(task, plan=harness.blobs.put(encode_submission(fork))), 60)
     assert (result.status, "action_mirrors_public: true" in harness.log.text) == ("failure", True), harness.log.text
+
+
+async def test_an_action_on_another_server_is_never_taken_from_a_mirror(hub: Path, tmp_path: Path) -> None:
+    sources, uses = ActionSources(mirrors=hub), "https://forge.test/me/hello@main"
+    assert "two" in await download_action_file(sources, tmp_path / "out", "https://GitHub.com/me/hello@main")
+    assert str(parse_action(uses)) == uses
+    with pytest.raises(ActionNotFound, match=r"--action forge\.test/me/hello@main=DIRECTORY"):
+        await download_action_file(sources, tmp_path / "out", uses)
+    with pytest.raises(ActionNotFound, match="untrusted jobs can use only"):
+        await download_action_file(ActionSources(url=hub.as_uri(), is_trusted=False), tmp_path / "out", uses)

@@ -3,11 +3,14 @@
 import os
 import sys
 from pathlib import Path
+from unittest.mock import AsyncMock
 
 import pytest
 
 from coterie.runner.actions.action_sources import ActionSources
 from coterie.runner.actions.program_action import build_input_variables
+from coterie.runner.built_in import tools
+from coterie.runner.built_in.action import ActionFailed
 from coterie.runner.job_helpers.tools.node import Node
 from coterie.runner.jobs.job_runner import RunnerSettings, filter_environment
 from support.runner_harness import SHORT_GRACE, RunnerHarness, make_single_job_workflow
@@ -35,6 +38,11 @@ GREET = {"greet/action.yml": ACTION, "greet/main.js": MAIN, "greet/post.js": POS
 @pytest.fixture
 def harness(tmp_path: Path) -> RunnerHarness:
     return RunnerHarness(tmp_path)
+
+
+@pytest.fixture(autouse=True)
+def _no_downloads(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(tools, "set_up_tool", AsyncMock(side_effect=ActionFailed("no network")))
 
 
 def filter_lines(harness: RunnerHarness, *prefixes: str) -> list[str]:

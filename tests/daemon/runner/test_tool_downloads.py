@@ -14,6 +14,7 @@ from pathlib import Path
 import pytest
 
 from coterie.runner.job_helpers import tool_setup
+from coterie.runner.job_helpers.tools.node import Node
 from coterie.runner.jobs.job_runner import RunnerSettings, filter_environment
 from coterie.runner.jobs.package_mirrors import read_package_mirrors
 from coterie.system.machine import get_architecture
@@ -161,3 +162,22 @@ async def test_missing_tools_are_downloaded_once(mirror: Mirror, tmp_path: Path)
     mirror.requests.clear()
     assert (await harness.run_steps(steps)).status == "success", harness.log.text
     assert not mirror.requests
+
+
+async def test_an_action_gets_the_node_that_it_declares(mirror, tmp_path, monkeypatch) -> None:
+    name = f"node-v24.99.0-linux-{get_architecture()}.tar.gz"
+    checksum = mirror.add_archive(f"/node/v24.99.0/{name}", "node", "echo v24.99.0")
+    mirror.files["/node/v24.99.0/SHASUMS256.txt"] = f"{checksum}  {name}\n".encode()
+    mirror.add_json(
+        "/node/index.json", [{"version": "v24.99.0", "lts": False, "files": [f"linux-{get_architecture()}"]}]
+    )
+    monkeypatch.setattr(Node, "dir_globs", ())
+    (old := tmp_path / "node").write_text("#!/bin/sh\necho v18.0.0\n")
+    old.chmod(0o755)
+    settings = RunnerSettings(
+        env={"PATH": f"{tmp_path}:/usr/bin:/bin"},
+        mirrors=read_package_mirrors(os.environ, tmp_path),
+    )
+    harness, files = RunnerHarness(tmp_path, settings), {"a/action.yml": "runs: {using: node24, main: a}", "a/a": ""}
+    assert (await harness.run_with_files(files, "- uses: ./a")).status == "success", harness.log.text
+    assert [line for line in harness.log.lines if line.startswith("v")] == ["v24.99.0"]

@@ -251,7 +251,7 @@ class ActionFinder:
 
 def _is_beside(action: RepositoryAction, workflow: RepositoryAction) -> bool:
     """Return whether an action has the repository and ref of a workflow, as `$/path` does. It needs no pin."""
-    return (action.repository.lower(), action.ref) == (workflow.repository.lower(), workflow.ref)
+    return (action.location.lower(), action.ref) == (workflow.location.lower(), workflow.ref)
 
 
 def may_use_toolkit(uses: str, sources: ActionSources) -> bool:

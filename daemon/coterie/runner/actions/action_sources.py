@@ -6,24 +6,26 @@ Fetched actions are stored under `cache`, in one bare repository per commit:
     cache/owner/name/refs/<ref>      the last known commit of a tag or branch, for offline use
     cache/owner/name/refs/@public    the URL from which the repository was last read without credentials
 
-Without the last file, the commits may be private: they were fetched with credentials, or by an older release.
+Without the last file, the commits may be private: they were fetched with credentials, or by an older release. Those
+that were shared with only some repositories are under `cache/owner/name@shared`, and are never used offline.
 """
 
 import os
 import re
 import shutil
 import tempfile
-from collections.abc import Callable, Generator, Mapping
+from collections.abc import Awaitable, Callable, Generator, Mapping
 from contextlib import contextmanager
 from dataclasses import dataclass, field, replace
 from pathlib import Path
 from typing import Final
-from urllib.parse import quote
+from urllib.parse import quote, urlsplit
 
 import trio
 
+from coterie.formats.hosts import is_loopback_host
 from coterie.sandbox.untrusted_files import move_directory_into
-from coterie.source.git.anonymous import build_anonymous_environment
+from coterie.source.git.anonymous import build_anonymous_environment, build_authorization_environment
 from coterie.source.git.git_command import GitFailed, git
 from coterie.source.git.git_view import LOCAL_CONFIG_ONLY_ENV, git_view
 from coterie_protocols.formats.commit_ids import is_commit_id
@@ -33,6 +35,8 @@ QUERY_S_MAX: Final = 30.0
 FETCH_S_MAX: Final = 300.0
 RETENTION_S: Final = 30 * 24 * 3600.0
 """How long an unused commit is retained. Pruning runs when another commit of the same repository is fetched."""
+PUBLIC_HOSTS: Final = ("code.forgejo.org", "data.forgejo.org", "codeberg.org", "gitea.com")
+"""The hosts that untrusted jobs may name in `uses`. Any other could be on this machine's own network."""
 _SHORT_COMMIT: Final = re.compile(r"[0-9a-f]{7,39}")
 _NAME: Final = re.compile(r"(?!\.\.?$)[\w.-]+", re.ASCII)
 _REF: Final = re.compile(r"(?!-)[\w./+#-]+")
@@ -48,8 +52,8 @@ _ACCESS_DENIED: Final = re.compile(
 _USER_INFO: Final = re.compile(r"(?<=://)[^/]*@")
 _PUBLIC_MARKER: Final = "refs/@public"
 _CREDENTIALS_HINT: Final = (
-    "Actions are fetched without this machine's Git credentials. For a private action, set action_mirrors, or set "
-    "action_credentials: true to use the credentials for trusted jobs"
+    "Actions are fetched without this machine's Git credentials. For a private action, share it in its repository's "
+    "Actions settings on GitHub, set action_mirrors, or set action_credentials: true to use them for trusted jobs"
 )
 WITHHELD_HINT: Final = (
     "Jobs from forks and Dependabot cannot use this machine's mirrors, overrides or credentials. If its mirrors and "
@@ -64,6 +68,22 @@ class ActionNotFound(Exception):
 
 class ActionUnreachable(ActionNotFound):
     """The action may exist, but its server is unreachable."""
+
+
+class _AccessDenied(ActionNotFound):
+    """The action's repository is private or does not exist."""
+
+
+@dataclass(frozen=True, slots=True)
+class PrivateRemote:
+    """The URL of a private repository, and the Authorization header with which the server may grant access."""
+
+    url: str
+    authorization: str = field(repr=False)
+
+
+RemoteFinder = Callable[[str], Awaitable[PrivateRemote | None]]
+"""Returns the remote for `owner/name`, if that may be shared with the workflow's own repository."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -99,6 +119,7 @@ class ActionSources:
     are_mirrors_public: bool = False
     is_trusted: bool = True
     has_withheld: bool = False
+    find_shared: RemoteFinder | None = None
 
     def for_untrusted(self) -> "ActionSources":
         """Return the sources for a job that may read only what is public."""
@@ -110,9 +131,9 @@ class ActionSources:
 
     def find_override(self, action: RepositoryAction) -> Path | None:
         """Return the directory that overrides the action's repository, if any."""
-        key = f"{action.repository.lower()}@{action.ref}"
+        key = f"{action.location.lower()}@{action.ref}"
         for name, directory in self.overrides.items():
-            repository, _, ref = name.removeprefix("https://github.com/").partition("@")
+            repository, _, ref = name.removeprefix("https://").removeprefix("github.com/").partition("@")
             if f"{repository.lower()}@{ref}" == key:
                 return directory
         return None
@@ -127,7 +148,7 @@ class ActionSources:
         """
         if not (_NAME.fullmatch(action.owner) and _NAME.fullmatch(action.name) and _REF.fullmatch(action.ref)):
             raise ActionNotFound(f"Unable to resolve action `{action}`: invalid name")
-        dest = directory / action.owner / action.name / quote(action.ref, safe="")
+        dest = directory / _get_owner_dir(action) / action.name / quote(action.ref, safe="")
         if dest.resolve() == dest and dest.exists():
             return dest
         if staging_dir is None:
@@ -158,7 +179,11 @@ class ActionSources:
             raise ActionNotFound(f"Unable to read action `{action}`: {error}") from None
 
     async def _resolve_commit(self, action: RepositoryAction, write: Callable[[str], None]) -> _Commit:
-        mirror = self.find_mirror(action.owner, action.name)
+        if action.host and not self.is_trusted and action.host not in PUBLIC_HOSTS:
+            raise ActionNotFound(
+                f"Unable to resolve action `{action}`: untrusted jobs can use only {', '.join(PUBLIC_HOSTS)}"
+            )
+        mirror = None if action.host else self.find_mirror(action.owner, action.name)
         if mirror is not None:
             try:
                 return _Commit(mirror, await _resolve(mirror, action))
@@ -169,7 +194,15 @@ class ActionSources:
                 f"Unable to resolve action `{action}`: it is not built in, this peer has no mirror of it, and "
                 f"fetching actions is disabled. {self._format_hint(action)}"
             )
-        return await self._fetch_cached(action, self.cache / action.owner.lower() / action.name.lower(), write)
+        cache_dir = self.cache / _get_owner_dir(action).lower() / action.name.lower()
+        try:
+            return await self._fetch_cached(action, cache_dir, write)
+        except _AccessDenied:
+            remote = None if action.host or self.find_shared is None else await self.find_shared(action.repository)
+            shared_dir = cache_dir.with_name(f"{cache_dir.name}@shared")
+            if remote is None or (commit := await _fetch_shared(remote, action, shared_dir)) is None:
+                raise
+            return commit
 
     def find_mirror(self, owner: str, name: str) -> Path | None:
         """Return the Git directory of a mirrored repository, if any. `owner` and `name` may be untrusted input."""
@@ -184,7 +217,7 @@ class ActionSources:
         return None
 
     async def _fetch_cached(self, action: RepositoryAction, cache_dir: Path, write: Callable[[str], None]) -> _Commit:
-        url = f"{self.url.rstrip('/')}/{action.repository}"
+        url = f"https://{action.location}" if action.host else f"{self.url.rstrip('/')}/{action.repository}"
         ref_file, marker = cache_dir / "refs" / quote(action.ref, safe=""), cache_dir / _PUBLIC_MARKER
         plain_url, pinned = _USER_INFO.sub("", url), action.ref if is_commit_id(action.ref) else ""
         is_public = marker.exists() and marker.read_text() == plain_url
@@ -203,24 +236,22 @@ class ActionSources:
                 raise self._build_fetch_error(f"Unable to resolve action `{action}`: {error}", action) from None
             if not pinned:
                 write(f"##[warning]cannot reach {plain_url} ({error}); using the last fetched version of '{action}'")
-        git_dir = cache_dir / f"{commit}.git"
-        if not git_dir.exists():
-            try:
-                await _fetch(url, commit, git_dir, await self._build_environment())
-            except GitFailed as error:
-                raise self._build_fetch_error(f"Unable to fetch action `{action}`: {error}", action) from None
-            _prune_unused(cache_dir)
-        os.utime(git_dir)
+        try:
+            fetched = await _fetch_once(url, commit, cache_dir, self._build_environment)
+        except GitFailed as error:
+            raise self._build_fetch_error(f"Unable to fetch action `{action}`: {error}", action) from None
         _write_atomically(ref_file, commit)
-        return _Commit(git_dir, commit)
+        return fetched
 
     async def _build_environment(self) -> Mapping[str, str] | None:
         return None if self.uses_credentials else await build_anonymous_environment()
 
     def _build_fetch_error(self, message: str, action: RepositoryAction) -> ActionNotFound:
-        error_class = ActionUnreachable if _NO_NETWORK.search(message) else ActionNotFound
-        needs_credentials = self.is_trusted and not self.uses_credentials and _ACCESS_DENIED.search(message)
-        hint = f"{_CREDENTIALS_HINT}. " if needs_credentials else ""
+        is_denied = _ACCESS_DENIED.search(message)
+        error_class = (
+            ActionUnreachable if _NO_NETWORK.search(message) else _AccessDenied if is_denied else ActionNotFound
+        )
+        hint = f"{_CREDENTIALS_HINT}. " if is_denied and self.is_trusted and not self.uses_credentials else ""
         return error_class(f"{message}. {hint}{self._format_hint(action)}")
 
     def _format_hint(self, action: RepositoryAction) -> str:
@@ -228,7 +259,7 @@ class ActionSources:
             return WITHHELD_HINT
         return (
             "To use a local directory instead, pass `workflow run --action "
-            f"{action.repository}@{action.ref}=DIRECTORY` or set action_overrides in the daemon's settings"
+            f"{action.location}@{action.ref}=DIRECTORY` or set action_overrides in the daemon's settings"
         )
 
     def clean(self, now_s: float) -> None:
@@ -241,6 +272,10 @@ class ActionSources:
         for leftover in self.cache.glob(f"*/*/{_STAGING_PREFIX}*"):
             if leftover.stat().st_mtime < now_s - 2 * FETCH_S_MAX:
                 shutil.rmtree(leftover)
+
+
+def _get_owner_dir(action: RepositoryAction) -> str:
+    return f"{action.owner}@{action.host}" if action.host else action.owner
 
 
 async def _resolve(git_dir: Path, action: RepositoryAction) -> str:
@@ -290,12 +325,36 @@ async def _resolve_remote_ref(url: str, action: RepositoryAction, env: Mapping[s
     raise GitFailed(f"unable to find version `{action.ref}`")
 
 
-async def _fetch(url: str, commit: str, git_dir: Path, env: Mapping[str, str] | None) -> None:
-    """Fetch `commit` into a new `git_dir` atomically. If several processes race, the first to finish wins."""
-    with _stage_directory(git_dir) as staging_dir:
-        await git("init", "--quiet", "--bare", str(staging_dir), timeout_s=QUERY_S_MAX, base_env=env)
-        fetch = ("fetch", "--quiet", "--depth=1", url, commit)
-        await git("--git-dir", str(staging_dir), *fetch, timeout_s=FETCH_S_MAX, base_env=env)
+async def _fetch_shared(remote: PrivateRemote, action: RepositoryAction, cache_dir: Path) -> _Commit | None:
+    """Return the action's commit, or None if access is denied. The server is asked even if the commit is cached."""
+
+    async def build_environment() -> dict[str, str]:
+        bypass = {"no_proxy": "*"} if is_loopback_host(urlsplit(remote.url).hostname) else {}
+        return await build_anonymous_environment() | build_authorization_environment(remote.authorization) | bypass
+
+    try:
+        commit = await _resolve_remote_ref(remote.url, action, await build_environment())
+        return await _fetch_once(remote.url, commit, cache_dir, build_environment)
+    except GitFailed as error:
+        if _ACCESS_DENIED.search(str(error)):
+            return None
+        raise ActionNotFound(f"Unable to fetch the private action `{action}`: {error}") from None
+
+
+async def _fetch_once(
+    url: str, commit: str, cache_dir: Path, build_environment: Callable[[], Awaitable[Mapping[str, str] | None]]
+) -> _Commit:
+    """Fetch a commit atomically, unless it is cached. If several processes race, the first to finish wins."""
+    git_dir = cache_dir / f"{commit}.git"
+    if not git_dir.exists():
+        env = await build_environment()
+        with _stage_directory(git_dir) as staging_dir:
+            await git("init", "--quiet", "--bare", str(staging_dir), timeout_s=QUERY_S_MAX, base_env=env)
+            fetch = ("fetch", "--quiet", "--depth=1", url, commit)
+            await git("--git-dir", str(staging_dir), *fetch, timeout_s=FETCH_S_MAX, base_env=env)
+        _prune_unused(cache_dir)
+    os.utime(git_dir)
+    return _Commit(git_dir, commit)
 
 
 @contextmanager

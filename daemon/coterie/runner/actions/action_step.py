@@ -7,8 +7,9 @@ from collections.abc import Awaitable, Callable, Iterable, Mapping, Sequence
 from pathlib import Path
 from typing import Final, assert_never, cast
 
+from coterie.runner.actions.built_in_call import build_call
 from coterie.runner.actions.program_action import run_docker, run_javascript
-from coterie.runner.built_in.action import ActionCall, ActionFailed, BuiltInAction
+from coterie.runner.built_in.action import ActionFailed, BuiltInAction
 from coterie.runner.jobs.job_state import JobRuntimeState
 from coterie.runner.steps.step_context import StepContext, format_section
 from coterie.runner.steps.step_use import JobStepFailed, ResolvedAction, Stage, StepInstance, StepScope, StepStopped
@@ -123,35 +124,11 @@ async def run_built_in(step: StepContext, action: BuiltInAction, inputs: Mapping
     handler = action.post if step.stage == "post" else action.main
     assert handler is not None, "a stage is only started if the action defines it"
     await step.log_start(format_section("with", inputs))
-    job, effects, container = step.job, step.effects, step.job.resources.containers.job
+    effects, container = step.effects, step.job.resources.containers.job
     if container is not None:  # built-in actions run outside the job container
         inputs = {name: container.paths.to_host(value) for name, value in inputs.items()}
-    call = ActionCall(
-        inputs={name.lower(): value for name, value in inputs.items()},
-        variables=step.build_host_variables(),
-        github=step.github,
-        workspace=job.config.workspace,
-        processes=job.resources.processes,
-        exchange=job.resources.exchange,
-        masker=job.masker,
-        source=job.resources.source,
-        store=job.resources.store,
-        write=step.write,
-        warn=step.output.warning,
-        submission=job.config.submission,
-        find_mirror=job.resources.actions.sources.find_mirror,
-        withholds_mirrors=job.resources.actions.sources.has_withheld,
-        runner_dir=job.resources.actions.sources.runner_dir,
-        attempt=job.config.task.attempt,
-        on_checkout=step.debugger.record_checkout if step.debugger else None,
-        job_status=job.progress,
-        outputs=effects.outputs,
-        state=step.use.state,
-        env=effects.env,
-        path=effects.path,
-    )
     try:
-        await handler(call)
+        await handler(build_call(step, inputs))
     except ActionFailed as error:
         raise JobStepFailed(str(error)) from None
     if container is not None and not all([await container.can_access(directory) for directory in effects.path]):

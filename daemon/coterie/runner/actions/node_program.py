@@ -1,4 +1,4 @@
-"""Selects the local Node.js executable that runs a JavaScript action."""
+"""Selects the Node.js executable that runs a JavaScript action."""
 
 import os
 import re
@@ -6,6 +6,8 @@ import shutil
 from collections.abc import Iterator, Mapping
 from glob import glob
 
+from coterie.runner.actions.built_in_call import build_call
+from coterie.runner.built_in.action import ActionFailed
 from coterie.runner.job_helpers.tools.node import Node
 from coterie.runner.steps.step_context import StepContext
 from coterie.runner.steps.step_use import JobStepFailed
@@ -15,9 +17,10 @@ from coterie.system.locations import get_home_dir
 
 
 async def find_node(step: StepContext, major: int, env: Mapping[str, str]) -> str:
-    """Return the first Node.js whose major version is at least `major`. Raise JobStepFailed if none is installed.
+    """Return an installed Node.js whose major version is at least `major`, or else download that version.
 
-    If all installed versions are older, return the first one and log a warning, because most actions still work.
+    If that fails, return an older one and log a warning, because most actions still work. Raise JobStepFailed if there
+    is none.
     """
     selected = step.job.nodes
     if major not in selected:
@@ -28,15 +31,22 @@ async def find_node(step: StepContext, major: int, env: Mapping[str, str]) -> st
                 selected[major] = node
                 break
         else:
-            if not versions:
-                raise JobStepFailed(
-                    "cannot run a JavaScript action: node is not installed on this peer; install Node.js"
-                )
-            selected[major], version = next(iter(versions.items()))
-            step.output.warning(
-                f"This action targets Node.js {major} but is running on {version or 'an unknown version'}."
-            )
+            selected[major] = await _download_node(step, major, versions)
     return selected[major]
+
+
+async def _download_node(step: StepContext, major: int, older: Mapping[str, str]) -> str:
+    from coterie.runner.built_in.tools import set_up_tool  # lazy: most jobs need no download
+
+    try:
+        return f"{(await set_up_tool(build_call(step, {}), 'node', str(major), {})).directory}/bin/node"
+    except ActionFailed as error:
+        step.write(str(error))
+    if not older:
+        raise JobStepFailed("cannot run a JavaScript action: node is not installed on this peer; install Node.js")
+    node, version = next(iter(older.items()))
+    step.output.warning(f"This action targets Node.js {major} but is running on {version or 'an unknown version'}.")
+    return node
 
 
 def _iter_node_candidates(host_path: str, job_path: str) -> Iterator[str]:

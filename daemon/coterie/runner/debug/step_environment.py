@@ -96,6 +96,6 @@ class StepEnvironment:
     async def collect_effects(self) -> StepEffects:
         """Return what the user's commands wrote to GITHUB_ENV and the other environment files, and remove the files."""
         effects, output = StepEffects(), StepOutput(self._step.job.write)
-        await process_files(self._files, effects, output)
+        await process_files(self._files, effects, output, self._step.job.subjects)
         self._files.remove()
         return effects

@@ -41,7 +41,7 @@ _JOB_KEYS: Final = (
 )
 _STEP_KEYS: Final = (
     *("action", "action_path", "action_ref", "action_repository"),
-    *("env", "output", "path", "state", "step_summary"),
+    *("env", "output", "path", "state", "step_summary", "artifacts", "artifacts_list"),
 )
 
 

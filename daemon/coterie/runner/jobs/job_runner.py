@@ -350,6 +350,7 @@ class JobRunner:
             ):
                 for port in confinement.loopback_ports:
                     await _open_port(processes, port)
+                actions.sources = replace(actions.sources, find_shared=gateway.find_shared if gateway else None)
                 tools = JobResources(
                     processes=processes,
                     containers=containers,

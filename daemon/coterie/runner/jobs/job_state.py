@@ -26,6 +26,7 @@ from coterie.runner.output.masks import MaskedLog, Masker
 from coterie.runner.output.problem_matchers import ProblemMatchers
 from coterie.runner.output.step_lines import StepLines
 from coterie.runner.output.step_records import StepResult, ignore_step_result
+from coterie.runner.steps.attestation_subjects import AttestationSubjects
 from coterie.runner.steps.background_steps import BackgroundSteps
 from coterie.runner.steps.conditions import Progress, build_status_functions
 from coterie.runner.steps.environment_files import prepend_paths
@@ -89,6 +90,7 @@ class JobRuntimeState:
         self.reason = ""
         self.explanations: dict[str, None] = {}
         """The failure hints seen so far. A background server can print one long before a step fails."""
+        self.subjects = AttestationSubjects(config.workspace)
         self.nodes: dict[int, str] = {}
         """The Node.js executable for each major version that an action targets."""
         self.started_actions: list[StepInstance] = []

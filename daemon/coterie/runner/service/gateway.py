@@ -22,7 +22,8 @@ from urllib.request import proxy_bypass_environment  # type: ignore[attr-defined
 import trio
 
 from coterie.formats.hosts import is_loopback_host
-from coterie.ports.relay import API_PATH, GRAPHQL_PATH, REPOSITORY_PATH, TOKEN_PREFIX, JobToken
+from coterie.ports.relay import API_PATH, GRAPHQL_PATH, REPOSITORY_PATH, SHARED_PATH, TOKEN_PREFIX, JobToken
+from coterie.runner.actions.action_sources import PrivateRemote
 from coterie.runner.job_helpers.git_program import LFS_URL_VARIABLE
 from coterie.runner.jobs.contexts import NODE_HOOK_VARIABLE, REMOTE_VARIABLE, JobConfig
 from coterie.runner.service.gh_config import GhConfig, open_gh_config
@@ -60,6 +61,11 @@ class Gateway:
     gh: GhConfig | None
     _container_id: str = ""
     _lock: trio.Lock = field(default_factory=trio.Lock)
+
+    async def find_shared(self, full_name: str) -> PrivateRemote:
+        """Return the remote through which the relay serves a repository if it is shared with the job's."""
+        token = self.config.secrets[TOKEN_NAME]
+        return PrivateRemote(f"http://{LOOPBACK}:{self.port}{SHARED_PATH}/{full_name}.git", f"Bearer {token}")
 
     async def connect_containers(self, containers: "JobContainers") -> str:
         """Open the same port in the job container or, if there is none, in a namespace for container actions.

@@ -1,4 +1,4 @@
-"""The environment files of a step: GITHUB_OUTPUT, GITHUB_ENV, GITHUB_PATH, GITHUB_STATE and GITHUB_STEP_SUMMARY.
+"""The environment files of a step: GITHUB_OUTPUT, GITHUB_ENV, GITHUB_PATH and the others in KINDS.
 
 Source: actions/runner, src/Runner.Worker/FileCommandManager.cs.
 """
@@ -10,7 +10,9 @@ from coterie.runner.files.exchange import ExchangeDirectory
 
 FILE_BYTES_MAX = 8 * 1024 * 1024
 SUMMARY_BYTES_MAX = 1024 * 1024
-KINDS: Final = ("output", "env", "path", "state", "step_summary")
+KINDS: Final = ("output", "env", "path", "state", "step_summary", "artifacts")
+ARTIFACTS_LIST: Final = "artifacts_list"
+"""The one file that a step reads instead of writing it."""
 ENV_BLOCKED: Final = frozenset({"NODE_OPTIONS"})
 
 
@@ -73,13 +75,13 @@ def prepend_paths(existing: Iterable[str], added: Sequence[str]) -> list[str]:
 
 
 class EnvironmentFiles:
-    """The five environment files of one step."""
+    """The environment files of one step."""
 
-    def __init__(self, exchange: ExchangeDirectory, step: int) -> None:
+    def __init__(self, exchange: ExchangeDirectory, step: int, artifacts_list: bytes = b"") -> None:
         self._exchange = exchange
-        self._names = {kind: f"{kind}_{step}" for kind in KINDS}
-        for name in self._names.values():
-            exchange.create(name)
+        self._names = {kind: f"{kind}_{step}" for kind in (*KINDS, ARTIFACTS_LIST)}
+        for kind, name in self._names.items():
+            exchange.create(name, artifacts_list if kind == ARTIFACTS_LIST else b"")
 
     def get_paths(self) -> dict[str, str]:
         """Return the file paths for the `github` context, from which the GITHUB_ variables are derived."""
@@ -98,7 +100,7 @@ class EnvironmentFiles:
         return self._exchange.get_size_bytes(self._names[kind])
 
     def are_empty(self) -> bool:
-        return not any(map(self.get_size_bytes, self._names))
+        return not any(map(self.get_size_bytes, KINDS))
 
     def remove(self) -> None:
         """Remove the files. Each later step gets new ones."""

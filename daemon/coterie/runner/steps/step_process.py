@@ -13,6 +13,7 @@ import trio
 from coterie.runner.files.exchange import UnexpectedFile
 from coterie.runner.output.step_records import StepOutput
 from coterie.runner.output.workflow_commands import CommandReader
+from coterie.runner.steps.attestation_subjects import AttestationSubjects
 from coterie.runner.steps.environment_files import (
     ENV_BLOCKED,
     SUMMARY_BYTES_MAX,
@@ -32,7 +33,7 @@ CommandRunner = Callable[[JobCommand, OutputListener], Awaitable[Exit]]
 def open_files(step: StepContext) -> EnvironmentFiles:
     """Create the step's environment files and add them to its `github` context. Raise JobStepFailed on failure."""
     try:
-        files = EnvironmentFiles(step.job.exchange, step.job.allocate_number())
+        files = EnvironmentFiles(step.job.exchange, step.job.allocate_number(), step.job.subjects.encode())
     except UnexpectedFile as error:
         raise JobStepFailed(str(error)) from None
     step.github.update(files.get_paths())
@@ -74,7 +75,7 @@ async def run_process(
     except (CannotStart, LimitExceeded, SupervisorLost) as error:
         raise JobStepFailed(str(error)) from None
     finally:
-        failure = await process_files(files, step.effects, step.output)
+        failure = await process_files(files, step.effects, step.output, job.subjects)
         files.remove()
     if not exit_.ok:
         is_on_host = run is None and job.resources.containers.job is None
@@ -108,19 +109,22 @@ class _FileResults:
     """The parsed contents of the environment files, and the errors to log."""
 
     effects: StepEffects
+    subjects: AttestationSubjects
     errors: list[str] = field(default_factory=list[str])
     summary: str = ""
     failure: str | None = None
 
 
-async def process_files(files: EnvironmentFiles, effects: StepEffects, output: StepOutput) -> str | None:
+async def process_files(
+    files: EnvironmentFiles, effects: StepEffects, output: StepOutput, subjects: AttestationSubjects
+) -> str | None:
     """Apply the environment files to `effects` and log any errors. Return the first error that fails the step.
 
     The files may be large, so they are read in a thread. They are read completely even if the step was cancelled.
     """
     if files.are_empty():  # true for most steps, which then need no thread
         return None
-    results = _FileResults(effects)
+    results = _FileResults(effects, subjects)
     with trio.CancelScope(shield=True):
         await trio.to_thread.run_sync(_read_all, files, results)
     output.summary = results.summary
@@ -152,6 +156,10 @@ def _read_state(files: EnvironmentFiles, results: _FileResults) -> None:
     results.effects.state.update(parse_key_values(files.read_text("state")))
 
 
+def _read_artifacts(files: EnvironmentFiles, results: _FileResults) -> None:
+    results.subjects.declare(files.read_text("artifacts"))
+
+
 def _read_path(files: EnvironmentFiles, results: _FileResults) -> None:
     results.effects.path.extend(parse_paths(files.read_text("path")))
 
@@ -181,5 +189,6 @@ _READERS: Final[dict[str, Callable[[EnvironmentFiles, _FileResults], None]]] = {
     "step_summary": _read_summary,
     "state": _read_state,
     "output": _read_output,
+    "artifacts": _read_artifacts,
 }
 """The file readers in GitHub's order, which determines the order of error messages."""

@@ -34,6 +34,12 @@ async def build_anonymous_environment() -> dict[str, str]:
     return {**env, **isolation, "GIT_CONFIG_COUNT": str(len(kept))}
 
 
+def build_authorization_environment(authorization: str) -> dict[str, str]:
+    """Return the variables with which git sends this header, if there is one, to the given URL and to no other."""
+    parameters = f"'http.followRedirects=false' 'http.extraHeader=Authorization: {authorization}'"
+    return {"GIT_CONFIG_PARAMETERS": parameters} if authorization else {}
+
+
 def _select_settings(listing: str) -> list[tuple[str, str]]:
     """Return the connection settings in git's configuration, with `~` expanded while HOME is still the user's."""
     entries = (entry.partition("\n") for entry in listing.split("\0"))

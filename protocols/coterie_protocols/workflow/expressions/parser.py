@@ -21,6 +21,8 @@ from coterie_protocols.workflow.expressions.syntax import (
 )
 from coterie_protocols.workflow.expressions.values import ExpressionError, build_symbol_error
 
+_FORGE_CONTEXTS: Final = ("gitea", "forgejo", "forge")
+"""What Gitea and Forgejo also call the `github` context."""
 DEPTH_MAX: Final = 50
 PARSE_CACHE_SIZE: Final = 4096
 """The size of the cache of parsed expressions. A matrix evaluates the same few expressions many times."""
@@ -215,9 +217,10 @@ class _Parser:
         return node, True
 
     def _parse_context(self, token: ExpressionToken) -> Node:
-        if token.text.lower() not in self._contexts:
+        name = "github" if token.text.lower() in _FORGE_CONTEXTS else token.text
+        if name.lower() not in self._contexts:
             raise build_symbol_error("parsing", "Unrecognized named-value", token.text, token.offset, self._source)
-        return Context(token.text, token.offset)
+        return Context(name, token.offset)
 
     def _parse_call(self, token: ExpressionToken) -> Node:
         arguments: list[Node] = []
