@@ -10,6 +10,7 @@ VENV := .venv
 BIN := $(VENV)/bin
 INSTALLED := $(VENV)/.installed
 DEVELOPMENT := $(VENV)/.installed-dev
+DESCRIPTIONS := $(VENV)/share/github/.installed
 # Tests in one file run on the same worker so that they share fixtures. There are more workers than CPUs, because
 # some of them are usually waiting for a daemon.
 WORKERS ?= $$(($$(nproc) + 2))
@@ -46,10 +47,10 @@ exit $$status
 endef
 
 quick: WORKERS = $$(nproc)
-quick: lint ## Run the linters, the type checker and the fast tests
+quick: lint $(DESCRIPTIONS) ## Run the linters, the type checker and the fast tests
 	$(call check_types_and_test,--quick)
 
-test: lint ## Run the linters, the type checker and all required tests
+test: lint $(DESCRIPTIONS) ## Run the linters, the type checker and all required tests
 	$(call check_types_and_test,--durations 25)
 
 lint: $(DEVELOPMENT) ## Run ruff and check the import contracts
@@ -64,10 +65,10 @@ format: $(DEVELOPMENT) ## Format the code and apply ruff's fixes
 types: $(DEVELOPMENT) ## Type-check the source with mypy in strict mode
 	$(MYPY)
 
-check: $(DEVELOPMENT) ## Run the tests on all CPUs
+check: $(DESCRIPTIONS) ## Run the tests on all CPUs
 	$(PYTEST)
 
-coverage: $(DEVELOPMENT) ## Run the tests and report uncovered lines
+coverage: $(DESCRIPTIONS) ## Run the tests and report uncovered lines
 	$(BIN)/coverage run -m pytest -q
 	$(BIN)/coverage report --skip-covered --show-missing
 
@@ -80,7 +81,7 @@ simulate: $(DEVELOPMENT) ## Simulate clusters with a virtual clock: make simulat
 
 nightly: MINUTES ?= 240
 nightly: PYTHONS ?= python3.11 python3.14
-nightly: $(DEVELOPMENT) ## Run long tests with fresh seeds for a given time: make nightly MINUTES=240
+nightly: $(DESCRIPTIONS) ## Run long tests with fresh seeds for a given time: make nightly MINUTES=240
 	@$(BIN)/python tests/nightly/run.py --minutes $(MINUTES) $(if $(SEED),--seed $(SEED)) --pythons $(PYTHONS)
 
 soak: $(DEVELOPMENT) ## Check for resource leaks over a simulated week, or on ten real daemons with HOURS=1
@@ -129,4 +130,9 @@ $(DEVELOPMENT): $(INSTALLED) requirements-dev.lock
 	@echo "Installing the development tools from requirements-dev.lock ..."
 	@$(INSTALL_LOCKED) requirements-dev.lock
 	@$(PRECOMPILE) -m compileall -q -j 0 $(VENV)/lib
+	@touch $@
+
+$(DESCRIPTIONS): tests/support/fake_forge/install_github.py | $(DEVELOPMENT)
+	@echo "Installing GitHub's API descriptions and example payloads ..."
+	@cd tests && ../$(BIN)/python -m support.fake_forge.install_github
 	@touch $@

@@ -207,7 +207,7 @@ async def test_graphql_returns_partial_data_with_errors(autojump_clock, github):
         result = await api.graphql('{ a: repository(owner: "acme", name: "app-1") { name } rateLimit { cost } }')
         assert result.data == {"a": None, "rateLimit": {"cost": 1}}
         assert "Something went wrong" in result.errors[0]["message"]
-        with pytest.raises(ApiError, match="Field 'nonsense' doesn't exist on type 'Query'"):
+        with pytest.raises(ApiError, match="field 'nonsense' on type 'Query'"):
             await api.graphql("{ nonsense }")
 
 

@@ -12,7 +12,7 @@ from coterie.forge.hosts import Host, detect_forge, parse_host
 from coterie.forge.responses import ApiError, NoSuchOwner, RateLimited
 from coterie.forge.scanner import FULL_SCAN_INTERVAL_S, RETRY_S, UNREADABLE_MESSAGE, RepositoryScanner
 from coterie.forge.tokens import Token
-from support.fake_forge.forge import FakeForge, make_error_reply
+from support.fake_forge.forge import FakeForge, make_error_reply, make_json_reply
 
 START = 1_800_000_000
 TAGGED = "on: push\nenv:\n  P2P_TAGS: p2p-only\njobs: {a: {runs-on: ubuntu-latest, steps: [{run: date}]}}\n"
@@ -222,7 +222,8 @@ async def test_a_single_sign_on_error_is_reported(autojump_clock):
 
 async def test_falls_back_to_rest_when_an_older_server_rejects_the_query(autojump_clock):
     github = make_forge()
-    del github.description.graphql["RepositoryOwner"]["repositories"][1]["isArchived"]
+    message = "Field 'repositories' doesn't accept argument 'isArchived'"
+    github.routes["POST /graphql"] = lambda _: make_json_reply({"errors": [{"message": message}]})
     github.state.push("acme/app-2", {CI: TAGGED})
     async with open_scanner(github) as (scanner, _):
         await scanner.scan()

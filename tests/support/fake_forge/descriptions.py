@@ -1,14 +1,17 @@
-"""Validates requests and responses against the published API descriptions, as trimmed by `trim_descriptions`."""
+"""Validates requests and responses against the published API descriptions."""
 
 import json
 import re
+import sys
 from functools import cache
 from pathlib import Path
 from typing import Any
 
+import graphql
 from jsonschema import Draft202012Validator
 
 DESCRIPTIONS_DIR = Path(__file__).parent / "descriptions"
+GITHUB_DIR = Path(sys.prefix, "share", "github")
 MULTI_SEGMENT_PARAMETERS = ("path", "filepath", "ref")
 """Path parameters that may contain slashes."""
 
@@ -26,12 +29,23 @@ def _compile_template(template: str) -> re.Pattern[str]:
     return re.compile("".join(map("".join, zip(map(re.escape, parts[::2]), [*names, ""], strict=True))))
 
 
+def read_github_file(name: str) -> str:
+    """Return a file that `install_github` has installed."""
+    assert (GITHUB_DIR / name).exists(), "GitHub's API descriptions are missing; `make quick` installs them"
+    return (GITHUB_DIR / name).read_text()
+
+
+@cache
+def load_graphql_schema() -> graphql.GraphQLSchema:
+    return graphql.build_schema(read_github_file("schema.graphql"), assume_valid=True, no_location=True)
+
+
 class ApiDescription:
     """The routes and schemas of one API."""
 
     def __init__(self, name: str) -> None:
-        self.spec = json.loads((DESCRIPTIONS_DIR / f"{name}.json").read_text())
-        self.graphql: dict[str, Any] = self.spec.get("graphql", {})
+        file = f"{name}.json"
+        self.spec = json.loads(read_github_file(file) if name == "github" else (DESCRIPTIONS_DIR / file).read_text())
         self._validators: dict[str, Draft202012Validator] = {}
 
     def find_template(self, route: str) -> str:

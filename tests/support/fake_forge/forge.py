@@ -14,6 +14,7 @@ import json
 import threading
 from collections.abc import Callable, Mapping
 from dataclasses import dataclass, field, replace
+from datetime import datetime
 from email.utils import formatdate
 from typing import Any, Literal
 from urllib.parse import parse_qsl, unquote, urlencode, urlsplit
@@ -22,11 +23,14 @@ import httpx
 
 from coterie.system.wall_clock import unix_ms
 from support.fake_forge.descriptions import ApiDescription, match_route
+from support.fake_forge.permissions import NOT_ACCESSIBLE, find_permission
 from support.fake_forge.state import ForgeState
 from support.fake_web_server import HttpRequest, Reply
 
 PREFIXES = {"github": ("/api/v3", ""), "gitea": ("/api/v1",), "forgejo": ("/api/v1",)}
 HOUR_S = 3600
+WRITE_LIMITS = ((60, 80), (HOUR_S, 500))
+"""Seconds and requests. Source: docs.github.com, "Rate limits for the REST API", on secondary rate limits."""
 
 
 @dataclass
@@ -93,6 +97,12 @@ class FakeForge:
     state: ForgeState = field(default_factory=ForgeState)
     tokens: set[str] = field(default_factory=lambda: {"token"})
     """The valid tokens. A request without a token sees only public repositories."""
+    permissions: dict[str, Mapping[str, str]] = field(default_factory=dict)
+    """The levels of fine-grained tokens, by scope. Any other token may do everything."""
+    writes: dict[str, list[float]] = field(default_factory=dict)
+    """When each token has written."""
+    expiries: dict[str, datetime] = field(default_factory=dict)
+    """When tokens expire. Recorded responses of GitHub have the header that announces this."""
     sso: set[str] = field(default_factory=set)
     """Organizations that require single sign-on, for which no token is authorized."""
     page_max: int = 100
@@ -112,9 +122,12 @@ class FakeForge:
     """The condition that long-polling routes, such as the runner message queue, wait on."""
 
     def __post_init__(self) -> None:
-        from support.fake_forge import gitea, rest
+        from support.fake_forge import gitea, rest, rules
 
-        self.routes = {**(rest.ROUTES if self.kind == "github" else gitea.get_routes(self.kind)), **self.routes}
+        self.routes = {
+            **(rest.ROUTES | rules.ROUTES if self.kind == "github" else gitea.get_routes(self.kind)),
+            **self.routes,
+        }
         self.description = ApiDescription(self.kind)
 
     def make_transport(self) -> httpx.MockTransport:
@@ -151,11 +164,30 @@ class FakeForge:
             quota.remaining, quota.reset = quota.limit, int(self.clock()) + HOUR_S
         return quota
 
+    def allows(self, token: str, scope: str, level: str) -> bool:
+        granted = self.permissions.get(token, {scope: "write"})
+        return scope == "metadata" or granted.get(scope) in (level, "write")
+
+    def _refuse(self, call: RouteCall) -> Reply | None:
+        """Apply the token's permissions and the secondary rate limits."""
+        scope, level = find_permission(call.request.method, call.path)
+        if not self.allows(call.token, scope, level):
+            return make_error_reply(403, NOT_ACCESSIBLE, {"X-Accepted-GitHub-Permissions": f"{scope}={level}"})
+        if level == "write" and scope != "administration":
+            times, now = self.writes.setdefault(call.token, []), self.clock()
+            if any(len(times) >= count and times[-count] > now - window for window, count in WRITE_LIMITS):
+                return make_error_reply(403, "You have exceeded a secondary rate limit.", {"Retry-After": "60"})
+            times.append(now)
+        return None
+
     def _apply_limits(self, call: RouteCall) -> Reply:
         if "user-agent" not in call.request.headers:
             return make_error_reply(403, "Request forbidden by administrative rules.")
         is_app = call.token.count(".") == 2  # a GitHub App's JWT, which the route verifies
-        if call.token and call.token not in self.tokens and not is_app:
+        expiry = self.expiries.get(call.token)
+        if (call.token and call.token not in self.tokens and not is_app) or (
+            expiry and expiry.timestamp() < self.clock()
+        ):
             return make_error_reply(401, "Bad credentials")
         if self.kind != "github":
             return self._dispatch(call)
@@ -165,7 +197,10 @@ class FakeForge:
             return self._add_rate_limit_headers(
                 make_error_reply(403, "API rate limit exceeded for user ID 1."), quota, bucket
             )
-        reply = self._apply_etag(call, self._dispatch(call))
+        reply = self._refuse(call) or self._apply_etag(call, self._dispatch(call))
+        if expiry is not None:
+            header = {"GitHub-Authentication-Token-Expiration": f"{expiry:%Y-%m-%d %H:%M:%S} UTC"}
+            reply = replace(reply, headers=reply.headers | header)
         if reply.status != 304 or not call.token:
             quota.remaining -= 1
         return self._add_rate_limit_headers(reply, quota, bucket)

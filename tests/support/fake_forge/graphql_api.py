@@ -1,42 +1,72 @@
 """Exposes the fake forge's state through GitHub's GraphQL API."""
 
 import zlib
+from functools import lru_cache
 from typing import Any
 
+import graphql
+
+from support.fake_forge.descriptions import load_graphql_schema
 from support.fake_forge.forge import Reply, RouteCall, make_error_reply, make_json_reply
-from support.fake_forge.graphql_executor import QueryError, QueryExecutor, QueryParser, find_argument_values
+from support.fake_forge.permissions import NOT_ACCESSIBLE
 from support.fake_forge.state import Repo, compute_oid, format_rfc3339
 
 
+class _PageTooLargeError(Exception):
+    pass
+
+
 def handle_graphql(call: RouteCall) -> Reply:
-    """Execute a query. A query whose page size exceeds `page_max` fails with status 502."""
-    query, variables = call.body["query"], call.body.get("variables") or {}
+    """Execute a query against the published schema. One whose page size exceeds `page_max` fails with status 502."""
     if not call.token:
         return make_error_reply(401, "This endpoint requires you to be authenticated.")
-    try:
-        sizes = list(find_argument_values("first", QueryParser(query, variables).parse_query()))
-    except QueryError as error:
-        return make_json_reply({"errors": [{"message": str(error)}]})
+    document, problems = _parse(call.body["query"])
+    if problems:
+        return make_json_reply({"errors": [{"message": problem.message} for problem in problems]})
     quota = call.forge.get_quota(call.token, "graphql")
-    if max(sizes, default=0) > call.forge.page_max:
-        quota.remaining -= 10
-        return Reply(502, {"Content-Type": "text/html"}, (b"<html>Unicorn!</html>",))
-    limit = {
-        "__typename": "RateLimit",
-        "cost": 1,
-        "remaining": quota.remaining - 1,
-        "resetAt": format_rfc3339(quota.reset),
-    }
+    limit = {"cost": 1, "remaining": quota.remaining - 1, "resetAt": format_rfc3339(quota.reset)}
     root = {
-        "__typename": "Query",
         "repositoryOwner": lambda login: _resolve_owner(call, login),
         "repository": lambda owner, name, **_: _resolve_repository(call, owner, name),
         "rateLimit": {**limit, "limit": quota.limit, "used": quota.limit - quota.remaining},
     }
-    response = QueryExecutor(call.forge.description.graphql).run(query, variables, root)
-    is_forbidden = any(error.get("type") == "FORBIDDEN" for error in response.get("errors", ()))
-    sso_header = "required; url=https://github.com/orgs/acme/sso?authorization_request=A1"
-    return make_json_reply(response, headers={"X-GitHub-SSO": sso_header} if is_forbidden else {})
+
+    def resolve(source: dict[str, Any], info: graphql.GraphQLResolveInfo, **arguments: Any) -> Any:
+        if arguments.get("first", 0) > call.forge.page_max:
+            raise _PageTooLargeError
+        if info.field_name == "pullRequests" and not call.forge.allows(call.token, "pull_requests", "read"):
+            return RuntimeError(NOT_ACCESSIBLE, "FORBIDDEN")
+        value = source[info.field_name]
+        return value(**arguments) if callable(value) else value
+
+    variables = call.body.get("variables")
+    result = graphql.execute_sync(load_graphql_schema(), document, root, None, variables, field_resolver=resolve)
+    if any(isinstance(error.original_error, _PageTooLargeError) for error in result.errors or ()):
+        quota.remaining -= 10
+        return Reply(502, {"Content-Type": "text/html"}, (b"<html>Unicorn!</html>",))
+    errors = [_format_error(call, error) for error in result.errors or ()]
+    sso = {"X-GitHub-SSO": "required; url=https://github.com/orgs/acme/sso?authorization_request=A1"}
+    needs_sso = any("SAML" in error["message"] for error in errors)
+    return make_json_reply(
+        {"data": result.data, **({"errors": errors} if errors else {})}, 200, sso if needs_sso else {}
+    )
+
+
+@lru_cache
+def _parse(query: str) -> tuple[Any, list[graphql.GraphQLError]]:
+    try:
+        document = graphql.parse(query)
+    except graphql.GraphQLError as error:
+        return None, [error]
+    return document, graphql.validate(load_graphql_schema(), document)
+
+
+def _format_error(call: RouteCall, error: graphql.GraphQLError) -> dict[str, Any]:
+    """Format an error as GitHub does. Resolvers return a RuntimeError with the message and, optionally, the type."""
+    if not isinstance(error.original_error, RuntimeError):
+        call.forge.validation_errors.append(f"GraphQL: {error!r}")
+        return {"message": error.message}
+    return {"path": error.path, **dict(zip(("message", "type"), error.original_error.args, strict=False))}
 
 
 def _resolve_owner(call: RouteCall, login: str) -> Any:

@@ -31,7 +31,8 @@ def with_repo(route: Callable[[RouteCall, Repo], Reply]) -> Route:
 
 
 def serialize_repo(call: RouteCall, repo: Repo, schema: str = "minimal-repository") -> dict[str, Any]:
-    owner = call.forge.description.fill_required("simple-user", {"login": repo.owner})
+    kind = "User" if repo.owner.lower() in call.forge.state.users else "Organization"
+    owner = call.forge.description.fill_required("simple-user", {"login": repo.owner, "type": kind})
     payload = {
         "id": repo.id,
         "name": repo.name,
@@ -158,6 +159,8 @@ def set_workflow_state(call: RouteCall, repo: Repo) -> Reply:
 
 
 def add_status(call: RouteCall, repo: Repo) -> Reply:
+    if "state" not in call.body:
+        return make_error_reply(422, "Validation Failed")
     if any(ord(character) > 0xFFFF for character in call.body.get("description", "") + call.body.get("context", "")):
         return make_error_reply(422, "description doesn't accept 4-byte Unicode")
     payload = {"id": len(repo.statuses) + 1, "sha": call.parameters["sha"], "context": "default", **call.body}
@@ -311,11 +314,14 @@ def list_releases(call: RouteCall, repo: Repo) -> Reply:
 
 
 def list_activity(call: RouteCall, repo: Repo) -> Reply:
-    """List the last push to a branch."""
+    """List the last push to a branch, and the earlier ones to the default branch."""
     fill, ref = call.forge.description.fill_required, call.query["ref"]
     commit = call.forge.state.resolve_branch(repo, ref)
-    push = {"ref": ref, "after": commit, "actor": fill("simple-user", {"login": "ada"})}
-    return call.paginate([fill("activity", push)] if commit else [])
+    pushers = repo.pushers if ref == f"refs/heads/{repo.branch}" and commit == repo.commit else {commit: "ada"}
+    pushes = [
+        {"ref": ref, "after": after, "actor": fill("simple-user", {"login": by})} for after, by in pushers.items()
+    ]
+    return call.paginate([fill("activity", push) for push in reversed(pushes) if push["after"]])
 
 
 REPO = "/repos/{owner}/{repo}"

@@ -49,6 +49,27 @@ class Repo:
     """Releases, each with at least `id` and `tag_name`, oldest first."""
     has_app: bool = True
     """Whether the test's GitHub App is installed."""
+    protection: list[dict[str, Any]] | None = None
+    """The required checks of the default branch's protection rule, if it has one."""
+    rules: list[dict[str, Any]] = field(default_factory=list)
+    """The rules of a ruleset for the default branch."""
+    environments: list[dict[str, Any]] = field(default_factory=list)
+    variables: dict[str, dict[str, str]] = field(default_factory=dict)
+    """By environment, or "" for the repository."""
+    runs: list[dict[str, Any]] = field(default_factory=list)
+    """The runs of the forge's own Actions."""
+    access_level: str = "none"
+    """Who may use the repository's actions and reusable workflows."""
+    pusher: str = "ada"
+    pushers: dict[str, str] = field(default_factory=dict)
+    """Who pushed each commit of the default branch, oldest first."""
+
+    def start_actions(self, event: str, commit: str, *files: str) -> None:
+        """Record successful runs of those workflows that are not disabled."""
+        times = {"run_started_at": format_rfc3339(self.pushed_at), "updated_at": format_rfc3339(self.pushed_at + 90)}
+        result = {"event": event, "head_sha": commit, "status": "completed", "conclusion": "success", **times}
+        paths = (f".github/workflows/{file}" for file in files)
+        self.runs += [{"path": path, **result} for path in paths if path not in self.disabled]
 
     @property
     def full_name(self) -> str:
@@ -97,6 +118,7 @@ class ForgeState:
         repo.commit = (
             self._commit(repo) if self.git_root else compute_oid("commit", f"{full_name} {self.pushes}".encode())
         )
+        repo.pushers[repo.commit] = repo.pusher
         return repo
 
     def list_repos(self, owner: str) -> list[Repo]:
