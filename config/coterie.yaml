@@ -252,6 +252,7 @@ repository_interval_s: 5.0
 #   pull_requests: true                            # also run the pull requests, merge queues and releases of `owners`
 #   pull_request_target: true                      # with `pull_requests`, also serve the event `pull_request_target`
 #   job_tokens: true                               # give jobs of discovered and watched repositories a `github.token`
+#   commit_comments: true                          # explain a failed run in a commit comment on GitHub
 #   app_id: 123456                                 # ID and private key of your GitHub App. With these, annotations
 #   app_key: /etc/coterie/app.pem                  # appear on the source lines that they refer to
 # The coterie can also provide self-hosted runners for jobs that are queued on GitHub. One member polls each queue.

@@ -13,12 +13,14 @@ tests:
       - {series: 'coterie_disk_free_bytes{job="coterie", instance="a"}', values: '50x60'}
       - {series: 'coterie_disk_size_bytes{job="coterie", instance="a"}', values: '100x60'}
       - {series: 'coterie_github_queue_silent_seconds{job="coterie", place="acme"}', values: '50x60'}
+      - {series: 'coterie_repositories_failing{job="coterie", instance="a"}', values: '0x60'}
     alert_rule_test:
       - {eval_time: 1h, alertname: CoterieDaemonDown}
       - {eval_time: 1h, alertname: CoterieMemberMissing}
       - {eval_time: 1h, alertname: CoterieJobsWait}
       - {eval_time: 1h, alertname: CoterieScheduleFails}
       - {eval_time: 1h, alertname: CoterieDiskFull}
+      - {eval_time: 1h, alertname: CoterieRepositoryFails}
       - {eval_time: 1h, alertname: CoterieGitHubUnread}
   - name: each alert fires after its delay, and only once if several machines report the same condition
     interval: 1m
@@ -32,6 +34,8 @@ tests:
       - {series: 'coterie_disk_free_bytes{job="coterie", instance="a"}', values: '2x60'}
       - {series: 'coterie_disk_size_bytes{job="coterie", instance="a"}', values: '100x60'}
       - {series: 'coterie_github_queue_silent_seconds{job="coterie", place="acme"}', values: '200x60'}
+      - {series: 'coterie_repositories_failing{job="coterie", instance="a"}', values: '1x60'}
+      - {series: 'coterie_repositories_failing{job="coterie", instance="b"}', values: '1x60'}
     alert_rule_test:
       - {eval_time: 4m, alertname: CoterieDaemonDown}
       - eval_time: 6m
@@ -70,6 +74,13 @@ tests:
             exp_annotations:
               summary: The data disk of a has 2% free space
               action: Free up space, because the daemon stops if it cannot write. `cache_bytes_max` limits its caches.
+      - eval_time: 6m
+        alertname: CoterieRepositoryFails
+        exp_alerts:
+          - exp_labels: {severity: warning, job: coterie}
+            exp_annotations:
+              summary: "Repositories that cannot be polled or reported: 1"
+              action: "Run `coterie repository list` to find the cause, such as an expired token."
       - eval_time: 3m
         alertname: CoterieGitHubUnread
         exp_alerts:

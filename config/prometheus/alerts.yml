@@ -45,6 +45,14 @@ groups:
           summary: The data disk of {{ $labels.instance }} has {{ $value | humanizePercentage }} free space
           action: Free up space, because the daemon stops if it cannot write. `cache_bytes_max` limits its caches.
 
+      - alert: CoterieRepositoryFails
+        expr: max by (job) (coterie_repositories_failing) > 0
+        for: 5m
+        labels: {severity: warning}
+        annotations:
+          summary: "Repositories that cannot be polled or reported: {{ $value }}"
+          action: "Run `coterie repository list` to find the cause, such as an expired token."
+
       - alert: CoterieGitHubUnread
         expr: coterie_github_queue_silent_seconds > 180
         for: 2m

@@ -398,7 +398,7 @@ def serve_fake_daemon(
                     listener,
                     daemon,
                     ApiServices(
-                        triggers=None if triggers is None else TriggerServices(triggers, triggers, triggers, triggers),
+                        triggers=None if triggers is None else TriggerServices(*[triggers] * 5),
                         discovery=searcher,
                         network_reporter=reporter or FakeNetworkReporter(),
                         blobs=blobs,

@@ -4,6 +4,13 @@ from dataclasses import replace
 from pathlib import Path
 
 from coterie.cluster.requests import RegisterRequest, TriggerRequest
+from coterie.cluster.triggers.migration_views import (
+    ComparisonView,
+    MigratedWorkflowView,
+    MigrationView,
+    MissingSecretView,
+    RequiredCheckView,
+)
 from coterie.cluster.triggers.polling_views import (
     DiscoveryView,
     DueView,
@@ -33,6 +40,16 @@ NIGHTLY = RegistrationView(
     last_run=None,
     last_status=None,
     last_at=None,
+)
+MIGRATION = MigrationView(
+    repository="github.com/acme/app",
+    workflows=(MigratedWorkflowView("win.yml", "Windows", "off", "active", ("no machine has the label windows",)),),
+    secrets=(MissingSecretView("KEY", "production"),),
+    checks=(RequiredCheckView("Unit tests", "main", ("ci.yml",), True),),
+    comparisons=(ComparisonView("a" * 26, "ci.yml", "push", "b" * 40, "success", 30.0, 1, "success", 90.0),),
+    chosen=("ci.yml",),
+    changes=("disable ci.yml",),
+    notes=("imported the variable REGION",),
 )
 DISCOVERY = DiscoveryView(
     interval_s=60.0,
@@ -119,6 +136,7 @@ class FakeTriggers:
         token: str,
         pull_request_target: bool | None,
         default_permissions: str | None = None,
+        files: tuple[str, ...] = (),
     ) -> RepositoryView:
         self.added.append((location, token, pull_request_target))
         name = name or Path(location).name
@@ -132,3 +150,6 @@ class FakeTriggers:
     async def unwatch(self, directory: str) -> None:
         if self.directories.pop(directory, None) is None:
             raise NotFound(f"{directory} is not watched", "see: coterie repository list")
+
+    async def migrate(self, *_: object, is_dry_run: bool) -> MigrationView:
+        return MIGRATION

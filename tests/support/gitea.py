@@ -48,7 +48,7 @@ ENABLED = false
 [cron.update_checker]
 ENABLED = false
 [actions]
-ENABLED = false
+ENABLED = {has_actions}
 [indexer]
 ISSUE_INDEXER_TYPE = db
 [queue.push_update]
@@ -124,7 +124,9 @@ class GiteaServer:
 
 
 @contextmanager
-def serve_gitea(address: str = "127.0.0.1", *, queues_pushes: bool = False) -> Generator[GiteaServer]:
+def serve_gitea(
+    address: str = "127.0.0.1", *, queues_pushes: bool = False, has_actions: bool = False
+) -> Generator[GiteaServer]:
     """Run an empty Gitea within the context. It takes a few seconds to start, so share it among a module's tests.
 
     Pass an `address` only inside a network namespace of the test. With `queues_pushes`, as in production, the API
@@ -135,7 +137,9 @@ def serve_gitea(address: str = "127.0.0.1", *, queues_pushes: bool = False) -> G
     directory = Path(tempfile.mkdtemp(prefix="gitea-"))
     try:
         push_queue = "level" if queues_pushes else "immediate"
-        config = CONFIG.format(directory=directory, address=address, port=port, push_queue=push_queue)
+        config = CONFIG.format(
+            directory=directory, address=address, port=port, push_queue=push_queue, has_actions=has_actions
+        )
         (directory / "app.ini").write_text(config)
         options: dict[str, Any] = {
             "cwd": directory,

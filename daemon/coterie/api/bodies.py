@@ -5,6 +5,7 @@ from typing import Annotated, Any, Literal
 from pydantic import BaseModel, ConfigDict, Field
 
 from coterie.cluster.requests import PathText, StepId
+from coterie.cluster.triggers.migration_views import MigrationStep
 from coterie.formats.request_fields import ShortString
 from coterie_protocols.clock.ops import LABELS_MAX, REASON_CHARS_MAX, Role
 from coterie_protocols.scheduling.approval import APPROVERS_MAX
@@ -107,6 +108,7 @@ class AddRepositoryBody(_Body):
     """A repository to add: a URL, or an absolute path on the daemon's machine, which `name` can name.
 
     The daemon stores `token` and uses it instead of the one in its environment. A null option stays unchanged.
+    If there are `workflows`, only those files run, or all if one of them is `*`.
     """
 
     location: PathText
@@ -114,6 +116,20 @@ class AddRepositoryBody(_Body):
     token: Annotated[str, Field(max_length=4096, repr=False)] = ""
     pull_request_target: bool | None = None
     default_permissions: Literal["read", "write"] | None = None
+    workflows: Annotated[tuple[PathText, ...], Field(max_length=500)] = ()
+
+
+class MigrateRepositoryBody(_Body):
+    """A step of a repository's migration, for the given workflow files or for all that qualify.
+
+    A dry run reports what the step would change on the forge. It still adds the repository and imports its values.
+    """
+
+    location: PathText
+    token: Annotated[str, Field(max_length=4096, repr=False)] = ""
+    step: MigrationStep = "plan"
+    workflows: Annotated[tuple[PathText, ...], Field(max_length=500)] = ()
+    dry_run: bool = False
 
 
 class RemoveRepositoryBody(_Body):

@@ -41,6 +41,7 @@ from coterie.cluster.triggers.views import TriggerServices
 from coterie.dashboard.dashboard import Dashboard
 from coterie.dashboard.run_link_server import RunLinkServer
 from coterie.forge.app_key import AppKey, read_app_key
+from coterie.forge.migration.service import MigrationService
 from coterie.forge.relay.handshake import RELAY_SERVICE
 from coterie.forge.relay.issuer import RelayTokenIssuer
 from coterie.forge.relay.server import RelayServer
@@ -49,6 +50,7 @@ from coterie.forge.repositories.commit_workflows import RunStarter
 from coterie.forge.runners.runner_queues import RunnerQueues
 from coterie.forge.status import ForgeStatus
 from coterie.forge.sync.mirrors import Mirrors
+from coterie.forge.sync.outages import find_outages
 from coterie.forge.sync.poller import DiscoveryRules
 from coterie.forge.sync.service import RepositoryService, RepositorySettings
 from coterie.monitoring.alert_metrics import AlertMetrics, DiskMetrics
@@ -118,18 +120,19 @@ def build_services(
     reloader.subscribe(
         ("pull_request_comments",), lambda changed: setattr(commenter, "mode", changed.pull_request_comments)
     )
+    app = _read_app_key(settings)
     runner_configs = [entry.to_queue_settings() for entry in settings.github.runners]
-    queues = RunnerQueues(runner_configs, peer, daemon.submitter, singleton_tasks, settings.name)
+    queues = RunnerQueues(runner_configs, peer, daemon.submitter, singleton_tasks, settings.name, app=app)
     copier = build_copier(peer.replica, network.streams, network.connected, blob_fetcher)
     network.streams.register(COPY_SERVICE, copier.handle_stream)
     registered = WorkflowRegistry(peer, components.blobs, blob_fetcher, daemon.submitter, copier.copy)
     automatic = AutomaticSubmitter(peer, copier.copy)
     starter = RunStarter(peer, registered, automatic, components.blobs, settings.data_dir / "commits")
-    repositories = RepositoryService(_build_repository_settings(settings), starter, blob_fetcher, singleton_tasks)
+    repositories = RepositoryService(_build_repository_settings(settings, app), starter, blob_fetcher, singleton_tasks)
     launcher = TriggerLauncher(automatic, blob_fetcher, components.launcher.prepare, repositories.refresher.refresh)
     manual = ManualTriggers(peer, registered, components.blobs, key, repositories.dispatcher)
-    app = _read_app_key(settings)
-    reporting_settings = ReportingSettings(settings.github.owners if settings.github.report else (), app)
+    reported_owners = settings.github.owners if settings.github.report else ()
+    reporting_settings = ReportingSettings(reported_owners, app, settings.github.commit_comments)
     reporting = CommitReportingService(
         reporting_settings,
         peer,
@@ -138,12 +141,13 @@ def build_services(
         repositories.find_access,
         get_run_url=links.get_url,
         update_comment=commenter.update,
+        quotes_output=lambda: commenter.mode != "never",
     )
     relay_dir = settings.data_dir / "relay"
     relay = RelayServer(peer, RunPlanCache(components.blobs), blob_fetcher, repositories.find_access, relay_dir, app)
     network.streams.register(RELAY_SERVICE, relay.handle_stream)
     notifications = ReloadableNotifications(reloader, partial(_build_notifications, peer, explainer, singleton_tasks))
-    coterie_metrics = AlertMetrics(peer.replica, settings.data_dir, unix_ms)
+    coterie_metrics = AlertMetrics(peer.replica, settings.data_dir, unix_ms, partial(find_outages, peer))
     for metrics in (ReachabilityMetrics(network.report), coterie_metrics, DiskMetrics(inventory), queues):
         peer.metrics.register(metrics)
     older_releases = OldReleaseTracker(peer, components.store)
@@ -162,9 +166,12 @@ def build_services(
     runner = LocalRunner(components.jobs, components.blobs, unix_ms, key, task_services)
     shells = ShellTunnels(paused_jobs, network.streams)
     network.streams.register(SHELL_SERVICE, shells.handle_stream)
+    sharing = SharedValueService(peer, shared_store, daemon.values, unix_ms)
+    migrations = MigrationService(repositories.commands, sharing, repositories.auditor)
+    forge_status = ForgeStatus(repositories, reporting, queues)
     services = ApiServices(
         executions=components.executions,
-        triggers=TriggerServices(registered, manual, repositories, ForgeStatus(repositories, reporting, queues)),
+        triggers=TriggerServices(registered, manual, repositories, forge_status, migrations),
         discovery=network,
         blobs=_build_shared_blobs(reloader, components, network),
         network_reporter=network,
@@ -179,7 +186,7 @@ def build_services(
         dashboard=dashboard,
         run_links=links,
         shells=shells,
-        shared_values=SharedValueService(peer, shared_store, daemon.values, unix_ms),
+        shared_values=sharing,
     )
     port = _build_metrics_port(settings, daemon)
     background_tasks: list[BackgroundTask] = [
@@ -194,6 +201,7 @@ def build_services(
         SecretResealer(peer, components.blobs, key).run,
         partial(shared_store.reseal_forever, peer),
         repositories.run,
+        repositories.auditor.run,
         queues.run,
         notifications.run,
         links.publish_url,
@@ -206,7 +214,7 @@ def build_services(
     return RunningServices(daemon, services, background_tasks)
 
 
-def _build_repository_settings(settings: Settings) -> RepositorySettings:
+def _build_repository_settings(settings: Settings, app: AppKey | None) -> RepositorySettings:
     github = settings.github
     return RepositorySettings(
         data_dir=settings.data_dir,
@@ -216,6 +224,7 @@ def _build_repository_settings(settings: Settings) -> RepositorySettings:
         rules=DiscoveryRules(settings.policy.allow, github.pull_requests, github.pull_request_target),
         job_tokens=github.job_tokens,
         webhook=github.webhook,
+        app=app,
     )
 
 

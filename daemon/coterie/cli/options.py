@@ -15,7 +15,8 @@ if TYPE_CHECKING:
     from coterie.client.calls.client import Client
 
 COMPLETIONS_MAX = 50
-WORKFLOWS = Path(".github/workflows")
+WORKFLOW_DIRS = (".github/workflows", ".gitea/workflows", ".forgejo/workflows")
+WORKFLOWS = Path(WORKFLOW_DIRS[0])
 PARENT_DEPTH_MAX = 32
 """How many parent directories are searched for the repository root."""
 
@@ -38,12 +39,10 @@ data_dir_option = click.option(
 
 
 def find_workflows_dir() -> Path | None:
-    """Return the .github/workflows directory of the working directory or its repository, if any."""
-    if WORKFLOWS.is_dir():
-        return WORKFLOWS
+    """Return the workflow directory of the working directory or its repository, if any. GitHub's comes first."""
     parents = (Path(*[".."] * depth) for depth in range(PARENT_DEPTH_MAX))
     root = next((root for root in parents if (root / ".git").exists()), Path())
-    return root / WORKFLOWS if (root / WORKFLOWS).is_dir() else None
+    return next(filter(Path.is_dir, (base / name for base in (Path(), root) for name in WORKFLOW_DIRS)), None)
 
 
 class WorkflowPath(click.Path):

@@ -63,7 +63,7 @@ def build_run_view(replica: Replica, run: Run, steps: Mapping[Cid, str], now: fl
         cancellation = replica.runs.get_cancellation(run)
         end_times = [format_rfc3339((submission.header if cancellation is None else cancellation[0]).time_ms)]
     has_finished = status not in ("queued", "running")
-    cancel = replica.runs.get_cancel_request(run)
+    cancel, provenance = replica.runs.get_cancel_request(run), replica.coterie.repositories.get_provenance(run)
     return RunView(
         run=run.id,
         status=status,
@@ -86,6 +86,7 @@ def build_run_view(replica: Replica, run: Run, steps: Mapping[Cid, str], now: fl
         authority=explain_authority(replica, run),
         is_trial=run.origin is not None and run.origin.is_trial,
         is_debug=submission.op.is_debug,
+        is_shadow=bool(provenance and provenance.is_shadow),
         cancelled_by=cancel[0].author if cancel else None,
         cancelled_at=format_rfc3339(cancel[0].time_ms) if cancel else None,
         cancel_reason=cancel[1].reason if cancel else "",

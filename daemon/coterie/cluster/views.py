@@ -148,6 +148,8 @@ class RunView:
     """The run that counts for this run's event, if two members started one. Lists omit an ended duplicate."""
     can_rerun: bool = True
     """False for the request to approve a fork's commit, and for the runs of a rejected commit."""
+    is_shadow: bool = False
+    """Whether it is a trial run beside the forge's own run of the same commit."""
     schema: Literal["coterie.run/1"] = "coterie.run/1"
 
     def __post_init__(self) -> None:

@@ -174,6 +174,7 @@ def _format_page(run: RunView, summary: ChangeSummary, token: str, withheld: Col
         yield f'<meta http-equiv="refresh" content="{REFRESH_S}">'
     yield f"<title>{title}</title><style>{_STYLE}</style><h1>{title}</h1>"
     kind = "debug run" if run.is_debug else "trial run with uncommitted changes" if run.is_trial else ""
+    kind = "shadow run" if run.is_shadow else kind
     details = (summary.context, summary.branch, kind)
     yield f"<p>{escape(', '.join(filter(None, details)))}</p>"
     yield "<table><tr><th>Job<th>Result<th>Reason"

@@ -88,6 +88,11 @@ class GitHubApi:
         """The number of requests sent so far."""
         return self._transport.sent
 
+    @property
+    def writes_left(self) -> float:
+        """The number of writes that the hourly limit still allows."""
+        return self.limits.count_writes_left(self._transport.clock())
+
     async def get(self, path: str, params: Mapping[str, str | int] | None = None, *, accept: str = JSON) -> ApiResponse:
         """Send a GET request for a path such as `/repos/acme/app`, or for a full URL of this API.
 

@@ -10,7 +10,7 @@ from collections.abc import Callable, Mapping
 from dataclasses import dataclass, field
 from datetime import datetime
 from pathlib import Path
-from typing import TYPE_CHECKING, Final
+from typing import TYPE_CHECKING, Final, NamedTuple
 
 import httpx
 
@@ -35,6 +35,14 @@ _PEM_BLOCK: Final = re.compile(
 )
 
 
+class Installation(NamedTuple):
+    """A token of the App, its expiry in Unix seconds, and the permissions that the owner has granted to the App."""
+
+    token: Token
+    expires_at: float
+    permissions: Mapping[str, str]
+
+
 @dataclass(slots=True)
 class AppKey:
     """A GitHub App's ID and private key. `now_ms` returns Unix time."""
@@ -42,27 +50,30 @@ class AppKey:
     id: str
     key: "RSAPrivateKey" = field(repr=False)
     now_ms: Callable[[], int]
-    _tokens: dict[str, tuple[float, Token]] = field(default_factory=dict[str, tuple[float, Token]], repr=False)
+    _installations: dict[str, Installation] = field(default_factory=dict[str, Installation], repr=False)
 
     async def get_token(self, repository: str, host: Host, http: httpx.AsyncClient) -> Token:
-        """Return an installation token for the repository's owner.
+        """Return an installation token for the repository's owner. `repository` may also be an organization.
 
         Raise ApiError if the App is not installed for the repository.
         """
-        owner = f"{host.name}/{repository.partition('/')[0]}"
-        expires_at, token = self._tokens.get(owner, (0.0, None))
-        if token is None or expires_at - RENEWAL_MARGIN_S < self.now_ms() / 1000:
+        return (await self.get_installation(repository, host, http)).token
+
+    async def get_installation(self, repository: str, host: Host, http: httpx.AsyncClient) -> Installation:
+        """Like `get_token`, with the token's permissions."""
+        owner = f"{host.name}/{repository.partition('/')[0]}".lower()
+        found = self._installations.get(owner)
+        if found is None or found.expires_at - RENEWAL_MARGIN_S < self.now_ms() / 1000:
             api = GitHubApi(host, Token(self._sign_jwt(), SOURCE), http)
-            expires_at, token = await _request_installation_token(api, repository)
-            self._tokens[owner] = expires_at, token
-        return token
+            found = self._installations[owner] = await _request_installation_token(api, repository)
+        return found
 
     async def create_scoped_token(
         self, repository: str, permissions: Mapping[str, str], host: Host, http: httpx.AsyncClient
     ) -> Token:
         """Return a new token for one repository, with those of `permissions` that the App has. Raise ApiError."""
         api = GitHubApi(host, Token(self._sign_jwt(), SOURCE), http)
-        return (await _request_installation_token(api, repository, permissions))[1]
+        return (await _request_installation_token(api, repository, permissions)).token
 
     def _sign_jwt(self) -> str:
         """Return a JSON Web Token that authenticates the App."""
@@ -117,9 +128,11 @@ def _parse_private_key(data: bytes) -> object:
 
 async def _request_installation_token(
     api: GitHubApi, repository: str, permissions: Mapping[str, str] | None = None
-) -> tuple[float, Token]:
+) -> Installation:
     try:
-        with (await api.get(f"/repos/{repository}/installation")).read() as document:
+        with (
+            await api.get(f"/{'repos' if '/' in repository else 'orgs'}/{repository}/installation")
+        ).read() as document:
             installation, available = int(document["id"]), dict(document.get("permissions") or {})
     except ApiError as error:
         if error.status == 404:
@@ -135,7 +148,9 @@ async def _request_installation_token(
         granted = {scope: min(level, available[scope]) for scope, level in permissions.items() if scope in available}
         limits = {"repositories": [repository.partition("/")[2]], "permissions": {"metadata": "read", **granted}}
     with (await api.send("POST", f"/app/installations/{installation}/access_tokens", limits)).read() as grant:
-        return datetime.fromisoformat(grant["expires_at"]).timestamp(), Token(grant["token"], SOURCE)
+        return Installation(
+            Token(grant["token"], SOURCE), datetime.fromisoformat(grant["expires_at"]).timestamp(), available
+        )
 
 
 def _encode_base64url(data: bytes) -> str:

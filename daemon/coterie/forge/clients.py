@@ -2,14 +2,21 @@
 
 from collections.abc import Mapping
 from dataclasses import dataclass, field
+from typing import Final
 
 import httpx
 import trio
 
 from coterie.forge.api import GitHubApi, create_http_client
+from coterie.forge.app_key import AppKey
 from coterie.forge.hosts import Host, detect_forge
 from coterie.forge.rate_limits import RESERVED_FRACTION, RateLimiter
+from coterie.forge.responses import ApiError
+from coterie.forge.rest_source import NOT_FOUND
 from coterie.forge.tokens import Token, find_token
+
+LOGIN_CHECK_S: Final = 60.0
+"""How often a client without a token looks for one, because the user may have logged in with `gh`."""
 
 
 @dataclass(slots=True)
@@ -18,18 +25,43 @@ class ForgeClients:
 
     environment: Mapping[str, str]
     http: httpx.AsyncClient | None = None
+    app: AppKey | None = None
     _apis: dict[tuple[str, str], GitHubApi] = field(default_factory=dict[tuple[str, str], GitHubApi])
     _limits: dict[tuple[str, str], RateLimiter] = field(default_factory=dict[tuple[str, str], RateLimiter])
+    _searched_at: dict[str, float] = field(default_factory=dict[str, float])
 
-    async def get(self, host: Host, token: Token | None = None) -> GitHubApi:
-        """Return the client for a host, detecting the kind of forge on first use. Raise UserError on failure."""
-        key = host.web, token.digest if token else ""
-        if key not in self._apis:
-            http = self.http = self.http or create_http_client()
-            host = await detect_forge(host, http)
+    async def get(self, host: Host, token: Token | None = None, repository: str = "") -> GitHubApi:
+        """Return the client for a host, detecting the kind of forge on first use. Raise UserError on failure.
+
+        Without any other token, the GitHub App provides one for `repository`.
+        """
+        key, http = (host.web, token.digest if token else ""), self._get_http()
+        api = self._apis.get(key)
+        if api is None or (api.token is None and trio.current_time() >= self._searched_at[host.web] + LOGIN_CHECK_S):
+            self._searched_at[host.web] = trio.current_time()
+            host = api.host if api else await detect_forge(host, http)
             token = token or await find_token(host, self.environment)
-            limits = self._limits.setdefault((host.name, token.digest if token else ""), RateLimiter(RESERVED_FRACTION))
-            self._apis.setdefault(key, GitHubApi(host, token, http, limits=limits))
+            api = self._store(key, host, token, token.digest if token else "")
+        if api.token is None and repository and self.app is not None and api.host.kind == "github":
+            owner = f"app {repository.partition('/')[0].lower()}"
+            try:
+                return self._store(
+                    (host.web, owner), api.host, await self.app.get_token(repository, api.host, http), owner
+                )
+            except ApiError as error:
+                if error.status != NOT_FOUND:  # a public repository can be read without the App
+                    raise
+        return api
+
+    def _get_http(self) -> httpx.AsyncClient:
+        self.http = self.http or create_http_client()
+        return self.http
+
+    def _store(self, key: tuple[str, str], host: Host, token: Token | None, account: str) -> GitHubApi:
+        """Return the client under `key`, after replacing it if it has another token."""
+        if key not in self._apis or self._apis[key].token != token:
+            limits = self._limits.setdefault((host.name, account), RateLimiter(RESERVED_FRACTION))
+            self._apis[key] = GitHubApi(host, token, self._get_http(), limits=limits)
         return self._apis[key]
 
     def discard(self, host: Host) -> None:

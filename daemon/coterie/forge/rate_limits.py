@@ -8,6 +8,7 @@ from collections import deque
 from collections.abc import Mapping
 from dataclasses import dataclass, field
 from email.utils import parsedate_to_datetime
+from math import inf
 from typing import Final
 
 from coterie_protocols.backoff import compute_backoff
@@ -54,6 +55,12 @@ class RateLimiter:
             ready = max(ready, self._writes[-1] + WRITE_INTERVAL_S)
             ready = max(ready, self._writes[0] + 3600) if len(self._writes) >= HOUR_WRITES_MAX else ready
         return max(0.0, round(ready - now, 3))  # the clock may not be able to advance by less than 1 ms
+
+    def count_writes_left(self, now: float) -> float:
+        """Return how many writes may still be sent without waiting for the hourly limit."""
+        if self.is_unlimited_by_default and not self.buckets:
+            return inf
+        return HOUR_WRITES_MAX - sum(sent_at > now - 3600 for sent_at in self._writes)
 
     def record_request(self, now: float, writes: bool = False) -> None:
         self._spent.append((now, WRITE_POINTS if writes else 1))

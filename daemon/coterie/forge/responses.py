@@ -5,6 +5,8 @@ import re
 from collections.abc import Generator, Mapping
 from contextlib import contextmanager
 from dataclasses import dataclass, field
+from datetime import datetime
+from email.utils import parsedate_to_datetime
 from typing import Any, Final
 from urllib.parse import urljoin
 
@@ -16,6 +18,7 @@ _CODES: Final = {4: "not-allowed", 5: "not-found", 75: "try-later"}
 _NO_TOKEN_HINT: Final = (
     "sign in with `gh auth login` or set GH_TOKEN; see docs/repositories.md for the variables for other hosts"
 )
+_RENEW_HINT: Final = "renew it, or replace it with `coterie repository add --with-token`"
 _LINK: Final = re.compile(r'<([^<>]+)>((?:\s*;\s*[^;,"=]+(?:="[^"]*"|=[^;,"]*)?)*)')
 
 
@@ -32,6 +35,15 @@ class ApiResponse:
 
     Such a request does not count against the rate limit.
     """
+
+    def find_token_expiry(self, within_s: float) -> datetime | None:
+        """Return when the request's token expires, if GitHub says that it does within that time by its own clock."""
+        text = self.headers.get("github-authentication-token-expiration", "").replace(" UTC", " +0000")
+        try:
+            expiry, now = datetime.strptime(text, "%Y-%m-%d %H:%M:%S %z"), parsedate_to_datetime(self.headers["date"])
+        except (KeyError, ValueError):
+            return None
+        return expiry if expiry.timestamp() - now.timestamp() < within_s else None
 
     def json(self) -> Any:
         """Parse the body as JSON, or return None if it is empty. Raise ApiError if it is invalid."""
@@ -104,6 +116,11 @@ def is_access_error(error: UserError) -> bool:
     return isinstance(error, ApiError) and error.status in (401, 403, 404)
 
 
+def is_denied(error: ApiError) -> bool:
+    """Return whether the forge lacks a feature or hides it from the token, so that trying again is pointless."""
+    return error.status in (403, 404) and not isinstance(error, RateLimited)
+
+
 class ForgeUnreachable(ApiError):
     """No response was received."""
 
@@ -168,7 +185,7 @@ def _build_hint(response: ApiResponse, token_source: str) -> str:
     if sso_match := re.search(r"required;\s*url=(\S+)", response.headers.get("x-github-sso", "")):
         return f"the organization requires single sign-on: authorize the token at {sso_match[1]}"
     if response.status == 401:
-        return f"the token from {token_source} is no longer valid: renew it" if token_source else _NO_TOKEN_HINT
+        return f"the token from {token_source} is no longer valid: {_RENEW_HINT}" if token_source else _NO_TOKEN_HINT
     required = response.headers.get("x-accepted-github-permissions") or response.headers.get("x-accepted-oauth-scopes")
     if response.status == 403 and token_source:
         return f"the token from {token_source} lacks a permission{f': {required}' if required else ''}"

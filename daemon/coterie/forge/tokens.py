@@ -3,6 +3,7 @@
 Only the last characters of a token are ever displayed.
 """
 
+import base64
 import hashlib
 import re
 import shutil
@@ -10,6 +11,7 @@ import subprocess
 from collections.abc import Mapping
 from dataclasses import dataclass
 from typing import Final
+from urllib.parse import urlencode
 
 import trio
 
@@ -54,6 +56,14 @@ def list_token_variables(host: Host) -> tuple[str, ...]:
     return host_variable, *(_GITHUB if host.name == "github.com" or host.name.endswith(".ghe.com") else _ENTERPRISE)
 
 
+def build_token_url(host: Host, full_name: str) -> str:
+    """Return GitHub's form for a fine-grained token, filled in with what polling, reporting and migrating need."""
+    fields = {"name": "Coterie", "target_name": full_name.partition("/")[0], "expires_in": "366"}
+    fields |= dict.fromkeys(("actions", "contents", "pull_requests", "statuses"), "write")
+    fields |= dict.fromkeys(("actions_variables", "administration", "environments"), "read")
+    return f"{host.web}/settings/personal-access-tokens/new?{urlencode(fields)}"
+
+
 def parse_token(value: str, source: str) -> Token:
     """Raise UserError if a token is malformed. The HTTP library's error would reveal its value."""
     if not _TOKEN.fullmatch(value):
@@ -85,3 +95,11 @@ def read_gh_token(hostname: str = "") -> str:
     except (OSError, subprocess.TimeoutExpired):
         return ""
     return process.stdout.partition("\n")[0].strip() if process.returncode == 0 else ""
+
+
+def build_git_authorization(host: Host, token: Token | None) -> str:
+    """Return the Authorization header for git requests to a forge, or an empty string without a token."""
+    if token is None:
+        return ""
+    pair = f"x-access-token:{token.value}" if host.kind == "github" else f"{token.value}:x-oauth-basic"
+    return f"Basic {base64.b64encode(pair.encode()).decode()}"

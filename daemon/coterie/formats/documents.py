@@ -307,6 +307,50 @@ class TasksDocument(TypedDict):
     schema: Literal["coterie.tasks/1"]
 
 
+class MigratedWorkflowDocument(TypedDict):
+    file: str
+    name: str
+    mode: Literal["run", "moved", "shadow", "off"]
+    on_forge: Literal["active", "disabled", "unknown"]
+    obstacles: list[str]
+
+
+class MissingSecretDocument(TypedDict):
+    name: str
+    environment: str
+
+
+class RequiredCheckDocument(TypedDict):
+    name: str
+    branch: str
+    workflows: list[str]
+    is_bound: bool
+
+
+class ComparisonDocument(TypedDict):
+    run: str
+    file: str
+    event: str
+    commit: str
+    result: str
+    seconds: float | None
+    skipped: int
+    forge_result: str
+    forge_seconds: float | None
+
+
+class MigrationDocument(TypedDict):
+    repository: str
+    workflows: list[MigratedWorkflowDocument]
+    secrets: list[MissingSecretDocument]
+    checks: list[RequiredCheckDocument]
+    comparisons: list[ComparisonDocument]
+    chosen: list[str]
+    changes: list[str]
+    notes: list[str]
+    schema: Literal["coterie.migration/1"]
+
+
 class LimitDocument(TypedDict):
     name: str
     limit: int
@@ -438,6 +482,8 @@ class RepositoryDocument(TypedDict):
     pull_requests: NotRequired[list[int]]
     default_permissions: NotRequired[str]
     is_public: NotRequired[bool]
+    warnings: NotRequired[list[str]]
+    runs_all_workflows: NotRequired[bool]
     schema: Literal["coterie.repository/1"]
 
 
@@ -527,6 +573,7 @@ class RunDocument(TypedDict):
     authority: NotRequired[str]
     duplicate_of: NotRequired[str | None]
     can_rerun: NotRequired[bool]
+    is_shadow: NotRequired[bool]
     schema: Literal["coterie.run/1"]
 
 

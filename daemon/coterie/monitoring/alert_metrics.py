@@ -5,7 +5,7 @@ should be aggregated with `max`. The help text of each metric indicates which ki
 """
 
 import shutil
-from collections.abc import Callable, Iterable
+from collections.abc import Callable, Iterable, Sized
 from itertools import islice
 from pathlib import Path
 from typing import Final
@@ -29,8 +29,11 @@ MS: Final = 1000
 class AlertMetrics(Collector):
     """A collector that computes its metrics from the replica on each scrape."""
 
-    def __init__(self, replica: Replica, data_dir: Path, wall_ms: Callable[[], int]) -> None:
+    def __init__(
+        self, replica: Replica, data_dir: Path, wall_ms: Callable[[], int], find_outages: Callable[[], Sized] = tuple
+    ) -> None:
         self._replica = replica
+        self._find_outages = find_outages
         self._data_dir = data_dir
         self._wall_ms = wall_ms
 
@@ -42,6 +45,8 @@ class AlertMetrics(Collector):
         yield from self._collect_machine()
         yield from self._collect_queue()
         yield from self._collect_schedules()
+        help_text = "Number of added repositories that cannot be polled or reported; the same on every machine"
+        yield _build_gauge("repositories_failing", help_text, len(self._find_outages()))
 
     def _collect_machine(self) -> Iterable[Metric]:
         local, disk = self._replica.local, shutil.disk_usage(self._data_dir)

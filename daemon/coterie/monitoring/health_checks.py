@@ -80,6 +80,12 @@ class HealthChecks:
             yield from self._check_local_secrets(self.triggers) if status.members > 1 else ()
             if self.triggers.forge_status is not None:
                 yield from check_repositories(self.triggers.forge_status.status())
+            for repository in self.triggers.repositories.list_repositories():
+                for warning in repository.warnings:
+                    message = f"{repository.repository}: {warning}"
+                    yield CheckView(
+                        "repositories", "warn", message, "follow that advice; it is checked again within an hour"
+                    )
         yield from self._check_environments(members)
         if self.notifying is not None:
             yield from check_notifications(self.notifying.status())

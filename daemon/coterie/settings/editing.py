@@ -3,7 +3,7 @@
 import os
 import stat
 import tempfile
-from collections.abc import Sequence
+from collections.abc import Mapping, Sequence
 from contextlib import suppress
 from pathlib import Path
 from typing import Any, Final
@@ -30,6 +30,16 @@ def set_setting(path: Path, name: str, words: Sequence[str]) -> None:
             _write(path, name.split("."), values)
             return
     raise errors[0]
+
+
+def set_settings(path: Path, section: str, entries: Mapping[str, object]) -> None:
+    """Set several keys of one setting that are valid only together. Raise UserError if that fails."""
+    values = _read_values(path)
+    merged = {**(values.get(section) or {}), **entries}
+    _validate({section: merged})
+    for key, value in entries.items():
+        values = _replace(values, (section, key), value)
+        _write(path, (section, key), values)
 
 
 def unset_setting(path: Path, name: str) -> None:

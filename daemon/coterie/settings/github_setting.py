@@ -82,6 +82,7 @@ class GitHubConfig(BaseModel):
     interval_s: Seconds = Field(default=60.0, ge=0.1, le=86_400.0)
     webhook: HostPort = ""
     report: bool = False
+    commit_comments: bool = True
     pull_requests: bool = False
     pull_request_target: bool = False
     job_tokens: bool = False

@@ -229,6 +229,7 @@ def _task_to_value(task: TaskSpec) -> dict[str, Value]:
         "omitted": task.omitted,
         "environment": task.environment,
         "unprotected": list(task.unprotected),
+        "name": task.name,
         "group": _group_to_value(task.group) if task.group else None,
     }
 

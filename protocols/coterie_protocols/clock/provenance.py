@@ -37,6 +37,10 @@ class Provenance:
     """Whether the code comes from a pull request from a fork."""
     pull_request: int = 0
     """The number of the pull request, or 0."""
+    moved_as: str = ""
+    """The name of a workflow that was moved from the forge's own Actions, and reports under the same names."""
+    is_shadow: bool = False
+    """Whether the forge's own Actions run the workflow too, so that this run must have no effects."""
 
 
 def provenance_to_value(provenance: Provenance) -> dict[str, str | int]:
@@ -58,6 +62,8 @@ def parse_provenance_untrusted(value: object) -> Provenance | None:
             is_fetched=fields.has("is_fetched") and fields.flag("is_fetched"),
             is_fork=fields.has("is_fork") and fields.flag("is_fork"),
             pull_request=fields.integer("pull_request", 1, PULL_REQUEST_MAX) if fields.has("pull_request") else 0,
+            moved_as=fields.optional_text("moved_as") or "",
+            is_shadow=fields.has("is_shadow") and fields.flag("is_shadow"),
         )
     except BadMessage:
         return None

@@ -59,6 +59,8 @@ class TaskSpec:
     An `always` task is not cancelled with its workflow, because its `if` may still hold. With `after_failure`, that
     is true only if a dependency fails. `callers` is derived and not transmitted: it has the `close` tasks of the calls
     that enclose the task, outermost first.
+
+    `name` is the job's display name without its callers. It is set only if the run's options ask for it.
     """
 
     id: str
@@ -79,6 +81,7 @@ class TaskSpec:
     omitted: bool = False
     environment: str = ""
     unprotected: tuple[str, ...] = ()
+    name: str = ""
 
     @property
     def requested_labels(self) -> tuple[str, ...]:

@@ -120,6 +120,7 @@ def _parse_task(fields: Fields, defaults: TaskSpec) -> TaskSpec:
         omitted=fields.raw("omitted") is True if fields.has("omitted") else defaults.omitted,
         environment=_parse_name(fields.raw("environment")) if fields.has("environment") else defaults.environment,
         unprotected=_parse_names(fields.raw("unprotected")) if fields.has("unprotected") else defaults.unprotected,
+        name=_parse_name(fields.raw("name")) if fields.has("name") else defaults.name,
     )
 
 

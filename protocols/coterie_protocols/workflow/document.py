@@ -126,6 +126,7 @@ def _parse_options(value: object) -> RunOptions:
         skips_other_platforms=fields.flag("skip_other_platforms"),
         offered_labels=fields.strings("offered_labels", ENTRIES_MAX),
         has_rules_v3=fields.flag("current_rules"),
+        name_style=fields.text("name_style") if fields.has("name_style") else "",
     )
 
 

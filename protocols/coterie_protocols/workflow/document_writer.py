@@ -58,6 +58,7 @@ def _serialize_options(options: RunOptions) -> JsonObject:
         "skip_other_platforms": options.skips_other_platforms,
         "offered_labels": list(options.offered_labels),
         "current_rules": options.has_rules_v3,
+        **({"name_style": options.name_style} if options.name_style else {}),
     }
 
 

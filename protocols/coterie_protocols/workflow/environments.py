@@ -78,7 +78,7 @@ def build_gates(
     for job in submission.plan.jobs if approvers_by_environment else ():
         if job.call is not None and split_calls:
             continue
-        used = _find_environments(submission, job)
+        used = find_environments(submission, job)
         names = tuple(name for name in sorted(approvers_by_environment) if name in used or ALL in used)
         if not names:
             continue
@@ -109,13 +109,13 @@ def _has_unknown_group(submission: Submission, job: PlannedJob) -> bool:
 def mark_protected_tasks(op: Submit, submission: Submission, rules: Rules) -> Submit:
     """Mark the tasks whose jobs may use a protected environment. A placeholder passes the mark on to its jobs.
 
-    A debug run is denied those environments. It must not take a turn among the runs that may use them.
+    A debug or shadow run is denied those environments. It must not take a turn among the runs that may use them.
     """
     provenance = submission.git.provenance
     by_default = is_protected(None, provenance)
     marks = {name: is_protected(rule, provenance) for name, rule in rules.items()}
     marks[ALL] = by_default or any(marks.values())
-    if not marks[ALL] or submission.git.is_debug:
+    if not marks[ALL] or submission.git.is_debug or submission.git.is_shadow:
         return op
     used = _map_environments(submission, op.tasks, op.placement)
 
@@ -155,14 +155,14 @@ def _map_environments(submission: Submission, tasks: Sequence[TaskSpec], placeme
     by_key: dict[str, set[str]] = {}
     for job in submission.plan.jobs:
         if job.deferred or will_run(job, submission.options):
-            by_id[job.id] = _find_environments(submission, job)
+            by_id[job.id] = find_environments(submission, job)
             by_key.setdefault(job.job, set()).update(by_id[job.id])
     if placement == "run":
         return {task.id: set[str]().union(*by_id.values()) for task in tasks}
     return {task.id: by_id.get(task.id, by_key.get(task.job, set()) if task.deferred else set()) for task in tasks}
 
 
-def _find_environments(submission: Submission, job: PlannedJob) -> set[str]:
+def find_environments(submission: Submission, job: PlannedJob) -> set[str]:
     """Return the environments used by a job or by the workflows that it calls.
 
     The result contains ALL if an environment can only be determined at run time.
@@ -185,7 +185,7 @@ def _find_called_environments(submission: Submission, job: PlannedJob, call: Cal
     try:
         if not job.deferred and not any(map(_reads_needs, call.with_.values())):
             called = plan_call(submission, job, evaluate_call_arguments(call, contexts))
-            return set[str]().union(*(_find_environments(called, called_job) for called_job in called.plan.jobs))
+            return set[str]().union(*(find_environments(called, called_job) for called_job in called.plan.jobs))
     except UserError:
         pass  # the error is reported when the job runs; assume that it can use any environment
     other_sources = (text for name, text in submission.files.items() if name != submission.plan.file)

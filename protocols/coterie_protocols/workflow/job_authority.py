@@ -52,6 +52,7 @@ class JobAuthority:
     origin: UntrustedOrigin = ""
     is_fetched: bool = False
     is_debug: bool = False
+    is_shadow: bool = False
     requester: str = ""
     token: TokenAccess = "read"
     cache_scopes: tuple[str, ...] = ()
@@ -64,15 +65,22 @@ class JobAuthority:
         """Whether the jobs may run outside the strict sandbox, and submit worker tasks."""
         return not self.origin
 
+    @property
+    def reads_shared_actions(self) -> bool:
+        """Whether the run can use the private actions and workflows that are shared with its repository."""
+        return self.origin != "fork"
+
     def allows_secrets(self, scope: str) -> bool:
         """Return whether the run can read the shared secrets of an environment, of "" or of DEPENDABOT_SCOPE."""
+        if self.is_shadow:
+            return False
         if scope == DEPENDABOT_SCOPE:
             return self.origin == "dependabot"
         return self.is_trusted and scope not in self.denied
 
     def filter_secrets(self, values: ScopedValues) -> ScopedValues:
         """Return those of a member's own secrets that the run can read."""
-        return self.filter_variables(values) if self.is_trusted else {}
+        return self.filter_variables(values) if self.is_trusted and not self.is_shadow else {}
 
     def filter_variables(self, values: ScopedValues) -> ScopedValues:
         """Return the variables that the run can read. Untrusted code gets none of any environment."""
@@ -100,6 +108,8 @@ class JobAuthority:
             source, secrets = "a commit that a poller fetched", "the secrets that the environment rules allow"
         else:
             source, secrets = "files that a member submitted", "no shared secrets of protected environments"
+        if self.is_shadow:
+            source, secrets = f"a shadow run of {source}", "no secrets or environments"
         token = {
             "read": "a read-only token",
             "declared": "a token that writes only as `permissions` declares",
@@ -141,13 +151,16 @@ def derive_authority(
             denied[name] = f"the environment {name} is not available to {runs}"
         elif not rule.allows(ref):
             denied[name] = rule.explain_denial(name, ref)
+    if git.is_shadow:
+        denied |= dict.fromkeys({ALL, *rules, *environments} - {""}, "a shadow run cannot use environments")
     event_git = merge_git_metadata(event, payload, git)
     return JobAuthority(
         origin=origin,
         is_fetched=is_fetched,
         is_debug=git.is_debug,
+        is_shadow=git.is_shadow,
         requester=git.requester,
-        token="read" if origin == "fork" or not is_fetched else "declared" if origin else "default",
+        token="read" if origin == "fork" or git.is_shadow or not is_fetched else "declared" if origin else "default",
         cache_scopes=_list_cache_scopes(event_git, origin),
         cache_access=READ_CACHE_ACCESS if git.is_debug or _is_low_trust(event, event_git) else FULL_CACHE_ACCESS,
         denied=denied,
@@ -211,7 +224,7 @@ def _format_unfetched(environment: str) -> str:
 def _list_cache_scopes(git: RunMetadata, origin: UntrustedOrigin) -> tuple[str, ...]:
     """Return the scopes of the run's ref, its base branch and the default branch.
 
-    A trial run has a scope of its own before these, so that uncommitted changes never reach a commit's run.
+    A trial run has a scope of its own before these, so that what it saves never reaches a commit's real run.
     """
     ref = git.ref
     if (provenance := git.provenance) is not None:
@@ -221,7 +234,7 @@ def _list_cache_scopes(git: RunMetadata, origin: UntrustedOrigin) -> tuple[str, 
         ref += f":{origin}" if origin else ""
     branches = git.base_ref, git.default_branch
     refs = (ref, *(f"refs/heads/{branch.removeprefix('refs/heads/')}" for branch in branches if branch))
-    if git.has_uncommitted_changes:
+    if git.has_uncommitted_changes or git.is_shadow:
         refs = (f"{refs[0]}:trial", *refs)  # no ref contains a colon
     return tuple(dict.fromkeys(format_cache_scope(git, ref) for ref in refs))
 

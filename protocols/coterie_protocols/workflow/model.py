@@ -236,7 +236,8 @@ class RunOptions:
 
     `matrix` has the values to run for each matrix key, and `env` overrides the environment variables of every job. With
     `skips_other_platforms`, a job is skipped if it has a Windows or macOS label that is not in `offered_labels`.
-    `has_rules_v3` is false if a member that predates version 3 of the rules may take part in the run.
+    `has_rules_v3` is false if a member that predates version 3 of the rules may take part in the run. If
+    `name_style` is the type of a forge, each task has the name that this forge gives to its job.
     """
 
     matrix: Mapping[str, tuple[str, ...]] = field(default_factory=dict[str, tuple[str, ...]])
@@ -244,6 +245,7 @@ class RunOptions:
     skips_other_platforms: bool = False
     offered_labels: tuple[str, ...] = ()
     has_rules_v3: bool = False
+    name_style: str = ""
 
 
 DEFAULT_OPTIONS: Final = RunOptions()

@@ -46,6 +46,7 @@ def scope_group(group: ConcurrencyGroup | None, submission: Submission) -> Concu
         return group
     scope += f"#{provenance.pull_request}" if provenance and provenance.is_fork else ""
     scope += "#trial" if submission.git.is_trial and group.cancel_in_progress else ""
+    scope += "#shadow" if submission.git.is_shadow else ""
     suffix = f"@{hashlib.sha256(scope.encode(errors='replace')).hexdigest()[:SCOPE_CHARS]}"
     return replace(group, name=group.name[: GROUP_CHARS_MAX - len(suffix)] + suffix)
 

@@ -192,6 +192,12 @@ class RunMetadata(_StringMap):
         return unfetched._replace(_PAUSE_KEY, str(pause_s))
 
     @property
+    def is_shadow(self) -> bool:
+        """Whether the forge's own Actions run the same commit, so that this run must have no effects."""
+        provenance = self.provenance
+        return provenance is not None and provenance.is_shadow
+
+    @property
     def is_trial(self) -> bool:
-        """Whether the run is not a result of its commit. Every debug run is a trial run."""
-        return self.has_uncommitted_changes or self.is_debug
+        """Whether the run is not a result of its commit. Every debug run and shadow run is a trial run."""
+        return self.has_uncommitted_changes or self.is_debug or self.is_shadow

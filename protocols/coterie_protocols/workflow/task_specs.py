@@ -23,6 +23,7 @@ from coterie_protocols.workflow.action_reference import iter_action_names
 from coterie_protocols.workflow.call_tasks import split_call
 from coterie_protocols.workflow.calls import resolve_call
 from coterie_protocols.workflow.cleanup_jobs import may_run_after_cancellation
+from coterie_protocols.workflow.job_names import format_job_name
 from coterie_protocols.workflow.matrix_jobs import DEFERRED
 from coterie_protocols.workflow.model import (
     DEFAULT_OPTIONS,
@@ -97,7 +98,8 @@ def build_job_tasks(
         is_gated = any(job.id in gates for job in combinations)
         has_group = any(job.concurrency is not None for job in combinations)
         if first.if_ and has_group and not (first.deferred or is_gated or _is_split(first, options)):
-            tasks.append(_mark_cleanup(_build_condition_placeholder(first), first, options))
+            task = _apply_options(_build_condition_placeholder(first), first, options)
+            tasks.append(replace(task, name="") if first.matrix else task)
             continue
         for job in combinations:
             gate_id = job.id if job.deferred else format_placeholder_id(job.id)
@@ -132,12 +134,12 @@ def _build_gate_or_tasks(
     if gate is None or not will_run(job, options):
         return _build_tasks(job, options)
     if gate.awaits_expansion:
-        return (replace(_mark_cleanup(build_task_spec(job), job, options), role="nested"),)
+        return (replace(_apply_options(build_task_spec(job), job, options), role="nested"),)
     return (replace(_build_approval_placeholder(job, gate, options), id=gate_id),)
 
 
 def _build_tasks(job: PlannedJob, options: RunOptions) -> tuple[TaskSpec, ...]:
-    task = _mark_cleanup(build_task_spec(job), job, options)
+    task = _apply_options(build_task_spec(job), job, options)
     if _is_split(job, options):
         return split_call(task)
     # Any machine can evaluate the `if` of a job that will not run, and record why it was skipped.
@@ -148,8 +150,10 @@ def _is_split(job: PlannedJob, options: RunOptions) -> bool:
     return job.call is not None and options.has_rules_v3
 
 
-def _mark_cleanup(task: TaskSpec, job: PlannedJob, options: RunOptions) -> TaskSpec:
-    """Mark the task of a job whose `if` may hold after a cancellation."""
+def _apply_options(task: TaskSpec, job: PlannedJob, options: RunOptions) -> TaskSpec:
+    """Name a job's task, and mark it if the job's `if` may hold after a cancellation."""
+    if options.name_style:
+        task = replace(task, name=format_job_name(job, options.name_style)[:CHARS_MAX])
     if not options.has_rules_v3 or not may_run_after_cancellation(job.if_, has_failure=True):
         return task
     return replace(task, always=True, after_failure=not may_run_after_cancellation(job.if_))
@@ -197,7 +201,7 @@ def _build_approval_placeholder(job: PlannedJob, gate: "Gate", options: RunOptio
     # The condition is evaluated before approval is requested, and so is whether the job is withheld.
     may_be_skipped = task.conditional or options.skips_other_platforms
     group = build_group(job.concurrency) if options.has_rules_v3 or not may_be_skipped else None
-    task = _mark_cleanup(replace(task, conditional=may_be_skipped), job, options)
+    task = _apply_options(replace(task, conditional=may_be_skipped), job, options)
     return replace(task, labels=gate.to_labels(), max_parallel=0, deferred=True, group=group)
 
 

@@ -116,12 +116,12 @@ def _check_schedule(trigger: Trigger, payload: Mapping[str, Json]) -> str | None
 
 def _check_workflow(trigger: Trigger, payload: Mapping[str, Json]) -> str | None:
     name = get_string_at(payload, "workflow_run", "name")
-    if trigger.event != "workflow_run" or trigger.workflows is None or _matches_workflow(trigger.workflows, name):
+    if trigger.event != "workflow_run" or trigger.workflows is None or matches_workflow(trigger.workflows, name):
         return None
     return f"it is triggered by runs of {', '.join(trigger.workflows)}, not of {name or 'an unnamed workflow'}"
 
 
-def _matches_workflow(patterns: Sequence[str], name: str) -> bool:
+def matches_workflow(patterns: Sequence[str], name: str) -> bool:
     """Return whether a workflow's name is listed. An exact name matches even if it is not a valid pattern."""
     valid = [pattern for pattern in patterns if validate_pattern(pattern) is None]
     return name in patterns or find_including_pattern(valid, name) is not None

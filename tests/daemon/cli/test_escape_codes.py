@@ -14,6 +14,7 @@ from urllib.parse import quote, quote_plus
 import click
 import pytest
 
+from coterie.cli.cluster.membership import confirm
 from coterie.cli.main import coterie
 from coterie.cli.render.output import print_json
 from coterie.cli.workflow.typed_values import prompt_form
@@ -54,7 +55,7 @@ CONTROL_SEQUENCES = re.compile("\x1b(?!\\[[0-9;]*m)|[\x07\x9b]")
 ENUM_KEYS = frozenset(
     (
         *("schema", "status", "state", "outcome", "conclusion", "level", "type", "code", "placement", "token"),
-        *("source", "reach", "required"),
+        *("source", "reach", "required", "mode"),
     )
 )
 """Keys whose values are protocol constants."""
@@ -74,6 +75,7 @@ DAEMON_COMMANDS = {
     "repository add": ".",
     "repository remove": "/srv/app",
     "repository list": "",
+    "repository migrate": "acme/app",
     "repository watch": ".",
     "repository unwatch": "/srv/app",
     "github status": "",
@@ -190,6 +192,7 @@ LOCAL_COMMANDS = frozenset(
     (
         *("backup", "restore", "completion", "config", "doctor", "init", "join", "up", "down", "workflow schema"),
         *(
+            "github app",
             "restart",
             "service install",
             "service status",
@@ -390,3 +393,10 @@ def test_form_prompts_cannot_control_the_terminal(
     captured = capsys.readouterr()
     assert "  note5n (text) [fine5n]: " in captured.err
     assert CONTROL_SEQUENCES.findall(captured.out + captured.err) == []
+
+
+def test_a_question_cannot_control_the_terminal(capsys, monkeypatch) -> None:
+    monkeypatch.setattr(sys, "stdin", io.StringIO("y\n"))
+    monkeypatch.setattr(sys.stdin, "isatty", lambda: True)
+    confirm(f"Run {CODES}?", yes=False)
+    assert CONTROL_SEQUENCES.findall(capsys.readouterr().err) == []

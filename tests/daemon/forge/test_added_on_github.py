@@ -361,6 +361,20 @@ async def test_other_platforms_are_skipped_unless_the_setting_says_otherwise(
     assert [plan.options.skips_other_platforms for plan in harness.list_plans()] == [skips]
 
 
+async def test_githubs_merge_commit_is_used_unless_it_lags_behind_the_head(
+    harness: RepositoryHarness, github: FakeForge
+) -> None:
+    await harness.service.add(f"{github.url}/acme/app", "", "", None)
+    pull, work = open_pull_request(github, {"b": "1"}), WorkTree(github.state.git_root / "work")
+    merge = work.git("commit-tree", "-p", "origin/main", "-p", "HEAD", "-m", "Merge", "HEAD^{tree}").strip()
+    work.git("push", "--quiet", "origin", f"{merge}:refs/pull/1/merge")
+    github.state.push("acme/app", {"a": "2\n"})
+    await harness.poll()
+    pull["head"]["sha"] = push(github, "refs/pull/1/head", {"b": "2"})
+    await harness.poll()
+    assert [plan.git.sha == merge for plan in harness.list_plans()] == [True, False]
+
+
 async def test_merge_queues_and_new_releases_run(harness: RepositoryHarness, github: FakeForge) -> None:
     repo = github.state.repos["acme/app"]
     push(github, "refs/tags/v1", {"b": "1"})

@@ -5,7 +5,15 @@ import pytest
 from coterie.cluster.views import JobStepsView, JobView, RunView, StepView
 from coterie.forge.hosts import parse_host
 from coterie.forge.reporting.commit_runs import Commit
-from coterie.forge.reporting.reports import JOBS_MAX, build_reports, format_summary, merge_reports
+from coterie.forge.reporting.reports import (
+    RESERVED_WRITES,
+    SUMMARIZED_JOBS_MIN,
+    build_reports,
+    limit_to_budget,
+    merge_reports,
+    strip_cause,
+)
+from coterie.forge.reporting.summaries import format_summary
 from coterie_protocols.scheduling.step_records import Annotation
 
 GITHUB = parse_host("https://github.com", {})
@@ -48,7 +56,7 @@ def report_job(**job):
     ("job", "state", "description"),
     [
         ({}, "success", "success after 2 min 5 s on anna"),
-        ({"status": "running", "ended_at": None}, "pending", "running on anna"),
+        ({"status": "running", "ended_at": None}, "pending", "pending; coterie status bafybafybafy"),
         ({"status": "skipped", "peer": None, "started_at": None}, "success", "skipped"),
         (
             {"status": "failure", "reason": "step 2 failed"},
@@ -62,14 +70,14 @@ def test_each_job_status_maps_to_a_github_state(job, state, description):
     assert report_job(**job) == (state, description)
 
 
-def test_the_reason_of_a_queued_job_does_not_change_the_report():
+def test_a_pending_status_stays_the_same_until_its_job_ends():
     queued = {"status": "queued", "peer": None, "started_at": None, "ended_at": None}
-    assert report_job(**queued, reason="all slots are taken") == report_job(**queued, reason="no peer offers gpu")
+    assert report_job(**queued, reason="all slots are taken") == report_job(status="running", ended_at=None)
 
 
-def test_a_job_waiting_for_approval_names_the_approver():
-    report = report_job(status="waiting", peer=None, started_at=None, reason="needs approval by anna", approvers=("x",))
-    assert report == ("pending", "waiting: needs approval by anna")
+def test_a_job_waiting_for_approval_names_the_command():
+    report = report_job(status="waiting", peer=None, started_at=None, environments=("production",))
+    assert report == ("pending", "pending; starts after an approval for production; coterie approve bafybafybafy")
 
 
 def test_a_long_reason_is_truncated_to_the_github_limit():
@@ -78,10 +86,32 @@ def test_a_long_reason_is_truncated_to_the_github_limit():
     assert description.endswith("…; coterie logs bafybafybafy")
 
 
-def test_a_run_of_many_jobs_is_reported_as_a_whole():
-    (report,) = build_reports(replace(RUN, jobs=(JOB,) * (JOBS_MAX + 1)), COMMIT, {})
-    assert (report.context, report.state) == ("coterie: ci.yml", "failure")
-    assert report.description.startswith(f"{JOBS_MAX + 1} of {JOBS_MAX + 1} jobs have ended")
+def make_jobs(count, **changes):
+    return tuple(replace(JOB, id=f"test ({number})", **changes) for number in range(count))
+
+
+def test_a_growing_matrix_loses_no_name():
+    small, large = (
+        {report.context for report in build_reports(replace(RUN, jobs=make_jobs(count)), COMMIT, {})}
+        for count in (SUMMARIZED_JOBS_MIN - 1, SUMMARIZED_JOBS_MIN)
+    )
+    assert large == {*small, "coterie: ci.yml / test (20)", "coterie: ci.yml"}
+
+
+@pytest.mark.parametrize(("writes_left", "pending"), [(450, 3), (RESERVED_WRITES, 1)])
+def test_results_come_first_when_writes_are_scarce(writes_left, pending):
+    reports = build_reports(replace(RUN, jobs=(JOB, *make_jobs(3, status="queued", ended_at=None))), COMMIT, {})
+    assert [report.state for report in limit_to_budget(reports, {}, writes_left)] == ["success", *["pending"] * pending]
+
+
+@pytest.mark.parametrize(("quotes_output", "cause"), [(True, "error: 42"), (False, "step 'Test' failed")])
+def test_a_failed_call_names_the_cause_of_its_job(quotes_output, cause):
+    call, job = (replace(JOB, id=name, job=name, status="failure", reason="exit code 1") for name in ("a", "a / b"))
+    step = StepView(1, "Test", "failure", "failure", "", "", "exit code 1", (), None, cause="error: 42")
+    [report] = build_reports(replace(RUN, jobs=(call, job)), COMMIT, {})
+    description = report.with_cause([JobStepsView("a / b", (step,), "")], quotes_output=quotes_output).description
+    assert description == f"failure: {cause}; coterie logs bafybafybafy"
+    assert strip_cause(description) == strip_cause(report.description)
 
 
 @pytest.mark.parametrize(
@@ -138,9 +168,9 @@ def test_errors_come_before_warnings():
     assert markdown.index("first") < markdown.index("later")
 
 
-@pytest.mark.parametrize(("finality", "is_labelled"), [("provisional", True), ("final", False), ("unsupported", False)])
-def test_a_provisional_result_is_labelled(finality, is_labelled):
-    run = replace(RUN, finality=finality)
+@pytest.mark.parametrize(("missing_voters", "is_labelled"), [(("b",), True), ((), False)])
+def test_a_result_that_waits_for_a_quorum_is_labelled(missing_voters, is_labelled):
+    run = replace(RUN, finality="provisional", missing_voters=missing_voters)
     [report] = build_reports(run, COMMIT, {})
     assert report.description.startswith("(provisional) success") == is_labelled
 

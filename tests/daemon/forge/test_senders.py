@@ -78,7 +78,9 @@ async def test_a_status_is_sent_once_and_again_when_it_changes(github, repo, aut
 async def test_a_failure_links_to_a_comment_that_names_the_line(github, repo, autojump_clock):
     async with open_accounts(github) as context:
         await send(context, make_report(FAILED, LINT))
-        await send(context, make_report(replace(FAILED, reason="step 3 failed"), LINT))
+        await send(
+            context, make_report(replace(FAILED, reason="step 3 failed", ended_at="2026-05-04T11:00:00.000Z"), LINT)
+        )
     [comment] = repo.comments
     assert f"/acme/app/blob/{SHA}/src/app.py#L12" in comment["body"]
     assert "step 3 failed" in comment["body"]
@@ -91,6 +93,27 @@ async def test_a_token_without_comment_permission_still_reports(github, repo, au
         await send(context, make_report(FAILED, LINT))
     assert [status["state"] for status in repo.statuses] == ["failure"]
     assert "target_url" not in repo.statuses[0]
+
+
+async def test_neither_a_success_nor_a_user_who_opted_out_gets_a_comment(github, repo, autojump_clock):
+    async with open_accounts(github) as context:
+        await send(context, make_report(JOB, replace(LINT, level="warning")))
+        context[0].has_comments = False
+        await send(context, make_report(FAILED, LINT))
+    assert (len(repo.statuses), repo.comments) == (2, [])
+
+
+@pytest.mark.parametrize(
+    ("required", "state"), [("coterie: ci.yml / test (3.12)", "error"), ("lint", "success"), (None, "error")]
+)
+async def test_a_job_that_could_not_run_satisfies_no_required_check(github, repo, required, state, autojump_clock):
+    repo.protection = [{"context": required, "app_id": None}]
+    if required is None:
+        del github.routes["GET /repos/{owner}/{repo}/branches"]
+    report = make_report()
+    async with open_accounts(github) as context:
+        await send(context, replace(report, reports=[replace(report.reports[0], is_incomplete=True)]))
+    assert [status["state"] for status in repo.statuses] == [state]
 
 
 @pytest.fixture

@@ -8,6 +8,7 @@ from coterie.api.responses import build_json_response, describe_response
 from coterie.api.uploads import Uploads
 from coterie.cluster.requests import RegisterRequest, TriggerRequest
 from coterie.cluster.triggers import views
+from coterie.cluster.triggers.migration_views import MigrationOperations, MigrationView
 from coterie.cluster.triggers.polling_views import DiscoveryView, ForgeStatusProvider
 
 
@@ -18,6 +19,8 @@ def build_trigger_router(triggers: views.TriggerServices, uploads: Uploads) -> A
     _add_repository_routes(router, triggers.repositories)
     if triggers.forge_status is not None:
         _add_forge_routes(router, triggers.forge_status)
+    if triggers.migrations is not None:
+        _add_migration_routes(router, triggers.migrations)
     return router
 
 
@@ -77,7 +80,7 @@ def _add_repository_routes(router: APIRouter, service: views.RepositoryOperation
     async def add(body: bodies.AddRepositoryBody) -> Response:
         """Add a repository to the coterie, or give this machine access to one that has been added."""
         view = await service.add(
-            body.location, body.name, body.token, body.pull_request_target, body.default_permissions
+            body.location, body.name, body.token, body.pull_request_target, body.default_permissions, body.workflows
         )
         return build_json_response(view, 201)
 
@@ -86,6 +89,14 @@ def _add_repository_routes(router: APIRouter, service: views.RepositoryOperation
         """Remove a repository from the coterie, and list the remaining ones."""
         await service.remove(body.repository, is_local=body.local)
         return build_listing()
+
+
+def _add_migration_routes(router: APIRouter, migrations: MigrationOperations) -> None:
+    @router.post("/v1/repositories/migrate", **describe_response(MigrationView))
+    async def migrate(body: bodies.MigrateRepositoryBody) -> Response:
+        """Plan, shadow, move or give back the workflows that a forge's own Actions run."""
+        view = await migrations.migrate(body.location, body.token, body.step, body.workflows, is_dry_run=body.dry_run)
+        return build_json_response(view)
 
 
 def _add_forge_routes(router: APIRouter, forge_status: ForgeStatusProvider) -> None:

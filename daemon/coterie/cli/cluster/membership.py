@@ -10,6 +10,7 @@ import click
 from coterie.cli.options import Command, daemon_options, get_client, text_argument
 from coterie.cli.render.formatting import format_count
 from coterie.cli.render.output import print_json, print_message, print_text
+from coterie.cli.render.terminal_text import strip_control_sequences
 from coterie_protocols.errors import UserError
 
 if TYPE_CHECKING:
@@ -155,5 +156,5 @@ def confirm(question: str, yes: bool) -> None:
         return
     if not sys.stdin.isatty():
         raise UserError("cannot ask for confirmation: stdin is not a terminal", "pass --yes to confirm")
-    if not click.confirm(question, err=True):
+    if not click.confirm(strip_control_sequences(question), err=True):
         raise UserError("nothing was changed")

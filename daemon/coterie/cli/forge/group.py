@@ -9,6 +9,9 @@ COMMANDS = {
         "discover": ("coterie.cli.forge.discover:discover", "Find tagged workflows in the owners' repositories."),
         "status": ("coterie.cli.forge.status:status", "Show the polling status of owners and repositories."),
     },
+    "Credentials": {
+        "app": ("coterie.cli.forge.app:app", "Create a GitHub App for this machine."),
+    },
     "Runners": {
         "runners": ("coterie.cli.forge.runners:runners", "Provide self-hosted runners on this machine."),
     },

@@ -1,12 +1,12 @@
 """`coterie repository`: add, watch and list repositories."""
 
-import os
-import sys
 from pathlib import Path
 from typing import Final
 
 import click
 
+from coterie.cli.forge.locations import read_token, resolve_location
+from coterie.cli.forge.migrate import migrate
 from coterie.cli.lazy import CommandGroup
 from coterie.cli.options import AdvisedCommand, daemon_options, get_client
 from coterie.cli.render.formatting import format_age
@@ -14,9 +14,7 @@ from coterie.cli.render.output import colorize, print_json, print_message, print
 from coterie.cli.workflow.recorded_names import refresh_recorded_names
 from coterie.client.calls.client import Client
 from coterie.formats.documents import RepositoryDocument
-from coterie_protocols.errors import UserError
 
-TOKEN_CHARS_MAX: Final = 4096
 _BRANCHES_BY_MODE: Final = {"discovered": "allowed", "registered": "none"}
 
 
@@ -27,6 +25,9 @@ def repository() -> None:
     Pushes, pull requests and releases start the workflows in their commit. Schedules and other automatic triggers are
     read from the default branch and updated when it changes.
     """
+
+
+repository.add_command(migrate)
 
 
 @repository.command("add", epilog="Example:  coterie repository add https://git.example.org/acme/app")
@@ -44,6 +45,9 @@ def repository() -> None:
     help="Access of `github.token` in workflows without `permissions`  [default: read]",
 )
 @click.option("--name", default="", help="Name of a directory's repository  [default: from its origin or its path]")
+@click.option(
+    "-w", "--workflow", "files", multiple=True, metavar="FILE", help="Run only this workflow (repeatable), or all: '*'."
+)
 def add(
     socket: Path | None,
     as_json: bool,
@@ -52,18 +56,22 @@ def add(
     pull_request_target: bool | None,
     default_permissions: str | None,
     name: str,
+    files: tuple[str, ...],
 ) -> None:
     """Add a repository to the coterie, and run all of its workflows from now on.
+
+    If the forge's own Actions run them today, use `coterie repository migrate` instead.
 
     Inside a clone, the default is its origin. Run the command on several machines so that one can take over the
     polling from another.
     """
     request = {
-        "location": _resolve_location(location),
+        "location": resolve_location(location),
         "name": name,
-        "token": _read_token() if with_token else "",
+        "token": read_token() if with_token else "",
         "pull_request_target": pull_request_target,
         "default_permissions": default_permissions,
+        **({"workflows": files} if files else {}),  # an older daemon rejects the key
     }
     client = get_client(socket)
     document = client.add_repository(request)
@@ -73,6 +81,8 @@ def add(
         return
     print_raw(document["repository"])
     print_message(f"default branch: {document['default_branch'] or 'none yet'}; the next push starts its workflows")
+    if not document.get("runs_all_workflows", True):
+        print_message("only those that were chosen with -w or migrated run; to run all, add -w '*'")
     if document.get("host_type") == "git":
         print_message("no forge was found there, so it gets no statuses or pull requests; for those, add its web URL")
     if document.get("host_type") != "directory" and len(document.get("pollers", ())) == 1:
@@ -86,34 +96,6 @@ def add(
     _print_readable_secrets(client, document)
 
 
-def _resolve_location(location: str | None) -> str:
-    """Return a URL, or an absolute path, which the daemon needs because it has another working directory."""
-    from coterie.source.git.git_command import query_git
-
-    directory = Path.cwd()
-    if location is None:
-        root = query_git(directory, "rev-parse", "--show-toplevel") or query_git(
-            directory, "rev-parse", "--absolute-git-dir"
-        )
-        if not root:
-            raise UserError("this directory is not in a Git repository", "give the repository's URL or path")
-        directory = Path(root)
-        location = query_git(directory, "remote", "get-url", "origin") or root
-    location = location.strip()
-    path = directory / os.path.expanduser(location)
-    is_path = location.startswith(("/", ".", "~")) or (bool(location) and os.path.exists(path))
-    return os.path.abspath(path) if is_path else location
-
-
-def _read_token() -> str:
-    text: str = (
-        click.prompt("Token", hide_input=True, err=True) if sys.stdin.isatty() else sys.stdin.read(TOKEN_CHARS_MAX)
-    )
-    if not (token := text.removeprefix("\ufeff").strip()):
-        raise UserError("standard input has no token", "for example: coterie repository add URL --with-token < FILE")
-    return token
-
-
 def _print_warnings(document: RepositoryDocument) -> None:
     for warning in _list_warnings(document):
         print_message(f"warning: {warning}")
@@ -121,6 +103,7 @@ def _print_warnings(document: RepositoryDocument) -> None:
 
 def _list_warnings(document: RepositoryDocument) -> list[str]:
     warnings = list(document.get("problems") or filter(None, [document["problem"]]))
+    warnings += document.get("warnings", ())
     if events := document.get("unserved_events"):
         warnings.append(f"these triggers in its workflows are not served: {', '.join(events)}")
     return warnings
@@ -135,7 +118,7 @@ def remove(socket: Path | None, as_json: bool, name: str, local: bool) -> None:
 
     REPOSITORY is a name from `coterie repository list`, a URL or a path. Past runs are kept.
     """
-    target = _resolve_location(name) if name.startswith((".", "~")) else name
+    target = resolve_location(name) if name.startswith((".", "~")) else name
     client = get_client(socket)
     document = client.remove_repository(target, local=local)
     refresh_recorded_names(client)

@@ -165,6 +165,8 @@ def print_run(run: RunDocument, names: Mapping[str, str], source: str = "") -> N
         print_text(f"  {colorize(wrap_to_terminal(note, 2), 'yellow')}")
     if run.get("is_debug"):
         print_text(colorize("  debug run; it is not a result of the branch", "dim"))
+    elif run.get("is_shadow"):
+        print_text(colorize("  shadow run; it skips the jobs that need secrets, environments or write access", "dim"))
     elif run.get("is_trial"):
         print_text(colorize("  trial run with uncommitted changes; it is not a result of the branch", "dim"))
     if original := run.get("rerun_of"):

@@ -7,7 +7,7 @@ from typing import Final
 
 import click
 
-from coterie.cli.options import WorkflowPath, json_option
+from coterie.cli.options import WORKFLOW_DIRS, WorkflowPath, json_option
 from coterie.cli.render.output import colorize, print_json, print_message, print_table
 from coterie.system.input_files import read_workflow_bytes
 from coterie_protocols.errors import InvalidWorkflow, UserError
@@ -22,7 +22,6 @@ from coterie_protocols.workflow.tags import (
     tags_to_json,
 )
 
-WORKFLOW_DIRS: Final = (".github/workflows", ".gitea/workflows", ".forgejo/workflows")
 ROUTE_LABELS: Final[dict[Route, str]] = {"p2p": "peer to peer", "github": "on GitHub", "either": "either"}
 
 

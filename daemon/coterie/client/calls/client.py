@@ -39,6 +39,7 @@ from coterie.formats.documents import (
     InviteDocument,
     KeptRunDocument,
     MembersDocument,
+    MigrationDocument,
     NetworkDocument,
     NotificationsDocument,
     NotificationTestDocument,
@@ -344,6 +345,10 @@ class Client(ExecutionCalls, TaskCalls):
     def add_repository(self, request: Mapping[str, object]) -> RepositoryDocument:
         """Add a repository. `request` has the fields of `AddRepositoryBody` in coterie.api.bodies."""
         return self._post("/v1/repositories/add", request, GIT_TIMEOUT_S)
+
+    def migrate_repository(self, request: Mapping[str, object]) -> MigrationDocument:
+        """Apply a step of a migration. `request` has the fields of `MigrateRepositoryBody` in coterie.api.bodies."""
+        return self._post("/v1/repositories/migrate", request, GIT_TIMEOUT_S)
 
     def remove_repository(self, repository: str, *, local: bool = False) -> RepositoriesDocument:
         """Remove a repository, or only this machine's access to it, and return the remaining ones."""

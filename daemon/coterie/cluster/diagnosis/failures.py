@@ -5,7 +5,7 @@ from dataclasses import dataclass
 from operator import attrgetter, itemgetter
 from typing import TYPE_CHECKING
 
-from coterie.formats.failure_summary import select_error
+from coterie.formats.failure_summary import explain_exit_code, select_error
 from coterie.formats.log_lines import select_job_lines, select_step_lines, strip_header
 from coterie_protocols.results import classify, is_failed_job, select_culprits
 
@@ -35,6 +35,11 @@ class JobFailure:
         if classify(self.job.status, self.job.reason) == "timeout":
             return self.job.reason
         return self.error.message if self.error else (self.step or self.job).reason
+
+    @property
+    def cause(self) -> str:
+        """The message, with the line of output that explains the failure in place of an exit code."""
+        return explain_exit_code(self.message, self.step.cause if self.step else "")
 
     @property
     def step_name(self) -> str:

@@ -10,7 +10,6 @@ from coterie.cluster.interface import Daemon
 from coterie.cluster.overview.log_pages import LogPages
 from coterie.cluster.overview.views import FailureView
 from coterie.cluster.views import JobView, RunView, StepView
-from coterie.formats.failure_summary import explain_exit_code
 from coterie.formats.humanize import truncate_to_line
 from coterie_protocols.backoff import increase_backoff
 from coterie_protocols.bounded_cache import BoundedCache
@@ -94,6 +93,5 @@ class FailureCache:
 
 
 def _to_view(failure: JobFailure, log_line: int | None = None) -> FailureView:
-    cause = failure.step.cause if failure.step else ""
-    message = truncate_to_line(explain_exit_code(failure.message, cause), MESSAGE_CHARS_MAX)
+    message = truncate_to_line(failure.cause, MESSAGE_CHARS_MAX)
     return FailureView(failure.job.id, failure.step_name, message, failure.file, failure.line, log_line)

@@ -69,7 +69,7 @@ class _Selection:
         return RepositorySummary(
             repository=self._name,
             is_recorded=self._view is not None,
-            problems=self._view.problems if self._view else (),
+            problems=(*self._view.problems, *self._view.warnings) if self._view else (),
             default_branch=self._branch,
             status=self._latest[0].status if self._latest else None,
             latest=tuple(rows[entry.run.id] for entry in self._latest),

@@ -2,6 +2,7 @@
 
 import secrets
 import tempfile
+from collections.abc import Mapping
 from dataclasses import replace
 from pathlib import Path
 from typing import Final
@@ -17,7 +18,7 @@ from coterie.cluster.secrets.shared_store import SharedStore
 from coterie.cluster.secrets.value_store import ValueStores, apply_overrides
 from coterie.ports.blobs import Blobs
 from coterie.runner.actions.action_finder import load_called_workflows
-from coterie.runner.actions.action_sources import ActionSources
+from coterie.runner.actions.action_sources import ActionSources, RemoteFinder
 from coterie_protocols.clock.op_limits import find_op_error
 from coterie_protocols.clock.ops import RULES_V3, ExecutionGuarantee, Submit, TaskSpec, TriggerKey
 from coterie_protocols.clock.provenance import Provenance
@@ -51,6 +52,7 @@ from coterie_protocols.workflow.repository_scope import scope_group, scope_tasks
 from coterie_protocols.workflow.run_metadata import RunMetadata
 from coterie_protocols.workflow.run_options import check_matrix, is_other_platform, select_jobs
 from coterie_protocols.workflow.secret_usage import ALL, SecretUsage, find_secret_usage, resolve_for_environment
+from coterie_protocols.workflow.shadow_runs import skip_jobs_with_effects
 from coterie_protocols.workflow.shared_values import select_records
 from coterie_protocols.workflow.static_contexts import build_static_github_context, complete_payload, merge_git_metadata
 from coterie_protocols.workflow.task_specs import (
@@ -101,8 +103,9 @@ class Submitter:
         source: Cid | None,
         trigger_key: TriggerKey | None = None,
         provenance: Provenance | None = None,
+        find_shared: RemoteFinder | None = None,
     ) -> Submit:
-        """Build the op that submits a run. Only a poller passes `provenance`.
+        """Build the op that submits a run. Only a poller passes `provenance` and `find_shared`.
 
         May raise InvalidWorkflow or UserError.
         """
@@ -110,7 +113,7 @@ class Submitter:
             require_debuggable(request.care, self._replica)
         request = self.attach_provenance(request, provenance)
         request = replace(request, git=request.git.with_pause(request.pause_s))
-        request = await self.resolve_called_workflows(apply_event_context(request))
+        request = await self.resolve_called_workflows(apply_event_context(request), find_shared)
         return plan_submission(
             request,
             source,
@@ -132,13 +135,16 @@ class Submitter:
             request = replace(request, git=git.with_requester(""))
         return replace(request, git=request.git.with_provenance(provenance))
 
-    async def resolve_called_workflows(self, request: SubmitRequest) -> SubmitRequest:
+    async def resolve_called_workflows(
+        self, request: SubmitRequest, find_shared: RemoteFinder | None = None
+    ) -> SubmitRequest:
         """Add all called reusable workflows to the request, including remote ones. May raise UserError."""
         if WORKFLOWS_DIR not in request.text and not request.files:
             return replace(request, files={})
         self._work_dir.mkdir(parents=True, exist_ok=True)
-        is_trusted = derive_authority(request.event, request.payload, request.git).is_trusted
-        sources = self.sources if is_trusted else self.sources.for_untrusted()
+        authority = derive_authority(request.event, request.payload, request.git)
+        sources = self.sources if authority.is_trusted else self.sources.for_untrusted()
+        sources = replace(sources, find_shared=find_shared if authority.reads_shared_actions else None)
         with tempfile.TemporaryDirectory(dir=self._work_dir) as staging_dir:
             files = await load_called_workflows(request.text, request.files.get, sources, Path(staging_dir), log.info)
         return replace(request, files=files)
@@ -163,6 +169,10 @@ class Submitter:
         """Return the variables and secrets that a run can read. May raise UserError."""
         used = find_secret_usage((request.text, *request.files.values()))
         return resolve_run_values(self._read_own_values(request, used), request, used, self._shared, self._replica)
+
+    def collect_variables(self, request: SubmitRequest, provenance: Provenance) -> Mapping[str, str]:
+        """Return the `vars` with which a poller plans a request. May raise UserError."""
+        return resolve_for_environment(self.collect_values(self.attach_provenance(request, provenance)).variables, "")
 
     def protect_rerun(self, op: Submit, submission: Submission) -> Submit:
         """Mark the tasks of a rerun whose environments have become protected since the original run."""
@@ -290,10 +300,16 @@ def _build_options(request: SubmitRequest, replica: Replica, skips_by_default: b
     provenance = request.git.provenance
     choices = (request.skip_other_platforms, skips_by_default, provenance is not None and provenance.is_added)
     skips = next(choice for choice in choices if choice is not None)
-    workers = replica.members.find_with_role("work") if skips else ()
-    offered = {label for peer in workers for label in replica.capacity.get_labels(peer) if is_other_platform(label)}
+    offered = list_offered_platforms(replica) if skips else ()
     has_rules_v3 = replica.members.rules_version >= RULES_V3
-    return RunOptions(request.matrix, request.env, skips, tuple(sorted(offered)), has_rules_v3)
+    name_style = provenance.host_type if provenance is not None and provenance.moved_as else ""
+    return RunOptions(request.matrix, request.env, skips, offered, has_rules_v3, name_style)
+
+
+def list_offered_platforms(replica: Replica) -> tuple[str, ...]:
+    """Return the Windows and macOS labels of the members that run jobs."""
+    labels = {label for peer in replica.members.find_with_role("work") for label in replica.capacity.get_labels(peer)}
+    return tuple(sorted(filter(is_other_platform, labels)))
 
 
 def attach_facts(op: Submit, submission: Submission) -> Submit:
@@ -339,6 +355,8 @@ def _build_submission(
         options=options,
     )
     submission = select_jobs(submission, request.jobs)
+    if git.is_shadow:
+        submission = skip_jobs_with_effects(submission)
     check_matrix(options.matrix, submission.plan.jobs)
     if options.has_rules_v3 and request.placement == "job":
         return submission

@@ -76,7 +76,7 @@ def resolve_run_values(
         if authority.is_trusted and authority.allows_secrets(record.environment)
     }
     values = apply_overrides(authority.filter_secrets(_overlay(own.secrets, shared_secrets)), request.secrets)
-    if authority.is_fetched:
+    if authority.is_fetched and not authority.is_shadow:
         _log_unset_secrets(request, used, authority, {record.name for record in shared_secrets}.union(*values.values()))
     readers = (shared.list_readers(record) for record, value in shared_secrets.items() if value is not None)
     workers = replica.members.find_with_role("work")

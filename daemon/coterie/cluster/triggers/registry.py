@@ -24,6 +24,7 @@ from coterie.formats.short_names import matches_path
 from coterie.peer.blob_fetcher import BlobFetcher
 from coterie.peer.peer import Peer
 from coterie.ports.blobs import Blobs
+from coterie.runner.actions.action_sources import RemoteFinder
 from coterie.system.wall_clock import format_rfc3339, unix_ms
 from coterie_protocols.clock.ops import MissedRunPolicy, OverlapPolicy, Register, Unregister, get_referenced_blobs
 from coterie_protocols.clock.provenance import Provenance
@@ -102,13 +103,15 @@ class WorkflowRegistry:
         *,
         shared: bool = False,
         provenance: Provenance | None = None,
+        find_shared: RemoteFinder | None = None,
     ) -> str:
         """Register a workflow whose source tree is a blob, unless it is already registered identically.
 
         Return its name. A `shared` registration belongs to whichever member currently polls the repository, and this
         call transfers it to the local peer.
         """
-        submit = await self.submitter.resolve_called_workflows(self.submitter.attach_provenance(submit, provenance))
+        submit = self.submitter.attach_provenance(submit, provenance)
+        submit = await self.submitter.resolve_called_workflows(submit, find_shared)
         plan = _validate_registration(submit)
         name = name or self._choose_name(plan.name, submit.git)
         schedules = tuple(dict.fromkeys(pair for trigger in plan.triggers for pair in trigger.schedules))

@@ -5,6 +5,7 @@ from pathlib import Path
 from typing import Literal, Protocol
 
 from coterie.cluster.requests import RegisterRequest, TriggerRequest
+from coterie.cluster.triggers.migration_views import MigrationOperations
 from coterie.cluster.triggers.polling_views import ForgeStatusProvider
 from coterie_protocols.clock.ops import MissedRunPolicy, OverlapPolicy
 
@@ -130,6 +131,10 @@ class RepositoryView:
     """The access of the token of a job without `permissions`: `read` or `write`."""
     is_public: bool = False
     """Whether the forge shows it to everyone, so that anyone can open a pull request from a fork."""
+    warnings: tuple[str, ...] = ()
+    """What needs attention on the forge: workflows that run twice, checks that never arrive, and expiring tokens."""
+    runs_all_workflows: bool = True
+    """False if only chosen or migrated workflows run."""
     schema: Literal["coterie.repository/1"] = "coterie.repository/1"
 
 
@@ -183,8 +188,12 @@ class RepositoryOperations(Protocol):
         token: str,
         pull_request_target: bool | None,
         default_permissions: str | None = None,
+        files: tuple[str, ...] = (),
     ) -> RepositoryView:
-        """Add the repository at a URL or an absolute path, or give this machine access to it."""
+        """Add the repository at a URL or an absolute path, or give this machine access to it.
+
+        If there are `files`, only those workflows run.
+        """
         ...
 
     async def remove(self, name: str, *, is_local: bool) -> None:
@@ -208,3 +217,4 @@ class TriggerServices:
     manual: TriggerOperations
     repositories: RepositoryOperations
     forge_status: ForgeStatusProvider | None = None
+    migrations: MigrationOperations | None = None

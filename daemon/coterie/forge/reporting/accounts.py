@@ -25,6 +25,7 @@ class ReportingAccounts:
     http: httpx.AsyncClient
     environment: Mapping[str, str]
     app: AppKey | None = None
+    has_comments: bool = True
     _hosts: dict[str, Host] = field(default_factory=dict[str, Host])
     _apis: BoundedCache[tuple[str, str], GitHubApi] = field(default_factory=lambda: BoundedCache(TOKENS_MAX, lru=False))
 
@@ -40,7 +41,7 @@ class ReportingAccounts:
         if token is None:
             hint = f"set {list_token_variables(host)[-1]} in the daemon's environment"
             raise ApiError(f"no token for {host.name}", hint, ApiResponse(401, host.api))
-        return CommitStatusSender(self._get_api(host, token))
+        return CommitStatusSender(self._get_api(host, token), self.has_comments)
 
     async def _detect_host(self, host: Host) -> Host:
         if host.name not in self._hosts:

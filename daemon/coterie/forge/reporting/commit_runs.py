@@ -17,7 +17,8 @@ REPORTED_EVENTS: Final = ("push", "pull_request", "pull_request_target", "merge_
 class Commit:
     """A commit and the workflow that ran for it. `repository` has the form owner/name.
 
-    `added_id` is the repository's ID if it was added explicitly, and otherwise empty.
+    `added_id` is the repository's ID if it was added explicitly, and otherwise empty. `workflow` is empty for all the
+    moved workflows together, because their jobs can have the same names.
     """
 
     host: str
@@ -51,7 +52,8 @@ def find_commit(run: Run, runs: RunQueries, repositories: RepositoryQueries) -> 
         return None
     host, *path = (record.name if record else origin.file[0]).rsplit("/", 2)
     added_id = record.id if record and record.mode == "added" else ""
-    return Commit(host, "/".join(path), match[1], origin.trigger_key.workflow, added_id) if len(path) == 2 else None
+    workflow = "" if provenance and provenance.moved_as else origin.trigger_key.workflow
+    return Commit(host, "/".join(path), match[1], workflow, added_id) if len(path) == 2 else None
 
 
 def list_commit_runs(commit: Commit, runs: RunQueries, repositories: RepositoryQueries) -> list[Run]:

@@ -20,7 +20,7 @@ from coterie.forge.reporting.catch_up import CatchUpTracker
 from coterie.forge.reporting.commit_runs import Commit, find_commit
 from coterie.forge.reporting.duties import FAILING, REPORTED_UNTIL, Duty, Election
 from coterie.forge.reporting.reconciler import Reconciler, TrackedCommit
-from coterie.forge.reporting.reports import JobReport
+from coterie.forge.reporting.reports import JobReport, strip_cause
 from coterie.forge.reporting.senders import CommitReport, ReportSender, ShownStatus
 from coterie.forge.reporting.wanted import RunViews, WantedStatuses, compute_wanted, get_ended_ms
 from coterie.forge.responses import ApiError, RateLimited
@@ -74,6 +74,8 @@ class CommitReporter:
     get_sender: Callable[[Commit], Awaitable[ReportSender | None]]
     get_run_url: Callable[[str], str] = lambda _: ""
     update_comment: CommentUpdater | None = None
+    quotes_output: Callable[[], bool] = lambda: False
+    """Returns whether a status may contain a line of a log."""
     is_active: bool = False
     _reconciler: Reconciler = field(default_factory=Reconciler)
     _catch_up: CatchUpTracker = field(default_factory=CatchUpTracker)
@@ -249,7 +251,11 @@ class CommitReporter:
         if attempt.is_outdated:
             tracked.confirmed, tracked.is_stale = None, True
         elif not attempt.is_deferred:
-            tracked.shown = {(report.context, report.description) for report in wanted.reports}
+            tracked.shown = {
+                (report.context, strip_cause(form.description))
+                for report in wanted.reports
+                for form in (report, report.as_required())
+            }
 
     def _record_error(self, attempt: Attempt, error: UserError) -> None:
         commit, now = attempt.commit, trio.current_time()
@@ -273,8 +279,9 @@ class CommitReporter:
             return steps[run]
 
         wanted, may_write = attempt.wanted, partial(self._may_write, attempt)
+        quotes = self.quotes_output()
         return CommitReport(
-            attempt.commit, wanted.reports, fetch_steps, self.get_run_url, wanted.has_duplicate, may_write
+            attempt.commit, wanted.reports, fetch_steps, self.get_run_url, wanted.has_duplicate, may_write, quotes
         )
 
     def _may_write(self, attempt: Attempt, report: JobReport, shown: ShownStatus | None) -> bool:
@@ -293,5 +300,5 @@ class CommitReporter:
         if is_finished and not is_own and not self._is_current:
             attempt.is_deferred = True
             return False
-        attempt.written.add((report.context, report.description))
+        attempt.written.add((report.context, strip_cause(report.description)))
         return True

@@ -1,30 +1,30 @@
-"""Conversion of job results to GitHub's commit states, descriptions, annotations and Markdown."""
+"""Conversion of job results to the states and descriptions of commit statuses."""
 
 import re
-from collections.abc import Hashable, Iterable, Mapping, Sequence
+from collections.abc import Collection, Hashable, Iterable, Mapping, Sequence
 from dataclasses import dataclass, replace
 from datetime import datetime
 from typing import Final, Literal
-from urllib.parse import quote
 
+from coterie.cluster.diagnosis.failures import diagnose_failure
 from coterie.cluster.views import RUN_CHARS_SHOWN, JobStepsView, JobView, RunView
-from coterie.forge.hosts import Host
+from coterie.forge.check_names import replace_emoji
 from coterie.forge.reporting.commit_runs import Commit
 from coterie.formats.humanize import format_duration, truncate_to_line
 from coterie.formats.lines import strip_control_characters
-from coterie_protocols.results import is_failed_job
-from coterie_protocols.scheduling.step_records import Annotation
+from coterie_protocols.names import CALL_SEPARATOR
+from coterie_protocols.results import NO_MACHINE
 from coterie_protocols.workflow.task_specs import GATE_SUFFIX, format_placeholder_id
 
-JOBS_MAX: Final = 20
-"""The maximum number of per-job statuses. A larger run gets one status, as GitHub allows only 500 writes per hour."""
+SUMMARIZED_JOBS_MIN: Final = 21
+"""A run with this many jobs also has a status for the whole workflow. Before 0.4.0, that was its only status."""
 DESCRIPTION_CHARS_MAX: Final = 140
 CONTEXT_CHARS_MAX: Final = 200
-MARKDOWN_BYTES_MAX: Final = 60_000
-"""GitHub allows 65,535."""
-ANNOTATIONS_SHOWN_MAX: Final = 50
+RESERVED_WRITES: Final = 100
+"""How many of an hour's writes are kept for the results of other commits."""
 PROVISIONAL_LABEL: Final = "(provisional) "
-"""The prefix of a description whose result can still change. It is removed once the result is final."""
+"""The prefix of a description whose result waits for a quorum. It is removed once the result is final."""
+_CAUSE: Final = re.compile(r": .*(?=; coterie logs \w+$)")
 
 CommitState = Literal["pending", "success", "failure", "error"]
 STATES: Final[Mapping[str, CommitState]] = {
@@ -40,7 +40,8 @@ _SEVERITIES: Final = ("success", "error", "pending", "failure")
 class JobReport:
     """The commit status of one job. If `job` is None, it covers a whole run.
 
-    A report that is not `is_announced` only replaces a pending status, and never creates one.
+    A report that is not `is_announced` only replaces a pending status, and never creates one. `is_incomplete` means
+    that the job, or one that it depends on, had no machine. Such a result must not satisfy a required check.
     """
 
     context: str
@@ -49,38 +50,102 @@ class JobReport:
     run: RunView
     job: JobView | None = None
     is_announced: bool = True
+    is_incomplete: bool = False
 
     @property
     def status(self) -> str:
         return (self.job or self.run).status
 
     @property
-    def severity(self) -> int:
+    def severity(self) -> float:
+        if self.is_incomplete and self.state == "success":
+            return 0.5
         return -1 if self.status == "skipped" else _SEVERITIES.index(self.state)
 
     def as_unannounced(self) -> "JobReport":
         return replace(self, is_announced=False)
 
+    def as_required(self) -> "JobReport":
+        """Return the report for a name that a branch rule requires."""
+        if not self.is_incomplete or self.state != "success":
+            return self
+        cause = "not run" if self.job and self.job.reason == NO_MACHINE else "a job that it depends on was not run"
+        description = _describe(f"{cause}: {NO_MACHINE}", "status", self.run)
+        return replace(self, state="error", description=description, is_announced=True)
 
-def build_reports(run: RunView, commit: Commit, names: Mapping[str, str]) -> tuple[JobReport, ...]:
-    """Return the commit statuses for a run. `names` maps peer IDs to member names."""
-    jobs = [job for job in run.jobs if " / " not in job.job]  # a calling job represents the jobs that it calls
+    def with_cause(self, steps: Sequence[JobStepsView], *, quotes_output: bool) -> "JobReport":
+        """Return the report of a failed job with what `coterie list` says about it, or with only its step's name."""
+        if self.job is None or not self.job.has_failed:
+            return self
+        jobs = (job for job in self.run.jobs if job.has_failed and is_part_of(job.id, self.job))
+        failure = next((item for job in jobs if (item := diagnose_failure(job, steps)).step), None)
+        if failure is None:
+            return self
+        cause = failure.cause if quotes_output else f"step '{failure.step_name}' failed"
+        start = strip_cause(self.description).rpartition("; coterie logs ")[0]
+        return replace(self, description=_describe(f"{start}: {cause}", "logs", self.run))
+
+
+def is_part_of(job_id: str, job: JobView) -> bool:
+    """Return whether an ID is that of `job`, or of a job that it calls."""
+    return job_id == job.id or job_id.startswith(job.id + CALL_SEPARATOR)
+
+
+def strip_cause(description: str) -> str:
+    """Return the part of a description that follows from the clock, and is therefore the same on every member."""
+    return _CAUSE.sub("", description)
+
+
+def build_reports(
+    run: RunView,
+    commit: Commit,
+    names: Mapping[str, str],
+    contexts: Mapping[str, str] | None = None,
+    incomplete: Collection[str] = (),
+) -> tuple[JobReport, ...]:
+    """Return the commit statuses for a run. `names` maps peer IDs to member names.
+
+    `contexts` has the jobs to report, with the names of their statuses, unless these are Coterie's own.
+    `incomplete` has the IDs of the jobs whose reports are.
+    """
     # If no machine could run any job, as in a workflow for another platform, the commit has no result.
-    is_announced = run.status == "success" or any(job.status != "skipped" for job in jobs)
-    if len(jobs) <= JOBS_MAX:
-        return tuple(replace(_build_job_report(commit, run, job, names), is_announced=is_announced) for job in jobs)
-    finished = sum(1 for job in jobs if job.status in STATES)
-    description = (
-        f"{_format_label(run)}{finished} of {len(jobs)} jobs have ended; coterie status {run.run[:RUN_CHARS_SHOWN]}"
-    )
-    state = STATES.get(run.status, "pending") if is_announced else "success"
-    return (JobReport(format_context(commit, ""), state, description, run, is_announced=is_announced),)
+    is_announced = run.status == "success" or any(job.status != "skipped" for job in run.jobs)
+    own = {  # a calling job represents the jobs that it calls
+        job.id: format_context(commit, strip_placeholder(job.id)) for job in run.jobs if CALL_SEPARATOR not in job.job
+    }
+    chosen = own if contexts is None else contexts
+    reports = [
+        JobReport(
+            truncate_to_line(strip_control_characters(chosen[job.id]), CONTEXT_CHARS_MAX),
+            STATES.get(job.status, "pending"),
+            _describe_job(run, job, names),
+            run,
+            job,
+            is_announced,
+            job.id in incomplete,
+        )
+        for job in run.jobs
+        if job.id in chosen
+    ]
+    if contexts is None and len(own) >= SUMMARIZED_JOBS_MIN:
+        state = STATES.get(run.status, "pending") if is_announced else "success"
+        outcome = "in progress" if state == "pending" else f"{_format_label(run)}{len(own)} jobs have ended"
+        description = _describe(outcome, "status", run)
+        reports.append(
+            JobReport(format_context(commit, ""), state, description, run, None, is_announced, bool(incomplete))
+        )
+    return tuple(reports)
+
+
+def strip_placeholder(task: str) -> str:
+    """Return the ID of the job that a task stands for while it waits for its condition, matrix or approval."""
+    return task.removesuffix(format_placeholder_id("")).removesuffix(GATE_SUFFIX)
 
 
 def merge_reports(reports: Iterable[tuple[Hashable, JobReport]]) -> tuple[JobReport, ...]:
-    """Combine the reports of a commit's runs, given oldest first with their event and ref, into one per status.
+    """Combine the reports of a commit's runs, given oldest first with their trigger, into one per status.
 
-    For one event and ref, the newest result counts, unless the job was skipped. Across events and refs, the worst one
+    For one workflow, event and ref, the newest result counts, unless the job was skipped. Across these, the worst one
     counts. Worse reports come first, so that the commit never looks green while they are being sent.
     """
     newest: dict[tuple[Hashable, str], JobReport] = {}
@@ -119,27 +184,40 @@ def select_updates(
     return tuple(updates)
 
 
-def _build_job_report(commit: Commit, run: RunView, job: JobView, names: Mapping[str, str]) -> JobReport:
+def limit_to_budget(reports: Sequence[JobReport], current: Mapping[str, str], writes_left: float) -> list[JobReport]:
+    """Drop new pending statuses if the writes that are left are needed for results.
+
+    One stays, so that the commit does not look finished.
+    """
+    pending = [report for report in reports if report.state == "pending"]
+    if writes_left - len(pending) >= RESERVED_WRITES + len(reports):
+        return list(reports)
+    new = [report.context for report in pending if report.context not in current]
+    dropped = set(new if len(new) < len(pending) else new[1:])
+    return [report for report in reports if report.context not in dropped]
+
+
+def _describe_job(run: RunView, job: JobView, names: Mapping[str, str]) -> str:
+    """Describe a job. The text stays the same until the job ends, because each change costs a write."""
+    if job.status not in STATES:
+        if job.environments:
+            return _describe(f"pending; starts after an approval for {', '.join(job.environments)}", "approve", run)
+        return _describe("pending", "status", run)
     location = f" on {names.get(job.peer, job.peer)}" if job.peer else ""
-    # Omit the reason of a queued job: it changes often, and each change would cost a request.
-    include_reason = job.reason and (job.status in STATES or job.approvers)
-    description = f"{job.status}{_format_duration(job)}{location}" + (f": {job.reason}" if include_reason else "")
-    command = f"; coterie logs {run.run[:RUN_CHARS_SHOWN]}" if is_failed_job(job.status, job.reason) else ""
-    return JobReport(
-        format_context(commit, job.id.removesuffix(format_placeholder_id("")).removesuffix(GATE_SUFFIX)),
-        STATES.get(job.status, "pending"),
-        _format_line(
-            (_format_label(run) if job.status in STATES else "") + description, DESCRIPTION_CHARS_MAX - len(command)
-        )
-        + command,
-        run,
-        job,
-    )
+    is_call = any(other is not job and is_part_of(other.id, job) for other in run.jobs)  # it only collects results
+    text = _format_label(run) + job.status + ("" if is_call else _format_duration(job) + location)
+    return _describe(f"{text}: {job.reason}" if job.reason else text, "logs" if job.has_failed else "", run)
+
+
+def _describe(text: str, verb: str, run: RunView) -> str:
+    """Return a description that ends with a command for the run, unless `verb` is empty."""
+    command = f"; coterie {verb} {run.run[:RUN_CHARS_SHOWN]}" if verb else ""
+    return _format_line(text, DESCRIPTION_CHARS_MAX - len(command)) + command
 
 
 def _format_label(run: RunView) -> str:
-    """Label the results of a run that has ended without being final, or that lacks a quorum to become final."""
-    return PROVISIONAL_LABEL if run.finality == "provisional" or run.missing_voters else ""
+    """Label the results of a run that lacks a quorum. With one, it is provisional for only a round trip."""
+    return PROVISIONAL_LABEL if run.missing_voters else ""
 
 
 def format_context(commit: Commit, job: str) -> str:
@@ -148,9 +226,7 @@ def format_context(commit: Commit, job: str) -> str:
 
 
 def _format_line(text: str, chars_max: int) -> str:
-    """Shorten text for a status. GitHub rejects characters that take four bytes in UTF-8, such as emoji."""
-    text = strip_control_characters(text)
-    return truncate_to_line(re.sub("[\U00010000-\U0010ffff]", "\N{REPLACEMENT CHARACTER}", text), chars_max)
+    return truncate_to_line(replace_emoji(strip_control_characters(text)), chars_max)
 
 
 def _format_duration(job: JobView) -> str:
@@ -158,58 +234,3 @@ def _format_duration(job: JobView) -> str:
         return ""
     seconds = round((datetime.fromisoformat(job.ended_at) - datetime.fromisoformat(job.started_at)).total_seconds())
     return f" after {format_duration(seconds)}" if seconds >= 60 else f" after {seconds} s"
-
-
-def collect_annotations(steps: Iterable[JobStepsView]) -> tuple[Annotation, ...]:
-    """Return the annotations of all steps, errors first."""
-    annotations = (annotation for job in steps for step in job.steps for annotation in step.annotations)
-    return tuple(sorted(annotations, key=lambda item: ("error", "warning", "notice").index(item.level)))
-
-
-def format_summary(run: RunView, steps: Iterable[JobStepsView], commit: Commit, host: Host) -> str:
-    """Return a Markdown table of the jobs, followed by their annotations with links to the source lines."""
-    rows = [f"| {_format_cell(job.id)} | {job.status} | {_format_cell(job.reason)} |" for job in run.jobs]
-    lines = ["| job | result | reason |", "|---|---|---|", *rows, ""]
-    annotations = collect_annotations(steps)
-    for annotation in annotations[:ANNOTATIONS_SHOWN_MAX]:
-        location = _format_location(annotation, commit, host) if annotation.file else ""
-        title = f" {_format_code(annotation.title)}" if annotation.title.strip() else ""
-        lines += [f"**{annotation.level}**{location}{title}", "", *_format_code_block(annotation.message), ""]
-    if len(annotations) > ANNOTATIONS_SHOWN_MAX:
-        lines += [f"… and {len(annotations) - ANNOTATIONS_SHOWN_MAX} more annotations", ""]
-    lines.append(f"Full log: `coterie logs {run.run[:RUN_CHARS_SHOWN]}`")
-    return _truncate("\n".join(lines))
-
-
-def _format_location(annotation: Annotation, commit: Commit, host: Host) -> str:
-    """Return a Markdown link to the annotated line in this commit."""
-    route = "blob" if host.kind == "github" else "src/commit"
-    line = f"#L{annotation.line}" if annotation.line else ""
-    url = f"{host.web}/{commit.repository}/{route}/{commit.sha}/{quote(annotation.file)}{line}"
-    return f" [{_format_code(annotation.file)}{f':{annotation.line}' if annotation.line else ''}]({url})"
-
-
-def _format_cell(text: str) -> str:
-    return _format_code(text).replace("|", "\\|")
-
-
-def _format_code(text: str) -> str:
-    """Format text as inline code, so that it is not interpreted as markup or @mentions."""
-    text = strip_control_characters(text)
-    return f"`{' '.join(text.replace('`', chr(39)).split())}`" if text.strip() else ""
-
-
-def truncate_to_bytes(text: str, bytes_max: int) -> str:
-    return text.encode(errors="replace")[:bytes_max].decode(errors="ignore")
-
-
-def _truncate(text: str) -> str:
-    if (kept := truncate_to_bytes(text, MARKDOWN_BYTES_MAX)) == text:
-        return text
-    return f"{kept.rpartition(chr(10))[0]}\n```\n… truncated; see the log"
-
-
-def _format_code_block(text: str) -> list[str]:
-    text = strip_control_characters(text)
-    fence = "`" * (max([2, *map(len, re.findall("`+", text))]) + 1)
-    return [fence, *text.splitlines(), fence]

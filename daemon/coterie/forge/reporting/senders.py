@@ -10,18 +10,21 @@ from typing import Any, Final, NamedTuple, Protocol
 
 import structlog
 
-from coterie.cluster.views import JobStepsView, JobView
+from coterie.cluster.diagnosis.failures import find_decisive_failures
+from coterie.cluster.views import JobStepsView
 from coterie.forge.api import GitHubApi
+from coterie.forge.branch_rules import fetch_branch_rules, is_required
 from coterie.forge.reporting.commit_runs import Commit
 from coterie.forge.reporting.reports import (
-    MARKDOWN_BYTES_MAX,
     PROVISIONAL_LABEL,
+    RESERVED_WRITES,
     JobReport,
-    collect_annotations,
-    format_summary,
+    is_part_of,
+    limit_to_budget,
     select_updates,
-    truncate_to_bytes,
+    strip_cause,
 )
+from coterie.forge.reporting.summaries import MARKDOWN_BYTES_MAX, collect_annotations, format_summary, truncate_to_bytes
 from coterie.forge.responses import ApiError
 from coterie.formats.lines import strip_control_characters
 from coterie_protocols.scheduling.step_records import Annotation
@@ -38,7 +41,7 @@ log = structlog.get_logger(__name__)
 
 
 class ShownStatus(NamedTuple):
-    """The status or check run that the forge shows for a context."""
+    """The status or check run that the forge shows for a context, without the cause of a failure."""
 
     state: str
     description: str
@@ -50,6 +53,7 @@ class CommitReport:
 
     `fetch_steps` returns the steps of a run's finished jobs, and `get_run_url` a link to a run or an empty string.
     `has_duplicate` says whether the commit also has an invalidated run. `may_write` is asked before each write.
+    `quotes_output` says whether a description may contain a line of a job's log.
     """
 
     commit: Commit
@@ -58,6 +62,22 @@ class CommitReport:
     get_run_url: Callable[[str], str] = lambda _: ""
     has_duplicate: bool = False
     may_write: Callable[[JobReport, ShownStatus | None], bool] = lambda _report, _shown: True
+    quotes_output: bool = False
+
+    async def list_updates(self, api: GitHubApi, current: Mapping[str, str]) -> list[JobReport]:
+        """Return the reports to show, given the state that the forge has for each context. May raise ApiError."""
+        reports = self.reports
+        if any(report.as_required() is not report for report in reports):
+            rules = await fetch_branch_rules(api, self.commit.repository)
+            reports = [item.as_required() if is_required(item.context, rules) else item for item in reports]
+        updates = select_updates(reports, current, self.commit, self.has_duplicate)
+        return limit_to_budget(updates, current, api.writes_left)
+
+    async def describe(self, report: JobReport) -> str:
+        """Return a report's description, with the cause of a failure if a member with its steps is reachable."""
+        if report.state == "pending" or report.job is None or not report.job.has_failed:
+            return report.description
+        return report.with_cause(await self.fetch_steps(report.run.run), quotes_output=self.quotes_output).description
 
 
 class ReportSender(Protocol):
@@ -72,9 +92,10 @@ class ReportSender(Protocol):
 
 @dataclass(slots=True)
 class CommitStatusSender:
-    """A sender of commit statuses. The statuses link to a commit comment that explains failures and warnings."""
+    """A sender of commit statuses. With `has_comments`, they link to a commit comment that explains a failure."""
 
     api: GitHubApi
+    has_comments: bool = True
 
     async def send(self, commit_report: CommitReport) -> None:
         """Send the statuses that differ from the commit's current ones."""
@@ -85,17 +106,21 @@ class CommitStatusSender:
         states = {context: status.state for context, status in current.items()}
         changed = [
             report
-            for report in select_updates(commit_report.reports, states, commit, commit_report.has_duplicate)
-            if current.get(report.context) != (report.state, report.description)
+            for report in await commit_report.list_updates(self.api, states)
+            if current.get(report.context) != (report.state, strip_cause(report.description))
             and commit_report.may_write(report, current.get(report.context))
         ]
         if not changed:
             return
         comment_url = await self._write_summary_comment(commit_report)
         for report in changed:
+            body = {
+                "state": report.state,
+                "context": report.context,
+                "description": await commit_report.describe(report),
+            }
             if not commit_report.may_write(report, current.get(report.context)):
                 continue
-            body = {"state": report.state, "context": report.context, "description": report.description}
             if url := commit_report.get_run_url(report.run.run) or comment_url:
                 body["target_url"] = url
             await self.api.send("POST", f"/repos/{commit.repository}/statuses/{commit.sha}", body)
@@ -106,11 +131,10 @@ class CommitStatusSender:
         Return its URL, or an empty string if no comment is needed or the token may not write one.
         """
         run = commit_report.reports[0].run
-        if self.api.host.kind != "github" or run.ended_at is None:
+        is_possible = self.has_comments and self.api.host.kind == "github" and self.api.writes_left > RESERVED_WRITES
+        if not is_possible or run.ended_at is None or not find_decisive_failures(run):
             return ""
         steps = await commit_report.fetch_steps(run.run)
-        if run.status == "success" and not collect_annotations(steps):
-            return ""
         commit, marker = commit_report.commit, COMMENT_MARKER.format(commit_report.commit.workflow.replace("--", ""))
         body = {"body": f"{marker}\n{format_summary(run, steps, commit, self.api.host)}"}
         comments = f"/repos/{commit.repository}/commits/{commit.sha}/comments"
@@ -151,11 +175,11 @@ class CheckRunSender:
         )
         existing = {name: item for _, name, item in sorted(check_runs, key=lambda entry: entry[0])}
         states = {name: item.get("conclusion") or "pending" for name, item in existing.items()}
-        for report in select_updates(commit_report.reports, states, commit, commit_report.has_duplicate):
+        for report in await commit_report.list_updates(self.api, states):
             body, previous = await self._build_check_run(commit_report, report), existing.get(report.context)
             if previous and _summarize_check_run(previous) == _summarize_check_run(body):
                 continue
-            shown = ShownStatus(states[report.context], _get_title(previous)) if previous else None
+            shown = ShownStatus(states[report.context], strip_cause(_get_title(previous))) if previous else None
             if not commit_report.may_write(report, shown):
                 continue
             if previous is None or previous.get("status") == "completed":  # GitHub cannot reopen a check run
@@ -165,13 +189,13 @@ class CheckRunSender:
 
     async def _build_check_run(self, commit_report: CommitReport, report: JobReport) -> dict[str, Any]:
         run, job, status = report.run, report.job, report.status
-        steps = [item for item in await commit_report.fetch_steps(run.run) if job is None or _belongs_to(item, job)]
+        steps = [item for item in await commit_report.fetch_steps(run.run) if job is None or is_part_of(item.id, job)]
         body: dict[str, Any] = {
             "name": report.context,
             "external_id": f"{run.run}/{job.id if job else ''}"[:200],
-            "status": {"waiting": "queued", "queued": "queued", "running": "in_progress"}.get(status, "completed"),
+            "status": "in_progress" if report.state == "pending" else "completed",
             "output": {
-                "title": report.description or status,
+                "title": await commit_report.describe(report) or status,
                 "summary": format_summary(run, steps, commit_report.commit, self.api.host),
                 "annotations": [
                     _encode_annotation(item) for item in collect_annotations(steps) if item.file and item.line
@@ -179,7 +203,7 @@ class CheckRunSender:
             },
         }
         if body["status"] == "completed":
-            body["conclusion"] = _CONCLUSIONS[status]
+            body["conclusion"] = "failure" if report.is_incomplete and report.state == "error" else _CONCLUSIONS[status]
         if url := commit_report.get_run_url(run.run):
             body["details_url"] = url
         subject = job or run
@@ -216,12 +240,7 @@ def _get_title(check_run: Mapping[str, Any]) -> str:
 
 def _parse_status(status: Mapping[str, Any]) -> tuple[int, str, ShownStatus]:
     state = status.get("state") or status["status"]
-    return int(status["id"]), status["context"], ShownStatus(state, status["description"] or "")
-
-
-def _belongs_to(steps: JobStepsView, job: JobView) -> bool:
-    """Return whether steps are those of `job`, or of a job that it calls."""
-    return steps.id == job.id or steps.id.startswith(f"{job.id} / ")
+    return int(status["id"]), status["context"], ShownStatus(state, strip_cause(status["description"] or ""))
 
 
 def _encode_annotation(annotation: Annotation) -> dict[str, object]:

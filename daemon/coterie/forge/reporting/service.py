@@ -38,6 +38,7 @@ class ReportingSettings:
 
     owners: tuple[str, ...]
     app: AppKey | None
+    has_comments: bool = True
 
 
 @dataclass(slots=True)
@@ -54,6 +55,7 @@ class CommitReportingService:
     find_access: Callable[[str], Awaitable[RepositoryAccess | None]]
     get_run_url: Callable[[str], str] = lambda _: ""
     update_comment: CommentUpdater | None = None
+    quotes_output: Callable[[], bool] = lambda: False
     _reporters: list[CommitReporter] = field(default_factory=list[CommitReporter])
 
     async def run(self) -> None:
@@ -63,7 +65,9 @@ class CommitReportingService:
             await trio.sleep(REPOSITORY_CHECK_S)
         try:
             async with http_client() as http:
-                await self._run_reporters(ReportingAccounts(http, os.environ, self.settings.app))
+                await self._run_reporters(
+                    ReportingAccounts(http, os.environ, self.settings.app, self.settings.has_comments)
+                )
         except UserError as error:
             log.warning("commit reporting is disabled", reason=error.message, hint=error.hint)
 
@@ -112,7 +116,14 @@ class CommitReportingService:
         self, duty: Duty, get_sender: Callable[[Commit], Awaitable[ReportSender | None]], scope: trio.CancelScope
     ) -> None:
         reporter = CommitReporter(
-            self.peer, self.runs, duty, self.singleton_tasks, get_sender, self.get_run_url, self.update_comment
+            self.peer,
+            self.runs,
+            duty,
+            self.singleton_tasks,
+            get_sender,
+            self.get_run_url,
+            self.update_comment,
+            self.quotes_output,
         )
         self._reporters.append(reporter)
         with scope:

@@ -5,12 +5,15 @@ from dataclasses import dataclass, replace
 from math import inf
 from typing import Protocol
 
-from coterie.cluster.views import JobStepsView, RunView
+from coterie.cluster.views import JobStepsView, JobView, RunView
+from coterie.forge.check_names import format_check_name
 from coterie.forge.reporting.commit_runs import Commit, list_commit_runs
-from coterie.forge.reporting.reports import JobReport, build_reports, merge_reports
+from coterie.forge.reporting.reports import STATES, JobReport, build_reports, merge_reports
 from coterie.peer.fork_requests import is_withdrawn
+from coterie_protocols.names import CALL_SEPARATOR
 from coterie_protocols.replica.queries.runs import RunQueries
 from coterie_protocols.replica.replica import Replica
+from coterie_protocols.results import OMISSIONS
 from coterie_protocols.scheduling.approval import APPROVAL_JOB
 from coterie_protocols.scheduling.reruns import is_fork_request
 from coterie_protocols.scheduling.run import Run
@@ -51,15 +54,15 @@ def compute_wanted(commit: Commit, replica: Replica, views: RunViews) -> WantedS
     Invalidated runs count only if there is no other run, and then only to end the statuses that they left pending.
     A withdrawn request to approve a fork's commit counts only until there is another request.
     """
-    queries, names = replica.runs, replica.members.get_names()
+    queries = replica.runs
     every_run = list_commit_runs(commit, queries, replica.coterie.repositories)
     valid = tuple(run for run in every_run if not run.invalidation)
     current = [run for run in valid if not (is_fork_request(run) and is_withdrawn(run, queries))]
     reports = [
-        ((origin.event, origin.ref), report if valid else report.as_unannounced())
+        ((origin.file, origin.event, origin.ref), report if valid else report.as_unannounced())
         for run in current or valid or every_run
         if (origin := queries.get_original(run).origin)
-        for report in build_reports(_build_view(run, queries, views), commit, names)
+        for report in _build_run_reports(run, commit, replica, views)
     ]
     has_duplicate = 0 < len(valid) < len(every_run)
     fingerprint = tuple(
@@ -68,6 +71,40 @@ def compute_wanted(commit: Commit, replica: Replica, views: RunViews) -> WantedS
     )
     ended_ms = max((get_ended_ms(run, queries) for run in every_run), default=0)
     return WantedStatuses(valid, merge_reports(reports), has_duplicate, ended_ms, (fingerprint, has_duplicate))
+
+
+def _build_run_reports(run: Run, commit: Commit, replica: Replica, views: RunViews) -> tuple[JobReport, ...]:
+    queries, view = replica.runs, _build_view(run, replica.runs, views)
+    provenance, contexts = replica.coterie.repositories.get_provenance(queries.get_original(run)), None
+    if provenance is not None and provenance.moved_as:
+        contexts = {
+            job.id: format_check_name(provenance.host_type, provenance.moved_as, view.event, _name_job(run, job))
+            for job in view.jobs
+            if not _awaits_expansion(run, job)
+        }
+    omitted = {job.job for job in view.jobs if job.reason in OMISSIONS}
+    incomplete = {
+        job.id
+        for job in (view.jobs if omitted else ())
+        if job.status in ("success", "skipped")
+        and (job.reason in OMISSIONS or job.id not in run.specs or omitted & {*queries.get_ancestor_jobs(run, job.id)})
+    }
+    return build_reports(view, commit, replica.members.get_names(), contexts, incomplete)
+
+
+def _name_job(run: Run, job: JobView) -> str:
+    """Return the display name of a job, preceded by those of its callers."""
+    spec = run.specs.get(job.id)
+    if spec is None:
+        return job.id
+    path = (*(run.specs[caller] for caller in spec.callers), spec)
+    return CALL_SEPARATOR.join(item.name or item.job.rpartition(CALL_SEPARATOR)[2] for item in path)
+
+
+def _awaits_expansion(run: Run, job: JobView) -> bool:
+    """Return whether a task stands for jobs whose names are not known yet. Nothing would ever end its status."""
+    spec = run.specs.get(job.id)
+    return spec is not None and spec.is_expandable and job.status not in STATES and not job.environments
 
 
 def _build_view(run: Run, runs: RunQueries, views: RunViews) -> RunView:

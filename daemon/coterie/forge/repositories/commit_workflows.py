@@ -15,11 +15,13 @@ from coterie.cluster.requests import SubmitRequest
 from coterie.cluster.runs.submission import get_next_run_number
 from coterie.cluster.triggers.automatic_runs import AutomaticSubmitter
 from coterie.cluster.triggers.registry import WorkflowRegistry
+from coterie.forge.check_names import read_workflow_name
 from coterie.forge.repositories.commit_files import pack_commit, read_workflow_files
 from coterie.forge.repositories.events import RepositoryEvent
 from coterie.forge.repositories.generated_workflows import build_failing_workflow
 from coterie.forge.repositories.git import GitReadError, GitRepository
 from coterie.forge.repositories.names import build_name_prefix, get_canonical_name, shorten_name
+from coterie.forge.repositories.payloads import complete_event
 from coterie.forge.repositories.pushes import read_commit
 from coterie.forge.repositories.subscription import Subscription
 from coterie.peer.peer import Peer
@@ -84,8 +86,10 @@ class CommitWorkflows:
             self._files[commit] = await read_workflow_files(self.git, commit, self.subscription.workflow_dirs)
         return self._files[commit]
 
-    def is_enabled(self, text: str) -> bool:
+    def is_enabled(self, path: str, text: str) -> bool:
         """Return whether a workflow runs on the coterie. In a discovered repository, its tags must say so."""
+        if self.subscription.get_mode(path) not in ("run", "moved"):
+            return False
         return not self.subscription.requires_tags or read_tags_untrusted(text).route != "github"
 
     async def select(self, event: RepositoryEvent) -> list[str]:
@@ -97,8 +101,11 @@ class CommitWorkflows:
         if event.name not in self.subscription.served_events:
             return []
         paths: list[str] = []
+        # A fork's approval request would be a status on the forge.
+        may_be_shadowed = not event.is_fork and event.name != "pull_request_target"
         for path, text in (await self.read_files(event.commit)).items():
-            if not self.is_enabled(text):
+            is_shadowed = may_be_shadowed and self.subscription.get_mode(path) == "shadow"
+            if not is_shadowed and not self.is_enabled(path, text):
                 continue
             triggers = _parse(path, text)
             if isinstance(triggers, UserError):
@@ -117,19 +124,23 @@ class CommitWorkflows:
         """
         runs, earlier = list[Submit](), Counter[str]()
         for event in events:
-            for path in await self.select(event):
-                if self._has_run(path, event):
-                    continue
-                try:
-                    runs.append(await self.build_run(path, event, earlier[path]))
-                except (*TRANSIENT_ERRORS, NotAllowed):
-                    raise
-                except UserError as error:
-                    log.warning("invalid workflow", workflow=path, ref=event.ref, reason=error.message)
-                    text = build_failing_workflow(path, self._files[event.commit][path], event.name, error)
-                    runs.append(await self._plan(self.build_request(path, {path: text}, event), None, event))
+            paths = [path for path in await self.select(event) if not self._has_run(path, event)]
+            complete = await complete_event(self.subscription, self.git, event) if paths else event
+            for path in paths:
+                runs.append(await self.build_reported_run(path, complete, earlier[path]))
                 earlier[path] += 1
         return runs
+
+    async def build_reported_run(self, path: str, event: RepositoryEvent, earlier: int = 0) -> Submit:
+        """Like `build_run`, but a workflow that cannot start becomes a failed run."""
+        try:
+            return await self.build_run(path, event, earlier)
+        except (*TRANSIENT_ERRORS, NotAllowed):
+            raise
+        except UserError as error:
+            log.warning("invalid workflow", workflow=path, ref=event.ref, reason=error.message)
+            text = build_failing_workflow(path, self._files[event.commit][path], event.name, error)
+            return await self._plan(self.build_request(path, {path: text}, event), None, event)
 
     async def build_run(self, path: str, event: RepositoryEvent, earlier: int = 0) -> Submit:
         """Plan one workflow, of which `earlier` runs are planned but not submitted. Raise UserError on failure."""
@@ -144,7 +155,11 @@ class CommitWorkflows:
 
     async def _plan(self, request: SubmitRequest, source: Cid | None, event: RepositoryEvent) -> Submit:
         trigger_key = self._build_trigger_key(request.file, event)
-        op = await self.starter.registry.submitter.build_op(request, source, trigger_key, self.build_provenance(event))
+        mode, provenance = self.subscription.get_mode(request.file), self.build_provenance(event)
+        moved_as = read_workflow_name(request.text) if mode == "moved" else ""
+        provenance = replace(provenance, moved_as=moved_as, is_shadow=mode == "shadow")
+        submitter = self.starter.registry.submitter
+        op = await submitter.build_op(request, source, trigger_key, provenance, self.subscription.find_shared)
         require_recordable(op)
         return op
 
@@ -177,7 +192,7 @@ class CommitWorkflows:
         errors: dict[str, str] = {}
         unserved: set[str] = set()
         for path, text in (await self.read_files(commit)).items():
-            triggers = _parse(path, text) if self.is_enabled(text) else ()
+            triggers = _parse(path, text) if self.is_enabled(path, text) else ()
             if isinstance(triggers, UserError):
                 errors[path] = triggers.message.partition("\n")[0]
             else:
@@ -188,7 +203,7 @@ class CommitWorkflows:
         """Return whether a commit has an unregistered schedule or `workflow_run` trigger. May raise UserError."""
         registrations = self.starter.peer.replica.coterie.registrations
         for path, text in (await self.read_files(commit)).items():
-            triggers = _parse(path, text) if self.is_enabled(text) else ()
+            triggers = _parse(path, text) if self.is_enabled(path, text) else ()
             existing = registrations.get(self.qualify_name(path))
             events, schedules = (existing.op.events, existing.op.schedules) if existing else ((), ())
             for trigger in () if isinstance(triggers, UserError) else triggers:
@@ -208,7 +223,7 @@ class CommitWorkflows:
         files, names, errors = await self.read_files(commit), set[str](), dict[str, str]()
         for path, current_text in files.items():
             name = self.qualify_name(path)
-            text = await self._find_valid_version(path, commit) if self.is_enabled(current_text) else None
+            text = await self._find_valid_version(path, commit) if self.is_enabled(path, current_text) else None
             triggers = () if text is None else _parse(path, text)
             if text is None or isinstance(triggers, UserError) or {item.event for item in triggers} <= COMMIT_EVENTS:
                 continue
@@ -220,6 +235,7 @@ class CommitWorkflows:
                     await self._archive_commit(commit, event.ref),
                     shared=is_shared,
                     provenance=self.build_provenance(event),
+                    find_shared=self.subscription.find_shared,
                 )
             except TRANSIENT_ERRORS:
                 raise
@@ -257,11 +273,13 @@ class CommitWorkflows:
         if self.repository.host_id.isdecimal() and self.repository.visibility:
             visibility = self.repository.visibility
             details = {"id": int(self.repository.host_id), "private": visibility != "public", "visibility": visibility}
+        if isinstance(described := event.payload.get("repository"), dict):
+            details |= described
         return SubmitRequest(
             file=path,
             text=files[path],
             event=event.name,
-            payload={"repository": build_repository_payload(git) | details, **event.payload},
+            payload={**event.payload, "repository": build_repository_payload(git) | details},
             inputs=event.inputs,
             git=git,
             files={f"./{name}": text for name, text in files.items()},
@@ -269,7 +287,7 @@ class CommitWorkflows:
         )
 
     def _build_git_metadata(self, event: RepositoryEvent) -> RunMetadata:
-        repository, api = self.repository, self.subscription.api
+        repository, api, described = self.repository, self.subscription.api, event.payload.get("repository")
         optional = RunMetadata(
             server_url=repository.server_url,
             api_url=repository.api_url,
@@ -277,6 +295,8 @@ class CommitWorkflows:
             repository_id=repository.host_id if api else "",
             head_ref=get_string_at(event.payload, "pull_request", "head", "ref"),
             base_ref=get_string_at(event.payload, "pull_request", "base", "ref"),
+            actor_id=_get_id(event.payload.get("sender")),
+            repository_owner_id=_get_id(described.get("owner") if isinstance(described, dict) else None),
             former_names=repository.former_names,
             requester=event.requester,
         )
@@ -300,6 +320,10 @@ class CommitWorkflows:
             finally:
                 path.unlink(missing_ok=True)
         return self._archives[commit, ref]
+
+
+def _get_id(account: Json) -> str:
+    return str(account.get("id") or "") if isinstance(account, dict) else ""
 
 
 @lru_cache(maxsize=PARSED_MAX)

@@ -18,6 +18,7 @@ from coterie.cluster.triggers.automatic_runs import place_at_commit
 from coterie.forge.repositories.commit_workflows import CommitWorkflows
 from coterie.forge.repositories.events import RepositoryEvent
 from coterie.forge.repositories.git import GitReadError
+from coterie.forge.repositories.payloads import complete_event
 from coterie.forge.repositories.pushes import BRANCH, TAG, Refs, read_refs
 from coterie.forge.repositories.repository_sync import RepositorySync, SyncState, format_with_hint
 from coterie.forge.repositories.subscription import Subscription
@@ -150,12 +151,12 @@ class Dispatcher:
             refs = await self._catch_up(subscription, ref)
         workflows = CommitWorkflows(self.sync.starter, self.sync.track_renames(subscription), git)
         text = (await workflows.read_files(refs[ref])).get(request.path)
-        if text is None or not workflows.is_enabled(text):
+        if text is None or not workflows.is_enabled(request.path, text):
             raise NotFound(f"{short} of {name} has no workflow {request.path} that runs here", "choose another --ref")
         actor = self.sync.starter.peer.replica.members.get_name(member)
         requester = "" if member == self.sync.starter.peer.replica.me else member
         event = RepositoryEvent(DISPATCH, nonce, ref, refs[ref], actor, {}, inputs=request.inputs, requester=requester)
-        op = await workflows.build_run(request.path, event)
+        op = await workflows.build_run(request.path, await complete_event(subscription, git, event))
         await self.sync.wait_for_confirmation(subscription.repository, ref, refs[ref])
         return await self.sync.starter.automatic.submit(place_at_commit(self.sync.replica, op, ref, refs[ref]))
 

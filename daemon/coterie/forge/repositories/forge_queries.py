@@ -38,6 +38,8 @@ class RepositoryStatus:
     is_private: bool
     is_archived: bool
     version: str = ""
+    document: Document = field(default_factory=dict[str, Any], compare=False, repr=False)
+    """The whole description, if it came from the REST API."""
 
 
 async def fetch_status(api: GitHubApi, full_name: str, host_id: str = "") -> RepositoryStatus | None:
@@ -55,7 +57,7 @@ async def fetch_status(api: GitHubApi, full_name: str, host_id: str = "") -> Rep
             continue
         with response.read() as node:
             names = str(node["id"]), str(node["full_name"]), str(node.get("default_branch") or "")
-            status = RepositoryStatus(*names, bool(node["private"]), bool(node.get("archived")))
+            status = RepositoryStatus(*names, bool(node["private"]), bool(node.get("archived")), document=node)
         if host_id in ("", status.id):
             return status
     return None
@@ -72,8 +74,13 @@ async def fetch_statuses(api: GitHubApi, names_by_id: Mapping[str, str]) -> dict
         return {host_id: await fetch_status(api, name, host_id) for host_id, name in names_by_id.items()}
     statuses = dict[str, RepositoryStatus | None]()
     for query in build_status_queries(api, names_by_id):
-        query.read(await api.graphql(f"query({query.declarations}) {{ {query.fields} }}", query.variables))
-        statuses |= query.statuses
+        response = await api.graphql(f"query({query.declarations}) {{ {query.fields} }}", query.variables)
+        if any(error.get("type") == "FORBIDDEN" and len(error.get("path") or ()) > 1 for error in response.errors):
+            # A field that the token may not read, such as the pull requests, makes the whole repository null.
+            statuses |= {host_id: await fetch_status(api, name, host_id) for host_id, name in query.items}
+        else:
+            query.read(response)
+            statuses |= query.statuses
     return statuses
 
 

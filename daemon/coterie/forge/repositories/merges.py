@@ -10,12 +10,15 @@ _IDENTITY: Final = {"NAME": "Coterie", "EMAIL": "coterie@localhost"}
 async def merge_pull_request(git: GitRepository, number: int, base: str, head: str) -> str | None:
     """Return a commit that merges `head` into `base`, or None if they conflict. Raise GitReadError on failure.
 
-    The forge's own merge commit is preferred, because its API knows that commit. Otherwise the result depends only on
-    the two commits, so every member creates the same one.
+    The forge's own merge commit is preferred, because its API knows that commit. GitHub keeps it when only the base
+    moves on. Otherwise the result depends only on the two commits, so every member creates the same one.
     """
     published = await git.query_line("rev-list", "--parents", "--max-count=1", f"refs/pull/{number}/merge", "--") or ""
-    if published.split()[1:] == [base, head]:
-        return published.split()[0]
+    match published.split():
+        case [merge, first, second] if second == head and await git.query_line("merge-base", first, base) == first:
+            return merge
+        case _:
+            pass
     if await git.query_line("merge-base", base, head) is None:
         return None
     # With --stdin, conflicts are reported in the output instead of the exit code.

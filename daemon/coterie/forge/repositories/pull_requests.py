@@ -4,7 +4,7 @@ The cursor NEWEST_KEY is the highest number seen so far. Each open pull request 
 """
 
 import re
-from collections.abc import Mapping, Sequence
+from collections.abc import Mapping
 from dataclasses import dataclass, replace
 from datetime import datetime
 from math import inf
@@ -14,7 +14,6 @@ from coterie.cluster.repository_records import OPENED_PULL
 from coterie.forge.api import GitHubApi
 from coterie.forge.repositories.activities import (
     UNOPENED,
-    Activity,
     State,
     compute_fingerprints,
     describe_pull_request,
@@ -26,17 +25,13 @@ from coterie.forge.repositories.events import RepositoryEvent
 from coterie.forge.repositories.forge_queries import Document, fetch_pull_request, list_pull_requests
 from coterie.forge.repositories.fork_approvals import find_request, request_approval
 from coterie.forge.repositories.job_pushes import JobPushes
-from coterie.forge.repositories.merges import list_changed_paths, merge_pull_request
 from coterie.forge.repositories.progress import Progress
-from coterie.forge.repositories.pushers import PusherFinder
-from coterie.forge.repositories.pushes import BRANCH, Refs, read_commit
+from coterie.forge.repositories.pull_request_events import PullRequestEvents, is_from_fork, is_merged, parse_commit_id
+from coterie.forge.repositories.pushers import FORGE_ACTIONS_USERS, PusherFinder
+from coterie.forge.repositories.pushes import BRANCH, Refs
 from coterie.forge.repositories.recorder import ChangeRecorder
 from coterie.source.git.changes import NULL_SHA
-from coterie_protocols.errors import TryLater
-from coterie_protocols.formats.commit_ids import is_commit_id
 from coterie_protocols.results import PULL_REQUEST_CLOSED
-from coterie_protocols.workflow.model import Json
-from coterie_protocols.workflow.trigger_filters import find_skip_marker, get_string_at
 
 NEWEST_KEY: Final = "pulls"
 _CLOSED_FORK: Final = "from a fork is closed; to run the workflows for `closed` on"
@@ -100,7 +95,7 @@ class PullRequestSync:
     async def _handle(self, number: int, old: State, pull_request: Document) -> list[RepositoryEvent] | None:
         """Return the events of a pull request's activities, or None if they have to wait."""
         activities = list_pull_request_activities(old, pull_request)
-        is_fork, head = _is_from_fork(pull_request), _get_commit(pull_request["head"]["sha"])
+        is_fork, head = is_from_fork(pull_request), parse_commit_id(pull_request["head"]["sha"])
         branch = BRANCH + str(pull_request["head"]["ref"])
         is_pushed = not is_fork and activities and activities[0].action == "synchronize"
         if is_pushed and self.job_pushes.rewind(branch, old["head"], head, include_handled=True) == old["head"]:
@@ -109,7 +104,7 @@ class PullRequestSync:
             marker = OPENED_PULL + str(pull_request["head"]["ref"])
             if self.job_pushes.rewind(marker, NULL_SHA, head) != head:
                 return []
-        if activities and not _is_merged(pull_request):
+        if activities and not is_merged(pull_request):
             by_jobs = self.job_pushes.find_edits(number)
             activities = [item for item in activities if not compute_fingerprints(item, pull_request) <= by_jobs]
             if self.job_pushes.has_unrecorded_edit(number):  # it may have caused any activity except these
@@ -119,15 +114,17 @@ class PullRequestSync:
             return []
         if base_ref not in self.refs:  # it may be newer than the fetch
             return [] if self.recorder.confirm_absence(f"base of {PULL_PREFIX}{number}") else None
-        if _is_merged(pull_request):  # a list of pull requests does not say who merged them
+        if is_merged(pull_request):  # a list of pull requests does not say who merged them
             name = self.workflows.repository.full_name
             pull_request = await fetch_pull_request(self.api, name, number) or pull_request
-        events = await self._build_events(number, pull_request, activities)
-        if events is None:
+        events, has_conflicts = await PullRequestEvents(self.workflows, self.api, self.refs).build(
+            pull_request, activities
+        )
+        if has_conflicts:
             self.progress.notices[f"pull/{number}"] = f"pull request #{number} does not run: it has merge conflicts"
             return None
         events = [event for event in events if await self.workflows.select(event)]
-        if is_fork and events and not _is_merged(pull_request):
+        if is_fork and events and not is_merged(pull_request):
             decision, request = await request_approval(self.workflows, self.recorder, events[0])
             if decision == "pending" and request is not None:
                 self.progress.approvals.add(request.id)
@@ -142,65 +139,17 @@ class PullRequestSync:
         for index, event in enumerate(events):
             if not is_fork and event.payload["action"] == "synchronize" and branch in self.refs:
                 events[index] = replace(event, actor=await self.pushers.find(branch, old["head"], head))
-        return events
+        return [
+            item
+            for item in events
+            if item.payload["action"] != "synchronize" or item.actor not in FORGE_ACTIONS_USERS or is_fork
+        ]
 
     async def _withdraw_request(self, number: int, head: str) -> None:
         peer, request = self.workflows.starter.peer, find_request(self.workflows, number, head)
         is_waiting = request is not None and not peer.replica.runs.has_ended(request)
         if is_waiting and request and request.origin and peer.replica.local.may_change((request.origin.submitter,)):
             await peer.cancel(request.id, PULL_REQUEST_CLOSED)
-
-    async def _build_events(
-        self, number: int, pull_request: Document, activities: Sequence[Activity]
-    ) -> list[RepositoryEvent] | None:
-        """Return the events for the activities, or None if an open pull request has merge conflicts."""
-        git, subscription = self.workflows.git, self.workflows.subscription
-        head, base_ref = await self._fetch_head(number, pull_request), BRANCH + str(pull_request["base"]["ref"])
-        base, is_merged = self.refs[base_ref], _is_merged(pull_request)
-        if is_merged:
-            ref, commit = base_ref, await self._require_commit(number, pull_request.get("merge_commit_sha") or base)
-            base = await git.query_line("rev-parse", "--verify", "-q", f"{commit}^") or base
-        else:
-            ref, merge = f"refs/pull/{number}/merge", await merge_pull_request(git, number, base, head)
-            if merge is None and pull_request["state"] == "open":
-                return None
-            commit = merge or head
-        document = _normalize(pull_request, commit, base)
-        actor = get_string_at(document, "merged_by", "login") or get_string_at(document, "user", "login")
-        changed = await list_changed_paths(git, base, head)
-        message = get_string_at(await read_commit(git, head), "message")
-        is_skipped = pull_request["state"] == "open" and find_skip_marker(message)
-        is_fork, default = _is_from_fork(pull_request) and not is_merged, self.refs.get(subscription.default_ref)
-        events: list[RepositoryEvent] = []
-        for action, detail, extra in activities:
-            payload: dict[str, Json] = {"action": action, "number": number, "pull_request": document, **extra}
-            subject = f"{number}/{action}/{head}/{detail}".rstrip("/")
-            event = RepositoryEvent("pull_request", subject, ref, commit, actor, payload, changed, number, is_fork)
-            events += [] if is_skipped else [event]
-            if default is not None and subscription.allows(subscription.default_ref):
-                events.append(
-                    replace(
-                        event, name="pull_request_target", ref=subscription.default_ref, commit=default, is_fork=False
-                    )
-                )
-        return events
-
-    async def _fetch_head(self, number: int, pull_request: Document) -> str:
-        """Fetch a pull request's head commit and return it. Only GitHub also publishes a merge commit."""
-        is_open_on_github = self.api.host.kind == "github" and pull_request["state"] == "open"
-        head = _get_commit(pull_request["head"]["sha"])
-        if is_open_on_github or not await self._has_commit(head):
-            await self.workflows.subscription.fetch([f"+refs/pull/{number}/*:refs/pull/{number}/*"])
-        return await self._require_commit(number, head)
-
-    async def _require_commit(self, number: int, value: object) -> str:
-        commit = _get_commit(value)
-        if not await self._has_commit(commit):
-            raise TryLater(f"the forge does not serve the commit {commit[:7]} of pull request #{number} yet")
-        return commit
-
-    async def _has_commit(self, commit: str) -> bool:
-        return await self.workflows.git.query_line("cat-file", "-t", commit) == "commit"
 
 
 def _to_cursors(subject: str, state: State) -> State:
@@ -215,44 +164,8 @@ def _parse_states(cursors: Mapping[str, str]) -> dict[int, dict[str, str]]:
     return states
 
 
-def _get_commit(value: object) -> str:
-    """Return a commit ID from the forge. Anything else must not reach Git's command line."""
-    if not isinstance(value, str) or not is_commit_id(value):
-        raise ValueError(f"invalid commit ID {value!r:.80}")
-    return value
-
-
 def _is_open_since(pull_request: Document, since_ms: float) -> bool:
     """Return whether a pull request is open and was created at or after a Unix time. Forges round down to seconds."""
     if since_ms == inf or pull_request["state"] != "open" or not pull_request.get("created_at"):
         return False
     return (datetime.fromisoformat(pull_request["created_at"]).timestamp() + 1) * 1000 > since_ms
-
-
-def _is_merged(pull_request: Document) -> bool:
-    return bool(pull_request.get("merged") or pull_request.get("merged_at"))
-
-
-def _is_from_fork(pull_request: Document) -> bool:
-    """Return whether the head is outside the repository's own branches.
-
-    That includes a deleted fork, and Gitea's AGit flow, with which anyone who can read pushes to `refs/for/`. Gitea
-    describes a deleted branch in the same way, so a pull request that was closed without merging may count too.
-    """
-    head, base = pull_request["head"], pull_request["base"]
-    is_agit = not _is_merged(pull_request) and str(head["ref"] or "refs/").startswith("refs/")
-    return is_agit or not head.get("repo") or head["repo"]["id"] != base["repo"]["id"]
-
-
-def _normalize(pull_request: Document, merge: str, base: str) -> dict[str, Json]:
-    """Return a pull request as GitHub's webhooks describe it, with the commits that the run uses."""
-    head = dict(pull_request["head"])
-    if _is_from_fork(pull_request) and head.get("repo") and head["repo"]["id"] == pull_request["base"]["repo"]["id"]:
-        head["repo"] = None  # workflows and secrets recognize a fork by its repository
-    return {
-        **pull_request,
-        "merged": _is_merged(pull_request),
-        "merge_commit_sha": merge,
-        "head": head,
-        "base": {**pull_request["base"], "sha": base},
-    }

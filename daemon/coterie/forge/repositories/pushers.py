@@ -1,7 +1,7 @@
 """Determines who moved a ref. Git does not record that, and a commit's author is whatever its committer wrote."""
 
 import re
-from collections.abc import Mapping
+from collections.abc import AsyncGenerator, Mapping
 from contextlib import aclosing
 from dataclasses import dataclass, field
 from math import inf
@@ -19,6 +19,8 @@ from coterie_protocols.workflow.trigger_filters import get_string_at
 
 UNKNOWN_USER: Final = "ghost"
 """The login that GitHub, Gitea and Forgejo reserve for a user whom they cannot name."""
+FORGE_ACTIONS_USERS: Final = frozenset({"github-actions[bot]", "gitea-actions", "forgejo-actions"})
+"""The accounts of the jobs that a forge's own Actions run. What they do starts no workflows, there or here."""
 WAIT_S_MAX: Final = 10.0
 """How long one sync waits for the forge to record its pushes. Gitea does so from a queue, within about two seconds."""
 RETRY_S: Final = 0.25
@@ -89,23 +91,37 @@ class PusherFinder:
             await trio.sleep(RETRY_S)
         return login
 
+    async def rewind_forge_jobs(self, ref: str, before: str, after: str) -> str:
+        """Return where a ref was before the pushes of the forge's jobs that ended at `after`. May raise ApiError."""
+        has_begun = False
+        async with aclosing(self._iter_updates(ref)) as updates:
+            async for commit, login in updates:
+                has_begun |= commit == after
+                if has_begun and (commit == before or login not in FORGE_ACTIONS_USERS):
+                    return commit
+        return before
+
     async def _search(self, update: RefUpdate, before: str) -> str:
         """Search back to the ref's previous update. An older entry for the same commit is someone else's push."""
+        async with aclosing(self._iter_updates(update.ref)) as updates:
+            async for commit, login in updates:
+                if commit in (update.after, before):
+                    return login if commit == update.after else ""
+        return ""
+
+    async def _iter_updates(self, ref: str) -> AsyncGenerator[tuple[str, str]]:
+        """Yield the commit and the user of each recent update of a ref, newest first."""
         is_github, base, pages_left = self.api.host.kind == "github", f"/repos/{self.full_name}", PAGES_MAX
-        path, params = (f"{base}/activity", {"ref": update.ref}) if is_github else (f"{base}/activities/feeds", {})
+        path, params = (f"{base}/activity", {"ref": ref}) if is_github else (f"{base}/activities/feeds", {})
         async with aclosing(self.api.iter_pages(path, params)) as pages:
             async for page in pages:
                 with page.read() as document:
                     entries = [dict(entry) for entry in document or ()]
                 for entry in entries:
-                    after = get_string_at(entry, "after") if is_github else _read_gitea_update(entry, update.ref)
-                    if after == update.after:
-                        return get_string_at(entry, "actor" if is_github else "act_user", "login") or UNKNOWN_USER
-                    if after == before:
-                        return ""
+                    if after := get_string_at(entry, "after") if is_github else _read_gitea_update(entry, ref):
+                        yield after, get_string_at(entry, "actor" if is_github else "act_user", "login") or UNKNOWN_USER
                 if not (pages_left := pages_left - 1):
                     break
-        return ""
 
 
 def _read_gitea_update(entry: Document, ref: str) -> str:

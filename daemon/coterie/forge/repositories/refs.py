@@ -2,17 +2,21 @@
 
 from collections.abc import Awaitable, Callable
 from dataclasses import dataclass, replace
+from typing import Final
 
 from coterie.forge.repositories.commit_workflows import CommitWorkflows
 from coterie.forge.repositories.cursors import RefChanges
 from coterie.forge.repositories.events import RepositoryEvent, build_delete_event, build_push_events
 from coterie.forge.repositories.job_pushes import JobPushes
 from coterie.forge.repositories.progress import Progress
-from coterie.forge.repositories.pushers import PusherFinder, Pushers, RefUpdate
+from coterie.forge.repositories.pushers import FORGE_ACTIONS_USERS, PusherFinder, Pushers, RefUpdate
 from coterie.forge.repositories.pushes import iter_changed_refs, read_commit, read_push
 from coterie.forge.repositories.recorder import ChangeRecorder
 from coterie.source.git.changes import NULL_SHA
 from coterie_protocols.workflow.trigger_filters import get_string_at
+
+REWINDS_MAX: Final = 5
+"""How often the pushes of this coterie's jobs and of the forge's jobs may alternate on top of a person's push."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -51,9 +55,18 @@ class RefSync:
 
     async def _build_events(self, ref: str, changes: RefChanges) -> list[RepositoryEvent]:
         """Return those events of a created, moved or deleted ref that start workflows. Raise UserError on failure."""
+        before, after = (refs.get(ref, NULL_SHA) for refs in (changes.before, changes.after))
+        for _ in range(REWINDS_MAX):
+            after = self.job_pushes.rewind(ref, before, after)
+            events = await self._build_events_until(ref, changes, after)
+            if self.finder is None or not any(event.actor in FORGE_ACTIONS_USERS for event in events):
+                return events
+            after = await self.finder.rewind_forge_jobs(ref, before, after)
+        return []
+
+    async def _build_events_until(self, ref: str, changes: RefChanges, after: str) -> list[RepositoryEvent]:
         subscription, git = self.workflows.subscription, self.workflows.git
         before = changes.before.get(ref, NULL_SHA)
-        after = self.job_pushes.rewind(ref, before, changes.after.get(ref, NULL_SHA))
         is_deleted, head = not after.strip("0"), changes.after.get(subscription.default_ref, "")
         if after == before or (is_deleted and (before == NULL_SHA or not head)):
             return []

@@ -14,6 +14,7 @@ from coterie.forge.repositories.cursors import State
 from coterie.forge.repositories.events import RepositoryEvent
 from coterie.forge.repositories.forge_queries import RECENT_ITEMS, Document, list_more_releases, list_releases
 from coterie.forge.repositories.job_pushes import JobPushes
+from coterie.forge.repositories.pushers import FORGE_ACTIONS_USERS
 from coterie.forge.repositories.pushes import TAG, Refs, read_refs
 from coterie.forge.repositories.recorder import ChangeRecorder
 from coterie_protocols.workflow.model import Json
@@ -69,6 +70,8 @@ async def sync_releases(
             before, after = (build_release_version(id_, state) for state in (old, new))
             is_by_job = job_pushes.rewind(RELEASES, before, after) == before
             is_by_job = is_by_job or job_pushes.take_unrecorded_release(release["tag_name"])
+            # A person may publish a draft that a job has created.
+            is_by_job |= "created" in actions and get_string_at(release, "author", "login") in FORGE_ACTIONS_USERS
             if not is_by_job and ref in refs and workflows.subscription.allows(ref):
                 events = [_build_event(action, release, new, ref, refs[ref]) for action in actions]
         await recorder.record(subject, state, await workflows.build_runs(events))

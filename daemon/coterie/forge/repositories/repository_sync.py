@@ -58,6 +58,8 @@ class SyncState:
     subscription: Subscription
     at_ms: int = 0
     problem: str = ""
+    is_complete: bool = False
+    """Whether it has recorded every change that the forge showed."""
     fetch_error: UserError | None = None
     """Set if this machine could not even fetch the repository, in which case another member should try."""
     problems: dict[str, str] = field(default_factory=dict[str, str])
@@ -166,7 +168,7 @@ class RepositorySync:
         if problem and problem != state.problem:
             log.warning("cannot sync repository", repository=subscription.repository.name, reason=problem)
         state.problem, state.at_ms, state.approvals = problem, unix_ms(), progress.approvals
-        is_complete = not problem and not recorder.is_incomplete and recorder.repeat_at == inf
+        is_complete = state.is_complete = not problem and not recorder.is_incomplete and recorder.repeat_at == inf
         is_settled = is_complete and state.version == version and recorder.read_at >= state.version_seen_at + lag_s
         if state.version != version or not is_complete:
             state.version, state.version_seen_at = version if is_complete else "", recorder.read_at
@@ -257,7 +259,8 @@ class RepositorySync:
         """Return a value that changes whenever the repository's workflows have to be registered again."""
         subscription = state.subscription
         head = state.refs.get(subscription.default_ref)
-        return subscription.repository, subscription.served_events, head, self.starter.registry.values_revision
+        revision = self.starter.registry.values_revision
+        return subscription.repository, subscription.served_events, subscription.read_modes(), head, revision
 
     def _is_registered(self, state: SyncState) -> bool:
         replica, registrations = self.replica, self.replica.coterie.registrations

@@ -1,15 +1,19 @@
 """A subscription: which events of a repository this machine turns into runs, and how it reads them."""
 
-from collections.abc import Awaitable, Callable, Sequence
+from collections.abc import Awaitable, Callable, Mapping, Sequence
 from dataclasses import dataclass
 from typing import Final
 
 from coterie.forge.api import GitHubApi
 from coterie.forge.repositories.commit_files import WORKFLOWS_DIR
 from coterie.forge.repositories.cursors import ALL_REFS, CursorStore
+from coterie.forge.repositories.forge_queries import Document
 from coterie.forge.repositories.git import GitRepository
 from coterie.forge.repositories.pushes import BRANCH
+from coterie.forge.repositories.workflow_modes import Mode, get_mode
 from coterie.forge.rest_source import WORKFLOW_DIRS
+from coterie.forge.shared_actions import find_shared_remote
+from coterie.runner.actions.action_sources import PrivateRemote
 from coterie_protocols.policy import allows_discovered_workflows
 from coterie_protocols.scheduling.repositories import Repository
 from coterie_protocols.workflow.filter_pattern import find_including_pattern
@@ -22,6 +26,10 @@ GIT_EVENTS: Final = frozenset(
 FORGE_EVENTS: Final = frozenset({"pull_request", "merge_group", "release"})
 UNSERVED_TYPES: Final = frozenset({"enqueued", "dequeued"})
 """The activity types of pull requests that polling cannot derive from the forge's list of pull requests."""
+
+
+async def _describe_nothing() -> Document:
+    return {}
 
 
 @dataclass(frozen=True, slots=True)
@@ -48,6 +56,17 @@ class Subscription:
     """What the user should know about this machine's access."""
     is_removed: Callable[[], bool] = lambda: False
     """Returns whether a user has removed the repository since the subscription was created."""
+    describe: Callable[[], Awaitable[Document]] = _describe_nothing
+    """Returns the forge's description of the repository. Raises UserError."""
+    read_modes: Callable[[], Mapping[str, str]] = dict
+    """Returns the current modes of the workflows. A poll must apply those that it has after reading the forge."""
+
+    async def find_shared(self, full_name: str) -> PrivateRemote | None:
+        """Return how to fetch a private repository whose workflows this one may call. Raise TryLater on failure."""
+        return await find_shared_remote(self.api, self.repository, full_name) if self.api else None
+
+    def get_mode(self, path: str) -> Mode:
+        return get_mode(self.read_modes(), path)
 
     @property
     def workflow_dirs(self) -> tuple[str, ...]:

@@ -6,6 +6,7 @@ from dataclasses import replace
 import httpx
 
 from coterie.forge.api import GitHubApi
+from coterie.forge.app_key import AppKey
 from coterie.forge.hosts import ForgeKind, detect_forge
 from coterie.forge.responses import ApiError
 from coterie.forge.runners.actions_service import ActionsService
@@ -31,6 +32,7 @@ class RunnerProvider:
         name_prefix: str,
         listener: str,
         environment: Mapping[str, str],
+        app: AppKey | None = None,
     ) -> None:
         self.config = config
         self.scope = parse_scope(config.owner, environment)
@@ -40,6 +42,7 @@ class RunnerProvider:
         self._name_prefix = name_prefix
         self._listener = listener
         self._environment = environment
+        self._app = app
         self._queue: JobQueue | None = None
         self._autoscaler: RunnerAutoscaler | None = None
 
@@ -52,6 +55,8 @@ class RunnerProvider:
         self.scope = replace(self.scope, host=await detect_forge(self.scope.host, http))
         host = self.scope.host
         token = await find_token(host, self._environment)
+        if token is None and self._app is not None and host.kind == "github":
+            return await self._app.get_token(self.scope.name, host, http)
         if token is None:
             login = ", or log in: gh auth login --scopes admin:org" if host.kind == "github" else ""
             raise UserError(f"no token for {host.name}", f"set {list_token_variables(host)[-1]}{login}")

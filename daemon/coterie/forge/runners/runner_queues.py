@@ -14,6 +14,7 @@ from coterie.cluster.runs.submission import Submitter
 from coterie.cluster.singleton_tasks import SingletonTasks, find_holder
 from coterie.cluster.triggers.polling_views import RunnerQueueView
 from coterie.forge.api import http_client
+from coterie.forge.app_key import AppKey
 from coterie.forge.runners.cluster_provisioner import ClusterProvisioner
 from coterie.forge.runners.provider import RunnerProvider
 from coterie.forge.runners.scopes import RunnerConfig
@@ -43,6 +44,7 @@ class RunnerQueues(Collector):
         duties: SingletonTasks,
         name: str,
         environment: Mapping[str, str] = os.environ,
+        app: AppKey | None = None,
     ) -> None:
         self._peer = peer
         self._duties = duties
@@ -50,7 +52,7 @@ class RunnerQueues(Collector):
         for config in queues:
             name_prefix = config.build_name_prefix(peer.replica.coterie.id, environment)
             create_backend = partial(ClusterProvisioner, peer, submitter, name_prefix)
-            self._providers[name_prefix] = RunnerProvider(config, create_backend, name_prefix, name, environment)
+            self._providers[name_prefix] = RunnerProvider(config, create_backend, name_prefix, name, environment, app)
 
     async def run(self) -> None:
         """Run all providers until cancelled."""

@@ -19,9 +19,10 @@ from coterie.forge.hosts import ForgeKind, Host, Owner, apply_kind, parse_host
 from coterie.forge.repositories.access import RepositoryAccess
 from coterie.forge.repositories.cursors import SharedCursors
 from coterie.forge.repositories.directories import find_default_branch
-from coterie.forge.repositories.forge_queries import RepositoryStatus, fetch_status
+from coterie.forge.repositories.forge_queries import Document, RepositoryStatus, fetch_status
 from coterie.forge.repositories.git import GitRepository, open_repository
 from coterie.forge.repositories.subscription import Subscription
+from coterie.forge.repositories.workflow_modes import read_modes
 from coterie.forge.sync.added_list import AddedEntry, AddedList
 from coterie.forge.sync.locations import STORED_TOKEN, describe_on_forge, format_access_hint
 from coterie.forge.sync.mirrors import Mirrors, find_remote_default_branch
@@ -86,12 +87,13 @@ class AddedRepositories:
         is_secure = host.web.startswith("https:") or is_loopback_host(urlsplit(host.web).hostname)
         return is_listed and is_plain_name and (is_configured or is_secure)
 
-    async def get_api(self, entry: AddedEntry) -> GitHubApi:
+    async def get_api(self, repository: Repository, entry: AddedEntry) -> GitHubApi:
         """Return the client for a repository on a forge. Raise UserError on failure."""
         host = parse_host(entry.location, self.clients.environment)
         if self.entries.get(entry.id) and host.is_assumed:
             host = apply_kind(host, cast(ForgeKind, entry.host_type))
-        return await self.clients.get(host, Token(entry.token, STORED_TOKEN) if entry.token else None)
+        token = Token(entry.token, STORED_TOKEN) if entry.token else None
+        return await self.clients.get(host, token, repository.full_name)
 
     def record_statuses(self, statuses: Mapping[str, RepositoryStatus | None]) -> None:
         """Remember the forge's latest answers, by repository ID."""
@@ -104,7 +106,11 @@ class AddedRepositories:
     async def subscribe(self, repository: Repository, entry: AddedEntry) -> Subscription:
         """Return the subscription to a repository under its current names. Raise UserError on failure."""
         subscription, repositories = await self._subscribe(repository, entry), self.peer.replica.coterie.repositories
-        return replace(subscription, is_removed=lambda: repositories.get(repository.id) is None)
+        return replace(
+            subscription,
+            is_removed=lambda: repositories.get(repository.id) is None,
+            read_modes=partial(read_modes, self.peer, repository.id),
+        )
 
     async def _subscribe(self, repository: Repository, entry: AddedEntry) -> Subscription:
         cursors = SharedCursors(self.peer, repository.cursor_topic)
@@ -116,7 +122,7 @@ class AddedRepositories:
             default_branch = await find_remote_default_branch(entry.location) or repository.default_branch
             repository, api = replace(repository, url=entry.location, default_branch=default_branch, state=""), None
         else:
-            api = await self.get_api(entry)
+            api = await self.get_api(repository, entry)
             repository = await self._verify(repository, entry, api)
         host, token = (api.host, api.token) if api else (None, None)
         return Subscription(
@@ -128,7 +134,15 @@ class AddedRepositories:
             pull_requests=True,
             pull_request_target=bool(repository.pull_request_target),
             notice=NO_TOKEN_NOTICE if api is not None and token is None else "",
+            describe=partial(self._describe, repository, api),
         )
+
+    async def _describe(self, repository: Repository, api: GitHubApi | None) -> Document:
+        """Return the forge's description of a repository. A poll through GraphQL has not fetched it."""
+        cached = self._statuses.get(repository.id)
+        if api is None or (cached and cached.status.document):
+            return cached.status.document if cached else {}
+        return (await api.get(f"/repos/{repository.full_name}")).json_object()
 
     async def _verify(self, repository: Repository, entry: AddedEntry, api: GitHubApi) -> Repository:
         """Return the record as the forge describes the repository that this machine's owner chose."""
@@ -161,7 +175,7 @@ class AddedRepositories:
         if entry.host_type == "git":
             repository = replace(repository, url=entry.location)
             return RepositoryAccess(repository, entry.location, self.mirrors.locate(repository), allows_job_token=True)
-        api = await self.get_api(entry)
+        api = await self.get_api(repository, entry)
         repository = await self._verify(repository, entry, api)
         return RepositoryAccess(repository, repository.url, self.mirrors.locate(repository), api.host, api.token, True)
 

@@ -22,6 +22,7 @@ from coterie.forge.repositories.forge_queries import fetch_statuses
 from coterie.forge.repositories.pushers import Pushers
 from coterie.forge.repositories.repository_sync import NO_PUSHERS, RepositorySync, format_with_hint
 from coterie.forge.repositories.subscription import Subscription
+from coterie.forge.repositories.workflow_modes import acknowledge_modes
 from coterie.forge.responses import RateLimited, is_access_error
 from coterie.forge.sync.added import FORGE_TYPES, AddedRepositories, RepositoryGone
 from coterie.forge.sync.added_list import AddedEntry
@@ -181,7 +182,9 @@ class AddedPoller:
                 await self.publish(repository, READY if entry else "")
             elif status == READY and self._is_stalled(repository):
                 await self.publish(repository, STALL_PROBLEM)
-            targets += [(repository, entry)] if entry else []
+            if entry is not None:
+                await acknowledge_modes(self.added.peer, repository.id)
+                targets.append((repository, entry))
         return targets
 
     def _is_stalled(self, repository: Repository) -> bool:
@@ -250,7 +253,7 @@ class AddedPoller:
         versions: dict[str, str] = {}
         try:
             if batch[0][1].host_type in FORGE_TYPES:
-                api = await self.added.get_api(batch[0][1])
+                api = await self.added.get_api(*batch[0])
                 by_host_id = await fetch_statuses(
                     api, {entry.host_id: repository.full_name for repository, entry in batch}
                 )

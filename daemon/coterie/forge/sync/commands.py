@@ -1,19 +1,35 @@
 """Adds and removes repositories."""
 
 import os
-from collections.abc import Sequence
+from collections.abc import Mapping, Sequence
 from dataclasses import dataclass, field, replace
 
 import trio
 
+from coterie.forge.repositories.commit_files import read_workflow_files
 from coterie.forge.repositories.cursors import ALL_REFS, SharedCursors, mark_applied
+from coterie.forge.repositories.git import GitRepository
+from coterie.forge.repositories.pushes import read_refs
 from coterie.forge.repositories.repository_sync import RepositorySync
+from coterie.forge.repositories.subscription import Subscription
 from coterie.forge.repositories.watcher import RepositoryWatcher
+from coterie.forge.repositories.workflow_modes import (
+    ACKNOWLEDGED,
+    MODES,
+    OTHERS,
+    UNDO,
+    get_file_name,
+    read_modes,
+    require_support,
+    write_modes,
+)
+from coterie.forge.sync.added import FORGE_TYPES
 from coterie.forge.sync.added_poller import POLLERS, READY, REPORTERS, AddedPoller
-from coterie.forge.sync.locations import locate
+from coterie.forge.sync.listing import WARNINGS
+from coterie.forge.sync.locations import Location, locate
 from coterie.forge.sync.poller import build_cursors
 from coterie.source.git.repository_names import normalize_repository_name
-from coterie_protocols.errors import NotAllowed, NotFound, UserError
+from coterie_protocols.errors import NotAllowed, NotFound, UserError, suggest_names
 from coterie_protocols.scheduling.repositories import CURSORS, Repository, build_topic
 from coterie_protocols.workflow.secret_validation import BadValue
 
@@ -27,16 +43,31 @@ class RepositoryCommands:
     _lock: trio.Lock = field(default_factory=trio.Lock)
 
     async def add(
-        self, text: str, name: str, token: str, pull_request_target: bool | None, default_permissions: str | None
+        self,
+        text: str,
+        name: str,
+        token: str,
+        pull_request_target: bool | None,
+        default_permissions: str | None,
+        files: Sequence[str] = (),
+        initial_modes: Mapping[str, str] | None = None,
     ) -> Repository:
         """Record a repository and give this machine access to it. Existing commits trigger nothing.
 
-        Raise UserError on failure.
+        If there are `files`, only those workflows run from now on, besides any that were migrated. `initial_modes`
+        apply only if the repository has not been added yet. Raise UserError on failure.
         """
         added, sync = self.poller.added, self.poller.sync
         replica = added.peer.replica
         self._require_poller_roles("add")
-        location = await locate(text, name, token, replica.me, added.clients)
+        if files or initial_modes:
+            require_support(added.peer)
+        known = [
+            Location(record, entry)
+            for entry in added.entries
+            if entry.host_type in FORGE_TYPES and (record := replica.coterie.repositories.get(entry.id))
+        ]
+        location = await locate(text, name, token, replica.me, added.clients, known)
         async with self._lock:
             recorded, stored = replica.coterie.repositories.get(location.entry.id), added.entries.get(location.entry.id)
             entry = replace(location.entry, token=token or (stored.token if stored else ""))
@@ -54,13 +85,16 @@ class RepositoryCommands:
             await trio.to_thread.run_sync(added.entries.put, entry)
             try:
                 subscription = await added.subscribe(repository, entry)
-                await subscription.fetch(())
+                git = await subscription.fetch(())
+                modes = await _select_workflows(subscription, git, files) if files else {}
             except UserError:
                 if stored is None:
                     await trio.to_thread.run_sync(added.entries.remove, entry.id)
                 raise
             for other in replaced:
                 await self._remove(other, is_local=False)
+            is_new = recorded is None or recorded.mode != "added"
+            await write_modes(added.peer, repository.id, (initial_modes if is_new else None) or modes)
             if recorded is not None and recorded.mode == "discovered":  # continue where discovery stopped
                 cursors = build_cursors(added.peer, recorded.name).read()
                 await subscription.cursors.update(
@@ -105,9 +139,14 @@ class RepositoryCommands:
         if repository.mode == "watched" and repository.member in members:
             raise UserError(f"another member watches {repository.name}", "run `coterie repository unwatch` there")
         self._require_poller_roles("remove")
+        if not is_local and not repository.state and "moved" in read_modes(added.peer, repository.id).values():
+            raise UserError(
+                f"workflows of {repository.name} are disabled on the forge, so they would run nowhere",
+                "give them back first: coterie repository migrate --undo",
+            )
         await trio.to_thread.run_sync(added.entries.remove, repository.id)
         if not is_local:
-            await self.poller.sync.remove(repository, (POLLERS, REPORTERS))
+            await self.poller.sync.remove(repository, (POLLERS, REPORTERS, MODES, ACKNOWLEDGED, UNDO, WARNINGS))
             await SharedCursors(added.peer, build_topic(repository.id, CURSORS)).reset()
         elif added.find_entry(repository) is None:
             await self.poller.publish(repository, "")
@@ -139,6 +178,21 @@ class RepositoryCommands:
         if not matches:
             raise NotFound(f"no repository matches {name!r}", "see: coterie repository list")
         return matches[0]
+
+
+async def _select_workflows(subscription: Subscription, git: GitRepository, files: Sequence[str]) -> dict[str, str]:
+    """Return the changes to the modes after which only `files` run, or all workflows if they include OTHERS."""
+    head, names = (await read_refs(git)).get(subscription.default_ref), set(map(get_file_name, files))
+    existing = list(
+        map(get_file_name, await read_workflow_files(git, head, subscription.workflow_dirs) if head else ())
+    )
+    for name in sorted(names.difference(existing, [OTHERS])):
+        raise NotFound(f"the default branch has no workflow {name}", suggest_names(name, existing))
+    modes = subscription.read_modes()
+    changes = {name: "" for name, mode in modes.items() if mode not in ("moved", "shadow")}
+    if OTHERS in names:
+        return changes
+    return changes | {OTHERS: "off"} | {name: "run" for name in names if modes.get(name) != "moved"}
 
 
 def _merge(

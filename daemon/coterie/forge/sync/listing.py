@@ -3,20 +3,27 @@
 import re
 import shlex
 from collections.abc import Iterable, Iterator
+from typing import Final
 
 from coterie.cluster.repository_records import read_notes
 from coterie.cluster.triggers.registered_repositories import RegisteredFile
 from coterie.cluster.triggers.views import RepositoryView
 from coterie.forge.repositories.cursors import SharedCursors
 from coterie.forge.repositories.repository_sync import UNSERVED_KEY, SyncState
+from coterie.forge.repositories.workflow_modes import OTHERS, get_mode, read_modes
 from coterie.forge.sync.added_poller import READY, read_pollers
 from coterie.peer.peer import Peer
 from coterie.system.wall_clock import format_rfc3339
 from coterie_protocols.identity import PeerId
+from coterie_protocols.replica.replica import Replica
 from coterie_protocols.scheduling.repositories import PROBLEMS, REPORT_PROBLEMS, Repository, build_topic
 
 _OPEN_PULL_REQUEST = re.compile(r"pull/([0-9]+)/head")
 """The cursor that exists while a pull request is open."""
+WARNINGS: Final = "warnings"
+"""The subject of the topic with the results of a repository's audit."""
+EXPIRY_PREFIX: Final = "expiry/"
+"""Followed by a member's ID, the key of the date on which its token expires, if that is soon."""
 
 
 def get_poll_time(state: SyncState | None, poller: PeerId | None, me: PeerId) -> int:
@@ -36,7 +43,8 @@ def build_repository_view(
     is_repeated = any(poll_problem[:100] in problem for problem in access_problems)
     notes.pop("poll", None)
     problems = (*access_problems, *([poll_problem] if poll_problem and not is_repeated else ()), *notes.values())
-    get_name = peer.replica.members.get_name
+    get_name, warnings = peer.replica.members.get_name, read_notes(peer, build_topic(repository.id, WARNINGS))
+    audit = (text for key, text in warnings.items() if not key.startswith(EXPIRY_PREFIX))
     cursors = SharedCursors(peer, repository.cursor_topic)
     return RepositoryView(
         directory=repository.url if repository.host_type == "directory" else "",
@@ -55,6 +63,8 @@ def build_repository_view(
         polled_by=get_name(poller) if poller else "",
         pollers=tuple(sorted(map(get_name, read_pollers(peer, repository)))),
         problems=problems,
+        warnings=(*list_expiries(peer.replica, repository).values(), *audit),
+        runs_all_workflows=get_mode(read_modes(peer, repository.id), OTHERS) == "run",
         unserved_events=tuple(unserved.split()),
         default_permissions=repository.default_permissions or "read",
         is_public=repository.visibility == "public",
@@ -62,6 +72,18 @@ def build_repository_view(
             sorted(int(match[1]) for key in cursors.read() if (match := _OPEN_PULL_REQUEST.fullmatch(key)))
         ),
     )
+
+
+def list_expiries(replica: Replica, repository: Repository) -> dict[PeerId, str]:
+    """Return a warning for each member whose token for a repository expires soon."""
+    notes = replica.coterie.get_notes(build_topic(repository.id, WARNINGS))
+    dates = {PeerId(key.removeprefix(EXPIRY_PREFIX)): note.text for key, note in notes.items()}
+    return {
+        member: f"the token of {replica.members.get_name(member)} expires on {date}; replace it there with "
+        "`coterie repository add --with-token`"
+        for member, date in dates.items()
+        if member in replica.members
+    }
 
 
 def list_duplicate_problems(repository: Repository, files: Iterable[RegisteredFile]) -> Iterator[str]:
@@ -83,6 +105,10 @@ def list_access_problems(peer: Peer, repository: Repository, poller: PeerId | No
     for member, text in read_pollers(peer, repository).items():
         if text != READY:
             yield f"on {peer.replica.members.get_name(member)}: {text}"
+    yield from list_report_problems(peer, repository)
+
+
+def list_report_problems(peer: Peer, repository: Repository) -> Iterator[str]:
     for reporter, text in read_notes(peer, build_topic(repository.id, REPORT_PROBLEMS)).items():
         if peer.replica.members.is_online(PeerId(reporter)):
             yield f"on {peer.replica.members.get_name(PeerId(reporter))}: cannot report statuses: {text}"

@@ -1,6 +1,7 @@
 """Identifies the repository at a URL or path that a user gave to `coterie repository add`."""
 
 import re
+from collections.abc import Sequence
 from dataclasses import dataclass, replace
 from pathlib import Path
 from typing import Final
@@ -16,7 +17,7 @@ from coterie.forge.repositories.git import GitReadError, open_repository
 from coterie.forge.responses import ApiError, ForgeUnreachable
 from coterie.forge.sync.added_list import AddedEntry
 from coterie.forge.sync.mirrors import RemoteRepository, find_remote_default_branch
-from coterie.forge.tokens import Token, list_token_variables, parse_token
+from coterie.forge.tokens import Token, build_token_url, list_token_variables, parse_token
 from coterie.source.git.repository_names import build_host_facts, normalize_repository_name
 from coterie_protocols.errors import NotFound, UserError
 from coterie_protocols.scheduling.repositories import NOTE_CHARS_MAX, Repository, derive_repository_id
@@ -37,9 +38,15 @@ class Location:
     entry: AddedEntry
 
 
-async def locate(text: str, name: str, token: str, member: str, clients: ForgeClients) -> Location:
-    """Identify a repository. `name` applies to a directory, and `token` to a forge. Raise UserError on failure."""
-    text = text.strip()
+async def locate(
+    text: str, name: str, token: str, member: str, clients: ForgeClients, known: Sequence[Location] = ()
+) -> Location:
+    """Identify a repository. `name` applies to a directory, and `token` to a forge. Raise UserError on failure.
+
+    A `known` repository on a forge can be given by its name, and its stored token is the default.
+    """
+    urls = {item.repository.name: f"{item.entry.location}/{item.repository.full_name}" for item in known}
+    text = urls.get(text.strip(), text.strip())
     if text.startswith(("/", "file://")):
         if token:
             raise UserError("a directory needs no token", "omit --with-token")
@@ -48,7 +55,7 @@ async def locate(text: str, name: str, token: str, member: str, clients: ForgeCl
         raise UserError("only a directory can be given a name", "omit --name: the host names the repository")
     url = _parse_url(text)
     try:
-        if (location := await _locate_on_forge(url, token, clients)) is not None:
+        if (location := await _locate_on_forge(url, token, clients, known)) is not None:
             return location
     except ForgeUnreachable:
         if url.startswith("http"):
@@ -97,14 +104,16 @@ async def _locate_directory(path: str, name: str, member: str) -> Location:
     return Location(repository, AddedEntry(id_, "directory", path))
 
 
-async def _locate_on_forge(url: str, token: str, clients: ForgeClients) -> Location | None:
+async def _locate_on_forge(url: str, token: str, clients: ForgeClients, known: Sequence[Location]) -> Location | None:
     """Return None if the server is not a forge."""
     full_name = "/".join(normalize_repository_name(url).split("/")[1:][-2:])
     if url.startswith("git://") or "/" not in full_name:
         return None
     host = parse_host(build_host_facts(url).server_url or "github.com", clients.environment)
     clients.discard(host)
-    api = await clients.get(host, parse_token(token, STORED_TOKEN) if token else None)
+    tokens = {(item.entry.location, item.repository.full_name.lower()): item.entry.token for item in known}
+    token = token or tokens.get((host.web, full_name.lower()), "")
+    api = await clients.get(host, parse_token(token, STORED_TOKEN) if token else None, full_name)
     is_guess = host.is_assumed and api.host.kind == "github"
     try:
         status = await fetch_status(api, full_name)
@@ -115,7 +124,10 @@ async def _locate_on_forge(url: str, token: str, clients: ForgeClients) -> Locat
     if status is None:
         if is_guess and api.token is None:
             return None
-        raise NotFound(f"{api.host.name}/{full_name} was not found", format_access_hint(api.host, api.token))
+        hint = format_access_hint(api.host, api.token)
+        if api.host.kind == "github":
+            hint += f"; to create a token with the right permissions: {build_token_url(api.host, full_name)}"
+        raise NotFound(f"{api.host.name}/{full_name} was not found", hint)
     repository = describe_on_forge(api.host, status)
     return Location(repository, AddedEntry(repository.id, api.host.kind, api.host.web, status.id, token))
 
@@ -123,8 +135,9 @@ async def _locate_on_forge(url: str, token: str, clients: ForgeClients) -> Locat
 def format_access_hint(host: Host, token: Token | None) -> str:
     if token is not None:
         return f"check the name, and that the token from {token.source} can read the repository"
+    login = "run `gh auth login` as the daemon's user, or " if host.kind == "github" else ""
     variable = list_token_variables(host)[1]
-    return f"if it is private, pass a token with --with-token, or set {variable} in the daemon's environment"
+    return f"if it is private, {login}pass a token with --with-token; {variable} counts only when the daemon starts"
 
 
 def describe_on_forge(host: Host, status: RepositoryStatus) -> Repository:

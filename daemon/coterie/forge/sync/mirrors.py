@@ -1,6 +1,5 @@
 """Bare mirrors of remote repositories."""
 
-import base64
 import os
 import re
 from collections.abc import Mapping, Sequence
@@ -11,7 +10,7 @@ from typing import Final
 from coterie.forge.hosts import Host
 from coterie.forge.repositories.git import GitReadError, GitRepository
 from coterie.forge.repositories.pushes import BRANCH, TAG
-from coterie.forge.tokens import Token
+from coterie.forge.tokens import Token, build_git_authorization
 from coterie.sandbox.untrusted_files import remove_tree
 from coterie.source.git.git_command import GitFailed, git
 from coterie.system.disk import translate_disk_errors
@@ -161,10 +160,9 @@ def _build_auth_environment(host: Host, token: Token | None) -> Mapping[str, str
     """
     if token is None:
         return {}
-    credentials = f"x-access-token:{token.value}" if host.kind == "github" else f"{token.value}:x-oauth-basic"
     index = int(os.environ.get("GIT_CONFIG_COUNT") or 0)
     return {
         "GIT_CONFIG_COUNT": str(index + 1),
         f"GIT_CONFIG_KEY_{index}": f"http.{host.web}/.extraHeader",
-        f"GIT_CONFIG_VALUE_{index}": f"Authorization: Basic {base64.b64encode(credentials.encode()).decode()}",
+        f"GIT_CONFIG_VALUE_{index}": f"Authorization: {build_git_authorization(host, token)}",
     }

@@ -14,8 +14,10 @@ from coterie.cluster.singleton_tasks import SingletonTasks
 from coterie.cluster.triggers.polling_views import DiscoveryView, LookedAfterView, WebhookView
 from coterie.cluster.triggers.registered_repositories import RegisteredFile
 from coterie.cluster.triggers.views import RepositoryView
+from coterie.forge.app_key import AppKey
 from coterie.forge.clients import ForgeClients
 from coterie.forge.hosts import parse_owner
+from coterie.forge.migration.audit import Auditor
 from coterie.forge.repositories.access import RepositoryAccess
 from coterie.forge.repositories.commit_workflows import RunStarter
 from coterie.forge.repositories.dispatch import Dispatcher
@@ -72,6 +74,7 @@ class RepositorySettings:
     job_tokens: bool = False
     webhook: str = ""
     forge_lag_s: float = FORGE_LAG_S
+    app: AppKey | None = None
 
 
 class RepositoryService:
@@ -92,7 +95,7 @@ class RepositoryService:
         shutil.rmtree(starter.staging_dir, ignore_errors=True)  # partial archives left by a killed daemon
         starter.staging_dir.mkdir(mode=0o700, parents=True)
         self.sync = RepositorySync(starter, settings.forge_lag_s)
-        self.clients, self._mirrors = ForgeClients(environment), Mirrors(directory / "mirrors")
+        self.clients, self._mirrors = ForgeClients(environment, app=settings.app), Mirrors(directory / "mirrors")
         watch_list = WatchList(directory / "repositories.json")
         self.watcher = RepositoryWatcher(watch_list, self.sync, settings.interval_s, settings.job_tokens)
         owners = tuple(parse_owner(owner, environment) for owner in settings.owners)
@@ -109,7 +112,8 @@ class RepositoryService:
             "watched": self.watcher,
             "discovered": DiscoveryPoller(self.owner_pollers, self.sync, self._mirrors, settings.job_tokens),
         }
-        self._commands = RepositoryCommands(self.added_poller, self.watcher)
+        self.commands = RepositoryCommands(self.added_poller, self.watcher)
+        self.auditor = Auditor(self.added_poller)
         self.dispatcher = Dispatcher(self.sync, blob_fetcher, self.subscribe, self._is_leader)
         self.refresher = WorkflowRefresher(self.sync, blob_fetcher, self.subscribe, self._list_records)
         secret = environment.get(SECRET_VARIABLE, "")
@@ -181,15 +185,17 @@ class RepositoryService:
         token: str,
         pull_request_target: bool | None,
         default_permissions: str | None = None,
+        files: tuple[str, ...] = (),
     ) -> RepositoryView:
         """Add a repository, or give this machine access to one. Raise UserError on failure."""
-        repository = await self._commands.add(location, name, token, pull_request_target, default_permissions)
+        repository = await self.commands.add(location, name, token, pull_request_target, default_permissions, files)
+        await self.auditor.audit(repository)
         return self._build_view(repository, self._registry.list_files())
 
     async def remove(self, name: str, *, is_local: bool) -> None:
         """Remove a repository from the coterie, or only this machine's access. Raise UserError on failure."""
         files = self._registry.list_files()
-        repository = self._commands.find(name, self._list_records(files))
+        repository = self.commands.find(name, self._list_records(files))
         if repository.mode == "registered" and not is_local:
             for file in files:
                 if file.repository.id == repository.id:
@@ -197,7 +203,7 @@ class RepositoryService:
             return
         if repository.mode == "discovered" and self._find_poller(repository) is not None:
             raise UserError(f"{repository.name} was discovered", "remove it from `allow` in the `policy` setting")
-        await self._commands.remove(repository, is_local=is_local)
+        await self.commands.remove(repository, is_local=is_local)
 
     async def watch(self, directory: str, name: str, branches: tuple[str, ...]) -> RepositoryView:
         """Start watching a directory. Raise UserError on failure."""

@@ -88,7 +88,7 @@ class Notification:
     """
 
     id: str
-    kind: Literal["changes", "test"]
+    kind: Literal["changes", "test", "repositories"]
     coterie: str
     machine: str
     title: str
@@ -100,8 +100,8 @@ class Notification:
 
     @property
     def is_bad_news(self) -> bool:
-        """Whether any workflow failed, was cancelled or needs approval."""
-        return any(change.result != "fixed" for change in self.changes)
+        """Whether any workflow failed, was cancelled or needs approval, or a repository has a problem."""
+        return self.kind == "repositories" or any(change.result != "fixed" for change in self.changes)
 
     def as_json(self) -> bytes:
         """Return the webhook payload."""
@@ -124,6 +124,12 @@ def build_change_notification(
     title = changes[0].heading if is_single else _format_counts(changes, left_out)
     summaries = tuple(changes)
     return Notification(id_, "changes", coterie, machine, title, "\n".join(lines), summaries, left_out, waited_s)
+
+
+def build_alert_notification(id_: str, coterie: str, machine: str, problems: Sequence[str]) -> Notification:
+    """Build the message about repositories that cannot be polled or reported, or whose tokens expire."""
+    lines = [*problems[:CHANGES_MAX], "see: coterie repository list", f"sent by {machine} in coterie {coterie}"]
+    return Notification(id_, "repositories", coterie, machine, "A repository needs attention", "\n".join(lines))
 
 
 def build_test_notification(id_: str, coterie: str, machine: str) -> Notification:

@@ -16,11 +16,13 @@ import structlog
 import trio
 
 from coterie.cluster.singleton_tasks import SingletonTasks
+from coterie.monitoring.notifications.alerts import CHECK_INTERVAL_S, AlertTracker
 from coterie.monitoring.notifications.notification import (
     CHANGES_MAX,
     HOURLY_MESSAGES_MAX,
     ChangeSummary,
     Notification,
+    build_alert_notification,
     build_change_notification,
 )
 from coterie.monitoring.notifications.result_changes import (
@@ -30,6 +32,7 @@ from coterie.monitoring.notifications.result_changes import (
     ResultChangeTracker,
     is_already_notified,
 )
+from coterie.monitoring.notifications.summarizer import sanitize_line
 from coterie.system.changes import Watcher
 from coterie.system.wall_clock import unix_ms
 from coterie_protocols.backoff import increase_backoff
@@ -99,6 +102,7 @@ class Notifier:
     started_ms: int
     """The time at which this daemon started."""
     wall_ms: Callable[[], int] = unix_ms
+    alerts: AlertTracker | None = None
     is_leader: bool = False
     problem: str = ""
     problem_ms: int = 0
@@ -135,13 +139,29 @@ class Notifier:
             )
             self._pending = dict.fromkeys(changes.find_missed(), trio.current_time())
             while True:
-                with trio.move_on_at(self._compute_due_time()):
+                alerts_at = self.alerts.checked_at + CHECK_INTERVAL_S if self.alerts else inf
+                with trio.move_on_at(min(self._compute_due_time(), alerts_at)):
                     await watcher.wait()
                 for id_ in filter(None, watcher.take(len(watcher.pending))):
                     for change in filter(None, (changes.process_run(id_), *changes.find_new_approvals(id_))):
                         self._add_pending(change)
                 if self._compute_due_time() <= trio.current_time() and not await self._send_pending():
                     return
+                if self.alerts and alerts_at <= trio.current_time() and not await self._send_alerts(self.alerts):
+                    return
+
+    async def _send_alerts(self, alerts: AlertTracker) -> bool:
+        """Send the alerts that no member has sent yet. Return False if sending failed."""
+        sent = self.replica.coterie.get_notes(self.topic)
+        due = alerts.check(sent, trio.current_time())
+        if due:
+            id_ = hashlib.sha256(repr(sorted(due.items())).encode()).hexdigest()[:ID_CHARS]
+            problems = list(map(sanitize_line, due.values()))
+            if not await self._deliver(build_alert_notification(id_, *self.get_names(), problems)):
+                return False
+        if notes := dict.fromkeys(alerts.list_ended(sent), "") | dict.fromkeys(due, "sent"):
+            await self._record(notes)
+        return True
 
     def _add_pending(self, change: ResultChange) -> None:
         """Queue a change. A revision replaces the unsent result of its run. If it reverts that, neither is sent."""
@@ -167,6 +187,12 @@ class Notifier:
         message = build_change_notification(
             _compute_message_id(changes), *self.get_names(), summaries, len(changes) - len(summaries), waited_s
         )
+        if not await self._deliver(message):
+            return False
+        await self._record({change.key: change.note for change in changes})
+        return True
+
+    async def _deliver(self, message: Notification) -> bool:
         try:
             await self.send(message)
         except UserError as error:
@@ -175,7 +201,6 @@ class Notifier:
             return False
         self.problem = ""
         self._throttle.sent.append(trio.current_time())
-        await self._record({change.key: change.note for change in changes})
         return True
 
     async def _summarize_all(self, changes: Iterable[ResultChange]) -> Sequence[ChangeSummary]:

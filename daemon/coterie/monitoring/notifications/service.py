@@ -8,6 +8,8 @@ import structlog
 import trio
 
 from coterie.cluster.singleton_tasks import SingletonTasks, find_holder
+from coterie.forge.sync.outages import find_alerts
+from coterie.monitoring.notifications.alerts import AlertTracker
 from coterie.monitoring.notifications.delivery import send_notification
 from coterie.monitoring.notifications.notification import build_test_notification
 from coterie.monitoring.notifications.notifier import SINCE_KEY, Notifier
@@ -71,6 +73,7 @@ class NotificationService:
             send=partial(send_notification, target),
             get_names=self._get_names,
             started_ms=unix_ms(),
+            alerts=AlertTracker(partial(find_alerts, self._peer), target.scope.repositories),
         )
 
     def _get_names(self) -> tuple[str, str]:

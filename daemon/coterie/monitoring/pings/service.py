@@ -6,6 +6,7 @@ from typing import Final
 import structlog
 import trio
 
+from coterie.forge.sync.outages import find_outages
 from coterie.monitoring.notifications.notification import build_change_notification
 from coterie.monitoring.notifications.result_changes import ResultChange, build_subject
 from coterie.monitoring.notifications.summarizer import ChangeSummarizer
@@ -66,7 +67,7 @@ class PingService:
     async def _ping_each_minute(self, pinger: Pinger) -> None:
         replica = self._peer.replica
         while True:
-            if self._election.is_elected(self._compute_fingerprint(pinger)):
+            if self._election.is_elected(self._compute_fingerprint(pinger)) and not find_outages(self._peer):
                 online = len(replica.members.online)
                 message = f"{online} of {len(replica.members)} machines are online"
                 pinger.ping(Ping("success", replica.coterie.name, message=message))

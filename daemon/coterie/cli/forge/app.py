@@ -1,0 +1,61 @@
+"""`coterie github app`: create a GitHub App for this machine."""
+
+import os
+from pathlib import Path
+from typing import Final
+
+import click
+
+from coterie.cli.options import config_option
+from coterie.cli.render.output import print_message
+from coterie_protocols.errors import UserError
+
+KEY_FILE: Final = "github-app.pem"
+
+
+@click.command("app", epilog="Example:  coterie github app acme")
+@click.argument("organization", required=False)
+@click.option("--runners", is_flag=True, help="Also let the App register self-hosted runners.")
+@click.option("--port", type=click.IntRange(0, 65535), default=0, help="Loopback port for the browser  [default: any]")
+@config_option
+def app(organization: str | None, runners: bool, port: int, config: Path | None) -> None:
+    """Create a GitHub App for ORGANIZATION, or for your own account, and use it instead of a personal token.
+
+    GitHub asks for confirmation in your browser, and then which repositories the App may access. Its key stays on this
+    machine.
+    """
+    import webbrowser
+
+    import trio
+
+    from coterie.forge.api import GitHubApi, http_client
+    from coterie.forge.app_manifest import CreatedApp, ManifestFlow
+    from coterie.forge.hosts import parse_host, parse_owner
+    from coterie.settings.editing import set_settings
+    from coterie.settings.settings import find_settings_path, load_settings
+    from coterie.system.disk import write_file_durably
+
+    settings, path = load_settings(config), find_settings_path(config)
+    if settings.github.app_id:
+        raise UserError(f"this machine already uses the App {settings.github.app_id}", f"remove it from {path} first")
+    if not os.access(settings.data_dir, os.W_OK):
+        raise UserError(f"cannot store a key in {settings.data_dir}", "run `coterie up -d` first, as the same user")
+    owner = parse_owner(organization, os.environ) if organization else None
+
+    def announce(url: str) -> None:
+        print_message(f"open {url}; over SSH, forward that port first")
+        if os.environ.get("DISPLAY") or os.environ.get("WAYLAND_DISPLAY"):
+            webbrowser.open(url)
+
+    async def create() -> CreatedApp:
+        async with http_client() as http:
+            api = GitHubApi(owner.host if owner else parse_host("", os.environ), None, http)
+            return await ManifestFlow(api, owner.name if owner else "", runners).run(port, announce)
+
+    created, key_file, directory = trio.run(create), settings.data_dir / KEY_FILE, settings.data_dir.stat()
+    write_file_durably(key_file, created.private_key.encode())
+    if os.geteuid() == 0:  # the service has a user of its own
+        os.chown(key_file, directory.st_uid, directory.st_gid, follow_symlinks=False)
+    print_message(f"created the App {created.id}; its key is in {key_file}")
+    set_settings(path, "github", {"app_id": created.id, "app_key": str(key_file)})
+    print_message(f"choose its repositories at {created.install_url}, and then run: coterie restart")

@@ -1,0 +1,125 @@
+"""`coterie repository migrate`: move workflows from a forge's own Actions to the coterie, and back."""
+
+import shlex
+from pathlib import Path
+from typing import Final
+
+import click
+
+from coterie.cli.cluster.membership import confirm
+from coterie.cli.forge.locations import read_token, resolve_location
+from coterie.cli.options import daemon_options, get_client
+from coterie.cli.render.formatting import shorten_run_id
+from coterie.cli.render.output import print_json, print_message, print_table, print_text
+from coterie.cli.workflow.recorded_names import refresh_recorded_names
+from coterie.formats.documents import MigratedWorkflowDocument, MigrationDocument
+from coterie.formats.humanize import format_duration
+
+_MODES: Final = {"run": "runs", "moved": "runs", "shadow": "shadow", "off": "off"}
+_NEXT: Final = {
+    "plan": "to try the workflows beside the forge's, add --shadow; to move them, add --move",
+    "shadow": "to compare the results, repeat the command without --shadow; to move the workflows, use --move",
+    "move": "to go back, use --undo",
+}
+
+
+@click.command("migrate", epilog="Example:  coterie repository migrate acme/app --move -w ci.yml")
+@daemon_options
+@click.argument("location", metavar="[URL]", required=False)
+@click.option("--shadow", is_flag=True, help="Run workflows beside the forge's, without secrets, writes or statuses.")
+@click.option("--move", is_flag=True, help="Disable workflows on the forge, and run them on the coterie.")
+@click.option("--undo", is_flag=True, help="Give moved workflows back to the forge, and end shadow runs.")
+@click.option("-w", "--workflow", "files", multiple=True, metavar="FILE", help="Only this workflow (repeatable).")
+@click.option("--with-token", is_flag=True, help="Read the forge's access token from standard input, and store it.")
+@click.option("--yes", is_flag=True, help="Change the forge without asking.")
+def migrate(
+    socket: Path | None,
+    as_json: bool,
+    location: str | None,
+    shadow: bool,
+    move: bool,
+    undo: bool,
+    files: tuple[str, ...],
+    with_token: bool,
+    yes: bool,
+) -> None:
+    """Move a repository's workflows from GitHub Actions, or from the Actions of Gitea or Forgejo.
+
+    Without an option, show which workflows can move, the secrets to set, the required checks and the results of shadow
+    runs, and import variables and environment rules. Inside a clone, the default repository is its origin.
+    """
+    steps = [name for name, is_given in (("shadow", shadow), ("move", move), ("undo", undo)) if is_given]
+    if len(steps) > 1:
+        raise click.UsageError("pass only one of --shadow, --move and --undo")
+    step, client = steps[0] if steps else "plan", get_client(socket)
+    token = read_token() if with_token else ""
+    request = {"location": resolve_location(location), "token": token, "step": step, "workflows": files}
+    if step in ("move", "undo") and not yes:
+        preview = client.migrate_repository({**request, "dry_run": True})
+        if preview["chosen"] or preview["changes"]:
+            _confirm(preview, step)
+        request["workflows"] = tuple(preview["chosen"]) or files
+    document = client.migrate_repository(request)
+    refresh_recorded_names(client)
+    if as_json:
+        print_json(document)
+        return
+    _print_plan(document)
+    if step != "plan" and not document["chosen"] and not document["changes"]:
+        print_message(f"there is nothing to {step}")
+    elif document["chosen"] and step in _NEXT:
+        print_message(_NEXT[step])
+
+
+def _confirm(preview: MigrationDocument, step: str) -> None:
+    for change in preview["changes"]:
+        print_message(f"on the forge: {change}")
+    for note in preview["notes"]:
+        print_message(note)
+    if step == "move" and preview["secrets"]:
+        print_message(f"warning: these secrets are not set: {', '.join(item['name'] for item in preview['secrets'])}")
+    place = "coterie" if step == "move" else "forge"
+    confirm(f"Run {', '.join(preview['chosen']) or 'the workflows'} only on the {place}?", yes=False)
+
+
+def _print_plan(document: MigrationDocument) -> None:
+    rows = [[item["file"], item["on_forge"], _MODES[item["mode"]], _describe(item)] for item in document["workflows"]]
+    print_table(["workflow", "on the forge", "here", "plan"], rows)
+    if document["checks"]:
+        print_text("")
+        rows = [
+            [item["name"], item["branch"], ", ".join(item["workflows"]), "one App" if item["is_bound"] else "any"]
+            for item in document["checks"]
+        ]
+        print_table(["required check", "branch", "workflow", "source"], rows)
+    if document["comparisons"]:
+        print_text("")
+        rows = [
+            [
+                *(shorten_run_id(item["run"]), item["file"], item["event"], item["commit"][:7]),
+                _format_result(item["result"], item["seconds"]),
+                _format_result(item["forge_result"], item["forge_seconds"]),
+                str(item["skipped"] or ""),
+            ]
+            for item in document["comparisons"]
+        ]
+        print_table(["shadow run", "workflow", "event", "commit", "here", "on the forge", "skipped jobs"], rows)
+    if document["secrets"]:
+        print_text("\nThe forge does not reveal secrets. Jobs get empty values until you set these:")
+    for secret in document["secrets"]:
+        scope = ("--environment", secret["environment"]) if secret["environment"] else ()
+        print_text(
+            "  " + shlex.join(("coterie", "secret", "set", secret["name"], "-r", document["repository"], *scope))
+        )
+    for note in document["notes"]:
+        print_message(note)
+
+
+def _describe(workflow: MigratedWorkflowDocument) -> str:
+    if workflow["mode"] == "moved":
+        return "moved"
+    return f"stays: {'; '.join(workflow['obstacles'])}" if workflow["obstacles"] else "can move"
+
+
+def _format_result(result: str, seconds: float | None) -> str:
+    return f"{result} in {format_duration(seconds)}" if seconds is not None else result or "no run"

@@ -1,0 +1,27 @@
+"""The names under which a forge's own Actions report jobs. Moved workflows keep them, so that branch rules do too."""
+
+import re
+from typing import Final
+
+from coterie_protocols.workflow.node_values import get_fields
+from coterie_protocols.workflow.yaml_nodes import Scalar
+from coterie_protocols.workflow.yaml_reader import read_yaml_untrusted
+
+NAME_CHARS_MAX: Final = 200
+UNNAMED: Final = " "
+"""The name of a workflow that has none. An empty one would mean that it has not moved."""
+
+
+def format_check_name(host_type: str, workflow: str, event: str, job: str) -> str:
+    """Return the name of a job's status, given the display names of the workflow and the job."""
+    return replace_emoji(job) if host_type == "github" else f"{workflow} / {job} ({event})".strip()
+
+
+def replace_emoji(text: str) -> str:
+    """Replace the characters that take four bytes in UTF-8, which GitHub rejects in a status."""
+    return re.sub("[\U00010000-\U0010ffff]", "\N{REPLACEMENT CHARACTER}", text)
+
+
+def read_workflow_name(text: str) -> str:
+    name = get_fields(read_yaml_untrusted(text)[0]).get("name")
+    return (name.text if isinstance(name, Scalar) else "")[:NAME_CHARS_MAX] or UNNAMED

@@ -1,0 +1,136 @@
+"""Looks for what only the forge can tell: workflows that run twice, checks that never arrive, and expiring tokens."""
+
+from collections.abc import Iterator
+from dataclasses import dataclass, field
+from itertools import permutations
+from math import inf
+from typing import Final
+
+import structlog
+import trio
+
+from coterie.cluster.repository_records import read_notes, update_notes
+from coterie.forge.app_key import SOURCE
+from coterie.forge.branch_rules import RequiredCheck
+from coterie.forge.migration.state import MigrationState, build_binding_key, fetch_state
+from coterie.forge.repositories.workflow_modes import compute_digest, read_modes
+from coterie.forge.responses import ApiResponse
+from coterie.forge.sync.added import FORGE_TYPES
+from coterie.forge.sync.added_poller import AddedPoller
+from coterie.forge.sync.listing import EXPIRY_PREFIX, WARNINGS
+from coterie_protocols.errors import UserError
+from coterie_protocols.scheduling.repositories import Repository, build_topic
+
+CHECK_INTERVAL_S: Final = 30.0
+AUDIT_INTERVAL_S: Final = 3600.0
+"""How often a repository is audited even if its modes and its default branch stay the same."""
+AUDIT_INTERVAL_S_MIN: Final = 300.0
+EXPIRY_NOTICE_S: Final = 7 * 86_400
+_MIGRATE: Final = "coterie repository migrate"
+_OWN_PREFIX: Final = "coterie: "
+
+log = structlog.get_logger(__name__)
+
+
+@dataclass(slots=True)
+class Auditor:
+    """Publishes warnings about the added repositories. Each member audits its own token, and the poller the rest."""
+
+    poller: AddedPoller
+    _audited: dict[str, tuple[object, float]] = field(default_factory=dict[str, tuple[object, float]])
+
+    async def run(self) -> None:
+        """Audit until cancelled."""
+        while True:
+            await trio.sleep(CHECK_INTERVAL_S)
+            for repository in self.poller.sync.replica.coterie.repositories:
+                inputs, audited_at = self._audited.get(repository.id, (None, -inf))
+                is_changed = inputs != self._describe_inputs(repository)
+                if trio.current_time() >= audited_at + (AUDIT_INTERVAL_S_MIN if is_changed else AUDIT_INTERVAL_S):
+                    await self.audit(repository, is_leader=self.poller.is_leader(repository))
+
+    def _describe_inputs(self, repository: Repository) -> object:
+        state = self.poller.sync.states.get(repository.id)
+        head = state and state.refs.get(state.subscription.default_ref)
+        return head, compute_digest(read_modes(self.poller.added.peer, repository.id))
+
+    async def audit(self, repository: Repository, *, is_leader: bool = True) -> None:
+        """Update the warnings, if this machine has access. After a failure, the previous ones stay."""
+        added, peer, topic = self.poller.added, self.poller.added.peer, build_topic(repository.id, WARNINGS)
+        self._audited[repository.id] = self._describe_inputs(repository), trio.current_time()
+        entry = added.find_entry(repository)
+        if entry is None or entry.host_type not in FORGE_TYPES or repository.state:
+            return
+        try:
+            api, app = await added.get_api(repository, entry), added.clients.app
+            response = await api.get(f"/repos/{repository.full_name}")
+            is_renewed = api.token is not None and api.token.source == SOURCE
+            expiry = None if is_renewed else response.find_token_expiry(EXPIRY_NOTICE_S)
+            notes = {EXPIRY_PREFIX + peer.replica.me: f"{expiry:%Y-%m-%d}" if expiry else ""}
+            if is_leader:
+                state = await fetch_state(self.poller.sync.starter, await added.subscribe(repository, entry))
+                notes |= {key: "" for key in read_notes(peer, topic) if not key.startswith(EXPIRY_PREFIX)}
+                warnings = [*_list_warnings(state, app.id if app else ""), *(() if app else _check_token(response))]
+                notes |= {str(index): text for index, text in enumerate(warnings)}
+            if peer.replica.coterie.repositories.get(repository.id) is not None:
+                await update_notes(peer, topic, notes)
+        except UserError as error:  # the poller reports the same problem
+            log.info("cannot audit a repository", repository=repository.name, reason=error.message)
+
+
+def _check_token(response: ApiResponse) -> Iterator[str]:
+    """Report a token that certainly cannot write statuses. GitHub does not reveal a fine-grained one's permissions."""
+    with response.read() as repository:
+        may_push = (repository.get("permissions") or {}).get("push", True)
+    scopes = response.headers.get("x-oauth-scopes")
+    if not may_push:
+        yield "the token's owner cannot push to it, so commits get no statuses; use another account's token"
+    elif scopes is not None and {"repo", "repo:status", "public_repo"}.isdisjoint(scopes.replace(",", " ").split()):
+        yield "the token lacks the scope `repo`, so commits get no statuses; replace it with `--with-token`"
+
+
+def _list_warnings(state: MigrationState, app_id: str) -> Iterator[str]:
+    running = [file for file in state.assessments if state.get_mode(file) in ("run", "moved")]
+    if twice := [file for file in running if state.forge_states.get(file) == "active"]:
+        yield f"these workflows also run on the forge's Actions; stop that with `{_MIGRATE} --move`: {', '.join(twice)}"
+    yield from list_outages(state, app_id)
+
+
+def list_outages(state: MigrationState, app_id: str) -> Iterator[str]:
+    """Yield what runs or is reported nowhere. `app_id` is that of the coterie's App, if it has one."""
+    sides = {file: _find_sides(state, file) for file in state.assessments}
+    for (file, item), (other, followed) in permutations(state.assessments.items(), 2):
+        if sides[file] and sides[other] and not sides[file] & sides[other] and item.follows(followed):
+            yield f"{file} follows {other}, which runs on the other side; move or undo both: {_MIGRATE} --help"
+    if interrupted := state.list_interrupted():
+        yield f"a handover was interrupted; finish it with `{_MIGRATE} --move` or `--undo`: {', '.join(interrupted)}"
+    for check in state.rules or ():
+        if cause := _explain_missing_check(state, check, app_id):
+            yield f"{check.branch} requires the check {check.name!r}, but {cause}"
+
+
+def _find_sides(state: MigrationState, file: str) -> set[str]:
+    runs = {"coterie": state.get_mode(file) in ("run", "moved"), "forge": state.forge_states.get(file) == "active"}
+    return {side for side, is_running in runs.items() if is_running}
+
+
+def _explain_missing_check(state: MigrationState, check: RequiredCheck, app_id: str) -> str:
+    """Return why a required check never arrives, or an empty string if it does or may come from another service."""
+    if check.name.startswith(_OWN_PREFIX):
+        file, _, job = check.name.removeprefix(_OWN_PREFIX).partition(" / ")
+        if check.is_pattern and not {"*", "?", "{", "["}.isdisjoint(check.name):
+            is_reported = any(state.get_mode(name) == "run" for name in state.assessments)
+        else:
+            item = state.assessments.get(file) if state.get_mode(file) == "run" else None
+            is_reported = item is not None and (not job or job.partition(" (")[0] in item.job_keys)
+        return "" if is_reported else "no workflow reports that name; change the rule"
+    providers = state.find_providers(check)
+    if not providers:
+        has_moved = build_binding_key(check) in state.read_undo_notes()
+        is_lost = has_moved or any(state.get_mode(file) == "moved" for file in state.find_owners(check))
+        return "no workflow reports that name; change the rule or the job's `name`" if is_lost else ""
+    if any(state.forge_states.get(file) != "disabled" for file in providers):
+        return ""
+    if not any(state.get_mode(file) == "moved" for file in providers):
+        return f"{providers[0]} is disabled on the forge; to report that name: {_MIGRATE} --move -w {providers[0]}"
+    return "" if str(check.app_id) in ("0", app_id) else "only another App may provide it; let any source provide it"

@@ -1,0 +1,97 @@
+"""Imports a repository's variables and environment rules, which stop applying once its workflows have moved."""
+
+from collections.abc import Mapping
+from dataclasses import dataclass, field
+from typing import Any, Final
+from urllib.parse import quote
+
+from coterie.cluster.secrets.shared_service import SharedValueService
+from coterie.cluster.views import EnvironmentView
+from coterie.forge.api import GitHubApi
+from coterie.forge.responses import ApiError, is_denied
+from coterie_protocols.scheduling.repositories import Repository
+
+_IMPORTED_RULES: Final = ("branch_policy", "required_reviewers")
+
+
+@dataclass(slots=True)
+class Importer:
+    """Shares the forge's values with the coterie. It never replaces one that the coterie has for the repository."""
+
+    api: GitHubApi
+    repository: Repository
+    sharing: SharedValueService
+    notes: list[str] = field(default_factory=list[str])
+    has_environments: bool = True
+    """False if the forge has hidden the environments from the token."""
+
+    @property
+    def _base(self) -> str:
+        return f"/repos/{self.repository.full_name}"
+
+    async def run(self) -> None:
+        """Raise UserError on failure."""
+        if self.api.host.kind != "github":
+            owner = self.repository.full_name.partition("/")[0]
+            await self._import_variables("", "", f"{self._base}/actions/variables", f"/orgs/{owner}/actions/variables")
+            return
+        paths = f"{self._base}/actions/variables", f"{self._base}/actions/organization-variables"
+        await self._import_variables("", "variables", *paths)
+        try:
+            for environment in await self.api.list_all(f"{self._base}/environments", _read_environment, "environments"):
+                path = f"{self._base}/environments/{quote(environment['name'], safe='')}"
+                await self._import_rules(environment, path)
+                await self._import_variables(environment["name"], "variables", f"{path}/variables")
+        except ApiError as error:
+            if not is_denied(error):
+                raise
+            self.has_environments = False
+
+    async def _import_variables(self, environment: str, key: str, own_path: str, *owner_paths: str) -> None:
+        def read(variable: Mapping[str, Any]) -> tuple[str, str]:
+            return str(variable["name"]), str(variable["value" if key else "data"])
+
+        for path in (own_path, *owner_paths):  # the first value of a name wins
+            try:
+                variables = await self.api.list_all(path, read, key)
+            except ApiError as error:
+                if not is_denied(error) and error.status != 422:  # a user is not an organization
+                    raise
+                if path == own_path and error.status == 403:
+                    self.notes.append(f"no variables were imported: {error.message}")
+                continue
+            for name, value in variables:
+                if not self.sharing.has("variable", self.repository.name, environment, name):
+                    await self.sharing.set_value("variable", self.repository.name, environment, name, value)
+                    self.notes.append(f"imported the variable {name}{f' of {environment}' if environment else ''}")
+
+    async def _import_rules(self, environment: Mapping[str, Any], path: str) -> None:
+        name, policy = environment["name"], environment.get("deployment_branch_policy") or {}
+        if self.sharing.has("environment", self.repository.name, name) or not (policy or environment["rules"]):
+            return
+        refs: list[tuple[str, str]] = []
+        if policy.get("protected_branches"):
+            params = {"protected": "true"}
+            branches = await self.api.list_all(f"{self._base}/branches", lambda item: item["name"], params=params)
+            refs = [("branch", branch.replace("+", "\\+")) for branch in branches]
+        elif policy:
+            refs = await self.api.list_all(
+                f"{path}/deployment-branch-policies",
+                lambda item: (item.get("type", "branch"), item["name"].replace("+", "\\+")),
+                "branch_policies",
+            )
+            refs = refs or [("branch", "!**")]  # without any pattern, Coterie would allow every ref
+        others = sorted(set(environment["rules"]).difference(_IMPORTED_RULES))
+        needs_approval = bool(others) or "required_reviewers" in environment["rules"]
+        branches, tags = ([pattern for kind, pattern in refs if kind == wanted] for wanted in ("branch", "tag"))
+        approvers = (self.sharing.peer.replica.me,) if needs_approval else ()
+        view = EnvironmentView(name, self.repository.name, tuple(branches), tuple(tags), approvers)
+        await self.sharing.set_environment(view)
+        replaced = ", ".join(rule for rule in environment["rules"] if rule != "branch_policy")
+        approval = f"; an approval on this machine replaces {replaced}" if needs_approval else ""
+        self.notes.append(f"imported the rules of the environment {name}{approval}; see: coterie environment list")
+
+
+def _read_environment(environment: Mapping[str, Any]) -> Mapping[str, Any]:
+    rules = [str(rule["type"]) for rule in environment.get("protection_rules") or ()]
+    return {**environment, "name": str(environment["name"]), "rules": rules}

@@ -1,0 +1,59 @@
+"""Which workflows of an added repository run on the coterie, and how. The modes are notes, keyed by file name."""
+
+import hashlib
+from collections.abc import Mapping
+from typing import Final, Literal, cast, get_args
+
+from coterie.cluster.repository_records import read_notes, update_notes
+from coterie.peer.peer import Peer
+from coterie_protocols.errors import UserError
+from coterie_protocols.scheduling.repositories import build_topic
+from coterie_protocols.sync.messages import TRANSITIONS_VERSION
+
+Mode = Literal["run", "moved", "shadow", "off"]
+"""A `moved` workflow runs like any other, but reports under the names that the forge's own Actions used."""
+MODES: Final = "workflows"
+"""The subject of the topic."""
+ACKNOWLEDGED: Final = "workflows-acknowledged"
+"""The subject of the topic in which each member with access records the digest of the modes that it applies."""
+UNDO: Final = "undo"
+"""The subject of the topic that records what a move changes, before it does."""
+OTHERS: Final = "*"
+"""The key for the workflows that have none of their own."""
+
+
+def get_file_name(path: str) -> str:
+    return path.rpartition("/")[2]
+
+
+def read_modes(peer: Peer, repository_id: str) -> dict[str, str]:
+    return read_notes(peer, build_topic(repository_id, MODES))
+
+
+def get_mode(modes: Mapping[str, str], path: str) -> Mode:
+    """Return a workflow's mode. One that a later release has introduced counts as `off`."""
+    mode = modes.get(get_file_name(path)) or modes.get(OTHERS, "run")
+    return cast(Mode, mode) if mode in get_args(Mode) else "off"
+
+
+def compute_digest(modes: Mapping[str, str]) -> str:
+    return hashlib.sha256(repr(sorted(modes.items())).encode()).hexdigest()[:16] if modes else ""
+
+
+def require_support(peer: Peer) -> None:
+    """Raise UserError if a member would ignore the modes, and run every workflow."""
+    members = peer.replica.members
+    if older := members.find_older_than(TRANSITIONS_VERSION):
+        names = ", ".join(map(members.get_name, older))
+        raise UserError(f"these members have an older release, which runs every workflow: {names}", "upgrade them")
+
+
+async def write_modes(peer: Peer, repository_id: str, modes: Mapping[str, str]) -> None:
+    """Change the modes of some workflows. An empty mode removes the key. Raise UserError on failure."""
+    await update_notes(peer, build_topic(repository_id, MODES), modes)
+
+
+async def acknowledge_modes(peer: Peer, repository_id: str) -> None:
+    """Record that this member has the current modes, which every later poll applies. May raise UserError."""
+    digest = compute_digest(read_modes(peer, repository_id))
+    await update_notes(peer, build_topic(repository_id, ACKNOWLEDGED), {peer.replica.me: digest})
