@@ -4,7 +4,7 @@ import os
 import subprocess
 from collections.abc import AsyncGenerator, Awaitable, Callable, Mapping
 from contextlib import asynccontextmanager
-from dataclasses import dataclass, field
+from dataclasses import dataclass, field, replace
 from pathlib import Path
 
 import httpx
@@ -18,7 +18,7 @@ from coterie.forge.relay.ref_rules import RefRules
 from coterie.forge.tokens import Token
 from coterie.ports.relay import JobToken
 from coterie.runner.jobs.contexts import JobAttempt, JobConfig
-from coterie.runner.service.gateway import open_gateway
+from coterie.runner.service.gateway import Gateway, open_gateway
 from coterie.runner.service.gh_config import GhConfig
 from coterie.sandbox.workspace import Workspace, make_workspace
 from coterie_protocols.scheduling.repositories import Repository
@@ -46,6 +46,7 @@ class RelayedJob:
     edits: dict[str, str] = field(default_factory=dict)
     is_active: bool = True
     gh: GhConfig | None = None
+    gateway: Gateway | None = None
 
     async def run(self, script: str) -> subprocess.CompletedProcess[str]:
         """Run a shell script. Its output and errors are both in `stdout`."""
@@ -83,6 +84,7 @@ async def open_relayed_job(
     *,
     full_name: str = "acme/app",
     visibility: str = "",
+    reads_shared_actions: bool = True,
     host: Host | None = None,
     credential: str = "",
     transport: httpx.AsyncBaseTransport | None = None,
@@ -99,6 +101,7 @@ async def open_relayed_job(
     grant = Grant(
         repository, url, git_dir, host, token, permissions, TOKEN, job.record_push, record_edit or job.record_edit
     )
+    grant = replace(grant, reads_shared_actions=reads_shared_actions)
     git = RunMetadata(repository=full_name, server_url=host.web if host else "", api_url=host.api if host else "")
     submission = Submission(plan_workflow("ci.yml", WORKFLOW, event="push"), "push", {}, {}, git)
     base_env = {"PATH": os.environ["PATH"], "HOME": str(workspace.home), "TOKEN": TOKEN, **ENVIRON, **(env or {})}
@@ -112,4 +115,5 @@ async def open_relayed_job(
         async with open_gateway(job_token, config, submission.plan.jobs[0], runs_actions=True) as gateway:
             job.env = {**gateway.config.base_env, "GITHUB_API_URL": gateway.config.host_urls["api_url"]}
             job.env["GIT_TERMINAL_PROMPT"], job.gh = "0", gateway.gh
+            job.gateway = gateway
             yield job

@@ -278,3 +278,63 @@ async def test_the_repository_is_returned_without_its_clone_token(tmp_path):
         response = await job.call_api("GET", "/repos/acme/app")
     assert response.json()["default_branch"] == "main"
     assert "temp_clone_token" not in response.text
+
+
+@pytest.mark.parametrize(("file", "status"), [("CHANGELOG.md", 200), (".github/workflows/ci.yml", 403)])
+async def test_a_commit_that_is_built_through_the_api_is_checked_like_a_push(tmp_path, file, status):
+    remote, document = tmp_path / "remote", {}
+    async with open_job(tmp_path, WRITE_ALL, str(remote / ".git"), document) as (job, _):
+        result = await job.run(f"""
+            git init -q -b main {remote} && cd {remote} && git commit -q --allow-empty -m base
+            git checkout -q --detach && mkdir -p .github/workflows && touch {file}
+            git add . && git commit -q -m release && git rev-parse HEAD
+        """)
+        document["sha"] = commit = result.stdout.strip()
+        on_foreign_parent = await job.call_api("POST", "/repos/acme/app/git/commits", {"parents": [commit]})
+        created = await job.call_api("POST", "/repos/acme/app/git/commits", {"parents": ["main"]})
+        branch = await job.call_api("POST", "/repos/acme/app/git/refs", {"ref": "refs/heads/release", "sha": commit})
+    assert [response.status_code for response in (on_foreign_parent, created, branch)] == [422, 200, status]
+
+
+@pytest.mark.parametrize(
+    ("rule", "allowed"),
+    [("non_fast_forward", ["next", None]), ("deletion", ["next", "old"]), ("pull_request", []), ("unknown", [])],
+)
+async def test_a_ruleset_blocks_only_what_its_rules_forbid(tmp_path, rule, allowed):
+    remote, documents = (
+        tmp_path / "remote",
+        {"/branches/it": {"protected": True, "protection": {"enabled": False}}, "/rules/branches/it": [{"type": rule}]},
+    )
+    async with open_job(tmp_path, WRITE_ALL, str(remote / ".git"), documents=documents) as (job, _):
+        commits = "for name in old it next; do git commit -q --allow-empty -m $name; git branch $name; done"
+        await job.run(f"git init -q -b main {remote} && cd {remote} && {commits}")
+        url = "/repos/acme/app/git/refs/heads/it"
+        for sha in ("next", "old", None):
+            response = await job.call_api("PATCH" if sha else "DELETE", url, sha and {"sha": sha, "force": True})
+            assert response.status_code == (200 if sha in allowed else 403), sha
+
+
+@pytest.mark.parametrize("is_private", [False, True])
+async def test_the_credential_reads_only_what_is_public_in_other_repositories(tmp_path, is_private):
+    received = []
+
+    def respond(request):
+        received.append((request.url.path.partition("/tool")[2], "authorization" in request.headers))
+        body = {"id": 2, "full_name": "acme/tool", "private": is_private}
+        if request.url.path.endswith("/releases"):
+            body = [{"tag_name": "v2", "draft": True}] * received[-1][1] + [{"tag_name": "v1", "draft": False}]
+        return httpx.Response(200, stream=httpx.ByteStream(json.dumps(body).encode()))
+
+    options = {"host": HOST, "credential": CREDENTIAL, "transport": httpx.MockTransport(respond)}
+    async with open_relayed_job(tmp_path, f"{HOST.web}/acme/app", WRITE_ALL, **options) as job:
+        releases = await job.call_api("GET", "/repos/acme/tool/releases")
+        for path in ("hooks", "collaborators/eve/permission", "actions/runs"):
+            await job.call_api("GET", f"/repos/acme/tool/{path}")
+    assert [release["tag_name"] for release in releases.json()] == ["v1"]
+    assert [path for path, has_credential in received if has_credential] == ["", *["/releases"] * (not is_private)]
+
+
+async def test_a_write_whose_check_got_an_unreadable_answer_is_not_reported_as_done(tmp_path):
+    async with open_job(tmp_path, WRITE_ALL, documents={"/branches/data": []}) as (job, received):
+        response = await job.call_api("PUT", "/repos/acme/app/contents/data", {"branch": "data"})
+    assert (response.status_code, {request.method for request in received}) == (502, {"GET"})

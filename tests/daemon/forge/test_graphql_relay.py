@@ -8,6 +8,7 @@ import httpx
 import pytest
 
 from coterie.forge.hosts import parse_host
+from coterie.forge.relay.graphql_fields import remove_marked
 from coterie.monitoring.notifications.pull_request_comments import MARKER
 from coterie_protocols.workflow.token_permissions import READ_ALL, WRITE_ALL
 from support.fake_forge import graph
@@ -180,3 +181,13 @@ async def test_gh_shows_why_a_request_is_denied(tmp_path, host, command, expecte
         result = await job.run_gh(command)
         assert job.gh.build_variables({"GH_TOKEN": "my-own", "GITHUB_TOKEN": TOKEN}, is_container=False) == {}
     assert (result.returncode, expected in result.stdout) == (1, True), result.stdout
+
+
+async def test_a_commit_shows_only_the_pull_requests_of_its_own_repository(tmp_path):
+    pulls = "associatedPullRequests(first: 5) { nodes { title } }"
+    async with open_job(tmp_path, READ_ALL) as (job, received):
+        assert not await find_denial(job, f'{{ {OWN} {{ object(oid: "a") {{ ... on Commit {{ {pulls} }} }} }} }}')
+    assert "coterieRepository: repository" in received[0]
+    owners = ({"nameWithOwner": "acme/app"}, {"nameWithOwner": "acme/private-fork"}, None)
+    nodes = [{"title": index, "coterieRepository": owner} for index, owner in enumerate(owners)]
+    assert remove_marked({"nodes": nodes}, "acme/app") == {"nodes": [{"title": 0}]}

@@ -97,7 +97,7 @@ async def test_an_installation_token_is_scoped_and_revoked(tmp_path, monkeypatch
     transport = httpx.MockTransport(respond)
     monkeypatch.setattr("coterie.forge.relay.server.http_client", lambda: httpx.AsyncClient(transport=transport))
     reply = await request_token(tmp_path, app=AppKey("1", rsa.generate_private_key(65537, 1024), unix_ms))
-    _, creation, revocation = requests
+    *_, creation, revocation = requests
     permissions = {"metadata": "read", "contents": "write", "issues": "read"}
     assert (reply.token, json.loads(creation.content)) == (
         "ghs_1",

@@ -17,6 +17,7 @@ from coterie.forge.relay.ref_names import find_own_branch
 from coterie.forge.relay.ref_rules import RefRules
 from coterie.forge.relay.upstream import Upstream
 from coterie.forge.relay.visibility import AnswerFilter
+from coterie.forge.repositories.pull_request_events import parse_commit_id
 from coterie.runner.service.http import HttpRequest, Response, build_json_response
 
 BODY_BYTES_MAX: Final = 16 * 1024 * 1024
@@ -67,6 +68,8 @@ class ApiRelay:
         async def send(checked: Fields) -> Response:
             if route.kind == "file":
                 return await self._write_file(request.method, path, checked)
+            if route.kind == "commit":
+                return await self._create_commit(path, checked)
             if host.kind != "github" and _ASSIGNEES.fullmatch(path):
                 return await self._change_assignees(request.method, path.removesuffix("/assignees"), checked)
             return await forward(json.dumps(body if isinstance(body, list) else checked).encode())
@@ -115,6 +118,13 @@ class ApiRelay:
         path, state = f"/repos/{self.rules.grant.repository.full_name}/pulls", query.get("state", "open")
         pulls = await self.rules.create_api().list_all(path, select, params={"state": state})
         return build_json_response([pull for pull in pulls if pull])
+
+    async def _create_commit(self, path: str, fields: Fields) -> Response:
+        grant = self.rules.grant
+        response = await self.rules.create_api().send("POST", f"/repos/{grant.repository.full_name}{path}", fields)
+        with response.read() as commit:
+            grant.created_commits.add(parse_commit_id(commit["sha"]))
+        return build_json_response(response.json_object(), response.status)
 
     async def _write_file(self, method: str, path: str, fields: Fields) -> Response:
         url = f"/repos/{self.rules.grant.repository.full_name}{quote(path)}"

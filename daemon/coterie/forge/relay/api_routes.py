@@ -1,7 +1,7 @@
 """The API routes that a job may call with the repository's credential, and the permission that each one needs.
 
 Paths are relative to `/repos/OWNER/NAME`. Anything that is not listed is denied. The list omits settings, hooks, keys,
-collaborators, merges and the routes that build commits from raw trees, whose content the relay cannot check.
+collaborators and merges. Raw trees and commits change nothing until a ref points to them, which is checked like a push.
 
 The forge answers with everything that the credential's owner may see. A pattern therefore has wildcards only for the
 names of refs, files and labels, and a new route needs a look at whether its answer can describe another repository.
@@ -17,6 +17,7 @@ RouteKind = Literal[
     "plain",
     "file",
     "ref",
+    "commit",
     "pull",
     "issue",
     "comments",
@@ -83,6 +84,11 @@ ROUTES: Final = (
     ApiRoute(_READ, r"/issues/\d+/(?:sub_issues|parent)", _ISSUES, "linked"),
     ApiRoute(_READ, r"/labels(?:/.+)?|/milestones(?:/[^/]+|/\d+/labels)?|/assignees(?:/[^/]+)?", _ISSUES),
     ApiRoute(_READ, r"/deployments(?:/\d+(?:/statuses(?:/\d+)?)?)?", ("deployments",)),
+    ApiRoute(_READ, r"/collaborators/[^/]+/permission", ("contents",)),
+    ApiRoute(_READ, r"/actions/(?:runs(?:/\d+(?:/jobs)?)?|workflows(?:/[^/]+(?:/runs)?)?)", ("actions",)),
+    ApiRoute("POST", "/git/(?:blobs|trees)", ("contents",)),
+    ApiRoute("POST", "/git/commits", ("contents",), "commit"),
+    ApiRoute("POST", "/commits/[0-9a-f]+/comments", ("contents",), "review"),
     ApiRoute("PUT POST DELETE", "/contents/.+", ("contents",), "file"),
     ApiRoute("POST", "/git/refs", ("contents",), "ref"),
     ApiRoute("PATCH DELETE", "/git/refs/.+", ("contents",), "ref"),

@@ -21,6 +21,7 @@ from coterie.forge.relay.ref_rules import WORKFLOWS_DENIED, RefRules
 
 Fields = Mapping[str, Any]
 
+PARENTS_MAX: Final = 8
 _REVIEW_EVENTS: Final = ("", "COMMENT", "REQUEST_CHANGES", "PENDING")
 _FILE_KEYS: Final = ("message", "content", "sha", "author", "committer", "dates", "signoff")
 
@@ -38,6 +39,8 @@ class WriteChecker:
                 return await self._check_file(path.removeprefix("/contents/"), fields)
             case "ref":
                 return await self._check_ref(method, path, fields)
+            case "commit":
+                return await self._check_commit(fields)
             case "release":
                 return await self._check_release(path, fields)
             case "pull":
@@ -82,11 +85,29 @@ class WriteChecker:
             raise RelayError(f"invalid ref {ref[:200]!r}", 422)
         require_plain_name(ref.split("/", 2)[-1], "ref")
         async with self.rules.open_copy() as copy:
-            new = "" if method == "DELETE" else await _require_commit(copy, _get_text(fields, "sha"))
+            new = "" if method == "DELETE" else await self._require_own_commit(copy, _get_text(fields, "sha"))
             await self.rules.authorize([RefUpdate(ref, await copy.read_ref(ref), new)], copy)
         if method == "POST":
             return {"ref": ref, "sha": new}
         return {"sha": new, "force": _get_flag(fields, "force", False)} if new else {}
+
+    async def _check_commit(self, fields: Fields) -> Fields:
+        parents = fields.get("parents") or []
+        if (
+            not isinstance(parents, list)
+            or len(parents) > PARENTS_MAX
+            or not all(isinstance(item, str) for item in parents)
+        ):
+            raise RelayError(f"`parents` must be a list of at most {PARENTS_MAX} commit IDs", 422)
+        async with self.rules.open_copy() as copy:
+            return {**fields, "parents": [await self._require_own_commit(copy, parent) for parent in parents]}
+
+    async def _require_own_commit(self, copy: Quarantine, name: str) -> str:
+        """Like `_require_commit`, but also accept a commit that the job has built, and add it to `copy`."""
+        if name not in self.rules.grant.created_commits:
+            return await _require_commit(copy, name)
+        await self.rules.fetch(copy, name)
+        return name
 
     async def _check_release(self, path: str, fields: Fields) -> Fields:
         """Check the tag that the forge creates if it is missing, which even an unrelated edit can cause.

@@ -1,7 +1,8 @@
 """Routes the requests of one HTTP connection of a job.
 
-Only requests that carry the job's token and address its own repository get the relay's credential. All others reach the
-same server with the credential that the job sent, or with none in place of the job's token.
+Only requests that carry the job's token, and address its own repository or the contents of a public or shared one, get
+the relay's credential. All others reach the same server with the credential that the job sent, or with none in place of
+the job's token.
 """
 
 import re
@@ -14,13 +15,16 @@ from urllib.parse import quote, urlsplit
 import trio
 
 from coterie.forge.relay.api_relay import ApiRelay
+from coterie.forge.relay.api_routes import find_route
 from coterie.forge.relay.git_relay import GitRelay
 from coterie.forge.relay.grant import RelayError
 from coterie.forge.relay.lfs_relay import LFS_PATH, LfsRelay
 from coterie.forge.relay.ref_rules import RefRules
 from coterie.forge.relay.upstream import Upstream
-from coterie.forge.responses import ApiError
-from coterie.ports.relay import API_PATH, REPOSITORY_PATH
+from coterie.forge.repositories.forge_queries import fetch_status
+from coterie.forge.responses import ApiError, is_denied
+from coterie.forge.shared_actions import is_shared_with
+from coterie.ports.relay import API_PATH, REPOSITORY_PATH, SHARED_PATH
 from coterie.runner.service.http import HttpRequest, Response, build_json_response, serve_connection
 from coterie.source.git.git_command import GitFailed
 from coterie_protocols.errors import BadMessage, UserError
@@ -28,6 +32,9 @@ from coterie_protocols.errors import BadMessage, UserError
 _AMBIGUOUS_PATH: Final = re.compile(r"//|/\s*\.\.?\s*(?:/|$)|[\\\x00-\x1f\x7f]|%[0-9a-fA-F]{2}|^[^/]")
 _GIT_PATH: Final = re.compile(r"(.*?)(?:\.git)?(/info/refs|/git-(?:upload|receive)-pack|/info/lfs/.*)")
 _API_PATH: Final = re.compile(r"/api/(v1|v3|uploads|graphql)(/.*|)")
+_OTHER_REPOSITORY: Final = re.compile(r"/repos/([\w.-]+/[\w.-]+)(/.+)", re.ASCII)
+_SHARED_REPOSITORY: Final = re.compile(rf"{SHARED_PATH}/([\w.-]+/[\w.-]+)", re.ASCII)
+_READ_CONTENTS: Final = {"contents": "read"}
 _LINK: Final = re.compile(r"<[^>?]*")
 
 
@@ -54,7 +61,10 @@ class RelayConnection:
         except RelayError as error:
             return build_error_response(request, error.status, str(error))
         except ApiError as error:
-            return build_error_response(request, error.status or 502, error.message)
+            # A response that could not be read has the status of a success.
+            return build_error_response(
+                request, error.status if error.status and error.status >= 400 else 502, error.message
+            )
         except BadMessage as error:
             return build_error_response(request, 400, str(error))
         except (GitFailed, UserError, OSError) as error:
@@ -68,6 +78,8 @@ class RelayConnection:
             if not git_path:
                 raise RelayError(f"the gateway serves only {grant.url}", 404)
             return await GitRelay(self.rules, upstream).record_and_forward(request, git_path, has_token)
+        if match and has_token and (shared := _SHARED_REPOSITORY.fullmatch(match[1])):
+            return await GitRelay(await self._open_shared(shared[1]), upstream).handle(request, match[2])
         own_authorization = "" if has_token else request.headers.get("authorization", "")
         if api := self._parse_api_path(request):
             base_url, path = api
@@ -81,6 +93,8 @@ class RelayConnection:
                 response = await GraphQLRelay(self.rules, upstream).handle(request)
             elif has_token and request.method not in ("GET", "HEAD") and not self._is_native:
                 raise RelayError(f"the job's token is limited to the repository {grant.repository.full_name}")
+            elif has_token and not self._is_native and (public := await self._find_public_read(request, path)):
+                response = await ApiRelay(public[0], upstream).handle(request, base_url, public[1])
             else:
                 authorization = request.headers.get("authorization", "") if self._is_native else own_authorization
                 response = await upstream.forward(request, base_url, path, authorization)
@@ -104,6 +118,41 @@ class RelayConnection:
             raise RelayError(f"{grant.repository.name} is not on a forge, so the job's token works only with git", 404)
         origin = f"{server.scheme}://{server.netloc.rpartition('@')[2]}"
         return await upstream.forward(request, origin, request.path, own_authorization)
+
+    async def _open_shared(self, full_name: str) -> RefRules:
+        """Return the rules for fetching another repository's actions. Raise RelayError unless they are shared."""
+        grant = self.rules.grant
+        if not (
+            grant.host
+            and grant.reads_shared_actions
+            and await is_shared_with(self.rules.create_api(), grant.repository, full_name)
+        ):
+            raise RelayError(f"{full_name} is not shared with this job")
+        grant = replace(grant, url=f"{grant.host.web}/{full_name}", permissions=_READ_CONTENTS)
+        return replace(self.rules, grant=grant)
+
+    async def _find_public_read(self, request: HttpRequest, path: str) -> tuple[RefRules, str] | None:
+        """Return the rules and the path with which to read another repository's contents, if that one is public.
+
+        Without the credential, all jobs on a machine would share GitHub's limit of 60 requests per hour.
+        """
+        grant, match = self.rules.grant, _OTHER_REPOSITORY.fullmatch(path)
+        route = match and find_route(request.method, match[2])
+        if not match or not route or not route.is_allowed(_READ_CONTENTS) or "/collaborators/" in path:
+            return None
+        if grant.credential is None or grant.host is None or grant.host.kind != "github":
+            return None
+        try:
+            status = await fetch_status(self.rules.create_api(), match[1])
+        except ApiError as error:
+            if not is_denied(error):
+                raise
+            return None
+        if status is None or status.is_private:
+            return None
+        repository = replace(grant.repository, full_name=status.full_name, visibility="public")
+        grant = replace(grant, repository=repository, permissions=_READ_CONTENTS)
+        return replace(self.rules, grant=grant), match[2]
 
     @property
     def _is_native(self) -> bool:

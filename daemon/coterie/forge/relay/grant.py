@@ -3,10 +3,11 @@
 import base64
 import binascii
 import hmac
+from collections import deque
 from collections.abc import Awaitable, Callable
 from dataclasses import dataclass, field
 from pathlib import Path
-from typing import Literal
+from typing import Final, Literal
 
 from coterie.forge.hosts import Host
 from coterie.forge.relay.git_protocol import RefUpdate
@@ -15,6 +16,8 @@ from coterie.runner.service.http import HttpRequest
 from coterie_protocols.scheduling.repositories import Repository
 from coterie_protocols.workflow.token_permissions import Permissions, has_permission
 
+CREATED_COMMITS_MAX: Final = 100
+
 
 class RelayError(Exception):
     """A request that the relay denies or cannot complete. The job sees the message."""
@@ -22,6 +25,19 @@ class RelayError(Exception):
     def __init__(self, message: str, status: int = 403) -> None:
         super().__init__(message)
         self.status = status
+
+
+@dataclass(slots=True)
+class CreatedCommits:
+    """The commits that a job has built through the API. They are on no branch yet, like those of a fork."""
+
+    _ids: deque[str] = field(default_factory=lambda: deque(maxlen=CREATED_COMMITS_MAX))
+
+    def add(self, commit: str) -> None:
+        self._ids.append(commit)
+
+    def __contains__(self, commit: str) -> bool:
+        return commit in self._ids
 
 
 @dataclass(frozen=True, slots=True)
@@ -45,6 +61,8 @@ class Grant:
     """Records an edit whose outcome is not known in advance. See `record_job_edit`."""
     is_supplied: bool = False
     """Whether the job's token is a secret that the server itself accepts. The relay then only records pushes."""
+    reads_shared_actions: bool = False
+    created_commits: CreatedCommits = field(default_factory=CreatedCommits)
 
     def is_presented(self, request: HttpRequest) -> bool:
         """Return whether a request carries the job's token, as a bearer token, user name or password."""

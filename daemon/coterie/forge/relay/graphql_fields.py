@@ -22,12 +22,14 @@ from graphql import (
 from coterie.forge.relay.grant import RelayError, build_permission_error
 from coterie_protocols.workflow.token_permissions import Permissions, has_permission
 
-Scope = Literal["repository", "identity", "releases", "release", "items", "item"]
-"""The last four are the parts of the repository scope whose answers are filtered: a list of releases or one release,
-and a list or one item that can be either an issue or a pull request."""
-_ELEMENT_SCOPES: Final[Mapping[Scope, Scope]] = {"releases": "release", "items": "item"}
+Scope = Literal["repository", "identity", "releases", "release", "items", "item", "pulls", "pull"]
+"""The last six are the parts of the repository scope whose answers are filtered: a list of releases or one release,
+a list or one item that can be either an issue or a pull request, and pull requests that may belong elsewhere."""
+_ELEMENT_SCOPES: Final[Mapping[Scope, Scope]] = {"releases": "release", "items": "item", "pulls": "pull"}
 _DRAFT_MARK: Final = "coterieIsDraft"
 _HIDDEN_MARK: Final = "coterieIsHidden"
+_REPOSITORY_MARK: Final = "coterieRepository"
+_MARKS: Final = (_DRAFT_MARK, _HIDDEN_MARK, _REPOSITORY_MARK)
 
 
 def _split(names: str) -> frozenset[str]:
@@ -39,12 +41,13 @@ _PAGING_ARGUMENTS: Final = _split("first last after before")
 _FIELDS_BY_PERMISSIONS: Final = {
     (): _split("defaultBranchRef languages primaryLanguage licenseInfo repositoryTopics topic"),
     ("contents",): _split(
-        "ref refs target object history release releases latestRelease releaseAssets tagCommit tarballUrl zipballUrl"
+        "ref refs target object history release releases latestRelease releaseAssets tagCommit tarballUrl zipballUrl "
+        "tag"
     ),
     ("issues",): _split("issue issues"),
     ("pull-requests",): _split(
         "pullRequest pullRequests pullRequestReview pullRequestTemplates baseRef commits commit authors files "
-        "mergeCommit potentialMergeCommit reviews latestReviews autoMergeRequest"
+        "mergeCommit potentialMergeCommit reviews latestReviews autoMergeRequest associatedPullRequests"
     ),
     ("issues", "pull-requests"): _split(
         "issueOrPullRequest issueTemplates subIssuesSummary comments commentEdge issueComment label labels "
@@ -61,13 +64,13 @@ _SECRET_VALUES: Final = _split("tempCloneToken")
 _LINKS: Final = _split(
     "owner repository author user users assignees assignedActors assignableUsers suggestedActors "
     "headRef headRepository headRepositoryOwner mergedBy enabledBy reviewRequests closingIssuesReferences "
-    "closedByPullRequestsReferences issueType"
+    "closedByPullRequestsReferences issueType creator"
 )
 """The fields that open the identity scope."""
 _IDENTITY_FIELDS: Final = _PAGING_FIELDS | _split("owner repository user organization requestedReviewer")
 _IDENTITY_VALUES: Final = _split(
     "__typename id databaseId login name nameWithOwner slug number url totalCount hasNextPage endCursor "
-    "description color"
+    "description color avatarUrl"
 )
 _OMITTED: Final = _split("branchProtectionRule parent projectCards subIssues blockedBy blocking")
 """Fields that `gh` requests by default, and that show settings or may belong to other repositories."""
@@ -111,6 +114,10 @@ class SelectionChecker:
         """Return a selection whose value is truthy for the objects that the job may not see."""
         if scope == "release":
             return FieldNode(alias=NameNode(value=_DRAFT_MARK), name=NameNode(value="isDraft"), arguments=())
+        if scope == "pull":
+            name = SelectionSetNode(selections=(FieldNode(name=NameNode(value="nameWithOwner"), arguments=()),))
+            alias = NameNode(value=_REPOSITORY_MARK)
+            return FieldNode(alias=alias, name=NameNode(value="repository"), arguments=(), selection_set=name)
         if scope != "item" or not self.unreadable_items:
             return None
         mark = FieldNode(alias=NameNode(value=_HIDDEN_MARK), name=NameNode(value="__typename"), arguments=())
@@ -128,8 +135,8 @@ class SelectionChecker:
                 return scope
         elif name in _REPOSITORY_FIELDS:
             require_read(self.permissions, *_REPOSITORY_FIELDS[name])
-            if name == "issueOrPullRequest":
-                return "item"
+            if name in ("issueOrPullRequest", "associatedPullRequests"):
+                return "item" if name == "issueOrPullRequest" else "pulls"
             if has_permission(self.permissions, "contents", "write"):
                 return "repository"
             return _RELEASE_SCOPES.get(name, "repository")
@@ -140,19 +147,22 @@ class SelectionChecker:
         raise build_unsupported_error(f"the field `{name}`")
 
 
-def remove_marked(value: object) -> object:
-    """Return an answer without the objects that are marked as hidden from the job, and without the marks."""
+def remove_marked(value: object, full_name: str) -> object:
+    """Return an answer without the objects that are marked as hidden from a job of `full_name`, and without marks."""
     if isinstance(value, list):
-        return [remove_marked(item) for item in value if not _is_marked(item)]
+        return [remove_marked(item, full_name) for item in value if not _is_marked(item, full_name)]
     if not isinstance(value, dict):
         return value
-    if _is_marked(value):
+    if _is_marked(value, full_name):
         return None
-    return {key: remove_marked(item) for key, item in value.items() if key not in (_DRAFT_MARK, _HIDDEN_MARK)}
+    return {key: remove_marked(item, full_name) for key, item in value.items() if key not in _MARKS}
 
 
-def _is_marked(value: object) -> bool:
-    return isinstance(value, dict) and bool(value.get(_DRAFT_MARK) or value.get(_HIDDEN_MARK))
+def _is_marked(value: object, full_name: str) -> bool:
+    if not isinstance(value, dict):
+        return False
+    owner = value.get(_REPOSITORY_MARK, {"nameWithOwner": full_name}) or {}
+    return bool(value.get(_DRAFT_MARK) or value.get(_HIDDEN_MARK)) or owner.get("nameWithOwner") != full_name
 
 
 def require_read(permissions: Permissions, *scopes: str) -> None:

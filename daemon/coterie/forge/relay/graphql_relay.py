@@ -113,7 +113,9 @@ class GraphQLRelay:
             response = await self.upstream.forward(request, url, "", self.rules.api_authorization, checked, headers)
             if not checker.has_marks:
                 return response
-            return build_json_response(remove_marked(await read_json(response)), response.status)
+            return build_json_response(
+                remove_marked(await read_json(response), grant.repository.full_name), response.status
+            )
 
         if operation.operation == graphql.OperationType.QUERY:
             if sum(root.name.value == "node" for root in roots) > LOOKUPS_MAX:

@@ -11,28 +11,39 @@ import regex
 from wcmatch import fnmatch, glob
 
 from coterie.forge.api import GitHubApi
+from coterie.forge.branch_rules import GITEA_GLOB_FLAGS
 from coterie.forge.relay.git_protocol import RefUpdate
 from coterie.forge.responses import ApiError, RateLimited
 
 T = TypeVar("T")
 
 MATCH_S_MAX: Final = 1.0
-_GITEA_FLAGS: Final = fnmatch.BRACE | fnmatch.DOTMATCH
-"""Gitea's protection rules are glob patterns that can contain {a,b}."""
+_PARTIAL_RULES: Final = ("creation", "deletion", "non_fast_forward", "required_linear_history", "copilot_code_review")
+"""The rules of GitHub's rulesets that allow an ordinary commit. A rule that is not known here blocks every update."""
 
 
-async def is_branch_protected(api: GitHubApi, full_name: str, branch: str) -> bool:
-    """Return whether a branch is protected, or would be once it exists. Raise ApiError on failure."""
+async def is_branch_protected(api: GitHubApi, full_name: str, branch: str, kinds: Container[str] = ()) -> bool:
+    """Return whether a rule restricts an update of a branch, or its creation. Raise ApiError on failure.
+
+    `kinds` are those of _PARTIAL_RULES that the update breaks.
+    """
     if response := await fetch_optional(
         api, full_name, lambda: api.get(f"/repos/{full_name}/branches/{quote(branch)}")
     ):
         with response.read() as document:
-            return bool(document["protected"])
+            is_protected = document["protected"]
+            has_only_rulesets = (document.get("protection") or {}).get("enabled") is False
+        if not is_protected or not has_only_rulesets:
+            return bool(is_protected)
+        rules = await _list_values(api, full_name, f"rules/branches/{quote(branch)}", "type")
+        return not rules or any(rule not in _PARTIAL_RULES or rule in kinds for rule in rules)
     if api.host.kind == "github":
         return "creation" in await _list_values(api, full_name, f"rules/branches/{quote(branch)}", "type")
     patterns = await _list_values(api, full_name, "branch_protections", "rule_name")
     # Gitea ignores the case of a rule that has no wildcards.
-    return any(rule.lower() == branch.lower() or fnmatch.fnmatch(branch, rule, flags=_GITEA_FLAGS) for rule in patterns)
+    return any(
+        rule.lower() == branch.lower() or fnmatch.fnmatch(branch, rule, flags=GITEA_GLOB_FLAGS) for rule in patterns
+    )
 
 
 async def is_tag_protected(api: GitHubApi, full_name: str, update: RefUpdate) -> bool:
@@ -81,7 +92,7 @@ async def fetch_optional(
 def _matches_gitea_pattern(tag: str, pattern: str) -> bool:
     """Match a glob pattern or a /regular expression/. An expression that cannot be evaluated protects every tag."""
     if len(pattern) < 2 or not pattern.startswith("/") or not pattern.endswith("/"):
-        return fnmatch.fnmatch(tag, pattern, flags=_GITEA_FLAGS)
+        return fnmatch.fnmatch(tag, pattern, flags=GITEA_GLOB_FLAGS)
     try:
         return regex.search(pattern[1:-1], tag, timeout=MATCH_S_MAX) is not None
     except (regex.error, TimeoutError):

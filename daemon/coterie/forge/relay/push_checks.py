@@ -76,6 +76,21 @@ class Quarantine:
             raise GitFailed(f"{update.ref} must point to a commit")
         return RefUpdate(update.ref, old or update.old, new)
 
+    async def classify(self, update: RefUpdate) -> set[str]:
+        """Return the types of those rules of GitHub that forbid this peeled update of a branch, but not every one."""
+        if not update.new or not update.ref.startswith(BRANCH):
+            return {"deletion"}
+        current = await self.read_ref(update.ref)  # the job's word about the old value is not checked yet
+        known = (current,) if current else ("--branches",)
+        kinds = {
+            "non_fast_forward": current
+            and await self.run_git("rev-list", "--max-count=1", current, "--not", update.new),
+            "required_linear_history": await self.run_git(
+                "rev-list", "--max-count=1", "--merges", update.new, "--not", *known
+            ),
+        }
+        return {kind for kind, is_present in kinds.items() if is_present}
+
     async def read_new_messages(self, update: RefUpdate, is_default_branch: bool) -> str:
         """Return the messages of the commits that a peeled update adds to the repository, or to its default branch."""
         known = filter(None, [await self.read_ref(update.ref)]) if is_default_branch else ("--branches", "--tags")

@@ -1,7 +1,6 @@
 """The rules for the refs that a job may change, through git or the API."""
 
-import base64
-from collections.abc import AsyncGenerator, Mapping, Sequence
+from collections.abc import AsyncGenerator, Container, Sequence
 from contextlib import asynccontextmanager
 from dataclasses import dataclass
 from pathlib import Path
@@ -16,6 +15,8 @@ from coterie.forge.relay.grant import Grant, RelayError
 from coterie.forge.relay.protection import is_branch_protected, is_tag_protected
 from coterie.forge.relay.push_checks import Quarantine, open_quarantine
 from coterie.forge.relay.ref_names import BRANCH, TAG, is_valid_ref
+from coterie.forge.tokens import build_git_authorization
+from coterie.source.git.anonymous import build_authorization_environment
 
 WORKFLOWS_DENIED: Final = "the job's token cannot change workflow files"
 _WRITABLE: Final = (BRANCH, TAG, "refs/notes/")
@@ -32,11 +33,7 @@ class RefRules:
     @property
     def git_authorization(self) -> str:
         """The Authorization header for git requests to the forge."""
-        host, credential = self.grant.host, self.grant.credential
-        if host is None or credential is None:
-            return ""
-        pair = f"x-access-token:{credential.value}" if host.kind == "github" else f"{credential.value}:x-oauth-basic"
-        return f"Basic {base64.b64encode(pair.encode()).decode()}"
+        return build_git_authorization(self.grant.host, self.grant.credential) if self.grant.host else ""
 
     @property
     def api_authorization(self) -> str:
@@ -51,19 +48,15 @@ class RefRules:
         source = grant.git_dir if grant.git_dir.exists() else None
         async with open_quarantine(self.staging_dir, source) as copy:
             if not grant.url.startswith("/"):
-                refspecs = (f"+{prefix}*:{prefix}*" for prefix in _WRITABLE)
-                options = ("--quiet", "--prune", "--no-tags", "--no-auto-gc", "--update-head-ok")
-                await copy.run_git("fetch", *options, "--", grant.url, *refspecs, env=self._build_git_environment())
+                await self.fetch(copy, *(f"+{prefix}*:{prefix}*" for prefix in _WRITABLE))
             await copy.run_git("symbolic-ref", "HEAD", BRANCH + (grant.repository.default_branch or "main"))
             yield copy
 
-    def _build_git_environment(self) -> Mapping[str, str]:
-        if not self.git_authorization:
-            return {}
-        return {
-            "GIT_CONFIG_PARAMETERS": f"'http.followRedirects=false' 'http.extraHeader=Authorization: "
-            f"{self.git_authorization}'"
-        }
+    async def fetch(self, copy: Quarantine, *refspecs: str) -> None:
+        """Fetch from the repository's server into a copy. Raise GitFailed on failure."""
+        options = ("--quiet", "--prune", "--no-tags", "--no-auto-gc", "--update-head-ok")
+        env = build_authorization_environment(self.git_authorization)
+        await copy.run_git("fetch", *options, "--", self.grant.url, *refspecs, env=env)
 
     async def authorize(self, updates: Sequence[RefUpdate], copy: Quarantine) -> None:
         """Check updates whose objects are in `copy`, and record them as the job's. Raise GitFailed on failure."""
@@ -75,7 +68,7 @@ class RefRules:
         default_ref = BRANCH + self.grant.repository.default_branch
         peeled = [await copy.peel(update) for update in updates]
         for update in peeled:
-            await self.require_unprotected(update)
+            await self.require_unprotected(update, await copy.classify(update))
             if update.ref == default_ref and not update.new:
                 raise RelayError("the job's token cannot delete the default branch")
             if update.new and await copy.changes_workflows(update, update.ref == default_ref):
@@ -89,14 +82,17 @@ class RefRules:
         if self.grant.host is not None:
             await reject_foreign_closing(self.create_api(), self.grant.repository.full_name, messages)
 
-    async def require_unprotected(self, update: RefUpdate) -> None:
-        """Deny a change to a protected branch or tag, even if the relay's credential would be allowed to make it."""
+    async def require_unprotected(self, update: RefUpdate, kinds: Container[str] = ()) -> None:
+        """Deny a change to a protected branch or tag, even if the relay's credential would be allowed to make it.
+
+        `kinds` is the result of `Quarantine.classify`, and empty for one ordinary commit.
+        """
         if not update.ref.startswith(_WRITABLE) or not is_valid_ref(update.ref):
             raise RelayError("the job's token can change only branches, tags and notes")
         if self.grant.host is None:
             return
         api, repository, name = self.create_api(), self.grant.repository.full_name, update.ref.split("/", 2)[2]
-        if update.ref.startswith(BRANCH) and await is_branch_protected(api, repository, name):
+        if update.ref.startswith(BRANCH) and await is_branch_protected(api, repository, name, kinds):
             raise RelayError(f"the job's token cannot change the protected branch {name}")
         if update.ref.startswith(TAG) and await is_tag_protected(api, repository, update):
             raise RelayError(f"the job's token cannot change the protected tag {name}")

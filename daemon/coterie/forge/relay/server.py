@@ -7,7 +7,7 @@ claim of a running task, and gets at most the permissions that the workflow give
 import re
 from collections.abc import AsyncGenerator, Awaitable, Callable
 from contextlib import asynccontextmanager
-from dataclasses import dataclass, replace
+from dataclasses import dataclass, field, replace
 from functools import partial
 from pathlib import Path
 from typing import Final
@@ -18,10 +18,10 @@ import trio
 
 from coterie.cluster.repository_records import record_job_edit, record_job_push
 from coterie.forge.api import GitHubApi, http_client
-from coterie.forge.app_key import AppKey
+from coterie.forge.app_key import AppKey, Installation
 from coterie.forge.relay.connection import RelayConnection
 from coterie.forge.relay.git_protocol import RefUpdate
-from coterie.forge.relay.grant import Grant, RelayError
+from coterie.forge.relay.grant import CreatedCommits, Grant, RelayError
 from coterie.forge.relay.handshake import RelayReply, RelayRequest, receive_message, send_message
 from coterie.forge.relay.ref_rules import RefRules
 from coterie.forge.repositories.access import RepositoryAccess
@@ -31,6 +31,7 @@ from coterie.peer.peer import Peer
 from coterie.runner.plans import RunPlanCache
 from coterie.sandbox.untrusted_files import remove_tree
 from coterie.system.disk import make_private_dir
+from coterie_protocols.bounded_cache import BoundedCache
 from coterie_protocols.clock.ops import TaskSpec
 from coterie_protocols.errors import BadMessage, UserError
 from coterie_protocols.identity import PeerId
@@ -48,6 +49,8 @@ HANDSHAKE_S_MAX: Final = 30.0
 CLAIM_WAIT_S_MAX: Final = 10.0
 """A job can connect before its claim has reached this member."""
 REVOKE_S_MAX: Final = 5.0
+JOBS_MAX: Final = 1024
+"""The number of jobs whose commits are remembered."""
 NO_ACCESS: Final = "it does not issue job tokens for this repository"
 
 log = structlog.get_logger(__name__)
@@ -63,6 +66,7 @@ class RelayServer:
     find_access: Callable[[str], Awaitable[RepositoryAccess | None]]
     staging_dir: Path
     app: AppKey | None = None
+    _created: BoundedCache[str, CreatedCommits] = field(default_factory=lambda: BoundedCache(JOBS_MAX))
 
     def __post_init__(self) -> None:
         if self.staging_dir.exists():
@@ -81,14 +85,15 @@ class RelayServer:
             remote = remote.removesuffix(".git") if grant.host else remote  # as actions/checkout writes it
             reply = RelayReply(permissions=dict(grant.permissions), remote=remote)
             async with http_client() as http:
+                installation = await self._find_installation(grant, http)
                 if not request.token:
-                    async with self._issue_installation_token(grant, http) as token:
+                    async with self._issue_installation_token(grant, http, installation) as token:
                         await send_message(stream, reply.model_copy(update={"token": token}))
                         while token and await stream.receive_some():  # the stream stays open until the job ends
                             pass
                     return
-                if self.app is not None and grant.host and grant.host.kind == "github":
-                    grant = await self._use_app(self.app, grant, http)
+                if installation is not None:  # unlike the job's own installation token, this one is renewed
+                    grant = replace(grant, credential=installation.token)
                 await send_message(stream, reply)
                 rules = RefRules(grant, http, self.staging_dir)
                 await RelayConnection(rules, lambda: self._find_task(member, request) is not None).serve(stream)
@@ -117,8 +122,13 @@ class RelayServer:
         default = authority.get_default_permissions(repository.default_permissions)
         granted = authority.limit_permissions(_read_permissions(run, submission, task, default))
         permissions = intersect_permissions(request.permissions, granted)
-        return Grant(
+        grant = Grant(
             repository, access.url, access.git_dir, access.host, access.token, permissions, request.token, *recorders
+        )
+        return replace(
+            grant,
+            reads_shared_actions=authority.reads_shared_actions,
+            created_commits=self._created.get(request.claim) or self._created.put(request.claim, CreatedCommits()),
         )
 
     async def _wait_for_task(self, member: PeerId, request: RelayRequest) -> tuple[Run, TaskSpec]:
@@ -155,9 +165,11 @@ class RelayServer:
         await record_job_push(self.peer, repository_id, update.ref, update.old or absent, update.new or absent)
 
     @asynccontextmanager
-    async def _issue_installation_token(self, grant: Grant, http: httpx.AsyncClient) -> AsyncGenerator[str]:
+    async def _issue_installation_token(
+        self, grant: Grant, http: httpx.AsyncClient, installation: Installation | None
+    ) -> AsyncGenerator[str]:
         """Yield a token of the GitHub App that is revoked on exit, or an empty string if there is no App."""
-        if self.app is None or grant.host is None or grant.host.kind != "github":
+        if self.app is None or grant.host is None or installation is None:
             yield ""
             return
         scopes = {scope.replace("-", "_"): level for scope, level in grant.permissions.items()}
@@ -171,11 +183,12 @@ class RelayServer:
                 except UserError as error:
                     log.warning("cannot revoke a job's installation token", reason=error.message)
 
-    async def _use_app(self, app: AppKey, grant: Grant, http: httpx.AsyncClient) -> Grant:
-        """Act as the App. Unlike the job's installation token, which lasts an hour, this token is renewed."""
-        assert grant.host is not None
-        credential = await app.get_token(grant.repository.full_name, grant.host, http)
-        return replace(grant, credential=credential)
+    async def _find_installation(self, grant: Grant, http: httpx.AsyncClient) -> Installation | None:
+        """Return the App's installation if the relay acts as the App. One that only writes checks is of no use."""
+        if self.app is None or grant.host is None or grant.host.kind != "github":
+            return None
+        installation = await self.app.get_installation(grant.repository.full_name, grant.host, http)
+        return installation if "contents" in installation.permissions or grant.credential is None else None
 
 
 def _read_permissions(run: Run, submission: Submission, task: TaskSpec, default: Permissions) -> Permissions:

@@ -27,6 +27,7 @@ _REQUEST_HEADERS: Final = (
 _RESPONSE_HEADERS: Final = (
     *("cache-control", "content-disposition", "content-encoding", "content-range", "content-type", "etag"),
     *("last-modified", "link", "location", "retry-after", "www-authenticate", "x-total-count"),
+    *(f"x-ratelimit-{name}" for name in ("limit", "remaining", "reset", "resource", "used")),
 )
 _GITHUB_CONTENT: Final = "githubusercontent.com"
 _HTTPS_SERVER: Final = re.compile(r"https://([a-z0-9.:-]+)/")

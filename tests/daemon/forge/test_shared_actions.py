@@ -1,0 +1,74 @@
+"""Private actions and reusable workflows that their owner has shared on GitHub."""
+
+from dataclasses import replace
+
+import pytest
+
+from coterie.forge.hosts import parse_host
+from coterie.runner.actions.action_sources import ActionNotFound, ActionSources
+from coterie_protocols.workflow.action_reference import read_reference
+from support.fake_forge.forge import FakeForge, make_error_reply
+from support.fake_forge.server import serve_forge
+from support.relay_harness import TOKEN, open_relayed_job
+from support.repository_harness import JOBS, WORKFLOWS_DIR, RepositoryHarness
+
+FILES = {"action.yml": "name: private", f"{WORKFLOWS_DIR}/build.yml": f"on: workflow_call\n{JOBS}"}
+ACCESS = "GET /repos/{owner}/{repo}/actions/permissions/access"
+
+
+@pytest.fixture
+def github(tmp_path):
+    forge = FakeForge()
+    forge.state.git_root = tmp_path / "git"
+    for name, level in (("acme/tools", "organization"), ("acme/vault", "none"), ("other/tools", "organization")):
+        forge.state.push(name, FILES, private=True, access_level=level)
+    with serve_forge(forge):
+        yield forge
+
+
+def open_job(directory, github, visibility="private", **options):
+    host = parse_host(github.url, github.get_environment())
+    url = f"{github.url}/acme/app"
+    return open_relayed_job(directory, url, {}, host=host, credential="token", visibility=visibility, **options)
+
+
+async def test_a_job_gets_only_what_is_shared_with_its_repository(tmp_path, github):
+    sources, commit = ActionSources(url=github.url, cache=tmp_path / "cache"), github.state.repos["acme/tools"].commit
+
+    async def can_use(job, uses):
+        shared = replace(sources, find_shared=job.gateway.find_shared)
+        try:
+            return (await shared.download(read_reference(uses), job.directory, print) / "action.yml").exists()
+        except ActionNotFound as error:
+            assert "share it in its repository's Actions settings" in str(error)  # noqa: PT017
+            return False
+
+    async with open_job(tmp_path / "private", github) as job:
+        names = ("acme/tools@main", f"acme/tools@{commit}", "acme/vault@main", "other/tools@main")
+        assert [await can_use(job, name) for name in names] == [True, True, False, False]
+        remote = await job.gateway.find_shared("acme/tools")
+        git = f"git -c 'http.extraHeader=Authorization: Bearer {TOKEN}'"
+        pushed = await job.run(f"{git} clone -q {remote.url} it; cd it; echo cloned; {git} push origin main:new")
+        assert (pushed.returncode != 0, "cloned" in pushed.stdout, "contents: write" in pushed.stdout) == (True,) * 3
+    for name, options in {"public": {"visibility": "public"}, "fork": {"reads_shared_actions": False}}.items():
+        async with open_job(tmp_path / name, github, **options) as job:
+            assert not await can_use(job, f"acme/tools@{commit}"), "although it is cached"
+
+
+async def test_a_push_calls_a_shared_workflow_once_the_forge_has_answered(tmp_path, github):
+    github.state.push("acme/app", {"README": ""}, private=True)
+    harness = RepositoryHarness(tmp_path, github.get_environment())
+    harness.registry.submitter.sources = ActionSources(url=github.url, cache=tmp_path / "cache")
+    async with harness.start():
+        await harness.service.add(f"{github.url}/acme/app", "", "", None)
+        call = "on: push\njobs: {{a: {{uses: acme/{}/.github/workflows/build.yml@main}}}}"
+        github.state.push("acme/app", {f"{WORKFLOWS_DIR}/{name}.yml": call.format(name) for name in ("tools", "vault")})
+        route, github.routes[ACCESS] = github.routes[ACCESS], lambda _: make_error_reply(401, "Bad credentials")
+        await harness.poll()
+        assert not harness.list_plans()
+        github.routes[ACCESS] = route
+        await harness.poll()
+    called = {
+        plan.plan.file: [name for name in plan.files if name.startswith("acme/")] for plan in harness.list_plans()
+    }
+    assert list(called.values()) == [[f"acme/tools/{WORKFLOWS_DIR}/build.yml@main"], []]
