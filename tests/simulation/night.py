@@ -27,6 +27,7 @@ if __name__ == "__main__":
 
 from nightly.progress import Recorder
 from simulation.checkers import CheckFailed
+from simulation.delivery.handover import simulate_handover
 from simulation.delivery.scenario import simulate_delivery
 from simulation.deployments import simulate_deployments
 from simulation.machine_loss import simulate_machine_loss
@@ -42,6 +43,7 @@ _FIXED_SIZE_SCENARIOS: Final[Mapping[str, Callable[[int], object]]] = {
     "machine-loss": simulate_machine_loss,
     "deployments": simulate_deployments,
     "delivery": simulate_delivery,
+    "handover": simulate_handover,
     "statuses": simulate_statuses,
 }
 SCENARIOS: Final = (*_FIXED_SIZE_SCENARIOS, "swarm")

@@ -78,6 +78,9 @@ class ModelForge:
         self.names: dict[str, str] = {}
         """A short name for each commit, in the order of their creation."""
         self.fork_commits: set[str] = set()
+        self.is_actions_enabled = False
+        self.actions_commits: set[str] = set()
+        """The pushed commits that the forge's own Actions have run."""
         self.on_change: Callable[[Document], None] = lambda payload: None
         self._now, self._chance = now, chance
         first = self.commit()
@@ -111,6 +114,7 @@ class ModelForge:
 
     def _move(self, ref: str, commit: str) -> None:
         before = self.newest.refs.get(ref, NULL_SHA)
+        self.actions_commits |= {commit} if self.is_actions_enabled else set()
         refs = {name: value for name, value in {**self.newest.refs, ref: commit}.items() if value}
         self._revisions.append(replace(self.newest, at_s=self._now(), refs=refs))
         self.history.setdefault(ref, []).append(Change(self._now(), commit))
@@ -167,6 +171,11 @@ class ModelForge:
         revision = await self.read(machine, path)
         if isinstance(revision, int):
             return httpx.Response(revision, headers={"retry-after": str(RETRY_AFTER_S)})
+        if request.method == "POST" and path.startswith("/statuses/"):
+            return httpx.Response(422)
+        if request.method == "PUT":
+            self.is_actions_enabled = path.endswith("/enable")
+            return httpx.Response(204)
         document = self._build_document(path, request.url.params, revision)
         return httpx.Response(404) if document is None else httpx.Response(200, json=document)
 
@@ -195,6 +204,13 @@ class ModelForge:
             case ["activities", "feeds"]:
                 pushes = ((ref, change) for ref, changes in self.history.items() for change in reversed(changes))
                 return [_log_push(ref, change) for ref, change in pushes]
+            case ["actions", "workflows"]:
+                state = "active" if self.is_actions_enabled else "disabled_manually"
+                return {"workflows": [{"path": ".github/workflows/production.yml", "state": state}]}
+            case ["branches" | "rules" | "branch_protections", *_]:
+                return []
+            case ["users", _]:
+                return None
             case _:
                 raise AssertionError(f"the model forge does not serve {path}")
 

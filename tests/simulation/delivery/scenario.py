@@ -33,7 +33,7 @@ def simulate_delivery(seed: int, *, is_basic: bool = False) -> World:
     With `is_basic`, there are no releases, dispatches or forks. These draw from their own random numbers.
     """
     world = build_world(seed, () if is_basic else ("publish", "manual"))
-    world.has_approver = not is_basic
+    world.founders_tasks = [] if is_basic else [world.approve_forks]
 
     async def run_scene(world: World) -> None:
         if not is_basic:
@@ -44,7 +44,8 @@ def simulate_delivery(seed: int, *, is_basic: bool = False) -> World:
     return world
 
 
-def build_world(seed: int, other_workflows: tuple[str, ...]) -> World:
+def build_world(seed: int, other_workflows: tuple[str, ...], migrated: tuple[str, ...] = ()) -> World:
+    """With `migrated`, the repository has only these workflows, and the founder has access to it."""
     rng = Random(f"{seed}/delivery")
     names = ["founder", *(f"m{number}" for number in range(1, rng.choice((2, 3, 3, 3, 3, 4, 5))))]
     pollers = rng.sample(names, rng.choice((2, 2, min(3, len(names)))))
@@ -53,7 +54,10 @@ def build_world(seed: int, other_workflows: tuple[str, ...]) -> World:
     faults = [_postpone(fault) for fault in random_faults(rng, names)]
     faults += [_generate_pause(rng, names) for _ in range(rng.choice((0, 1, 2)))]
     swarm = Swarm(settings, [Member(name, labels=frozenset({"ubuntu-latest"}), slots=4) for name in names], faults)
-    world = World(swarm, pollers, rng.choice(WORKFLOW_SETS) + other_workflows, rng.choice(("gitea", "github")))
+    pollers = list(dict.fromkeys(("founder", *pollers))) if migrated else pollers
+    world = World(
+        swarm, pollers, migrated or rng.choice(WORKFLOW_SETS) + other_workflows, rng.choice(("gitea", "github"))
+    )
     world.forge.lag_s = rng.choice((0.0, 0.5, 0.99)) * FORGE_LAG_S
     world.forge.outages = [_generate_outage(rng, pollers) for _ in range(rng.choice((0, 0, 1, 2)))]
     return world

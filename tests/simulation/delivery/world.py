@@ -44,7 +44,8 @@ class World:
         self.checker = DeliveryChecker(swarm, self.forge, workflows)
         self.mirrors = {name: Mirror(self.forge, name, build_files(workflows)) for name in swarm.machines}
         self.daemons: dict[str, RepositoryDaemon] = {}
-        self.has_approver = False
+        self.founders_tasks: list[Callable[[Peer], Awaitable[None]]] = []
+        self.on_added: Callable[[World], Awaitable[None]] | None = None
 
     def run(self, scene: Callable[["World"], Awaitable[None]]) -> None:
         """Run `scene` from READY_S on, and check the starts of jobs. Raise CheckFailed on a violation."""
@@ -55,6 +56,8 @@ class World:
             for name in self.pollers:
                 await self.daemons[name].add_repository()
                 await trio.sleep(1.0)
+            if self.on_added:
+                await self.on_added(self)
             await swarm.until(READY_S)
             await scene(self)
             self.check_starts()
@@ -62,8 +65,7 @@ class World:
         with tempfile.TemporaryDirectory() as directory, replace_edges(self.mirrors, self.swarm.settings.seed):
             for name, machine in self.swarm.machines.items():
                 self.daemons[name] = RepositoryDaemon(self.swarm, machine, self.mirrors[name], Path(directory, name))
-            if self.has_approver:
-                self.swarm.machines["founder"].companions.append(self.approve_forks)
+            self.swarm.machines["founder"].companions += self.founders_tasks
             self.swarm.run(run_scene)
 
     def find_leader(self) -> Machine:
