@@ -73,6 +73,8 @@ def test_plan_shadow_move_and_undo(tmp_path: Path, monkeypatch: pytest.MonkeyPat
         assert migrate("--shadow")["chosen"] == ["call.yml", "ci.yml", "release.yml", "unnamed.yml"]
         shadows = [daemon.wait_until_finished(item["run"], WAIT_S_MAX) for item in list_runs(daemon, "")]
         assert sorted(item["conclusion"] for item in shadows) == ["skipped", *["success"] * 3]
+        skipped = next(item for item in shadows if item["conclusion"] == "skipped")
+        assert "a shadow run skips jobs that need a secret" in skipped["jobs"][0]["reason"]
         assert set(gitea.get_statuses("acme/app", head).values()) == {"pending"}
 
         (tmp_path / "key").write_text("eu")
