@@ -38,6 +38,12 @@ async def merge_pull_request(git: GitRepository, number: int, base: str, head: s
     return (await git.run_git("commit-tree", "-p", base, "-p", head, "-m", message, tree, environ=environ)).strip()
 
 
+async def is_contained(git: GitRepository, number: int, head: str, commit: str) -> bool:
+    """Return whether `commit` has all changes of `head`, also after a squash or a rebase. Raise GitReadError."""
+    merge = await merge_pull_request(git, number, commit, head)
+    return merge is not None and await list_changed_paths(git, commit, merge) == ()
+
+
 async def list_changed_paths(git: GitRepository, base: str, head: str) -> tuple[str, ...] | None:
     """Return the paths that `head` changed since it diverged from `base`, or None if they share no history."""
     merge_base = await git.query_line("merge-base", base, head)

@@ -8,7 +8,7 @@ from coterie.forge.repositories.activities import Activity
 from coterie.forge.repositories.commit_workflows import CommitWorkflows
 from coterie.forge.repositories.events import RepositoryEvent
 from coterie.forge.repositories.forge_queries import Document
-from coterie.forge.repositories.merges import list_changed_paths, merge_pull_request
+from coterie.forge.repositories.merges import is_contained, list_changed_paths, merge_pull_request
 from coterie.forge.repositories.pushes import BRANCH, Refs, read_commit
 from coterie_protocols.errors import TryLater
 from coterie_protocols.formats.commit_ids import is_commit_id
@@ -57,12 +57,32 @@ class PullRequestEvents:
                 )
         return events, False
 
+    async def restore_head(self, pull_request: Document) -> Document:
+        """Return a pull request with the head that it had when it was closed. May raise UserError.
+
+        Gitea and Forgejo report the current tip of the branch, to which its owner can still push. A merged pull request
+        needs no approval, so its head must have nothing that was not merged.
+        """
+        if self.api.host.kind == "github" or pull_request["state"] == "open":
+            return pull_request
+        git, number = self.workflows.git, int(pull_request["number"])
+        await self._fetch_refs(number)
+        head = await git.query_line("rev-parse", "--verify", "-q", f"refs/pull/{number}/head")
+        if is_merged(pull_request):
+            base = self.refs[BRANCH + str(pull_request["base"]["ref"])]
+            merge = await self._require_commit(number, pull_request.get("merge_commit_sha") or base)
+            head = head if head and await is_contained(git, number, head, merge) else merge
+        return {**pull_request, "head": {**pull_request["head"], "sha": head}} if head else pull_request
+
+    async def _fetch_refs(self, number: int) -> None:
+        await self.workflows.subscription.fetch([f"+refs/pull/{number}/*:refs/pull/{number}/*"])
+
     async def _fetch_head(self, number: int, pull_request: Document) -> str:
         """Fetch a pull request's head commit and return it. Only GitHub also publishes a merge commit."""
         is_open_on_github = self.api.host.kind == "github" and pull_request["state"] == "open"
         head = parse_commit_id(pull_request["head"]["sha"])
         if is_open_on_github or not await self._has_commit(head):
-            await self.workflows.subscription.fetch([f"+refs/pull/{number}/*:refs/pull/{number}/*"])
+            await self._fetch_refs(number)
         return await self._require_commit(number, head)
 
     async def _require_commit(self, number: int, value: object) -> str:
@@ -90,10 +110,10 @@ def is_from_fork(pull_request: Document) -> bool:
     """Return whether the head is outside the repository's own branches.
 
     That includes a deleted fork, and Gitea's AGit flow, with which anyone who can read pushes to `refs/for/`. Gitea
-    describes a deleted branch in the same way, so a pull request that was closed without merging may count too.
+    describes a deleted branch in the same way except for its label, so one that was closed unmerged may count too.
     """
     head, base = pull_request["head"], pull_request["base"]
-    is_agit = not is_merged(pull_request) and str(head["ref"] or "refs/").startswith("refs/")
+    is_agit = str(head["ref"] or "refs/").startswith("refs/") and not (is_merged(pull_request) and head.get("label"))
     return is_agit or not head.get("repo") or head["repo"]["id"] != base["repo"]["id"]
 
 

@@ -117,9 +117,10 @@ class PullRequestSync:
         if is_merged(pull_request):  # a list of pull requests does not say who merged them
             name = self.workflows.repository.full_name
             pull_request = await fetch_pull_request(self.api, name, number) or pull_request
-        events, has_conflicts = await PullRequestEvents(self.workflows, self.api, self.refs).build(
-            pull_request, activities
-        )
+        builder = PullRequestEvents(self.workflows, self.api, self.refs)
+        pull_request = await builder.restore_head(pull_request)
+        head = parse_commit_id(pull_request["head"]["sha"])
+        events, has_conflicts = await builder.build(pull_request, activities)
         if has_conflicts:
             self.progress.notices[f"pull/{number}"] = f"pull request #{number} does not run: it has merge conflicts"
             return None
