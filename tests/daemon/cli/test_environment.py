@@ -141,6 +141,15 @@ def test_secret_set_suggests_a_branch_rule(cli: Cli, fake_daemon: FakeDaemon) ->
     assert "any branch" not in cli("secret", "set", "A", "-e", "prod", "--file", str(value)).err
 
 
+def test_rules_for_another_name_of_the_repository_warn_about_its_secrets(
+    cli: Cli, fake_daemon: FakeDaemon, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(fake_daemon.secrets, "list", lambda: (ValueView("A", "prod", T0, None, "github.com/acme/app"),))
+    command = ("environment", "set", "prod", "--branch", "main", "--repository")
+    assert "no rules apply to the secret A of github.com/acme/app" in cli(*command, "github.com/acme/old").err
+    assert "no rules apply" not in cli(*command, "github.com/acme/app").err
+
+
 def test_protection_is_suggested_until_the_user_has_chosen(cli: Cli) -> None:
     assert "--protected" in cli("environment", "set", "prod", "--branch", "main").err
     assert "--protected" not in cli("environment", "set", "prod", "--no-protected").err

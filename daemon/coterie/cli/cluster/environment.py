@@ -12,6 +12,7 @@ from coterie.cli.cluster.secret_scopes import (
     warn_about_overriding_rules,
     warn_about_registrations,
     warn_about_remaining_secrets,
+    warn_about_unprotected_secrets,
 )
 from coterie.cli.cluster.secrets import sharing_option
 from coterie.cli.lazy import CommandGroup
@@ -122,6 +123,7 @@ def _report_rules(client: Client, document: EnvironmentDocument, as_json: bool) 
         print_message("  except in added repositories, a job can run twice after a machine failure")
         print_message("  to prevent that, repeat this command with --protected")
     warn_about_overriding_rules(client, document)
+    warn_about_unprotected_secrets(client, document)
     if document.get("is_shared"):
         print_message("  shared: the rules apply to all runs, on any machine")
         return

@@ -100,6 +100,16 @@ def warn_about_overriding_rules(client: Client, rules: EnvironmentDocument) -> N
         print_message("  to change those, repeat this command with --repository REPO")
 
 
+def warn_about_unprotected_secrets(client: Client, rules: EnvironmentDocument) -> None:
+    """Name the environment's secrets that no rules cover, since the user may have meant their repository."""
+    environments = list_environment_rules(client)
+    for secret in client.list_values("secret")["values"]:
+        repository = secret.get("repository", "")
+        if secret["environment"] == rules["name"] and repository and not _find_rules(environments, secret, repository):
+            print_message(f"  warning: no rules apply to the secret {secret['name']} of {repository}")
+            _warn_branch_access(client, secret)
+
+
 def _find_rules(
     environments: Sequence[EnvironmentDocument], secret: ValueDocument, repository: str
 ) -> EnvironmentDocument | None:

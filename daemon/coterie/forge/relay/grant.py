@@ -95,5 +95,5 @@ def build_permission_error(scope: str, level: str) -> RelayError:
     return RelayError(
         f"the job's token lacks the permission `{scope}: {level}`. Runs that were submitted by hand or come from a "
         "fork are always read-only. For other runs, add it to the workflow's `permissions`, or, if the workflow has "
-        "none, run `coterie repository add --default-permissions write`"
+        "none and the run is not Dependabot's, run `coterie repository add --default-permissions write`"
     )

@@ -280,6 +280,8 @@ class JobRunner:
         isolation = await complete_isolation(isolation, settings, self._env.get("PATH", ""), online)
         is_strict = isolation.confinement.is_strict
         log.handle_line(f"Isolation: {isolation}{', strict' if is_strict else ''}")
+        if authority.origin and not is_strict and request.config.task.owners:
+            log.handle_line("This machine allows untrusted code outside the strict sandbox (`untrusted_isolation`).")
         if isolation.problem:
             log.handle_line(
                 f"Not isolated: steps have all the privileges of the user who runs coterie. Fix: {isolation.remedy}"
