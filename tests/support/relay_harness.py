@@ -65,8 +65,10 @@ class RelayedJob:
         return await self.run(f"gh {arguments}")
 
     async def call_api(self, method: str, path: str, body: object = None, **headers: str) -> httpx.Response:
+        return await self.call_url(method, self.env["GITHUB_API_URL"] + path, body, **headers)
+
+    async def call_url(self, method: str, url: str, body: object = None, **headers: str) -> httpx.Response:
         async with httpx.AsyncClient(trust_env=False, verify=False, timeout=60) as http:
-            url = self.env["GITHUB_API_URL"] + path
             return await http.request(method, url, json=body, headers={"Authorization": f"token {TOKEN}", **headers})
 
     async def record_push(self, update: RefUpdate) -> None:

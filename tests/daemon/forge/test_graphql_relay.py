@@ -112,6 +112,27 @@ async def test_graphql_cannot_leave_the_repository(tmp_path):
     assert received == []
 
 
+async def test_the_author_of_a_commit_is_readable_but_not_the_account(tmp_path):
+    def build_query(fields):
+        history = f"history(first: 1) {{ nodes {{ author {{ {fields} }} }} }}"
+        return f'{{ {OWN} {{ ref(qualifiedName: "main") {{ target {{ ... on Commit {{ {history} }} }} }} }} }}'
+
+    async with open_job(tmp_path, {"contents": "read"}) as (job, _):
+        assert not await find_denial(job, build_query("name email user { login }"))
+        assert "`email`" in await find_denial(job, build_query("user { email }"))
+
+
+@pytest.mark.parametrize(("client", "is_local"), [("@semantic-release/github", True), ("octokit-core.js/5", False)])
+async def test_a_program_in_a_step_uploads_assets_through_the_relay(tmp_path, client, is_local):
+    async with open_job(tmp_path, WRITE_ALL) as (job, received):
+        release = await job.call_api("GET", "/repos/acme/app/releases/tags/v1", **{"user-agent": client})
+        url = httpx.URL(release.json()["upload_url"].removesuffix("{?name,label}"))
+        assert (url.host != "uploads.github.com") == is_local
+        if is_local:
+            assert (await job.call_url("POST", str(url), {})).status_code == 200
+            assert received[-1] == "POST /releases/1/assets"
+
+
 async def test_an_omitted_field_leaves_the_rest_of_the_query_intact(tmp_path):
     async with open_job(tmp_path, {}) as (job, received):
         assert not await find_denial(job, f"{{ {OWN} {{ ... on Repository {{ parent {{ id }} }} name }} }}")

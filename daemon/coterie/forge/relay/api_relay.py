@@ -23,6 +23,7 @@ from coterie.runner.service.http import HttpRequest, Response, build_json_respon
 BODY_BYTES_MAX: Final = 16 * 1024 * 1024
 _WHOLE_ANSWER: Final = {"accept-encoding": "identity", "range": ""}
 """The headers that request an answer which the relay can parse."""
+_REDIRECTED_CLIENTS: Final = ("octokit", "actions/", "GitHub CLI")
 _ASSIGNEES: Final = re.compile(r"/issues/\d+/assignees")
 
 
@@ -35,7 +36,7 @@ class ApiRelay:
 
     async def handle(self, request: HttpRequest, base_url: str, path: str) -> Response:
         """Handle a request for `path` within the repository. Raise RelayError, GitFailed or UserError on failure."""
-        grant, answers = self.rules.grant, AnswerFilter(self.rules)
+        grant, answers = self.rules.grant, AnswerFilter(self.rules, self._build_uploads_url(request))
         url = f"{base_url}/repos/{grant.repository.full_name}"
         if request.method in ("GET", "HEAD") and path.startswith("/compare/"):
             sides = re.split(r"(\.{2,3})", path.removeprefix("/compare/"))
@@ -50,6 +51,13 @@ class ApiRelay:
         # A write to an issue is authorized by its item, and its answer may be a comment or a list of labels.
         kind: RouteKind = "plain" if route.kind == "issue" and route.level == "write" else route.kind
         return await answers.apply(kind, await self._send(request, route, url, path))
+
+    def _build_uploads_url(self, request: HttpRequest) -> str:
+        """JavaScript actions and gh reach the relay anyway, and an action may pass the forge's URL to another job."""
+        host = self.rules.grant.host
+        if host is None or request.headers.get("user-agent", "").startswith(_REDIRECTED_CLIENTS):
+            return ""
+        return f"http://{request.headers.get('host', '')}/api/{'uploads' if host.kind == 'github' else 'v1'}"
 
     async def _send(self, request: HttpRequest, route: ApiRoute, url: str, path: str) -> Response:
         host, headers = self.rules.grant.host, None if route.kind == "content" else _WHOLE_ANSWER

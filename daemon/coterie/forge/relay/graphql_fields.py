@@ -22,9 +22,10 @@ from graphql import (
 from coterie.forge.relay.grant import RelayError, build_permission_error
 from coterie_protocols.workflow.token_permissions import Permissions, has_permission
 
-Scope = Literal["repository", "identity", "releases", "release", "items", "item", "pulls", "pull"]
+Scope = Literal["repository", "identity", "commits", "releases", "release", "items", "item", "pulls", "pull"]
 """The last six are the parts of the repository scope whose answers are filtered: a list of releases or one release,
-a list or one item that can be either an issue or a pull request, and pull requests that may belong elsewhere."""
+a list or one item that can be either an issue or a pull request, and pull requests that may belong elsewhere. In
+`commits`, the author is a line of the commit and not an account."""
 _ELEMENT_SCOPES: Final[Mapping[Scope, Scope]] = {"releases": "release", "items": "item", "pulls": "pull"}
 _DRAFT_MARK: Final = "coterieIsDraft"
 _HIDDEN_MARK: Final = "coterieIsHidden"
@@ -60,6 +61,7 @@ _FIELDS_BY_PERMISSIONS: Final = {
 _REPOSITORY_FIELDS: Final = {name: scopes for scopes, names in _FIELDS_BY_PERMISSIONS.items() for name in names}
 """The fields that stay within the repository, each with the permissions of which it needs one."""
 _RELEASE_SCOPES: Final[Mapping[str, Scope]] = {"releases": "releases", "release": "release"}
+_COMMIT_FIELDS: Final = _split("history commit mergeCommit potentialMergeCommit tagCommit")
 _SECRET_VALUES: Final = _split("tempCloneToken")
 _LINKS: Final = _split(
     "owner repository author user users assignees assignedActors assignableUsers suggestedActors "
@@ -137,9 +139,13 @@ class SelectionChecker:
             require_read(self.permissions, *_REPOSITORY_FIELDS[name])
             if name in ("issueOrPullRequest", "associatedPullRequests"):
                 return "item" if name == "issueOrPullRequest" else "pulls"
+            if name in _COMMIT_FIELDS:
+                return "commits"
             if has_permission(self.permissions, "contents", "write"):
                 return "repository"
             return _RELEASE_SCOPES.get(name, "repository")
+        elif scope == "commits" and name in ("author", "committer"):
+            return "repository"
         elif name in _LINKS:
             return "identity"
         elif name not in _SECRET_VALUES if is_value else name in _PAGING_FIELDS:

@@ -34,6 +34,7 @@ _OWN_EVENTS: Final = frozenset(
 """The timeline events of GitHub and Gitea that describe only the issue itself."""
 _PARENT: Final = re.compile(r"(/releases/\d+)/assets.*|(/pulls/\d+/reviews/\d+)/comments")
 _PULL_COMMENT: Final = re.compile(r"/pulls?/\d+#")
+_UPLOAD_PATH: Final = re.compile(r"/repos/[^/]+/[^/]+/releases/\d+/assets.*")
 _ASSET: Final = re.compile(r"/releases/assets/(\d{1,18})")
 
 
@@ -42,6 +43,8 @@ class AnswerFilter:
     """The view of one job. Its methods raise RelayError with status 404 for an item that the job may not see."""
 
     rules: RefRules
+    uploads_url: str = ""
+    """Where the job uploads a release's assets, if it would not reach the relay at the forge's own address."""
 
     async def require_visible_parent(self, path: str) -> None:
         """Deny reading the assets of a draft release and the comments of a pending review. May raise ApiError."""
@@ -144,6 +147,8 @@ class AnswerFilter:
             )
             kept = ("pull", "triage", "push") if can_push else ("pull",)
             value = {**value, "permissions": {name: held and name in kept for name, held in rights.items()}}
+        if self.uploads_url and (upload := _UPLOAD_PATH.search(str(value.get("upload_url")))):
+            value = {**value, "upload_url": self.uploads_url + upload[0]}
         removed = (*_CREDENTIALS, *(_ACCOUNT_DETAILS if "login" in value else ()))
         return {
             key: None if key in _RELATED_REPOSITORIES and self._is_hidden_repository(item) else self._redact(item)
