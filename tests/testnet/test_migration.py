@@ -22,7 +22,8 @@ jobs:
     strategy: {{matrix: {{python: [old], os: [{{a: 1}}], include: [{{python: old, x: y}}]}}}}, {STEPS}}}
   fun: {{name: \U0001f680 Build, {STEPS}}}
 """,
-    "unnamed.yml": f"on: pull_request\njobs: {{a: {{{STEPS}}}}}",
+    "unnamed.yml": "on: pull_request\njobs: {a: {runs-on: ubuntu-latest, "
+    "steps: [{run: 'test -n \"${{ secrets.GITEA_TOKEN }}\" && $GITEA_ACTIONS'}]}}",
     "call.yml": "name: Call\non: push\njobs: {outer: {name: Outer, uses: ./.github/workflows/called.yml}}",
     "called.yml": f"on: workflow_call\njobs: {{inner: {{name: Inner, {STEPS}}}}}",
     "release.yml": """
@@ -70,6 +71,7 @@ def test_plan_shadow_move_and_undo(tmp_path: Path, monkeypatch: pytest.MonkeyPat
         plan = run(daemon, "repository", "migrate", url)
         assert "stays: no machine has the label windows-latest" in plan
         assert "coterie secret set KEY" in plan
+        assert "GITEA_TOKEN" not in plan
         assert migrate("--shadow")["chosen"] == ["call.yml", "ci.yml", "release.yml", "unnamed.yml"]
         shadows = [daemon.wait_until_finished(item["run"], WAIT_S_MAX) for item in list_runs(daemon, "")]
         assert sorted(item["conclusion"] for item in shadows) == ["skipped", *["success"] * 3]

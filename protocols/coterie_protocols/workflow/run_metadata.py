@@ -192,6 +192,12 @@ class RunMetadata(_StringMap):
         return unfetched._replace(_PAUSE_KEY, str(pause_s))
 
     @property
+    def host_type(self) -> str:
+        """The kind of server from which a poller fetched the commit, or an empty string."""
+        provenance = self.provenance
+        return provenance.host_type if provenance else ""
+
+    @property
     def is_shadow(self) -> bool:
         """Whether the forge's own Actions run the same commit, so that this run must have no effects."""
         provenance = self.provenance

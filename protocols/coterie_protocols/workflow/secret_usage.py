@@ -10,7 +10,7 @@ from coterie_protocols.workflow.expressions.syntax import Constant, Context, Ind
 from coterie_protocols.workflow.expressions.template import CLOSE, OPEN, split_template
 from coterie_protocols.workflow.expressions.values import ExpressionError
 from coterie_protocols.workflow.parser import parse_workflow_untrusted
-from coterie_protocols.workflow.secret_validation import TOKEN_NAME
+from coterie_protocols.workflow.secret_validation import TOKEN_NAME, list_token_names
 from coterie_protocols.workflow.yaml_nodes import Mapping as MappingNode
 from coterie_protocols.workflow.yaml_nodes import MappingEntry, Node, Scalar, Sequence
 from coterie_protocols.workflow.yaml_reader import read_yaml_untrusted
@@ -72,10 +72,10 @@ def find_secret_usage(sources: Iterable[str]) -> SecretUsage:
     return usage
 
 
-def may_read_token(text: str) -> bool:
+def may_read_token(text: str, host_type: str = "") -> bool:
     """Return whether an expression in a workflow can read the job's token, by name or through a whole context."""
     usage = find_secret_usage([text])
-    return usage.reads_whole_github or not usage.secrets.isdisjoint((TOKEN_NAME, ALL))
+    return usage.reads_whole_github or not usage.secrets.isdisjoint((*list_token_names(host_type), ALL))
 
 
 def find_job_secrets(name: str, files: Mapping[str, str], jobs: Container[str]) -> set[str]:

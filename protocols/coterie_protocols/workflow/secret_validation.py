@@ -12,6 +12,7 @@ VALUE_BYTES_MAX: Final = 48 * 1024
 ENVIRONMENT_CHARS_MAX: Final = 255
 TOKEN_NAME: Final = "GITHUB_TOKEN"
 """The secret that GitHub generates automatically. In Coterie, the user supplies it if steps need to call GitHub."""
+_TOKEN_ALIASES: Final = {"gitea": ("GITEA_TOKEN",), "forgejo": ("FORGEJO_TOKEN", "GITEA_TOKEN")}
 DEPENDABOT_SCOPE: Final = "@dependabot"
 """Takes the place of the environment in a shared secret that only Dependabot's runs receive."""
 _NAME: Final = re.compile(r"[A-Za-z_][A-Za-z0-9_]*")
@@ -22,6 +23,11 @@ class BadValue(UserError):
     """A secret or variable with an invalid name or size."""
 
     code = "bad-value"
+
+
+def list_token_names(host_type: str) -> frozenset[str]:
+    """Return the secrets under which a forge provides the token of a job."""
+    return frozenset((TOKEN_NAME, *_TOKEN_ALIASES.get(host_type, ())))
 
 
 def validate_name(name: str) -> str:

@@ -6,7 +6,7 @@ from typing import Final
 from coterie_protocols.workflow.environments import find_environments
 from coterie_protocols.workflow.model import PlannedJob, Submission
 from coterie_protocols.workflow.secret_usage import find_job_secrets
-from coterie_protocols.workflow.secret_validation import TOKEN_NAME
+from coterie_protocols.workflow.secret_validation import list_token_names
 from coterie_protocols.workflow.token_permissions import resolve_permissions
 
 SKIP_CONDITION: Final = "!'shadow run'"
@@ -23,7 +23,7 @@ def skip_jobs_with_effects(submission: Submission) -> Submission:
 
     def has_effects(job: PlannedJob) -> bool:
         return (
-            bool(find_job_secrets(plan.file, submission.files, {job.job}) - {TOKEN_NAME})
+            bool(find_job_secrets(plan.file, submission.files, {job.job}) - list_token_names(submission.git.host_type))
             or bool(find_environments(submission, job))
             or "write" in resolve_permissions(submission, job.job).values()
         )

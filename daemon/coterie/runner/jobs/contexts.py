@@ -214,11 +214,12 @@ def build_condition_contexts(config: JobConfig, job: str) -> dict[str, Json]:
 
 def build_fixed_variables(config: JobConfig, job: str) -> dict[str, str]:
     """Return the variables that are the same for all steps and that `env` cannot override."""
-    task, workspace = config.task, config.workspace
+    task, workspace, host_type = config.task, config.workspace, config.submission.git.host_type
     return {
         **_to_github_variables(build_github_context(config, job), _JOB_KEYS),
         **{f"RUNNER_{key.upper()}": _to_string(value) for key, value in build_runner_context(config).items()},
         "GITHUB_ACTIONS": "true",
+        **({f"{host_type.upper()}_ACTIONS": "true"} if host_type in ("gitea", "forgejo") else {}),
         "RUNNER_TRACKING_ID": f"coterie_{task.claim}",
         "COTERIE_RUN": task.run,
         "COTERIE_TASK": task.task,

@@ -30,7 +30,7 @@ from coterie.runner.service.gh_config import GhConfig, open_gh_config
 from coterie.runner.service.service import LOOPBACK, TOKEN_S
 from coterie_protocols.workflow.model import PlannedJob
 from coterie_protocols.workflow.secret_usage import may_read_token
-from coterie_protocols.workflow.secret_validation import TOKEN_NAME
+from coterie_protocols.workflow.secret_validation import TOKEN_NAME, list_token_names
 from coterie_protocols.workflow.static_contexts import get_host_urls
 
 if TYPE_CHECKING:
@@ -114,7 +114,8 @@ async def open_gateway(
         _add_git_config(env, f"url.{url}{REPOSITORY_PATH}.insteadOf", token.remote)
     added = range(int(config.base_env.get("GIT_CONFIG_COUNT", "0")), int(env["GIT_CONFIG_COUNT"]))
     git_config = [(env[f"GIT_CONFIG_KEY_{index}"], env[f"GIT_CONFIG_VALUE_{index}"]) for index in added]
-    may_call_api = runs_actions or any(map(may_read_token, config.submission.files.values()))
+    host_type = config.submission.git.host_type
+    may_call_api = runs_actions or any(may_read_token(text, host_type) for text in config.submission.files.values())
     relayed_urls = urls
     if not token.has_forge and not token.is_supplied:  # any other address would send the token to an unrelated host
         server = urls["server_url"] if token.remote.startswith(f"{urls['server_url']}/") else url
@@ -128,7 +129,8 @@ async def open_gateway(
     if token.has_forge and not token.is_supplied and is_loopback_host(remote.hostname):
         env[LFS_URL_VARIABLE] = f"{url}{remote.path.rstrip('/').removesuffix('.git')}.git/info/lfs"
     config.masker.add(token.value)
-    job_config = replace(config, base_env=env, secrets={**config.secrets, TOKEN_NAME: token.value}, host_urls=urls)
+    secrets = {**dict.fromkeys(list_token_names(host_type), token.value), **config.secrets, TOKEN_NAME: token.value}
+    job_config = replace(config, base_env=env, secrets=secrets, host_urls=urls)
     needs_gh = may_call_api and token.value.startswith(TOKEN_PREFIX)
     with listener.socket, open_gh_config(config.workspace, token.value) if needs_gh else nullcontext() as gh:
         async with trio.open_nursery() as nursery:
