@@ -141,6 +141,9 @@ async def _request_installation_token(
                 "install the App on that repository",
                 error.response,
             )
+        elif error.status == 401:
+            hint = "check `github.app_id`, `github.app_key` and this machine's clock"
+            error = ApiError(f"GitHub rejects the App's key: {error.message}", hint, error.response)
         raise error from None
     limits: dict[str, object] = {}
     if permissions is not None:

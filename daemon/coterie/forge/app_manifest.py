@@ -80,7 +80,7 @@ class ManifestFlow:
             with (await self.api.send("POST", f"/app-manifests/{code}/conversions")).read() as app:
                 self._outcome = CreatedApp(str(app["id"]), f"{app['html_url']}/installations/new", str(app["pem"]))
         except UserError as error:
-            self._outcome = error
+            self._outcome = UserError(f"GitHub did not create the App: {error.message}", "run the command again")
             return Response(502, {"content-type": "text/plain", "connection": "close"}, error.message.encode())
         return Response(302, {"location": self._outcome.install_url, "connection": "close"})
 

@@ -68,7 +68,8 @@ def parse_token(value: str, source: str) -> Token:
     """Raise UserError if a token is malformed. The HTTP library's error would reveal its value."""
     if not _TOKEN.fullmatch(value):
         raise UserError(
-            f"{source} is not a valid token: it contains whitespace or invalid characters", "copy the token again"
+            f"the token from {source} is not valid: it contains whitespace or invalid characters",
+            "copy the token again",
         )
     return Token(value, source)
 

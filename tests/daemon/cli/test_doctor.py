@@ -8,6 +8,7 @@ from pathlib import Path
 import pytest
 
 from contracts.event_factory import make_history
+from coterie.cli.admin.doctor_checks import _check_settings
 from coterie.cli.admin.doctor_machine import Check, check_data_dir, check_runner_programs, check_toolchains
 from coterie.cluster.views import IsolationView
 from coterie.network.identity_file import create_identity
@@ -73,6 +74,12 @@ def test_doctor_lists_the_toolchains_available_to_jobs(tmp_path: Path, monkeypat
     output = check_toolchains().value
     assert f"sdkman ({tmp_path}/.sdkman), elan ({tmp_path}/.elan)" in output
     assert ".aws" not in output
+
+
+def test_doctor_reports_an_unusable_app_key(tmp_path: Path) -> None:
+    (config := tmp_path / "coterie.yaml").write_text(f"github: {{app_id: '55', app_key: {tmp_path}/missing.pem}}")
+    check, _ = _check_settings(config)
+    assert "the GitHub App cannot be used: cannot read" in check.value
 
 
 def test_doctor_checks_the_runner_installation(tmp_path: Path) -> None:

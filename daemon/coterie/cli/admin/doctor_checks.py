@@ -6,6 +6,7 @@ Checks of the data directory, disk, isolation and containers are in doctor_machi
 import os
 import resource
 import shutil
+import stat
 import subprocess
 import sys
 from collections.abc import Iterator, Sequence
@@ -92,6 +93,19 @@ def _check_job_settings(settings: Settings, running: bool) -> Iterator[Check]:
     yield from check_runner_programs(settings)
 
 
+def _check_app_key(app_id: str, path: Path) -> Check | None:
+    from coterie.forge.app_key import read_app_key
+    from coterie.system.wall_clock import unix_ms
+
+    try:
+        read_app_key(app_id, path, unix_ms)
+    except UserError as error:
+        return Check("settings", "warn", f"the GitHub App cannot be used: {error.message}", error.hint or "")
+    if path.stat().st_mode & stat.S_IROTH:
+        return Check("settings", "warn", "other users can read the GitHub App's key", f"run `chmod o-r {path}`")
+    return None
+
+
 def _check_settings(config: Path | None) -> tuple[Check, Settings | None]:
     try:
         settings = load_settings(config)
@@ -102,6 +116,8 @@ def _check_settings(config: Path | None) -> tuple[Check, Settings | None]:
             error.message.replace("\n", "; "),
             error.hint or "fix the settings file",
         ), None
+    if settings.github.app_key and (problem := _check_app_key(settings.github.app_id, settings.github.app_key)):
+        return problem, settings
     if warnings := list(find_suspicious_values(settings)):
         return Check(
             "settings", "warn", "; ".join(warnings), "correct it with `coterie config set NAME VALUE`"

@@ -9,6 +9,7 @@ from urllib.parse import urlsplit
 
 import trio
 
+from coterie.forge.app_key import SOURCE
 from coterie.forge.clients import ForgeClients
 from coterie.forge.hosts import Host, parse_host
 from coterie.forge.repositories.directories import derive_repository_name
@@ -120,12 +121,16 @@ async def _locate_on_forge(url: str, token: str, clients: ForgeClients, known: S
     except ApiError as error:
         if is_guess and not (error.response and "x-github-request-id" in error.response.headers):
             return None
+        if error.status == 401 and api.host.kind == "github" and api.token and api.token.source != SOURCE:
+            error.hint = f"{error.hint}; to create one: {build_token_url(api.host, full_name)}"
         raise
     if status is None:
         if is_guess and api.token is None:
             return None
         hint = format_access_hint(api.host, api.token)
-        if api.host.kind == "github":
+        if api.token is not None and api.token.source == SOURCE:
+            hint = "check the name, and install the GitHub App on that repository"
+        elif api.host.kind == "github":
             hint += f"; to create a token with the right permissions: {build_token_url(api.host, full_name)}"
         raise NotFound(f"{api.host.name}/{full_name} was not found", hint)
     repository = describe_on_forge(api.host, status)
