@@ -13,6 +13,8 @@ from wcmatch import fnmatch
 from coterie.forge.api import GitHubApi
 from coterie.forge.responses import ApiError, is_denied
 
+ACTIONS_APP_ID: Final = 15368
+"""The App that provides the checks of GitHub Actions on github.com."""
 BRANCHES_MAX: Final = 20
 """The number of protected branches whose rulesets are read. Each takes a request."""
 GITEA_GLOB_FLAGS: Final = fnmatch.BRACE | fnmatch.DOTMATCH

@@ -10,13 +10,16 @@ import httpx
 import trio
 from cryptography.hazmat.primitives.asymmetric import rsa
 
+from coterie.cluster.repository_records import update_notes
 from coterie.forge.api import GitHubApi, http_client
 from coterie.forge.app_key import AppKey
 from coterie.forge.app_manifest import ManifestFlow
 from coterie.forge.hosts import parse_host
+from coterie.forge.sync import listing
 from coterie.forge.sync.outages import find_alerts, find_outages
 from coterie.monitoring.notifications.alerts import PERSIST_S_MIN, AlertTracker
 from coterie.system.wall_clock import unix_ms
+from coterie_protocols.scheduling.repositories import build_topic
 from daemon.forge.test_added_on_github import CI, github, harness, open_pull_request  # noqa: F401
 from support.fake_forge.forge import FakeForge, make_json_reply
 from support.git_repository import WorkTree
@@ -70,6 +73,18 @@ async def test_an_expiry_is_announced_and_then_is_an_outage(harness: RepositoryH
     github.tokens.add("new")
     await harness.service.add(url, "", "new", None)
     assert find_alerts(harness.peer) == {}
+
+
+async def test_members_with_different_apps_get_a_warning(harness: RepositoryHarness, github, monkeypatch) -> None:  # noqa: F811
+    await harness.service.add(f"{github.url}/acme/app", "", "", None)
+    [repository] = harness.replica.coterie.repositories
+    topic, me = build_topic(repository.id, listing.WARNINGS), harness.replica.me
+    monkeypatch.setattr(listing, "read_pollers", lambda *_: dict.fromkeys((me, "other"), "ready"))
+    await update_notes(harness.peer, topic, {f"{listing.APP_PREFIX}other": "55"})
+    warning, *others = harness.service.list_repositories()[0].warnings
+    assert f"give its key to {harness.replica.members.get_name(me)}," in warning
+    await update_notes(harness.peer, topic, {listing.APP_PREFIX + me: "55"})
+    assert harness.service.list_repositories()[0].warnings == tuple(others)
 
 
 def test_an_alert_is_sent_once_if_its_problem_lasts() -> None:

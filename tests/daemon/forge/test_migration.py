@@ -21,6 +21,7 @@ from coterie_protocols.errors import TryLater, UserError
 from coterie_protocols.scheduling.repositories import build_topic
 from coterie_protocols.sync.messages import VERSION
 from coterie_protocols.workflow.job_authority import get_planned_authority
+from coterie_protocols.workflow.shadow_runs import SKIP_CONDITION
 from daemon.forge.test_added_on_github import open_pull_request
 from support.fake_forge.forge import FakeForge, make_error_reply
 from support.fake_forge.rules import ACTIONS_APP_ID
@@ -152,7 +153,7 @@ async def test_shadow_runs_have_no_effects_and_are_compared(world: World) -> Non
     await world.harness.poll()
     plans, replica = world.harness.list_plans(), world.harness.replica
     assert len(plans) == 4
-    assert {job.job for plan in plans for job in plan.plan.jobs if job.if_ != "false"} == {"test"}
+    assert {job.job for plan in plans for job in plan.plan.jobs if job.if_ != SKIP_CONDITION} == {"test"}
     for authority in map(get_planned_authority, plans):
         assert (authority.token, authority.allows_secrets(""), "*" in authority.denied) == ("read", False, True)
         assert authority.cache_scopes[0].endswith(":trial")
@@ -260,8 +261,10 @@ async def test_add_selects_workflows_and_warns_that_the_forge_runs_them_too(worl
 async def test_the_token_of_the_prefilled_link_is_enough_unless_a_rule_must_change(world: World) -> None:
     link = build_token_url(parse_host(world.github.url, world.github.get_environment()), "acme")
     world.github.permissions["token"] = dict(parse_qsl(urlsplit(link).query))
+    assert "write access to Administration" in " ".join((await world.migrate("plan")).notes)
     with pytest.raises(UserError, match=r"(?i)administ"):
         await world.migrate("move")
+    assert (world.warnings, (await world.migrate("undo")).chosen) == ("", ())
     world.push()
     await world.harness.poll()
     world.repo.protection = [{"context": CHECK, "app_id": None}]
@@ -315,3 +318,50 @@ async def test_a_stored_token_and_the_listed_name_work_for_later_steps(world: Wo
     service = replace(world.service, commands=world.harness.service.commands)
     plan = await service.migrate(f"{world.github.url}/acme/app", "token", "plan", (), is_dry_run=False)
     assert (await service.migrate(plan.repository, "", "plan", (), is_dry_run=False)).chosen == plan.chosen
+
+
+def push_workflows(world: World, **texts: str) -> None:
+    world.github.state.push("acme/app", {f"{WORKFLOWS_DIR}/{name}.yml": text for name, text in texts.items()})
+
+
+async def test_a_check_whose_name_depends_on_outputs_is_unbound_or_reported(world: World) -> None:
+    matrix = "strategy: {matrix: {k: '${{ fromJSON(needs.a.outputs.m) }}'}}"
+    jobs = f"{{a: {{{STEPS}}}, b: {{needs: a, name: '${{{{ matrix.k }}}} tests', {matrix}, {STEPS}}}}}"
+    push_workflows(world, dynamic=f"on: push\njobs: {jobs}")
+    apps = {"Py tests": ACTIONS_APP_ID, "Other tests": 9, "Unknown": ACTIONS_APP_ID}
+    world.repo.protection = [{"context": name, "app_id": app} for name, app in apps.items()]
+    await world.migrate("move", "dynamic.yml")
+    assert [rule["app_id"] in (None, -1) for rule in world.repo.protection] == [True, False, False]
+    assert "'Unknown', but only from the forge's Actions" in world.warnings
+
+
+async def test_workflows_that_could_start_each_other_for_ever_stay_together(world: World) -> None:
+    template = "on: push\njobs: {a: {runs-on: %s, steps: [{run: git push, env: {T: '${{ %s }}'}}]}}"
+    push_workflows(world, stamp=template % ("nowhere", "github.token"))
+    await world.migrate("move", "stamp.yml")
+    push_workflows(world, other=template % ("windows-latest", "secrets.PAT"))
+    plan = await world.migrate("plan")
+    assert "stamp.yml and other.yml both push" in " ".join(plan.notes)
+    [stamp] = [item for item in plan.workflows if item.file == "stamp.yml"]
+    assert stamp.obstacles == ("its pushes could start a loop with other.yml",)
+
+
+async def test_a_workflow_that_needs_more_than_the_relay_allows_stays(world: World) -> None:
+    template = "on: push\njobs: {a: {runs-on: nowhere, steps: [%s]}}"
+    push_workflows(
+        world,
+        login=template % "{uses: docker/login-action@v3, with: {password: '${{ secrets.GITHUB_TOKEN }}'}}",
+        merge=template % "{run: gh pr merge --auto, env: {GH_TOKEN: '${{ github.token }}'}}",
+        own=template % "{run: gh pr merge --auto, env: {GH_TOKEN: '${{ secrets.PAT }}'}}",
+    )
+    assert {"login.yml", "merge.yml", "own.yml"}.intersection((await world.migrate("plan")).chosen) == {"own.yml"}
+
+
+async def test_the_default_permissions_move_with_the_workflows(world: World) -> None:
+    push_workflows(world, stamp="on: push\njobs: {a: {runs-on: nowhere, steps: [{run: git push}]}}")
+    assert "stamp.yml pushes, but its token would be read-only" in " ".join((await world.migrate("plan")).notes)
+    world.repo.default_permissions = "write"
+    assert "read-only" not in " ".join((await world.migrate("plan")).notes)
+    assert world.harness.service.list_repositories()[0].default_permissions == "read"
+    assert (await world.migrate("move", "stamp.yml")).secrets == ()
+    assert world.harness.service.list_repositories()[0].default_permissions == "write"

@@ -99,6 +99,12 @@ def get_access_level(call: RouteCall, repo: Repo) -> Reply:
     return make_json_reply({"access_level": repo.access_level})
 
 
+def get_default_permissions(call: RouteCall, repo: Repo) -> Reply:
+    return make_json_reply(
+        {"default_workflow_permissions": repo.default_permissions, "can_approve_pull_request_reviews": False}
+    )
+
+
 _CHECKS = f"{REPO}/branches/{{branch}}/protection/required_status_checks"
 _ENVIRONMENT = f"{REPO}/environments/{{environment_name}}"
 ROUTES: dict[str, Route] = {
@@ -114,6 +120,7 @@ ROUTES: dict[str, Route] = {
         f"POST {REPO}/rulesets": edit_ruleset,
         f"GET {REPO}/rules/branches/{{branch}}": list_branch_rules,
         f"GET {REPO}/actions/permissions/access": get_access_level,
+        f"GET {REPO}/actions/permissions/workflow": get_default_permissions,
         f"GET {REPO}/actions/runs": list_runs,
         f"GET {REPO}/actions/variables": list_variables,
         f"GET {REPO}/environments": list_environments,

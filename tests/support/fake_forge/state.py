@@ -59,6 +59,7 @@ class Repo:
     runs: list[dict[str, Any]] = field(default_factory=list)
     """The runs of the forge's own Actions."""
     access_level: str = "none"
+    default_permissions: str = "read"
     """Who may use the repository's actions and reusable workflows."""
     pusher: str = "ada"
     pushers: dict[str, str] = field(default_factory=dict)

@@ -5,7 +5,7 @@ from collections.abc import Iterator, Mapping, Sequence
 from dataclasses import dataclass, field
 from typing import Final
 
-from coterie.forge.branch_rules import RequiredCheck
+from coterie.forge.branch_rules import ACTIONS_APP_ID, RequiredCheck
 from coterie.forge.check_names import format_check_name, read_workflow_name
 from coterie.forge.repositories.commit_workflows import TRANSIENT_ERRORS, CommitWorkflows
 from coterie.forge.repositories.events import RepositoryEvent
@@ -16,17 +16,30 @@ from coterie_protocols.replica.replica import Replica
 from coterie_protocols.workflow.action_reference import iter_action_names
 from coterie_protocols.workflow.deferred_jobs import evaluate_call_arguments, plan_call
 from coterie_protocols.workflow.job_names import format_job_name
-from coterie_protocols.workflow.model import PlannedJob, Submission, Trigger
-from coterie_protocols.workflow.plan import plan_workflow
+from coterie_protocols.workflow.model import PlannedJob, Step, Submission, Trigger
+from coterie_protocols.workflow.plan import plan_workflow, read_workflow
 from coterie_protocols.workflow.secret_usage import SecretUsage, find_environments_by_secret, find_secret_usage
+from coterie_protocols.workflow.secret_validation import list_token_names
 from coterie_protocols.workflow.static_contexts import build_static_contexts, build_static_github_context
-from coterie_protocols.workflow.token_permissions import WRITE_ALL, requests_identity, resolve_permissions
+from coterie_protocols.workflow.token_permissions import (
+    WRITE_ALL,
+    get_default_permissions,
+    requests_identity,
+    resolve_permissions,
+)
 from coterie_protocols.workflow.trigger_filters import matches_workflow
 
 _HOSTED_ACTIONS: Final = {
     "actions/deploy-pages": "it deploys to GitHub Pages",
     "github/codeql-action": "it uploads to GitHub's code scanning",
 }
+_PUSHING_ACTIONS: Final = ("stefanzweifel/git-auto-commit-action", "endbug/add-and-commit", "ad-m/github-push-action")
+_PUSH_COMMAND: Final = re.compile(r"\bgit\b[^\n;&|]* push\b|\bsemantic-release\b")
+_MERGE_COMMAND: Final = re.compile(r"\bgh +pr +merge\b")
+_OWN_TOKEN: Final = re.compile(r"secrets\.GITHUB_TOKEN|github\.token", re.IGNORECASE)
+_EXPRESSION: Final = re.compile(r"\$\{\{.*?\}\}", re.DOTALL)
+_UNKNOWN: Final = "\1"
+"""Stands for the part of a job's name that depends on the results of other jobs."""
 
 
 @dataclass(slots=True)
@@ -44,17 +57,22 @@ class Assessment:
     open_jobs: list[str] = field(default_factory=list[str])
     usage: SecretUsage = field(default_factory=SecretUsage)
     environments_by_secret: Mapping[str, set[str]] = field(default_factory=dict[str, set[str]])
+    pushes: bool = False
+    """Whether a step appears to push commits."""
+    has_own_secrets: bool = False
+    pushes_without_permission: bool = False
 
     def provides(self, check: RequiredCheck, host_type: str) -> bool:
         """Return whether the workflow reports a job under a required name once it has moved."""
         for event in (trigger.event for trigger in self.triggers):
             if any(check.matches(format_check_name(host_type, self.title, event, job)) for job in self.jobs):
                 return True
-            patterns = (
-                re.escape(format_check_name(host_type, self.title, event, f"{job}\0")) for job in self.open_jobs
-            )
-            if any(re.fullmatch(pattern.replace("\0", "(?: [(/].*)?"), check.name) for pattern in patterns):
-                return True
+            for job in self.open_jobs:
+                pattern = re.escape(format_check_name(host_type, self.title, event, f"{job}\0"))
+                pattern = pattern.replace("\0", "(?: [(/].*)?").replace(_UNKNOWN, ".*")
+                # An unknown name must not be taken for the check of another service, and unbound from it.
+                if (_UNKNOWN not in job or check.app_id in (0, ACTIONS_APP_ID)) and re.fullmatch(pattern, check.name):
+                    return True
         return False
 
     def owns(self, check: RequiredCheck, host_type: str) -> bool:
@@ -67,6 +85,14 @@ class Assessment:
         triggers = (item for item in self.triggers if item.event == "workflow_run")
         return any(item.workflows is None or matches_workflow(item.workflows, other.name) for item in triggers)
 
+    def may_loop_with(self, other: "Assessment") -> bool:
+        """Return whether the two could start each other for ever if only this one ran on the coterie.
+
+        The forge takes a push by a job here for a person's, and the other workflow may push with a token of its own.
+        """
+        is_cycle = all(item.pushes and "push" in {trigger.event for trigger in item.triggers} for item in (self, other))
+        return is_cycle and other is not self and other.has_own_secrets
+
 
 async def assess_workflows(workflows: CommitWorkflows, commit: str) -> dict[str, Assessment]:
     """Return the workflows of a commit by file name, except those that are only called. May raise UserError."""
@@ -77,13 +103,17 @@ async def assess_workflows(workflows: CommitWorkflows, commit: str) -> dict[str,
 
 
 def find_linked(files: Sequence[str], assessments: Mapping[str, Assessment]) -> list[str]:
-    """Return `files`, and the workflows that `workflow_run` links to them in either direction."""
+    """Return `files`, and the workflows that `workflow_run` or a possible loop links to them in either direction."""
     linked = list(files)
     for file in linked:  # it grows
         this = assessments[file]
-        others = (item for item in assessments.values() if item.follows(this) or this.follows(item))
+        others = (item for item in assessments.values() if _is_linked(item, this) or _is_linked(this, item))
         linked += [item.file for item in others if item.file not in linked]
     return linked
+
+
+def _is_linked(first: Assessment, second: Assessment) -> bool:
+    return first.follows(second) or first.may_loop_with(second)
 
 
 async def _assess(workflows: CommitWorkflows, commit: str, path: str) -> Assessment:
@@ -113,7 +143,13 @@ async def _assess(workflows: CommitWorkflows, commit: str, path: str) -> Assessm
     assessment.environments_by_secret = find_environments_by_secret(files[path])
     if unserved := sorted(set[str]().union(*map(subscription.list_unserved, plan.triggers))):
         assessment.obstacles.append(f"these of its triggers are not served: {', '.join(unserved)}")
-    for name, called, job in _iter_jobs(submission, "", workflows.repository.host_type):
+    repository = workflows.repository
+    assessment.has_own_secrets = bool(assessment.usage.secrets - list_token_names(repository.host_type))
+    for name, called, job in _iter_jobs(submission, "", repository.host_type):
+        if any(map(_is_push, job.steps)):
+            permissions = resolve_permissions(called, job.job, get_default_permissions(repository.default_permissions))
+            assessment.pushes = True
+            assessment.pushes_without_permission |= permissions.get("contents") != "write"
         (assessment.open_jobs if job.deferred or job.call else assessment.jobs).append(name)
         assessment.obstacles += _list_obstacles(called, job, workflows.starter.peer.replica)
     assessment.obstacles = list(dict.fromkeys(assessment.obstacles))
@@ -123,7 +159,7 @@ async def _assess(workflows: CommitWorkflows, commit: str, path: str) -> Assessm
 def _iter_jobs(submission: Submission, prefix: str, host_type: str) -> Iterator[tuple[str, Submission, PlannedJob]]:
     """Yield each job with its full display name and its workflow, including the called jobs that are known."""
     for job in submission.plan.jobs:
-        name = prefix + format_job_name(job, host_type)
+        name = prefix + (_read_open_name(submission, job) if job.deferred else format_job_name(job, host_type))
         yield name, submission, job
         if job.call is None:
             continue
@@ -135,6 +171,19 @@ def _iter_jobs(submission: Submission, prefix: str, host_type: str) -> Iterator[
         yield from _iter_jobs(called, name + CALL_SEPARATOR, host_type)
 
 
+def _read_open_name(submission: Submission, job: PlannedJob) -> str:
+    workflow, _, _ = read_workflow(submission.plan.file, submission.files[submission.plan.file])
+    return _EXPRESSION.sub(_UNKNOWN, next(item.name or item.key for item in workflow.jobs if item.key == job.job))
+
+
+def _uses(step: Step, *prefixes: str) -> bool:
+    return any(name.lower().startswith(prefixes) for name in iter_action_names(step.uses))
+
+
+def _is_push(step: Step) -> bool:
+    return _uses(step, *_PUSHING_ACTIONS) or _PUSH_COMMAND.search(step.run or "") is not None
+
+
 def _list_obstacles(submission: Submission, job: PlannedJob, replica: Replica) -> Iterator[str]:
     def is_offered(*labels: str) -> bool:
         return any(replica.capacity.offers(peer, labels) for peer in replica.members.find_with_role("work"))
@@ -142,11 +191,17 @@ def _list_obstacles(submission: Submission, job: PlannedJob, replica: Replica) -
     if job.labels and not is_offered(*job.labels):
         missing = [label for label in job.labels if not is_offered(label)] or job.labels
         yield f"no machine has the {'label' if len(missing) == 1 else 'labels'} {', '.join(missing)}"
-    actions = [name.lower() for step in job.steps for name in iter_action_names(step.uses)]
-    hosted = [reason for name, reason in _HOSTED_ACTIONS.items() if any(item.startswith(name) for item in actions)]
+    hosted = [reason for name, reason in _HOSTED_ACTIONS.items() if any(_uses(step, name) for step in job.steps)]
     yield from hosted
     if not hosted and requests_identity(submission, job.job):
         yield "it needs the forge's OpenID Connect token, as for trusted publishing"
     permissions = resolve_permissions(submission, job.job)
     if permissions.get("packages") == "write" and permissions != WRITE_ALL:
         yield "it publishes packages with the forge's own token"
+    for step in job.steps:
+        if _uses(step, "docker/login-action") and _OWN_TOKEN.search(step.with_.get("password", "")):
+            yield "it logs in to a registry with the forge's own token"
+        env = {**submission.plan.env, **job.env, **step.env}
+        token = env.get("GH_TOKEN") or env.get("GITHUB_TOKEN", "")
+        if _MERGE_COMMAND.search(step.run or "") and _OWN_TOKEN.search(token):
+            yield "it merges pull requests with the forge's own token"

@@ -11,13 +11,13 @@ import trio
 
 from coterie.cluster.repository_records import read_notes, update_notes
 from coterie.forge.app_key import SOURCE
-from coterie.forge.branch_rules import RequiredCheck
+from coterie.forge.branch_rules import ACTIONS_APP_ID, RequiredCheck
 from coterie.forge.migration.state import MigrationState, build_binding_key, fetch_state
 from coterie.forge.repositories.workflow_modes import compute_digest, read_modes
 from coterie.forge.responses import ApiResponse
 from coterie.forge.sync.added import FORGE_TYPES
 from coterie.forge.sync.added_poller import AddedPoller
-from coterie.forge.sync.listing import EXPIRY_PREFIX, WARNINGS
+from coterie.forge.sync.listing import APP_PREFIX, EXPIRY_PREFIX, MEMBER_PREFIXES, WARNINGS
 from coterie_protocols.errors import UserError
 from coterie_protocols.scheduling.repositories import Repository, build_topic
 
@@ -66,10 +66,13 @@ class Auditor:
             response = await api.get(f"/repos/{repository.full_name}")
             is_renewed = api.token is not None and api.token.source == SOURCE
             expiry = None if is_renewed else response.find_token_expiry(EXPIRY_NOTICE_S)
-            notes = {EXPIRY_PREFIX + peer.replica.me: f"{expiry:%Y-%m-%d}" if expiry else ""}
+            notes = {
+                EXPIRY_PREFIX + peer.replica.me: f"{expiry:%Y-%m-%d}" if expiry else "",
+                APP_PREFIX + peer.replica.me: app.id if app and api.host.kind == "github" else "",
+            }
             if is_leader:
                 state = await fetch_state(self.poller.sync.starter, await added.subscribe(repository, entry))
-                notes |= {key: "" for key in read_notes(peer, topic) if not key.startswith(EXPIRY_PREFIX)}
+                notes |= {key: "" for key in read_notes(peer, topic) if not key.startswith(MEMBER_PREFIXES)}
                 warnings = [*_list_warnings(state, app.id if app else ""), *(() if app else _check_token(response))]
                 notes |= {str(index): text for index, text in enumerate(warnings)}
             if peer.replica.coterie.repositories.get(repository.id) is not None:
@@ -102,6 +105,8 @@ def list_outages(state: MigrationState, app_id: str) -> Iterator[str]:
     for (file, item), (other, followed) in permutations(state.assessments.items(), 2):
         if sides[file] and sides[other] and not sides[file] & sides[other] and item.follows(followed):
             yield f"{file} follows {other}, which runs on the other side; move or undo both: {_MIGRATE} --help"
+        if sides[file] == {"coterie"} and "forge" in sides[other] and item.may_loop_with(followed):
+            yield f"{file} and {other} both push, and may start each other for ever; move or undo both"
     if interrupted := state.list_interrupted():
         yield f"a handover was interrupted; finish it with `{_MIGRATE} --move` or `--undo`: {', '.join(interrupted)}"
     for check in state.rules or ():
@@ -128,7 +133,10 @@ def _explain_missing_check(state: MigrationState, check: RequiredCheck, app_id: 
     if not providers:
         has_moved = build_binding_key(check) in state.read_undo_notes()
         is_lost = has_moved or any(state.get_mode(file) == "moved" for file in state.find_owners(check))
-        return "no workflow reports that name; change the rule or the job's `name`" if is_lost else ""
+        if is_lost:
+            return "no workflow reports that name; change the rule or the job's `name`"
+        is_doubtful = check.app_id == ACTIONS_APP_ID and "moved" in map(state.get_mode, state.assessments)
+        return "only from the forge's Actions; if a moved workflow reports it, allow any source" if is_doubtful else ""
     if any(state.forge_states.get(file) != "disabled" for file in providers):
         return ""
     if not any(state.get_mode(file) == "moved" for file in providers):

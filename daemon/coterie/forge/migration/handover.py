@@ -25,6 +25,7 @@ from coterie.forge.repositories.workflow_modes import (
     read_modes,
     write_modes,
 )
+from coterie.forge.responses import ApiError, is_denied
 from coterie.forge.sync.added_poller import read_pollers
 from coterie.peer.peer import Peer
 from coterie_protocols.errors import TryLater, UserError
@@ -50,7 +51,7 @@ class Handover:
 
     def describe_move(self) -> list[str]:
         """Return what `move` changes on the forge."""
-        checks = [f"let any source provide the check {item.name!r} on {item.branch}" for item in self._list_bound()]
+        checks = [f"let any source provide the check {item.name!r} on {item.branch}" for item in self.list_bound()]
         return [*checks, *(f"disable {file}" for file in self.files if self.state.forge_states.get(file) == "active")]
 
     async def move(self) -> list[str]:
@@ -65,9 +66,15 @@ class Handover:
         earlier = self._describe_earlier_attempt()
         previous = {file: f"{state.get_mode(file)} {state.forge_states.get(file)}" for file in self.files}
         previous |= {build_binding_key(check): str(check.app_id) for check in self._list_provided()}
-        await update_notes(self._peer, state.undo_topic, previous | state.read_undo_notes())
-        for check in self._list_bound():
-            await bind_check(actions.api, actions.full_name, check, 0)
+        recorded = state.read_undo_notes()
+        await update_notes(self._peer, state.undo_topic, previous | recorded)
+        for index, check in enumerate(self.list_bound()):
+            try:
+                await bind_check(actions.api, actions.full_name, check, 0)
+            except ApiError as error:
+                if is_denied(error) and not index:  # nothing has changed, so there is nothing to undo
+                    await update_notes(self._peer, state.undo_topic, dict.fromkeys(previous.keys() - recorded, ""))
+                raise
         before = await self._fetch_refs()
         for file in self.files:
             if state.forge_states.get(file) == "active":
@@ -84,7 +91,7 @@ class Handover:
     def _list_provided(self) -> list[RequiredCheck]:
         return [check for check in self.state.rules or () if set(self.state.find_providers(check)) & set(self.files)]
 
-    def _list_bound(self) -> list[RequiredCheck]:
+    def list_bound(self) -> list[RequiredCheck]:
         return [check for check in self._list_provided() if check.app_id]
 
     def _describe_earlier_attempt(self) -> list[str]:
@@ -131,7 +138,7 @@ class Handover:
             notes += [f"enable {file} on the forge's Actions page"] if forge_state == "unknown" else []
             notes += [f"{file} no longer runs on both sides"] if (mode, forge_state) == ("run", "active") else []
         for check in self._list_returned():
-            if not self._get_former_app(check):
+            if not self._is_unbound(check):
                 await update_notes(self._peer, state.undo_topic, {build_binding_key(check): ""})
         return [*notes, *_describe_gap(before, await self._fetch_refs()), *await self._restore_bindings()]
 
@@ -163,7 +170,10 @@ class Handover:
         return int(self.state.read_undo_notes()[build_binding_key(check)])
 
     def _list_unbound(self) -> list[RequiredCheck]:
-        return list(filter(self._get_former_app, self._list_returned()))
+        return list(filter(self._is_unbound, self._list_returned()))
+
+    def _is_unbound(self, check: RequiredCheck) -> bool:
+        return self._get_former_app(check) not in (0, check.app_id)
 
     def _list_returned(self) -> list[RequiredCheck]:
         """Return the checks that have moved, and that no other moved workflow provides."""

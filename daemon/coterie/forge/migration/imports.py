@@ -24,6 +24,8 @@ class Importer:
     notes: list[str] = field(default_factory=list[str])
     has_environments: bool = True
     """False if the forge has hidden the environments from the token."""
+    lacks_write_default: bool = False
+    """Whether jobs without `permissions` can write on the forge, and the coterie has no such setting yet."""
 
     @property
     def _base(self) -> str:
@@ -37,6 +39,7 @@ class Importer:
             return
         paths = f"{self._base}/actions/variables", f"{self._base}/actions/organization-variables"
         await self._import_variables("", "variables", *paths)
+        await self._read_default_permissions()
         try:
             for environment in await self.api.list_all(f"{self._base}/environments", _read_environment, "environments"):
                 path = f"{self._base}/environments/{quote(environment['name'], safe='')}"
@@ -46,6 +49,19 @@ class Importer:
             if not is_denied(error):
                 raise
             self.has_environments = False
+
+    async def _read_default_permissions(self) -> None:
+        if self.repository.default_permissions:
+            return
+        try:
+            settings = (await self.api.get(f"{self._base}/actions/permissions/workflow")).json_object()
+        except ApiError as error:
+            if not is_denied(error):
+                raise
+            return
+        self.lacks_write_default = settings.get("default_workflow_permissions") == "write"
+        if self.lacks_write_default:
+            self.notes.append("from the move on, jobs without `permissions` can write here, as they do on the forge")
 
     async def _import_variables(self, environment: str, key: str, own_path: str, *owner_paths: str) -> None:
         def read(variable: Mapping[str, Any]) -> tuple[str, str]:

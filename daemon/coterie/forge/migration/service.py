@@ -24,7 +24,7 @@ from coterie.forge.repositories.workflow_modes import OTHERS, get_file_name, wri
 from coterie.forge.sync.commands import RepositoryCommands
 from coterie_protocols.errors import LOST_ADMIN_HINT, NotAllowed, NotFound, UserError, suggest_names
 from coterie_protocols.workflow.secret_usage import ALL, RUNNER_DEBUG_NAMES
-from coterie_protocols.workflow.secret_validation import TOKEN_NAME
+from coterie_protocols.workflow.secret_validation import list_token_names
 
 
 @dataclass(slots=True)
@@ -47,16 +47,18 @@ class MigrationService:
             repository = await self.commands.add(location, "", token, None, None, initial_modes={OTHERS: "off"})
             entry = added.find_entry(repository)
             assert entry is not None, "it has just been added"
-            subscription = await added.subscribe(repository, entry)
-            importer = Importer(require_api(subscription), repository, self.sharing)
+            importer = Importer(require_api(await added.subscribe(repository, entry)), repository, self.sharing)
             if step != "undo":
                 await importer.run()  # first, because variables can determine names and labels
+            if importer.lacks_write_default and step == "move" and not is_dry_run:
+                repository = await self.commands.add(location, "", token, None, "write")
+            subscription = await added.subscribe(repository, entry)
             state, notes = await fetch_state(sync.starter, subscription), importer.notes
             self._complete_obstacles(state, importer)
             handover = Handover(sync, state, _choose(state, step, list(map(get_file_name, files))))
             changes = handover.describe_undo() if step == "undo" else handover.describe_move() if step == "move" else []
             if is_dry_run or step == "plan":
-                notes += _list_warnings(handover, step)
+                notes += _list_warnings(handover, step, will_write=importer.lacks_write_default)
             else:
                 notes += await self._apply_and_audit(handover, step)
                 state = replace(await fetch_state(sync.starter, subscription), assessments=state.assessments)
@@ -69,7 +71,7 @@ class MigrationService:
                     )
                     for file, item in state.assessments.items()
                 ),
-                secrets=self._list_missing_secrets(state),
+                secrets=self._list_missing_secrets(state, handover.files if files else ()),
                 checks=tuple(
                     RequiredCheckView(check.name, check.branch, (*state.find_providers(check),), bool(check.app_id))
                     for check in state.rules or ()
@@ -113,15 +115,20 @@ class MigrationService:
         own = {file for file, item in state.assessments.items() if item.obstacles}
         for file in state.assessments.keys() - own:
             if staying := sorted(own.intersection(find_linked([file], state.assessments))):
-                state.assessments[file].obstacles.append(f"`workflow_run` links it to {', '.join(staying)}")
+                item, others = state.assessments[file], [state.assessments[other] for other in staying]
+                is_loop = any(item.may_loop_with(other) or other.may_loop_with(item) for other in others)
+                cause = "its pushes could start a loop with" if is_loop else "`workflow_run` links it to"
+                item.obstacles.append(f"{cause} {', '.join(staying)}")
 
-    def _list_missing_secrets(self, state: MigrationState) -> tuple[MissingSecretView, ...]:
+    def _list_missing_secrets(self, state: MigrationState, files: Sequence[str]) -> tuple[MissingSecretView, ...]:
+        """Return the unset secrets of `files`, or else of all workflows that can move."""
         known = {
             item.name for item in self.sharing.list_values("secret") if item.repository in ("", state.repository.name)
         }
         missing: set[MissingSecretView] = set()
+        known |= {ALL, *RUNNER_DEBUG_NAMES, *list_token_names(state.repository.host_type)}
         for item in (item for item in state.assessments.values() if not item.obstacles):
-            for name in item.usage.secrets - known - RUNNER_DEBUG_NAMES - {ALL, TOKEN_NAME}:
+            for name in item.usage.secrets - known if item.file in files or not files else ():
                 missing |= {MissingSecretView(name, scope) for scope in item.environments_by_secret.get(name) or [""]}
         return tuple(sorted(missing, key=lambda secret: (secret.name, secret.environment)))
 
@@ -163,13 +170,24 @@ def _choose(state: MigrationState, step: MigrationStep, files: Sequence[str]) ->
     ]
 
 
-def _list_warnings(handover: Handover, step: MigrationStep) -> list[str]:
+def _list_warnings(handover: Handover, step: MigrationStep, *, will_write: bool) -> list[str]:
     state, warnings = handover.state, list[str]()
     unknown = [file for file in handover.files if state.forge_states.get(file) == "unknown"]
     if unknown and step in ("plan", "move") and state.repository.host_type == "forgejo":
         warnings.append(
             f"the forge's API cannot disable {', '.join(unknown)}: do that on its Actions page before the move"
         )
+    if step in ("plan", "move") and handover.list_bound():
+        warnings.append(
+            "changing the source of a required check takes write access to Administration, which neither the token "
+            "form nor the App asks for; use an administrator's `gh auth login`, or allow any source in the branch rule"
+        )
+    for item in (state.assessments[file] for file in handover.files if step in ("plan", "move")):
+        if item.pushes_without_permission and not (item.has_own_secrets or will_write):
+            warnings.append(
+                f"{item.file} pushes, but its token would be read-only; give it `permissions: {{contents: write}}`, "
+                "or use: coterie repository add --default-permissions write"
+            )
     if state.rules is None and step != "undo":
         warnings.append("the token cannot read the branch rules, so check that none is bound to the forge's Actions")
     return warnings

@@ -2,7 +2,7 @@
 
 import re
 import shlex
-from collections.abc import Iterable, Iterator
+from collections.abc import Iterable, Iterator, Mapping
 from typing import Final
 
 from coterie.cluster.repository_records import read_notes
@@ -24,6 +24,9 @@ WARNINGS: Final = "warnings"
 """The subject of the topic with the results of a repository's audit."""
 EXPIRY_PREFIX: Final = "expiry/"
 """Followed by a member's ID, the key of the date on which its token expires, if that is soon."""
+APP_PREFIX: Final = "app/"
+"""Followed by a member's ID, the key of the GitHub App with which it reports, if any."""
+MEMBER_PREFIXES: Final = (EXPIRY_PREFIX, APP_PREFIX)
 
 
 def get_poll_time(state: SyncState | None, poller: PeerId | None, me: PeerId) -> int:
@@ -44,7 +47,7 @@ def build_repository_view(
     notes.pop("poll", None)
     problems = (*access_problems, *([poll_problem] if poll_problem and not is_repeated else ()), *notes.values())
     get_name, warnings = peer.replica.members.get_name, read_notes(peer, build_topic(repository.id, WARNINGS))
-    audit = (text for key, text in warnings.items() if not key.startswith(EXPIRY_PREFIX))
+    audit = (text for key, text in warnings.items() if not key.startswith(MEMBER_PREFIXES))
     cursors = SharedCursors(peer, repository.cursor_topic)
     return RepositoryView(
         directory=repository.url if repository.host_type == "directory" else "",
@@ -63,7 +66,7 @@ def build_repository_view(
         polled_by=get_name(poller) if poller else "",
         pollers=tuple(sorted(map(get_name, read_pollers(peer, repository)))),
         problems=problems,
-        warnings=(*list_expiries(peer.replica, repository).values(), *audit),
+        warnings=(*list_expiries(peer.replica, repository).values(), *_check_apps(peer, repository, warnings), *audit),
         runs_all_workflows=get_mode(read_modes(peer, repository.id), OTHERS) == "run",
         unserved_events=tuple(unserved.split()),
         default_permissions=repository.default_permissions or "read",
@@ -72,6 +75,17 @@ def build_repository_view(
             sorted(int(match[1]) for key in cursors.read() if (match := _OPEN_PULL_REQUEST.fullmatch(key)))
         ),
     )
+
+
+def _check_apps(peer: Peer, repository: Repository, notes: Mapping[str, str]) -> Iterator[str]:
+    """Only the App that started a check run can complete it, and a commit status does not replace one."""
+    apps = {member: notes.get(APP_PREFIX + member, "") for member in read_pollers(peer, repository)}
+    if len(set(apps.values())) > 1:
+        names = sorted(peer.replica.members.get_name(member) for member in apps if apps[member] != max(apps.values()))
+        yield (
+            f"checks can stay pending after a failover, because not every member has the same GitHub App; give its key "
+            f"to {', '.join(names)}, or run `coterie repository remove --local` there"
+        )
 
 
 def list_expiries(replica: Replica, repository: Repository) -> dict[PeerId, str]:
