@@ -6,8 +6,8 @@ from typing import Final
 
 import click
 
-from coterie.cli.options import config_option
-from coterie.cli.render.output import print_message
+from coterie.cli.options import config_option, json_option
+from coterie.cli.render.output import print_json, print_message
 from coterie_protocols.errors import UserError
 
 KEY_FILE: Final = "github-app.pem"
@@ -18,7 +18,8 @@ KEY_FILE: Final = "github-app.pem"
 @click.option("--runners", is_flag=True, help="Also let the App register self-hosted runners.")
 @click.option("--port", type=click.IntRange(0, 65535), default=0, help="Loopback port for the browser  [default: any]")
 @config_option
-def app(organization: str | None, runners: bool, port: int, config: Path | None) -> None:
+@json_option
+def app(organization: str | None, runners: bool, port: int, config: Path | None, as_json: bool) -> None:
     """Create a GitHub App for ORGANIZATION, or for your own account, and use it instead of a personal token.
 
     GitHub asks for confirmation in your browser, and then which repositories the App may access. Its key stays on this
@@ -59,3 +60,6 @@ def app(organization: str | None, runners: bool, port: int, config: Path | None)
     print_message(f"created the App {created.id}; its key is in {key_file}")
     set_settings(path, "github", {"app_id": created.id, "app_key": str(key_file)})
     print_message(f"choose its repositories at {created.install_url}, and then run: coterie restart")
+    if as_json:
+        document = {"id": created.id, "key": str(key_file), "install_url": created.install_url}
+        print_json({"schema": "coterie.github-app/1", **document})
