@@ -205,7 +205,9 @@ def test_a_job_that_started_before_the_rejection_arrived_finishes() -> None:
 
 
 def test_a_poller_that_rejects_starts_nothing_for_a_concurrent_approval() -> None:
-    assert simulate(_heal_at_once, 0, approver="founder") == ("rejected", [])
+    """Which decision counts depends on the hash of the request, so the seeds have to cover both."""
+    outcomes = (simulate(_heal_at_once, seed, approver="founder") for seed in range(6))
+    assert {(decision, *statuses) for decision, statuses in outcomes} == {("rejected",), ("approved", "success")}
 
 
 @pytest.mark.parametrize(

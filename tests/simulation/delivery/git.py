@@ -22,6 +22,7 @@ class Mirror:
     on_news: Callable[[], None] = lambda: None
     """Called when a fetch has changed a ref, and the poller has yet to record that."""
     _refs: Mapping[str, str] = field(default_factory=dict[str, str])
+    _pull_refs: Mapping[str, str] = field(default_factory=dict[str, str])
     _parents: dict[str, tuple[str, ...]] = field(default_factory=dict[str, tuple[str, ...]])
 
     async def fetch(self, refspecs: Sequence[str]) -> GitRepository:
@@ -30,6 +31,8 @@ class Mirror:
             raise GitReadError(f"the requested URL returned error: {revision}")
         tips = [pull.head for pull in revision.pulls.values()] if refspecs else revision.refs.values()
         self._parents |= {commit: self.forge.parents[commit] for commit in _walk(tips, self.forge.parents)}
+        if refspecs:
+            self._pull_refs = {f"refs/pull/{number}/head": pull.head for number, pull in revision.pulls.items()}
         if not refspecs and self._refs != revision.refs:
             self._refs = revision.refs
             self.on_news()
@@ -53,6 +56,10 @@ class Mirror:
                 return self._list_commits(commit, [excluded])
             case ["rev-list", "--parents", *_]:  # the forge publishes no merge commits
                 return ""
+            case ["rev-list", "--count", commit, excluded, "--"]:
+                return str(len(self._list_commits(commit, [excluded]).split()))
+            case ["rev-parse", "--verify", "-q", ref] if ref.startswith("refs/pull/"):
+                return self._pull_refs.get(ref, "")
             case ["rev-parse", "--verify", "-q", commit]:
                 return "\n".join(self._parents[commit.removesuffix("^")])
             case ["log", "--max-count=1", "--format=%ct", _, "--"]:
