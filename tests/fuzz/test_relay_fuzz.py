@@ -1,6 +1,7 @@
 """Fuzzes the parsers of the relay: git's protocol, ref names, Git LFS and HTTP. A job controls their input."""
 
 import json
+import re
 import subprocess
 from contextlib import suppress
 from io import BytesIO
@@ -49,6 +50,9 @@ REQUESTS = (
     ("POST", "/acme/app.git/info/lfs/objects/batch", json.dumps(BATCH)),
     ("POST", "/acme/app.git/info/lfs/objects/batch", "[" * 2000),
 )
+LOOKUP = re.compile(r"/api/v3/repos/([\w.-]+/[\w.-]+)")
+"""The relay's own question whether another repository is public. Here, none is, and the job must not see the answer."""
+PRIVATE_NAME = "acme/private-name"
 KEYS = st.sampled_from(["operation", "Operation", "objects", "oid", "OID", "size", "ref", "name", "hash_algo"])
 VALUES = st.recursive(
     st.sampled_from([None, True, -1, 1, 1.5, OID, f"{OID}\n", "download", "upload", "sha256", "\ud800"]),
@@ -105,7 +109,13 @@ async def test_no_bytes_make_a_read_only_token_write_or_leave_its_repository(see
     rng, host, privileged = Random(seed), parse_host("https://forge.test", {}), list[httpx.Request]()
 
     def respond(request: httpx.Request) -> httpx.Response:
-        privileged.extend([request] if request.headers.get("authorization") in authorizations else [])
+        is_privileged, lookup = (
+            request.headers.get("authorization") in authorizations,
+            LOOKUP.fullmatch(request.url.path),
+        )
+        if is_privileged and request.method == "GET" and not request.url.query and lookup and lookup[1] != "acme/app":
+            return httpx.Response(200, json={"id": 1, "full_name": PRIVATE_NAME, "private": True})
+        privileged.extend([request] if is_privileged else [])
         return httpx.Response(200, stream=httpx.ByteStream(b"{}"))
 
     async def record(*_: object) -> None:
@@ -123,6 +133,8 @@ async def test_no_bytes_make_a_read_only_token_write_or_leave_its_repository(see
             with structlog.testing.capture_logs() as crashes:
                 await RelayConnection(rules, lambda: True).serve(server)
             assert not crashes, data
+            await server.aclose()
+            assert PRIVATE_NAME.encode() not in b"".join([chunk async for chunk in client]), data
     assert len(privileged) > 20
     for request in privileged:
         path = unquote(request.url.path)
