@@ -59,8 +59,8 @@ class Repo:
     runs: list[dict[str, Any]] = field(default_factory=list)
     """The runs of the forge's own Actions."""
     access_level: str = "none"
-    default_permissions: str = "read"
     """Who may use the repository's actions and reusable workflows."""
+    default_permissions: str = "read"
     pusher: str = "ada"
     pushers: dict[str, str] = field(default_factory=dict)
     """Who pushed each commit of the default branch, oldest first."""
