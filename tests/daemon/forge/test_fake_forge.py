@@ -7,6 +7,7 @@ import pytest
 
 from support.fake_forge.forge import FakeForge
 from support.fake_forge.server import serve_forge
+from support.git_repository import WorkTree
 
 HEADERS = {"Authorization": "Bearer token", "User-Agent": "test"}
 
@@ -46,3 +47,39 @@ def test_pushed_commits_can_be_cloned_and_fetched(github, tmp_path):
     log = subprocess.run(["git", "-C", clone, "log", "--format=%H"], capture_output=True, text=True, check=True).stdout
     assert log.split() == [second, first]
     assert (clone / "a.txt").read_text() == "two"
+
+
+def test_git_applies_tokens_and_rulesets_and_starts_workflows(github, tmp_path):
+    files = {".github/workflows/ci.yml": "on: push", ".github/workflows/pr.yml": "on: pull_request"}
+    repo = github.state.push("acme/app", files, private=True, rules=[{"type": "non_fast_forward"}])
+    github.tokens.add("reader")
+    github.permissions["reader"] = {"contents": "read"}
+
+    def git(token, command, *arguments):
+        url = f"{github.url.replace('://', f'://x:{token}@')}/acme/app.git"
+        directory = tmp_path if command == "clone" else tmp_path / "app"
+        command = ["git", "-C", directory, "-c", "credential.helper=", command, url, *arguments]
+        return subprocess.run(command, capture_output=True, text=True)
+
+    assert git("wrong", "clone").returncode != 0
+    assert git("reader", "clone").returncode == 0
+    commit = WorkTree(tmp_path / "app").commit({"a": "1"})
+    assert "403" in git("reader", "push", "main").stderr
+    assert git("token", "push", "main").returncode == 0
+    assert [(run["path"], run["head_sha"]) for run in repo.runs] == [(".github/workflows/ci.yml", commit)]
+    assert "GH013" in git("token", "push", "+main~:main").stderr
+
+
+def test_an_installation_token_is_limited_and_expires(github):
+    for name in ("app", "other"):
+        github.state.push(f"acme/{name}", {"a": "b"}, private=True)
+    with httpx.Client(base_url=github.url, headers={**HEADERS, "Authorization": "Bearer a.b.c"}) as http:
+        path = "/app/installations/77/access_tokens"
+        assert http.post(path, json={"permissions": {"administration": "write"}}).status_code == 422
+        token = http.post(path, json={"repositories": ["app"], "permissions": {"contents": "read"}}).json()["token"]
+        http.headers["Authorization"] = f"Bearer {token}"
+        paths = ("app/releases", "app/pulls", "other/releases")
+        assert [http.get(f"/repos/acme/{path}").status_code for path in paths] == [200, 403, 404]
+        later = github.clock() + 3601
+        github.clock = lambda: later
+        assert http.get("/repos/acme/app/releases").status_code == 401

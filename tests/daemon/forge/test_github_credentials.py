@@ -121,10 +121,9 @@ async def test_githubs_merge_commit_counts_after_the_base_has_moved(
     github: FakeForge,  # noqa: F811
 ) -> None:
     await harness.service.add(f"{github.url}/acme/app", "", "", None)
-    head, base = open_pull_request(github, {"b": "1\n2\n"})["head"]["sha"], github.state.repos["acme/app"].commit
-    work = WorkTree(github.state.git_root / "work")
-    merge = work.git("commit-tree", "-p", base, "-p", head, "-m", "Merge", f"{head}^{{tree}}").strip()
-    work.git("push", "--quiet", "origin", f"{merge}:refs/pull/1/merge")
+    pull, repo = open_pull_request(github, {"b": "1\n2\n"}), github.state.repos["acme/app"]
+    github.state.refresh_merge_ref(repo, pull)
+    merge = WorkTree(github.state.git_root / "acme/app.git").git("rev-parse", "refs/pull/1/merge").strip()
     github.state.push("acme/app", {"a": "2\n"})
     await harness.poll()
     [plan] = harness.list_plans()

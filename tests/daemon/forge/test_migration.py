@@ -300,6 +300,8 @@ async def test_nothing_moves_if_the_token_cannot_write_statuses(world: World) ->
     with pytest.raises(UserError, match="cannot write commit statuses"):
         await world.migrate("move")
     assert (world.repo.disabled, world.warnings) == (set(), "")
+    view = await world.harness.service.add(f"{world.github.url}/acme/app", "", "", None)
+    assert "cannot write commit statuses" in view.warnings[-1]
 
 
 async def test_later_changes_that_break_a_check_or_a_link_are_reported(world: World) -> None:

@@ -21,6 +21,7 @@ from urllib.parse import parse_qsl, unquote, urlencode, urlsplit
 
 import httpx
 
+from coterie.forge.app_manifest import PERMISSIONS
 from coterie.system.wall_clock import unix_ms
 from support.fake_forge.descriptions import ApiDescription, match_route
 from support.fake_forge.permissions import NOT_ACCESSIBLE, find_permission
@@ -99,6 +100,10 @@ class FakeForge:
     """The valid tokens. A request without a token sees only public repositories."""
     permissions: dict[str, Mapping[str, str]] = field(default_factory=dict)
     """The levels of fine-grained tokens, by scope. Any other token may do everything."""
+    app_permissions: Mapping[str, str] = field(default_factory=lambda: dict(PERMISSIONS))
+    """What the owner has granted to the test's GitHub App."""
+    repositories: dict[str, list[str]] = field(default_factory=dict)
+    """The names of the repositories to which installation tokens are limited."""
     writes: dict[str, list[float]] = field(default_factory=dict)
     """When each token has written."""
     expiries: dict[str, datetime] = field(default_factory=dict)
@@ -168,10 +173,22 @@ class FakeForge:
         granted = self.permissions.get(token, {scope: "write"})
         return scope == "metadata" or granted.get(scope) in (level, "write")
 
+    def covers(self, token: str, full_name: str) -> bool:
+        name = full_name.partition("/")[2]
+        return name in self.repositories.get(token, [name])
+
+    def is_valid(self, token: str) -> bool:
+        expiry = self.expiries.get(token)
+        return token in self.tokens and not (expiry and expiry.timestamp() < self.clock())
+
     def _refuse(self, call: RouteCall) -> Reply | None:
         """Apply the token's permissions and the secondary rate limits."""
         scope, level = find_permission(call.request.method, call.path)
-        if not self.allows(call.token, scope, level):
+        full_name = "/".join(call.path.split("/")[2:4]) if call.path.startswith("/repos/") else ""
+        if (repo := self.state.repos.get(full_name.lower())) and not self.covers(call.token, full_name):
+            if repo.private or level == "write":
+                return make_error_reply(404, "Not Found")
+        elif not self.allows(call.token, scope, level):
             return make_error_reply(403, NOT_ACCESSIBLE, {"X-Accepted-GitHub-Permissions": f"{scope}={level}"})
         if level == "write" and scope != "administration":
             times, now = self.writes.setdefault(call.token, []), self.clock()
@@ -185,9 +202,7 @@ class FakeForge:
             return make_error_reply(403, "Request forbidden by administrative rules.")
         is_app = call.token.count(".") == 2  # a GitHub App's JWT, which the route verifies
         expiry = self.expiries.get(call.token)
-        if (call.token and call.token not in self.tokens and not is_app) or (
-            expiry and expiry.timestamp() < self.clock()
-        ):
+        if call.token and not is_app and not self.is_valid(call.token):
             return make_error_reply(401, "Bad credentials")
         if self.kind != "github":
             return self._dispatch(call)
@@ -198,7 +213,7 @@ class FakeForge:
                 make_error_reply(403, "API rate limit exceeded for user ID 1."), quota, bucket
             )
         reply = self._refuse(call) or self._apply_etag(call, self._dispatch(call))
-        if expiry is not None:
+        if expiry is not None and not call.token.startswith("ghs_"):
             header = {"GitHub-Authentication-Token-Expiration": f"{expiry:%Y-%m-%d %H:%M:%S} UTC"}
             reply = replace(reply, headers=reply.headers | header)
         if reply.status != 304 or not call.token:

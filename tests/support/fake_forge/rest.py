@@ -2,6 +2,7 @@
 
 import base64
 from collections.abc import Callable
+from datetime import datetime
 from typing import Any
 
 from support.fake_forge.forge import Reply, Route, RouteCall, make_error_reply, make_json_reply
@@ -248,24 +249,23 @@ def get_installation(call: RouteCall, repo: Repo) -> Reply:
         return make_error_reply(401, "A JSON web token could not be decoded")
     if not repo.has_app:
         return make_error_reply(404, "Not Found")
-    return make_json_reply(
-        call.forge.description.fill_required(
-            "installation", {"id": 77, "permissions": {"checks": "write", "contents": "write", "issues": "read"}}
-        )
-    )
+    installation = {"id": 77, "permissions": dict(call.forge.app_permissions)}
+    return make_json_reply(call.forge.description.fill_required("installation", installation))
 
 
 def create_installation_token(call: RouteCall) -> Reply:
-    """Issue a token that is valid for one hour."""
+    """Apps, "Create an installation access token": it lasts an hour, and can only have less than the App."""
     if call.token.count(".") != 2:
         return make_error_reply(401, "A JSON web token could not be decoded")
-    token = f"ghs_{len(call.forge.tokens)}"
-    call.forge.tokens.add(token)
-    payload = {
-        "token": token,
-        "expires_at": format_rfc3339(int(call.forge.clock()) + 3600),
-        "permissions": {"checks": "write"},
-    }
+    forge, limits = call.forge, call.body or {}
+    token, permissions = f"ghs_{len(forge.tokens)}", limits.get("permissions") or dict(forge.app_permissions)
+    if any(forge.app_permissions.get(scope) not in (level, "write") for scope, level in permissions.items()):
+        return make_error_reply(422, "The permissions requested are not granted to this installation.")
+    expires_at = format_rfc3339(int(forge.clock()) + 3600)
+    forge.tokens.add(token)
+    forge.permissions[token], forge.expiries[token] = permissions, datetime.fromisoformat(expires_at)
+    forge.repositories |= {token: limits["repositories"]} if "repositories" in limits else {}
+    payload = {"token": token, "expires_at": expires_at, "permissions": permissions}
     return make_json_reply(call.forge.description.fill_required("installation-token", payload), 201)
 
 
@@ -287,6 +287,8 @@ def get_pull(call: RouteCall, repo: Repo) -> Reply:
     pull = next((pull for pull in repo.pulls if str(pull["number"]) == call.parameters["pull_number"]), None)
     if pull is None:
         return make_error_reply(404, "Not Found")
+    if pull["state"] == "open":
+        call.forge.state.refresh_merge_ref(repo, pull)
     return make_json_reply(_serialize_pull(call, repo, pull, "pull-request"))
 
 

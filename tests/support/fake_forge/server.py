@@ -5,10 +5,8 @@ To start it manually with two sample repositories, and print the environment var
     cd tests && python -m support.fake_forge.server
 """
 
-import os
 import shlex
 import socket
-import subprocess
 import threading
 from collections.abc import Generator
 from contextlib import contextmanager, suppress
@@ -17,7 +15,8 @@ from typing import Any
 from urllib.parse import urlsplit
 
 from support.fake_forge.forge import FakeForge
-from support.fake_web_server import HttpRequest, Reply
+from support.fake_forge.git_server import handle_git_request
+from support.fake_web_server import HttpRequest
 
 
 class ForgeRequestHandler(BaseHTTPRequestHandler):
@@ -74,31 +73,6 @@ class ForgeServer(ThreadingHTTPServer):
         for connection in list(self.connections):
             with suppress(OSError):
                 connection.shutdown(socket.SHUT_RDWR)
-
-
-def handle_git_request(forge: FakeForge, request: HttpRequest) -> Reply:
-    """Serve a clone or fetch through `git http-backend`. Private repositories require a token as the password."""
-    url = urlsplit(request.target)
-    repo = forge.state.repos.get(url.path.partition(".git/")[0].strip("/").lower())
-    if repo is None or (repo.private and "authorization" not in request.headers):
-        return Reply(401, {"WWW-Authenticate": 'Basic realm="GitHub"'})
-    variables = {
-        "GIT_PROJECT_ROOT": str(forge.state.git_root),
-        "GIT_HTTP_EXPORT_ALL": "1",
-        "PATH_INFO": url.path,
-        "QUERY_STRING": url.query,
-        "REQUEST_METHOD": request.method,
-        "CONTENT_TYPE": request.headers.get("content-type", ""),
-        "CONTENT_LENGTH": str(len(request.body)),
-        "HTTP_CONTENT_ENCODING": request.headers.get("content-encoding", ""),
-        "GIT_PROTOCOL": request.headers.get("git-protocol", ""),
-    }
-    output = subprocess.run(
-        ["git", "http-backend"], input=request.body, env={**os.environ, **variables}, capture_output=True, check=True
-    ).stdout
-    head, _, body = output.partition(b"\r\n\r\n")
-    headers = dict(line.split(": ", 1) for line in head.decode().splitlines())
-    return Reply(int(headers.pop("Status", "200").split()[0]), headers, (body,))
 
 
 @contextmanager

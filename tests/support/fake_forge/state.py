@@ -134,6 +134,21 @@ class ForgeState:
         command = ["git", "-C", self.git_root / f"{repo.full_name}.git", "for-each-ref", "--format=%(objectname)", ref]
         return subprocess.run(command, capture_output=True, text=True, check=True).stdout.strip()
 
+    def refresh_merge_ref(self, repo: Repo, pull: Mapping[str, Any]) -> None:
+        """Renew the test merge, which lags until someone asks for the pull request.
+
+        Source: docs.github.com, "Using the REST API to interact with your Git database", on mergeability.
+        """
+        if self.git_root is None:
+            return
+        git = ["git", "-C", self.git_root / f"{repo.full_name}.git", "-c", "user.name=GitHub", "-c", "user.email=a@b"]
+        base, head = repo.commit, pull["head"]["sha"]
+        tree = subprocess.run([*git, "merge-tree", "--write-tree", base, head], capture_output=True, text=True)
+        if tree.returncode == 0:  # otherwise they conflict
+            command = [*git, "commit-tree", "-p", base, "-p", head, "-m", "Merge", tree.stdout.strip()]
+            merge = subprocess.check_output(command, text=True).strip()
+            subprocess.run([*git, "update-ref", f"refs/pull/{pull['number']}/merge", merge], check=True)
+
     def _commit(self, repo: Repo) -> str:
         assert self.git_root is not None
         git_dir = self.git_root / f"{repo.full_name}.git"

@@ -12,7 +12,9 @@ import trio
 from coterie.cluster.repository_records import read_notes, update_notes
 from coterie.forge.app_key import SOURCE
 from coterie.forge.branch_rules import ACTIONS_APP_ID, RequiredCheck
+from coterie.forge.migration.forge_actions import ForgeActions
 from coterie.forge.migration.state import MigrationState, build_binding_key, fetch_state
+from coterie.forge.repositories.repository_sync import format_with_hint
 from coterie.forge.repositories.workflow_modes import compute_digest, read_modes
 from coterie.forge.responses import ApiResponse
 from coterie.forge.sync.added import FORGE_TYPES
@@ -79,6 +81,20 @@ class Auditor:
                 await update_notes(peer, topic, notes)
         except UserError as error:  # the poller reports the same problem
             log.info("cannot audit a repository", repository=repository.name, reason=error.message)
+
+    async def probe_statuses(self, repository: Repository) -> list[str]:
+        """Return a warning if this machine's token for GitHub cannot write statuses. The probe counts as a write."""
+        added = self.poller.added
+        entry = added.find_entry(repository)
+        if entry is None or entry.host_type != "github" or added.clients.app:
+            return []
+        try:
+            api = await added.get_api(repository, entry)
+            if api.token is not None:
+                await ForgeActions(api, repository.full_name).require_status_access()
+        except UserError as error:
+            return [format_with_hint(error)]
+        return []
 
 
 def _check_token(response: ApiResponse) -> Iterator[str]:

@@ -190,7 +190,8 @@ class RepositoryService:
         """Add a repository, or give this machine access to one. Raise UserError on failure."""
         repository = await self.commands.add(location, name, token, pull_request_target, default_permissions, files)
         await self.auditor.audit(repository)
-        return self._build_view(repository, self._registry.list_files())
+        view = self._build_view(repository, self._registry.list_files())
+        return replace(view, warnings=(*view.warnings, *await self.auditor.probe_statuses(repository)))
 
     async def remove(self, name: str, *, is_local: bool) -> None:
         """Remove a repository from the coterie, or only this machine's access. Raise UserError on failure."""
