@@ -36,6 +36,10 @@ CACHE_WRITING_EVENTS: Final = frozenset(
 )
 """The events that save caches on the default branch. An outsider can influence the others."""
 
+SHADOW_CONDITION: Final = "!'shadow run'"
+"""The `if` of the jobs that a shadow run skips. It differs from a workflow's own `false` in every release."""
+SHADOW_REASON: Final = "a shadow run skips jobs that need a secret, an environment or write access, with dependents"
+
 TokenAccess = Literal["read", "declared", "default"]
 """A token never writes, writes only as `permissions` declares, or also gets the repository's default permissions."""
 

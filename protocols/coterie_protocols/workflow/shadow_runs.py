@@ -1,17 +1,13 @@
 """Shadow runs, which try a workflow while the forge's own Actions still run it. They must have no effects."""
 
 from dataclasses import replace
-from typing import Final
 
 from coterie_protocols.workflow.environments import find_environments
+from coterie_protocols.workflow.job_authority import SHADOW_CONDITION
 from coterie_protocols.workflow.model import PlannedJob, Submission
 from coterie_protocols.workflow.secret_usage import find_job_secrets
 from coterie_protocols.workflow.secret_validation import list_token_names
 from coterie_protocols.workflow.token_permissions import resolve_permissions
-
-SKIP_CONDITION: Final = "!'shadow run'"
-"""A false condition that differs from a workflow's own `if: false`, and that every release can evaluate."""
-SKIP_REASON: Final = "a shadow run skips jobs that need a secret, an environment or write access, and their dependents"
 
 
 def skip_jobs_with_effects(submission: Submission) -> Submission:
@@ -32,5 +28,5 @@ def skip_jobs_with_effects(submission: Submission) -> Submission:
     for job in sorted({job.job: job for job in plan.jobs}.values(), key=lambda job: job.stage):
         if skipped.intersection(job.needs_jobs) or has_effects(job):
             skipped.add(job.job)
-    jobs = tuple(replace(job, if_=SKIP_CONDITION) if job.job in skipped else job for job in plan.jobs)
+    jobs = tuple(replace(job, if_=SHADOW_CONDITION) if job.job in skipped else job for job in plan.jobs)
     return replace(submission, plan=replace(plan, jobs=jobs))

@@ -20,8 +20,7 @@ from coterie.system.wall_clock import unix_ms
 from coterie_protocols.errors import TryLater, UserError
 from coterie_protocols.scheduling.repositories import build_topic
 from coterie_protocols.sync.messages import VERSION
-from coterie_protocols.workflow.job_authority import get_planned_authority
-from coterie_protocols.workflow.shadow_runs import SKIP_CONDITION
+from coterie_protocols.workflow.job_authority import SHADOW_CONDITION, get_planned_authority
 from daemon.forge.test_added_on_github import open_pull_request
 from support.fake_forge.forge import FakeForge, make_error_reply
 from support.fake_forge.rules import ACTIONS_APP_ID
@@ -153,7 +152,7 @@ async def test_shadow_runs_have_no_effects_and_are_compared(world: World) -> Non
     await world.harness.poll()
     plans, replica = world.harness.list_plans(), world.harness.replica
     assert len(plans) == 4
-    assert {job.job for plan in plans for job in plan.plan.jobs if job.if_ != SKIP_CONDITION} == {"test"}
+    assert {job.job for plan in plans for job in plan.plan.jobs if job.if_ != SHADOW_CONDITION} == {"test"}
     for authority in map(get_planned_authority, plans):
         assert (authority.token, authority.allows_secrets(""), "*" in authority.denied) == ("read", False, True)
         assert authority.cache_scopes[0].endswith(":trial")

@@ -62,10 +62,9 @@ from coterie_protocols.resources import parse_request
 from coterie_protocols.results import format_timeout, format_unmet_need
 from coterie_protocols.workflow.expressions import ExpressionError
 from coterie_protocols.workflow.job_access import FULL_CACHE_ACCESS, CacheAccess
-from coterie_protocols.workflow.job_authority import get_planned_authority
+from coterie_protocols.workflow.job_authority import SHADOW_CONDITION, SHADOW_REASON, get_planned_authority
 from coterie_protocols.workflow.model import PlannedJob, Submission
 from coterie_protocols.workflow.secret_validation import TOKEN_NAME
-from coterie_protocols.workflow.shadow_runs import SKIP_CONDITION, SKIP_REASON
 
 if TYPE_CHECKING:
     from coterie.ports.debugger import Debugger
@@ -451,8 +450,8 @@ def evaluate_job_condition(config: JobConfig, job: PlannedJob, prefix: str, canc
 
     `prefix` starts the job IDs of the job's workflow, and `cancelled` indicates whether the run has been cancelled.
     """
-    if job.if_ == SKIP_CONDITION:
-        return JobOutcome("skipped", SKIP_REASON)
+    if job.if_ == SHADOW_CONDITION:
+        return JobOutcome("skipped", SHADOW_REASON)
     needs = config.task.needs
     results: dict[str, Status] = {**config.task.ancestors, **{key: need.result for key, need in needs.items()}}
     try:
