@@ -5,7 +5,7 @@ from pathlib import Path
 
 import pytest
 
-from coterie.runner.built_in.fork_checkout import selects_dependabot, selects_fork
+from coterie.runner.built_in.fork_checkout import find_approved_target, selects_dependabot, selects_fork
 from coterie_protocols.clock.provenance import Provenance
 from coterie_protocols.workflow.document import decode_submission_untrusted, encode_submission
 from coterie_protocols.workflow.model import Json
@@ -50,12 +50,13 @@ async def check_out_after_a_later_push(directory: Path, event: str, inputs: str,
     checkout = CheckoutHarness(directory)
     harness, (approved, later) = checkout.runner_harness, run_git(checkout.root, "rev-parse", "other", "main").split()
     branch, inputs = branch.replace("LATER", later), inputs.replace("LATER", later)
-    moved = ("refs/pull/1/head", "refs/pull/1/merge", "refs/pull/2/head", "refs/tags/tagged")
+    moved = ("refs/pull/1/head", "refs/pull/1/merge", "refs/pull/2/head", "refs/tags/tagged", f"refs/heads/{BUMP}")
     run_git(checkout.root, "push", "-q", "origin", *(f"main:{ref}" for ref in moved))
     for owner in ("eve", "Eve"):
         run_git(directory, "clone", "-q", "--bare", str(checkout.remote), f"server/{owner}/it")
     pull = {"number": 1, "merge_commit_sha": approved, "base": {"repo": OURS}}
-    pull["head"] = {"sha": approved, "ref": branch, "repo": FORK}
+    pull["head"] = {"sha": approved, "ref": branch, "repo": OURS if branch == BUMP else FORK}
+    pull["merged"] = branch == BUMP
     run = {"event": "pull_request", "head_sha": approved, "head_branch": branch, "head_repository": FORK}
     payload = {"repository": OURS, **({event: run} if event == "workflow_run" else {"pull_request": pull})}
     options = f"allow-unsafe-pr-checkout: true, github-server-url: 'file://{directory}/server', {inputs}"
@@ -63,6 +64,8 @@ async def check_out_after_a_later_push(directory: Path, event: str, inputs: str,
     workflow = make_single_job_workflow(f"- uses: actions/checkout@v7\n  with: {{{options}}}\n- run: {report}")
     task = harness.make_task(workflow, source=checkout.pack_source_tree(workflow), payload=payload)
     plan = replace(decode_submission_untrusted(harness.blobs.read_bytes(task.plan)), event=event)
+    if branch == BUMP:  # in a submitted run, the branch stands for the submitted files
+        plan = replace(plan, git=plan.git.with_provenance(Provenance("r", "directory", is_fetched=True)))
     await harness.run(replace(task, plan=harness.blobs.put(encode_submission(plan))), 60)
     return harness.log.text
 
@@ -77,6 +80,8 @@ async def check_out_after_a_later_push(directory: Path, event: str, inputs: str,
         ("pull_request_target", "ref: refs/pull/1/merge", "main"),
         ("pull_request_target", "repository: eve/it, ref: 'LATER'", "LATER"),
         ("pull_request_target", "repository: eve/it, ref: refs/heads/main", "refs/heads/main"),
+        ("pull_request", f"ref: {BUMP}", BUMP),
+        ("pull_request_target", "ref: refs/pull/1/head", BUMP),
         ("workflow_run", "repository: eve/it, ref: main", "main"),
         ("workflow_run", "ref: refs/pull/1/head", "main"),
     ],
@@ -125,6 +130,21 @@ def test_dependabots_pull_request_is_recognized_by_its_author_until_it_is_merged
     event = "pull_request_target"
     assert selects_dependabot(event, build_update(event, "deps", "dependabot[bot]"), "deps")
     assert not selects_dependabot(event, build_update(event, BUMP, is_merged=True), HEAD)
+
+
+@pytest.mark.parametrize("event", ["pull_request", "pull_request_target"])
+@pytest.mark.parametrize("ref", [BUMP, f"refs/heads/{BUMP}", "refs/pull/1/head"])
+def test_the_refs_of_a_merged_update_give_the_merged_head(event: str, ref: str) -> None:
+    payload = build_update(event, BUMP, is_merged=True)
+    payload["pull_request"]["number"] = 1
+    assert find_approved_target(event, payload, "me/it", ref, is_own=True)[1] == HEAD
+    assert find_approved_target(event, payload, "me/it", "main", is_own=True) is None
+
+
+def test_an_agit_pull_request_can_check_out_its_own_ref() -> None:
+    ref = "refs/pull/3/head"
+    pull: Json = {"number": 3, "head": {"sha": HEAD, "ref": ref, "repo": None}, "base": {"repo": OURS}}
+    assert find_approved_target("pull_request", {"pull_request": pull}, "me/it", ref, is_own=True) == (ref, HEAD)
 
 
 @pytest.mark.parametrize("branch", ["deps", "main"])

@@ -43,9 +43,13 @@ def find_approved_target(
     """Return the full ref name, if any, and the approved commit for inputs that a fork's author controls.
 
     That author chooses the branch's name and can move every ref of the fork, so none of them is ever resolved. Raise
-    ActionFailed for a ref that the approval does not cover.
+    ActionFailed for a ref that the approval does not cover. A merge approves one commit of Dependabot in the same way.
     """
     change = _find_fork_change(event, payload)
+    if change is None and is_own:
+        change = _find_merged_update(event, payload)
+        if change is not None and ref in (change.branch, f"refs/heads/{change.branch}"):
+            return f"refs/heads/{change.branch}", change.head
     if change is None or not is_commit_id(change.head):
         return None
     if _is_fork(repository, change):
@@ -56,7 +60,8 @@ def find_approved_target(
                 "Set `ref` to that commit or to the pull request's branch"
             )
         return branch if change.branch and ref.lower() != change.head else "", change.head
-    if _is_misleading_branch(ref, change) and ref.lower() != change.head:
+    is_agit = ref in (f"refs/pull/{number}/head" for number in change.numbers)  # the forge chose that name
+    if _is_misleading_branch(ref, change) and ref.lower() != change.head and not (is_agit and is_own):
         raise ActionFailed(
             f"refusing to check out '{ref}', which is the name of the fork's branch but would select something else. "
             "Open the pull request from a branch with another name"
@@ -93,6 +98,16 @@ def _find_fork_change(event: str, payload: Mapping[str, Json]) -> _ForkChange | 
     if _differs(source, own, "full_name"):
         return change._replace(fork=get_string_at(source, "full_name"))
     return change if _differs(source, own, "id") else None
+
+
+def _find_merged_update(event: str, payload: Mapping[str, Json]) -> _ForkChange | None:
+    """Return Dependabot's merged pull request. Its runs are trusted, but its branch can still receive commits."""
+    pull = _get_map(payload, "pull_request")
+    branch, head = get_string_at(pull, "head", "ref"), get_string_at(pull, "head", "sha")
+    is_update = is_dependabot_branch(branch) or get_string_at(pull, "user", "login") == DEPENDABOT_LOGIN
+    if not (event.startswith("pull_request") and pull.get("merged") and is_update and branch and is_commit_id(head)):
+        return None
+    return _ForkChange("", branch, (pull.get("number"),), head, get_string_at(pull, "merge_commit_sha"), True)
 
 
 def _is_fork(repository: str, change: _ForkChange) -> bool:
