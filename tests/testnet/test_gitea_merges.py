@@ -57,6 +57,8 @@ async def test_only_merged_code_runs_without_approval(tmp_path: Path) -> None:
 
             work.git("pull", "--quiet", "origin", "main")
             push(work, {"own": "1"}, "own")
-            merge(gitea.open_pull_request("acme/app", "own"), "merge")
+            number = gitea.open_pull_request("acme/app", "own")
+            gitea.request("PATCH", f"{api}/{number}", {"state": "closed"})
             gitea.request("DELETE", "/repos/acme/app/branches/own")
-            assert (await find_plan(4)).payload["pull_request"]["head"]["repo"]["full_name"] == "acme/app"
+            head = (await find_plan(number)).payload["pull_request"]["head"]
+            assert (head["repo"]["full_name"], head["ref"]) == ("acme/app", "own")

@@ -109,17 +109,25 @@ def is_merged(pull_request: Document) -> bool:
 def is_from_fork(pull_request: Document) -> bool:
     """Return whether the head is outside the repository's own branches.
 
-    That includes a deleted fork, and Gitea's AGit flow, with which anyone who can read pushes to `refs/for/`. Gitea
-    describes a deleted branch in the same way except for its label, so one that was closed unmerged may count too.
+    That includes a deleted fork, and Gitea's AGit flow, with which anyone who can read pushes to `refs/for/`.
     """
     head, base = pull_request["head"], pull_request["base"]
-    is_agit = str(head["ref"] or "refs/").startswith("refs/") and not (is_merged(pull_request) and head.get("label"))
+    is_agit = (_get_head_branch(pull_request) or "refs/").startswith("refs/")
     return is_agit or not head.get("repo") or head["repo"]["id"] != base["repo"]["id"]
+
+
+def _get_head_branch(pull_request: Document) -> str:
+    """Gitea gives the pull request's ref for a deleted branch and for AGit. Only the former has a name in `label`."""
+    head = pull_request["head"]
+    ref = str(head["ref"] or "")
+    is_deleted = pull_request["state"] != "open" and ref == f"refs/pull/{pull_request['number']}/head"
+    label = str(head.get("label") or "")
+    return label if is_deleted and label and ":" not in label else ref  # GitHub's label is OWNER:BRANCH
 
 
 def _normalize(pull_request: Document, merge: str, base: str) -> dict[str, Json]:
     """Return a pull request as GitHub's webhooks describe it, with the commits that the run uses."""
-    head = dict(pull_request["head"])
+    head = {**pull_request["head"], "ref": _get_head_branch(pull_request)}
     if is_from_fork(pull_request) and head.get("repo") and head["repo"]["id"] == pull_request["base"]["repo"]["id"]:
         head["repo"] = None  # workflows and secrets recognize a fork by its repository
     return {
