@@ -15,6 +15,8 @@ from coterie_protocols.workflow.job_authority import get_declared_authority
 def explain_authority(replica: Replica, run: Run) -> str:
     """Return what the jobs of a run may do, and who asked for them."""
     assert run.submission is not None, "only submitted runs are shown"
+    if is_fork_request(run):
+        return "a request that runs no code; an approved fork gets the strict sandbox, no secrets and a read-only token"
     authority = get_declared_authority(run.submission.op, replica.coterie.repositories.get_provenance(run))
     older = () if authority.is_trusted else replica.members.find_older_than(UNTRUSTED_CODE_VERSION)
     exception = (

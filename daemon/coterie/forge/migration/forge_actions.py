@@ -90,7 +90,7 @@ def _read_run(run: Mapping[str, Any]) -> ForgeRun:
     start, end = run.get("run_started_at") or run.get("started_at"), run.get("completed_at") or run.get("updated_at")
     has_ended = run["status"] == "completed"
     seconds = None
-    if has_ended and start and end:
+    if has_ended and start and end and datetime.fromisoformat(start).year > 1970:  # Gitea's time for "never"
         seconds = (datetime.fromisoformat(end) - datetime.fromisoformat(start)).total_seconds()
     result = str(run.get("conclusion") or run["status"])
     is_valid = result not in ("cancelled", "action_required")  # disabling a workflow does not stop a queued run
