@@ -63,6 +63,12 @@ def is_loopback(address: str) -> bool:
     return ip.is_loopback if ip else split_multiaddr(address)[1:2] == ["localhost"]
 
 
+def is_public(address: str) -> bool:
+    """Return whether a multiaddr starts with a global IP address or a DNS name, which only the user configures."""
+    ip = extract_ip(address)
+    return is_global(ip) if ip else not is_loopback(address)
+
+
 def get_local_networks() -> list[IPv4Network | IPv6Network]:
     """Return the current non-loopback networks in which this machine has an address."""
     networks = [

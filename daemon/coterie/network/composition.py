@@ -106,7 +106,7 @@ class Composition:
         self.aliases = OwnAliases(settings.aliases or Aliases((settings.coterie,), (settings.coterie,)))
         admission = HostAdmission(settings)
         self.connections = ConnectionTable(
-            settings, nursery, callbacks.deliver, self._get_trust, admission, self.counters
+            self.peer_id, settings, nursery, callbacks.deliver, self._get_trust, admission, self.counters
         )
         policy = HostPolicy(nursery, self._get_trust, admission, self._record_fault, self.counters)
         self.host = make_host(key, settings, self._get_announced_addresses, policy)

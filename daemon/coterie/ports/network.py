@@ -85,7 +85,7 @@ class Network(Protocol):
         ...
 
     def connected(self) -> frozenset[PeerId]:
-        """Return the peers that have an open connection."""
+        """Return the peers that have an open connection. This peer is never among them."""
         ...
 
     def broadcast(self, data: bytes) -> None:

@@ -25,7 +25,7 @@ async def test_concurrent_dials_to_one_peer_are_coalesced() -> None:
     def get_session(_: object) -> object | None:
         return connected[0] if connected else None
 
-    swarm, connections = SimpleNamespace(dial_addr=dial_addr), SimpleNamespace(get_session=get_session)
+    swarm, connections = SimpleNamespace(dial_addr=dial_addr), SimpleNamespace(get_session=get_session, local_peer="")
     dialer = Dialer(SETTINGS, cast(Any, swarm), cast(Any, connections), LiveCounters())
     outcomes: list[bool] = []
 

@@ -21,6 +21,7 @@ from contracts.relay_helpers import (
     reserve,
     speed_up_relaying,
 )
+from coterie.network.addresses import Multiaddr
 from coterie.network.connections.links import Route
 from coterie.network.connections.table import ConnectionTable
 from coterie.network.messaging.framing import StreamBroken, close_stream, open_stream, read_message, write_message
@@ -263,3 +264,39 @@ async def test_surviving_connections_are_asked_for_the_observed_address_again(mo
         endpoint = observed.Endpoint("127.0.0.1", 7)
         monkeypatch.setattr(monitor, "get_local_networks", lambda: [ip_network("192.0.2.0/24")])
         await poll_until(lambda: node.libp2p.report().nat.observed == ("127.0.0.1:7",))
+
+
+async def test_relay_does_not_dial_itself_for_a_member_that_has_stopped() -> None:
+    async with open_libp2p_node(1) as relay:
+        async with open_libp2p_node(2, UNDIALABLE_SETTINGS) as hidden:
+            await reserve(hidden, relay)
+            addresses = [Multiaddr(text) for text in hidden.network.addresses() if "p2p-circuit" in text]
+        await relay.wait_until(lambda: PeerDisconnected(hidden.peer) in relay.stimuli)
+        dialer, dials = relay.libp2p.components.dialer, relay.libp2p.counters().dials
+        assert not await dialer.dial(hidden.peer, addresses, "test")
+        assert not await dialer.dial(relay.peer, [Multiaddr(relay.network.addresses()[0])], "test")
+        assert (relay.libp2p.connected(), relay.libp2p.counters().dials) == (frozenset(), dials)
+
+
+async def test_connection_from_a_peer_with_the_same_key_is_rejected() -> None:
+    async with open_libp2p_node(1) as node, open_hostile_peer(1) as twin:
+        await twin.dial(node)
+        await poll_until(lambda: node.libp2p.counters().dropped.get("own peer ID") or node.libp2p.connected())
+        assert not node.libp2p.connected()
+        assert node.stimuli == []
+
+
+async def test_relay_is_reserved_when_no_member_can_test_reachability() -> None:
+    """Behind a reverse proxy or an HTTP proxy, no address matches the one that the relay sees."""
+    unmatched = replace(SETTINGS, announce=("/ip4/127.0.0.2/tcp/9",))
+    async with open_libp2p_node(1) as relay, open_libp2p_node(2, unmatched) as hidden:
+        await reserve(hidden, relay)
+        assert hidden.libp2p.report().nat.reachable == "unknown"
+
+
+async def test_relay_is_reserved_by_a_peer_that_is_reachable_only_over_ipv6() -> None:
+    ipv6 = replace(SETTINGS, listen=("/ip6/::1/tcp/0",))
+    async with open_libp2p_node(1, ipv6) as relay, open_libp2p_node(2, ipv6) as node:
+        await connect_to(node, relay)
+        await poll_until(lambda: node.libp2p.report().nat.reachable == "yes")
+        await poll_until(lambda: get_relays(node) == {relay.peer})

@@ -14,7 +14,7 @@ import trio
 from libp2p.network.swarm import Swarm
 from libp2p.peer.id import ID
 
-from coterie.network.addresses import CIRCUIT, Multiaddr, extract_ip
+from coterie.network.addresses import CIRCUIT, Multiaddr, extract_ip, extract_relay_id
 from coterie.network.connections.table import ConnectionTable
 from coterie.network.host_names import resolve_host
 from coterie.network.report import LiveCounters
@@ -67,8 +67,13 @@ class Dialer:
     async def dial(self, peer: PeerId, addresses: Sequence[Multiaddr], method: str) -> bool:
         """Dial `peer` and return whether it is connected. The duration is bounded by the timeouts and stagger delays.
 
-        If another task is already dialing the peer, wait for its result first.
+        If another task is already dialing the peer, wait for its result first. This peer never dials itself, which a
+        shared `bootstrap` list or the address of a member that uses it as a relay would otherwise cause.
         """
+        local_peer = self._connections.local_peer
+        if peer == local_peer:
+            return False
+        addresses = [address for address in addresses if extract_relay_id(str(address)) != local_peer]
         while (pending := self._pending.get(peer)) is not None:
             await pending.wait()
             if self._connections.get_session(peer):

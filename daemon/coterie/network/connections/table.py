@@ -38,6 +38,7 @@ class ConnectionTable(INotifee):
 
     def __init__(
         self,
+        local_peer: PeerId,
         settings: NetworkSettings,
         nursery: trio.Nursery,
         deliver: Deliver,
@@ -45,6 +46,7 @@ class ConnectionTable(INotifee):
         admission: HostAdmission,
         counters: LiveCounters,
     ) -> None:
+        self.local_peer = local_peer
         self._settings = settings
         self._nursery = nursery
         self._deliver = deliver
@@ -163,6 +165,8 @@ class ConnectionTable(INotifee):
 
     def _get_rejection_reason(self, link: Link) -> str:
         peer = link.peer
+        if peer == self.local_peer:  # It would count as a connected member, and hide that this peer is isolated.
+            return "own peer ID"
         if self._denylist.has_peer(peer) or self._denylist.has_host(link.host):
             return "denied peer"
         if self.get_ban_remaining_s(peer):

@@ -188,6 +188,9 @@ class DialBackResults:
             dict.fromkeys(entry.reached for entry in self._results.values() if entry.reached and entry.from_member)
         )
 
+    def is_reached_over_ipv4(self) -> bool:
+        return any(entry.reached.startswith("/ip4/") for entry in self._results.values())
+
     def get_reachability(self) -> Reachable:
         """Return the majority result. A tie counts as reachable, because a failure may be on the dialer's side."""
         results = self._results.values()

@@ -14,6 +14,7 @@ from coterie.network.addresses import (
     extract_ip,
     get_local_networks,
     is_on_local_network,
+    is_public,
     split_multiaddr,
 )
 from coterie.network.connections.links import Link
@@ -60,6 +61,8 @@ class ReachabilityMonitor:
         self._probes: dict[PeerId, _Probe] = {}
         self._needed_relay = False
         """Whether this peer needed a relay before the local networks last changed."""
+        self._was_untestable = False
+        """Whether a member could not test this peer's addresses, as happens behind a proxy."""
         self.changed = trio.Event()
         """Set, then replaced, when `reachable` changes."""
         self.port_reuse_dialer = PortReuseDialer(node.host, node.swarm)
@@ -77,12 +80,14 @@ class ReachabilityMonitor:
 
     @property
     def needs_relay(self) -> bool:
-        """Whether this peer is unreachable, or has not been probed yet and is probably unreachable.
+        """Whether some external peers cannot dial this peer, or probably cannot. Many networks lack IPv6.
 
         A change of the local networks, such as a new container bridge, must not cost a reservation that still works.
         """
+        if self.reachable != "unknown":
+            return self.reachable == "no" or not self._dial_backs.is_reached_over_ipv4()
         behind_gateway = bool(self._observations.get_endpoints(1)) and self._nat != "open"
-        return self.reachable == "no" or (self.reachable == "unknown" and (behind_gateway or self._needed_relay))
+        return behind_gateway or self._needed_relay or self._was_untestable
 
     def get_candidates(self) -> tuple[str, ...]:
         """Return the candidate external addresses. Observed ones come first, because peers read only the first few."""
@@ -160,9 +165,17 @@ class ReachabilityMonitor:
         addresses = self._get_probe_addresses()
         probe = self._probes[link.peer] = _Probe(trio.current_time(), addresses)
         reached = await self._autonat.request_dial_back(link, addresses)
-        if reached is not None:
-            probe.has_result = True
-            self._dial_backs.record(link.peer, reached, self._node.is_member(link.peer), trio.current_time())
+        is_member = self._node.is_member(link.peer)
+        probe.has_result = reached is not None
+        # A peer dials back only in the IP version of its connection, and routers filter each version separately.
+        if reached is None or (not reached and ":" in link.host and self._expects_inbound_ipv4()):
+            self._was_untestable |= is_member
+        else:
+            self._dial_backs.record(link.peer, reached, is_member, trio.current_time())
+
+    def _expects_inbound_ipv4(self) -> bool:
+        direct = (entry.address for entry in self._node.addresses.get_entries() if entry.source != "relayed")
+        return any(is_public(address) and not address.startswith(("/ip6/", "/dns6/")) for address in direct)
 
     def _announce(self) -> None:
         """Advertise the confirmed addresses, and the observed ones unless this peer is known to be unreachable."""

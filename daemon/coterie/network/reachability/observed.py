@@ -101,11 +101,12 @@ class Observations:
         return tuple(endpoint for endpoint, networks in count.most_common() if networks >= observers_min)
 
     def classify_nat(self, local_hosts: Collection[str]) -> NatType:
-        """Return the type of the NAT between this peer and its observers."""
+        """Return the type of the NAT between this peer and its observers. IPv6 rarely has one, so IPv4 comes first."""
         networks = self._group_by_endpoint()
+        networks = {endpoint: group for endpoint, group in networks.items() if ":" not in endpoint.host} or networks
         if any(endpoint.host in local_hosts for endpoint in networks):
             return "open"
-        if self.get_endpoints():
+        if any(len(group) >= OBSERVERS_MIN for group in networks.values()):
             return "cone"
         observers = {network for group in networks.values() for network in group}
         return "symmetric" if len(observers) >= OBSERVERS_MIN and len(networks) >= OBSERVERS_MIN else "unknown"

@@ -161,13 +161,13 @@ class RelayReservations:
         if self.get_active():
             return ""
         match self._reachability.reachable:
-            case "yes":
+            case "yes" if not self._reachability.needs_relay:
                 return "no relay is needed"
             case "unknown":
                 return "reachability is not known yet"
-            case "no" if self._backoffs:
+            case _ if self._backoffs:
                 return "all candidate relays rejected the reservation"
-            case "no":
+            case _:
                 return "no member or public node that could act as a relay is connected"
 
     def get_active(self) -> Mapping[PeerId, tuple[str, ...]]:

@@ -192,7 +192,7 @@ class WebSocketTransport(ITransport):
         except BaseException:  # Includes cancellation: the caller does not own the socket yet.
             await trio.aclose_forcefully(stream)
             raise
-        return RawConnection(socket, initiator=True)
+        return RawConnection(socket, initiator=True, addresses=[Multiaddr(str(maddr).partition("/p2p/")[0])])
 
     def create_listener(self, handler_function: THandler) -> IListener:
         """Create a listener that calls `accept` for each connection."""
