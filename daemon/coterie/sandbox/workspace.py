@@ -98,6 +98,15 @@ class Workspace:
         return self.root / "system-tmp"
 
     @cached_property
+    def layers(self) -> Path:
+        """The directory in which the sandbox stores the job's changes to the machine.
+
+        It is outside `root`, which steps and containers can modify. Whoever can write to an overlay's layers can
+        restore the files that the sandbox has deleted from it.
+        """
+        return self.root.with_name(f"{self.root.name}.layers")
+
+    @cached_property
     def tools(self) -> Path:
         """RUNNER_TOOL_CACHE."""
         return self.root / "tools"
@@ -147,8 +156,8 @@ class Workspaces:
 def make_workspace(workspace: Workspace) -> None:
     """Create the workspace's directories, empty. Raise DiskFailed on failure."""
     with translate_disk_errors(workspace.root):
-        if workspace.root.exists():
-            remove_tree(workspace.root)
+        remove_tree(workspace.layers)
+        remove_tree(workspace.root)
         for directory in (
             workspace.home,
             workspace.source,
@@ -228,12 +237,22 @@ class WorkspaceCleaner:
         """Remove a workspace. The call is shielded from cancellation."""
         with trio.CancelScope(shield=True):
             can_wait = self._defer_large_removals or self._background is not None
-            if not can_wait or await trio.to_thread.run_sync(is_small_tree, workspace.root):
-                await trio.to_thread.run_sync(remove_tree, workspace.root)
-                return
-            trash_entry = self.move_to_trash(workspace.root).parent
-            if self._background is not None:
-                self._background.start_soon(_remove_later, trash_entry)
+            directories = (workspace.layers, workspace.root)
+            for directory in await trio.to_thread.run_sync(_remove_now, directories, can_wait):
+                trash_entry = self.move_to_trash(directory).parent
+                if self._background is not None:
+                    self._background.start_soon(_remove_later, trash_entry)
+
+
+def _remove_now(directories: Iterable[Path], keeps_large: bool) -> list[Path]:
+    """Remove directories, and return those that were kept because they are large."""
+    kept: list[Path] = []
+    for directory in filter(os.path.lexists, directories):
+        if keeps_large and not is_small_tree(directory):
+            kept.append(directory)
+        else:
+            remove_tree(directory)
+    return kept
 
 
 async def _remove_later(directory: Path) -> None:

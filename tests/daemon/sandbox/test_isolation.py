@@ -386,7 +386,7 @@ def run_sandboxed_as(user: int, confine: str, script: str, directory: Path) -> s
             LIBC.prctl(PR_SET_DUMPABLE, 1, 0, 0, 0)
             job_dir, hidden = str(directory / "own"), [str(directory)]
             if confine == "bwrap":
-                enter_sandbox(job_dir, f"{job_dir}/tmp", [], hidden, network=True)
+                enter_sandbox(job_dir, f"{job_dir}/tmp", [], hidden, network=True, layers_dir=f"{directory}/layers")
             else:
                 apply_landlock([job_dir], [], hidden)
             os.execv("/bin/sh", ["sh", "-c", script])
@@ -418,6 +418,8 @@ def test_sandbox_works_for_an_unprivileged_user(public_dir: Path, level: Level) 
     job_dir.chmod(0o777)
     (job_dir / "tmp").mkdir()
     (job_dir / "tmp").chmod(0o777)
+    (public_dir / "layers").mkdir()
+    os.chown(public_dir / "layers", NOBODY, NOBODY)
     script = (
         f"id -u; cat {public_dir}/key; touch {job_dir}/x && ls {job_dir}/x | tail -c 2; grep CapEff /proc/self/status"
     )

@@ -249,7 +249,8 @@ from coterie.sandbox.processes.private_network import PrivateNetwork
 from coterie.sandbox.processes.namespaces import enter_network, enter_sandbox
 program, directory = sys.argv[1:]
 enter_network(network := PrivateNetwork(program, [], [directory]))
-enter_sandbox(f"{directory}/own", f"{directory}/own/tmp", [], [directory], network=True, private_network=network)
+own, layers = f"{directory}/own", f"{directory}/layers"
+enter_sandbox(own, f"{own}/tmp", [], [directory], network=True, private_network=network, layers_dir=layers)
 print(os.geteuid(), *(name for _, name in socket.if_nameindex()))
 """
 

@@ -37,7 +37,7 @@ def machine(monkeypatch: pytest.MonkeyPatch) -> Iterator[Path]:
         (top / "etc/secret").chmod(0o600)
         (top / "etc/private").mkdir(mode=0o700)
         (top / "etc/private/file").write_text("key")
-        for name in ("own", "own/tmp"):
+        for name in ("own", "own/tmp", "layers"):
             (top / name).mkdir()
             os.chown(top / name, NOBODY, NOBODY)
         monkeypatch.setattr(rootless_overlay, "_CONFIG_DIR", f"{top}/etc")
@@ -76,6 +76,7 @@ def run_as_nobody(machine: Path, script: str, mount_point: Path | None = None, s
                 network=True,
                 overlay_dirs=system_dirs,
                 skeleton_dir=f"{machine}/{skeleton}",
+                layers_dir=f"{machine}/layers",
             )  # The job has a private /tmp.
             os.execv("/bin/sh", ["sh", "-c", script])
         finally:

@@ -37,7 +37,7 @@ def top() -> Iterator[Path]:
     with TemporaryDirectory(dir="/tmp") as directory:
         top = Path(directory)
         top.chmod(0o755)
-        for name in ("own", "own/tmp"):
+        for name in ("own", "own/tmp", "layers"):
             (top / name).mkdir()
             os.chown(top / name, NOBODY, NOBODY)
         for name in ("newuidmap", "newgidmap"):
@@ -99,7 +99,8 @@ def test_sudo_switches_users_and_ownership_is_reclaimed(top: Path, monkeypatch: 
     """
 
     def work() -> None:
-        enter_sandbox(job_dir, f"{job_dir}/tmp", [str(top)], [], network=True, subordinate=(FIRST, FIRST, COUNT))
+        ids, layers_dir = (FIRST, FIRST, COUNT), f"{top}/layers"
+        enter_sandbox(job_dir, f"{job_dir}/tmp", [str(top)], [], network=True, subordinate=ids, layers_dir=layers_dir)
         os.execv("/bin/sh", ["sh", "-c", script])
 
     assert run_as_nobody(top, work).split() == [str(NOBODY), "0", "daemon", "daemon", "closed", "0"]

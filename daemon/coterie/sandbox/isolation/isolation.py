@@ -107,6 +107,7 @@ class Confinement:
     level: Level = "host"
     job_dir: str = "/nonexistent"
     tmp: str = ""
+    layers_dir: str = ""
     shown: tuple[str, ...] = ()
     hidden: tuple[str, ...] = ()
     overlay_dirs: tuple[str, ...] = ()
@@ -268,6 +269,7 @@ class Isolation:
             base,
             job_dir=job_dir,
             tmp=tmp,
+            layers_dir=os.path.realpath(workspace.layers),
             shown=shown,
             hidden=self._list_hidden(),
             overlay_dirs=overlay_dirs,

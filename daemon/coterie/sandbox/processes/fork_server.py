@@ -234,6 +234,7 @@ def confine(
     level: str,
     job_dir: str,
     tmp: str,
+    layers_dir: str,
     shown: list[str],
     hidden: list[str],
     overlay_dirs: tuple[str, ...],
@@ -250,10 +251,10 @@ def confine(
 ) -> LimitEnforcer:
     """Apply the resource limits and enter the sandbox for `level`: "bwrap", "landlock" or "host" (no sandbox).
 
-    All of the job's files are under `job_dir`, including the directory that becomes its /tmp. `overlay_dirs`,
-    `skeleton_dir` and `aliases` apply only to "bwrap". `cgroup_files` are the `cgroup.procs` files to join. For
-    `oom_event_files` and `limits`, see `LimitEnforcer`. `devices` are additional device nodes that the job may open.
-    For the remaining arguments, see `Confinement`. Raise OSError on failure.
+    All of the job's files are under `job_dir`, including the directory that becomes its /tmp. `layers_dir`,
+    `overlay_dirs`, `skeleton_dir` and `aliases` apply only to "bwrap". `cgroup_files` are the `cgroup.procs` files to
+    join. For `oom_event_files` and `limits`, see `LimitEnforcer`. `devices` are additional device nodes that the job
+    may open. For the remaining arguments, see `Confinement`. Raise OSError on failure.
     """
     os.umask(0o022)  # as on GitHub; the service's stricter umask would end up in packages and container images
     for cgroup_file in cgroup_files:
@@ -262,9 +263,10 @@ def confine(
                 file.write(str(pid))
     _, memory, *_ = limits
     enforcer = LimitEnforcer(*limits, [job_dir], oom_event_files)
+    layers: list[int] = []
     match level:
         case "bwrap":
-            enter_sandbox(
+            layers_fd = enter_sandbox(
                 job_dir,
                 tmp,
                 shown,
@@ -279,7 +281,9 @@ def confine(
                 devices,
                 (*token_files, *(list_private_paths() if is_strict else ())),
                 allows_setuid=not is_strict,
+                layers_dir=layers_dir,
             )
+            layers.append(layers_fd)
         case "landlock":
             isolate_shared_memory(memory)
             apply_landlock([job_dir, *devices], shown, hidden, token_files)
@@ -287,5 +291,5 @@ def confine(
             pass
         case _:
             raise ValueError(f"unknown isolation level: {level}")
-    enforcer.apply(has_user_namespace=level == "bwrap" and os.geteuid() != 0)
+    enforcer.apply(has_user_namespace=level == "bwrap" and os.geteuid() != 0, hidden_directories=layers)
     return enforcer

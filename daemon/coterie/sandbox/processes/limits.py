@@ -46,7 +46,8 @@ class LimitEnforcer:
         self._processes = processes
         self._disk = disk
         self._files = files
-        self._directories = directories
+        self._paths = directories
+        self._directories: list[int] = []
         self._oom_event_files = [os.open(path, os.O_RDONLY | os.O_CLOEXEC) for path in oom_event_files]
         self._oom_kills = self._count_oom_kills()
         self._host_shm_identity = get_shm_identity()
@@ -59,11 +60,14 @@ class LimitEnforcer:
         self._peak_memory = 0
         self._next_sample_at = 0.0
 
-    def apply(self, has_user_namespace: bool) -> None:
+    def apply(self, has_user_namespace: bool, hidden_directories: list[int]) -> None:
         """Set the per-process limits and, in a user namespace, the job-wide process limit.
 
-        Call this after entering the sandbox.
+        Call this after entering the sandbox. `hidden_directories` are descriptors of further directories that count
+        toward the disk limit.
         """
+        if self._disk:  # a path would not do, because steps may be able to rename its parents
+            self._directories = [*(os.open(path, os.O_PATH) for path in self._paths), *hidden_directories]
         self._shared_memory = SharedMemory(self._host_shm_identity)
         _lower_rlimit(resource.RLIMIT_NOFILE, self._files)
         _lower_rlimit(resource.RLIMIT_FSIZE, self._disk)
@@ -170,7 +174,7 @@ class LimitEnforcer:
             or file_system_used - self._file_system_used > self._disk_allowed - self._disk_used
         ):
             self._file_system_used = file_system_used
-            self._disk_used = sum(measure_tree(directory) for directory in self._directories)
+            self._disk_used = sum(measure_tree(".", directory) for directory in self._directories)
             self._disk_used += _measure_deleted_files(
                 processes, {os.stat(directory).st_dev for directory in self._directories}
             )
@@ -197,24 +201,30 @@ def _get_kernel_version() -> tuple[int, int]:
     return int(major), int("".join(character for character in minor if character.isdigit()) or 0)
 
 
-def _measure_file_system_use(directories: list[str]) -> int:
+def _measure_file_system_use(directories: list[int]) -> int:
     """Return the total bytes in use on the file systems that contain `directories`."""
     states = {state.f_fsid: (state.f_blocks - state.f_bfree) * state.f_frsize for state in map(os.statvfs, directories)}
     return sum(states.values())
 
 
-def measure_tree(directory: str) -> int:
+def measure_tree(top: str, dir_fd: int | None = None) -> int:
     """Return the disk use of a directory tree in bytes, skipping entries that are unreadable or disappear."""
-    total, pending = 0, [directory]
+    total, pending = 0, [top]
     while pending:
+        path = pending.pop()
         try:
-            entries = list(os.scandir(pending.pop()))
+            directory = os.open(path, os.O_RDONLY | os.O_DIRECTORY, dir_fd=dir_fd)
         except OSError:
             continue
-        for entry in entries:
-            total += _measure_entry(entry)
-            if entry.is_dir(follow_symlinks=False):
-                pending.append(entry.path)
+        try:
+            for entry in list(os.scandir(directory)):
+                total += _measure_entry(entry)
+                if entry.is_dir(follow_symlinks=False):
+                    pending.append(f"{path}/{entry.name}")
+        except OSError:
+            continue
+        finally:
+            os.close(directory)
     return total
 
 

@@ -7,7 +7,8 @@ import os
 import stat
 
 from coterie.sandbox.processes.conda_records import is_conda_record, remove_logins
-from coterie.sandbox.processes.system_calls import attach_tree, clone_tree
+from coterie.sandbox.processes.overlayfs import create_empty_tree
+from coterie.sandbox.processes.system_calls import attach_tree, clone_tree, detach_mount
 
 PROGRAM_DIRS = ("/usr", "/etc", "/bin", "/sbin", "/lib", "/lib32", "/lib64", "/libx32", "/nix/store", "/gnu/store")
 """The system directories that the strict sandbox shows."""
@@ -25,6 +26,8 @@ _ALWAYS_MASKED = (
     *("/etc/coterie", "/usr/local/src", "/sys/firmware", "/sys/fs/bpf", "/sys/fs/pstore"),
     *("/sys/kernel/debug", "/sys/kernel/tracing"),
 )
+_STAGING_DIR = "/dev/.masks"
+"""Where the replacements for files are mounted during the set-up. The kernel clones only mounts that are attached."""
 
 
 def list_private_paths() -> list[str]:
@@ -70,14 +73,11 @@ class Masks:
 
     def __init__(self, paths: list[str], scratch_dir: str) -> None:
         self._files = [path for path in paths if not os.path.isdir(path)]
-        self._empty_file = f"{scratch_dir}/file"
-        self._directories: dict[str, int] = {}
-        for number, path in enumerate(sorted(set(paths) - set(self._files))):
-            os.makedirs(replacement := f"{scratch_dir}/{number}")
-            self._directories[path] = clone_tree(replacement)
-        if self._files:
-            os.makedirs(scratch_dir, exist_ok=True)
-            os.close(os.open(self._empty_file, os.O_CREAT | os.O_CLOEXEC, 0o644))
+        self._scratch = create_empty_tree(scratch_dir)
+        self._directories = {
+            path: create_empty_tree(f"{scratch_dir}/{number}")
+            for number, path in enumerate(sorted(set(paths) - set(self._files)))
+        }
 
     def delete_from_overlay(self, overlay: int, directory: str) -> None:
         """Delete or redact the files in the overlay for `directory`. Unlike a mount point, these can be replaced."""
@@ -98,15 +98,19 @@ class Masks:
             os.close(tree)
 
     def cover_files(self) -> None:
-        """Mount a replacement on each file that is still exposed. Call this when `scratch_dir` is mounted again."""
+        """Mount a replacement on each file that is still exposed. Call this while the job's /dev is writable."""
+        os.mkdir(_STAGING_DIR)
+        attach_tree(self._scratch, _STAGING_DIR)
+        os.close(self._scratch)
         for number, path in enumerate(filter(os.path.exists, self._files)):
-            replacement = self._empty_file
-            if (record := _read_record(path)) is not None:
-                if (redacted := remove_logins(record)) == record:
-                    continue  # already redacted in an overlay
-                _create_file(replacement := f"{self._empty_file}-{number}", redacted)
+            content = b""
+            if (record := _read_record(path)) is not None and (content := remove_logins(record)) == record:
+                continue  # already redacted in an overlay
+            _create_file(replacement := f"{_STAGING_DIR}/file-{number}", content)
             attach_tree(tree := clone_tree(replacement), path)
             os.close(tree)
+        detach_mount(_STAGING_DIR)
+        os.rmdir(_STAGING_DIR)
 
 
 def _read_record(path: str) -> bytes | None:

@@ -20,6 +20,7 @@ from coterie.sandbox.processes.masking import Masks
 from coterie.sandbox.processes.overlayfs import (
     attach_overlay,
     clone_submounts,
+    create_empty_tree,
     create_overlay,
     enter_private_root,
     exclude_submounts,
@@ -109,7 +110,9 @@ def enter_sandbox(
     extra_devices: tuple[str, ...] = (),
     masked: tuple[str, ...] = (),
     allows_setuid: bool = False,
-) -> None:
+    *,
+    layers_dir: str,
+) -> int:
     """Enter the sandbox and continue as PID 1 of its namespace. Raise OSError if the kernel denies it.
 
     Only `job_dir` is writable, and its subdirectory `tmp` is also mounted on /tmp. `shown` paths are readable even
@@ -122,6 +125,9 @@ def enter_sandbox(
     `aliases` pairs directories with additional paths to mount them on.
     `extra_devices` are device nodes that appear in /dev in addition to the standard ones. `masked` files are missing,
     empty or redacted. `masked` directories are writable, and empty except for the `shown` paths inside them.
+
+    Changes outside `job_dir` are stored in `layers_dir`, which must not be inside it. Return a descriptor with which
+    the caller can measure them.
     """
     is_root = os.geteuid() == 0
     if private_network:
@@ -133,6 +139,8 @@ def enter_sandbox(
     shifted_root = ShiftedRoot(subordinate) if is_root and subordinate else None
     features = {"has_gateway": private_network is not None, "has_users": bool(subordinate)}
     devices = [*(f"/dev/{name}" for name in DEVICES), *extra_devices]
+    os.makedirs(layers_dir, 0o700, exist_ok=True)
+    make_read_only(layers := clone_tree(layers_dir))
     _build_mounts(
         job_dir,
         tmp,
@@ -140,9 +148,9 @@ def enter_sandbox(
         hidden,
         devices,
         aliases,
-        (overlay_dirs, skeleton_dir),
+        (overlay_dirs, skeleton_dir, layers_dir),
         build_shm_options(memory),
-        Masks([path for path in masked if path not in hidden], f"{job_dir}/layers/masks"),
+        Masks([path for path in masked if path not in hidden], f"{layers_dir}/masks"),
         **features,
     )
     if private_network:
@@ -161,6 +169,7 @@ def enter_sandbox(
         disable_setuid()
     drop_capabilities(ROOT_CAPABILITIES if is_root else (CAP_DAC_READ_SEARCH,) if subordinate else ())
     die_with_parent(signal.SIGKILL)
+    return layers
 
 
 def _build_mounts(
@@ -170,13 +179,13 @@ def _build_mounts(
     hidden: list[str],
     devices: list[str],
     aliases: tuple[tuple[str, str], ...],
-    overlay_config: tuple[tuple[str, ...], str],
+    overlay_config: tuple[tuple[str, ...], str, str],
     shared_memory: str,
     masks: Masks,
     has_gateway: bool,
     has_users: bool,
 ) -> None:
-    overlay_dirs, skeleton_dir = overlay_config
+    overlay_dirs, skeleton_dir, layers_dir = overlay_config
     system_dirs = [path for path in overlay_dirs if path not in shown]
     if system_dirs and os.geteuid() != 0:
         # The kernel rejects an overlay on a directory that contains the skeleton, which is one of its layers. The
@@ -187,7 +196,7 @@ def _build_mounts(
     overlays: dict[str, int] = {}
     for number, path in enumerate((*system_dirs, *(path for path in overlay_dirs if path in shown))):
         try:
-            overlays[path] = create_overlay(path, f"{job_dir}/layers/{number}", skeleton_dir)
+            overlays[path] = create_overlay(path, f"{layers_dir}/{number}", skeleton_dir)
         except FileNotFoundError:
             if os.path.exists(path):  # otherwise the host has removed the directory since it was listed
                 raise
@@ -195,6 +204,7 @@ def _build_mounts(
         masks.delete_from_overlay(overlay, path)
     system_overlays = [path for path in system_dirs if path in overlays]
     submounts = clone_submounts(system_overlays) if system_overlays else {}
+    private_root = create_empty_tree(f"{layers_dir}/root") if system_overlays else None
     is_shifted = has_users and os.geteuid() == 0
     copied_devices = {path: os.stat(path) for path in devices if is_shifted and _is_device(path)}
     mounted = sorted({job_dir, *shown, *devices} - copied_devices.keys())
@@ -232,8 +242,8 @@ def _build_mounts(
     for path in covers:
         if path not in _INSTALLATION_DIRS or not system_overlays:
             make_read_only(path, recursive=False)
-    if system_overlays:
-        enter_private_root(f"{job_dir}/layers/root")
+    if private_root is not None:
+        enter_private_root(private_root)
 
 
 def _mount_aliases(aliases: tuple[tuple[str, str], ...], mount_points: list[str]) -> list[str]:

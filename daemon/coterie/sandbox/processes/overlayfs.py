@@ -54,17 +54,22 @@ def attach_overlay(overlay: int, path: str, submounts: dict[str, int]) -> None:
             attach_tree(tree, mount_point)
 
 
-def enter_private_root(root_dir: str) -> None:
-    """Create the directory `root_dir`, bind-mount every top-level entry into it, and chroot to it.
+def create_empty_tree(directory: str) -> int:
+    """Create a directory, and return a descriptor with which to mount it elsewhere."""
+    os.makedirs(directory)
+    return clone_tree(directory)
+
+
+def enter_private_root(root: int) -> None:
+    """Bind-mount every top-level entry into the empty tree `root`, and chroot to it.
 
     This lets packages such as libc6-i386 create directories and symlinks next to /usr. An overlay on the root would
     hide all submounts.
     """
-    os.mkdir(root_dir)
     names = os.listdir("/")
     links = {name: os.readlink(f"/{name}") for name in names if os.path.islink(f"/{name}")}
     trees = {name: clone_tree(f"/{name}") for name in names if name not in links}
-    attach_tree(root := clone_tree(root_dir), "/")
+    attach_tree(root, "/")
     os.fchdir(root)
     for name, target in links.items():
         os.symlink(target, name)

@@ -1,0 +1,48 @@
+"""Tests that a job cannot reach the directories in which the sandbox stores its changes to the machine."""
+
+import os
+from pathlib import Path
+
+import pytest
+
+from coterie.runner.jobs.job_runner import RunnerSettings, filter_environment
+from coterie.sandbox.isolation.isolation import IsolationSettings, ResourceLimits
+from support.runner_harness import SHORT_GRACE, RunnerHarness
+
+
+@pytest.fixture
+def toolchain(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Path:
+    (directory := tmp_path / "home/.nvm").mkdir(parents=True)
+    (directory / ".npmrc").write_text("_auth=s3cr3t\n")
+    monkeypatch.setenv("NVM_DIR", str(directory))
+    return directory
+
+
+def make_harness(directory: Path, disk: int = 0) -> RunnerHarness:
+    isolation, limits = IsolationSettings("bwrap"), ResourceLimits(disk=disk)
+    settings = RunnerSettings(env=filter_environment({}), grace=SHORT_GRACE, isolation=isolation, job_limits=limits)
+    return RunnerHarness(directory, settings)
+
+
+@pytest.mark.usefixtures("toolchain")
+async def test_a_job_cannot_reach_the_layers_of_its_overlays(tmp_path: Path) -> None:
+    """A whiteout is a character device in the upper layer. Without it, the hidden file would be back."""
+    harness = make_harness(tmp_path)
+    steps = f"""
+- run: |
+    touch "$NVM_DIR/changed"
+    upper=$(grep " $NVM_DIR " /proc/self/mountinfo | grep -o 'upperdir=[^,]*' | tail -n 1 | cut -d= -f2)
+    test -n "$upper"
+    sudo find "$upper" {harness.work_dir} /proc/1/fd/*/ /dev/.[!.]* -name .npmrc -type c -printf 'reached %p\\n' || true
+    test ! -e "$NVM_DIR/.npmrc"
+"""
+    assert (await harness.run_steps(steps)).status == "success", harness.log.text
+    assert not [line for line in harness.log.lines if line.startswith("reached ")]
+    assert set(os.listdir(harness.work_dir)) <= {"removed"}
+
+
+@pytest.mark.usefixtures("toolchain")
+async def test_changes_to_an_overlay_count_toward_the_disk_limit(tmp_path: Path) -> None:
+    steps = '- run: for name in a b c; do head -c 3M /dev/zero >"$NVM_DIR/$name"; done; sleep 20'
+    result = await make_harness(tmp_path, disk=4 * 2**20).run_steps(steps)
+    assert "exceeded its disk limit" in result.reason
