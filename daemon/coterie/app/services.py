@@ -141,7 +141,7 @@ def build_services(
         repositories.find_access,
         get_run_url=links.get_url,
         update_comment=commenter.update,
-        quotes_output=lambda: commenter.mode != "never",
+        quotes_output=commenter.may_quote_logs,
     )
     relay_dir = settings.data_dir / "relay"
     relay = RelayServer(peer, RunPlanCache(components.blobs), blob_fetcher, repositories.find_access, relay_dir, app)

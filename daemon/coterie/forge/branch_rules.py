@@ -15,6 +15,8 @@ from coterie.forge.responses import ApiError, is_denied
 
 ACTIONS_APP_ID: Final = 15368
 """The App that provides the checks of GitHub Actions on github.com."""
+ACTIONS_APP: Final = "github-actions"
+"""The slug of the App that provides the checks of GitHub Actions. Its ID differs between servers."""
 BRANCHES_MAX: Final = 20
 """The number of protected branches whose rulesets are read. Each takes a request."""
 GITEA_GLOB_FLAGS: Final = fnmatch.BRACE | fnmatch.DOTMATCH

@@ -25,6 +25,7 @@ from daemon.forge.test_added_on_github import open_pull_request
 from support.fake_forge.forge import FakeForge, make_error_reply
 from support.fake_forge.rules import ACTIONS_APP_ID
 from support.fake_forge.server import serve_forge
+from support.git_repository import WorkTree
 from support.repository_harness import WORKFLOWS_DIR, RepositoryHarness
 from support.service_harness import ServiceHarness
 
@@ -211,6 +212,18 @@ async def test_a_moved_workflow_reports_the_required_name_and_blocks_no_pull_req
     world.repo.pulls[1]["state"] = "closed"
     await world.migrate("undo")
     assert world.repo.rules[0]["parameters"] == required
+
+
+async def test_the_runs_of_all_moved_workflows_and_events_share_a_name(world: World) -> None:
+    push_workflows(world, twin=f"on: push\njobs: {{a: {{name: '{CHECK}', {STEPS}}}}}")
+    await world.migrate("move")
+    head = open_pull_request(world.github, {"b": "1"})["head"]["sha"]
+    WorkTree(world.github.state.git_root / "acme/app.git").git("branch", "fix", head)
+    await world.harness.poll()
+    replica = world.harness.replica
+    [commit] = {find_commit(run, replica.runs, replica.coterie.repositories) for run in replica.runs.all}
+    wanted = compute_wanted(commit, replica, world.harness.node.service)
+    assert (len(wanted.runs), [report.context for report in wanted.reports].count(CHECK)) == (3, 1)
 
 
 async def test_an_interrupted_move_is_reported_and_can_be_finished(world: World) -> None:

@@ -14,6 +14,7 @@ from coterie.forge.reporting.reports import select_updates
 from coterie.forge.reporting.service import CommitReportingService, ReportingSettings
 from coterie.forge.reporting.wanted import compute_wanted
 from coterie.forge.responses import ApiError, ApiResponse, RateLimited
+from coterie.monitoring.notifications.pull_request_comments import PullRequestCommenter
 from coterie_protocols.clock.ops import Rerun, RunFacts, TriggerKey
 from coterie_protocols.errors import UserError
 from protocols.builders import EventBuilder, claim, done, run_of, submit
@@ -76,6 +77,14 @@ async def test_the_run_of_a_pushed_commit_is_reported_once(tmp_path, autojump_cl
     async with run_reporter(ServiceHarness(tmp_path, history), sender):
         await trio.sleep(600)
     assert sender.reports == [("github.com", "acme/app", SHA, {"coterie: ci.yml / t": "success"})]
+
+
+@pytest.mark.parametrize(
+    ("mode", "expected"), [("auto", [False, False, True]), ("always", [True] * 3), ("never", [False] * 3)]
+)
+def test_logs_are_quoted_in_public_only_on_request(mode, expected):
+    commenter = PullRequestCommenter(None, None, mode, str)
+    assert list(map(commenter.may_quote_logs, ("", "public", "private"))) == expected
 
 
 async def test_a_rate_limit_delays_the_retry(tmp_path, autojump_clock):

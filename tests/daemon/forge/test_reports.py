@@ -129,8 +129,36 @@ def test_a_failed_call_names_the_cause_of_its_job(quotes_output, cause):
 )
 def test_the_runs_of_a_commit_share_one_status_per_job(results, expected):
     runs = [(trigger, replace(RUN, jobs=(replace(JOB, status=status),))) for trigger, status in results]
-    [merged] = merge_reports((trigger, *build_reports(run, COMMIT, {})) for trigger, run in runs)
+    [merged] = merge_reports((trigger, build_reports(run, COMMIT, {})) for trigger, run in runs)
     assert merged.status == expected
+
+
+@pytest.mark.parametrize(
+    ("runs", "expected"),
+    [
+        ([("push", {"a": "failure", "b": "success"})], "failure"),
+        ([("push", {"a": "running", "b": "success"})], "running"),
+        ([("push", {"a": "success", "b": "skipped"})], "success"),
+        ([("push", {"a": "failure", "b": "success"}), ("pull", {"a": "success", "b": "success"})], "failure"),
+        ([("one workflow", {"a": "failure"}), ("another", {"a": "success"})], "failure"),
+        ([("pull", {"a": "failure", "b": "skipped"}), ("pull", {"a": "skipped", "b": "success"})], "failure"),
+        ([("pull", {"a": "failure", "b": "success"}), ("pull", {"a": "success", "b": "skipped"})], "success"),
+        ([("pull", {"a": "failure"}), ("pull", {"renamed": "success"})], "success"),
+    ],
+)
+def test_jobs_that_share_a_name_show_their_worst_result(runs, expected):
+    def report(results):
+        jobs = tuple(replace(JOB, id=id_, status=status) for id_, status in results.items())
+        return build_reports(replace(RUN, jobs=jobs), COMMIT, {}, dict.fromkeys(results, "Tests"))
+
+    [merged] = merge_reports((trigger, report(results)) for trigger, results in runs)
+    assert merged.status == expected
+
+
+def test_names_that_differ_in_case_show_the_same_result():
+    run = replace(RUN, jobs=(replace(JOB, id="a", status="failure"), replace(JOB, id="b")))
+    merged = merge_reports([("push", build_reports(run, COMMIT, {}, {"a": "Tests", "b": "tests"}))])
+    assert {report.context: report.state for report in merged} == {"Tests": "failure", "tests": "failure"}
 
 
 def make_summary(*annotations, host=GITHUB, **job):

@@ -121,6 +121,15 @@ def app():
     return AppKey("123", rsa.generate_private_key(65537, 1024), unix_ms)
 
 
+async def test_an_app_leaves_a_check_run_of_actions_with_the_same_name_alone(github, repo, app, autojump_clock):
+    report = make_report(FAILED, LINT)
+    theirs = {"id": 1, "name": report.reports[0].context, "head_sha": report.commit.sha, "status": "in_progress"}
+    repo.checks.append(theirs | {"app": {"slug": "github-actions"}})
+    async with open_accounts(github, app) as context:
+        await send(context, report)
+    assert [check.get("conclusion") for check in repo.checks] == [None, "failure"]
+
+
 async def test_an_app_writes_checks_with_annotations_on_their_lines(github, repo, app, autojump_clock):
     async with open_accounts(github, app) as context:
         await send(context, make_report(replace(JOB, status="queued", started_at=None, ended_at=None)))

@@ -74,6 +74,7 @@ class ApiDescription:
     def fill_required(self, name: str, fields: dict[str, Any]) -> dict[str, Any]:
         """Return `fields` with an empty value added for each missing required property of schema `name`."""
         schema = self.spec["schemas"][name]
+        schema = next((option for option in schema.get("anyOf", ()) if "properties" in option), schema)
         required = {key: self._make_empty_value(schema["properties"][key]) for key in schema.get("required", ())}
         return {**required, **fields}
 

@@ -198,6 +198,8 @@ def update_check(call: RouteCall, repo: Repo) -> Reply:
         return make_error_reply(404, "Not Found")
     if problem := _find_output_problem(call.body):
         return make_error_reply(422, problem)
+    if "app" in repo.checks[number - 1]:  # the test's own App leaves that key out
+        return make_error_reply(403, "Invalid app_id - check run can only be modified by the App that created it.")
     is_completed = repo.checks[number - 1]["status"] == "completed"
     repo.checks[number - 1] |= call.body | ({"status": "completed"} if is_completed else {})  # it cannot be reopened
     return make_json_reply(_serialize_check(call, repo.checks[number - 1]))
@@ -219,7 +221,9 @@ def _serialize_check(call: RouteCall, check: dict[str, Any]) -> dict[str, Any]:
     payload = {
         key: check[key] for key in ("id", "name", "head_sha", "status", "conclusion", "external_id") if key in check
     }
-    return call.forge.description.fill_required("check-run", payload)
+    fill = call.forge.description.fill_required
+    app = {"app": fill("nullable-integration", check["app"])} if "app" in check else {}
+    return fill("check-run", payload | app)
 
 
 def add_comment(call: RouteCall, repo: Repo) -> Reply:

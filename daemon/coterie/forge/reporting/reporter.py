@@ -74,8 +74,8 @@ class CommitReporter:
     get_sender: Callable[[Commit], Awaitable[ReportSender | None]]
     get_run_url: Callable[[str], str] = lambda _: ""
     update_comment: CommentUpdater | None = None
-    quotes_output: Callable[[], bool] = lambda: False
-    """Returns whether a status may contain a line of a log."""
+    quotes_output: Callable[[str], bool] = lambda _: False
+    """Returns whether a status may contain a line of a log, given the visibility of its repository."""
     is_active: bool = False
     _reconciler: Reconciler = field(default_factory=Reconciler)
     _catch_up: CatchUpTracker = field(default_factory=CatchUpTracker)
@@ -279,7 +279,10 @@ class CommitReporter:
             return steps[run]
 
         wanted, may_write = attempt.wanted, partial(self._may_write, attempt)
-        quotes = self.quotes_output()
+        repositories = self.peer.replica.coterie.repositories
+        provenance = next(filter(None, map(repositories.get_provenance, wanted.runs)), None)
+        record = repositories.get(provenance.repository_id) if provenance else None
+        quotes = self.quotes_output(record.visibility if record else "")
         return CommitReport(
             attempt.commit, wanted.reports, fetch_steps, self.get_run_url, wanted.has_duplicate, may_write, quotes
         )

@@ -4,6 +4,7 @@ import re
 from collections.abc import Collection, Hashable, Iterable, Mapping, Sequence
 from dataclasses import dataclass, replace
 from datetime import datetime
+from itertools import chain
 from typing import Final, Literal
 
 from coterie.cluster.diagnosis.failures import diagnose_failure
@@ -142,18 +143,33 @@ def strip_placeholder(task: str) -> str:
     return task.removesuffix(format_placeholder_id("")).removesuffix(GATE_SUFFIX)
 
 
-def merge_reports(reports: Iterable[tuple[Hashable, JobReport]]) -> tuple[JobReport, ...]:
+def merge_reports(runs: Iterable[tuple[Hashable, Sequence[JobReport]]]) -> tuple[JobReport, ...]:
     """Combine the reports of a commit's runs, given oldest first with their trigger, into one per status.
 
-    For one workflow, event and ref, the newest result counts, unless the job was skipped. Across these, the worst one
-    counts. Worse reports come first, so that the commit never looks green while they are being sent.
+    For one trigger, the newest run counts, except for the jobs that it skipped. Across triggers, and among jobs that
+    share a name, the worst result counts. Worse reports come first, so that the commit never looks green while they
+    are being sent.
     """
-    newest: dict[tuple[Hashable, str], JobReport] = {}
-    for trigger, report in reports:
-        if report.status != "skipped" or (trigger, report.context) not in newest:
-            newest[trigger, report.context] = report
-    worst = {report.context: report for report in sorted(newest.values(), key=lambda report: report.severity)}
-    return tuple(sorted(worst.values(), key=lambda report: -report.severity))
+    newest: dict[tuple[Hashable, str], list[JobReport]] = {}
+    for trigger, reports in runs:
+        by_context: dict[str, list[JobReport]] = {}
+        for report in reports:
+            by_context.setdefault(report.context, []).append(report)
+        for context, namesakes in by_context.items():
+            skipped = [_get_job_id(report) for report in namesakes if report.status == "skipped"]
+            earlier = newest.get((trigger, context), ())
+            kept = [report for report in earlier if len(skipped) == len(namesakes) or _get_job_id(report) in skipped]
+            kept_ids = {_get_job_id(report) for report in kept if report.status != "skipped"}.intersection(skipped)
+            newest[trigger, context] = [*(item for item in namesakes if _get_job_id(item) not in kept_ids), *kept]
+    counted = sorted(chain.from_iterable(newest.values()), key=lambda report: report.severity)
+    worst = {report.context.lower(): report for report in counted}  # GitHub ignores the case of a status's name
+    contexts = dict.fromkeys(report.context for report in counted)
+    merged = (replace(worst[context.lower()], context=context) for context in contexts)
+    return tuple(sorted(merged, key=lambda report: -report.severity))
+
+
+def _get_job_id(report: JobReport) -> str:
+    return strip_placeholder(report.job.id) if report.job else ""
 
 
 def select_updates(

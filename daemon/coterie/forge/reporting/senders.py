@@ -13,7 +13,7 @@ import structlog
 from coterie.cluster.diagnosis.failures import find_decisive_failures
 from coterie.cluster.views import JobStepsView
 from coterie.forge.api import GitHubApi
-from coterie.forge.branch_rules import fetch_branch_rules, is_required
+from coterie.forge.branch_rules import ACTIONS_APP, fetch_branch_rules, is_required
 from coterie.forge.reporting.commit_runs import Commit
 from coterie.forge.reporting.reports import (
     PROVISIONAL_LABEL,
@@ -28,6 +28,7 @@ from coterie.forge.reporting.summaries import MARKDOWN_BYTES_MAX, collect_annota
 from coterie.forge.responses import ApiError
 from coterie.formats.lines import strip_control_characters
 from coterie_protocols.scheduling.step_records import Annotation
+from coterie_protocols.workflow.trigger_filters import get_string_at
 
 CHECK_ANNOTATIONS_MAX: Final = 50
 """GitHub's limit per request."""
@@ -173,7 +174,11 @@ class CheckRunSender:
         check_runs = await self.api.list_all(
             path, lambda item: (int(item["id"]), str(item["name"]), item), "check_runs"
         )
-        existing = {name: item for _, name, item in sorted(check_runs, key=lambda entry: entry[0])}
+        existing = {
+            name: item
+            for _, name, item in sorted(check_runs, key=lambda entry: entry[0])
+            if get_string_at(item, "app", "slug") != ACTIONS_APP  # moved jobs have its names, but cannot edit its runs
+        }
         states = {name: item.get("conclusion") or "pending" for name, item in existing.items()}
         for report in await commit_report.list_updates(self.api, states):
             body, previous = await self._build_check_run(commit_report, report), existing.get(report.context)

@@ -55,7 +55,7 @@ class CommitReportingService:
     find_access: Callable[[str], Awaitable[RepositoryAccess | None]]
     get_run_url: Callable[[str], str] = lambda _: ""
     update_comment: CommentUpdater | None = None
-    quotes_output: Callable[[], bool] = lambda: False
+    quotes_output: Callable[[str], bool] = lambda _: False
     _reporters: list[CommitReporter] = field(default_factory=list[CommitReporter])
 
     async def run(self) -> None:

@@ -58,19 +58,31 @@ def compute_wanted(commit: Commit, replica: Replica, views: RunViews) -> WantedS
     every_run = list_commit_runs(commit, queries, replica.coterie.repositories)
     valid = tuple(run for run in every_run if not run.invalidation)
     current = [run for run in valid if not (is_fork_request(run) and is_withdrawn(run, queries))]
-    reports = [
-        ((origin.file, origin.event, origin.ref), report if valid else report.as_unannounced())
+    by_run = [
+        (
+            _describe_trigger(run, replica),
+            [item if valid else item.as_unannounced() for item in _build_run_reports(run, commit, replica, views)],
+        )
         for run in current or valid or every_run
-        if (origin := queries.get_original(run).origin)
-        for report in _build_run_reports(run, commit, replica, views)
     ]
     has_duplicate = 0 < len(valid) < len(every_run)
     fingerprint = tuple(
         (report.run.run, report.run.status, report.context, report.status, report.description, report.is_announced)
-        for _, report in reports
+        for _, reports in by_run
+        for report in reports
     )
     ended_ms = max((get_ended_ms(run, queries) for run in every_run), default=0)
-    return WantedStatuses(valid, merge_reports(reports), has_duplicate, ended_ms, (fingerprint, has_duplicate))
+    return WantedStatuses(valid, merge_reports(by_run), has_duplicate, ended_ms, (fingerprint, has_duplicate))
+
+
+def _describe_trigger(run: Run, replica: Replica) -> Hashable:
+    """Return what a later run must share with this one to replace its results."""
+    original = replica.runs.get_original(run)
+    origin, provenance = original.origin, replica.coterie.repositories.get_provenance(original)
+    assert origin is not None, "only submitted runs have a commit"
+    # All pull requests share the ref of `pull_request_target`.
+    number = provenance.pull_request if provenance and origin.event == "pull_request_target" else 0
+    return origin.file, origin.event, origin.ref, number
 
 
 def _build_run_reports(run: Run, commit: Commit, replica: Replica, views: RunViews) -> tuple[JobReport, ...]:

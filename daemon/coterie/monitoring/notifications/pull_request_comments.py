@@ -85,8 +85,12 @@ class PullRequestCommenter:
         else:
             self._written.put(key, text)
 
+    def may_quote_logs(self, visibility: str) -> bool:
+        """Return whether comments and statuses may show lines of a log on a repository with this visibility."""
+        return self.mode == "always" or (self.mode == "auto" and visibility == "private")
+
     def _is_enabled(self, visibility: str) -> bool:
-        return self.mode == "always" or (self.mode == "auto" and visibility == "private" and not self.get_link_url())
+        return self.may_quote_logs(visibility) and (self.mode == "always" or not self.get_link_url())
 
     def _list_newest(self, pull_request: Provenance) -> list[Run]:
         """Return the newest run of each workflow that a poller started for a pull request, newest commit first."""
