@@ -221,8 +221,9 @@ async def test_the_runs_of_all_moved_workflows_and_events_share_a_name(world: Wo
     WorkTree(world.github.state.git_root / "acme/app.git").git("branch", "fix", head)
     await world.harness.poll()
     replica = world.harness.replica
-    [commit] = {find_commit(run, replica.runs, replica.coterie.repositories) for run in replica.runs.all}
-    wanted = compute_wanted(commit, replica, world.harness.node.service)
+    commits = {find_commit(run, replica.runs, replica.coterie.repositories) for run in replica.runs.all} - {None}
+    assert [commit.sha for commit in commits] == [head]
+    wanted = compute_wanted(commits.pop(), replica, world.harness.node.service)
     assert (len(wanted.runs), [report.context for report in wanted.reports].count(CHECK)) == (3, 1)
 
 
