@@ -15,9 +15,17 @@ def format_cache_scope(git: RunMetadata, ref: str) -> str:
 
 
 def _identify_repository(git: RunMetadata) -> str:
-    """Return the repository that the run belongs to. The source tree may come from a fork on the same host."""
-    if (provenance := git.provenance) is not None and provenance.is_added and provenance.is_fetched:
-        return provenance.repository_id
+    """Return the repository that the run belongs to, in a form that a submitter cannot claim if it was fetched.
+
+    Only a submitter's form has a slash before the scope's first `@`. Watched clones differ in ID, but share caches.
+    """
+    if (provenance := git.provenance) is not None and provenance.is_fetched:
+        return provenance.repository_id if provenance.is_added else f"fetched@{_name_repository(git)}"
+    return _name_repository(git).replace("@", "%40")
+
+
+def _name_repository(git: RunMetadata) -> str:
+    """Return a name that contains a slash. The source tree may come from a fork on the same host."""
     origin, name = git.origin, git.repository.lower()
     if origin.endswith(f"/{name}"):
         return origin

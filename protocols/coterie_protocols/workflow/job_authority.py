@@ -165,7 +165,7 @@ def derive_authority(
         is_shadow=git.is_shadow,
         requester=git.requester,
         token="read" if origin == "fork" or git.is_shadow or not is_fetched else "declared" if origin else "default",
-        cache_scopes=_list_cache_scopes(event_git, origin),
+        cache_scopes=_list_cache_scopes(event, event_git, origin),
         cache_access=READ_CACHE_ACCESS if git.is_debug or _is_low_trust(event, event_git) else FULL_CACHE_ACCESS,
         denied=denied,
         approvers={name: rule.approvers for name, rule in rules.items() if rule.approvers and name not in denied},
@@ -225,18 +225,22 @@ def _format_unfetched(environment: str) -> str:
     )
 
 
-def _list_cache_scopes(git: RunMetadata, origin: UntrustedOrigin) -> tuple[str, ...]:
+def _list_cache_scopes(event: str, git: RunMetadata, origin: UntrustedOrigin) -> tuple[str, ...]:
     """Return the scopes of the run's ref, its base branch and the default branch.
 
     A trial run has a scope of its own before these, so that what it saves never reaches a commit's real run.
     """
-    ref = git.ref
+    ref, branches = git.ref, [git.base_ref, git.default_branch]
     if (provenance := git.provenance) is not None:
-        if provenance.pull_request:
-            ref = f"refs/pull/{provenance.pull_request}/merge"  # also for events that run on the base branch
+        if provenance.pull_request and (origin or ref.startswith("refs/pull/")):
+            ref = f"refs/pull/{provenance.pull_request}/merge"
+        elif provenance.pull_request:
+            # This run may use a branch's environments, so it shares no scope with the unmerged head. It also processes
+            # the pull request's input, so it does not write to the branch's scope.
+            ref += f":pull/{provenance.pull_request}"
+            branches = [git.default_branch] if event == "pull_request_target" else branches
         # Other runs of the same ref have secrets, such as `pull_request_target`, and must not restore these files.
         ref += f":{origin}" if origin else ""
-    branches = git.base_ref, git.default_branch
     refs = (ref, *(f"refs/heads/{branch.removeprefix('refs/heads/')}" for branch in branches if branch))
     if git.has_uncommitted_changes or git.is_shadow:
         refs = (f"{refs[0]}:trial", *refs)  # no ref contains a colon

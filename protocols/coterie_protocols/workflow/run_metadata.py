@@ -125,7 +125,7 @@ class RunMetadata(_StringMap):
     dependabot_ref: str = _entry()
     """The branch of the submitted files, if it is Dependabot's and a detached HEAD or a payload hides it from `ref`."""
     requester: str = _entry()
-    """The member that asked a poller to start the run. Like the provenance, it never comes from a client."""
+    """The members for which the run was started, separated by spaces. This never comes from a client."""
 
     @property
     def repository_name(self) -> str:
@@ -187,9 +187,7 @@ class RunMetadata(_StringMap):
         """
         if not pause_s:
             return self._replace(_PAUSE_KEY, None)
-        provenance = self.provenance
-        unfetched = self.with_provenance(provenance and replace(provenance, is_fetched=False))
-        return unfetched._replace(_PAUSE_KEY, str(pause_s))
+        return self.without_fetch()._replace(_PAUSE_KEY, str(pause_s))
 
     @property
     def host_type(self) -> str:

@@ -110,9 +110,9 @@ def build_user_payload(name: str) -> dict[str, Json]:
 def merge_git_metadata(event: str, payload: Mapping[str, Json], git: RunMetadata) -> RunMetadata:
     """Return the git metadata of the source tree, overridden by the values in the event payload.
 
-    A poller's metadata is already complete.
+    A poller's metadata is already complete, also in a rerun.
     """
-    if (provenance := git.provenance) is not None and provenance.is_fetched:
+    if git.is_packed_by_poller:
         return git
     overrides = RunMetadata()
     if event == "push":

@@ -127,7 +127,7 @@ async def test_a_fork_waits_for_approval_and_pull_request_target_is_opt_in(
     await harness.poll()
     _, target = harness.list_plans()
     assert (target.event, target.git.sha) == ("pull_request_target", github.state.repos["acme/app"].commit)
-    assert get_cache_scopes(target)[0].endswith("@refs/pull/2/merge")
+    assert get_cache_scopes(target)[0].endswith("@refs/heads/main:pull/2")
 
 
 async def test_the_request_to_approve_a_fork_needs_no_machine_for_untrusted_code(

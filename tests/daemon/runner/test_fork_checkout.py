@@ -159,12 +159,23 @@ def test_dependabots_push_is_recognized_by_its_actor_except_on_the_default_branc
     assert selects_dependabot("workflow_run", {"workflow_run": run}, HEAD) == (branch != "main")
 
 
-@pytest.mark.parametrize("is_allowed", [False, True])
-async def test_dependabots_commit_is_checked_out_only_on_request(tmp_path: Path, is_allowed: bool) -> None:
-    harness, event = RunnerHarness(tmp_path), "pull_request_target"
+@pytest.mark.parametrize(
+    ("event", "is_fetched", "pause_s", "is_allowed"),
+    [
+        ("pull_request_target", True, 0, False),
+        ("pull_request_target", True, 0, True),
+        ("pull_request_target", True, 60, False),
+        ("workflow_run", False, 0, False),
+    ],
+)
+async def test_dependabots_commit_is_checked_out_only_on_request(
+    tmp_path: Path, event: str, is_fetched: bool, pause_s: int, is_allowed: bool
+) -> None:
+    harness = RunnerHarness(tmp_path)
     step = f"- uses: actions/checkout@v7\n  with: {{ref: {HEAD}, allow-unsafe-pr-checkout: {is_allowed}}}"
     task = harness.make_task(make_single_job_workflow(step), payload=build_update(event, BUMP))
     plan = decode_submission_untrusted(harness.blobs.read_bytes(task.plan))
-    plan = replace(plan, event=event, git=plan.git.with_provenance(Provenance("r", "github", is_fetched=True)))
+    git = plan.git.with_provenance(Provenance("r", "github", is_fetched=is_fetched)).with_pause(pause_s)
+    plan = replace(plan, event=event, git=git)
     await harness.run(replace(task, plan=harness.blobs.put(encode_submission(plan))))
     assert ("without a source tree" if is_allowed else "refusing to check out Dependabot's code") in harness.log.text

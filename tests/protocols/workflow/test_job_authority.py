@@ -71,6 +71,7 @@ TABLE: list[tuple[Trigger, tuple[str, ...], str, str | None, str]] = [
         )
     ),
     (Trigger("pull_request", MERGE, PULL, pull()), OFF_MAIN, "default", f"r@{MERGE}", ""),
+    (Trigger("pull_request", MAIN, PULL, pull()), ALL_SECRETS, "default", None, ""),  # after the merge
     (Trigger("pull_request_target", MAIN, PULL, FORK), ALL_SECRETS, "default", None, ""),
     (Trigger("pull_request_target", MAIN, PULL, BOT), ALL_SECRETS, "default", None, ""),
     (Trigger("pull_request", MERGE, replace(PULL, is_fork=True), FORK), (), "read", f"r@{MERGE}:fork", "fork"),
@@ -159,3 +160,34 @@ def test_a_debug_run_cannot_save_caches_whatever_its_cache_mode() -> None:
     trigger = Trigger("push", MAIN, FETCHED, {})
     authority = trigger.derive(debug(trigger.git))
     assert authority.cache_access == authority.limit_cache_access(FULL_CACHE_ACCESS) == {"restore"}
+
+
+@pytest.mark.parametrize("delegate", [rerun_on_a_poller, rerun_elsewhere])
+@pytest.mark.parametrize("event", ["pull_request_target", "pull_request"])
+def test_a_run_on_the_base_branch_restores_nothing_that_the_head_saved(event: str, delegate) -> None:
+    head, base = Trigger("pull_request", MERGE, PULL, pull()), Trigger(event, MAIN, PULL, pull())
+    saved_by_head, scopes = (
+        head.derive(delegate(head.git)).cache_scopes[0],
+        base.derive(delegate(base.git)).cache_scopes,
+    )
+    assert saved_by_head not in scopes
+    assert [scope.endswith(f"@{MAIN}") for scope in scopes] == [False, True], "even `cache-mode` cannot write to main"
+
+
+def test_pull_request_target_restores_no_cache_of_another_base_branch() -> None:
+    trigger = Trigger("pull_request_target", MAIN, PULL, pull())
+    assert trigger.derive(trigger.git | RunMetadata(base_ref="topic")).cache_scopes == trigger.derive().cache_scopes
+
+
+@pytest.mark.parametrize("is_added", [False, True])
+def test_a_submitter_cannot_name_a_cache_scope_of_a_fetched_run(is_added: bool) -> None:
+    git = RunMetadata(ref="refs/heads/deploy/app@prod", origin="example.org/acme/app", repository="acme/app")
+    (scope,) = derive_authority("push", {}, git.with_provenance(replace(FETCHED, is_added=is_added))).cache_scopes
+    claims = [git]
+    for origin, ref in ((scope[:index], scope[index + 1 :]) for index, char in enumerate(scope) if char == "@"):
+        claims.append(RunMetadata(ref=ref, origin=origin, repository=origin.rpartition("/")[2]))
+    assert not any(scope in derive_authority("push", {}, claim).cache_scopes for claim in claims)
+
+
+def test_a_debug_rerun_still_has_the_files_that_the_poller_packed() -> None:
+    assert debug(Trigger("push", MAIN, FETCHED, {}).git).is_packed_by_poller

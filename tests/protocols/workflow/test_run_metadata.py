@@ -38,6 +38,7 @@ def test_marks_are_stored_as_earlier_releases_read_them():
         ("sha", "abc"),
         ("uncommitted", "true"),
         ("provenance", '{"host_type":"git","repository_id":"a1"}'),
+        ("unconfirmed_fetch", "true"),
         ("pause_s", "60"),
     ]
 

@@ -27,7 +27,8 @@ from coterie.runner.jobs.contexts import REMOTE_VARIABLE
 from coterie.source.git.git_view import git_view
 from coterie.source.history import append_history, find_ref
 from coterie_protocols.errors import UserError
-from coterie_protocols.workflow.model import Json
+from coterie_protocols.workflow.job_authority import get_planned_authority
+from coterie_protocols.workflow.model import Json, Submission
 from coterie_protocols.workflow.static_contexts import get_host_urls
 
 
@@ -79,14 +80,19 @@ def _refuse_untrusted_code(call: ActionCall, repository: str) -> None:
         return
     if selects_fork(event, payload, repository, ref):
         owner = "a fork"
-    elif call.submission.git.is_packed_by_poller and selects_dependabot(event, payload, ref):
-        owner = "Dependabot"  # a simulated event has Dependabot's files from the start
+    elif _excludes_dependabot(call.submission) and selects_dependabot(event, payload, ref):
+        owner = "Dependabot"
     else:
         return
     raise ActionFailed(
         f"refusing to check out {owner}'s code in a {event} run, which has the repository's secrets and token. "
         "If no step executes that code, set `allow-unsafe-pr-checkout: true`"
     )
+
+
+def _excludes_dependabot(submission: Submission) -> bool:
+    """Return whether a run has more authority than Dependabot's code. A simulated pull request may be that code."""
+    return submission.git.provenance is not None and get_planned_authority(submission).is_trusted
 
 
 def _select_token(call: ActionCall, url: str) -> str:
