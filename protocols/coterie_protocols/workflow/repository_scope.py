@@ -22,16 +22,19 @@ def get_source_name(git: RunMetadata) -> str:
     return (git.origin or git.folder or git.repository) if git.sha else ""
 
 
-def may_follow(listener: RunMetadata, upstream: RunMetadata, *, is_upstream_fetched: bool) -> bool:
+def may_follow(listener: RunMetadata, upstream: RunMetadata, *, is_upstream_fetched: bool, is_by_pollers: bool) -> bool:
     """Return whether a run may trigger a `workflow_run` workflow, given the git metadata of both.
 
-    In an added repository, a run that someone submitted by hand does not count: it could hand any artifact to a
-    deployment. A workflow that was registered outside any repository follows all runs.
+    A run that was submitted by hand could pass any artifact to a deployment. It never starts the workflows of an added
+    repository. It starts those of a watched or discovered one only if it `is_by_pollers`, which are trusted with the
+    workflows' local secrets. A workflow that was registered outside any repository follows all runs.
     """
     scope, provenance = get_repository_scope(listener), listener.provenance
     if provenance is None or not provenance.is_fetched:
         return not scope or get_repository_scope(upstream) in ("", scope)
-    return get_repository_scope(upstream) == scope and (is_upstream_fetched or not provenance.is_added)
+    return get_repository_scope(upstream) == scope and (
+        is_upstream_fetched or (is_by_pollers and not provenance.is_added)
+    )
 
 
 def scope_group(group: ConcurrencyGroup | None, submission: Submission) -> ConcurrencyGroup | None:

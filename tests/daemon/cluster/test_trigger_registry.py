@@ -214,7 +214,7 @@ async def test_a_workflow_run_counts_as_a_job_of_the_member_that_requested_its_c
         await harness.service.peer.submit(plan_submission(request, None, harness.blobs, values, replica))
         await trio.testing.wait_all_tasks_blocked()
         [following] = [run for run in replica.runs.all if run.origin.event == "workflow_run"]
-        assert list_requesters(following.submission.op) == ("ada",)
+        assert list_requesters(following.submission.op) == ("ada", replica.me)
 
 
 async def test_invalid_and_call_only_workflows_cannot_be_registered(

@@ -155,6 +155,7 @@ async def test_a_dispatch_runs_the_requested_ref(harness: RepositoryHarness) -> 
         (outcome,) = await harness.trigger(TriggerRequest("workflow_dispatch", payload, workflow="ci.yml"))
     assert "has no branch or tag missing" in outcome.reason
     assert list_events(harness) == [("workflow_dispatch", "v1", tagged), ("workflow_dispatch", "main", head)]
+    assert {plan.git.requester for plan in harness.list_plans()} == {harness.replica.me}, "followers inherit it"
     assert all(plan.git.provenance.is_fetched for plan in harness.list_plans())
 
 

@@ -45,4 +45,4 @@ def test_groups_keep_their_names_while_a_member_runs_an_older_release():
     ],
 )
 def test_workflow_run_follows_only_its_own_repository(listener, upstream, is_fetched, follows):
-    assert may_follow(listener, upstream, is_upstream_fetched=is_fetched) == follows
+    assert may_follow(listener, upstream, is_upstream_fetched=is_fetched, is_by_pollers=True) == follows

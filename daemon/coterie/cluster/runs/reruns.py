@@ -130,11 +130,7 @@ class RerunPlanner:
         repositories, original = self.replica.coterie.repositories, self.replica.runs.get_original(run)
         if not repositories.is_poller(self.key.peer_id):
             return not request.secrets
-
-        def is_fetched(candidate: Run) -> bool:
-            provenance = repositories.get_provenance(candidate)
-            return provenance is not None and provenance.is_fetched
-
+        is_fetched = repositories.is_fetched
         files = {(item.submission.op.plan, item.submission.op.source) for item in (run, original) if item.submission}
         return is_fetched(run) or (is_fetched(original) and len(files) == 1 and not (request.failed or request.job))
 

@@ -182,16 +182,16 @@ class Submitter:
         rules = {**own, **shared, **{name: rule for name, rule in own.items() if rule.protected}}
         return mark_protected_tasks(op, submission, rules)
 
-    def build_registration(self, request: SubmitRequest) -> RegisteredWorkflow:
+    def build_registration(self, request: SubmitRequest, *, shared: bool) -> RegisteredWorkflow:
         """Return a workflow with this machine's own values. Shared values are added whenever a run starts.
 
-        Secrets are sealed for the members with the `work` role, and for those with the `submit` role, which may start
-        the workflow later.
+        Only this machine starts the runs of a `shared` registration.
         """
         if request.pause_s:
             raise UserError("a registered workflow cannot pause its failed jobs", "coterie rerun RUN --failed --debug")
         used = find_secret_usage((request.text, *request.files.values()))
-        own, readers = self._read_own_values(request, used), self._replica.members.find_with_role("work", "submit")
+        own = self._read_own_values(request, used)
+        readers = [self._replica.me] if shared else self._list_registration_readers(request.git.provenance)
         return RegisteredWorkflow(
             file=request.file,
             text=request.text,
@@ -207,6 +207,17 @@ class Submitter:
             care=request.care,
             retries=request.retries,
         )
+
+    def _list_registration_readers(self, provenance: Provenance | None) -> list[PeerId]:
+        """Return the members that may start a registered workflow with its secrets.
+
+        A user who registers a workflow hands it to all members. A watched repository's workflows need no such consent.
+        """
+        replica = self._replica
+        members = replica.members.find_with_role("work", "submit")
+        if provenance is None or not provenance.is_fetched:
+            return list(members)
+        return [peer for peer in members if peer == replica.me or replica.coterie.repositories.is_poller(peer)]
 
     def _read_own_values(self, request: SubmitRequest, used: SecretUsage) -> OwnValues:
         """Return the values that this machine stores for a workflow, excluding those of other repositories."""

@@ -18,17 +18,18 @@ from coterie.ports.blobs import Blobs
 from coterie_protocols.clock.ops import RunId, Submit
 from coterie_protocols.effects import StartWorkflow
 from coterie_protocols.encoding import Cid
-from coterie_protocols.errors import NotFound
+from coterie_protocols.errors import NotFound, TryLater
 from coterie_protocols.identity import PeerId, SigningKey
 from coterie_protocols.replica.replica import Replica
 from coterie_protocols.scheduling.approval import APPROVAL_FILE
+from coterie_protocols.scheduling.run import Run
 from coterie_protocols.scheduling.task_facts import list_requesters
 from coterie_protocols.workflow.document import decode_submission_untrusted
 from coterie_protocols.workflow.model import Json, Submission
 from coterie_protocols.workflow.registration import RegisteredWorkflow, decode_registration_untrusted
 from coterie_protocols.workflow.repository_scope import may_follow
 from coterie_protocols.workflow.run_metadata import RunMetadata
-from coterie_protocols.workflow.sealed_secrets import open_sealed_untrusted
+from coterie_protocols.workflow.sealed_secrets import NotARecipient, open_sealed_untrusted
 from coterie_protocols.workflow.secret_usage import find_secret_usage
 from coterie_protocols.workflow.trigger_filters import decide, get_string_at
 
@@ -65,11 +66,14 @@ class WorkflowLauncher:
         actor = get_string_at(payload, "workflow_run", "actor", "login")
         git = listener.git | RunMetadata(actor=actor) if actor else listener.git
         upstream = None if start.event == SCHEDULE else replica.runs.get(RunId(start.subject))
-        if upstream is not None and upstream.submission is not None:  # policies must still see who asked for it
-            git = git.with_requester(" ".join(list_requesters(upstream.submission.op)))
+        repositories = replica.coterie.repositories
+        if upstream is not None:
+            git = git.with_requester(" ".join(_list_causers(upstream, replica)))
+            git = git if repositories.is_fetched(upstream) else git.without_fetch()
         workflow = replace(read_registration(self._blobs, start.register.workflow), git=git)
-        is_fetched = replica.coterie.repositories.is_poller(start.author)
+        is_fetched = repositories.is_poller(start.author)
         request = build_request(workflow, start.event, payload, workflow.inputs, is_fetched=is_fetched)
+        _leave_to_pollers(request.git, replica)
         run_values = reseal_values(workflow, request, start.author, self._key, replica)
         op = plan_submission(
             request,
@@ -93,12 +97,34 @@ class WorkflowLauncher:
             raise NotFound(f"run {start.subject} not found")
         if self._last_plan is None or self._last_plan[0] != start.plan:
             self._last_plan = start.plan, decode_submission_untrusted(self._blobs.read_bytes(start.plan))
-        submission, provenance = self._last_plan[1], replica.coterie.repositories.get_provenance(run)
-        if not may_follow(listener.git, submission.git, is_upstream_fetched=bool(provenance and provenance.is_fetched)):
+        submission, repositories = self._last_plan[1], replica.coterie.repositories
+        is_fetched = repositories.is_fetched(run)
+        is_by_pollers = all(map(repositories.is_poller, _list_causers(run, replica)))
+        if not may_follow(listener.git, submission.git, is_upstream_fetched=is_fetched, is_by_pollers=is_by_pollers):
             return None
         if submission.plan.file == APPROVAL_FILE:  # its success must not pass for that of a workflow that matches `*`
             return None
         return build_workflow_run_event(start.action, run, submission, replica.runs)
+
+
+def _list_causers(run: Run, replica: Replica) -> tuple[PeerId, ...]:
+    """Return the members that policies must allow for the runs that follow `run`. A poller only relays an event."""
+    assert run.submission is not None, "only submitted runs have activities"
+    op = run.submission.op
+    is_relayed = op.rerun is None and replica.coterie.repositories.is_fetched(run)
+    return tuple(dict.fromkeys((*list_requesters(op), *(() if is_relayed else replica.runs.get_owners(run)))))
+
+
+def _leave_to_pollers(git: RunMetadata, replica: Replica) -> None:
+    """Raise TryLater if a run would lose the authority of a fetched commit here, but not on another online member."""
+    is_poller, provenance = replica.coterie.repositories.is_poller, git.provenance
+    if (
+        provenance
+        and provenance.is_fetched
+        and not is_poller(replica.me)
+        and any(map(is_poller, replica.members.online))
+    ):
+        raise TryLater("only a poller can vouch for the workflow's commit, so an online poller will start it")
 
 
 def read_registration(blobs: Blobs, cid: Cid) -> RegisteredWorkflow:
@@ -111,10 +137,16 @@ def reseal_values(
 ) -> RunValues:
     """Return the values that `author` registered and the current shared ones, sealed for a run that this peer submits.
 
-    Values of environments that the run may not use are omitted. Raise NotARecipient if this peer joined after the
-    registration, in which case another peer must start the run.
+    Values of environments that the run may not use are omitted. Raise NotARecipient if the secrets were not sealed for
+    this peer, in which case another peer must start the run.
     """
-    secrets = open_sealed_untrusted(workflow.secrets, author, key) if workflow.secrets else {}
+    try:
+        secrets = open_sealed_untrusted(workflow.secrets, author, key) if workflow.secrets else {}
+    except NotARecipient:
+        name = replica.members.get_name(author)
+        raise NotARecipient(
+            f"this machine cannot decrypt the secrets that {name} registered with the workflow", f"start it on {name}"
+        ) from None
     own = OwnValues(secrets, workflow.variables, workflow.environments, workflow.precedence)
     used = find_secret_usage((workflow.text, *workflow.files.values()))
     return resolve_run_values(own, request, used, SharedStore(replica, key), replica)

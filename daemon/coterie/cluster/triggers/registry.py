@@ -120,7 +120,7 @@ class WorkflowRegistry:
                 f"the name is limited to {NAME_CHARS_MAX} characters, and each schedule to {CRON_CHARS_MAX}",
                 "use --name",
             )
-        blob = self._blobs.put(encode_registration(self.submitter.build_registration(submit)))
+        blob = self._blobs.put(encode_registration(self.submitter.build_registration(submit, shared=shared)))
         op = Register(name, blob, source, plan.events, schedules, missed, overlap, shared)
         existing = self._peer.replica.coterie.registrations.get(name)
         if shared and existing is not None and existing.op.shared and WORKFLOW_RUN in existing.op.events:

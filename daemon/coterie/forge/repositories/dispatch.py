@@ -154,8 +154,7 @@ class Dispatcher:
         if text is None or not workflows.is_enabled(request.path, text):
             raise NotFound(f"{short} of {name} has no workflow {request.path} that runs here", "choose another --ref")
         actor = self.sync.starter.peer.replica.members.get_name(member)
-        requester = "" if member == self.sync.starter.peer.replica.me else member
-        event = RepositoryEvent(DISPATCH, nonce, ref, refs[ref], actor, {}, inputs=request.inputs, requester=requester)
+        event = RepositoryEvent(DISPATCH, nonce, ref, refs[ref], actor, {}, inputs=request.inputs, requester=member)
         op = await workflows.build_run(request.path, await complete_event(subscription, git, event))
         await self.sync.wait_for_confirmation(subscription.repository, ref, refs[ref])
         return await self.sync.starter.automatic.submit(place_at_commit(self.sync.replica, op, ref, refs[ref]))

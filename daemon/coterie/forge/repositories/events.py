@@ -24,7 +24,7 @@ class RepositoryEvent:
 
     `subject` distinguishes it from other events with the same name, and is the same for every member that sees it.
     `changed` is None if the changed paths are unknown. `is_fork` means that `commit` contains a fork's code.
-    `requester` is the member that asked this machine for the event.
+    `requester` is the member that asked for the event.
     """
 
     name: str

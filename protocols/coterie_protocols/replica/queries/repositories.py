@@ -50,6 +50,11 @@ class RepositoryQueries:
             return provenance
         return replace(provenance, is_fetched=False)
 
+    def is_fetched(self, run: Run) -> bool:
+        """Return whether an authorized poller vouches for a run's commit and event."""
+        provenance = self.get_provenance(run)
+        return provenance is not None and provenance.is_fetched
+
     def is_poller(self, peer: PeerId) -> bool:
         """Return whether a member's current roles make it an authorized poller."""
         has_role = self._state.authority.has_role

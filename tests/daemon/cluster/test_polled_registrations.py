@@ -1,0 +1,110 @@
+"""Who can read the local secrets of a workflow that a poller registered, and which runs can start it."""
+
+from dataclasses import replace
+from pathlib import Path
+
+import pytest
+from trio.testing import MockClock, wait_all_tasks_blocked
+
+from coterie.cluster.repository_records import save_repository
+from coterie.cluster.requests import RerunRequest, TriggerRequest
+from coterie.cluster.triggers.launcher import WorkflowLauncher, read_registration
+from coterie_protocols.clock.ops import RunId, Submit
+from coterie_protocols.effects import StartWorkflow
+from coterie_protocols.errors import TryLater
+from coterie_protocols.scheduling.task_facts import list_requesters
+from coterie_protocols.scheduling.workflow_starter import WORKFLOW_RUN, format_activity_key
+from coterie_protocols.sync.messages import VERSION
+from coterie_protocols.workflow.document import decode_submission_untrusted
+from coterie_protocols.workflow.job_authority import get_planned_authority
+from coterie_protocols.workflow.run_metadata import RunMetadata
+from coterie_protocols.workflow.sealed_secrets import parse_recipients_untrusted
+from daemon.cluster.test_debug_runs import PLAIN
+from daemon.cluster.test_rerun_authority import copy_blobs
+from daemon.cluster.test_shared_values import ADMIN, APP, PUSH, SUBMITTER, WORKER, Member, Team
+from protocols.builders import key
+
+DISCOVERED = replace(APP, mode="discovered")
+FETCHED = replace(DISCOVERED.build_provenance(), is_fetched=True)
+BUILD = replace(PLAIN, git=PLAIN.git | RunMetadata(origin=APP.name))
+FOLLOWER = replace(
+    BUILD, text=PUSH.text.replace("[push, pull_request, workflow_dispatch]", "{issues: {}, workflow_run: {}}")
+)
+
+
+@pytest.fixture
+async def team(tmp_path: Path) -> Team:
+    team = Team(tmp_path)
+    team.version = VERSION
+    async with team.start(ADMIN) as admin:
+        await save_repository(admin.harness.service.peer, DISCOVERED)
+        admin.harness.service.values.secrets.set("TOKEN", "", "local")
+    return team
+
+
+async def register(member: Member, *, shared: bool) -> None:
+    await member.harness.registry.ensure_registered("deploy", FOLLOWER, None, shared=shared, provenance=FETCHED)
+
+
+def follow(member: Member, run: str) -> Submit | None:
+    """Return the run that `member` would start after `run`."""
+    peer = member.harness.peer_harness
+    registration, plan = peer.replica.coterie.registrations["deploy"], peer.replica.runs.get(run).submission.op.plan
+    trigger = format_activity_key("deploy", RunId(run), "completed")
+    start = StartWorkflow(registration.op, registration.header.author, trigger, WORKFLOW_RUN, run, "completed", plan)
+    return WorkflowLauncher(member.harness.blobs, peer.key).prepare(start, peer.replica)
+
+
+@pytest.mark.parametrize(("shared", "readers"), [(True, {ADMIN}), (False, {ADMIN, WORKER})])
+async def test_only_pollers_can_decrypt_the_local_secrets_of_a_polled_workflow(
+    team: Team, shared: bool, readers: set[int], autojump_clock: MockClock
+) -> None:
+    async with team.start(ADMIN) as admin:
+        await register(admin, shared=shared)
+        workflow = read_registration(admin.harness.blobs, admin.harness.registry.get_registration("deploy").op.workflow)
+    assert parse_recipients_untrusted(workflow.secrets) == {key(number).peer_id for number in readers}
+
+
+async def test_a_submitter_leaves_a_watched_workflow_to_the_pollers(
+    team: Team, tmp_path: Path, autojump_clock: MockClock
+) -> None:
+    async with team.start(ADMIN) as admin:
+        run = await admin.submit(replace(BUILD, text=f"name: build{BUILD.text}"), FETCHED)
+        await register(admin, shared=False)
+    copy_blobs(tmp_path, ADMIN, SUBMITTER)
+    async with team.start(SUBMITTER) as submitter:
+        with pytest.raises(TryLater, match="only a poller"):
+            follow(submitter, run)
+        (outcome,) = await submitter.harness.trigger(TriggerRequest("issues"))
+    assert (outcome.run, "secrets that peer 1 registered" in outcome.reason) == (None, True)
+
+
+async def test_a_submitted_run_starts_no_workflow_run_with_protected_secrets(
+    team: Team, tmp_path: Path, autojump_clock: MockClock
+) -> None:
+    async with team.start(SUBMITTER) as submitter:
+        by_submitter = await submitter.submit(BUILD)
+    copy_blobs(tmp_path, SUBMITTER, ADMIN)
+    async with team.start(ADMIN) as admin:
+        by_poller, pushed = await admin.submit(BUILD), await admin.submit(BUILD, FETCHED)
+        await register(admin, shared=True)
+        assert follow(admin, by_submitter) is None
+        for run, is_fetched in ((by_poller, False), (pushed, True)):
+            plan = decode_submission_untrusted(admin.harness.blobs.read_bytes(follow(admin, run).plan))
+            assert (get_planned_authority(plan).is_fetched, plan.git.is_packed_by_poller) == (is_fetched, True)
+
+
+async def test_a_workflow_run_counts_as_a_job_of_the_member_that_reran_its_cause(
+    team: Team, tmp_path: Path, autojump_clock: MockClock
+) -> None:
+    async with team.start(ADMIN) as admin:
+        pushed = await admin.submit(BUILD, FETCHED)
+        await admin.harness.service.cancel(pushed, "")
+    copy_blobs(tmp_path, ADMIN, WORKER)
+    async with team.start(WORKER) as worker:
+        rerun = (await worker.harness.service.rerun(pushed, RerunRequest())).run
+        await wait_all_tasks_blocked()
+    copy_blobs(tmp_path, WORKER, ADMIN)
+    async with team.start(ADMIN) as admin:
+        await register(admin, shared=True)
+        assert [list_requesters(follow(admin, run)) for run in (pushed, rerun)] == [(), (key(WORKER).peer_id,)]
