@@ -8,6 +8,7 @@ from contextlib import contextmanager
 from dataclasses import dataclass
 from pathlib import Path
 
+from support.container_engine import require_container_engine
 from support.tools import require_tool
 
 USER, PASSWORD = "ada", "open-sesame"
@@ -19,18 +20,19 @@ class ImageRegistry:
     address: str
     directory: Path
     client_settings: Path
-    """A registries.conf that allows plain HTTP for this registry."""
+    """A registries.conf that allows plain HTTP for this registry, and makes it stand in for Docker Hub."""
 
-    def push(self, image: str, name: str) -> str:
+    def push(self, image: str, name: str, variant: str = "") -> str:
         """Upload a variant of a local image, which the machine's engine does not keep, and return its reference."""
+        require_container_engine()
         reference = f"{self.address}/{name}:1"
         container = _run_podman("create", image, "true")
-        variant = _run_podman("commit", "--quiet", "--change", f"LABEL origin={reference}", container)
+        id_ = _run_podman("commit", "--quiet", "--change", f"ENV ORIGIN={name}{variant}", container)
         try:
-            _run_podman("push", "--tls-verify=false", "--creds", f"{USER}:{PASSWORD}", variant, reference)
+            _run_podman("push", "--tls-verify=false", "--creds", f"{USER}:{PASSWORD}", id_, reference)
         finally:
             _run_podman("rm", container)
-            _run_podman("rmi", "--no-prune", variant)
+            _run_podman("rmi", "--no-prune", id_)
         return reference
 
     def count_downloads(self) -> int:
@@ -59,7 +61,10 @@ def serve_registry(directory: Path, has_login: bool = False) -> Iterator[ImageRe
         )
         drain.start()
         (settings := directory / "registries.conf").write_text(
-            f'[[registry]]\nlocation = "{address}"\ninsecure = true\n'
+            "".join(
+                f'[[registry]]\nprefix = "{prefix}"\nlocation = "{address}"\ninsecure = true\n'
+                for prefix in (address, "docker.io")
+            )
         )
         yield ImageRegistry(address, directory, settings)
     finally:

@@ -12,43 +12,20 @@ import trio
 
 from coterie.local.preflight import probe_job_engine
 from coterie.runner.containers.engine import NoEngine
-from coterie.runner.containers.image_stores import UNUSED_S_MAX, ImageStore, open_job_stores
-from coterie.runner.containers.images import list_base_images
+from coterie.runner.containers.image_names import is_official_image, list_exact_names
+from coterie.runner.containers.image_stores import UNUSED_S_MAX, ImageStore, StoredImage, open_job_stores
+from coterie.runner.containers.images import TAG_AGE_MS_MAX, list_base_images
 from coterie.runner.containers.job_engine import find_job_engine
 from coterie.runner.jobs.job_runner import RunnerSettings, filter_environment
 from coterie.sandbox.isolation.isolation import Confinement, IsolationSettings
 from coterie.system.wall_clock import unix_ms
-from coterie_protocols.stimuli import TaskResult
-from coterie_protocols.workflow.run_metadata import RunMetadata
 from support.container_engine import IMAGE, require_container_engine
 from support.image_registry import PASSWORD, USER, ImageRegistry, serve_registry
+from support.job_engine import NEEDS_JOB_ENGINE, TIMEOUT_S, make_harness, run, set_git_metadata
 from support.ordinary_user import NOBODY, run_as_ordinary_user
-from support.runner_harness import SHORT_GRACE, RunnerHarness, make_single_job_workflow
+from support.runner_harness import make_single_job_workflow
 
-TIMEOUT_S = 180
-pytestmark = [
-    pytest.mark.skipif(os.geteuid() != 0, reason="the tests set up both kinds of users"),
-    *map(pytest.mark.needs_tool, ("podman", "crun", "slirp4netns", "nft", "docker", "docker-compose", "newuidmap")),
-]
-
-
-def make_harness(directory: Path, **isolation) -> RunnerHarness:
-    require_container_engine()
-    directory.mkdir(exist_ok=True)
-    settings = RunnerSettings(
-        env=filter_environment(os.environ),
-        grace=SHORT_GRACE,
-        isolation=IsolationSettings("bwrap", **isolation),
-        image_dir=directory.parent / "images",
-    )
-    return RunnerHarness(directory, settings)
-
-
-async def run(harness: RunnerHarness, steps: str, job: str = "", files: dict[str, str] | None = None) -> TaskResult:
-    workflow = make_single_job_workflow("- uses: actions/checkout@v5\n" + steps.strip("\n"), job=job)
-    task = harness.make_task(workflow, source=harness.store_tree(files or {"file": ""}))
-    return await harness.run(task, TIMEOUT_S)
-
+pytestmark = NEEDS_JOB_ENGINE
 
 APPLICATION = {
     "Dockerfile": "FROM scratch\nCOPY root /\nRUN touch /owned && chown 70:70 /owned\n",
@@ -190,30 +167,81 @@ def registry(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Iterator[ImageR
         yield registry
 
 
-async def test_an_image_is_pulled_once_and_no_job_can_change_it(tmp_path: Path, registry: ImageRegistry) -> None:
-    image = registry.push(IMAGE, "public")
+async def test_an_image_is_pulled_once_and_no_job_can_change_it(
+    tmp_path: Path, registry: ImageRegistry, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    registry.push(IMAGE, "library/public")
+    image = "public:1"
     change = f"""
 - uses: docker://{image}
   with: {{args: test ! -e /changed}}
 - run: |
     printf 'FROM {image}\\nRUN touch /changed' | docker build --quiet --tag {image} -
-    layer=$(echo {tmp_path}/images/shared/storage/overlay/*/diff/bin)
+    layer=$(echo {tmp_path}/images/official/storage/overlay/*/diff/bin)
     test -e $layer/sh && ! touch $layer/changed
 """
     harness = make_harness(tmp_path / "runner")
     assert (await run(harness, change)).status == "success", harness.log.text
     downloads = registry.count_downloads()
+    set_git_metadata(monkeypatch, repository="me/other")
     assert (await run(harness, change)).status == "success", harness.log.text
     assert registry.count_downloads() == downloads > 0
 
-    store, podman = ImageStore(tmp_path / "images/shared"), require_container_engine().program
+    store, podman = ImageStore(tmp_path / "images/official"), require_container_engine().program
     later_s = unix_ms() / 1000 + UNUSED_S_MAX + 1
-    async with open_job_stores(tmp_path / "images", (), saves=False):
+    async with open_job_stores(tmp_path / "images", ["scope"], None):
         await store.remove_unused(podman, later_s)
     assert store.find(image)
+    store.record("other", StoredImage("0" * 64, 0))
+    os.utime(max((store.directory / "index").iterdir(), key=os.path.getmtime), (later_s, later_s))
     await store.remove_unused(podman, later_s + 60)
     assert not store.find(image)
     assert not list(store.storage.glob("overlay/*/diff"))
+    await store.remove_unused(podman, later_s + 2 * UNUSED_S_MAX)
+    assert not store.directory.exists()
+
+
+async def test_a_job_cannot_supply_the_image_of_another_repository(
+    tmp_path: Path, registry: ImageRegistry, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    registry.push(IMAGE, "library/database")
+    registry.push(IMAGE, "stranger/database")
+    harness = make_harness(tmp_path / "runner")
+    show = "- {uses: 'docker://%s', with: {args: env}}\n"
+    assert (await run(harness, show % "stranger/database:1")).status == "success", harness.log.text
+    set_git_metadata(monkeypatch, repository="me/other")
+    steps = f'- run: test -z "$(docker images --all --quiet)"\n{show % "database:1"}'
+    assert (await run(harness, steps)).status == "success", harness.log.text
+    assert [line for line in harness.log.lines if line.startswith("ORIGIN=")][-1] == "ORIGIN=library/database"
+
+
+@pytest.mark.nightly
+async def test_a_tag_is_pulled_again_after_a_day(
+    tmp_path: Path, registry: ImageRegistry, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    harness = make_harness(tmp_path / "runner")
+    for variant, delay_ms in (("-old", 0), ("-new", TAG_AGE_MS_MAX)):
+        monkeypatch.setattr("coterie.runner.containers.images.unix_ms", lambda delay_ms=delay_ms: unix_ms() + delay_ms)
+        await run(harness, f"- {{uses: 'docker://{registry.push(IMAGE, 'app', variant)}', with: {{args: env}}}}")
+        assert f"ORIGIN=app{variant}" in harness.log.lines, harness.log.text
+
+
+@pytest.mark.parametrize(
+    ("image", "names", "is_official"),
+    [
+        ("redis:7", ["localhost/redis:7", "docker.io/library/redis:7"], True),
+        ("docker.io/redis", ["docker.io/library/redis"], True),
+        ("cafe", ["localhost/cafe", "docker.io/library/cafe"], True),
+        ("me/redis", ["localhost/me/redis", "docker.io/me/redis"], False),
+        ("library/me/redis", ["localhost/library/me/redis", "docker.io/library/me/redis"], False),
+        ("localhost:5000/docker.io/library/redis", ["localhost:5000/docker.io/library/redis"], False),
+        ("example.org/library/redis", ["example.org/library/redis"], False),
+    ],
+)
+def test_a_name_matches_only_its_own_registry(image: str, names: list[str], is_official: bool) -> None:
+    assert list_exact_names(image, is_podman=True) == names
+    assert list_exact_names(image, is_podman=False) == names[-1:]
+    assert is_official_image(image) == is_official
 
 
 async def test_an_image_with_credentials_stays_in_its_cache_scope(
@@ -227,9 +255,7 @@ async def test_an_image_with_credentials_stays_in_its_cache_scope(
         assert (await run(harness, "- run: 'true'", job)).status == "success", harness.log.text
         inspect = f"- run: docker image inspect {image}"
         assert (await run(harness, inspect)).status == "success", harness.log.text
-        monkeypatch.setattr(
-            "support.runner_harness.RunMetadata", lambda **git: RunMetadata(**git | {"repository": "me/other"})
-        )
+        set_git_metadata(monkeypatch, repository="me/other")
         assert (await run(harness, inspect)).status == "failure"
         push = f"""
 - run: |

@@ -1,29 +1,35 @@
 """The image stores of this machine, which the engines of jobs can read but not modify.
 
-The shared store has the images that need no credentials of a workflow. The others go to a store for the job's cache
-scope. Only the runner adds images, from a registry or from the machine's engine.
+Podman trusts everything in a store. It matches short names across registries, and does not check an image's ID against
+its layers. A job that can choose the content of one image in a store could therefore replace or block the others. So
+the store that all jobs share has only Docker Official Images, and every other image goes to the store of a cache scope.
+Only the runner adds images, from a registry or from the machine's engine.
 """
 
-import fcntl
+import errno
 import hashlib
 import os
 import shutil
-from collections.abc import AsyncGenerator, Iterable
-from contextlib import ExitStack, asynccontextmanager, suppress
+from collections.abc import AsyncGenerator, Sequence
+from contextlib import ExitStack, asynccontextmanager
 from dataclasses import dataclass
 from pathlib import Path
-from typing import Final, TextIO
+from typing import Final
 
 import trio
 
+from coterie.runner.containers.directory_locks import REMOVED_PREFIX, lock_directory, remove_directory
 from coterie.runner.containers.engine import Engine, EngineFailed
+from coterie.runner.containers.image_names import normalize_image_name
 from coterie.runner.containers.job_engine import HELPER_COMMAND
+from coterie.sandbox.untrusted_files import remove_tree
 from coterie.system.disk import write_file_durably
 from coterie.system.wall_clock import unix_ms
 
 UNUSED_S_MAX: Final = 14 * 24 * 3600.0
 CLEANUP_INTERVAL_S: Final = 3600.0
-_SHARED: Final = "shared"
+OPEN_ATTEMPTS_MAX: Final = 3
+_SHARED: Final = "official"
 _LOCK_FILES: Final = tuple(
     f"{driver}-{kind}/{kind}.lock" for driver in ("overlay", "vfs") for kind in ("images", "layers")
 )
@@ -32,9 +38,10 @@ _LOCK_FILES: Final = tuple(
 
 @dataclass(frozen=True, slots=True)
 class StoredImage:
-    """An image in a store. `source_id` is its ID in the machine's engine, if it was copied from there."""
+    """An image in a store, and when it was pulled. `source_id` is its ID in the machine's engine, if it is a copy."""
 
     id: str
+    pulled_ms: int
     source_id: str = ""
 
 
@@ -52,13 +59,21 @@ class ImageStore:
     def _index(self) -> Path:
         return self.directory / "index"
 
-    def create(self) -> None:
-        if not self._index.exists():
-            self.directory.mkdir(mode=0o700, parents=True, exist_ok=True)
-            for name in _LOCK_FILES:
-                (self.storage / name).parent.mkdir(parents=True, exist_ok=True)
-                (self.storage / name).touch()
-            self._index.mkdir(exist_ok=True)
+    async def open(self, stack: ExitStack, *, creates: bool) -> bool:
+        """Keep the images from being removed until `stack` closes. Return whether the store exists."""
+        for _ in range(OPEN_ATTEMPTS_MAX):  # a cleanup may remove an empty store at any time
+            if creates:
+                self.directory.mkdir(mode=0o700, parents=True, exist_ok=True)
+            elif not self._index.exists():
+                return False
+            if stack.enter_context(lock_directory(self.directory)) or await trio.to_thread.run_sync(
+                stack.enter_context, lock_directory(self.directory, waits=True)
+            ):
+                if not self._index.exists():
+                    create_lock_files(self.storage)
+                    self._index.mkdir(exist_ok=True)
+                return True
+        raise FileNotFoundError(errno.ENOENT, "another process keeps removing the image store", str(self.directory))
 
     def build_engine(self, podman: str) -> Engine:
         """Return an engine that can modify this store."""
@@ -68,72 +83,95 @@ class ImageStore:
     def find(self, name: str) -> StoredImage | None:
         """Return the image that has a name, and record its use."""
         try:
-            os.utime(entry := self._index / _hash(name))
+            os.utime(entry := self._get_entry(name))
         except FileNotFoundError:
             return None
-        return StoredImage(*entry.read_text(encoding="ascii").split())
+        id_, pulled_ms, source_id = entry.read_text(encoding="ascii").split(" ")
+        return StoredImage(id_, int(pulled_ms), source_id)
 
     def record(self, name: str, image: StoredImage) -> None:
-        write_file_durably(self._index / _hash(name), f"{image.id} {image.source_id}".encode())
+        write_file_durably(self._get_entry(name), f"{image.id} {image.pulled_ms} {image.source_id}".encode())
 
-    def open_lock(self) -> TextIO:
-        """Open the file whose lock jobs share, so that no image is removed while it may be in use."""
-        return (self.directory / "lock").open("a", encoding="ascii")
+    def _get_entry(self, name: str) -> Path:
+        return self._index / f"image-{_hash(normalize_image_name(name))}"
 
     async def remove_unused(self, podman: str, now_s: float) -> None:
         """Remove the images that no job has asked for recently, unless a job is running. Raise EngineFailed."""
-        with suppress(BlockingIOError), self.open_lock() as lock:
-            fcntl.flock(lock, fcntl.LOCK_EX | fcntl.LOCK_NB)
-            entries = list(self._index.iterdir())
-            if not (unused := [entry for entry in entries if entry.stat().st_mtime < now_s - UNUSED_S_MAX]):
+        with lock_directory(self.directory, is_exclusive=True) as is_locked:
+            if not is_locked:
                 return
-            for entry in unused:
-                entry.unlink()
-            used = {entry.read_text(encoding="ascii").partition(" ")[0] for entry in entries if entry not in unused}
-            engine = self.build_engine(podman)
-            stored = (await engine.query("images", "--all", "--no-trunc", "--format", "{{.ID}}")).split()
-            if ids := {id_.removeprefix("sha256:") for id_ in stored} - used:
-                await engine.query("rmi", "--force", *ids)
+            entries = list(self._index.iterdir())
+            unused = [entry for entry in entries if entry.stat().st_mtime < now_s - UNUSED_S_MAX]
+            if len(unused) == len(entries):
+                await remove_directory(self.directory, self.directory.parent)
+            elif unused:
+                for entry in unused:
+                    entry.unlink()
+                await self._remove_unlisted(self.build_engine(podman))
+
+    async def _remove_unlisted(self, engine: Engine) -> None:
+        used = {entry.read_text(encoding="ascii").partition(" ")[0] for entry in self._index.iterdir()}
+        stored = (await engine.query("images", "--all", "--no-trunc", "--format", "{{.ID}}")).split()
+        if ids := {id_.removeprefix("sha256:") for id_ in stored} - used:
+            await engine.query("rmi", "--force", *ids)
+
+
+def create_lock_files(storage: Path) -> None:
+    for name in _LOCK_FILES:
+        (storage / name).parent.mkdir(parents=True, exist_ok=True)
+        (storage / name).touch()
 
 
 @dataclass(frozen=True, slots=True)
 class JobImageStores:
-    """The stores of one job. It may read those in `scoped`, and images with credentials are saved to `private`."""
+    """The stores of one job. Its images go to `private`, unless they may go to `shared`. It only reads `inherited`."""
 
     shared: ImageStore
-    scoped: tuple[ImageStore, ...] = ()
-    private: ImageStore | None = None
+    private: ImageStore
+    inherited: tuple[ImageStore, ...] = ()
+
+    @property
+    def readable(self) -> tuple[ImageStore, ...]:
+        """All stores, in the order in which they are searched."""
+        return self.private, *self.inherited, self.shared
 
 
 @asynccontextmanager
-async def open_job_stores(directory: Path, scopes: Iterable[str], saves: bool) -> AsyncGenerator[JobImageStores]:
-    """Open the stores for a job's cache scopes. If it `saves` images with credentials, they go to the first scope."""
-    shared, scoped = ImageStore(directory / _SHARED), [ImageStore(directory / _hash(scope)) for scope in scopes]
-    private = scoped[0] if saves and scoped else None
-    for store in filter(None, (shared, private)):
-        store.create()
-    stores = JobImageStores(shared, tuple(store for store in scoped if store.storage.exists()), private)
+async def open_job_stores(
+    directory: Path, scopes: Sequence[str], temporary_dir: Path | None
+) -> AsyncGenerator[JobImageStores]:
+    """Open the stores for a job's cache scopes. Its images go to `temporary_dir`, or else to the first scope."""
+    scoped = [ImageStore(directory / _hash(scope)) for scope in dict.fromkeys(scopes)]
+    shared, private = ImageStore(directory / _SHARED), ImageStore(temporary_dir) if temporary_dir else scoped.pop(0)
     with ExitStack() as stack:
-        for store in (shared, *stores.scoped):
-            lock = stack.enter_context(store.open_lock())
-            try:
-                fcntl.flock(lock, fcntl.LOCK_SH | fcntl.LOCK_NB)
-            except BlockingIOError:
-                await trio.to_thread.run_sync(fcntl.flock, lock, fcntl.LOCK_SH)
-        yield stores
+        if temporary_dir:
+            stack.callback(remove_tree, temporary_dir)
+        for store in (shared, private):
+            await store.open(stack, creates=True)
+        inherited = [store for store in scoped if await store.open(stack, creates=False)]
+        yield JobImageStores(shared, private, tuple(inherited))
 
 
 async def keep_stores_clean(directory: Path) -> None:
     """Remove the unused images from all stores in `directory` periodically, until cancelled."""
     while True:
-        for index in list(directory.glob("*/index")):  # noqa: ASYNC240 - there are few
+        for path in list(directory.glob("*")):  # noqa: ASYNC240 - there are few
             try:
-                await ImageStore(index.parent).remove_unused(shutil.which("podman") or "podman", unix_ms() / 1000)
+                await _clean(path)
             except (EngineFailed, OSError) as error:
                 import structlog  # lazy: the import takes longer than many jobs
 
                 structlog.get_logger(__name__).warning("cannot remove unused images", reason=str(error))
         await trio.sleep(CLEANUP_INTERVAL_S)
+
+
+async def _clean(path: Path) -> None:
+    if path.name.startswith(REMOVED_PREFIX):
+        with lock_directory(path, is_exclusive=True) as is_abandoned:
+            if is_abandoned:
+                await remove_directory(path, path.parent)
+    elif (path / "index").exists():
+        await ImageStore(path).remove_unused(shutil.which("podman") or "podman", unix_ms() / 1000)
 
 
 def _hash(text: str) -> str:

@@ -5,11 +5,15 @@ from dataclasses import dataclass
 from typing import Final
 
 from coterie.runner.containers.engine import Engine, EngineFailed
+from coterie.runner.containers.image_names import is_official_image, qualify_image_name
 from coterie.runner.containers.image_stores import ImageStore, JobImageStores, StoredImage
-from coterie.runner.containers.pulls import ImagePuller, find_image, qualify_image_name, validate_image_name
+from coterie.runner.containers.pulls import ImagePuller, find_image, validate_image_name
 from coterie.runner.containers.spec import ContainerSpec
 from coterie.runner.steps.step_use import JobStepFailed
+from coterie.system.wall_clock import unix_ms
 
+TAG_AGE_MS_MAX: Final = 24 * 3600 * 1000
+"""After this time a tag is pulled again, so that the first job to ask for it does not fix its version for others."""
 COPY_S_MAX: Final = 1800.0
 _FROM: Final = re.compile(r"^[ \t]*FROM[ \t]+(?:--\S+[ \t]+)*(\S+)(?:[ \t]+AS[ \t]+(\S+))?", re.I | re.M)
 
@@ -28,35 +32,41 @@ class StoredImages:
         An image that a step has built comes first, and then one that the machine's own engine has.
         """
         name, stores = validate_image_name(spec.image), self.stores
-        stored = next(filter(None, (store.find(name) for store in (*stores.scoped, stores.shared))), None)
+        stored = next(filter(None, (store.find(name) for store in stores.readable)), None)
         visible = await find_image(self.job.client.engine, name)
         if visible and (stored is None or stored.id != visible.id):
             return visible.id
         if local := await find_image(self.machine.client.engine, name):
             if visible is None or stored is None or stored.source_id != local.id:
                 stored = await self._copy(local.id, local.tags)
-                stores.shared.record(name, stored)
+                stores.private.record(name, stored)
             return stored.id
-        if visible:
-            return visible.id
-        store = stores.private if spec.username else stores.shared
-        return await (self.job.ensure(spec) if store is None else self._pull(spec, store))
+        store = stores.shared if is_official_image(name) and not spec.username else stores.private
+        if visible is None or stored is None:
+            return await self._pull(spec, store)
+        if stored.source_id or "@" in name or unix_ms() - stored.pulled_ms < TAG_AGE_MS_MAX:
+            return stored.id
+        try:
+            return await self._pull(spec, store)
+        except JobStepFailed:
+            self.job.write(f"##[warning]Cannot check {name} for a newer version, so the stored image is used.")
+            return stored.id
 
     async def _pull(self, spec: ContainerSpec, store: ImageStore) -> str:
         engine = self._open(store)
         await self.machine.with_engine(engine).pull(spec)
         if (image := await find_image(engine, qualify_image_name(spec.image))) is None:
             raise JobStepFailed(f"image {spec.image} was pulled, but is missing from {store.directory}")
-        store.record(spec.image, StoredImage(image.id))
+        store.record(spec.image, StoredImage(image.id, unix_ms()))
         return image.id
 
     async def _copy(self, source_id: str, tags: tuple[str, ...]) -> StoredImage:
-        client, engine = self.machine.client, self._open(self.stores.shared)
+        client, engine = self.machine.client, self._open(self.stores.private)
         archive = client.allocate_path("archive")
         try:
             await client.engine.query("save", "--output", str(archive), source_id, timeout_s=COPY_S_MAX)
             output = await engine.query("pull", "--quiet", f"docker-archive:{archive}", timeout_s=COPY_S_MAX)
-            image = StoredImage(output.split()[-1], source_id)
+            image = StoredImage(output.split()[-1], unix_ms(), source_id)
             if tags:
                 await engine.query("tag", image.id, *map(qualify_image_name, tags))
         except EngineFailed as error:

@@ -8,6 +8,7 @@ from contextlib import contextmanager, suppress
 from pathlib import Path
 from typing import Final, cast
 
+from coterie.runner.containers.image_names import HUB
 from coterie.sandbox.untrusted_files import remove_tree
 from coterie.system.locations import get_home_dir
 
@@ -15,7 +16,6 @@ LOGINS_HINT: Final = (
     "Images are pulled without this machine's registry logins. For a private image, give `credentials` in the "
     "workflow, pull the image on this machine, or set container_credentials: true to use the logins for trusted jobs"
 )
-HUB: Final = "docker.io"
 _HUB_KEY: Final = "https://index.docker.io/v1/"
 _CONFIG_FILE: Final = "config.json"
 _KEPT_KEYS: Final = ("currentContext", "proxies", "cliPluginsExtraDirs", "aliases", "features")

@@ -16,7 +16,7 @@ import trio
 
 from coterie.runner.containers.engine import EngineFailed
 from coterie.runner.containers.factory import ContainerFactory
-from coterie.runner.containers.pulls import has_image
+from coterie.runner.containers.pulls import find_image
 from coterie.runner.steps.step_use import JobStepFailed
 from coterie.system.locations import shorten_socket_path
 
@@ -103,7 +103,7 @@ def _locate_python() -> tuple[str, list[str]]:
 
 async def _import_empty_image(factory: ContainerFactory) -> None:
     engine = factory.client.engine
-    if not await has_image(engine, EMPTY_IMAGE):
+    if not await find_image(engine, EMPTY_IMAGE):
         archive = factory.client.allocate_path("image")
         with tarfile.open(archive, "w") as tar:
             tar.addfile(tarfile.TarInfo("empty"))  # engines reject an archive without entries

@@ -8,8 +8,9 @@ from dataclasses import dataclass, replace
 from typing import Final
 
 from coterie.runner.containers.engine import NO_VARIABLES, Engine, EngineClient, EngineFailed
+from coterie.runner.containers.image_names import list_exact_names, qualify_image_name
 from coterie.runner.containers.job_engine import JobEngine
-from coterie.runner.containers.logins import HUB, LOGINS_HINT, encode_login, replace_logins, use_login
+from coterie.runner.containers.logins import LOGINS_HINT, encode_login, replace_logins, use_login
 from coterie.runner.containers.spec import ContainerSpec
 from coterie.runner.steps.step_use import JobStepFailed
 
@@ -21,6 +22,9 @@ _REFERENCE: Final = re.compile(
 
 @dataclass(frozen=True, slots=True)
 class Image:
+    """An image in an engine, and the `name` under which it was found."""
+
+    name: str
     id: str
     tags: tuple[str, ...]
 
@@ -38,12 +42,10 @@ class ImagePuller:
 
     async def ensure(self, spec: ContainerSpec) -> str:
         """Pull the image if necessary and return its local name. Raise JobStepFailed on failure."""
-        engine, image = self.client.engine, validate_image_name(spec.image)
-        if not await has_image(engine, image):
-            image = qualify_image_name(image)
-            if not await has_image(engine, image):
-                await self.pull(spec)
-        return image
+        if image := await find_image(self.client.engine, validate_image_name(spec.image)):
+            return image.name
+        await self.pull(spec)
+        return qualify_image_name(spec.image)
 
     async def pull(self, spec: ContainerSpec) -> None:
         """Pull the image. Raise JobStepFailed on failure."""
@@ -77,28 +79,12 @@ def validate_image_name(image: str) -> str:
     return image
 
 
-def qualify_image_name(image: str) -> str:
-    """Return the image name with its registry, which defaults to Docker Hub."""
-    registry, slash, _ = image.partition("/")
-    if slash and (registry == "localhost" or "." in registry or ":" in registry):
-        return image
-    return f"{HUB}/{image}" if slash else f"{HUB}/library/{image}"
-
-
-async def has_image(engine: Engine, image: str) -> bool:
-    try:
-        await engine.query("image", "inspect", image)
-    except EngineFailed:
-        return False
-    return True
-
-
 async def find_image(engine: Engine, name: str) -> Image | None:
     """Return the image that has a name, with or without its registry, or None."""
-    for candidate in dict.fromkeys((name, qualify_image_name(name))):
+    for candidate in list_exact_names(name, is_podman=engine.is_podman):
         try:
             [details] = json.loads(await engine.query("image", "inspect", candidate))
-            return Image(str(details["Id"]).removeprefix("sha256:"), tuple(details.get("RepoTags") or ()))
+            return Image(candidate, str(details["Id"]).removeprefix("sha256:"), tuple(details.get("RepoTags") or ()))
         except (EngineFailed, ValueError, TypeError, KeyError):
             continue
     return None

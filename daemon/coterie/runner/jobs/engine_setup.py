@@ -19,6 +19,7 @@ from coterie.sandbox.untrusted_files import remove_tree
 from coterie.sandbox.workspace import Workspace
 from coterie.system.disk import translate_disk_errors
 from coterie_protocols.workflow.job_access import CacheAccess
+from coterie_protocols.workflow.job_authority import JobAuthority
 from coterie_protocols.workflow.model import PlannedJob
 
 
@@ -40,11 +41,21 @@ class EngineSetup:
 
 @dataclass(frozen=True, slots=True)
 class ImageAccess:
-    """The directory of the machine's image stores, and the job's cache scopes."""
+    """The directory of the machine's image stores, and what the job may do with caches."""
 
     directory: Path
-    scopes: tuple[str, ...]
+    authority: JobAuthority
     access: CacheAccess
+
+    @property
+    def scopes(self) -> tuple[str, ...]:
+        """The scopes that the job may read. Untrusted code does not get the private images of its base branch."""
+        scopes = self.authority.cache_scopes if "restore" in self.access else ()
+        return scopes if self.authority.is_trusted else scopes[:1]
+
+    @property
+    def saves(self) -> bool:
+        return "save" in self.access and bool(self.scopes)
 
 
 @asynccontextmanager
@@ -59,12 +70,10 @@ async def prepare_engine(
     if not podman:
         yield EngineSetup(confinement, remedy)
         return
-    definitions = (*job.services.values(), *filter(None, (job.container,)))
-    saves = "save" in images.access and any(item.username or "${{" in item.image for item in definitions)
-    scopes = images.scopes if "restore" in images.access else ()
     job_dir = Path(confinement.job_dir)
-    async with open_job_stores(images.directory.resolve(), scopes, saves) as stores:
-        storages = tuple(store.storage for store in (*stores.scoped, stores.shared))
+    temporary_dir = None if images.saves else job_dir.with_suffix(".images")
+    async with open_job_stores(images.directory.resolve(), images.scopes, temporary_dir) as stores:
+        storages = tuple(store.storage for store in stores.readable)
         client_env = {**env, "HOME": str(workspace.to_job(workspace.home))}
         config = JobEngineConfig(podman, job_dir, job_dir.with_suffix(".client"), storages, client_env)
         try:

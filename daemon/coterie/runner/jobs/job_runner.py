@@ -333,7 +333,7 @@ class JobRunner:
                 and (settings.uses_registry_logins or isolation.level == "host"),
                 kill_switch=request.kill_switch,
             )
-            images = ImageAccess(self._image_dir, authority.cache_scopes, request.cache_access)
+            images = ImageAccess(self._image_dir, authority, request.cache_access)
             engine = await stack.enter_async_context(prepare_engine(request.job, workspace, confinement, env, images))
             request = replace(
                 request, config=replace(request.config, base_env={**engine.variables, **env}), store=store

@@ -1,0 +1,39 @@
+"""The rules for the names of container images. Job helpers use them too, so this module imports nothing slow."""
+
+import re
+from typing import Final
+
+HUB: Final = "docker.io"
+_OFFICIAL: Final = f"{HUB}/library/"
+_IMAGE_ID: Final = re.compile(r"(sha256:)?[0-9a-f]{12,64}")
+
+
+def qualify_image_name(image: str) -> str:
+    """Return the image name with its registry, which defaults to Docker Hub."""
+    registry, slash, path = image.partition("/")
+    if not (slash and (registry == "localhost" or "." in registry or ":" in registry)):
+        registry, path = HUB, image
+    return _OFFICIAL + path if registry == HUB and "/" not in path else f"{registry}/{path}"
+
+
+def normalize_image_name(image: str) -> str:
+    """Return the image name with its registry, and with a tag or a digest."""
+    name = qualify_image_name(image)
+    return name if ":" in name.rpartition("/")[2] else f"{name}:latest"
+
+
+def is_official_image(image: str) -> bool:
+    """Return whether this is a Docker Official Image, which no workflow can publish."""
+    return qualify_image_name(image).rpartition("/")[0] + "/" == _OFFICIAL
+
+
+def list_exact_names(image: str, *, is_podman: bool) -> list[str]:
+    """Return the names under which an engine may have an image, in order.
+
+    None is a short name, because Podman matches `postgres` with that name in any registry and of any owner.
+    """
+    if _IMAGE_ID.fullmatch(image):
+        return [image]
+    name = qualify_image_name(image)
+    is_short = name.startswith(f"{HUB}/") and not image.startswith(f"{HUB}/")
+    return [f"localhost/{image}", name] if is_podman and is_short else [name]  # Podman's name for a local build
