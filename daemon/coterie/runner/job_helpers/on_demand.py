@@ -46,7 +46,8 @@ def main() -> None:
     if program == "yarn":
         yarn = directory / "node_modules" / ".bin" / "yarn"
         os.execv(yarn, (yarn, *arguments))
-    os.environ.setdefault("PIPX_DEFAULT_PYTHON", shutil.which("python3") or sys.executable)
+    # As on GitHub, tools do not get the job's Python, which may be too old for them or for pipx.
+    os.environ.setdefault("PIPX_DEFAULT_PYTHON", os.path.realpath(sys.executable))
     os.execv(sys.executable, (sys.executable, "-I", "-S", "-c", _RUN_PIPX, str(directory), *arguments))
 
 
