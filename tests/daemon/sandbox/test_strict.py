@@ -50,7 +50,6 @@ for target in sys.argv[1:]:
     if reaches(host, port, b"") or (host != "127.0.0.1" and reaches(host, port, b"tap0")):
         print("reached", target)
 """
-AWAIT_IPV6 = "until ip -6 route | grep -q default && ! ip -6 address | grep -q tentative; do sleep 0.1; done"
 
 
 @dataclass
@@ -103,7 +102,7 @@ async def run_fork(
 
 
 def make_probe_step(*targets: str) -> str:
-    return f"- run: |\n    {AWAIT_IPV6}\n    /usr/bin/python3 client.py {' '.join(targets)}\n"
+    return f"- run: |\n    /usr/bin/python3 client.py {' '.join(targets)}\n"
 
 
 def list_reached(harness: RunnerHarness) -> list[str]:

@@ -20,6 +20,8 @@ from coterie.sandbox.processes.system_calls import close_descriptors
 _MESSAGE_BYTES_MAX = 4096
 _FIRST_NONSTANDARD_FD = 3
 _IPV6_SYSCTLS = "/proc/sys/net/ipv6"
+_IPV6_DELAYS = ("accept_dad", "router_solicitation_delay")
+"""These would leave a job without IPv6 for its first seconds, to detect conflicts on a link with no other host."""
 
 
 class PrivateNetwork:
@@ -47,6 +49,10 @@ class PrivateNetwork:
 
     def connect(self) -> None:
         """Connect this process's empty network namespace to the outside. Raise OSError on failure."""
+        if os.path.exists(_IPV6_SYSCTLS):
+            for name in _IPV6_DELAYS:
+                with open(f"{_IPV6_SYSCTLS}/conf/default/{name}", "w") as file:
+                    file.write("0")
         namespaces = [os.open(f"/proc/self/ns/{kind}", os.O_RDONLY | os.O_CLOEXEC) for kind in ("user", "net")]
         descriptors = [*namespaces, *(_open_diversion_sockets() if self._diverts else ())]
         self._send(b"connect", descriptors)
