@@ -1,6 +1,7 @@
 """Isolation levels and settings, and the sandbox configuration derived from them."""
 
 import os
+import pwd
 import shutil
 import sys
 from collections.abc import Iterable, Iterator, Mapping
@@ -11,7 +12,7 @@ from typing import Final, Literal
 
 import coterie
 import coterie_protocols
-from coterie.sandbox.hosted_paths import HOSTED_TOOL_CACHE, SHADOWED_TOOL_CACHE
+from coterie.sandbox.hosted_paths import HOSTED_HOME, HOSTED_TOOL_CACHE, SHADOWED_TOOL_CACHE
 from coterie.sandbox.isolation.toolchains import find_installation_root, find_toolchain_dirs, get_user_homes
 from coterie.sandbox.processes.landlock import can_scope_abstract_sockets
 from coterie.sandbox.processes.network_config import TUN_DEVICE, Destination, NetworkPlan
@@ -97,7 +98,7 @@ class Confinement:
     directory that holds user-owned copies of the system directories. `subordinate` holds the subordinate IDs for the
     job's other users. `aliases` pairs directories with additional paths at which they are mounted. `devices`
     has the device nodes that the job may open in addition to the standard ones. `token_files` are hidden even in shown
-    directories.
+    directories. `account` is the line of /etc/passwd that the job's user gets at `bwrap`.
 
     With `is_strict`, the job sees only the system directories and the shown paths. `firewall_program` is the path of
     nft, in the same form as `slirp_program`, and `reachable` has the exceptions to the firewall. `divert_program` is
@@ -120,6 +121,7 @@ class Confinement:
     events: tuple[str, ...] = ()
     devices: tuple[str, ...] = ()
     token_files: tuple[str, ...] = ()
+    account: str = ""
     is_strict: bool = False
     firewall_program: str | None = None
     reachable: tuple[Destination, ...] = ()
@@ -274,9 +276,25 @@ class Isolation:
             hidden=self._list_hidden(),
             overlay_dirs=overlay_dirs,
             aliases=aliases,
+            account=_format_account(HOSTED_HOME if aliases else str(workspace.home)),
             limits=limits,
             network=online,
         )
+
+
+def _format_account(home: str) -> str:
+    """Return this user's line of /etc/passwd with another home, or an empty string if the format cannot hold that.
+
+    ssh and Java look for their files there, and ignore HOME.
+    """
+    if ":" in home or "\n" in home:
+        return ""
+    user, group = os.geteuid(), os.getegid()
+    try:
+        entry = pwd.getpwuid(user)
+    except KeyError:
+        return f"runner:x:{user}:{group}::{home}:/bin/sh"
+    return f"{entry.pw_name}:x:{user}:{entry.pw_gid}:{entry.pw_gecos}:{home}:{entry.pw_shell}"
 
 
 def list_candidate_levels(requested: RequestedLevel) -> tuple[Level, ...]:

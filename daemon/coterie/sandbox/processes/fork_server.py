@@ -246,6 +246,7 @@ def confine(
     oom_event_files: list[str],
     devices: tuple[str, ...],
     token_files: tuple[str, ...],
+    account: str,
     is_strict: bool,
     limits: tuple[float, int, int, int, int],
 ) -> LimitEnforcer:
@@ -281,6 +282,7 @@ def confine(
                 devices,
                 (*token_files, *(list_private_paths() if is_strict else ())),
                 allows_setuid=not is_strict,
+                account=account,
                 layers_dir=layers_dir,
             )
             layers.append(layers_fd)

@@ -5,6 +5,7 @@ This module may only import the standard library; see supervisor.py.
 
 import os
 import stat
+from collections.abc import Callable
 
 from coterie.sandbox.processes.conda_records import is_conda_record, remove_logins
 from coterie.sandbox.processes.overlayfs import create_empty_tree
@@ -26,6 +27,7 @@ _ALWAYS_MASKED = (
     *("/etc/coterie", "/usr/local/src", "/sys/firmware", "/sys/fs/bpf", "/sys/fs/pstore"),
     *("/sys/kernel/debug", "/sys/kernel/tracing"),
 )
+_PASSWD_FILE = "/etc/passwd"
 _STAGING_DIR = "/dev/.masks"
 """Where the replacements for files are mounted during the set-up. The kernel clones only mounts that are attached."""
 
@@ -67,12 +69,17 @@ def _scan(directory: str) -> list[os.DirEntry[str]]:
 class Masks:
     """Replaces directories by empty, writable ones, and deletes or empties files. The host's are never modified.
 
-    Conda's records are redacted instead. The replacements are in `scratch_dir`. Create this object while that is still
-    writable.
+    Conda's records are redacted instead, and /etc/passwd gets the line `account`. The replacements are in
+    `scratch_dir`. Create this object while that is still writable.
     """
 
-    def __init__(self, paths: list[str], scratch_dir: str) -> None:
-        self._files = [path for path in paths if not os.path.isdir(path)]
+    def __init__(self, paths: list[str], scratch_dir: str, account: str) -> None:
+        self._files: dict[str, Callable[[bytes], bytes] | None] = {
+            path: remove_logins if is_conda_record(path) else None for path in paths if not os.path.isdir(path)
+        }
+        """Each file, with the function that rewrites it unless it is to be hidden."""
+        if account:
+            self._files[os.path.realpath(_PASSWD_FILE)] = lambda content: set_account(content, os.fsencode(account))
         self._scratch = create_empty_tree(scratch_dir)
         self._directories = {
             path: create_empty_tree(f"{scratch_dir}/{number}")
@@ -80,14 +87,14 @@ class Masks:
         }
 
     def delete_from_overlay(self, overlay: int, directory: str) -> None:
-        """Delete or redact the files in the overlay for `directory`. Unlike a mount point, these can be replaced."""
-        for path in self._files:
+        """Delete or rewrite the files in the overlay for `directory`. Unlike a mount point, these can be replaced."""
+        for path, rewrite in self._files.items():
             if path.startswith(f"{directory}/"):
-                name, record = path[len(directory) + 1 :], _read_record(path)
+                name, content = path[len(directory) + 1 :], _read_file(path) if rewrite else None
                 try:
                     os.unlink(name, dir_fd=overlay)
-                    if record is not None:
-                        _create_file(name, remove_logins(record), overlay)
+                    if rewrite and content is not None:
+                        _create_file(name, rewrite(content), overlay)
                 except OSError:
                     continue  # `cover_files` masks it
 
@@ -103,9 +110,9 @@ class Masks:
         attach_tree(self._scratch, _STAGING_DIR)
         os.close(self._scratch)
         for number, path in enumerate(filter(os.path.exists, self._files)):
-            content = b""
-            if (record := _read_record(path)) is not None and (content := remove_logins(record)) == record:
-                continue  # already redacted in an overlay
+            content, rewrite = b"", self._files[path]
+            if rewrite and (current := _read_file(path)) is not None and (content := rewrite(current)) == current:
+                continue  # already rewritten in an overlay
             _create_file(replacement := f"{_STAGING_DIR}/file-{number}", content)
             attach_tree(tree := clone_tree(replacement), path)
             os.close(tree)
@@ -113,10 +120,14 @@ class Masks:
         os.rmdir(_STAGING_DIR)
 
 
-def _read_record(path: str) -> bytes | None:
-    """Return the content of a file if it is one of conda's records, and readable."""
-    if not is_conda_record(path):
-        return None
+def set_account(passwd: bytes, account: bytes) -> bytes:
+    """Replace a user's line in a password database. Add it if the user comes from a directory service."""
+    name = account.partition(b":")[0] + b":"
+    lines = [account if line.startswith(name) else line for line in passwd.splitlines()]
+    return b"\n".join([*lines, *([] if account in lines else [account]), b""])
+
+
+def _read_file(path: str) -> bytes | None:
     try:
         with open(path, "rb") as file:
             return file.read()

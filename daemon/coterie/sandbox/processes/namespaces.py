@@ -64,8 +64,12 @@ _DEV_SYMLINKS = {"fd": "/proc/self/fd", "stdin": "fd/0", "stdout": "fd/1", "stde
 _HOST_PROC_ENTRIES = ("sys", "sysrq-trigger", "irq", "bus")
 _UNPRIVILEGED_PORT_SYSCTL = "/proc/sys/net/ipv4/ip_unprivileged_port_start"
 _RESOLV_CONF = "/etc/resolv.conf"
-_INSTALLATION_DIRS = ("/run", "/home")
-"""The hidden directories that stay writable for jobs with system overlays, which can add servers and users."""
+_RUN_DIR = "/run"
+"""A hidden directory that stays writable for jobs with system overlays, which can add servers."""
+_HOME_DIR, _SPARE_DISK_DIR = "/home", "/mnt"
+"""Workflows use these for large files, so they are writable, and on disk instead of in memory."""
+_SPARE_DISK_ENTRIES_MAX = 256
+"""Each entry needs a mount, so a larger directory stays read-only."""
 _SIOCGIFFLAGS, _SIOCSIFFLAGS, _IFF_UP = 0x8913, 0x8914, 1
 
 
@@ -112,6 +116,7 @@ def enter_sandbox(
     allows_setuid: bool = False,
     *,
     layers_dir: str,
+    account: str = "",
 ) -> int:
     """Enter the sandbox and continue as PID 1 of its namespace. Raise OSError if the kernel denies it.
 
@@ -127,7 +132,7 @@ def enter_sandbox(
     empty or redacted. `masked` directories are writable, and empty except for the `shown` paths inside them.
 
     Changes outside `job_dir` are stored in `layers_dir`, which must not be inside it. Return a descriptor with which
-    the caller can measure them.
+    the caller can measure them. `account` is the line of /etc/passwd for the job's user.
     """
     is_root = os.geteuid() == 0
     if private_network:
@@ -141,6 +146,8 @@ def enter_sandbox(
     devices = [*(f"/dev/{name}" for name in DEVICES), *extra_devices]
     os.makedirs(layers_dir, 0o700, exist_ok=True)
     make_read_only(layers := clone_tree(layers_dir))
+    if _HOME_DIR in hidden:
+        hidden, masked = [path for path in hidden if path != _HOME_DIR], (*masked, _HOME_DIR)
     _build_mounts(
         job_dir,
         tmp,
@@ -150,7 +157,7 @@ def enter_sandbox(
         aliases,
         (overlay_dirs, skeleton_dir, layers_dir),
         build_shm_options(memory),
-        Masks([path for path in masked if path not in hidden], f"{layers_dir}/masks"),
+        Masks([path for path in masked if path not in hidden], f"{layers_dir}/masks", account),
         **features,
     )
     if private_network:
@@ -205,6 +212,7 @@ def _build_mounts(
     system_overlays = [path for path in system_dirs if path in overlays]
     submounts = clone_submounts(system_overlays) if system_overlays else {}
     private_root = create_empty_tree(f"{layers_dir}/root") if system_overlays else None
+    spare_disk = create_empty_tree(f"{layers_dir}/mnt")
     is_shifted = has_users and os.geteuid() == 0
     copied_devices = {path: os.stat(path) for path in devices if is_shifted and _is_device(path)}
     mounted = sorted({job_dir, *shown, *devices} - copied_devices.keys())
@@ -231,6 +239,7 @@ def _build_mounts(
             if hidden_path.startswith(f"{path}/") and _mount_tmpfs(hidden_path, _EMPTY_TMPFS_OPTIONS)
         ]
     masks.cover_files()
+    _open_spare_disk(spare_disk)
     covers += _mount_aliases(aliases, list(mount_points))
     _populate_dev(shared_memory)
     for path, original in copied_devices.items():
@@ -240,10 +249,19 @@ def _build_mounts(
     if has_gateway and os.path.exists(_RESOLV_CONF):
         _replace_resolv_conf()
     for path in covers:
-        if path not in _INSTALLATION_DIRS or not system_overlays:
+        if path != _RUN_DIR or not system_overlays:
             make_read_only(path, recursive=False)
     if private_root is not None:
         enter_private_root(private_root)
+
+
+def _open_spare_disk(tree: int) -> None:
+    """Let the job add entries to /mnt, in the empty `tree`. What it sees of the machine's entries does not change."""
+    path = _SPARE_DISK_DIR
+    is_read_only = os.access(path, os.R_OK | os.X_OK) and not os.access(path, os.W_OK)
+    if is_read_only and not os.path.islink(path) and len(entries := list(os.scandir(path))) <= _SPARE_DISK_ENTRIES_MAX:
+        _make_extensible(path, entries, tree)
+    os.close(tree)
 
 
 def _mount_aliases(aliases: tuple[tuple[str, str], ...], mount_points: list[str]) -> list[str]:
@@ -260,7 +278,7 @@ def _mount_aliases(aliases: tuple[tuple[str, str], ...], mount_points: list[str]
     for alias, tree, is_dir in trees:
         parent = os.path.dirname(alias)
         if not os.path.exists(alias) and os.path.isdir(parent) and not os.access(parent, os.W_OK):
-            _make_extensible(parent)
+            _make_extensible(parent, list(os.scandir(parent)))
             covers.append(parent)
         _create_mount_point(alias, is_dir)
         attach_tree(tree, alias)
@@ -268,12 +286,19 @@ def _mount_aliases(aliases: tuple[tuple[str, str], ...], mount_points: list[str]
     return covers
 
 
-def _make_extensible(directory: str) -> None:
-    """Replace a read-only directory by a tmpfs with the same entries, so that mount points can be added to it."""
-    paths = [f"{directory}/{name}" for name in os.listdir(directory)]
-    links = {path: os.readlink(path) for path in paths if os.path.islink(path)}
-    trees = [(path, clone_tree(path), os.path.isdir(path)) for path in paths if path not in links]
-    _mount_tmpfs(directory, _EMPTY_TMPFS_OPTIONS)
+def _make_extensible(directory: str, entries: list[os.DirEntry[str]], replacement: int | None = None) -> None:
+    """Replace a read-only directory by a writable one with the same `entries`: an empty tree, or else a tmpfs."""
+    links = {entry.path: os.readlink(entry.path) for entry in entries if entry.is_symlink()}
+    trees: list[tuple[str, int, bool]] = []
+    for entry in (entry for entry in entries if entry.path not in links):
+        try:
+            trees.append((entry.path, clone_tree(entry.path), entry.is_dir()))
+        except OSError:
+            continue  # the job could not open it either: it was removed, or is a broken network mount
+    if replacement is None:
+        _mount_tmpfs(directory, _EMPTY_TMPFS_OPTIONS)
+    else:
+        attach_tree(replacement, directory)
     for path, target in links.items():
         os.symlink(target, path)
     for path, tree, is_dir in trees:
