@@ -32,6 +32,7 @@ _ROOT_NAMESPACE = "/dev/coterie-root"
 _OWNERSHIP_COMMANDS = ("chown", "chgrp")
 """Commands whose arguments may name users that are not mapped in the root namespace."""
 _BIN_DIR = "/usr/bin"
+_INIT_DIR = "/etc/init.d"
 _APT_INDEX_TRIGGERS = ("/var/lib/man-db/auto-update", "/etc/apt/apt.conf.d/50appstream")
 """Files that make apt index man pages and AppStream data.
 
@@ -40,8 +41,8 @@ Jobs need neither, and the indexers print errors about host files that they do n
 REMEDY_VARIABLE = "COTERIE_OVERLAY_REMEDY"
 """The variable in which the runner explains how to get an overlay mount, if the level is already `bwrap`."""
 _OVERLAY_REMEDY = os.environ.get(REMEDY_VARIABLE) or "use the isolation level `bwrap` (see `coterie doctor`)"
-_OVERLAY_HINT = f"run the job in a `container`, or {_OVERLAY_REMEDY}"
-_SUBUID_HINT = "run the job in a `container`, or give its user subordinate IDs (`apt install uidmap`; see subuid(5))"
+OVERLAY_HINT = f"run the job in a `container`, or {_OVERLAY_REMEDY}"
+SUBUID_HINT = "run the job in a `container`, or give its user subordinate IDs (`apt install uidmap`; see subuid(5))"
 _DPKG_FORMAT = "${Package}\t${db:Status-Status}\t${Provides}\n"
 
 
@@ -57,7 +58,7 @@ def _run_sudo(arguments: list[str]) -> int:
         name, _, value = command.pop(0).partition("=")
         os.environ[name] = value
     if options.keys() & {"s", "i"}:
-        command = ["/bin/sh", *(["-c", " ".join(command)] if command else [])]
+        command = ["/bin/sh", *(["-c", " ".join(map(_escape_word, command))] if command else [])]
     if not command:
         return 0
     if "D" in options:
@@ -65,17 +66,19 @@ def _run_sudo(arguments: list[str]) -> int:
     user = options.get("u", "root")
     if user not in ("root", "#0", str(os.geteuid()), _get_user_name()):
         if os.geteuid() != 0 and not _has_subordinate_ids():
-            return _report_error("sudo", f"jobs cannot run as user {user} on this machine; {_SUBUID_HINT}")
-        _become_root()
+            return report_error("sudo", f"jobs cannot run as user {user} on this machine; {SUBUID_HINT}")
+        become_root()
         _switch_user(user)
         _exec(command)
+    if os.path.dirname(command[0]) == _INIT_DIR and REMEDY_VARIABLE in os.environ:
+        command = ["service", os.path.basename(command[0]), *command[1:]]
     if command[0] in COMMANDS:
         return _run_apt(command[0], command[1:])
     if not may_change_machine():
         code = _run(command)
         if code:  # the failure may be unrelated or expected, so this is not an annotation
             print(
-                f"sudo {command[0]}: jobs do not have root privileges on this machine; {_OVERLAY_HINT}", file=sys.stderr
+                f"sudo {command[0]}: jobs do not have root privileges on this machine; {OVERLAY_HINT}", file=sys.stderr
             )
         return code
     if (
@@ -83,8 +86,13 @@ def _run_sudo(arguments: list[str]) -> int:
         and subprocess.run(command, stderr=subprocess.DEVNULL, check=False).returncode == 0
     ):
         return 0
-    _become_root()
+    become_root()
     return _exec(command)
+
+
+def _escape_word(word: str) -> str:
+    """Quote a word for the shell as sudo does, which leaves only `$` special."""
+    return re.sub(r"[^\w$\n-]", r"\\\g<0>", word).replace("\n", "'\n'") or "''"
 
 
 def parse_sudo_arguments(arguments: list[str]) -> tuple[dict[str, str], list[str]]:
@@ -119,13 +127,14 @@ def _switch_user(user: str) -> None:
     try:
         entry = pwd.getpwuid(int(user[1:])) if user.startswith("#") else pwd.getpwnam(user)
     except KeyError:
-        sys.exit(_report_error("sudo", f"unknown user {user}"))
+        sys.exit(report_error("sudo", f"unknown user {user}"))
     try:
         os.initgroups(entry.pw_name, entry.pw_gid)
         os.setgid(entry.pw_gid)
         os.setuid(entry.pw_uid)
     except OSError:  # the namespace maps only root
-        sys.exit(_report_error("sudo", f"jobs cannot run as user {user} on this machine; {_SUBUID_HINT}"))
+        sys.exit(report_error("sudo", f"jobs cannot run as user {user} on this machine; {SUBUID_HINT}"))
+    os.environ.pop("TMPDIR", None)  # it belongs to the job's user
     os.environ.update(HOME=entry.pw_dir, USER=entry.pw_name, LOGNAME=entry.pw_name)
 
 
@@ -138,7 +147,7 @@ def _run_apt(name: str, arguments: list[str]) -> int:
         _exec(command)  # this is the real owner of the system files, not just root in a namespace
     for package in parse_replaced_packages(_capture_output(f"{_BIN_DIR}/apt-get", "--simulate", *arguments)):
         _take_ownership(_capture_output("dpkg-query", "--listfiles", package).splitlines())
-    _become_root()
+    become_root()
     for file in _APT_INDEX_TRIGGERS:
         with suppress(OSError):
             os.unlink(file)
@@ -147,7 +156,7 @@ def _run_apt(name: str, arguments: list[str]) -> int:
         code and not _has_subordinate_ids() and _capture_output("dpkg", "--audit")
     ):  # some packages are only partially installed
         reason = "packages that create users, such as servers, cannot be installed on this machine"
-        _report_error(name, f"{reason}; run the server as one of the job's `services`, or {_SUBUID_HINT}")
+        report_error(name, f"{reason}; run the server as one of the job's `services`, or {SUBUID_HINT}")
     return code
 
 
@@ -163,7 +172,7 @@ def _emulate_apt(name: str, arguments: list[str]) -> int:
     if missing:
         packages = " ".join(missing)
         reason = f"{packages} not installed, and jobs cannot install packages on this machine"
-        return _report_error(name, f"{reason}; run `sudo apt-get install {packages}` yourself, {_OVERLAY_HINT}", 100)
+        return report_error(name, f"{reason}; run `sudo apt-get install {packages}` yourself, {OVERLAY_HINT}", 100)
     print(f"{name} install: already installed: {' '.join(operands[1:])}")
     return 0
 
@@ -200,7 +209,7 @@ def _has_subordinate_ids() -> bool:
     return os.path.exists(_ROOT_NAMESPACE)
 
 
-def _become_root() -> None:
+def become_root() -> None:
     """Become UID 0, which package managers check for, in a user namespace that may have no other users."""
     user, group = os.geteuid(), os.getegid()
     if user == 0:
@@ -253,7 +262,7 @@ def _list_installed() -> set[str]:
     return names
 
 
-def _report_error(name: str, reason: str, code: int = 1) -> int:
+def report_error(name: str, reason: str, code: int = 1) -> int:
     """Print an error annotation and return `code`."""
     print(f"::error::{name}: {reason}", file=sys.stderr, flush=True)
     return code

@@ -32,6 +32,7 @@ _USER_BIN_DIRS: Final = (".local/bin", ".cargo/bin", ".config/composer/vendor/bi
 """The directories under the job's HOME where installers put programs. They are added to PATH."""
 _SBIN_DIRS: Final = ("/usr/local/sbin", "/usr/sbin", "/sbin")
 """System directories that `sudo` searches, which may be missing from an ordinary user's PATH."""
+_SERVICE_COMMANDS: Final = ("systemctl", "service")
 _LOCALE_VARIABLES: Final = ("LANG", "LC_ALL", "LC_CTYPE")
 _NPM_SETTINGS: Final = tuple(map(Path, ("/usr/etc/npmrc", "/usr/local/etc/npmrc", "/etc/npmrc")))
 _ASDF_VERSIONS: Final = ".tool-versions"
@@ -63,6 +64,10 @@ def prepare_job_environment(
     level = confinement.level
     setup = f"export {as_root.REMEDY_VARIABLE}={shlex.quote(overlay_remedy)}\n" if level == "bwrap" else ""
     commands = _create_shims(workspace, "commands", as_root.COMMANDS, "-S", as_root.__file__, setup=setup)
+    if level == "bwrap":
+        _create_shims(
+            workspace, "commands", _SERVICE_COMMANDS, "-m", "coterie.runner.job_helpers.services", setup=setup
+        )
     on_demand = _create_shims(workspace, LAST_RESORT_DIR, ON_DEMAND, "-m", "coterie.runner.job_helpers.on_demand")
     path = env.get("PATH", "")
     # Setuid programs do not work in a sandbox. Outside a sandbox, the host's sudo takes precedence if installed.
@@ -71,7 +76,7 @@ def prepare_job_environment(
     user_path = ":".join(f"{home}/{directory}" for directory in _USER_BIN_DIRS)
     job_env = {
         **mirrors.variables,
-        # Java takes the home directory from the account database instead of HOME.
+        # Java takes the home directory from the password database, which agrees with HOME only at `bwrap`.
         "GRADLE_USER_HOME": f"{home}/.gradle",
         **env,
         "PATH": f"{user_path}:{system_path}:{workspace.to_job(workspace.tools)}/{PYTHON_SHIMS_DIR}:{on_demand}",
@@ -151,7 +156,7 @@ def _create_shims(
     `setup` is shell code that each command runs first.
     """
     directory = workspace.support / directory_name
-    directory.mkdir()
+    directory.mkdir(exist_ok=True)
     program = shlex.join((sys.executable, "-I", *arguments))
     for name in names:
         (directory / name).write_text(f'#!/bin/sh\n{setup}exec {program} {name} "$@"\n')
