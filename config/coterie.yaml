@@ -25,6 +25,7 @@ name: null
 # Multiaddrs (libp2p addresses) to listen on. Port 0 selects any free port. TCP and WebSocket are supported. For peers
 # whose firewall allows only web traffic, listen on /ip4/127.0.0.1/tcp/8411/ws behind a reverse proxy, and add the
 # proxy's address, such as /dns4/ci.example.com/tcp/443/wss, to `announce`.
+# Unless you set this, the daemon also listens on /ip6/::/tcp/7411 where the machine has IPv6.
 listen:
   - /ip4/0.0.0.0/tcp/7411
 # Multiaddrs to advertise instead of the `listen` addresses, for example a port that a router forwards to this machine.

@@ -82,7 +82,10 @@ def _read_text(file: IO[bytes]) -> str:
 
 @dataclass(slots=True)
 class DaemonProcess:
-    """A `coterie up` process for a data directory. `wrapper` is an optional command prefix."""
+    """A `coterie up` process for a data directory. `wrapper` is an optional command prefix.
+
+    An empty `listen` selects the default addresses, and is only for daemons in a network namespace of their own.
+    """
 
     data_dir: Path
     listen: str = LOOPBACK
@@ -90,6 +93,7 @@ class DaemonProcess:
     options: Sequence[str] = ()
     settings: Mapping[str, object] = field(default_factory=dict[str, object])
     process: "subprocess.Popen[bytes] | ForkedCommand | None" = None
+    env: Mapping[str, str] = field(default_factory=dict[str, str])
     _stderr: Path = field(default=Path())
 
     @property
@@ -110,10 +114,11 @@ class DaemonProcess:
     def start(self) -> "DaemonProcess":
         """Start the daemon without waiting for it to be ready."""
         config = self.data_dir.parent / f"{self.data_dir.name}.yaml"
-        config.write_text(json.dumps({**SETTINGS, "listen": [self.listen], **self.settings}))
+        listen = {"listen": [self.listen]} if self.listen else {}
+        config.write_text(json.dumps({**SETTINGS, **listen, **self.settings}))
         command = ["up", "--data-dir", str(self.data_dir), "--socket", str(self.socket), "--config", str(config)]
         command += ["--name", self.data_dir.name, *self.options]
-        env = make_isolated_env(self.data_dir.parent)
+        env = {**make_isolated_env(self.data_dir.parent), **self.env}
         self._stderr = self.data_dir.parent / f"{self.data_dir.name}.log"
         with self._stderr.open("wb") as log:
             match self.wrapper:

@@ -2,17 +2,16 @@
 
 import os
 import socket
-from collections.abc import Callable
+from collections.abc import Callable, Sequence
 from pathlib import Path
 from typing import Final
 
 import structlog
 import trio
-from starlette.applications import Starlette
+from fastapi import APIRouter, FastAPI
 from starlette.background import BackgroundTask
 from starlette.requests import Request
 from starlette.responses import Response
-from starlette.routing import Route
 
 from coterie.api.connections import HEADERS_BYTES_MAX, IDLE_TIMEOUT_S, HttpConnection, HttpServer
 from coterie.api.guard import Application, RequestGuard
@@ -78,9 +77,11 @@ async def serve_without_daemon(
     stop: Callable[[], None],
     has_group: bool,
     data_dir: Path,
+    routers: Sequence[APIRouter] = (),
 ) -> None:
-    """Serve until cancelled, responding with `get_error()` to every request except `/v1/stop`."""
-    await ControlServer(_create_placeholder_app(get_error, stop, data_dir), has_group).run(_wrap_listener(listener))
+    """Serve until cancelled, responding with `get_error()` to every request except `/v1/stop` and `routers`."""
+    app = _create_placeholder_app(get_error, stop, data_dir, routers)
+    await ControlServer(app, has_group).run(_wrap_listener(listener))
 
 
 def _wrap_listener(listener: socket.socket) -> list[trio.SocketListener]:
@@ -88,9 +89,9 @@ def _wrap_listener(listener: socket.socket) -> list[trio.SocketListener]:
 
 
 def _create_placeholder_app(
-    get_error: Callable[[], UserError], stop: Callable[[], None], data_dir: Path
+    get_error: Callable[[], UserError], stop: Callable[[], None], data_dir: Path, routers: Sequence[APIRouter]
 ) -> Application:
-    """Create the application that runs while this machine is not a member. It supports only `/v1/stop`."""
+    """Create the application that runs while this machine is not a member."""
 
     async def stop_soon() -> None:
         stop()
@@ -104,8 +105,12 @@ def _create_placeholder_app(
         problem = build_problem(get_error())
         return Response(encode_problem(problem, data_dir=str(data_dir)), problem.status, media_type=MEDIA_TYPE)
 
-    routes = [Route("/v1/stop", begin_stop, methods=["POST"]), Route("/{path:path}", reject, methods=_METHODS)]
-    return RequestGuard(Starlette(routes=routes), streamed=frozenset(), body_limits={})
+    app = FastAPI(openapi_url=None)
+    for router in routers:
+        app.include_router(router)
+    app.add_route("/v1/stop", begin_stop, methods=["POST"])
+    app.add_route("/{path:path}", reject, methods=list(_METHODS))
+    return RequestGuard(app, streamed=frozenset(), body_limits={})
 
 
 class ControlServer(HttpServer):

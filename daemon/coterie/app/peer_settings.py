@@ -13,6 +13,7 @@ from coterie.cluster.audit_log import JobAuditLog
 from coterie.engine.service.service import ExecutionsSettings
 from coterie.network.adapter import Libp2pNetwork
 from coterie.network.addresses import parse_listen_addresses, require_free
+from coterie.network.http_proxy import HttpProxy, read_proxy
 from coterie.network.settings import NetworkSettings
 from coterie.retention.eviction import RetentionLimits
 from coterie.retention.inventory import LEGACY_RUNS_KEY, PRUNE, RETAIN
@@ -136,6 +137,7 @@ def build_network_settings(
             listen = (previous_address,)
         except UserError as error:
             log.warning("previous port is unavailable; using a new one", reason=error.message)
+    listen += tuple(filter(_can_listen, settings.list_optional_listen_addresses()))
     key_file = settings.find_network_key_file()
     alias = derive_alias(membership.coterie, membership.group_secret) if membership.group_secret else membership.coterie
     return NetworkSettings(
@@ -143,6 +145,7 @@ def build_network_settings(
         aliases=Aliases((alias,), (alias,)),
         listen=listen,
         deny=settings.deny,
+        proxy=_find_proxy(),
         network_key=None if key_file is None else read_network_key(key_file),
         announce=settings.announce,
         map_port=settings.port_mapping and not settings.announce,
@@ -156,6 +159,24 @@ def build_network_settings(
         blob_readers=frozenset(settings.blob_readers),
         history_file=settings.data_dir / "bootstrap.jsonl",
     )
+
+
+def _can_listen(address: str) -> bool:
+    try:
+        require_free(parse_listen_addresses((address,))[0])
+    except UserError as error:
+        log.info("not listening on an optional address", reason=error.message)
+        return False
+    return True
+
+
+def _find_proxy() -> HttpProxy | None:
+    """Return the proxy for connections to members. Jobs may be able to use a kind of proxy that the network cannot."""
+    try:
+        return read_proxy(os.environ)
+    except UserError as error:
+        log.warning(f"{error.message}; members are dialed only directly", hint=error.hint)
+        return None
 
 
 def select_ipfs_nodes(settings: Settings) -> tuple[str, ...]:

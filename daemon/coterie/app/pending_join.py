@@ -1,17 +1,19 @@
 """The daemon's behavior while this machine is not a member: before admission, and after removal.
 
 A machine invited with a short token searches for any member that admits it, even one running an earlier release. Until
-then, the log and every command report why it is waiting. A removed machine only reports its removal.
+then, the log and the commands report why it is waiting. A removed machine only reports its removal.
 """
 
-from collections.abc import AsyncGenerator, AsyncIterator, Callable
+from collections.abc import AsyncGenerator, AsyncIterator, Callable, Sequence
 from contextlib import asynccontextmanager
 from functools import partial
 from typing import Final
 
 import structlog
 import trio
+from fastapi import APIRouter
 
+from coterie.api.routes.network import NetworkView, build_bootstrap_router, build_network_router
 from coterie.api.server import serve_without_daemon
 from coterie.api.socket_file import ControlSocket
 from coterie.app.data_directory import MembershipRecord, build_membership, write_membership
@@ -20,7 +22,9 @@ from coterie.app.service_notify import SystemdNotifier
 from coterie.network.adapter import Libp2pNetwork, open_network
 from coterie.network.bootstrap.methods import extract_peer_id
 from coterie.network.connections.address_book import NoPeerStore
+from coterie.network.path_advice import Member
 from coterie.network.settings import NetworkSettings
+from coterie.network.verdict import build_verdict
 from coterie.ports.network import KnownAddress, KnownPeer
 from coterie.settings.settings import Settings
 from coterie.store.sqlite import SqliteStore
@@ -40,6 +44,9 @@ REMOVED_HINT: Final = (
     "to rejoin or join another coterie, run `coterie down`, then `coterie join TOKEN`; old data is kept"
 )
 
+StartServing = Callable[[Callable[[], UserError], Sequence[APIRouter]], None]
+"""Starts serving the routers, and rejecting all other commands with the error."""
+
 
 async def await_admission(
     key: SigningKey,
@@ -55,7 +62,7 @@ async def await_admission(
     """
     handshake = _JoinHandshake(membership, frozenset(map(extract_peer_id, network.bootstrap)))
     async with (
-        _reject_commands(settings, notify, control_socket, handshake.build_pending_error) as stopping,
+        _open_control_socket(settings, notify, control_socket) as (stopping, serve),
         open_network(
             key,
             network,
@@ -67,9 +74,11 @@ async def await_admission(
         ) as open_net,
         trio.open_nursery() as nursery,
     ):
+        routers = build_network_router(partial(handshake.build_view, open_net)), build_bootstrap_router(open_net)
+        serve(partial(handshake.build_pending_error, open_net), routers)
         notify.ready(handshake.activity)
         nursery.start_soon(_cancel_on_event, stopping, nursery.cancel_scope)
-        nursery.start_soon(handshake.log_progress)
+        nursery.start_soon(handshake.log_progress, open_net)
         await handshake.request_admission(open_net)
         nursery.cancel_scope.cancel()
     if stopping.is_set():
@@ -84,28 +93,32 @@ async def serve_removed(
     settings: Settings, notice: str, notify: SystemdNotifier, control_socket: ControlSocket
 ) -> None:
     """Reject every command with the removal notice until the daemon is stopped."""
-    async with _reject_commands(settings, notify, control_socket, lambda: NotAllowed(notice, REMOVED_HINT)) as stopping:
+    async with _open_control_socket(settings, notify, control_socket) as (stopping, serve):
+        serve(lambda: NotAllowed(notice, REMOVED_HINT), ())
         notify.ready(notice)
         log.warning(notice, hint=REMOVED_HINT)
         await stopping.wait()
 
 
 @asynccontextmanager
-async def _reject_commands(
-    settings: Settings, notify: SystemdNotifier, control_socket: ControlSocket, build_error: Callable[[], UserError]
-) -> AsyncGenerator[trio.Event]:
-    """Reject all commands with an error. The yielded event is set when the daemon is asked to stop."""
+async def _open_control_socket(
+    settings: Settings, notify: SystemdNotifier, control_socket: ControlSocket
+) -> AsyncGenerator[tuple[trio.Event, StartServing]]:
+    """Yield an event that is set when the daemon is asked to stop, and a function that starts serving commands."""
     stopping = trio.Event()
     with (
         control_socket.listen() as listener,
         trio.open_signal_receiver(*get_shutdown_signals()) as signals,
     ):
         async with trio.open_nursery() as nursery:
-            serve = partial(serve_without_daemon, data_dir=settings.data_dir)
-            nursery.start_soon(serve, listener, build_error, stopping.set, bool(settings.socket_group))
+
+            def serve(build_error: Callable[[], UserError], routers: Sequence[APIRouter]) -> None:
+                run = partial(serve_without_daemon, data_dir=settings.data_dir, routers=routers)
+                nursery.start_soon(run, listener, build_error, stopping.set, bool(settings.socket_group))
+
             nursery.start_soon(notify.watchdog, lambda: True)
             nursery.start_soon(stop_on_first_signal, signals, stopping)
-            yield stopping
+            yield stopping, serve
             nursery.cancel_scope.cancel()
 
 
@@ -174,20 +187,35 @@ class _JoinHandshake(NoPeerStore):
             self._joining_peer.get_entry_chain(), key, pending.name, pending.labels, pending.slots, pending.contacts
         )
 
-    def build_pending_error(self) -> UserError:
+    def build_view(self, network: Libp2pNetwork) -> NetworkView:
+        """Describe the network, and why each known member has not been reached."""
+        report, contacts = network.report(), list(self._membership.contacts)
+        peers = dict.fromkeys((*contacts, *sorted(self.known_members - {network.peer_id})))
+        others = [Member(peer, self._name_contact(peer)) for peer in peers]
+        verdict = build_verdict(report, others, network.peer_id, is_joining=True)
+        return NetworkView(verdict, report, len(others), is_joining=True)
+
+    def _name_contact(self, peer: PeerId) -> str:
+        """Describe a member whose name is unknown. An invitation lists its issuer first."""
+        is_inviter = peer == next(iter(self._membership.contacts), None)
+        return "the inviting machine" if is_inviter else f"the member …{peer[-6:]}"
+
+    def build_pending_error(self, network: Libp2pNetwork) -> UserError:
         """Return an error that explains why this machine is not a member yet."""
         if self._has_reached_member:
             return TryLater(
                 f"still {self.activity}: a member responded but has not admitted this machine",
                 "if this persists, the invitation may be used up; ask for a new one (coterie invite)",
             )
-        address_list = ", ".join(address for addresses in self._membership.contacts.values() for address in addresses)
-        return TryLater(
-            f"still {self.activity}: no response from {address_list or 'any address'}",
-            "run `coterie up` on the machine that issued the invitation, or add a member's address to `bootstrap`",
-        )
+        troubles = self.build_view(network).verdict.troubles
+        if not troubles:
+            hint = "add a member's address from its `coterie status` to the `bootstrap` setting"
+            return TryLater(f"still {self.activity}: no response from any address", hint)
+        what = troubles[0].what.removesuffix(".")
+        hint = f"{troubles[0].fix}; for details, run `coterie network status`"
+        return TryLater(f"still {self.activity}: {what[0].lower()}{what[1:]}", hint)
 
-    async def log_progress(self) -> None:
+    async def log_progress(self, network: Libp2pNetwork) -> None:
         """Log a warning periodically, with exponential backoff."""
         log.info(
             self.activity, at=[address for addresses in self._membership.contacts.values() for address in addresses]
@@ -195,7 +223,7 @@ class _JoinHandshake(NoPeerStore):
         delay_s = WARNING_DELAY_S
         while True:
             await trio.sleep(delay_s)
-            error = self.build_pending_error()
+            error = self.build_pending_error(network)
             log.warning(error.message, hint=error.hint)
             delay_s = increase_backoff(delay_s, WARNING_DELAY_S, WARNING_DELAY_S_MAX)
 

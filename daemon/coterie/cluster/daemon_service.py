@@ -366,11 +366,11 @@ class DaemonService:
                 "see: coterie invite --help",
             )
         connected_members = sorted(self.network.connected() & self._replica.members.keys())
-        contacts = select_contacts(
+        contacts, required = select_contacts(
             self.key.peer_id, self.network.addresses(), filter(None, map(self.find_peer, connected_members))
         )
         terms = InvitationTerms(cast(tuple[Role, ...], roles), labels, uses, unix_ms() + int(valid_s * 1000))
-        return make_invitation(key, self._replica, terms, contacts, invitee)
+        return make_invitation(key, self._replica, terms, contacts, invitee, required)
 
     async def verify(self) -> VerifyView:
         """Verify every stored event and blob, and compare the state digests."""

@@ -60,10 +60,34 @@ class OwnAddressDocument(TypedDict):
     detail: NotRequired[str]
 
 
+class PathReportDocument(TypedDict):
+    peer: str
+    route: Literal["direct", "relayed", "limited"]
+    relay: str | None
+    is_proxied: bool
+    rtt_s: float | None
+    received_bytes: int
+    sent_bytes: int
+
+
+class DialReportDocument(TypedDict):
+    address: str
+    is_local: bool
+    error: NotRequired[str]
+    is_proxied: NotRequired[bool]
+
+
+class UnreachedReportDocument(TypedDict):
+    peer: str
+    dials: list[DialReportDocument]
+
+
 class ConnectionsReportDocument(TypedDict):
     members: list[str]
     strangers: int
     other_keys: NotRequired[int]
+    paths: NotRequired[list[PathReportDocument]]
+    unreached: NotRequired[list[UnreachedReportDocument]]
 
 
 class PublicIpReportDocument(TypedDict):
@@ -124,6 +148,7 @@ class NetworkDocument(TypedDict):
     verdict: VerdictDocument
     report: NetworkReportDocument
     others: int
+    is_joining: NotRequired[bool]
     schema: Literal["coterie.network/1"]
 
 

@@ -14,8 +14,9 @@ from coterie.cluster.triggers.views import TriggerServices
 from coterie.cluster.views import ClockView, IsolationView, MemberView, StatusView, ValueView
 from coterie.formats.humanize import format_binary_size, format_count, format_duration, format_names
 from coterie.monitoring.notifications.views import NotificationsApi, NotificationsView, PingView, TargetView
+from coterie.network.path_advice import Member
 from coterie.network.report import NetworkReport
-from coterie.network.verdict import Verdict, build_verdict
+from coterie.network.verdict import Verdict, build_verdict, find_limited_relays
 from coterie.peer.peer import DUPLICATE_IDENTITY_HINT
 from coterie.sandbox.isolation.strict import UNTRUSTED_DECLINED
 from coterie_protocols.presence.member_clocks import SKEW_TOLERANCE_MS
@@ -90,11 +91,12 @@ class HealthChecks:
         if self.notifying is not None:
             yield from check_notifications(self.notifying.status())
         if self.report is not None:
-            others = status.members - 1
-            yield from check_dht(self.report())
-            yield from check_reachability(
-                build_verdict(self.report(), others), all_connected=status.connected == others
-            )
+            report, others = self.report(), list_other_members(members)
+            yield from check_dht(report)
+            verdict = build_verdict(report, others, status.peer)
+            yield from check_reachability(verdict, all_connected=status.connected == len(others))
+            for trouble in find_limited_relays(report, others):
+                yield CheckView("relay", "warn", trouble.what, trouble.fix)
         yield check_clock(self.daemon.get_clock())
         if status.found_bytes:
             message = (
@@ -217,10 +219,10 @@ def check_members(members: Sequence[MemberView]) -> CheckView:
             "members",
             "warn",
             f"{message}; offline: {format_names(offline)}",
-            "start them, or check their network; if they are lost, run: coterie recovery status",
+            "start them, or see `coterie network status`; if they are lost, run: coterie recovery status",
         )
     if others and not connected:
-        fix = "check the firewalls and the addresses in `coterie status`"
+        fix = "run `coterie network status`"
         return CheckView("members", "warn", message, fix)
     return CheckView("members", "ok", message if others else "no other members; add one with `coterie invite`")
 
@@ -293,6 +295,12 @@ def check_notifications(status: NotificationsView) -> Iterator[CheckView]:
     if targets and not any(target.problem for target in targets):
         names = ", ".join(dict.fromkeys(target.target for target in targets))
         yield CheckView("notifications", "ok", f"sent to {names}")
+
+
+def list_other_members(members: Sequence[MemberView]) -> list[Member]:
+    """Return what the network's diagnosis needs to know about the other members."""
+    others = (member for member in members if member.state != "self")
+    return [Member(member.peer, member.name or member.peer, member.state == "alive") for member in others]
 
 
 def check_reachability(verdict: Verdict, all_connected: bool) -> Iterator[CheckView]:

@@ -19,6 +19,7 @@ from libp2p.tools.anyio_service import background_trio_service
 
 from coterie.network.addresses import Multiaddr, parse_listen_addresses, require_free, split_multiaddr
 from coterie.network.bitswap.server import NoBlocks
+from coterie.network.bootstrap.methods import extract_peer_id
 from coterie.network.bootstrap.search import BootstrapAttempt
 from coterie.network.composition import Composition, IsMember, NetworkCallbacks
 from coterie.network.connections.address_book import NoPeerStore
@@ -148,8 +149,14 @@ class Libp2pNetwork:
         """Report this peer's reachability, its connected peers and the state of each component."""
         peers = self.components.connections.peers()
         members = tuple(sorted(peer for peer in peers if self.components.is_member(peer)))
+        configured = map(extract_peer_id, self.components.settings.bootstrap)
+        wanted = set(filter(self.components.is_member, (*self.components.reconnector.get_selected(), *configured)))
         connections = ConnectionsReport(
-            members, len(peers) - len(members), self.components.counters.dropped[KEY_MISMATCH_REASON]
+            members,
+            len(peers) - len(members),
+            self.components.counters.dropped[KEY_MISMATCH_REASON],
+            self.components.paths.report_paths(members),
+            self.components.paths.report_unreached(wanted - {self.peer_id}, self.addresses()),
         )
         return self.components.reporters.report(self.components.addresses.get_entries(), connections)
 

@@ -91,6 +91,12 @@ def is_on_local_network(host: str, networks: Iterable[IPv4Network | IPv6Network]
     return ip.is_loopback or any(ip in network for network in networks)
 
 
+def is_local(address: str, networks: Iterable[IPv4Network | IPv6Network]) -> bool:
+    """Return whether a multiaddr starts with an IP address that `is_on_local_network`."""
+    ip = extract_ip(address)
+    return ip is not None and is_on_local_network(str(ip), networks)
+
+
 def _parse_circuit_address(text: str, peer: PeerId) -> Multiaddr | None:
     relay_address, _, target = text.partition(CIRCUIT)
     relay = extract_relay_id(text)
@@ -142,12 +148,14 @@ def require_free(address: Multiaddr) -> None:
     """
     _, host, _, port, *_ = split_multiaddr(str(address))
     family = socket.AF_INET6 if ":" in host else socket.AF_INET
-    with socket.socket(family, socket.SOCK_STREAM) as probe:
-        probe.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, 1)
-        try:
+    try:
+        with socket.socket(family, socket.SOCK_STREAM) as probe:
+            probe.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, 1)
+            if family == socket.AF_INET6:
+                probe.setsockopt(socket.IPPROTO_IPV6, socket.IPV6_V6ONLY, 1)
             probe.bind((host, int(port)))
-        except OSError as error:
-            raise UserError(f"cannot listen on {address}: {error.strerror}", _get_bind_hint(error)) from error
+    except OSError as error:
+        raise UserError(f"cannot listen on {address}: {error.strerror}", _get_bind_hint(error)) from error
 
 
 def _get_bind_hint(error: OSError) -> str:
@@ -157,15 +165,17 @@ def _get_bind_hint(error: OSError) -> str:
         case errno.EADDRNOTAVAIL:
             return "no local interface has that address; use /ip4/0.0.0.0/tcp/7411 to listen on all interfaces"
         case errno.EACCES:
-            return "ports below 1024 require privileges; choose a higher port in `listen`"
+            return "ports below 1024 require privileges; lower net.ipv4.ip_unprivileged_port_start, or change `listen`"
         case _:
             return "choose another address in `listen`"
 
 
 def expand_wildcards(addresses: Iterable[Multiaddr]) -> list[Multiaddr]:
     """Replace 0.0.0.0 and :: with this machine's addresses. Use loopback only if there is no other address."""
-    expanded = (concrete for address in addresses for concrete in _expand_wildcard(str(address)))
-    return [Multiaddr(text) for text in dict.fromkeys(expanded)]
+    expanded = [(concrete, text) for text in map(str, addresses) for concrete in _expand_wildcard(text)]
+    has_external = not all(is_loopback(concrete) for concrete, _ in expanded)
+    kept = (concrete for concrete, text in expanded if concrete == text or not (has_external and is_loopback(concrete)))
+    return [Multiaddr(text) for text in dict.fromkeys(kept)]
 
 
 def _expand_wildcard(text: str) -> Sequence[str]:

@@ -24,12 +24,15 @@ from coterie.network.bootstrap.methods import (
     KnownPeers,
     MethodPriority,
     RelayedPeers,
+    extract_peer_id,
 )
 from coterie.network.connections.address_book import AddressBook, AddressBookWriter
 from coterie.network.connections.dialer import Dialer
 from coterie.network.connections.links import Link, PeerSession
 from coterie.network.connections.neighbors import Neighbors
 from coterie.network.connections.network_changes import NetworkChangeMonitor
+from coterie.network.connections.paths import PathReporter
+from coterie.network.connections.proxy_dialer import ProxyDialer
 from coterie.network.connections.reconnect import Reconnector
 from coterie.network.connections.table import ConnectionTable
 from coterie.network.connections.targets import DialTargets
@@ -122,6 +125,10 @@ class Composition:
         self.address_book = AddressBook(peer_store.load_peers())
         self.address_book_writer = AddressBookWriter(self.address_book, peer_store, self.connections)
         self.dialer.watchers.append(self.address_book_writer.record_attempt)
+        self.paths = PathReporter(self.connections, self.address_book, self.is_member)
+        self.dialer.watchers.append(self.paths.record_attempt)
+        if settings.proxy is not None:
+            self.dialer.proxy = ProxyDialer(settings.proxy, self.swarm, self._may_use_proxy)
         self.targets = DialTargets(self.address_book, self._get_listen_addresses, counters)
         self.reconnector = Reconnector(
             settings,
@@ -180,6 +187,9 @@ class Composition:
         if self.is_member(peer):
             return Trust.MEMBER
         return Trust.NEIGHBOR if peer in self.neighbors else Trust.UNTRUSTED
+
+    def _may_use_proxy(self, peer: PeerId) -> bool:
+        return self.is_member(peer) or peer in map(extract_peer_id, self.settings.bootstrap)
 
     def _get_listen_addresses(self) -> Sequence[str]:
         return [str(address) for address in expand_wildcards(self.bound)]

@@ -92,6 +92,41 @@ class BootstrapReport:
 
 
 @dataclass(frozen=True, slots=True)
+class PathReport:
+    """The best connection to a member. A `limited` route leads through a `relay` that allows little data.
+
+    `rtt_s` is None until it has been measured. The byte counts cover all connections since the member connected,
+    including the traffic that it relays.
+    """
+
+    peer: str
+    route: Literal["direct", "relayed", "limited"]
+    relay: str | None
+    is_proxied: bool
+    rtt_s: float | None
+    received_bytes: int
+    sent_bytes: int
+
+
+@dataclass(frozen=True, slots=True)
+class DialReport:
+    """An address, whether it is on a local network, and why its last dial failed. `error` is empty before the first."""
+
+    address: str
+    is_local: bool
+    error: str = ""
+    is_proxied: bool = False
+
+
+@dataclass(frozen=True, slots=True)
+class UnreachedReport:
+    """A member that this peer dials without success."""
+
+    peer: str
+    dials: tuple[DialReport, ...]
+
+
+@dataclass(frozen=True, slots=True)
 class ConnectionsReport:
     """The connected members and the number of connected non-members (`strangers`).
 
@@ -101,6 +136,8 @@ class ConnectionsReport:
     members: tuple[str, ...]
     strangers: int
     other_keys: int = 0
+    paths: tuple[PathReport, ...] = ()
+    unreached: tuple[UnreachedReport, ...] = ()
 
 
 @dataclass(frozen=True, slots=True)

@@ -4,6 +4,7 @@ from dataclasses import dataclass
 from pathlib import Path
 from typing import Final, Literal
 
+from coterie.network.http_proxy import HttpProxy
 from coterie_protocols.effects import Aliases
 from coterie_protocols.encoding import Cid
 
@@ -120,6 +121,10 @@ class NetworkSettings:
     """The timeout for a relayed dial, which needs two more handshakes and doubles each round trip."""
     dial_stagger_s: float = 0.25
     """The delay between dials to successive addresses of a peer, as recommended by RFC 8305."""
+    proxy: HttpProxy | None = None
+    """The HTTP proxy through which members are dialed if they cannot be dialed directly."""
+    proxy_delay_s: float = 1.5
+    """The head start of direct dials over dials through the proxy."""
     head_start_s: float = 2.0
     """The head start given to one of two members that are about to dial each other."""
     redial_base_s: float = 0.2

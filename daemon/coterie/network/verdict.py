@@ -1,12 +1,15 @@
 """Derives a verdict from the network report: whether and how this peer is reachable, and how to fix any problems."""
 
-from collections.abc import Iterator
+from collections.abc import Iterator, Sequence
 from dataclasses import dataclass
 from ipaddress import IPv4Address
-from typing import Literal
+from typing import Final, Literal
 
-from coterie.network.addresses import extract_ip, is_global, is_loopback, split_multiaddr
+from coterie.formats.humanize import format_names
+from coterie.network.addresses import extract_ip, is_global, is_loopback, is_public, split_multiaddr
 from coterie.network.own_addresses import OwnAddress
+from coterie.network.path_advice import RELAY_HINT, Member, Vantage, diagnose_path
+from coterie.network.path_advice import Trouble as Trouble
 from coterie.network.report import MappingReport, NetworkReport
 
 Reach = Literal["anywhere", "likely", "relayed", "nearby", "nobody"]
@@ -16,13 +19,7 @@ Reach = Literal["anywhere", "likely", "relayed", "nearby", "nobody"]
 machines on the local network. `nobody`: no other machine.
 """
 
-
-@dataclass(frozen=True, slots=True)
-class Trouble:
-    """A human-readable problem and its fix."""
-
-    what: str
-    fix: str
+PATHS_EXPLAINED_MAX: Final = 3
 
 
 @dataclass(frozen=True, slots=True)
@@ -34,14 +31,38 @@ class Verdict:
     troubles: tuple[Trouble, ...]
 
 
-def build_verdict(report: NetworkReport, others: int) -> Verdict:
-    """Build the verdict. `others` is the number of members other than this peer."""
+def build_verdict(
+    report: NetworkReport, others: Sequence[Member], local_peer: str, *, is_joining: bool = False
+) -> Verdict:
+    """Build the verdict. `others` are the members other than this peer, whose ID is `local_peer`."""
     reach = classify_reach(report)
-    return Verdict(
-        reach,
-        _describe_reach(reach, report),
-        (*_find_reach_problems(reach, report), *_find_membership_problems(report, others)),
+    paths = diagnose_paths(report, others, local_peer, is_joining=is_joining)
+    own = () if is_joining else _find_reach_problems(reach, report)  # A joining peer needs only outbound connections.
+    troubles = (*own, *_find_membership_problems(report, others, paths), *find_limited_relays(report, others))
+    return Verdict(reach, _describe_reach(reach, report), troubles)
+
+
+def diagnose_paths(
+    report: NetworkReport, others: Sequence[Member], local_peer: str, *, is_joining: bool = False
+) -> tuple[Trouble, ...]:
+    """Explain the missing paths to the first few unreached members, starting with those known to be running."""
+    public = _list_public_addresses(report) if classify_reach(report) in ("anywhere", "likely") else ()
+    relays = report.relay.relays if report.relay else ()
+    vantage = Vantage(
+        tuple(f"{entry.address}/p2p/{local_peer}" for entry in public),
+        any(member.peer in relays for member in others),
+        is_joining,
     )
+    unreached = {entry.peer: entry for entry in report.connections.unreached}
+    members = sorted((member for member in others if member.peer in unreached), key=lambda member: not member.is_alive)
+    return tuple(diagnose_path(member, unreached[member.peer], vantage) for member in members[:PATHS_EXPLAINED_MAX])
+
+
+def find_limited_relays(report: NetworkReport, others: Sequence[Member]) -> Iterator[Trouble]:
+    """Warn about the members that are connected only through a public relay."""
+    limited = {path.peer for path in report.connections.paths if path.route == "limited"}
+    if names := [member.name for member in others if member.peer in limited]:
+        yield Trouble(f"A public relay slows transfers and ends shells with {format_names(names)}.", RELAY_HINT)
 
 
 def classify_reach(report: NetworkReport) -> Reach:
@@ -56,13 +77,19 @@ def classify_reach(report: NetworkReport) -> Reach:
     return "nobody" if all(is_loopback(entry.address) for entry in report.addresses) else "nearby"
 
 
+def _list_public_addresses(report: NetworkReport) -> list[OwnAddress]:
+    return [entry for entry in report.addresses if entry.source != "relayed" and is_public(entry.address)]
+
+
 def _find_public_address(report: NetworkReport) -> OwnAddress | None:
-    """Return the best direct address that is globally routable."""
-    for entry in report.addresses:
-        ip = extract_ip(entry.address)
-        if entry.source != "relayed" and (ip is None or is_global(ip)):  # Only the user configures DNS names.
-            return entry
-    return None
+    """Return the best direct address that is globally routable.
+
+    Most homes have global IPv6 addresses behind a firewall, so these count only once a dial-back has succeeded.
+    """
+    public = _list_public_addresses(report)
+    is_confirmed = report.nat is not None and report.nat.reachable == "yes"
+    likely = [entry for entry in public if entry.source == "configured" or not entry.address.startswith("/ip6/")]
+    return next(iter(likely or (public if is_confirmed else ())), None)
 
 
 def _describe_reach(reach: Reach, report: NetworkReport) -> str:
@@ -81,6 +108,8 @@ def _describe_reach(reach: Reach, report: NetworkReport) -> str:
 
 def _describe_public_route(report: NetworkReport) -> str:
     public = _find_public_address(report)
+    if public and public.address.startswith("/ip6/"):
+        return "but only over IPv6"
     match public.source if public else "observed":
         case "configured":
             return "at the address set in `announce`"
@@ -95,8 +124,11 @@ def _describe_public_route(report: NetworkReport) -> str:
 def _find_reach_problems(reach: Reach, report: NetworkReport) -> Iterator[Trouble]:
     if reach == "nobody":
         yield Trouble("No other machine can reach the listen address.", "set `listen` to /ip4/0.0.0.0/tcp/7411")
+    elif reach == "relayed" and report.nat and report.nat.reachable == "unknown":
+        return  # Nothing shows that the router is the obstacle. It may be a proxy.
     elif reach in ("relayed", "nearby") and not _is_mapping_pending(report.mapping):
-        yield _diagnose_unreachable(report)
+        trouble = _diagnose_unreachable(report)
+        yield trouble if reach == "relayed" else Trouble(trouble.what, f"{trouble.fix}; or {RELAY_HINT}")
 
 
 def _is_mapping_pending(mapping: MappingReport | None) -> bool:
@@ -150,7 +182,13 @@ def _format_firewall_hint(report: NetworkReport) -> str:
 def _format_forwarding_hint(report: NetworkReport) -> str:
     local_ips = (extract_ip(entry.address) for entry in report.addresses if entry.source == "listened")
     host = next((ip for ip in local_ips if isinstance(ip, IPv4Address)), "this machine")
-    return f"forward TCP port {_get_listen_port(report)} on the router to {host}"
+    port = _get_listen_port(report)
+    hint = f"forward TCP port {port} on the router to {host}"
+    if report.nat and any(not endpoint.startswith("[") for endpoint in report.nat.observed):
+        return hint  # Other peers see the router's address, and will find the forwarded port.
+    public_ip = (report.public_ip.ipv4 if report.public_ip else None) or "PUBLIC_IP"
+    local = f", /ip4/{host}/tcp/{port}" if isinstance(host, IPv4Address) else ""
+    return f"{hint} and set `announce: [/ip4/{public_ip}/tcp/{port}{local}]`"
 
 
 def _get_listen_port(report: NetworkReport) -> str:
@@ -158,11 +196,15 @@ def _get_listen_port(report: NetworkReport) -> str:
     return next((split_multiaddr(entry.address)[3] for entry in report.addresses if entry.source == "listened"), "7411")
 
 
-def _find_membership_problems(report: NetworkReport, others: int) -> Iterator[Trouble]:
+def _find_membership_problems(
+    report: NetworkReport, others: Sequence[Member], paths: Sequence[Trouble]
+) -> Iterator[Trouble]:
     if report.connections.other_keys and not report.connections.members:
         yield Trouble(
             "Other peers have a different private network key, or none.",
             "install the same swarm.key on all members and restart them",
         )
+    elif paths:
+        yield from paths
     elif others and not report.connections.members:
         yield Trouble("No other member is connected.", "run `coterie bootstrap history` to see the failed attempts")

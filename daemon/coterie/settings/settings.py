@@ -226,6 +226,10 @@ class Settings(BaseSettings):
         default_path = self.data_dir / NETWORK_KEY_FILE
         return self.network_key or (default_path if os.path.exists(default_path) else None)
 
+    def list_optional_listen_addresses(self) -> tuple[str, ...]:
+        """Return the addresses to listen on where possible. A `listen` setting is complete, and disables them."""
+        return () if "listen" in self.model_fields_set else ("/ip6/::/tcp/7411",)
+
     def uses_public_network(self) -> bool:
         """Return whether this peer may use public nodes and services for discovery."""
         if self.public_network is not None:

@@ -131,16 +131,16 @@ def create_recovery_invitation(
     return Invitation(certificate, secret, entry, name)
 
 
-def shorten_invitation(invitation: Invitation) -> Invitation:
+def shorten_invitation(invitation: Invitation, required: int = 1) -> Invitation:
     """Drop optional parts of an invitation to keep its token short.
 
-    The first contact is always included. The second contact, the name and the remaining contacts are added in that
-    order, as far as they fit.
+    The first `required` contacts are always included. The next contact, the name and the remaining contacts are added
+    in that order, as far as they fit.
     """
-    contacts = invitation.contacts
-    trimmed = _add_fitting_contacts(replace(invitation, name="", contacts=contacts[:1]), contacts[1:2])
+    contacts, optional = invitation.contacts[:required], invitation.contacts[required:]
+    trimmed = _add_fitting_contacts(replace(invitation, name="", contacts=contacts), optional[:1])
     with_name = replace(trimmed, name=invitation.name)
-    return _add_fitting_contacts(with_name if _is_short(with_name) else trimmed, contacts[2:])
+    return _add_fitting_contacts(with_name if _is_short(with_name) else trimmed, optional[1:])
 
 
 def _add_fitting_contacts(invitation: Invitation, contacts: Iterable[MemberContact]) -> Invitation:

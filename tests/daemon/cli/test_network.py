@@ -1,6 +1,8 @@
 """`coterie network status`, against a real control socket."""
 
 import json
+import re
+import textwrap
 from collections.abc import Generator
 from pathlib import Path
 
@@ -14,6 +16,7 @@ from coterie.network.report import (
     MappingReport,
     NatReport,
     NetworkReport,
+    PathReport,
     PublicIpReport,
     RelayReport,
 )
@@ -27,7 +30,9 @@ GOOD = NetworkReport(
         OwnAddress("/ip6/fd00::2/tcp/7411", "listened"),
         OwnAddress(f"/ip4/9.9.9.1/tcp/4001/p2p/{OTHER}/p2p-circuit", "relayed"),
     ),
-    connections=ConnectionsReport((OTHER,), 12),
+    connections=ConnectionsReport(
+        (OTHER,), 12, paths=(PathReport(OTHER, "relayed", "12D3KooWRelay", False, 0.04, 2048, 9),)
+    ),
     public_ip=PublicIpReport("9.9.9.9", None, 300.0, ""),
     mapping=MappingReport("192.168.7.1", "PCP", "9.9.9.9:7411", 540.0, ""),
     nat=NatReport("yes", "cone", 3, ("9.9.9.9",)),
@@ -70,7 +75,7 @@ def test_publicly_reachable_peer(cli: Cli, network: FakeNetworkReporter) -> None
     assert [line.split()[0] for line in lines[2:5]] == ["192.168.7.2:7411", "[fd00::2]:7411", "via"]
     text = "\n".join(lines)
     assert "192.168.7.1 forwards 9.9.9.9:7411, for 9 min unless renewed" in text
-    assert "1 of 1 connected: beta (relayed)" in text
+    assert re.search(r"1 of 1 connected\n +beta  relayed by …\w+, 40 ms, 2 KiB in, 9 bytes out", text)
     assert "fix:" not in text
 
 
@@ -89,7 +94,9 @@ def test_locally_reachable_peer(cli: Cli, network: FakeNetworkReporter) -> None:
     assert lines[0] == "● Reachable only from the local network"
     assert lines[-4:] == [
         "! The router 192.168.7.1 blocks inbound connections, and port mapping failed.",
-        "  fix: forward TCP port 7411 on the router to 192.168.7.2, or enable UPnP",
+        "  fix: forward TCP port 7411 on the router to 192.168.7.2 and set `announce: [/ip4/PUBLIC_IP/tcp/7411, "
+        "/ip4/192.168.7.2/tcp/7411]`, or enable UPnP; "
+        'or add a relay on port 443 (see "Run a relay" in docs/network.md)',
         "! No other member is connected.",
         "  fix: run `coterie bootstrap history` to see the failed attempts",
     ]
@@ -100,8 +107,8 @@ def test_output_fits_on_one_screen(cli: Cli, network: FakeNetworkReporter) -> No
     for report in (GOOD, BAD):
         network.current_report = report
         lines = cli("network", "status").out.splitlines()
-        assert len(lines) <= 24
-        assert max(map(len, lines)) <= 85  # the longest lines wrap on a terminal
+        assert sum(len(textwrap.wrap(line, 80)) for line in lines) <= 24  # long lines wrap on a terminal
+        assert max(len(line) for line in lines if not line.startswith("  fix:")) <= 85
 
 
 def test_json_output(cli: Cli, network: FakeNetworkReporter) -> None:

@@ -27,6 +27,7 @@ from coterie.network.connections.table import ConnectionTable
 from coterie.network.messaging.framing import StreamBroken, close_stream, open_stream, read_message, write_message
 from coterie.network.reachability import monitor, observed
 from coterie.network.reachability.autonat import AutoNat
+from coterie.network.relaying import service
 from coterie.network.relaying.circuits import HOP_PROTOCOL, build_hop_connect, decode_limit
 from coterie.network.transport import connection
 from coterie.peer import blob_download
@@ -148,7 +149,7 @@ async def test_large_blob_is_resumed_across_limited_circuits(monkeypatch: pytest
         await reserve(left, relay)
         await connect_to(right, left)
         left.responder = answer
-        with pytest.raises(Unreachable, match="exceeds the relay's data limit"):
+        with pytest.raises(Unreachable, match=r"exceeds the relay's data limit .* after 256 KiB or 4 h"):
             await fetch_all(right.network, left.peer, encode_request(BlobRequest(blob_cid_from_digest(blob))))
         chunks = blob_download.BlobDownload(right.network, blob_cid_from_digest(blob)).stream([left.peer])
         assert b"".join([chunk async for chunk in chunks]) == blob
@@ -300,3 +301,33 @@ async def test_relay_is_reserved_by_a_peer_that_is_reachable_only_over_ipv6() ->
         await connect_to(node, relay)
         await poll_until(lambda: node.libp2p.report().nat.reachable == "yes")
         await poll_until(lambda: get_relays(node) == {relay.peer})
+
+
+async def test_byte_stream_outlives_the_replacement_of_its_relayed_connection() -> None:
+    async def echo(_: object, stream: trio.abc.HalfCloseableStream) -> None:
+        async for data in stream:
+            await stream.send_all(data)
+
+    async with (
+        open_libp2p_node(1) as relay,
+        open_libp2p_node(2, UNDIALABLE_SETTINGS) as hidden,
+        open_libp2p_node(3) as other,
+    ):
+        await reserve(hidden, relay)
+        await connect_to(other, hidden)
+        path = next(path for path in other.libp2p.report().connections.paths if path.peer == hidden.peer)
+        assert (path.route, path.relay) == ("relayed", relay.peer)
+        hidden.libp2p.streams.register("echo", echo)
+        links = other.libp2p.components.connections.get_session(hidden.peer).links
+        relayed = links[0]
+        async with other.libp2p.streams.connect(hidden.peer, "echo") as stream:
+            hidden.network.keep_connected(other.peer, other.network.addresses())
+            await poll_until(lambda: relayed.draining)
+            until = trio.current_time() + 3 * service.GRACE_S
+            while trio.current_time() < until:
+                await stream.send_all(b"x")
+                assert await stream.receive_some() == b"x"
+        await poll_until(lambda: relayed not in links)
+        path = next(path for path in other.libp2p.report().connections.paths if path.peer == hidden.peer)
+        assert path.route == "direct"
+        assert path.sent_bytes > relayed.coterie_transport.sent_bytes > 0

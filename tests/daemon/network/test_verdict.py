@@ -5,13 +5,17 @@ from dataclasses import replace
 import pytest
 
 from coterie.network.own_addresses import OwnAddress
+from coterie.network.path_advice import Member
 from coterie.network.report import (
     ConnectionsReport,
+    DialReport,
     MappingReport,
     NatReport,
     NetworkReport,
+    PathReport,
     PublicIpReport,
     RelayReport,
+    UnreachedReport,
 )
 from coterie.network.verdict import Reach, build_verdict
 
@@ -28,6 +32,8 @@ OPEN = MappingReport("192.168.7.1", "PCP", "9.9.9.9:7412", 500.0, "")
 OPEN_TO_ANOTHER = MappingReport("192.168.7.1", "UPnP", "10.0.0.3:7411", 500.0, "")
 UNREACHABLE = NatReport("no", "cone", 3, ())
 REACHABLE = NatReport("yes", "cone", 3, ())
+BOB = Member("12D3KooWBob", "bob")
+IPV6 = OwnAddress("/ip6/2620:fe::9/tcp/7411", "listened")
 RELAYS = RelayReport(("12D3KooWRelay",), (), None)
 
 
@@ -56,8 +62,16 @@ def make_cgnat_report() -> NetworkReport:
             make_report(LOCAL),
             "nearby",
             "only from the local network",
-            "forward TCP port 7411 on the router to 192.168.7.2, or enable",
+            "forward TCP port 7411 on the router to 192.168.7.2 and set `announce: [/ip4/PUBLIC_IP/tcp/7411, /ip4/192.",
         ),
+        (
+            make_report(LOCAL, nat=replace(UNREACHABLE, observed=("9.9.9.9:7411",))),
+            "nearby",
+            "only from the local network",
+            "to 192.168.7.2, or enable UPnP; or add a relay on port 443",
+        ),
+        (make_report(LOCAL, IPV6), "nearby", "only from the local network", "forward TCP port 7411"),
+        (make_report(LOCAL, IPV6, nat=REACHABLE), "anywhere", "only over IPv6", ""),
         (make_report(LOCAL, mapping=replace(CLOSED, reason="")), "nearby", "only from the local network", ""),
         (make_report(LOCAL, mapping=None), "nearby", "only from the local network", "or set `port_mapping: true`"),
         (
@@ -114,7 +128,7 @@ def make_cgnat_report() -> NetworkReport:
     ],
 )
 def test_verdict_gives_reachability_and_a_fix(report: NetworkReport, reach: Reach, how: str, fix: str) -> None:
-    verdict = build_verdict(report, others=1)
+    verdict = build_verdict(report, [BOB], "ME")
     assert verdict.reach == reach
     assert how in verdict.how
     assert fix in "".join(trouble.fix for trouble in verdict.troubles)
@@ -123,13 +137,63 @@ def test_verdict_gives_reachability_and_a_fix(report: NetworkReport, reach: Reac
 
 def test_no_connections_is_a_problem_only_if_other_members_exist() -> None:
     alone = replace(make_report(GLOBAL), connections=ConnectionsReport((), 7))
-    assert build_verdict(alone, others=0).troubles == ()
-    (trouble,) = build_verdict(alone, others=2).troubles
+    assert build_verdict(alone, [], "ME").troubles == ()
+    (trouble,) = build_verdict(alone, [BOB], "ME").troubles
     assert trouble.fix.startswith("run `coterie bootstrap history`")
 
 
 def test_network_key_mismatch_is_reported() -> None:
     mismatched = replace(make_report(GLOBAL), connections=ConnectionsReport((), 0, other_keys=3))
-    assert [trouble.fix for trouble in build_verdict(mismatched, 1).troubles][-1].startswith(
+    assert [trouble.fix for trouble in build_verdict(mismatched, [BOB], "ME").troubles][-1].startswith(
         "install the same swarm.key on all members"
     )
+
+
+TIMEOUT = "no response within 5 s"
+PRIVATE = DialReport("/ip4/192.168.1.2/tcp/7411", False, TIMEOUT)
+PUBLIC = DialReport("/ip4/9.9.9.1/tcp/7411", False, TIMEOUT)
+REFUSED = replace(PUBLIC, error="Connection refused")
+NATED = make_report(LOCAL)
+WITH_RELAY = make_report(LOCAL, relay=RelayReport(("12D3KooWRelay",), (), None))
+
+
+@pytest.mark.parametrize(
+    ("report", "dials", "is_alive", "what", "fix"),
+    [
+        (NATED, [PRIVATE], True, "only private addresses on another network (192.168.1.2:7411)", "add a relay"),
+        (NATED, [PRIVATE], False, "only private addresses", "if bob is running: add a relay"),
+        (NATED, [replace(PRIVATE, error="Connection refused")], True, "only private addresses", "add a relay"),
+        (NATED, [], True, "no direct address", "add a relay"),
+        (make_report(GLOBAL, IPV6), [PRIVATE], True, "private", "on bob, add /ip4/9.9.9.9/tcp/7411/p2p/ME to the"),
+        (
+            make_report(GLOBAL, IPV6),
+            [DialReport("/ip6/2620:fe::1/tcp/7411", False, TIMEOUT)],
+            True,
+            "[2620:fe::1]:7411 failed",
+            "on bob, add /ip6/2620:fe::9/tcp/7411/p2p/ME to the",
+        ),
+        (NATED, [PRIVATE, REFUSED], False, "nothing listens at 9.9.9.1:7411", "run `coterie up` on bob"),
+        (NATED, [REFUSED], True, "Connection refused", "allow TCP port 7411 in the firewall of bob"),
+        (NATED, [PUBLIC], True, TIMEOUT, "allow TCP port 7411 in the firewall of bob; if this network allows only web"),
+        (NATED, [replace(PRIVATE, is_local=True)], True, TIMEOUT, "allow TCP port 7411 in the firewall of bob"),
+        (NATED, [replace(PUBLIC, error="Network is unreachable")], True, "no route to", "if this network has a proxy"),
+        (NATED, [PUBLIC, replace(PUBLIC, error="status 403", is_proxied=True)], True, "403", "add a relay on port 443"),
+        (NATED, [DialReport("/dns/r.example/tcp/443", False, "status 407", True)], True, "407", "check HTTPS_PROXY"),
+        (WITH_RELAY, [PRIVATE], False, "directly or through the relay", "start bob"),
+    ],
+)
+def test_missing_path_is_explained(
+    report: NetworkReport, dials: list[DialReport], is_alive: bool, what: str, fix: str
+) -> None:
+    connections = ConnectionsReport((), 0, unreached=(UnreachedReport(BOB.peer, tuple(dials)),))
+    others = [replace(BOB, is_alive=is_alive), Member("12D3KooWRelay", "relay")]
+    trouble = build_verdict(replace(report, connections=connections), others, "ME").troubles[-1]
+    assert what in trouble.what
+    assert trouble.fix.startswith(fix)
+
+
+def test_public_relay_is_reported() -> None:
+    path = PathReport(BOB.peer, "limited", "12D3KooWKubo", False, 0.1, 0, 0)
+    report = replace(make_report(GLOBAL), connections=ConnectionsReport((BOB.peer,), 1, paths=(path,)))
+    (trouble,) = build_verdict(report, [BOB], "ME").troubles
+    assert ("bob" in trouble.what, "Run a relay" in trouble.fix) == (True, True)

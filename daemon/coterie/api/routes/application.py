@@ -2,6 +2,7 @@
 
 import os
 from contextlib import aclosing
+from functools import partial
 from typing import Annotated, Any, cast
 
 from fastapi import APIRouter, FastAPI, Query, Request
@@ -37,7 +38,7 @@ from coterie.api.routes.machine import (
     build_policy_router,
 )
 from coterie.api.routes.members import build_member_router
-from coterie.api.routes.network import build_bootstrap_router, build_network_router
+from coterie.api.routes.network import build_bootstrap_router, build_network_router, build_network_view
 from coterie.api.routes.overview import build_overview_router
 from coterie.api.routes.run_links import build_run_link_router
 from coterie.api.routes.secrets import build_environment_router, build_value_router
@@ -89,7 +90,7 @@ def create_app(daemon: Daemon, services: ApiServices, uploads: Uploads, version:
     if services.blobs is not None:
         app.include_router(build_blob_router(services.blobs))
     if services.network_reporter is not None:
-        app.include_router(build_network_router(daemon, services.network_reporter))
+        app.include_router(build_network_router(partial(build_network_view, daemon, services.network_reporter)))
     if services.audit_log is not None:
         app.include_router(build_policy_router(services.audit_log))
     if services.tasks is not None:

@@ -1,6 +1,6 @@
 """The routes for `coterie network status` and `coterie bootstrap`: peer discovery and reachability."""
 
-from collections.abc import Iterable, Sequence
+from collections.abc import Callable, Iterable, Sequence
 from dataclasses import dataclass
 from typing import Literal, Protocol
 
@@ -9,6 +9,7 @@ from starlette.responses import Response
 
 from coterie.api.responses import build_json_response, describe_response
 from coterie.cluster.interface import Daemon
+from coterie.monitoring.health_checks import list_other_members
 from coterie.network.bootstrap.search import BootstrapAttempt, Outcome
 from coterie.network.report import NetworkReport
 from coterie.network.verdict import Verdict, build_verdict
@@ -25,23 +26,34 @@ class NetworkReporter(Protocol):
 
 @dataclass(frozen=True, slots=True)
 class NetworkView:
-    """The overall `verdict` on connectivity, the detailed `report`, and the number of other members (`others`)."""
+    """The overall `verdict` on connectivity, the detailed `report`, and the number of other members (`others`).
+
+    While this machine `is_joining`, the members are those that its invitation names.
+    """
 
     verdict: Verdict
     report: NetworkReport
     others: int
+    is_joining: bool = False
     schema: Literal["coterie.network/1"] = "coterie.network/1"
 
 
-def build_network_router(daemon: Daemon, reporter: NetworkReporter) -> APIRouter:
+def build_network_view(daemon: Daemon, reporter: NetworkReporter) -> NetworkView:
+    """Describe the network of a member."""
+    report, members = reporter.report(), daemon.list_members()
+    local_peer = next((member.peer for member in members if member.state == "self"), "")
+    others = list_other_members(members)
+    return NetworkView(build_verdict(report, others, local_peer), report, len(others))
+
+
+def build_network_router(build_view: Callable[[], NetworkView]) -> APIRouter:
     """Create the route /v1/network."""
     router = APIRouter()
 
     @router.get("/v1/network", **describe_response(NetworkView))
     async def network() -> Response:
         """Report whether and how other peers can reach this one, and suggest fixes if they cannot."""
-        report, others = reporter.report(), len(daemon.list_members()) - 1
-        return build_json_response(NetworkView(build_verdict(report, others), report, others))
+        return build_json_response(build_view())
 
     return router
 

@@ -226,8 +226,9 @@ def read_token() -> str:
 def print_network_exposure(settings: "Settings", file: Path | None = None) -> None:
     """Print how the daemon will use the network, and the setting that disables each behavior."""
     is_open = not all(address.startswith(LOOPBACK) for address in settings.listen)
+    ipv6 = " and IPv6" if settings.list_optional_listen_addresses() else ""
     behaviors = {
-        f"listen on {', '.join(settings.listen)}": "listen: [/ip4/127.0.0.1/tcp/7411]" if is_open else "",
+        f"listen on {', '.join(settings.listen)}{ipv6}": "listen: [/ip4/127.0.0.1/tcp/7411]" if is_open else "",
         "ask the router to forward that port": "port_mapping: false" if is_open and settings.port_mapping else "",
         "advertise itself on the local network": "local_discovery: false"
         if is_open and settings.local_discovery

@@ -18,9 +18,12 @@ from coterie.formats.documents import (
     NetworkDocument,
     NetworkReportDocument,
     OwnAddressDocument,
+    PathReportDocument,
     PublicIpReportDocument,
     TryDocument,
 )
+from coterie.formats.humanize import format_binary_size
+from coterie.formats.multiaddrs import format_endpoint
 
 REACH_COLORS: Final = {"anywhere": "green", "likely": "green", "relayed": "yellow", "nearby": "yellow", "nobody": "red"}
 ADDRESS_SOURCES: Final = {
@@ -38,7 +41,7 @@ NAT_DESCRIPTIONS: Final = {
 }
 """The description of each NAT type."""
 ADDRESSES_SHOWN_MAX: Final = 8
-MEMBERS_SHOWN_MAX: Final = 5
+MEMBERS_SHOWN_MAX: Final = 20
 
 Line = tuple[str, str]
 """A heading and its text. The heading is empty on continuation lines."""
@@ -54,13 +57,13 @@ def network() -> None:
 @network.command("status", epilog="Example:  coterie network status --json | jq -r .verdict.reach")
 @daemon_options
 def status(socket: Path | None, as_json: bool) -> None:
-    """Show whether and how other peers can reach this one, and how to fix problems."""
+    """Show whether other peers can reach this one, the path to each member, and how to fix problems."""
     client = get_client(socket)
     document = client.network()
     if as_json:
         print_json(document)
     else:
-        _print_network(document, map_peer_names(client.members()))
+        _print_network(document, {} if document.get("is_joining") else map_peer_names(client.members()))
 
 
 def _print_network(document: NetworkDocument, names: Mapping[str, str]) -> None:
@@ -70,7 +73,7 @@ def _print_network(document: NetworkDocument, names: Mapping[str, str]) -> None:
     lines = [
         *_format_addresses(report["addresses"], names),
         *_format_router(report["mapping"], report["nat"], report["public_ip"]),
-        *_format_members(report, document["others"], names),
+        *_format_members(report, document["others"], names, is_joining=document.get("is_joining", False)),
         *_format_discovery(report["bootstrap"], report["dht"]),
     ]
     width = max(len(heading) for heading, _ in lines)
@@ -97,10 +100,7 @@ def format_address(address: str, names: Mapping[str, str]) -> str:
     if "p2p-circuit" in parts and "p2p" in parts:
         relay = parts[parts.index("p2p") + 1]
         return f"via {names.get(relay) or shorten_peer_id(relay)}"
-    if len(parts) < 4:
-        return address
-    host = f"[{parts[1]}]" if parts[0] == "ip6" else parts[1]
-    return " ".join([f"{host}:{parts[3]}", *parts[4:]])
+    return format_endpoint(address)
 
 
 def _format_router(
@@ -121,21 +121,35 @@ def _format_router(
         yield "public IP", ", ".join(addresses) or f"unknown: {public_ip['reason']}"
 
 
-def _format_members(report: NetworkReportDocument, others: int, names: Mapping[str, str]) -> Iterator[Line]:
-    connected: Sequence[str] = report["connections"]["members"]
-    relayed = set(report["relay"]["peers"]) if report["relay"] else set[str]()
-    shown = [
-        names.get(peer, shorten_peer_id(peer)) + (" (relayed)" if peer in relayed else "")
-        for peer in connected[:MEMBERS_SHOWN_MAX]
-    ]
-    if len(connected) > len(shown):
-        shown.append(f"{len(connected) - len(shown)} more")
-    summary = f"{len(connected)} of {others} connected" if others else "no other members yet"
-    yield "members", ": ".join(filter(None, [summary, ", ".join(shown)]))
+def _format_members(
+    report: NetworkReportDocument, others: int, names: Mapping[str, str], *, is_joining: bool
+) -> Iterator[Line]:
+    connections = report["connections"]
+    summary = f"{len(connections['members'])} of {others} connected" if others else "no other members yet"
+    yield "members", f"{summary}; this machine is waiting to join" if is_joining else summary
+    relayed = report["relay"]["peers"] if report["relay"] else ()
+    paths = {peer: "relayed" if peer in relayed else "direct" for peer in connections["members"]}  # an older daemon
+    paths |= {path["peer"]: _format_path(path, names) for path in connections.get("paths", ())}
+    paths |= {entry["peer"]: "no path" for entry in connections.get("unreached", ())}
+    rows = [(names.get(peer) or shorten_peer_id(peer), text) for peer, text in paths.items()][:MEMBERS_SHOWN_MAX]
+    width = max((len(name) for name, _ in rows), default=0)
+    yield from (("", f"{name.ljust(width)}  {text}") for name, text in sorted(rows))
+    if len(paths) > len(rows):
+        yield "", f"and {len(paths) - len(rows)} more; use --json to see all"
     if non_members := report["connections"]["strangers"]:
         yield "non-members", f"{format_count(non_members, 'peer')} of other networks, used to discover members"
     if report["relay"] and report["relay"]["serving"]:
         yield "relaying", f"for {format_count(report['relay']['serving'], 'peer')}"
+
+
+def _format_path(path: PathReportDocument, names: Mapping[str, str]) -> str:
+    route = "through the proxy" if path["is_proxied"] else "direct"
+    if relay := path["relay"]:
+        route = f"relayed by {names.get(relay) or shorten_peer_id(relay)}{' (limited)' * (path['route'] == 'limited')}"
+    rtt = "" if path["rtt_s"] is None else f", {path['rtt_s'] * 1000:.0f} ms"
+    return (
+        f"{route}{rtt}, {format_binary_size(path['received_bytes'])} in, {format_binary_size(path['sent_bytes'])} out"
+    )
 
 
 def _format_discovery(bootstrap: BootstrapReportDocument | None, dht: DhtReportDocument | None) -> Iterator[Line]:

@@ -169,7 +169,8 @@ def invite(
     print_message(f"the token admits {machines} with the roles {allowed}, and expires at {document['expires_at']}")
     if client.network()["verdict"]["reach"] in ("nearby", "nobody"):
         print_message(
-            "this machine is currently reachable only from the local network, if at all; see `coterie network status`"
+            "this machine is currently reachable only from the local network, if at all; to invite a machine "
+            'elsewhere, first follow `coterie network status`, or add a relay (see "Run a relay" in docs/network.md)'
         )
 
 

@@ -5,7 +5,7 @@ from collections.abc import Iterable, Sequence
 from dataclasses import dataclass
 
 from coterie.cluster.views import InviteView
-from coterie.network.addresses import CIRCUIT
+from coterie.network.addresses import CIRCUIT, extract_relay_id, is_public, split_multiaddr
 from coterie.ports.network import KnownPeer
 from coterie.system.wall_clock import format_rfc3339
 from coterie_protocols.clock.genesis_and_join import (
@@ -43,9 +43,16 @@ class InvitationTerms:
 
 
 def make_invitation(
-    key: SigningKey, replica: Replica, terms: InvitationTerms, contacts: Sequence[MemberContact], invitee: str = ""
+    key: SigningKey,
+    replica: Replica,
+    terms: InvitationTerms,
+    contacts: Sequence[MemberContact],
+    invitee: str = "",
+    required: int = 1,
 ) -> InviteView:
     """Create an invitation signed with the admin's `key`. `invitee` is the name of the machine that it is for.
+
+    The short token has the first `required` contacts, and further ones if they fit.
 
     Raise UserError if the resulting tokens cannot be parsed, for example because they are too long.
     """
@@ -65,7 +72,7 @@ def make_invitation(
     local_addresses = tuple(contact.address for contact in contacts if contact.peer == replica.me)[:ADDRESSES_MAX]
     name, group_secret = replica.coterie.name, replica.coterie.group_secret
     short_invitation = shorten_invitation(
-        Invitation(certificate, secret, entry, name, tuple(contacts), invitee, group_secret)
+        Invitation(certificate, secret, entry, name, tuple(contacts), invitee, group_secret), required
     )
     token = invitation_to_text(short_invitation)
     long_token = token_to_text(LongToken(lineage, certificate, derive_invite_key(secret).seed, local_addresses))
@@ -78,16 +85,34 @@ def make_invitation(
 
 
 def select_contacts(
-    local_peer: PeerId, addresses: Iterable[str], others: Iterable[KnownPeer]
-) -> tuple[MemberContact, ...]:
-    """Return the addresses at which a joining peer can reach this peer and other members, in order of preference.
+    local_peer: PeerId, addresses: Sequence[str], others: Iterable[KnownPeer]
+) -> tuple[tuple[MemberContact, ...], int]:
+    """Return the addresses at which a joining peer can reach a member, best first, and how many the token must have.
 
-    A second member comes before this peer's additional addresses, because this peer may be offline when the invitation
-    is used. Relay addresses are long, so they come last.
+    Required is what a machine on another network needs: the IPv4 and IPv6 addresses of this peer if it is public, and
+    of a member that listens on port 443 or relays for this peer. Then a second member comes before this peer's other
+    addresses, because this peer may be offline when the invitation is used. Circuits are long, so they come last.
     """
+    known = {entry.peer: [address.address for address in entry.addresses] for entry in others if entry.addresses}
     local_contacts = [MemberContact(local_peer, address) for address in addresses]
-    remote_contacts = [
-        MemberContact(known_peer.peer, known_peer.addresses[0].address) for known_peer in others if known_peer.addresses
-    ]
-    ordered = [*local_contacts[:1], *remote_contacts[:1], *local_contacts[1:], *remote_contacts[1:]]
-    return tuple(sorted(ordered, key=lambda contact: CIRCUIT in contact.address))
+    remote_contacts = [MemberContact(peer, known[peer][0]) for peer in known]
+    is_dialable = bool(addresses) and is_public(addresses[0])
+    required = _select_ip_versions(local_peer, addresses) if is_dialable else local_contacts[:1]
+    relays = [peer for peer in known if any(map(_is_on_web_port, known[peer]))]
+    relays += [peer for peer in map(extract_relay_id, addresses) if peer in known]
+    if relays and not any(map(_is_on_web_port, addresses)):
+        required += _select_ip_versions(relays[0], known[relays[0]])
+    optional = [*remote_contacts[:1], *local_contacts, *remote_contacts[1:]]
+    optional.sort(key=lambda contact: CIRCUIT in contact.address)
+    return tuple(dict.fromkeys((*required, *optional))), max(1, len(required))
+
+
+def _select_ip_versions(peer: PeerId, addresses: Iterable[str]) -> list[MemberContact]:
+    """Return the best direct address of `peer`, and the best public one of the other IP version."""
+    direct = sorted((text for text in addresses if CIRCUIT not in text), key=lambda text: not _is_on_web_port(text))
+    other = [text for text in direct if is_public(text) and text.startswith("/ip6/") != direct[0].startswith("/ip6/")]
+    return [MemberContact(peer, address) for address in (*direct[:1], *other[:1])]
+
+
+def _is_on_web_port(address: str) -> bool:
+    return CIRCUIT not in address and is_public(address) and split_multiaddr(address)[3:4] == ["443"]

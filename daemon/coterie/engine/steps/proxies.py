@@ -1,17 +1,13 @@
 """Routes HTTP requests through the proxy set in the engine's environment, or directly to the server."""
 
-import re
 from collections.abc import Mapping
-from ipaddress import ip_address, ip_network
 from ssl import SSLContext
 from typing import Final
 
 import httpx
 
 from coterie.engine.failures import ConfigurationFailure
-
-_ENTRY: Final = re.compile(r"(?:\[([^]]+)]|([^:]*))(?::(\d+))?")
-"""Matches a NO_PROXY entry, except for an IPv6 address without brackets."""
+from coterie.formats.no_proxy import matches_no_proxy
 
 _PORTS: Final = {"http": 80, "https": 443}
 
@@ -52,25 +48,5 @@ class _ProxiedTransport(httpx.AsyncBaseTransport):
 
 
 def should_bypass_proxy(url: httpx.URL, no_proxy: str) -> bool:
-    """Return whether NO_PROXY matches the URL. As in curl, a domain includes its subdomains and `*` matches all.
-
-    IP addresses and networks (10.0.0.0/8) are also supported, and each entry may have a port.
-    """
-    port = url.port or _PORTS.get(url.scheme)
-    for entry in re.split(r"[\s,]+", no_proxy.lower()):
-        parts = _ENTRY.fullmatch(entry)
-        name = entry if parts is None else parts[1] or parts[2]
-        entry_port = None if parts is None else parts[3]
-        if (entry_port is None or int(entry_port) == port) and _matches_host(name, url.host.lower().rstrip(".")):
-            return True
-    return False
-
-
-def _matches_host(name: str, host: str) -> bool:
-    if name == "*":
-        return True
-    try:
-        return ip_address(host) in ip_network(name, strict=False)
-    except ValueError:
-        domain = name.removeprefix("*").strip(".")
-        return bool(domain) and (host == domain or host.endswith(f".{domain}"))
+    """Return whether NO_PROXY matches the URL."""
+    return matches_no_proxy(url.host, url.port or _PORTS.get(url.scheme), no_proxy)

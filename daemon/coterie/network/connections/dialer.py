@@ -15,6 +15,7 @@ from libp2p.network.swarm import Swarm
 from libp2p.peer.id import ID
 
 from coterie.network.addresses import CIRCUIT, Multiaddr, extract_ip, extract_relay_id
+from coterie.network.connections.proxy_dialer import ProxyDialer
 from coterie.network.connections.table import ConnectionTable
 from coterie.network.host_names import resolve_host
 from coterie.network.report import LiveCounters
@@ -44,6 +45,7 @@ class DialAttempt:
     reason: str
     started_at: float
     duration_s: float
+    is_proxied: bool = False
 
 
 class Dialer:
@@ -61,6 +63,7 @@ class Dialer:
         self.dial_direct: Connect = swarm.dial_addr
         self.dial_relayed: Connect | None = None
         """Dials addresses that end in /p2p-circuit. If None, such dials fail."""
+        self.proxy: ProxyDialer | None = None
         self.watchers: list[Callable[[DialAttempt], None]] = []
         """Callbacks invoked for every finished attempt."""
 
@@ -98,6 +101,18 @@ class Dialer:
                 race = nursery.cancel_scope
                 nursery.start_soon(self._dial_staggered, peer, address, method, previous_failed, failed, race)
                 previous_failed = failed
+            for address in addresses:
+                if self.proxy and self.proxy.can_dial(peer, address):
+                    nursery.start_soon(self._dial_proxied, peer, address, method, self.proxy, nursery.cancel_scope)
+
+    async def _dial_proxied(
+        self, peer: PeerId, address: Multiaddr, method: str, proxy: ProxyDialer, race: trio.CancelScope
+    ) -> None:
+        """Dial through the proxy once the direct dials have had their head start. A firewall may never answer them."""
+        await trio.sleep(self._settings.proxy_delay_s)
+        async with self._dials:
+            if await self._attempt(peer, address, method, proxy):
+                race.cancel()
 
     async def _dial_staggered(
         self,
@@ -117,7 +132,7 @@ class Dialer:
             else:
                 failed.set()
 
-    async def _attempt(self, peer: PeerId, address: Multiaddr, method: str) -> bool:
+    async def _attempt(self, peer: PeerId, address: Multiaddr, method: str, proxy: ProxyDialer | None = None) -> bool:
         started_at = trio.current_time()
         outcome: Outcome = "outrun"
         reason = ""
@@ -126,7 +141,7 @@ class Dialer:
         self._counters.dials += 1
         try:
             with trio.fail_after(timeout_s):
-                await self._connect(address, ID.from_base58(peer))
+                await self._connect(address, ID.from_base58(peer), proxy)
             outcome = "connected"
         except trio.TooSlowError:
             outcome, reason = "timeout", f"no response within {timeout_s:g} s"
@@ -135,16 +150,19 @@ class Dialer:
             if isinstance(find_root_cause(error), trio.TooSlowError):
                 outcome, reason = "timeout", f"no response within {settings.dial_timeout_s:g} s"
         finally:
+            duration_s = trio.current_time() - started_at
             self._notify_watchers(
-                DialAttempt(peer, str(address), method, outcome, reason, started_at, trio.current_time() - started_at)
+                DialAttempt(peer, str(address), method, outcome, reason, started_at, duration_s, proxy is not None)
             )
         return outcome == "connected"
 
-    async def _connect(self, address: Multiaddr, peer: ID) -> None:
+    async def _connect(self, address: Multiaddr, peer: ID, proxy: ProxyDialer | None = None) -> None:
         ip = extract_ip(str(address))
         if self._denylist.has_peer(PeerId(peer.to_base58())) or (ip and self._denylist.has_host(str(ip))):
             raise ConnectionError("blocked by the `deny` setting")
-        if match := _NAMED_TCP_ADDRESS.fullmatch(str(address)):
+        if proxy is not None:
+            await proxy.dial(address, peer)
+        elif match := _NAMED_TCP_ADDRESS.fullmatch(str(address)):
             await self._connect_by_name(match["protocol"], match["name"], match["rest"], peer)
         elif CIRCUIT not in str(address):
             await self.dial_direct(address, peer)

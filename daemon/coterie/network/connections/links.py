@@ -43,8 +43,18 @@ class Link:
 
     @property
     def host(self) -> str:
-        """The IP address of the peer or its NAT gateway. Empty for a relayed connection."""
+        """The IP address of the peer or its NAT gateway. Empty for a connection through a relay or an HTTP proxy."""
         return self.coterie_transport.host
+
+    @property
+    def is_proxied(self) -> bool:
+        """Whether this peer opened the connection through an HTTP proxy."""
+        return self.route is Route.DIRECT and not self.host
+
+    def describe_limit(self) -> str:
+        """Return the relay's limit as a suffix for the error of a broken stream, or nothing if it is generous."""
+        circuit = find_circuit(self.connection.muxed_conn) if self.route is Route.LIMITED else None
+        return f" (the relay ends each connection after {circuit.limit})" if circuit else ""
 
 
 @dataclass(slots=True, eq=False)
@@ -61,6 +71,9 @@ class PeerSession:
     """Set when the first frame arrives. Members send a greeting to peers that they know."""
     closed: trio.Event = field(default_factory=trio.Event)
     events_delivered: trio.Event = field(default_factory=trio.Event)
+    received_bytes: int = 0
+    sent_bytes: int = 0
+    """The traffic of the connections that have closed."""
 
     def rank_links(self) -> list[Link]:
         """Return the connections, best route first and newest first among equals."""

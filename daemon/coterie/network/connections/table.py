@@ -206,6 +206,8 @@ class ConnectionTable(INotifee):
             self._admission.mark_member_host(link.host)
         session = self._sessions[link.peer]
         session.links.remove(link)
+        session.received_bytes += link.coterie_transport.received_bytes
+        session.sent_bytes += link.coterie_transport.sent_bytes
         if not session.links:
             del self._sessions[link.peer]
             session.outbox.close()

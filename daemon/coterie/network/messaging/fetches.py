@@ -179,7 +179,7 @@ class FetchProtocol:
                             await send.send(_encode_chunks(chunk[start : start + BATCH_BYTES], size))
                         sent_bytes += len(chunk)
                         if len(chunk) < len(data):
-                            raise BadMessage("the response exceeds the relay's data limit")
+                            raise BadMessage(f"the response exceeds the relay's data limit{link.describe_limit()}")
             except BadMessage as error:
                 await send.send(_encode_error(str(error)))
             else:
@@ -250,8 +250,10 @@ class _FetchResponse(AsyncIterator[bytes]):
         except StreamTimeout:
             raise Unreachable(f"timed out waiting for {self._link.peer}") from None
         except (StreamBroken, BadMessage) as error:
-            raise Unreachable(f"{self._link.peer} aborted the response: {error}") from error
+            raise Unreachable(
+                f"{self._link.peer} aborted the response: {error}{self._link.describe_limit()}"
+            ) from error
         if record is None:
-            raise Unreachable(f"{self._link.peer} aborted the response")
+            raise Unreachable(f"{self._link.peer} aborted the response{self._link.describe_limit()}")
         self._counters.fetch_bytes_in += len(record)
         return record

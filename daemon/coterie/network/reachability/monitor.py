@@ -106,7 +106,7 @@ class ReachabilityMonitor:
 
     def is_external(self, link: Link) -> bool:
         """Return whether `link` is a direct connection to a peer outside the local networks."""
-        return bool(link.host) and not is_on_local_network(link.host, self._networks)
+        return not is_on_local_network(link.host, self._networks) if link.host else link.is_proxied
 
     async def run(self) -> None:
         """Run until cancelled."""
@@ -203,7 +203,8 @@ class ReachabilityMonitor:
         That is the case only if the connection was dialed from the listening port.
         """
         is_outbound = link.connection.direction is Direction.OUTBOUND
-        return is_outbound and self.is_external(link) and _get_local_port(link.connection) in self._get_listen_ports()
+        is_direct = is_outbound and not link.is_proxied
+        return is_direct and self.is_external(link) and _get_local_port(link.connection) in self._get_listen_ports()
 
     def _get_unobserved_links(self) -> list[Link]:
         """Return the external connections to peers that do not see our listening port on any connection."""

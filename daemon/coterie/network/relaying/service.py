@@ -19,6 +19,7 @@ from coterie.network.addresses import CIRCUIT, Multiaddr
 from coterie.network.connections.dialer import find_root_cause
 from coterie.network.connections.links import Link, Route
 from coterie.network.messaging.fetches import FETCH_PROTOCOL
+from coterie.network.messaging.member_streams import STREAM_PROTOCOL
 from coterie.network.node import Node
 from coterie.network.reachability.monitor import ReachabilityMonitor
 from coterie.network.relaying.circuits import RelayClient
@@ -177,12 +178,22 @@ class RelayedConnections:
         return session is not None and any(link.route is Route.DIRECT for link in session.links)
 
     async def _drain_and_close(self, link: Link) -> None:
-        """Close the connection after a grace period, once its fetches have finished."""
+        """Close the connection after a grace period, once its fetches and byte streams have finished.
+
+        A byte stream, such as a shell, cannot move to another connection. It may stay until the relay ends the circuit.
+        """
         link.draining = True
         with trio.move_on_after(GRACE_S):
             await link.connection.event_closed.wait()
         for _ in range(int(FETCH_S_MAX / POLL_INTERVAL_S)):
-            if not any(stream.get_protocol() == FETCH_PROTOCOL for stream in link.connection.get_streams()):
+            if not _has_stream(link, FETCH_PROTOCOL):
                 break
             await trio.sleep(POLL_INTERVAL_S)
+        while _has_stream(link, STREAM_PROTOCOL) and not link.connection.is_closed:
+            with trio.move_on_after(POLL_INTERVAL_S):
+                await link.connection.event_closed.wait()
         self._node.connections.abort(link)
+
+
+def _has_stream(link: Link, protocol: str) -> bool:
+    return any(stream.get_protocol() == protocol for stream in link.connection.get_streams())

@@ -17,6 +17,7 @@ from libp2p.io.abc import ReadWriteCloser
 from libp2p.io.exceptions import ConnectionClosedError
 from libp2p.io.trio import TrioTCPStream
 
+from coterie.formats.humanize import format_binary_size, format_duration
 from coterie.network.messaging.framing import reset_stream
 from coterie.system.patches import patch
 from coterie_protocols.identity import PeerId
@@ -40,9 +41,17 @@ RENEWAL_FRACTION: Final = 0.35
 class TransportConnection(Protocol):
     """The view of a connection that `ConnectionTable` needs."""
 
+    received_bytes: int
+    sent_bytes: int
+
+    @property
+    def rtt_s(self) -> float:
+        """The smoothed round-trip time of pings, or 0 before the first response."""
+        ...
+
     @property
     def host(self) -> str:
-        """The remote IP address. Empty for a relayed connection."""
+        """The remote IP address. Empty for a connection through a relay or an HTTP proxy."""
         ...
 
     @property
@@ -74,7 +83,11 @@ def iter_layers(muxed: "IMuxedConn") -> Iterator[object]:
     layer: object = getattr(muxed, "secured_conn", None)
     while layer is not None:
         yield layer
-        layer = getattr(layer, "conn", None) or getattr(layer, "stream", None)
+        layer = getattr(layer, "conn", None) or getattr(layer, "stream", None) or _unwrap_tls(layer)
+
+
+def _unwrap_tls(layer: object) -> object:
+    return layer.transport_stream if isinstance(layer, trio.SSLStream) else None
 
 
 def get_peer_address(stream: trio.SocketStream) -> tuple[str, int] | None:
@@ -122,6 +135,10 @@ class CircuitLimit:
     def is_short(self) -> bool:
         """Whether the limit is like a public relay's (2 minutes, 128 KiB), which is meant only for hole punching."""
         return self.seconds < 600 or self.size_bytes < 16 * 1024**2
+
+    def __str__(self) -> str:
+        size = format_binary_size(int(self.size_bytes)) if self.size_bytes < inf else ""
+        return " or ".join(filter(None, (size, format_duration(self.seconds) if self.seconds < inf else "")))
 
 
 class Circuit(ReadWriteCloser):

@@ -88,6 +88,7 @@ class YamuxConnection:
         remote: tuple[str, int] | None = session.get_remote_address()
         self.host = remote[0] if remote else ""
         self.last_received_at = trio.current_time()
+        self.received_bytes = self.sent_bytes = 0
         self._muxed = cast(Any, muxed)
         self._received = trio.Event()
         self._frame_waiters = trio.lowlevel.ParkingLot()
@@ -103,6 +104,10 @@ class YamuxConnection:
             if isinstance(layer, TrioTCPStream):  # the muxer has one reader, and serializes its writes
                 patch(layer, read_lock=nullcontext(), write_lock=nullcontext())
                 patch(layer, read=_ReadAhead(layer.read, lambda: self._is_unthrottled).read)
+
+    @property
+    def rtt_s(self) -> float:
+        return float(self._muxed.rtt())
 
     def abort(self) -> None:
         """Stop all reads and writes. py-libp2p then tears down the layers above."""
@@ -149,6 +154,7 @@ class YamuxConnection:
         """Read an encrypted record, which may contain many frames or part of one."""
         data = await self._read_record()
         self.last_received_at = trio.current_time()
+        self.received_bytes += len(data)
         self._received.set()
         self._is_unthrottled = self._throttle.is_exempt(self._peer)
         if not self._is_unthrottled:
@@ -173,6 +179,7 @@ class YamuxConnection:
             with trio.CancelScope(deadline=trio.current_time() + WRITE_STALL_S, shield=True) as scope:
                 self._write_scope = scope
                 await self._muxed.secured_conn.write(data)
+                self.sent_bytes += len(data)
             if scope.cancelled_caught:
                 reason = _ABORTED if self._aborted else "write timed out: the peer is not reading"
                 self.abort()

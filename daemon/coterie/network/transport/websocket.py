@@ -45,14 +45,13 @@ traffic always meets this minimum, because no muxer frame is smaller.
 SMALL_MESSAGES_MAX: Final = 64
 CLOSE_TIMEOUT_S: Final = 1.0
 
-ByteStream = trio.SocketStream | trio.SSLStream[trio.SocketStream]
 ListenerFactory = Callable[[ConnectionHandler], IListener]
 
 
 class WebSocket(ReadWriteCloser):
     """A WebSocket used in place of a socket. Supports one reader task; writes are serialized."""
 
-    def __init__(self, stream: ByteStream, side: ConnectionType) -> None:
+    def __init__(self, stream: trio.abc.Stream, side: ConnectionType, remote: tuple[str, int] | None = None) -> None:
         self.stream = stream
         self._protocol = WSConnection(side)
         self._write_lock = trio.Lock()
@@ -63,7 +62,7 @@ class WebSocket(ReadWriteCloser):
         self._payload_bytes = 0
         self._closed = False
         self._upgraded = False
-        self._remote = get_peer_address(stream.transport_stream if isinstance(stream, trio.SSLStream) else stream)
+        self._remote = remote
 
     async def accept_upgrade(self) -> None:
         """Wait for a client's upgrade request and accept it. Raise ConnectionClosedError on failure."""
@@ -154,12 +153,21 @@ class WebSocket(ReadWriteCloser):
 
 async def accept(stream: trio.SocketStream) -> WebSocket:
     """Run the server side of the WebSocket handshake. Raise ConnectionClosedError on failure."""
-    socket = WebSocket(stream, ConnectionType.SERVER)
+    socket = WebSocket(stream, ConnectionType.SERVER, get_peer_address(stream))
     await socket.accept_upgrade()
     return socket
 
 
-async def _start_tls(stream: trio.SocketStream, host: str) -> trio.SSLStream[trio.SocketStream]:
+async def open_websocket(stream: trio.abc.Stream, address: Multiaddr, remote: tuple[str, int] | None) -> WebSocket:
+    """Run the client side of the handshake, with TLS if `address` has it. Raise ConnectionClosedError on failure."""
+    _, host, _, port, protocol, *_ = split_multiaddr(str(address))
+    secured = await _start_tls(stream, host) if protocol in ("wss", "tls") else stream
+    socket = WebSocket(secured, ConnectionType.CLIENT, remote)
+    await socket.request_upgrade(f"[{host}]:{port}" if ":" in host else f"{host}:{port}")
+    return socket
+
+
+async def _start_tls(stream: trio.abc.Stream, host: str) -> trio.abc.Stream:
     secured = trio.SSLStream(stream, ssl.create_default_context(), server_hostname=host)
     try:
         await secured.do_handshake()
@@ -180,15 +188,13 @@ class WebSocketTransport(ITransport):
 
     async def dial(self, maddr: Multiaddr) -> RawConnection:
         """Connect to `maddr`. Raise ConnectionClosedError or OSError on failure."""
-        protocol, host, _, port, *rest = split_multiaddr(str(maddr))
+        protocol, host, _, port, *_ = split_multiaddr(str(maddr))
         target = host
         if self._dns_server is not None and protocol in IP_VERSIONS:
             target = (await resolve_host(protocol, host, self._dns_server))[0]
         stream = await trio.open_tcp_stream(target, int(port))
         try:
-            secure = rest[0] in ("wss", "tls")
-            socket = WebSocket(await _start_tls(stream, host) if secure else stream, ConnectionType.CLIENT)
-            await socket.request_upgrade(f"[{host}]:{port}" if ":" in host else f"{host}:{port}")
+            socket = await open_websocket(stream, maddr, get_peer_address(stream))
         except BaseException:  # Includes cancellation: the caller does not own the socket yet.
             await trio.aclose_forcefully(stream)
             raise
