@@ -40,6 +40,7 @@ RESPONSES = {
     "coterie.engine.service.views": "ExecutionView StepsView ExplanationView MetricsView",
     "coterie.monitoring.health_checks": "ChecksView",
     "coterie.monitoring.notifications.views": "NotificationsView NotificationTestView",
+    "coterie.oidc.service": "OidcView",
     "coterie.retention.views": "DiskView FreedView KeptRunView",
 }
 """The views that clients read, by module. The views nested in them are included automatically."""

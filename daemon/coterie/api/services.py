@@ -16,6 +16,7 @@ from coterie.cluster.tasks.tasks import TaskService
 from coterie.cluster.triggers.views import TriggerServices
 from coterie.engine.service.service import ExecutionService
 from coterie.monitoring.notifications.views import NotificationsApi
+from coterie.oidc.service import OidcService
 from coterie.retention.disk import DiskService
 from coterie.settings.reloader import SettingsReloader
 
@@ -38,6 +39,7 @@ class ApiServices:
     membership: MembershipService | None = None
     disk: DiskService | None = None
     settings: SettingsReloader | None = None
+    oidc: OidcService | None = None
     run_links: RunLinks | None = None
     shells: ShellTunnels | None = None
     shared_values: SharedValueService | None = None

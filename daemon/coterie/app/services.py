@@ -60,6 +60,12 @@ from coterie.monitoring.notifications.service import NotificationService
 from coterie.monitoring.notifications.summarizer import ChangeSummarizer, RunDetails
 from coterie.monitoring.pings.service import PingService
 from coterie.network.adapter import Libp2pNetwork
+from coterie.oidc.claims import ClaimResolver
+from coterie.oidc.issuer import IdentityIssuer
+from coterie.oidc.keys import KeyFile
+from coterie.oidc.read_barrier import HEADS_SERVICE, ReadBarrier
+from coterie.oidc.service import KEY_FILE, OidcService
+from coterie.oidc.signer import SIGNER_SERVICE, Signer
 from coterie.peer.blob_copies import COPY_SERVICE, build_copier
 from coterie.peer.blob_fetcher import BlobFetcher
 from coterie.peer.metrics import ReachabilityMetrics
@@ -156,11 +162,17 @@ def build_services(
     job_api = JobApiServer(tasks, lambda: components.submitters.policy)
     audit_log = JobAuditLog.in_directory(settings.data_dir, unix_ms)
     paused_jobs = PausedJobs(peer, audit_log, lambda: components.submitters.policy, unix_ms, stopping)
+    job_values, signing_keys = JobValueResolver(shared_store, peer), KeyFile(settings.data_dir / KEY_FILE)
+    barrier = ReadBarrier(peer, network.streams)
+    network.streams.register(HEADS_SERVICE, barrier.handle_stream)
+    claims = ClaimResolver(peer.replica, components.blobs, components.jobs, job_values)
+    signer = Signer(peer, signing_keys, barrier, claims, relay.plans, blob_fetcher, unix_ms)
+    network.streams.register(SIGNER_SERVICE, signer.handle_stream)
     task_services = TaskServices(
-        JobValueResolver(shared_store, peer).resolve_when_readable,
+        job_values.resolve_when_readable,
         paused_jobs.create_debugger,
         job_api,
-        RelayTokenIssuer(relay, network.streams),
+        IdentityIssuer(RelayTokenIssuer(relay, network.streams), signer, network.streams),
         lambda task: name_requesters(peer.replica, task.run),
     )
     runner = LocalRunner(components.jobs, components.blobs, unix_ms, key, task_services)
@@ -185,6 +197,7 @@ def build_services(
         settings=reloader,
         dashboard=dashboard,
         run_links=links,
+        oidc=OidcService(peer, signing_keys, unix_ms),
         shells=shells,
         shared_values=sharing,
     )

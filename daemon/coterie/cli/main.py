@@ -41,6 +41,7 @@ COMMANDS = {
             "coterie.cli.cluster.environment:environment",
             "Manage branch and approval rules for deployment environments.",
         ),
+        "oidc": ("coterie.cli.cluster.oidc:oidc", "Let jobs log in to Vault and to clouds without stored keys."),
         "blob": ("coterie.cli.cluster.blob:blob", "Store and fetch files by CID."),
         "repository": (
             "coterie.cli.forge.repository:repository",

@@ -186,6 +186,7 @@ class RemovalDocument(TypedDict):
     secrets: list[ReadableSecretDocument]
     unnamed: NotRequired[int]
     unaware: NotRequired[list[str]]
+    was_signer: NotRequired[bool]
     schema: Literal["coterie.removal/1"]
 
 
@@ -202,6 +203,7 @@ class RolesDocument(TypedDict):
     roles: list[str]
     invites: bool
     unaware: NotRequired[list[str]]
+    was_signer: NotRequired[bool]
     schema: Literal["coterie.roles/1"]
 
 
@@ -994,6 +996,22 @@ class AnswerDocument(TypedDict):
 class NotificationTestDocument(TypedDict):
     answers: list[AnswerDocument]
     schema: Literal["coterie.notification-test/1"]
+
+
+class SigningKeyDocument(TypedDict):
+    signer: str
+    online: bool
+    id: str
+    state: Literal["active", "next", "retired"]
+
+
+class OidcDocument(TypedDict):
+    issuer: str
+    keys: list[SigningKeyDocument]
+    subjects: dict[str, str]
+    files: dict[str, str]
+    problem: str
+    schema: Literal["coterie.oidc/1"]
 
 
 class PartDocument(TypedDict):

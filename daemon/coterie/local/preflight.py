@@ -25,6 +25,7 @@ from coterie_protocols.workflow.action_reference import RepositoryAction, read_r
 from coterie_protocols.workflow.model import PlannedJob, Step, Submission
 from coterie_protocols.workflow.run_options import is_other_platform
 from coterie_protocols.workflow.token_permissions import requests_identity
+from coterie_protocols.workflow.trusted_publishing import needs_forge_identity
 
 ObstacleKind = Literal["platform", "label", "service", "tool", "token"]
 
@@ -77,6 +78,8 @@ class Capabilities:
     label_fix: str
     token_fix: str
     probe_job_engine: Callable[[], str | None] = lambda: None
+    identity_fix: str = "only the events of an added repository get them; see: coterie oidc --help"
+    """How to provide OpenID Connect tokens, or empty if jobs get them."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -144,8 +147,12 @@ def _inspect_job(job: InspectedJob, capabilities: Capabilities, root: Path) -> I
     if job.planned.container is None:
         yield from _find_missing_tools(steps, capabilities)
     if steps and requests_identity(job.submission, job.planned.job):
-        fix = "give the job a secret for that service instead; only GitHub issues these tokens"
-        yield Obstacle("token", "OpenID Connect tokens (id-token: write) are not available", fix)
+        if needs_forge_identity(steps):
+            problem = "trusted publishing and attestations do not accept Coterie's OpenID Connect tokens"
+            yield Obstacle("token", problem, "give the job a secret for that service, or keep it on the forge")
+        elif capabilities.identity_fix:
+            problem = "OpenID Connect tokens (id-token: write) are not available"
+            yield Obstacle("token", problem, capabilities.identity_fix)
     if capabilities.token_fix and _uses_token(job, steps):
         yield Obstacle("token", "GITHUB_TOKEN is empty", capabilities.token_fix)
 

@@ -21,9 +21,28 @@ REPOSITORY_PATH: Final = "/origin"
 """The path at which a relay serves a repository that has no HTTP URL."""
 SHARED_PATH: Final = "/-/shared"
 """The path under which a relay serves the private actions that are shared with a job's repository."""
+AUDIENCE_CHARS_MAX: Final = 512
+NO_IDENTITY: Final = "The job gets no OpenID Connect token"
 
 PermissionResolver = Callable[[Mapping[str, str]], Mapping[str, str]]
 """Returns the permissions of a job, given the default permissions of its repository."""
+
+
+@dataclass(frozen=True, slots=True)
+class IdentityToken:
+    """An OpenID Connect token, and its `sub` claim."""
+
+    value: str = field(repr=False)
+    subject: str
+
+
+IdentitySource = Callable[[str], Awaitable[IdentityToken]]
+"""Returns a token for an audience, or for the default one if that is empty. Raises UserError on failure."""
+
+
+def find_audience_problem(audience: str) -> str:
+    is_valid = len(audience) <= AUDIENCE_CHARS_MAX and audience.isprintable()
+    return "" if is_valid else f"the audience must have at most {AUDIENCE_CHARS_MAX} characters, all printable"
 
 
 @dataclass(frozen=True, slots=True)
@@ -41,6 +60,8 @@ class JobToken:
     has_forge: bool
     problem: str = ""
     is_supplied: bool = False
+    identity: IdentitySource | str = ""
+    """The source of the job's OpenID Connect tokens, or the reason why its run gets none."""
 
 
 class TokenIssuer(Protocol):

@@ -2,6 +2,7 @@
 
 from collections.abc import Awaitable, Callable
 from dataclasses import dataclass, replace
+from functools import partial
 from pathlib import Path
 from typing import assert_never
 
@@ -16,6 +17,7 @@ from coterie.runner.jobs.job_runner import JobRunner
 from coterie.runner.output.logs import PrefixedJobLog
 from coterie.runner.output.step_records import StepRecords, StepResult
 from coterie.runner.plans import CachedPlan, RunPlanCache, decrypt_run_values
+from coterie.runner.runs.job_evaluator import JobEvaluator
 from coterie.runner.runs.job_task import JobTask
 from coterie.runner.runs.reservation import Reservation
 from coterie.runner.runs.workflow_instance import MatrixJob, RunValues, WorkflowInstance
@@ -146,14 +148,13 @@ class LocalRunner:
 
     async def _run_job(self, task: StartTask, request: RunExecutionRequest, observer: "_TaskObserver") -> TaskResult:
         """Run a single job. The task supplies the results of the run's other jobs."""
-        needs = {need: resolve_long_outputs(result, self._read_step_records) for need, result in task.needs.items()}
         workflow = request.workflow
-        task = _verify_approver(replace(task, needs=needs), workflow.submission)
+        task = complete_task(task, workflow.submission, self._blobs)
         if task.role == "lock":
             return TaskResult("success")
         request = replace(request, task=JobAttempt.from_task(task, request.task.requesters))
         try:
-            job_task = JobTask(task, workflow, WorkflowRun(request, self._jobs, observer))
+            job_task = JobTask(task, workflow, JobEvaluator(request.task, self._jobs))
             result = job_task.evaluate()
         except UserError as error:
             result = JobOutcome("failure", error.message)
@@ -230,13 +231,6 @@ class LocalRunner:
             log.handle_line(f"##[warning]cannot store the step results: {error.message}")
             return None
 
-    def _read_step_records(self, blob: Cid) -> tuple[JobSteps, ...]:
-        """Return the step records in another peer's blob, or no records if the blob is invalid."""
-        try:
-            return decode_steps_untrusted(self._blobs.read_bytes(blob))
-        except BadMessage:
-            return ()
-
     def _get_source_path(self, task: StartTask) -> Path | None:
         return None if task.source is None else self._blobs.get_path(task.source)
 
@@ -310,11 +304,23 @@ class _TaskObserver:
         return self._is_single_job and job.workflow.caller is None
 
 
-def _verify_approver(task: StartTask, submission: Submission) -> StartTask:
-    """Ignore an approval by a peer that the plan does not name. The gate of a called job is written by a worker."""
-    approvers = submission.approvers
+def complete_task(task: StartTask, submission: Submission, blobs: Blobs) -> StartTask:
+    """Add the long outputs of a task's needs, and ignore an approval by a peer that the plan does not name.
+
+    The gate of a called job is written by a worker, which could name itself.
+    """
+    read_steps, approvers = partial(_read_step_records, blobs), submission.approvers
+    needs = {need: resolve_long_outputs(result, read_steps) for need, result in task.needs.items()}
     approved = tuple(name for name in task.approved if name not in approvers or task.approver in approvers[name])
-    return replace(task, approved=approved)
+    return replace(task, needs=needs, approved=approved)
+
+
+def _read_step_records(blobs: Blobs, blob: Cid) -> tuple[JobSteps, ...]:
+    """Return the step records in another peer's blob, or no records if the blob is invalid."""
+    try:
+        return decode_steps_untrusted(blobs.read_bytes(blob))
+    except BadMessage:
+        return ()
 
 
 def _build_job_result(task: StartTask, outcome: JobOutcome, observer: _TaskObserver) -> TaskResult:

@@ -42,15 +42,13 @@ from coterie_protocols.effects import Effect, StartTask, StopCause, StopTask
 from coterie_protocols.encoding import Cid
 from coterie_protocols.identity import PeerId
 from coterie_protocols.presence.router import Router
-from coterie_protocols.scheduling.approval import get_approval, get_gate
+from coterie_protocols.scheduling.approval import get_gate
+from coterie_protocols.scheduling.attempts import describe_attempt
 from coterie_protocols.scheduling.candidates import Candidates
 from coterie_protocols.scheduling.claim_acks import AwaitedAcks
 from coterie_protocols.scheduling.open_tasks import TaskKey
-from coterie_protocols.scheduling.reruns import get_run_attempt
 from coterie_protocols.scheduling.run import Run
-from coterie_protocols.scheduling.run_numbers import get_first_run
 from coterie_protocols.scheduling.task import ClaimRecord
-from coterie_protocols.scheduling.task_facts import list_requesters
 from coterie_protocols.scheduling.task_inputs import InputHasher
 from coterie_protocols.scheduling.task_results import PredeterminedResults, abandon_claim, build_result_ops
 from coterie_protocols.scheduling.workers import is_for_workers
@@ -201,7 +199,7 @@ class HeldClaims(Mapping[Cid, HeldClaim]):
                     held.start_at, held.inputs = None, self._hash_inputs(held)
                     if held.worker is not None:
                         self._candidates.workers.mark_working(held.worker)
-                    effects.append(self._build_start_effect(cid, held))
+                    effects.append(self._build_start_effect(held))
         return ops
 
     def _has_settled_needs(self, held: HeldClaim) -> bool:
@@ -220,44 +218,11 @@ class HeldClaims(Mapping[Cid, HeldClaim]):
         run = self._state.run(held.key[0])
         return run is not None and is_for_workers(run)
 
-    def _build_start_effect(self, cid: Cid, held: HeldClaim) -> StartTask:
-        id, task = held.key
-        run, authority = self._state.run(id), self._state.authority
+    def _build_start_effect(self, held: HeldClaim) -> StartTask:
+        run = self._state.run(held.key[0])
         assert run is not None, "a held claim belongs to a known run"
-        assert run.submission is not None, "a known run has a submission"
-        op, spec = run.submission.op, run.specs[task]
-        approval, grant = get_approval(run, task, authority), run.get_grant(task, authority)
-        cancel = run.get_workflow_cancel(spec, authority)
-        return StartTask(
-            run=id,
-            task=task,
-            job=spec.job,
-            attempt=held.claim.op.attempt,
-            claim=cid,
-            placement=op.placement,
-            workflow=op.workflow,
-            event=op.event,
-            submitter=run.submission.header.author,
-            plan=op.plan,
-            source=op.source,
-            inputs=op.inputs,
-            needs=run.get_need_results(spec, authority),
-            ancestors=run.get_ancestor_results(spec, authority),
-            run_attempt=get_run_attempt(run),
-            account=self._candidates.get_quota_owner(run),
-            approved=() if approval is None else approval[0].environments,
-            gate=get_gate(spec) is not None,
-            owners=tuple(dict.fromkeys((*self._state.get_owners(run), *list_requesters(op)))),
-            worker=held.worker,
-            fencing_token=None if grant is None else grant.position,
-            approver=None if approval is None else approval[1].header.author,
-            first_run=get_first_run(run),
-            role=spec.role,
-            callers=run.get_callers(spec),
-            cancellation=None if cancel is None else cancel.reason,
-            omissions=run.get_omissions(spec, authority),
-            called_outcomes=run.get_called_outcomes(spec, authority),
-        )
+        task = describe_attempt(self._state, run, held.claim)
+        return replace(task, account=self._candidates.get_quota_owner(run), worker=held.worker)
 
     def release_unstarted(self) -> list[Op]:
         """Drop the stopped claims whose tasks never started, and release them unless a competing claim won.

@@ -46,8 +46,11 @@ def get_default_permissions(level: str) -> Permissions:
 
 
 def requests_identity(submission: Submission, job: str) -> bool:
+    return names_identity(resolve_permissions(submission, job))
+
+
+def names_identity(permissions: Permissions) -> bool:
     """Return whether a job asks for an OpenID Connect token by name, rather than through `write-all`."""
-    permissions = resolve_permissions(submission, job)
     return permissions.get("id-token") == "write" and permissions != WRITE_ALL
 
 

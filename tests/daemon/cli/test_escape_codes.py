@@ -180,6 +180,7 @@ COTERIE_COMMANDS = frozenset(
         "secret share",
         "variable share",
         "environment share",
+        "oidc",
         "workflow link",
         "workflow shell",
         "voters list",

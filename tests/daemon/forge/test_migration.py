@@ -47,7 +47,8 @@ jobs:
     "notify.yml": f"on: {{workflow_run: {{workflows: ['C*']}}}}\njobs: {{a: {{{STEPS}}}}}",
     "windows.yml": "name: Windows\non: push\njobs: {a: {runs-on: windows-latest, steps: [{run: make}]}}",
     "sign.yml": f"on: {{workflow_run: {{workflows: [Windows]}}}}\njobs: {{a: {{{STEPS}}}}}",
-    "pypi.yml": f"on: release\npermissions: {{id-token: write}}\njobs: {{a: {{{STEPS}}}}}",
+    "pypi.yml": "on: release\npermissions: {id-token: write}\n"
+    "jobs: {a: {runs-on: ubuntu-latest, steps: [{run: uv publish}]}}",
     "triage.yml": f"on: issues\njobs: {{a: {{{STEPS}}}}}",
 }
 CHECK = "Unit tests (3.12)"

@@ -39,6 +39,7 @@ from coterie.api.routes.machine import (
 )
 from coterie.api.routes.members import build_member_router
 from coterie.api.routes.network import build_bootstrap_router, build_network_router, build_network_view
+from coterie.api.routes.oidc import build_oidc_router
 from coterie.api.routes.overview import build_overview_router
 from coterie.api.routes.run_links import build_run_link_router
 from coterie.api.routes.secrets import build_environment_router, build_value_router
@@ -81,6 +82,8 @@ def create_app(daemon: Daemon, services: ApiServices, uploads: Uploads, version:
     app.include_router(build_check_router(checks))
     if services.executions is not None:
         app.include_router(build_execution_router(daemon, services.executions, uploads))
+    if services.oidc is not None:
+        app.include_router(build_oidc_router(services.oidc))
     if services.run_links is not None:
         app.include_router(build_run_link_router(daemon, services.run_links))
     if services.triggers is not None:

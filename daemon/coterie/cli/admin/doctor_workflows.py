@@ -9,6 +9,7 @@ from coterie.cli.admin.doctor_machine import Check
 from coterie.cli.cluster.secrets import filter_by_repository
 from coterie.cli.options import find_workflows_dir
 from coterie.client.calls.client import Client
+from coterie.client.calls.connection import RequestRejected
 from coterie.formats.documents import MemberDocument
 from coterie.formats.humanize import format_names
 from coterie.local.preflight import Capabilities, InspectedJob, find_obstacles, get_search_path, probe_job_engine
@@ -66,6 +67,7 @@ def _list_secrets(client: Client | None, directory: Path) -> set[str]:
 def _find_capabilities(settings: Settings, client: Client | None, directory: Path, has_token: bool) -> Capabilities:
     is_added = client is not None and _is_added(client, directory)
     token_fix = "add the repository with `coterie repository add`, or set the secret GITHUB_TOKEN"
+    identity_fix = "add the repository with `coterie repository add`, and run `coterie oidc --enable`"
     return Capabilities(
         find_missing_labels=(
             LocalLabels((), settings.container_engine).find_missing
@@ -77,6 +79,7 @@ def _find_capabilities(settings: Settings, client: Client | None, directory: Pat
         search_path=get_search_path(build_runner_settings(settings)),
         label_fix="add {} to `labels` in the coterie.yaml of a suitable machine",
         token_fix="" if has_token or is_added else token_fix,
+        identity_fix="" if client is not None and is_added and _has_signer(client) else identity_fix,
         probe_job_engine=cache(partial(probe_job_engine, build_runner_settings(settings))),
     )
 
@@ -92,6 +95,15 @@ def _offers(member: MemberDocument, label: str) -> bool:
         return label in member["labels"]
     millicpus = round(1000 * capacity["job_cpus"])
     return request.fits_in(Resources(millicpus, capacity["job_memory"], capacity["disk_free"], len(capacity["gpus"])))
+
+
+def _has_signer(client: Client) -> bool:
+    try:
+        return bool(client.describe_oidc()["keys"])
+    except RequestRejected as error:
+        if error.code != "not-found":  # a daemon of an older release has no such route
+            raise
+        return False
 
 
 def _is_added(client: Client, directory: Path) -> bool:

@@ -87,6 +87,13 @@ def _print_exposed_secrets(document: "RemovalDocument", show: Callable[[str], No
     if not document["secrets"] and not document["unnamed"]:
         print_message("no known secrets were encrypted for it")
     print_message("if it submitted or debugged runs, it could also read the shared secrets that those runs received")
+    _warn_former_signer(document.get("was_signer", False))
+
+
+def _warn_former_signer(was_signer: bool) -> None:
+    if was_signer:
+        print_message("it signed OpenID Connect tokens, and verifiers accept its keys until you update them")
+        print_message("on an admin's machine, run `coterie oidc --enable --export DIR`, and update every verifier")
 
 
 def _warn_outdated_members(document: "RemovalDocument | RolesDocument") -> None:
@@ -110,6 +117,7 @@ def role(socket: Path | None, as_json: bool, name: str, roles: tuple[str, ...]) 
         print_json(document)
         return
     print_message(f"{document['name']} now has the roles {', '.join(document['roles'])}")
+    _warn_former_signer(document.get("was_signer", False))
     if "admin" in document["roles"] and not document["invites"]:
         print_message("this machine cannot grant the right to invite; an admin that has it must assign the role again")
     _warn_outdated_members(document)
@@ -147,6 +155,7 @@ def leave(socket: Path | None, as_json: bool, reason: str, yes: bool) -> None:
         print_json(document)
         return
     print_message(f"this machine has left {document['coterie_name']}; its data is still in {document['data_dir']}")
+    _warn_former_signer(document.get("was_signer", False))
     print_message("next: coterie down; then, to join another coterie: coterie join TOKEN")
 
 

@@ -43,6 +43,7 @@ from coterie.formats.documents import (
     NetworkDocument,
     NotificationsDocument,
     NotificationTestDocument,
+    OidcDocument,
     OutcomesDocument,
     RecoveryDocument,
     RegistrationDocument,
@@ -253,6 +254,22 @@ class Client(ExecutionCalls, TaskCalls):
     def set_voters(self, members: Sequence[str], force: bool = False) -> VotersDocument:
         """Choose the voters, or the default if `members` is empty. With `force`, no quorum is needed."""
         return self._post("/v1/members/voters", {"voters": list(members), "force": force})
+
+    def describe_oidc(self) -> OidcDocument:
+        """Return the issuer of OpenID Connect tokens, its public keys, and the documents that verifiers read."""
+        return self._call("GET", "/v1/oidc")
+
+    def enable_oidc(self, issuer: str = "") -> OidcDocument:
+        """Make this machine a signer of OpenID Connect tokens. Without `issuer`, the coterie keeps its URL."""
+        return self._post("/v1/oidc/enable", {"issuer": issuer})
+
+    def rotate_oidc_key(self) -> OidcDocument:
+        """Sign with this machine's next key, and publish another."""
+        return self._post("/v1/oidc/rotate", {})
+
+    def disable_oidc(self) -> OidcDocument:
+        """Delete this machine's signing keys."""
+        return self._post("/v1/oidc/disable", {})
 
     def leave(self, reason: str) -> Document:
         """Leave the coterie (coterie.leaving/1)."""

@@ -22,6 +22,7 @@ from coterie.cluster.members.views import (
     RolesView,
 )
 from coterie.cluster.members.voters import VotersView, build_voters_view, change_voters
+from coterie.cluster.oidc_signers import list_signers
 from coterie.cluster.secrets.shared_store import SharedStore
 from coterie.cluster.views import InviteView
 from coterie.peer.peer import DUPLICATE_IDENTITY_HINT, Peer
@@ -71,6 +72,7 @@ class MembershipService:
             raise UserError("cannot remove this machine with this command", "to leave the coterie, run: coterie leave")
         member_name = self._replica.members.get_name(member)
         shared = self._list_shared_secrets(member)  # before the removal causes them to be re-encrypted
+        was_signer = member in list_signers(self._replica)
         await self.peer.remove(member, self._find_event(since, member) if since else None, reason)
         names = {peer: self._replica.members.get_name(peer) for peer in self._replica.log.frontier}
         sealed_blobs = await list_sealed_blobs(self._replica)
@@ -79,7 +81,7 @@ class MembershipService:
         )
         shared_names = {(secret.name, secret.environment) for secret in shared}
         local = (secret for secret in readable if (secret.name, secret.environment) not in shared_names)
-        return RemovalView(member, member_name, (*shared, *local), unnamed, self._list_outdated_names())
+        return RemovalView(member, member_name, (*shared, *local), unnamed, self._list_outdated_names(), was_signer)
 
     def _list_shared_secrets(self, member: PeerId) -> list[ReadableSecretView]:
         records = SharedStore(self._replica, self.key).list_readable_by(member)
@@ -105,6 +107,7 @@ class MembershipService:
     async def set_roles(self, name: str, roles: Collection[Role]) -> RolesView:
         """Replace the roles of a member. May raise UserError."""
         member = self._find_member(name)
+        was_signer = member in list_signers(self._replica)
         await self.peer.set_roles(member, frozenset(roles))
         current_roles = self._replica.members[member].roles
         can_invite = "admin" in current_roles and (
@@ -116,6 +119,7 @@ class MembershipService:
             tuple(sorted(current_roles)),
             can_invite,
             self._list_outdated_names(),
+            was_signer and "admin" not in current_roles,
         )
 
     async def name_successor(self, name: str) -> HeirView:
@@ -185,8 +189,9 @@ class MembershipService:
 
     async def leave(self, reason: str) -> LeavingView:
         """Remove this machine from the coterie. The caller must then call `shut_down`. May raise UserError."""
+        was_signer = self._replica.me in list_signers(self._replica)
         await self.peer.remove(self._replica.me, None, reason)
-        return LeavingView(self._replica.coterie.name, str(self.data_dir))
+        return LeavingView(self._replica.coterie.name, str(self.data_dir), was_signer)
 
     async def shut_down(self) -> None:
         """Stop participating in the coterie. Call this after the response to `leave` has been sent."""

@@ -30,6 +30,8 @@ class RemovalView:
     secrets: tuple[ReadableSecretView, ...]
     unnamed: int = 0
     unaware: tuple[str, ...] = ()
+    was_signer: bool = False
+    """Whether it had keys for OpenID Connect tokens, which verifiers accept until they are updated."""
     schema: Literal["coterie.removal/1"] = "coterie.removal/1"
 
 
@@ -55,6 +57,8 @@ class RolesView:
     roles: tuple[str, ...]
     invites: bool
     unaware: tuple[str, ...] = ()
+    was_signer: bool = False
+    """Whether this change has withdrawn its keys for OpenID Connect tokens."""
     schema: Literal["coterie.roles/1"] = "coterie.roles/1"
 
 
@@ -101,4 +105,6 @@ class LeavingView:
 
     coterie_name: str
     data_dir: str
+    was_signer: bool = False
+    """Whether this change has withdrawn its keys for OpenID Connect tokens."""
     schema: Literal["coterie.leaving/1"] = "coterie.leaving/1"

@@ -5,6 +5,7 @@ from collections.abc import Iterator, Mapping, Sequence
 from dataclasses import dataclass, field
 from typing import Final
 
+from coterie.cluster.oidc_signers import list_signers
 from coterie.forge.branch_rules import ACTIONS_APP_ID, RequiredCheck
 from coterie.forge.check_names import format_check_name, read_workflow_name
 from coterie.forge.repositories.commit_workflows import TRANSIENT_ERRORS, CommitWorkflows
@@ -28,6 +29,7 @@ from coterie_protocols.workflow.token_permissions import (
     resolve_permissions,
 )
 from coterie_protocols.workflow.trigger_filters import matches_workflow
+from coterie_protocols.workflow.trusted_publishing import needs_forge_identity
 
 _HOSTED_ACTIONS: Final = {
     "actions/deploy-pages": "it deploys to GitHub Pages",
@@ -194,7 +196,10 @@ def _list_obstacles(submission: Submission, job: PlannedJob, replica: Replica) -
     hosted = [reason for name, reason in _HOSTED_ACTIONS.items() if any(_uses(step, name) for step in job.steps)]
     yield from hosted
     if not hosted and requests_identity(submission, job.job):
-        yield "it needs the forge's OpenID Connect token, as for trusted publishing"
+        if needs_forge_identity(job.steps):
+            yield "it needs the forge's OpenID Connect token, as for trusted publishing"
+        elif not list_signers(replica):
+            yield "it needs an OpenID Connect token; run `coterie oidc --enable`, and let its service trust that issuer"
     permissions = resolve_permissions(submission, job.job)
     if permissions.get("packages") == "write" and permissions != WRITE_ALL:
         yield "it publishes packages with the forge's own token"

@@ -34,7 +34,7 @@ class RelayReply(BaseModel):
     """An installation token, if the relay has a GitHub App."""
 
 
-Message = TypeVar("Message", RelayRequest, RelayReply)
+Message = TypeVar("Message", bound=BaseModel)
 
 
 async def send_message(stream: trio.abc.Stream, message: BaseModel) -> None:

@@ -142,17 +142,8 @@ class RelayServer:
         """Return the task whose current attempt `member` holds. Placeholders, as for approvals, run no steps."""
         runs = self.peer.replica.runs
         run = runs.get(request.run)
-        if run is None or member not in self.peer.replica.members:
-            return None
-        for spec in run.specs.values():
-            state = runs.get_task_state(run, spec.id)
-            if (
-                state.phase == "claimed"
-                and state.claim
-                and (state.claim.cid, state.claim.author) == (request.claim, member)
-            ):
-                return None if spec.deferred else (run, spec)
-        return None
+        claim = run and runs.find_held_claim(run, request.claim, member)
+        return (run, run.specs[claim.op.task]) if run and claim else None
 
     async def _read_plan(self, run: Run) -> Submission:
         assert run.submission is not None

@@ -65,6 +65,7 @@ from coterie_protocols.workflow.job_access import FULL_CACHE_ACCESS, CacheAccess
 from coterie_protocols.workflow.job_authority import SHADOW_CONDITION, SHADOW_REASON, get_planned_authority
 from coterie_protocols.workflow.model import PlannedJob, Submission
 from coterie_protocols.workflow.secret_validation import TOKEN_NAME
+from coterie_protocols.workflow.token_permissions import names_identity
 
 if TYPE_CHECKING:
     from coterie.ports.debugger import Debugger
@@ -409,6 +410,17 @@ class JobRunner:
                 granted = ", ".join(f"{scope}: {level}" for scope, level in sorted(token.permissions.items()))
                 granted = "those of the secret GITHUB_TOKEN" if token.is_supplied else granted or "none"
                 write(f"##[warning]{token.problem}" if token.problem else f"Token permissions: {granted}")
+            permissions = request.get_permissions({})
+            if gateway and token and callable(token.identity) and permissions.get("id-token") == "write":
+                from coterie.runner.service.identity_endpoint import serve_identity
+
+                open_port = partial(_open_port, processes)
+                await stack.enter_async_context(serve_identity(gateway, token.identity, open_port, write))
+            elif names_identity(permissions):
+                from coterie.ports.relay import NO_IDENTITY
+
+                reason = token.identity if token else "it needs network access, and an event of an added repository"
+                write(f"##[warning]{NO_IDENTITY}: {reason}")
             yield gateway
 
 

@@ -8,9 +8,9 @@ from collections.abc import Sequence
 from dataclasses import replace
 
 from coterie.runner.jobs.job import JobOutcome
+from coterie.runner.runs.job_evaluator import JobEvaluator
 from coterie.runner.runs.run_machine import close_call
 from coterie.runner.runs.workflow_instance import WorkflowInstance
-from coterie.runner.runs.workflow_run import WorkflowRun
 from coterie_protocols.clock.ops import TaskSpec
 from coterie_protocols.effects import NeedResult, StartTask
 from coterie_protocols.errors import UserError
@@ -36,7 +36,7 @@ class JobTask:
     The constructor and the methods raise UserError if the plan lacks the job or a call cannot be evaluated.
     """
 
-    def __init__(self, task: StartTask, top: WorkflowInstance, evaluator: WorkflowRun) -> None:
+    def __init__(self, task: StartTask, top: WorkflowInstance, evaluator: JobEvaluator) -> None:
         self._task = task
         self._evaluator = evaluator
         self.workflow = top
@@ -52,6 +52,10 @@ class JobTask:
     def is_own(self, job: PlannedJob) -> bool:
         """Return whether the task executes this matrix combination."""
         return self._qualify(job.id) == self._id
+
+    def find_own(self) -> PlannedJob | None:
+        """Return the matrix combination that the task executes."""
+        return self._find_job(self._id)
 
     def evaluate(self) -> JobOutcome | Expansion | None:
         """Return the outcome or the replacements of a task without steps, or None if the task has to run its job."""
@@ -91,8 +95,11 @@ class JobTask:
         jobs = self.workflow.planned[self._key]
         return self._evaluator.expand(self.workflow, self._key) if jobs[0].deferred else jobs
 
+    def _find_job(self, task: str) -> PlannedJob | None:
+        return next((job for job in self._list_combinations() if self._qualify(job.id) == task), None)
+
     def _find_combination(self, task: str) -> PlannedJob:
-        job = next((job for job in self._list_combinations() if self._qualify(job.id) == task), None)
+        job = self._find_job(task)
         if job is None or job.call is None:
             raise UserError(f"the plan has no call {task!r}")
         return job
@@ -140,7 +147,7 @@ class JobTask:
         if opening is None:
             called = self._open_call(job)
             self._load_results(called)
-            return close_call(called, self._evaluator, self._task.called_outcomes)
+            return close_call(called, self._evaluator.evaluate_outputs, self._task.called_outcomes)
         outcome = self._expand_call()  # the call never started; evaluate it again to report why
         if isinstance(outcome, JobOutcome) and outcome.status == opening.result:
             return outcome

@@ -320,7 +320,7 @@ class RunMachine:
             return
         jobs = sorted(workflow.jobs, key=lambda job: job.position)
         outcomes = [(job.id, job.effective_status, job.outcome.reason) for job in jobs]
-        self._complete(workflow.caller, close_call(workflow, self._driver, outcomes))
+        self._complete(workflow.caller, close_call(workflow, self._driver.evaluate_outputs, outcomes))
 
     def _cancel_workflow(self, workflow: WorkflowInstance, reason: str) -> None:
         if workflow.cancelled is not None:
@@ -349,7 +349,9 @@ class RunMachine:
 
 
 def close_call(
-    workflow: WorkflowInstance, driver: JobDriver, outcomes: Iterable[tuple[str, Status | None, str]]
+    workflow: WorkflowInstance,
+    evaluate_outputs: Callable[[WorkflowInstance], dict[str, str]],
+    outcomes: Iterable[tuple[str, Status | None, str]],
 ) -> JobOutcome:
     """Return the outcome of the job that called a workflow.
 
@@ -364,6 +366,6 @@ def close_call(
     # A coterie skips a job before it expands its matrix, so the IDs of skipped jobs depend on the scheduler.
     reason = "all jobs of the called workflow were skipped" if status == "skipped" else next(causes, "")
     try:
-        return JobOutcome(status, omission or reason, driver.evaluate_outputs(workflow))
+        return JobOutcome(status, omission or reason, evaluate_outputs(workflow))
     except UserError as error:
         return JobOutcome("failure", f"cannot evaluate the workflow's outputs: {error.message}")

@@ -1,32 +1,26 @@
 """Executes the jobs of a whole run, or of one of its tasks, on this machine in dependency order."""
 
-from collections.abc import Callable, Sequence
-from dataclasses import dataclass, replace
+from collections.abc import Callable
+from dataclasses import dataclass
 from functools import partial
 from pathlib import Path
-from typing import TYPE_CHECKING, Protocol, cast
+from typing import TYPE_CHECKING, Protocol
 
 import trio
 
 from coterie.ports.tasks import ArtifactStore, LogWriter
 from coterie.runner.jobs.cancellation import Cancellation
-from coterie.runner.jobs.contexts import JobAttempt, JobConfig, build_condition_contexts, build_needs_context
+from coterie.runner.jobs.contexts import JobAttempt, JobConfig
 from coterie.runner.jobs.job import JobOutcome
-from coterie.runner.jobs.job_runner import JobRequest, JobRunner, evaluate_job_condition
+from coterie.runner.jobs.job_runner import JobRequest, JobRunner
 from coterie.runner.output.step_records import StepResult
+from coterie.runner.runs.job_evaluator import JobEvaluator
 from coterie.runner.runs.reservation import Reservation
-from coterie.runner.runs.run_machine import NOT_SELECTED, RunMachine
+from coterie.runner.runs.run_machine import RunMachine
 from coterie.runner.runs.workflow_instance import MatrixJob, WorkflowInstance
 from coterie.sandbox.kill_switch import KillSwitch
-from coterie_protocols.errors import UserError
-from coterie_protocols.names import CALL_SEPARATOR
-from coterie_protocols.results import NO_MACHINE, WITHHELD
-from coterie_protocols.workflow.cleanup_jobs import may_run_after_cancellation
-from coterie_protocols.workflow.deferred_jobs import evaluate_call_arguments, expand_job, plan_call
-from coterie_protocols.workflow.expressions import ExpressionError, interpolate
-from coterie_protocols.workflow.model import Json, PlannedJob
-from coterie_protocols.workflow.run_options import add_environment, lacks_platform, matches_matrix
-from coterie_protocols.workflow.static_contexts import build_strategy_context
+from coterie_protocols.workflow.model import PlannedJob
+from coterie_protocols.workflow.run_options import add_environment
 
 if TYPE_CHECKING:
     from coterie.ports.debugger import Debugger
@@ -80,12 +74,12 @@ class RunExecutionRequest:
     tokens: "TokenIssuer | None" = None
 
 
-class WorkflowRun:
+class WorkflowRun(JobEvaluator):
     """Executes a run. Implements `run_machine.JobDriver`."""
 
     def __init__(self, request: RunExecutionRequest, jobs: JobRunner, observer: RunObserver) -> None:
+        super().__init__(request.task, jobs)
         self._request = request
-        self._jobs = jobs
         self._observer = observer
         self._cancellations: dict[MatrixJob, Cancellation] = {}
         self._nursery: trio.Nursery | None = None
@@ -116,8 +110,6 @@ class WorkflowRun:
         """Interrupt the running jobs, even those whose `if` holds after a cancellation."""
         for cancellation in self._cancellations.values():
             cancellation.request(reason)
-
-    # --- JobDriver: execution ---
 
     def start(self, job: MatrixJob) -> None:
         assert self._nursery is not None
@@ -170,84 +162,8 @@ class WorkflowRun:
     def on_job_finished(self, job: MatrixJob) -> None:
         self._observer.on_job_finished(job)
 
-    # --- JobDriver: evaluation ---
-
-    def decide(self, workflow: WorkflowInstance, job: PlannedJob) -> JobOutcome | None:
-        """Evaluate the job's `if`. Return None if the job should run, otherwise its outcome."""
-        if job.if_ or workflow.cancelled is not None or not workflow.fully_succeeded.issuperset(job.needs_jobs):
-            config, results = self._build_config(workflow, job, job.id), workflow.get_condition_results(job)
-            needs = {need: results[need] for need in job.needs_jobs}
-            task = replace(config.task, needs=needs, ancestors={key: need.result for key, need in results.items()})
-            evaluate = partial(evaluate_job_condition, replace(config, task=task), job, workflow.prefix)
-            if outcome := evaluate(workflow.cancelled is not None):
-                has_failure = any(need.result == "failure" for need in results.values())
-                # A job that would have run without the cancellation counts as cancelled, as one that was queued does.
-                if workflow.cancelled is None or (may_run_after_cancellation(job.if_, has_failure) and evaluate(False)):
-                    return outcome
-                return JobOutcome("cancelled", workflow.cancelled)
-        is_withheld = workflow.is_incomplete(job) and workflow.may_publish(job)
-        return JobOutcome("skipped", WITHHELD) if is_withheld else None
-
-    def find_exclusion(self, workflow: WorkflowInstance, job: PlannedJob) -> JobOutcome | None:
-        """Return the outcome of a matrix combination that the run's options leave out, or None."""
-        options = workflow.submission.options
-        if not matches_matrix(job, options):
-            return JobOutcome("skipped", NOT_SELECTED)
-        return JobOutcome("skipped", NO_MACHINE) if lacks_platform(job, options) else None
-
-    def expand(self, workflow: WorkflowInstance, key: str) -> Sequence[PlannedJob]:
-        """Expand a deferred job's matrix. Raise UserError on failure."""
-        needs = {need: workflow.get_step_result(need) for need in workflow.planned[key][0].needs_jobs}
-        return expand_job(workflow.submission, key, build_needs_context(needs))
-
     def call(self, job: MatrixJob) -> WorkflowInstance:
         """Return the workflow that the job calls. Raise UserError on failure."""
         called = self.open_call(job.workflow, job.planned, job.id)
         called.caller = job
         return called
-
-    def open_call(self, workflow: WorkflowInstance, job: PlannedJob, id_: str) -> WorkflowInstance:
-        """Evaluate the inputs and secrets of a call, and plan the called workflow. Raise UserError on failure."""
-        call = job.call
-        assert call is not None
-        try:
-            config = self._build_config(workflow, job, id_)
-            contexts = _build_call_contexts(config, job)
-            submission = plan_call(workflow.submission, job, evaluate_call_arguments(call, contexts))
-            values = workflow.values
-            if call.secrets is not None:
-                secret_contexts = {**contexts, "secrets": cast(Json, dict(config.secrets))}
-                values = values.replace_secrets(
-                    {name.upper(): interpolate(template, secret_contexts) for name, template in call.secrets.items()}
-                )
-        except ExpressionError as error:
-            raise UserError(f"{call.uses}: {error}") from None
-        return WorkflowInstance(submission, values, (workflow, job), id_ + CALL_SEPARATOR)
-
-    def evaluate_outputs(self, workflow: WorkflowInstance) -> dict[str, str]:
-        """Evaluate the outputs of a called workflow. Raise UserError on failure."""
-        templates = workflow.submission.plan.interface.outputs
-        if not templates:
-            return {}
-        any_job = workflow.submission.plan.jobs[0]
-        contexts = build_condition_contexts(self._build_config(workflow, any_job, any_job.id), any_job.job)
-        contexts["jobs"] = build_needs_context(workflow.results)
-        try:
-            return {name: interpolate(template, contexts) for name, template in templates.items()}
-        except ExpressionError as error:
-            raise UserError(str(error)) from None
-
-    def _build_config(self, workflow: WorkflowInstance, job: PlannedJob, id_: str) -> JobConfig:
-        needs = {need: workflow.get_step_result(need) for need in job.needs_jobs}
-        task = replace(self._request.task, task=id_, needs=needs)
-        secrets, variables, masker = workflow.values.get_defaults()
-        config = self._jobs.build_config(task, workflow.submission)
-        config = replace(config, secrets=secrets, variables=variables, masker=masker)
-        return workflow.values.apply_environment(config, job)
-
-
-def _build_call_contexts(config: JobConfig, job: PlannedJob) -> dict[str, Json]:
-    contexts = build_condition_contexts(config, job.job)
-    contexts["matrix"] = cast(Json, dict(job.matrix)) if job.matrix else None
-    contexts["strategy"] = build_strategy_context(job.strategy)
-    return contexts

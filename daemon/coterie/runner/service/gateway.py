@@ -45,6 +45,8 @@ _READABLE: Final = 0o644
 """The mode of files that a container reads, since it may run as any user."""
 _NODE_HOOK: Final = Path(__file__).with_name("gateway_hook.cjs")
 
+ListenerServer = Callable[[trio.SocketListener], None]
+
 
 @dataclass(slots=True)
 class Gateway:
@@ -57,10 +59,18 @@ class Gateway:
     config: JobConfig
     urls: Mapping[str, str]
     git_config: Sequence[tuple[str, str]]
-    serve: Callable[[trio.SocketListener], None]
+    serve: ListenerServer
     gh: GhConfig | None
+    _other_ports: dict[int, ListenerServer] = field(default_factory=dict[int, ListenerServer])
+    _other_variables: dict[str, str] = field(default_factory=dict[str, str], repr=False)
     _container_id: str = ""
     _lock: trio.Lock = field(default_factory=trio.Lock)
+
+    def add_port(self, port: int, serve: ListenerServer, variables: Mapping[str, str]) -> None:
+        """Give the job and its containers another loopback port, and the variables that name it."""
+        self._other_ports[port] = serve
+        self._other_variables |= variables
+        self.config = replace(self.config, base_env={**self.config.base_env, **variables})
 
     async def find_shared(self, full_name: str) -> PrivateRemote:
         """Return the remote through which the relay serves a repository if it is shared with the job's."""
@@ -82,6 +92,8 @@ class Gateway:
                 else:
                     id_, listener = containers.job.id, await listen_in_container(factory, containers.job.id, self.port)
                 self.serve(listener)
+                for port, serve in self._other_ports.items():
+                    serve(await listen_in_container(factory, id_, port))
                 self._container_id = id_
         return self._container_id
 
@@ -89,6 +101,7 @@ class Gateway:
         """Return the variables with which a connected container, whose own are `base_env`, uses the gateway."""
         host_env = self.config.base_env
         env = {name: host_env[name] for name in (REMOTE_VARIABLE, NODE_HOOK_VARIABLE) if name in host_env}
+        env |= self._other_variables
         env["GIT_CONFIG_COUNT"] = base_env.get("GIT_CONFIG_COUNT", "0")
         for setting in self.git_config:
             _add_git_config(env, *setting)

@@ -6,10 +6,13 @@ from dataclasses import dataclass
 from coterie_protocols.clock.event import Header
 from coterie_protocols.clock.ops import Artifact, Cancel, Release, Rerun, RunId, TaskSpec, TriggerKey
 from coterie_protocols.clock.submission import ForgeOrder
+from coterie_protocols.effects import StartTask
+from coterie_protocols.encoding import Cid
 from coterie_protocols.identity import PeerId
 from coterie_protocols.results import NeedResult, get_conclusion
 from coterie_protocols.scheduling import reruns
 from coterie_protocols.scheduling.approval import Gate, get_approval, get_pending_approvals
+from coterie_protocols.scheduling.attempts import describe_attempt
 from coterie_protocols.scheduling.run import Run, RunStatus
 from coterie_protocols.scheduling.run_access import may_read_run
 from coterie_protocols.scheduling.run_numbers import compute_next_number, find_by_numeric_id, find_runs
@@ -144,6 +147,23 @@ class RunQueries:
     def get_task_state(self, run: Run, task: str) -> TaskAttemptState:
         """Return the phase, claim and result of a task, regardless of other tasks."""
         return run.get_task_state(task, self._state.authority)
+
+    def find_held_claim(self, run: Run, claim: Cid, member: PeerId) -> ClaimRecord | None:
+        """Return the claim if `member` holds the current attempt of a task with it, other than a placeholder's."""
+        for spec in run.specs.values() if member in self._state.members else ():
+            state = self.get_task_state(run, spec.id)
+            if state.phase == "claimed" and state.claim and (state.claim.cid, state.claim.author) == (claim, member):
+                return None if spec.deferred else state.claim
+        return None
+
+    def describe_attempt(self, run: Run, claim: ClaimRecord) -> StartTask:
+        """Return the inputs with which the author of a claim runs its task."""
+        return describe_attempt(self._state, run, claim)
+
+    def is_granted(self, run: Run, claim: ClaimRecord) -> bool:
+        """Return whether the voters have granted a protected task to this claim."""
+        grant = run.get_grant(claim.op.task, self._state.authority)
+        return grant is not None and grant.claim.cid == claim.cid
 
     def get_result(self, run: Run, task: str) -> DoneRecord | None:
         """Return the accepted result of a task."""

@@ -1,0 +1,63 @@
+"""The OpenID Connect issuer of a coterie, and the public keys of the members that sign its tokens.
+
+They are stored as notes that only admins can write. The clock, not a signer's key file, says which key is in use, so a
+signer that was restored from a backup does not go back to a retired key.
+"""
+
+from dataclasses import dataclass
+from typing import Final, Literal
+
+from coterie_protocols.identity import PeerId
+from coterie_protocols.replica.replica import Replica
+from coterie_protocols.scheduling.notes import SHARED_TOPIC_PREFIX
+from coterie_protocols.scheduling.repositories import NOTE_CHARS_MAX
+
+TOPIC: Final = f"{SHARED_TOPIC_PREFIX}oidc"
+ISSUER_KEY: Final = "issuer"
+
+KeyState = Literal["active", "next", "retired"]
+"""A key is published one rotation before it signs, and until the tokens that it has signed have expired."""
+KEY_STATES: Final[tuple[KeyState, ...]] = ("active", "next", "retired")
+
+
+@dataclass(frozen=True, slots=True)
+class PublishedKey:
+    """An RSA modulus in the encoding of a JSON Web Key, and the Unix time at which it entered its state."""
+
+    modulus: str
+    since_ms: int
+
+
+def get_issuer(replica: Replica) -> str:
+    """Return the issuer's URL, or an empty string if no member has ever been a signer."""
+    note = replica.coterie.get_notes(TOPIC).get(ISSUER_KEY)
+    return note.text if note else ""
+
+
+def list_signers(replica: Replica) -> list[PeerId]:
+    """Return the members that sign tokens. A member that is removed or loses the admin role is no longer one."""
+    return [admin for admin in replica.members.find_with_role("admin") if "active" in read_keys(replica, admin)]
+
+
+def read_keys(replica: Replica, member: PeerId) -> dict[KeyState, PublishedKey]:
+    """Return the keys that a member has published."""
+    notes = replica.coterie.get_notes(TOPIC)
+    keys: dict[KeyState, PublishedKey] = {}
+    for state in KEY_STATES:
+        first, second = map(notes.get, _name_notes(member, state))
+        if first and second:
+            keys[state] = PublishedKey(first.text + second.text, first.time_ms)
+    return keys
+
+
+def build_key_notes(member: PeerId, moduli: dict[KeyState, str]) -> dict[str, str]:
+    """Return the notes that replace all keys of a member. A modulus is longer than one note."""
+    notes: dict[str, str] = {}
+    for state in KEY_STATES:
+        modulus, (first, second) = moduli.get(state, ""), _name_notes(member, state)
+        notes |= {first: modulus[:NOTE_CHARS_MAX], second: modulus[NOTE_CHARS_MAX:]}
+    return notes
+
+
+def _name_notes(member: PeerId, state: KeyState) -> tuple[str, str]:
+    return f"{member}/{state}/0", f"{member}/{state}/1"

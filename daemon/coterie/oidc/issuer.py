@@ -1,0 +1,74 @@
+"""Obtains OpenID Connect tokens for this machine's jobs from a signer."""
+
+from collections.abc import AsyncGenerator
+from contextlib import asynccontextmanager
+from dataclasses import dataclass, replace
+from functools import partial
+from typing import Final
+
+import trio
+
+from coterie.cluster.oidc_signers import list_signers
+from coterie.forge.relay.handshake import receive_message, send_message
+from coterie.oidc.claims import require_eligible_run
+from coterie.oidc.signer import SIGNER_SERVICE, SIGNING_S_MAX, Signer, SigningReply, SigningRequest
+from coterie.ports.network import MemberStreams, Unreachable
+from coterie.ports.relay import IdentityToken, JobToken, PermissionResolver, TokenIssuer
+from coterie_protocols.errors import NotAllowed, TryLater
+from coterie_protocols.identity import PeerId
+from coterie_protocols.names import Cid, RunId
+
+REPLY_S_MAX: Final = SIGNING_S_MAX + 5
+_NO_SIGNER: Final = "no member signs them; run `coterie oidc --enable` on an admin's machine"
+
+
+@dataclass(frozen=True, slots=True)
+class IdentityIssuer:
+    """Adds OpenID Connect to the tokens of `inner` (ports.relay.TokenIssuer). `signer` is this member's own."""
+
+    inner: TokenIssuer
+    signer: Signer
+    streams: MemberStreams
+
+    @asynccontextmanager
+    async def issue(
+        self, run: RunId, claim: Cid, permissions: PermissionResolver, supplied: str = ""
+    ) -> AsyncGenerator[JobToken | None]:
+        async with self.inner.issue(run, claim, permissions, supplied) as token:
+            yield token and replace(token, identity=self._find_obstacle(run) or partial(self.request, run, claim))
+
+    def _find_obstacle(self, run_id: RunId) -> str:
+        replica = self.signer.peer.replica
+        try:
+            if run := replica.runs.get(run_id):
+                require_eligible_run(replica, run)
+        except NotAllowed as error:
+            return error.message
+        return "" if list_signers(replica) else _NO_SIGNER
+
+    async def request(self, run: RunId, claim: Cid, audience: str) -> IdentityToken:
+        """Return a token from the first signer that provides one. Raise NotAllowed or TryLater on failure."""
+        replica, problems = self.signer.peer.replica, list[str]()
+        request = SigningRequest(run=run, claim=claim, audience=audience, heads=replica.log.heads)
+        for member in sorted(list_signers(replica), key=lambda member: member != replica.me):
+            try:
+                reply = await self._ask(member, request)
+            except (Unreachable, trio.BrokenResourceError, trio.TooSlowError) as error:
+                reply = SigningReply(problem=str(error) or "it did not respond")
+            if reply.token:
+                return IdentityToken(reply.token, reply.subject)
+            if reply.is_denial:
+                raise NotAllowed(reply.problem)
+            problems.append(f"{replica.members.get_name(member)}: {reply.problem}")
+        raise TryLater(f"no signer can provide one ({'; '.join(problems)})" if problems else _NO_SIGNER)
+
+    async def _ask(self, member: PeerId, request: SigningRequest) -> SigningReply:
+        replica = self.signer.peer.replica
+        if member == replica.me:
+            return await self.signer.answer(member, request)
+        if not replica.members.is_online(member):
+            raise Unreachable("it is offline")
+        with trio.fail_after(REPLY_S_MAX):
+            async with self.streams.connect(member, SIGNER_SERVICE) as stream:
+                await send_message(stream, request)
+                return await receive_message(stream, SigningReply)

@@ -1,0 +1,103 @@
+"""Evaluates the conditions, matrices and calls of a run's jobs, without running anything."""
+
+from collections.abc import Sequence
+from dataclasses import replace
+from functools import partial
+from typing import cast
+
+from coterie.runner.jobs.contexts import JobAttempt, JobConfig, build_condition_contexts, build_needs_context
+from coterie.runner.jobs.job import JobOutcome
+from coterie.runner.jobs.job_runner import JobRunner, evaluate_job_condition
+from coterie.runner.runs.run_machine import NOT_SELECTED
+from coterie.runner.runs.workflow_instance import WorkflowInstance
+from coterie_protocols.errors import UserError
+from coterie_protocols.names import CALL_SEPARATOR
+from coterie_protocols.results import NO_MACHINE, WITHHELD
+from coterie_protocols.workflow.cleanup_jobs import may_run_after_cancellation
+from coterie_protocols.workflow.deferred_jobs import evaluate_call_arguments, expand_job, plan_call
+from coterie_protocols.workflow.expressions import ExpressionError, interpolate
+from coterie_protocols.workflow.model import Json, PlannedJob
+from coterie_protocols.workflow.run_options import lacks_platform, matches_matrix
+from coterie_protocols.workflow.static_contexts import build_strategy_context
+
+
+class JobEvaluator:
+    """The evaluating half of `run_machine.JobDriver`. `task` holds the attempt data that all jobs share."""
+
+    def __init__(self, task: JobAttempt, jobs: JobRunner) -> None:
+        self._task = task
+        self._jobs = jobs
+
+    def decide(self, workflow: WorkflowInstance, job: PlannedJob) -> JobOutcome | None:
+        """Evaluate the job's `if`. Return None if the job should run, otherwise its outcome."""
+        if job.if_ or workflow.cancelled is not None or not workflow.fully_succeeded.issuperset(job.needs_jobs):
+            config, results = self._build_config(workflow, job, job.id), workflow.get_condition_results(job)
+            needs = {need: results[need] for need in job.needs_jobs}
+            task = replace(config.task, needs=needs, ancestors={key: need.result for key, need in results.items()})
+            evaluate = partial(evaluate_job_condition, replace(config, task=task), job, workflow.prefix)
+            if outcome := evaluate(workflow.cancelled is not None):
+                has_failure = any(need.result == "failure" for need in results.values())
+                # A job that would have run without the cancellation counts as cancelled, as one that was queued does.
+                if workflow.cancelled is None or (may_run_after_cancellation(job.if_, has_failure) and evaluate(False)):
+                    return outcome
+                return JobOutcome("cancelled", workflow.cancelled)
+        is_withheld = workflow.is_incomplete(job) and workflow.may_publish(job)
+        return JobOutcome("skipped", WITHHELD) if is_withheld else None
+
+    def find_exclusion(self, workflow: WorkflowInstance, job: PlannedJob) -> JobOutcome | None:
+        """Return the outcome of a matrix combination that the run's options leave out, or None."""
+        options = workflow.submission.options
+        if not matches_matrix(job, options):
+            return JobOutcome("skipped", NOT_SELECTED)
+        return JobOutcome("skipped", NO_MACHINE) if lacks_platform(job, options) else None
+
+    def expand(self, workflow: WorkflowInstance, key: str) -> Sequence[PlannedJob]:
+        """Expand a deferred job's matrix. Raise UserError on failure."""
+        needs = {need: workflow.get_step_result(need) for need in workflow.planned[key][0].needs_jobs}
+        return expand_job(workflow.submission, key, build_needs_context(needs))
+
+    def open_call(self, workflow: WorkflowInstance, job: PlannedJob, id_: str) -> WorkflowInstance:
+        """Evaluate the inputs and secrets of a call, and plan the called workflow. Raise UserError on failure."""
+        call = job.call
+        assert call is not None
+        try:
+            config = self._build_config(workflow, job, id_)
+            contexts = _build_call_contexts(config, job)
+            submission = plan_call(workflow.submission, job, evaluate_call_arguments(call, contexts))
+            values = workflow.values
+            if call.secrets is not None:
+                secret_contexts = {**contexts, "secrets": cast(Json, dict(config.secrets))}
+                values = values.replace_secrets(
+                    {name.upper(): interpolate(template, secret_contexts) for name, template in call.secrets.items()}
+                )
+        except ExpressionError as error:
+            raise UserError(f"{call.uses}: {error}") from None
+        return WorkflowInstance(submission, values, (workflow, job), id_ + CALL_SEPARATOR)
+
+    def evaluate_outputs(self, workflow: WorkflowInstance) -> dict[str, str]:
+        """Evaluate the outputs of a called workflow. Raise UserError on failure."""
+        templates = workflow.submission.plan.interface.outputs
+        if not templates:
+            return {}
+        any_job = workflow.submission.plan.jobs[0]
+        contexts = build_condition_contexts(self._build_config(workflow, any_job, any_job.id), any_job.job)
+        contexts["jobs"] = build_needs_context(workflow.results)
+        try:
+            return {name: interpolate(template, contexts) for name, template in templates.items()}
+        except ExpressionError as error:
+            raise UserError(str(error)) from None
+
+    def _build_config(self, workflow: WorkflowInstance, job: PlannedJob, id_: str) -> JobConfig:
+        needs = {need: workflow.get_step_result(need) for need in job.needs_jobs}
+        task = replace(self._task, task=id_, needs=needs)
+        secrets, variables, masker = workflow.values.get_defaults()
+        config = self._jobs.build_config(task, workflow.submission)
+        config = replace(config, secrets=secrets, variables=variables, masker=masker)
+        return workflow.values.apply_environment(config, job)
+
+
+def _build_call_contexts(config: JobConfig, job: PlannedJob) -> dict[str, Json]:
+    contexts = build_condition_contexts(config, job.job)
+    contexts["matrix"] = cast(Json, dict(job.matrix)) if job.matrix else None
+    contexts["strategy"] = build_strategy_context(job.strategy)
+    return contexts

@@ -1,0 +1,88 @@
+"""Enabling a signer, and the life of its keys."""
+
+import json
+from contextlib import asynccontextmanager
+
+import pytest
+
+from coterie.admin.backup.contents import iter_files
+from coterie.cluster.oidc_signers import ISSUER_KEY, TOPIC, list_signers, read_keys
+from coterie.oidc.keys import KeyFile
+from coterie.oidc.service import KEY_FILE, OidcService
+from coterie_protocols.clock.ops import Note
+from coterie_protocols.errors import NotAllowed, UserError
+from protocols.builders import EventBuilder, key
+from support.oidc_harness import ISSUER, build_notes, is_signed_by
+from support.peer_harness import PeerHarness
+
+
+@asynccontextmanager
+async def open_service(directory, history=None, number=1):
+    node = PeerHarness(history, number)
+    async with node.start():
+        yield node, OidcService(node.peer, KeyFile(directory / KEY_FILE), lambda: node.wall_ms)
+
+
+def sign(service: OidcService) -> str:
+    replica = service.peer.replica
+    return service.keys.sign({"sub": "x"}, read_keys(replica, replica.me)["active"].modulus)
+
+
+async def test_a_rotation_breaks_neither_old_tokens_nor_old_exports(tmp_path):
+    async with open_service(tmp_path) as (node, service):
+        before = await service.enable(f"{ISSUER}/")
+        assert await service.enable("") == before
+        assert json.loads(before.files[".well-known/openid-configuration"])["issuer"] == ISSUER
+        assert "PRIVATE" not in json.dumps(before.files)
+        old_token, backup = sign(service), service.keys.path.read_bytes()
+
+        after = await service.rotate()
+        assert [(key.state, key.id) for key in after.keys if key.state != "next"] == [
+            ("active", before.keys[1].id),
+            ("retired", before.keys[0].id),
+        ]
+        assert is_signed_by(sign(service), before.files)
+        assert is_signed_by(old_token, after.files)
+        assert len(service.keys.read()) == 2
+        node.wall_ms += 361_000
+        assert not is_signed_by(old_token, service.describe().files)
+
+        service.keys.path.write_bytes(backup)
+        assert is_signed_by(sign(service), service.describe().files), "a restored file does not revive a retired key"
+        assert "lost a key" in service.describe().problem
+        assert (await service.enable("")).problem == ""
+
+
+async def test_the_key_file_is_private_backed_up_and_deleted(tmp_path):
+    async with open_service(tmp_path) as (_, service):
+        await service.enable(ISSUER)
+        assert (service.keys.path.stat().st_mode & 0o777, list(iter_files(tmp_path, False))) == (0o600, [KEY_FILE])
+        service.keys.path.chmod(0o640)
+        with pytest.raises(UserError, match="other users have access"):
+            sign(service)
+        disabled = await service.disable()
+        assert (json.loads(disabled.files[".well-known/jwks.json"]), list(tmp_path.iterdir())) == ({"keys": []}, [])
+
+
+@pytest.mark.parametrize(
+    "issuer", ["", "http://a.org", "https://", "https://a.org?x", "https://u@a.org", "https://a\n"]
+)
+async def test_an_invalid_issuer_is_rejected(tmp_path, issuer):
+    async with open_service(tmp_path) as (_, service):
+        with pytest.raises(UserError, match="https:// URL"):
+            await service.enable(issuer)
+
+
+async def test_only_current_admins_are_signers(tmp_path):
+    history = EventBuilder()
+    history.join(2, "submit", "work")
+    history.join(3, "admin", "submit")
+    history.write(3, *build_notes(key(3).peer_id))
+    history.write(2, *build_notes(key(1).peer_id), Note(TOPIC, {ISSUER_KEY: "https://other.example.org"}))
+    async with open_service(tmp_path, history, 2) as (node, service):
+        assert (list_signers(node.replica), service.describe().issuer) == ([key(3).peer_id], ISSUER)
+        with pytest.raises(NotAllowed):
+            await service.enable(ISSUER)
+    async with open_service(tmp_path, history) as (node, service):
+        await node.peer.remove(key(3).peer_id, None, "")
+        assert service.describe().keys == ()

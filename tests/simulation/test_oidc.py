@@ -1,0 +1,132 @@
+"""A signer with old state signs nothing for a job whose end a quorum has stored, even if that job's machine asks."""
+
+from collections.abc import Awaitable, Callable
+from contextlib import asynccontextmanager
+from dataclasses import dataclass
+from pathlib import Path
+
+import trio
+import trio.testing
+
+from coterie.oidc.read_barrier import ReadBarrier
+from coterie.oidc.signer import TOKEN_S, SigningReply, SigningRequest
+from coterie.ports.network import Unreachable
+from simulation.faults import Fault, Partition, Pause
+from simulation.runner import Work
+from simulation.swarm import Member, Swarm, SwarmSettings
+from support.oidc_harness import build_notes, build_signer, plan_run, read_claims
+
+SIGNER, HOLDER, THIRD = "founder", "b", "c"
+RUNNING_S, ENDED_S, FOREVER_S = 12.0, 60.0, 1000.0
+
+
+@dataclass
+class SimulatedStreams:
+    """The signer's streams. They exist wherever the simulated network has a connection."""
+
+    swarm: Swarm
+    delay_s: float = 0.0
+
+    @asynccontextmanager
+    async def connect(self, peer, service):
+        if peer not in self.swarm.machines[SIGNER].network.connected():
+            raise Unreachable("not connected")
+        [voter] = (machine for machine in self.swarm.machines.values() if machine.peer_id == peer)
+        near, far = trio.testing.memory_stream_pair()
+        await ReadBarrier(voter.peer, self).handle_stream(self.swarm.machines[SIGNER].peer_id, far)
+        await trio.sleep(self.delay_s)
+        yield near
+
+
+@dataclass
+class Job:
+    swarm: Swarm
+    directory: Path
+    request: SigningRequest
+
+    async def ask(self, delay_s: float = 0.0) -> SigningReply:
+        machine = self.swarm.machines[SIGNER]
+        arguments = machine.peer, machine.settings.key, machine.files, machine.blob_fetcher
+        signer = build_signer(self.directory, *arguments, SimulatedStreams(self.swarm, delay_s), machine.wall_ms)
+        return await signer.answer(self.swarm.machines[HOLDER].peer_id, self.request)
+
+    def is_running_for(self, name: str) -> bool:
+        runs, holder = self.swarm.machines[name].replica.runs, self.swarm.machines[HOLDER].peer_id
+        return runs.find_held_claim(runs.get(self.request.run), self.request.claim, holder) is not None
+
+    async def ask_with_old_state(self) -> str:
+        assert (self.is_running_for(SIGNER), self.is_running_for(HOLDER)) == (True, False)
+        reply = await self.ask()
+        assert not reply.token
+        return reply.problem
+
+
+def simulate(directory: Path, scenario: Callable[[Job], Awaitable[None]], *faults: Fault, environment="") -> None:
+    """Start a job of 20 s, check that it gets a token, and then run the scenario."""
+    job = f"runs-on: b, permissions: {{id-token: write}}, steps: [{{run: x}}], {environment}"
+
+    async def scene(swarm: Swarm) -> None:
+        await swarm.until(5.0)
+        machine = swarm.machines[SIGNER]
+        for note in build_notes(machine.peer_id):
+            await machine.peer.write_notes(note.topic, note.entries)
+        run = await machine.peer.submit(plan_run(machine.replica, machine.files, f"on: push\njobs: {{t: {{{job}}}}}"))
+        await swarm.until(RUNNING_S - 1)
+        claim = machine.replica.runs.get_task_state(machine.replica.runs.get(run), "t").claim
+        running = Job(swarm, directory, SigningRequest(run=run, claim=claim.cid, audience=""))
+        reply = await running.ask()
+        assert reply.token, reply.problem
+        await scenario(running)
+
+    members = [Member(name, labels=frozenset({name})) for name in (SIGNER, HOLDER, THIRD)]
+    Swarm(SwarmSettings(work=Work(median_s=20.0, sigma=0), acquainted=True), members, faults).run(scene)
+
+
+def cut(first: str, second: str, from_s: float, to_s: float = FOREVER_S) -> Partition:
+    return Partition(frozenset({first}), frozenset({second}), from_s, to_s)
+
+
+def test_a_signer_that_is_cut_off_signs_nothing(tmp_path):
+    async def scenario(job: Job) -> None:
+        await job.swarm.until(ENDED_S)
+        assert "quorum" in await job.ask_with_old_state()
+
+    simulate(tmp_path, scenario, cut(SIGNER, HOLDER, RUNNING_S), cut(SIGNER, THIRD, RUNNING_S))
+
+
+def test_a_signer_that_was_paused_catches_up_before_it_signs(tmp_path):
+    async def scenario(job: Job) -> None:
+        await job.swarm.until(ENDED_S - 0.001)  # the request is handled before the events that are waiting for it
+        assert "not running" in await job.ask_with_old_state()
+
+    simulate(tmp_path, scenario, Pause(SIGNER, RUNNING_S, ENDED_S - RUNNING_S))
+
+
+def test_a_restored_signer_does_not_count_toward_the_quorum(tmp_path):
+    """Only the signer and the holder have stored the job's end. The signer forgets it, and reaches the third voter."""
+
+    async def scenario(job: Job) -> None:
+        machine = job.swarm.machines[SIGNER]
+        backup = list(machine.store.replay())
+        await job.swarm.until(ENDED_S)
+        assert not job.is_running_for(SIGNER)
+        machine.kill()
+        machine.restore(backup)
+        job.swarm.checkers.forget(SIGNER)
+        await trio.sleep(1.0)
+        machine.allow_start()
+        await job.swarm.until(2 * ENDED_S)
+        assert job.swarm.machines[THIRD].peer_id in machine.network.connected()
+        assert "quorum" in await job.ask_with_old_state()
+
+    faults = cut(THIRD, HOLDER, RUNNING_S), cut(THIRD, SIGNER, RUNNING_S, ENDED_S), cut(SIGNER, HOLDER, ENDED_S)
+    simulate(tmp_path, scenario, *faults)
+
+
+def test_a_delay_after_the_voters_have_responded_does_not_extend_a_token(tmp_path):
+    async def scenario(job: Job) -> None:
+        asked_s = job.swarm.machines[SIGNER].wall_ms() // 1000
+        claims = read_claims((await job.ask(delay_s=8.0)).token)
+        assert (claims["exp"], claims["environment"]) == (asked_s + TOKEN_S, "production")
+
+    simulate(tmp_path, scenario, environment="environment: production")
