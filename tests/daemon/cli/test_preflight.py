@@ -53,6 +53,16 @@ def test_dry_run_lists_each_obstacle_with_its_fix(workflow: Path, capsys: pytest
         assert expected in text
 
 
+@pytest.mark.parametrize(("script", "expected"), [("true", "coterie oidc"), ("npm publish", "trusted publishing")])
+def test_the_fix_for_an_identity_token_depends_on_its_use(
+    workflow: Path, capsys: pytest.CaptureFixture[str], script: str, expected: str
+) -> None:
+    job = f"runs-on: ubuntu-latest, permissions: {{id-token: write}}, steps: [{{run: '{script}'}}]"
+    workflow.write_text(f"on: push\njobs: {{a: {{{job}}}}}")
+    obstacles = run_command(capsys, "run", str(workflow), "--dry-run", "--json").json()["obstacles"]
+    assert [expected in item["problem"] + item["fix"] for item in obstacles if item["kind"] == "token"] == [True]
+
+
 def test_jobs_that_only_a_missing_label_holds_back_are_inspected(
     workflow: Path, capsys: pytest.CaptureFixture[str]
 ) -> None:

@@ -48,7 +48,7 @@ jobs:
     "windows.yml": "name: Windows\non: push\njobs: {a: {runs-on: windows-latest, steps: [{run: make}]}}",
     "sign.yml": f"on: {{workflow_run: {{workflows: [Windows]}}}}\njobs: {{a: {{{STEPS}}}}}",
     "pypi.yml": "on: release\npermissions: {id-token: write}\n"
-    "jobs: {a: {runs-on: ubuntu-latest, steps: [{run: uv publish}]}}",
+    "jobs: {a: {runs-on: nowhere, steps: [{run: uv publish}]}}",
     "triage.yml": f"on: issues\njobs: {{a: {{{STEPS}}}}}",
 }
 CHECK = "Unit tests (3.12)"

@@ -101,7 +101,7 @@ def _has_signer(client: Client) -> bool:
     try:
         return bool(client.describe_oidc()["keys"])
     except RequestRejected as error:
-        if error.code != "not-found":  # a daemon of an older release has no such route
+        if error.problem.get("status") != 404:  # a daemon of an older release has no such route
             raise
         return False
 
