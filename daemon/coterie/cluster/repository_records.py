@@ -8,8 +8,10 @@ from coterie.peer.peer import Peer
 from coterie_protocols.scheduling.repositories import (
     INDEX_TOPIC,
     NOTE_CHARS_MAX,
+    REMOVED,
     Repository,
     build_topic,
+    removal_to_notes,
     repository_to_notes,
 )
 
@@ -43,6 +45,8 @@ async def save_repository(peer: Peer, repository: Repository) -> None:
 
 async def delete_repository(peer: Peer, repository_id: str, subjects: Iterable[str] = ()) -> None:
     """Delete a repository's record, and its notes about `subjects`. Raise UserError on failure."""
+    if repository := peer.replica.coterie.repositories.get(repository_id):  # its rules still concern its successor
+        await update_notes(peer, build_topic(repository_id, REMOVED), removal_to_notes(repository))
     await update_notes(peer, INDEX_TOPIC, {repository_id: ""})
     for topic in (build_topic(repository_id), *(build_topic(repository_id, subject) for subject in subjects)):
         await update_notes(peer, topic, dict.fromkeys(read_notes(peer, topic), ""))

@@ -471,7 +471,7 @@ class ValueView:
     """A secret or variable. Unless it `is_shared`, it is stored only on this machine.
 
     The `value` of a secret is null. An empty `environment` means all jobs, and an empty `repository` means all
-    repositories.
+    repositories. If it `is_orphaned`, its repository was removed or recreated, and no run gets it.
     """
 
     name: str
@@ -480,6 +480,7 @@ class ValueView:
     value: str | None
     repository: str = ""
     is_shared: bool = False
+    is_orphaned: bool = False
 
 
 @dataclass(frozen=True, slots=True)
@@ -497,6 +498,9 @@ class EnvironmentView:
     `branches` and `tags` are patterns for the refs whose jobs may use it. One of the `approvers` must approve each job.
     The rules apply to runs of `repository`, or to all runs if that is empty. Jobs in a `protected` environment start at
     most once. If it is null, they do so only in repositories that were added.
+
+    `is_orphaned` means that `repository` was removed or recreated. `closes` lists the other repositories of the same name
+    that cannot use the environment until they have rules of their own.
     """
 
     name: str
@@ -506,6 +510,8 @@ class EnvironmentView:
     approvers: tuple[str, ...]
     protected: bool | None = None
     is_shared: bool = False
+    is_orphaned: bool = False
+    closes: tuple[str, ...] = ()
     schema: Literal["coterie.environment/1"] = "coterie.environment/1"
 
 

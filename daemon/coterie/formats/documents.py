@@ -828,6 +828,7 @@ class ValueDocument(TypedDict):
     value: str | None
     repository: NotRequired[str]
     is_shared: NotRequired[bool]
+    is_orphaned: NotRequired[bool]
 
 
 class ValuesDocument(TypedDict):
@@ -843,6 +844,8 @@ class EnvironmentDocument(TypedDict):
     approvers: list[str]
     protected: NotRequired[bool | None]
     is_shared: NotRequired[bool]
+    is_orphaned: NotRequired[bool]
+    closes: NotRequired[list[str]]
     schema: Literal["coterie.environment/1"]
 
 

@@ -114,10 +114,13 @@ class HealthChecks:
         """Suggest protecting the environments that have rules or secrets, unless they are protected by default."""
         rules, secrets = self.daemon.environments.list(), self.daemon.get_value_store("secrets").list()
         if (sharing := self.sharing) is not None:
-            rules, secrets = (*rules, *sharing.list_environments()), (*secrets, *sharing.list_values("secret"))
+            rules = (*rules, *(item for item in sharing.list_environments() if not item.is_orphaned))
+            secrets = (*secrets, *(item for item in sharing.list_values("secret") if not item.is_orphaned))
             for repository, name in sharing.list_unshared_rules():
                 message = f"the rules of {name} are local, so they do not protect its shared secrets on other machines"
                 yield CheckView("environment rules", "fail", message, f"run `{format_share_command(repository, name)}`")
+            for problem, fix in sharing.explain_closed_environments():
+                yield CheckView("environment rules", "fail", problem, fix)
         roles = {(member.peer, role) for member in members for role in member.roles}
         orphaned = {
             item.name

@@ -22,6 +22,8 @@ REPORT_PROBLEMS: Final = "report-problems"
 """The subject of the topic in which each member says why it cannot report statuses, keyed by its peer ID."""
 CURSORS: Final = "cursors"
 """The subject of the topic with the cursors of an added repository."""
+REMOVED: Final = "removed"
+"""The subject of the topic that keeps the names of a removed repository."""
 NOTE_CHARS_MAX: Final = 256
 _ID_CHARS: Final = 16
 
@@ -112,6 +114,12 @@ def is_repository_note(op: Op) -> bool:
 def repository_to_notes(repository: Repository) -> dict[str, str]:
     """Return the notes of a repository's topic."""
     return {name: value[:NOTE_CHARS_MAX] for name, value in asdict(repository).items() if name != "id"}
+
+
+def removal_to_notes(repository: Repository) -> dict[str, str]:
+    """Return the part of a record that outlasts the repository's removal."""
+    kept = ("name", "mode", "host_type", "full_name", *(("url",) if repository.host_type == "directory" else ()))
+    return {name: value for name, value in repository_to_notes(repository).items() if name in kept}
 
 
 def parse_repository_untrusted(repository_id: str, notes: Mapping[str, str]) -> Repository | None:

@@ -145,6 +145,8 @@ def derive_authority(
     denied = dict(withheld or {})
     if shared is not None and not is_fetched and not origin:  # untrusted code gets none of these secrets anyway
         denied |= {name: _format_unfetched(name) for name in _list_requiring_fetch(shared, provenance)}
+    if shared is not None:
+        denied |= shared.closed
     for name in sorted({*rules, *environments} - {""}) if git.is_debug else ():
         if is_protected(rule := rules.get(name), provenance) or (rule and (rule.restricts_refs or rule.approvers)):
             denied[name] = format_debug_denial(name)

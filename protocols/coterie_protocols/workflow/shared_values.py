@@ -7,7 +7,7 @@ SPEC.md section 11 defines the format.
 import hashlib
 import json
 from collections.abc import Collection, Iterable, Mapping
-from dataclasses import asdict, dataclass
+from dataclasses import asdict, dataclass, field
 from typing import Final, Literal, cast
 
 from coterie_protocols.clock.ops import MS_MAX
@@ -131,13 +131,15 @@ def _compute_digest(plaintext: Mapping[str, str]) -> str:
 class SharedSelection:
     """The shared records that apply to a run.
 
-    `repository_rules` names the environments whose rules were set for the run's repository only.
+    `repository_rules` names the environments whose rules were set for the run's repository only. `closed` has the
+    reason for each environment that the repository cannot use until it has rules of its own.
     """
 
     secrets: tuple[SharedRecord, ...]
     variables: tuple[SharedRecord, ...]
     rules: Rules
     repository_rules: frozenset[str]
+    closed: Mapping[str, str] = field(default_factory=dict[str, str])
 
 
 def select_records(

@@ -155,3 +155,22 @@ def test_protection_is_suggested_until_the_user_has_chosen(cli: Cli) -> None:
     assert "--protected" not in cli("environment", "set", "prod", "--no-protected").err
     assert "at most once" in cli("environment", "set", "prod", "--protected").err
     assert cli("environment", "list", "--json").json()["environments"][0]["protected"] is True
+
+
+@pytest.mark.parametrize("option", ["--branch", "--tag", "--approver"])
+def test_an_empty_rule_is_named(cli: Cli, fake_daemon: FakeDaemon, option: str) -> None:
+    result = cli("environment", "set", "prod", option, "")
+    assert (result.code, f"{option} is empty" in result.err) == (2, True)
+
+
+def test_the_rules_of_a_removed_repository_are_not_shown_as_its_successors(
+    cli: Cli, fake_daemon: FakeDaemon, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    app = "github.com/acme/app"
+    orphan = EnvironmentView("prod", app, ("main",), (), (), is_shared=True, is_orphaned=True, closes=(app,))
+    monkeypatch.setattr(type(fake_daemon.environments), "list", lambda _: (orphan,))
+    monkeypatch.setattr(fake_daemon.secrets, "list", lambda: (ValueView("KEY", "prod", T0, None, app),))
+    listed, changed = cli("environment", "list"), cli("environment", "set", "prod", "--branch", "main")
+    assert f"{app} (removed)" in listed.out
+    assert all(f"prod is closed in {app}" in result.err for result in (listed, changed))
+    assert not any(text in changed.err for text in ("keep their own rules", "no rules apply"))

@@ -495,7 +495,7 @@ async def test_the_secrets_for_dependabot_have_no_rules(team: Team, autojump_clo
         app = FastAPI()
         app.include_router(build_environment_router(admin.harness.service, admin.shared))
         async with httpx.AsyncClient(transport=httpx.ASGITransport(app), base_url="http://daemon") as http:
-            with pytest.raises(UserError, match="only shared secrets"):
+            with pytest.raises(UserError, match="is not an environment"):
                 await http.put(f"/v1/environments/{DEPENDABOT_SCOPE}", json={"branches": ["main"]})
 
 

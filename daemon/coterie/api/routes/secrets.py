@@ -111,12 +111,19 @@ def _selects_shared(
 ) -> bool:
     """Return whether a request applies to the shared value. `is_new` means that the request may create the value."""
     if environment.strip().lower() == DEPENDABOT_SCOPE:
+        if kind == "environment":
+            raise UserError(
+                f"{DEPENDABOT_SCOPE} is not an environment, so it has no rules; it only marks Dependabot's secrets",
+                "to release a secret to Dependabot's runs: coterie secret set NAME --dependabot",
+            )
         if kind != "secret" or requested is False:
             raise UserError("only shared secrets can be released to Dependabot", "coterie secret set NAME --dependabot")
         return True
     if requested is not None or sharing is None:
         return bool(requested)
-    return sharing.has(kind, repository, environment, name) or (is_new and sharing.is_shared_by_default(repository))
+    if not is_new:
+        return sharing.can_remove(kind, repository, environment, name)
+    return sharing.has(kind, repository, environment, name) or sharing.is_shared_by_default(repository)
 
 
 def _require(sharing: SharedValueService | None) -> SharedValueService:

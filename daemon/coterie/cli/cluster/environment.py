@@ -7,8 +7,11 @@ from pathlib import Path
 import click
 
 from coterie.cli.cluster.secret_scopes import (
+    format_repository,
     format_scope_options,
     format_sharing,
+    list_environment_rules,
+    warn_about_closed_environments,
     warn_about_overriding_rules,
     warn_about_registrations,
     warn_about_remaining_secrets,
@@ -29,6 +32,7 @@ from coterie.cli.render.output import colorize, print_json, print_message, print
 from coterie.cli.render.terminal_text import flatten_line
 from coterie.client.calls.client import Client
 from coterie.formats.documents import EnvironmentDocument
+from coterie_protocols.errors import UserError
 
 
 @click.group("environment", cls=CommandGroup)
@@ -84,6 +88,9 @@ def set_(
     With --branch or --tag, jobs on any other branch or tag fail and cannot read the environment's secrets and
     variables. PATTERN uses the GitHub Actions filter syntax; pull requests match `refs/pull/*/merge`.
     """
+    for option, values in (("--branch", branches), ("--tag", tags), ("--approver", approvers)):
+        if not all(map(str.strip, values)):
+            raise UserError(f"{option} is empty", "give it a value, or omit the option")
     client = get_client(socket)
     rules = {
         "repository": parse_repository_option(repository),
@@ -124,6 +131,7 @@ def _report_rules(client: Client, document: EnvironmentDocument, as_json: bool) 
         print_message("  to prevent that, repeat this command with --protected")
     warn_about_overriding_rules(client, document)
     warn_about_unprotected_secrets(client, document)
+    warn_about_closed_environments(list_environment_rules(client), document["name"])
     if document.get("is_shared"):
         print_message("  shared: the rules apply to all runs, on any machine")
         return
@@ -167,13 +175,14 @@ def list_(socket: Path | None, as_json: bool) -> None:
             ", ".join(rules["branches"]) or ("(none)" if rules["tags"] else "(all)"),
             ", ".join(rules["tags"]) or ("(none)" if rules["branches"] else "(all)"),
             _format_approvers(rules, names) or "(none)",
-            rules["repository"] or "(all)",
+            format_repository(rules),
             format_sharing(rules),
             {True: "yes", False: "no", None: "(default)"}[rules.get("protected")],
         ]
         for rules in document["environments"]
     ]
     print_table(["environment", "branches", "tags", "approvers", "repository", "kind", "protected"], rows)
+    warn_about_closed_environments(document["environments"])
 
 
 @environment.command("remove", epilog="Example:  coterie environment remove production")
@@ -190,6 +199,7 @@ def remove(socket: Path | None, as_json: bool, repository: str | None, shared: b
         print_json(document)
         return
     print_message(f"{colorize('✓', 'green', sys.stderr)} removed the rules of environment {name}")
+    remaining = [{**rules, "closes": ()} for rules in document["environments"]]  # a removal can change `closes`
     for rules in previous:
-        if rules not in document["environments"]:
+        if {**rules, "closes": ()} not in remaining:
             warn_about_remaining_secrets(client, rules, document["environments"])

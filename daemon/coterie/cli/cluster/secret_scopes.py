@@ -37,6 +37,25 @@ def format_sharing(entry: ValueDocument | EnvironmentDocument) -> str:
     return "shared" if entry.get("is_shared") else "local"
 
 
+def format_repository(entry: ValueDocument | EnvironmentDocument) -> str:
+    """Return the cell for an entry's repository in a table."""
+    return (entry.get("repository") or "(all)") + (" (removed)" if entry.get("is_orphaned") else "")
+
+
+def warn_about_closed_environments(environments: Sequence[EnvironmentDocument], name: str | None = None) -> None:
+    """Name the repositories that cannot use the environment `name`, or any environment."""
+    for rules in environments:
+        for repository in rules.get("closes", ()) if name in (None, rules["name"]) else ():
+            print_message(
+                f"  warning: {rules['name']} is closed in {repository}, because its rules were set under another "
+                "repository ID; to open it, see: coterie doctor"
+            )
+
+
+def _is_closed(environments: Sequence[EnvironmentDocument], name: str, repository: str) -> bool:
+    return any(rules["name"] == name and repository in rules.get("closes", ()) for rules in environments)
+
+
 def warn_about_registrations(client: Client) -> None:
     """Name the workflows that this machine registered, which hold a copy of its local values and rules."""
     local_peer = client.members()["members"][0]["peer"]
@@ -58,6 +77,8 @@ def warn_about_registrations(client: Client) -> None:
 def warn_repository_access(client: Client, secret: ValueDocument) -> None:
     """Warn if runs of any repository can read a secret with this name."""
     _warn_branch_access(client, secret)
+    if secret["environment"]:
+        warn_about_closed_environments(list_environment_rules(client), secret["environment"])
     if not secret.get("repository"):
         print_message("  runs of any repository can read it; use --repository REPO to restrict it")
         return
@@ -74,8 +95,7 @@ def warn_repository_access(client: Client, secret: ValueDocument) -> None:
 def _warn_branch_access(client: Client, secret: ValueDocument) -> None:
     """Warn if the secret belongs to an environment that has no rules."""
     environment = secret["environment"]
-    rules = _find_rules(list_environment_rules(client), secret, secret.get("repository", ""))
-    if environment not in ("", DEPENDABOT_SCOPE) and rules is None:
+    if environment not in ("", DEPENDABOT_SCOPE) and _is_unprotected(list_environment_rules(client), secret):
         command = f"coterie environment set {shlex.quote(environment)} --branch main"
         command += format_scope_options("", secret.get("repository", ""))
         command += " --shared" if secret.get("is_shared") else ""
@@ -91,6 +111,7 @@ def warn_about_overriding_rules(client: Client, rules: EnvironmentDocument) -> N
         for other in list_environment_rules(client)
         if other["name"] == rules["name"]
         and other["repository"]
+        and not other.get("is_orphaned")
         and (other.get("is_shared") or not rules.get("is_shared"))
     }
     if repositories:
@@ -105,9 +126,16 @@ def warn_about_unprotected_secrets(client: Client, rules: EnvironmentDocument) -
     environments = list_environment_rules(client)
     for secret in client.list_values("secret")["values"]:
         repository = secret.get("repository", "")
-        if secret["environment"] == rules["name"] and repository and not _find_rules(environments, secret, repository):
+        if secret["environment"] == rules["name"] and repository and _is_unprotected(environments, secret):
             print_message(f"  warning: no rules apply to the secret {secret['name']} of {repository}")
             _warn_branch_access(client, secret)
+
+
+def _is_unprotected(environments: Sequence[EnvironmentDocument], secret: ValueDocument) -> bool:
+    """Return whether the jobs of any branch can read an environment's secret."""
+    repository = secret.get("repository", "")
+    is_unreadable = secret.get("is_orphaned") or _is_closed(environments, secret["environment"], repository)
+    return not is_unreadable and _find_rules(environments, secret, repository) is None
 
 
 def _find_rules(
@@ -120,6 +148,7 @@ def _find_rules(
         if rules["name"] == secret["environment"]
         and rules["repository"] in ("", repository)
         and (rules.get("is_shared") or not secret.get("is_shared"))
+        and not rules.get("is_orphaned")
     )
     return max(applicable, key=lambda rules: rules["repository"], default=None)
 
@@ -133,7 +162,11 @@ def warn_about_remaining_secrets(
         if entry["environment"] != removed["name"] or removed["repository"] not in ("", repository):
             continue
         print_message(f"  the {format_sharing(entry)} secret {entry['name']}{format_scope(entry)} remains")
-        if rules := _find_rules(remaining, entry, repository):
+        if entry.get("is_orphaned"):
+            print_message("    no run gets it, unless its repository comes back under the same ID")
+        elif _is_closed(remaining, entry["environment"], repository):
+            print_message(f"    the environment is closed in {repository}; see: coterie doctor")
+        elif rules := _find_rules(remaining, entry, repository):
             scope = rules["repository"] or "all repositories"
             print_message(f"    the {format_sharing(rules)} rules for {scope} apply; see: coterie environment list")
         else:

@@ -9,6 +9,7 @@ from typing import Literal, TypeVar
 import click
 
 from coterie.cli.cluster.secret_scopes import (
+    format_repository,
     format_scope,
     format_scope_options,
     format_sharing,
@@ -341,7 +342,7 @@ def list_values(kind: ValueKind, socket: Path | None, as_json: bool, repository:
             entry["environment"] or "(all jobs)",
             *_format_value_cells(entry),
             format_age(entry["updated_at"]),
-            entry.get("repository") or "(all)",
+            format_repository(entry),
             format_sharing(entry),
         ]
         for entry in values
@@ -401,4 +402,5 @@ def filter_by_repository(values: Sequence[Scoped], names: Sequence[str]) -> list
 
     Entries for all repositories come first, so that a later, more specific entry can override them.
     """
-    return [entry for name in ("", *names) for entry in values if entry.get("repository", "") == name]
+    current = [entry for entry in values if not entry.get("is_orphaned")]
+    return [entry for name in ("", *names) for entry in current if entry.get("repository", "") == name]

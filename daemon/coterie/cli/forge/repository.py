@@ -162,12 +162,15 @@ def watch(socket: Path | None, as_json: bool, directory: Path, branches: tuple[s
 
 
 def _print_readable_secrets(client: Client, repository: RepositoryDocument) -> None:
-    from coterie.cli.cluster.secret_scopes import list_environment_rules
+    from coterie.cli.cluster.secret_scopes import list_environment_rules, warn_about_closed_environments
     from coterie.cli.cluster.secrets import filter_by_repository
 
     names = repository.get("bound_names", ())
     secrets = filter_by_repository(client.list_values("secret")["values"], names)
-    protected_environments = {entry["name"] for entry in filter_by_repository(list_environment_rules(client), names)}
+    rules = list_environment_rules(client)
+    closing = [entry for entry in rules if not set(names).isdisjoint(entry.get("closes", ()))]
+    warn_about_closed_environments(closing)
+    protected_environments = {entry["name"] for entry in (*filter_by_repository(rules, names), *closing)}
     protected = sorted({entry["name"] for entry in secrets if entry["environment"] in protected_environments})
     unprotected = [entry for entry in secrets if entry["environment"] not in protected_environments]
     scoped = sorted({entry["name"] for entry in unprotected if entry.get("repository")})

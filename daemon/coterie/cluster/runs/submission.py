@@ -53,7 +53,6 @@ from coterie_protocols.workflow.run_metadata import RunMetadata
 from coterie_protocols.workflow.run_options import check_matrix, is_other_platform, select_jobs
 from coterie_protocols.workflow.secret_usage import ALL, SecretUsage, find_secret_usage, resolve_for_environment
 from coterie_protocols.workflow.shadow_runs import skip_jobs_with_effects
-from coterie_protocols.workflow.shared_values import select_records
 from coterie_protocols.workflow.static_contexts import build_static_github_context, complete_payload, merge_git_metadata
 from coterie_protocols.workflow.task_specs import (
     build_group,
@@ -177,7 +176,7 @@ class Submitter:
     def protect_rerun(self, op: Submit, submission: Submission) -> Submit:
         """Mark the tasks of a rerun whose environments have become protected since the original run."""
         used, names = find_secret_usage(submission.files.values()), (get_repository_name(submission.git),)
-        shared = select_records(self._shared.records.read_all().values(), used, submission.git.provenance).rules
+        shared = self._shared.select(used, submission.git, submission.git.provenance).rules
         own = self._values.environments.get_rules(names)
         rules = {**own, **shared, **{name: rule for name, rule in own.items() if rule.protected}}
         return mark_protected_tasks(op, submission, rules)

@@ -20,7 +20,7 @@ from coterie_protocols.workflow.job_authority import confirm_provenance, derive_
 from coterie_protocols.workflow.model import Submission
 from coterie_protocols.workflow.sealed_secrets import NotARecipient
 from coterie_protocols.workflow.secret_usage import ScopedValues, find_secret_usage
-from coterie_protocols.workflow.shared_values import SharedRecord, select_records
+from coterie_protocols.workflow.shared_values import SharedRecord
 
 RESEAL_WAIT_S_MAX: Final = 30.0
 """A member that has just joined, come online or changed its policy can claim a job before it can read its secrets."""
@@ -72,7 +72,7 @@ class JobValueResolver:
             }
             for environment, entries in sealed.items()
         }
-        selection = select_records(records, used, provenance)
+        selection = self.shared.select(used, git, provenance)
         wanted = tuple(
             record
             for record in selection.secrets

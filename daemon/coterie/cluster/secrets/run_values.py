@@ -15,7 +15,7 @@ from coterie_protocols.workflow.job_authority import JobAuthority, derive_author
 from coterie_protocols.workflow.registration import BOUND_TO_REPOSITORY, PASSED_EXPLICITLY, build_precedence_key
 from coterie_protocols.workflow.secret_usage import ALL, ScopedValues, SecretUsage
 from coterie_protocols.workflow.secret_validation import list_token_names
-from coterie_protocols.workflow.shared_values import SharedRecord, select_records
+from coterie_protocols.workflow.shared_values import SharedRecord
 
 log = structlog.get_logger(__name__)
 
@@ -61,8 +61,7 @@ def resolve_run_values(
             "this machine has lost its database, so it does not know the shared rules of the workflow's environments",
             "start the other members; if they are lost, run: coterie recovery status",
         )
-    provenance = request.git.provenance
-    selection = select_records(shared.records.read_all().values(), used, provenance)
+    selection = shared.select(used, request.git, request.git.provenance)
     rules = _merge_rules(own.rules, selection.rules, request)
     selection = replace(selection, secrets=tuple(_filter_outranked(selection.secrets, own, own.secrets)))
     authority = derive_authority(

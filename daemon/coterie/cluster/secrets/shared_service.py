@@ -2,7 +2,7 @@
 
 import secrets
 import shlex
-from collections.abc import Callable, Container, Iterable, Sequence
+from collections.abc import Callable, Container, Iterable, Iterator, Sequence
 from dataclasses import dataclass, field, replace
 from typing import Final
 
@@ -62,13 +62,31 @@ class SharedValueService:
         """Return whether a value is shared. `name` is empty for the rules of an environment."""
         return self._find_record(kind, repository, environment, name) is not None
 
+    def can_remove(self, kind: SharedKind, repository: str, environment: str, name: str = "") -> bool:
+        """Like `has`, but include the values that a removed repository of that name has left."""
+        return self._find_removable(kind, repository, environment, name) is not None
+
     def list_values(self, kind: ValueKind) -> tuple[ValueView, ...]:
         """Return the shared secrets or variables, by repository, environment and name."""
         return tuple(map(self._build_value_view, self._list_records(kind)))
 
     def list_environments(self) -> tuple[EnvironmentView, ...]:
         """Return the environments that have shared rules."""
-        return tuple(map(self._build_environment_view, self._list_records("environment")))
+        records, closes = self._list_records("environment"), dict[str, tuple[str, ...]]()
+        for repository, rules in self._iter_closures(records):
+            closes[rules.id] = (*closes.get(rules.id, ()), repository.bound_name)
+        return tuple(replace(self._build_environment_view(item), closes=closes.get(item.id, ())) for item in records)
+
+    def explain_closed_environments(self) -> Iterator[tuple[str, str]]:
+        """Yield a problem and a fix for each environment that a repository cannot use until it has its own rules."""
+        for repository, rules in self._iter_closures(self._list_records("environment")):
+            problem, fix = self.store.namesakes.explain_closure(rules, repository.id)
+            yield f"in {repository.name}, {problem}", fix
+
+    def _iter_closures(self, records: Sequence[SharedRecord]) -> Iterator[tuple[Repository, SharedRecord]]:
+        for repository in self.peer.replica.coterie.repositories if records else ():
+            for rules in () if repository.state else self.store.namesakes.find_closing_rules(records, repository.id):
+                yield repository, rules
 
     async def set_value(self, kind: ValueKind, repository: str, environment: str, name: str, value: str) -> ValueView:
         """Add or replace a shared secret or variable."""
@@ -85,7 +103,10 @@ class SharedValueService:
             record = replace(record, content=value)
         await self._write(record)
         local = self._get_local_store(kind)
-        if local.get(record.name, record.environment, record.repository_name) is not None:
+        if (
+            self._may_be_local(record)
+            and local.get(record.name, record.environment, record.repository_name) is not None
+        ):
             local.remove(record.name, record.environment, record.repository_name)
         return self._build_value_view(record)
 
@@ -143,13 +164,14 @@ class SharedValueService:
         excused = [*self.list_unshared_rules(), (record.repository_name, record.environment)]
         self._require_shared_rules(self._list_records("secret"), [*others, record], excused)
         await self._write(record)
-        if self.local.environments.get(record.environment, record.repository_name) is not None:
-            self.local.environments.remove(record.environment, record.repository_name)
+        local = self.local.environments
+        if self._may_be_local(record) and local.get(record.environment, record.repository_name) is not None:
+            local.remove(record.environment, record.repository_name)
         return self._build_environment_view(record)
 
     async def remove(self, kind: SharedKind, repository: str, environment: str, name: str = "") -> None:
         """Delete a shared value. `name` is empty for the rules of an environment."""
-        record = self._find_record(kind, repository, environment, name)
+        record = self._find_removable(kind, repository, environment, name)
         if record is None:
             raise NotFound(f"no shared {kind} {name or environment} with that scope", f"see: coterie {kind} list")
         self._require_admin(kind)
@@ -167,6 +189,14 @@ class SharedValueService:
                     f"the limit of {RECORDS_MAX} shared values has been reached", f"see: coterie {record.kind} list"
                 )
             await self.store.records.write(record, self.peer.write_notes)
+            for orphan in self._list_orphans(record.kind, record.repository_name, record.environment, record.name):
+                if orphan.id != record.id:
+                    await self.store.records.delete(orphan.id, self.peer.write_notes)
+
+    def _may_be_local(self, record: SharedRecord) -> bool:
+        """Return whether local values can have a record's scope. Those of a watched directory use its path instead."""
+        repository = self.peer.replica.coterie.repositories.get(record.repository_id)
+        return repository is None or repository.mode != "watched"
 
     def _create_record(self, kind: SharedKind, repository: str, environment: str, name: str) -> SharedRecord:
         self._require_admin(kind)
@@ -251,25 +281,46 @@ class SharedValueService:
         if text == ALL_REPOSITORIES:
             return None
         repositories = self.peer.replica.coterie.repositories
-        exact = next((item for item in repositories if text in (item.name, item.bound_name)), None)
+        matches = (item for item in repositories if text in (item.id, item.name, item.bound_name))
+        exact = min(matches, key=lambda item: (item.mode != "added", item.state), default=None)
         return exact or repositories.find((normalize_repository_name(text),), self.peer.replica.me)
 
     def _find_record(self, kind: SharedKind, repository: str, environment: str, name: str) -> SharedRecord | None:
+        """Return the record that the runs of `repository` select, which goes by its ID."""
+        candidates = self._list_candidates(kind, environment, name)
+        scope = self._get_scope(repository) if candidates else None
+        return next((record for record in candidates if record.repository_id == scope), None)
+
+    def _find_removable(self, kind: SharedKind, repository: str, environment: str, name: str) -> SharedRecord | None:
+        orphans = self._list_orphans(kind, repository, environment, name)
+        try:
+            current = self._find_record(kind, repository, environment, name)
+            if (
+                repository != ALL_REPOSITORIES
+                and not (current or orphans)
+                and self._list_candidates(kind, environment, name)
+            ):
+                orphans = self._list_orphans(kind, normalize_repository_name(repository), environment, name)
+        except BadValue:  # the name of a directory that was watched is valid only while it is recorded
+            if not orphans:
+                raise
+            current = None
+        return current or next(iter(orphans), None)
+
+    def _list_orphans(self, kind: SharedKind, repository_name: str, environment: str, name: str) -> list[SharedRecord]:
+        orphans = filter(self.store.namesakes.is_orphaned, self._list_candidates(kind, environment, name))
+        return [record for record in orphans if self._get_repository_name(record) == repository_name]
+
+    def _list_candidates(self, kind: SharedKind, environment: str, name: str) -> list[SharedRecord]:
         scope = validate_environment(environment), validate_name(name) if name else ""
-        candidates = [record for record in self._list_records(kind) if (record.environment, record.name) == scope]
-        by_name = {self._get_repository_name(record): record for record in candidates}
-        if repository in by_name or repository == ALL_REPOSITORIES or not candidates:
-            return by_name.get(repository)
-        recorded = self._find_repository(repository)
-        return by_name.get(recorded.bound_name if recorded else normalize_repository_name(repository))
+        return [record for record in self._list_records(kind) if (record.environment, record.name) == scope]
 
     def _list_records(self, kind: SharedKind) -> list[SharedRecord]:
         records = (record for record in self.store.records.read_all().values() if record.kind == kind)
         return sorted(records, key=lambda record: (record.repository_name, record.environment, record.name))
 
     def _get_repository_name(self, record: SharedRecord) -> str:
-        recorded = self.peer.replica.coterie.repositories.get(record.repository_id)
-        return recorded.bound_name if recorded else record.repository_name
+        return self.store.namesakes.get_repository_name(record)
 
     def _get_local_store(self, kind: ValueKind) -> ValueStore:
         return self.local.secrets if kind == "secret" else self.local.variables
@@ -277,11 +328,12 @@ class SharedValueService:
     def _build_value_view(self, record: SharedRecord) -> ValueView:
         visible_value = record.content if record.kind == "variable" else None
         updated_at, repository = format_rfc3339(record.updated_ms), self._get_repository_name(record)
-        return ValueView(record.name, record.environment, updated_at, visible_value, repository, is_shared=True)
+        view = ValueView(record.name, record.environment, updated_at, visible_value, repository)
+        return replace(view, is_shared=True, is_orphaned=self.store.namesakes.is_orphaned(record))
 
     def _build_environment_view(self, record: SharedRecord) -> EnvironmentView:
         view = build_environment_view(self._get_repository_name(record), record.environment, read_rules(record))
-        return replace(view, is_shared=True)
+        return replace(view, is_shared=True, is_orphaned=self.store.namesakes.is_orphaned(record))
 
 
 def format_share_command(repository: str, name: str) -> str:

@@ -13,15 +13,25 @@ from typing import Final, TypeVar
 import structlog
 import trio
 
+from coterie.cluster.secrets.namesakes import Namesakes
 from coterie.cluster.secrets.record_notes import RecordNotes
 from coterie.peer.peer import Peer
+from coterie_protocols.clock.provenance import Provenance
 from coterie_protocols.errors import BadMessage, UserError
 from coterie_protocols.identity import PeerId, SigningKey
 from coterie_protocols.policy import Policy, may_run_repository
 from coterie_protocols.replica.replica import Replica
 from coterie_protocols.scheduling.notes import RESEALED_TOPIC_PREFIX, SHARED_TOPIC_PREFIX
+from coterie_protocols.workflow.run_metadata import RunMetadata
 from coterie_protocols.workflow.sealed_secrets import RANDOM_BYTES, NotARecipient, parse_recipients_untrusted
-from coterie_protocols.workflow.shared_values import SharedRecord, open_secret_untrusted, reseal_secret
+from coterie_protocols.workflow.secret_usage import ALL, SecretUsage
+from coterie_protocols.workflow.shared_values import (
+    SharedRecord,
+    SharedSelection,
+    open_secret_untrusted,
+    reseal_secret,
+    select_records,
+)
 
 STAGGER_S: Final = 1.0
 """Before it re-encrypts, a member waits this long for each online poller that precedes it, which avoids duplicates."""
@@ -42,6 +52,24 @@ class SharedStore:
         self._key = key
         self.records = RecordNotes(replica, SHARED_TOPIC_PREFIX)
         self._copies = RecordNotes(replica, RESEALED_TOPIC_PREFIX)
+
+    @property
+    def namesakes(self) -> Namesakes:
+        return Namesakes(self._replica.coterie.repositories)
+
+    def select(self, used: SecretUsage, git: RunMetadata, provenance: Provenance | None) -> SharedSelection:
+        """Return the records that apply to a run. A removed repository keeps only its rules."""
+        records, namesakes = self.records.read_all().values(), self.namesakes
+        repository_id = provenance.repository_id if provenance else ""
+        # Any submitter can claim the ID of a removed repository, whose environments are no longer protected by default.
+        own = (item for item in records if item.repository_id in ("", repository_id))
+        applicable = (item for item in own if item.kind == "environment" or not namesakes.is_orphaned(item))
+        closed = {
+            rules.environment: "; ".join(namesakes.explain_closure(rules, repository_id))
+            for rules in namesakes.find_closing_rules(records, repository_id, git)
+            if used.environments & {rules.environment, ALL}
+        }
+        return replace(select_records(applicable, used, provenance), closed=closed)
 
     def list_readers(self, record: SharedRecord, *, is_new_value: bool = False) -> list[PeerId]:
         """Return the members for which a secret should be encrypted: admins, and those that may run its jobs.

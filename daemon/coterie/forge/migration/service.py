@@ -123,7 +123,9 @@ class MigrationService:
     def _list_missing_secrets(self, state: MigrationState, files: Sequence[str]) -> tuple[MissingSecretView, ...]:
         """Return the unset secrets of `files`, or else of all workflows that can move."""
         known = {
-            item.name for item in self.sharing.list_values("secret") if item.repository in ("", state.repository.name)
+            item.name
+            for item in self.sharing.list_values("secret")
+            if item.repository in ("", state.repository.name) and not item.is_orphaned
         }
         missing: set[MissingSecretView] = set()
         known |= {ALL, *RUNNER_DEBUG_NAMES, *list_token_names(state.repository.host_type)}

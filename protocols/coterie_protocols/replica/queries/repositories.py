@@ -6,7 +6,13 @@ from dataclasses import dataclass, replace
 from coterie_protocols.clock.provenance import Provenance
 from coterie_protocols.identity import PeerId
 from coterie_protocols.scheduling.notes import is_authorized_poller
-from coterie_protocols.scheduling.repositories import INDEX_TOPIC, Repository, build_topic, parse_repository_untrusted
+from coterie_protocols.scheduling.repositories import (
+    INDEX_TOPIC,
+    REMOVED,
+    Repository,
+    build_topic,
+    parse_repository_untrusted,
+)
 from coterie_protocols.scheduling.run import Run
 from coterie_protocols.scheduling.state import State
 
@@ -24,6 +30,10 @@ class RepositoryQueries:
     def get(self, repository_id: str) -> Repository | None:
         """Return the repository with an ID, or None if it is not recorded."""
         return self._read(repository_id)
+
+    def get_last_known(self, repository_id: str) -> Repository | None:
+        """Like `get`, but return the names that a removed repository had."""
+        return self._read(repository_id) or self._read(repository_id, REMOVED)
 
     def find(self, names: Iterable[str], member: PeerId) -> Repository | None:
         """Return the repository that has one of the names to which secrets are bound.
@@ -60,6 +70,6 @@ class RepositoryQueries:
         has_role = self._state.authority.has_role
         return has_role(peer, "submit") and (has_role(peer, "work") or has_role(peer, "admin"))
 
-    def _read(self, repository_id: str) -> Repository | None:
-        notes = self._state.get_notes(build_topic(repository_id))
+    def _read(self, repository_id: str, subject: str = "record") -> Repository | None:
+        notes = self._state.get_notes(build_topic(repository_id, subject))
         return parse_repository_untrusted(repository_id, {key: note.text for key, note in notes.items()})
