@@ -89,7 +89,8 @@ class SubmitRequest:
 class RerunRequest:
     """The jobs to rerun: all (the default), the unsuccessful ones (`failed`), or one `job`, plus their dependents.
 
-    `secrets` override the secrets of the original run. A `pause_s` other than 0 requests a debug run.
+    `secrets` override the secrets of the original run. Code from a fork or Dependabot gets them only if an admin sets
+    `allow_untrusted`. A `pause_s` other than 0 requests a debug run.
     """
 
     __qualname__ = "RepeatBody"
@@ -99,6 +100,7 @@ class RerunRequest:
     job: StepId | None = None
     secrets: ValueOverrides = field(default_factory=dict[str, str], repr=False)
     pause_s: PauseSeconds = 0
+    allow_untrusted: bool = False
 
 
 @dataclass(frozen=True, slots=True)

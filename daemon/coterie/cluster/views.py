@@ -499,7 +499,7 @@ class EnvironmentView:
     The rules apply to runs of `repository`, or to all runs if that is empty. Jobs in a `protected` environment start at
     most once. If it is null, they do so only in repositories that were added.
 
-    `is_orphaned` means that `repository` was removed or recreated. `closes` lists the other repositories of the same name
+    `is_orphaned` means that `repository` was removed or recreated. `closes` lists the repositories of the same name
     that cannot use the environment until they have rules of their own.
     """
 

@@ -24,6 +24,7 @@ from coterie_protocols.names import CONTAINERS_LABEL
 from coterie_protocols.workflow.action_reference import RepositoryAction, read_reference
 from coterie_protocols.workflow.model import PlannedJob, Step, Submission
 from coterie_protocols.workflow.run_options import is_other_platform
+from coterie_protocols.workflow.secret_usage import mentions_token
 from coterie_protocols.workflow.token_permissions import requests_identity
 from coterie_protocols.workflow.trusted_publishing import needs_forge_identity
 
@@ -50,7 +51,6 @@ _ENGINE_CLIENTS: Final = ("docker", "podman")
 _ALWAYS_PRESENT: Final = frozenset({"sudo", "time"})
 _FOR_OTHER_PLATFORM: Final = re.compile(r"[^|!]*(?:==|,)\s*'(?:windows|macos)[^|!]*", re.IGNORECASE)
 """Matches conditions such as `runner.os == 'Windows'`, unless they have a negation or an alternative."""
-_USES_TOKEN: Final = re.compile(r"\bgithub\.token\b|\bsecrets\.github_token\b", re.IGNORECASE)
 
 
 @dataclass(frozen=True, slots=True)
@@ -171,7 +171,8 @@ def _is_skipped(step: Step, patterns: Collection[str]) -> bool:
 
 def _uses_token(job: InspectedJob, steps: Iterable[Step]) -> bool:
     texts = (text for step in steps for text in (step.run or "", *step.env.values(), *step.with_.values()))
-    return any(map(_USES_TOKEN.search, (*job.submission.plan.env.values(), *job.planned.env.values(), *texts)))
+    env = (*job.submission.plan.env.values(), *job.planned.env.values())
+    return any(mentions_token(text, job.submission.git.host_type) for text in (*env, *texts))
 
 
 def _find_missing_tools(steps: Iterable[Step], capabilities: Capabilities) -> Iterator[Obstacle]:

@@ -6,6 +6,7 @@ Source: docs.github.com, "Workflow dependency lockfiles".
 import re
 from collections.abc import Mapping
 from dataclasses import dataclass
+from posixpath import normpath
 from typing import Final
 
 from coterie_protocols.errors import UserError
@@ -19,7 +20,8 @@ LOCK_FILE: Final = ".github/workflows/actions.lock"
 KNOWN_VERSIONS: Final = ("v0.0.2", "v0.0.3")
 REGENERATE_HINT: Final = "run `gh actions-lock`, and commit the result"
 _COMMIT: Final = re.compile(r"sha1-([0-9a-f]{40})")
-_VERSION_CHARS_SHOWN: Final = 40
+_TOP_LEVEL_KEYS: Final = frozenset({"version", "workflows", "dependencies"})
+_CHARS_SHOWN: Final = 40
 
 
 class UnknownLockVersion(UserError):
@@ -48,18 +50,20 @@ def read_action_lock_untrusted(data: bytes, workflow: str) -> ActionLock | None:
     fields = get_fields(root)
     if (version := _read_text(fields.get("version"))) not in KNOWN_VERSIONS:
         raise UnknownLockVersion(
-            f"{LOCK_FILE} has the unknown version {version[:_VERSION_CHARS_SHOWN]!r}",
+            f"{LOCK_FILE} has the unknown version {version[:_CHARS_SHOWN]!r}",
             "upgrade Coterie, or set `action_lock_ignore_unknown: true` to run without the lockfile",
         )
+    for key in sorted(fields.keys() - _TOP_LEVEL_KEYS):  # it may hold pins that would not be enforced
+        raise UserError(f"{LOCK_FILE} has the unknown key {key[:_CHARS_SHOWN]!r}", REGENERATE_HINT)
     workflows = fields.get("workflows")
     if not isinstance(workflows, MappingNode) and _list_keys(workflows):
         raise UserError(f"{LOCK_FILE}: `workflows` is not a mapping", REGENERATE_HINT)
-    entry = get_fields(workflows).get(workflow.removeprefix("./"))
-    if entry is None:
+    entries = [node for path, node in get_fields(workflows).items() if normpath(path) == normpath(workflow)]
+    if not entries:
         return None
     dependencies = {_normalize(key): get_fields(node) for key, node in get_fields(fields.get("dependencies")).items()}
     commits: dict[str, str] = {}
-    pending = _list_keys(entry)
+    pending = [key for entry in entries for key in _list_keys(entry)]
     while pending:
         if (key := pending.pop()) not in commits:
             dependency = dependencies.get(key, {})

@@ -37,11 +37,14 @@ class NotARecipient(UserError):
     code = "not-a-recipient"
 
 
-def seal(values: ScopedValues, submitter: PeerId, recipients: Collection[PeerId], random: bytes) -> str:
+def seal(
+    values: ScopedValues, submitter: PeerId, recipients: Collection[PeerId], random: bytes, *, lists_names: bool = False
+) -> str:
     """Encrypt `values` so that only `recipients` can decrypt them. Raise UserError if the result is too large.
 
     `random` must be RANDOM_BYTES random bytes that are never used for anything else. The plaintext includes the
-    submitter, so that another peer cannot reuse the sealed secrets in a different run.
+    submitter, so that another peer cannot reuse the sealed secrets in a different run. With `lists_names`, anyone can
+    read the names of the values.
     """
     if len(random) != RANDOM_BYTES:
         raise ValueError(f"sealing requires {RANDOM_BYTES} random bytes")
@@ -51,7 +54,10 @@ def seal(values: ScopedValues, submitter: PeerId, recipients: Collection[PeerId]
     )
     plaintext += b" " * (-len(plaintext) % PADDED_TO_BYTES)  # padding hides the length of short secrets
     keys = {peer: _encode_base64(_seal_key(key, peer, ephemeral)) for peer in sorted(recipients)}
-    sealed = _encode_canonical({"box": _encode_base64(SecretBox(key).encrypt(plaintext, nonce)), "keys": keys}).decode()
+    document: dict[str, object] = {"box": _encode_base64(SecretBox(key).encrypt(plaintext, nonce)), "keys": keys}
+    if lists_names:
+        document["names"] = {scope: sorted(entries) for scope, entries in values.items()}
+    sealed = _encode_canonical(document).decode()
     if len(sealed) > SEALED_CHARS_MAX:
         message = f"the run's sealed secrets are {len(sealed)} characters long; the limit is {SEALED_CHARS_MAX}"
         raise UserError(message, "use fewer secrets in the workflow, or store large files elsewhere")
@@ -85,6 +91,16 @@ def open_sealed_untrusted(sealed: str, submitter: PeerId, key: SigningKey) -> Sc
 def parse_recipients_untrusted(sealed: str) -> frozenset[str]:
     """Return the ids of the peers for which the secrets were sealed. Raise BadMessage if the data is invalid."""
     return frozenset(Fields(_load_json(sealed), "sealed").string_map("keys", RECIPIENTS_MAX, 256))
+
+
+def parse_names_untrusted(sealed: str) -> Mapping[str, tuple[str, ...]] | None:
+    """Return the names of the sealed values by environment, or None if they are not listed. May raise BadMessage."""
+    fields = Fields(_load_json(sealed), "sealed")
+    return fields.mapping("names", SCOPES_MAX, _parse_names) if fields.has("names") else None
+
+
+def _parse_names(value: object) -> tuple[str, ...]:
+    return Fields({"names": value}, "sealed").strings("names", NAMES_MAX)
 
 
 def _parse_values(value: object) -> Mapping[str, str]:

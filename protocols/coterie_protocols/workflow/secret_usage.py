@@ -1,5 +1,6 @@
 """Find the secrets and configuration variables that a run can read, so that only those are sent with it."""
 
+import re
 from collections.abc import Container, Iterable, Iterator, Mapping
 from dataclasses import dataclass, field
 from typing import Final
@@ -76,6 +77,17 @@ def may_read_token(text: str, host_type: str = "") -> bool:
     """Return whether an expression in a workflow can read the job's token, by name or through a whole context."""
     usage = find_secret_usage([text])
     return usage.reads_whole_github or not usage.secrets.isdisjoint((*list_token_names(host_type), ALL))
+
+
+def mentions_token(text: str, host_type: str) -> bool:
+    """Return whether a part of a workflow, such as an input, names the job's token."""
+    names = "|".join(sorted(list_token_names(host_type)))
+    return re.search(rf"\b(github\.token|secrets\.({names}))\b", text, re.IGNORECASE) is not None
+
+
+def list_unset_secrets(referenced: Iterable[str], available: Iterable[str], host_type: str) -> set[str]:
+    """Return the referenced secrets that a user still has to provide, which excludes every name of the job's token."""
+    return set(referenced).difference(available, (ALL,), list_token_names(host_type))
 
 
 def find_job_secrets(name: str, files: Mapping[str, str], jobs: Container[str]) -> set[str]:

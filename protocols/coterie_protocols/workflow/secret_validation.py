@@ -13,6 +13,8 @@ ENVIRONMENT_CHARS_MAX: Final = 255
 TOKEN_NAME: Final = "GITHUB_TOKEN"
 """The secret that GitHub generates automatically. In Coterie, the user supplies it if steps need to call GitHub."""
 _TOKEN_ALIASES: Final = {"gitea": ("GITEA_TOKEN",), "forgejo": ("FORGEJO_TOKEN", "GITEA_TOKEN")}
+FORGE_TOKEN_NAMES: Final = frozenset(name for names in _TOKEN_ALIASES.values() for name in names)
+"""The secrets that are the job's token on some forges, and ordinary secrets elsewhere."""
 DEPENDABOT_SCOPE: Final = "@dependabot"
 """Takes the place of the environment in a shared secret that only Dependabot's runs receive."""
 _NAME: Final = re.compile(r"[A-Za-z_][A-Za-z0-9_]*")

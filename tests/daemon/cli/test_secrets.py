@@ -1,11 +1,13 @@
 """Tests for `coterie secret` and `coterie variable`, and for how submissions use them."""
 
 import io
+import subprocess
 import sys
 from pathlib import Path
 
 import pytest
 
+from coterie.client.calls.client import Client
 from coterie.cluster.secrets.value_store import ValueStores
 from support.cli_runner import Cli
 from support.fake_daemon import FakeDaemon
@@ -217,3 +219,16 @@ def test_rejects_an_empty_repository(cli: Cli, stores: ValueStores, command: tup
     result = cli("secret", *command, "--repository", "")
     assert (result.code, "--repository is empty" in result.err) == (2, True)
     assert stores.secrets.list() == ()
+
+
+@pytest.mark.parametrize("host_type", ["gitea", "github"])
+def test_submit_knows_the_forges_name_for_the_token(
+    cli: Cli, fake_daemon: FakeDaemon, tmp_path: Path, monkeypatch: pytest.MonkeyPatch, host_type: str
+) -> None:
+    work, name = WorkTree.create(tmp_path / "app"), "git.example.org/acme/app"
+    work.write({"ci.yml": "on: push\njobs: {a: {runs-on: x, steps: [{run: 'echo ${{ secrets.GITEA_TOKEN }}'}]}}\n"})
+    subprocess.run(["git", "-C", tmp_path / "app", "remote", "add", "origin", f"https://{name}.git"], check=True)
+    recorded = {"repository": name, "host_type": host_type, "bound_names": [name]}
+    monkeypatch.setattr(Client, "repositories", lambda _: {"repositories": [recorded]})
+    result = cli("workflow", "submit", str(tmp_path / "app" / "ci.yml"), "--no-wait")
+    assert (result.code, "secret GITEA_TOKEN is used" in result.err) == (0, host_type == "github")

@@ -15,6 +15,7 @@ from support.fake_daemon import RUN, RUN_2, FakeDaemon, make_job_view, make_run_
         ([], RerunRequest()),
         (["--failed"], RerunRequest(failed=True)),
         (["--job", "test (3.12)"], RerunRequest(job="test (3.12)")),
+        (["--allow-untrusted"], RerunRequest(allow_untrusted=True)),
         (["build"], RerunRequest(job="build")),
         (["--secret", "token=new"], RerunRequest(secrets={"TOKEN": "new"})),
     ],

@@ -10,13 +10,17 @@ from trio.testing import MockClock, wait_all_tasks_blocked
 from coterie.cluster.repository_records import save_repository
 from coterie.cluster.requests import RerunRequest
 from coterie.cluster.runs.reruns import SecretsMissing
+from coterie.cluster.secrets import value_store
 from coterie.cluster.secrets.job_values import JobValueResolver
 from coterie.cluster.views import EnvironmentView
-from coterie_protocols.clock.ops import RunId
+from coterie_protocols.clock.ops import RunId, TriggerKey
 from coterie_protocols.effects import StartTask
 from coterie_protocols.encoding import Cid
+from coterie_protocols.errors import NotAllowed
 from coterie_protocols.sync.messages import FINALITY_VERSION
 from coterie_protocols.workflow.job_authority import JobAuthority, get_planned_authority
+from coterie_protocols.workflow.run_metadata import RunMetadata
+from coterie_protocols.workflow.sealed_secrets import seal
 from coterie_protocols.workflow.secret_validation import DEPENDABOT_SCOPE
 from daemon.cluster.test_debug_runs import PLAIN, poll
 from daemon.cluster.test_shared_values import ADMIN, APP, FETCHED, SUBMITTER, WORKER, Member, Team
@@ -124,3 +128,41 @@ async def test_a_submitters_rerun_warns_that_an_approval_may_not_suffice(
     async with team.start(SUBMITTER) as submitter:
         (warning,) = (await submitter.harness.service.rerun(first, RerunRequest())).warnings
         assert f"even if it is approved; rerun {first}" in warning
+
+
+@pytest.mark.parametrize("lists_names", [True, False], ids=["current", "sealed by an older release"])
+async def test_a_rerun_asks_only_for_secrets_that_the_run_had(
+    tmp_path: Path, lists_names: bool, monkeypatch: pytest.MonkeyPatch, autojump_clock: MockClock
+) -> None:
+    monkeypatch.setattr(value_store, "seal", lambda *arguments, **_: seal(*arguments, lists_names=lists_names))
+    text = PLAIN.text + "env: {A: '${{ secrets.NEVER_SET }}', B: '${{ secrets.GITEA_TOKEN }}'}\n"
+    team, first = await poll_in_new_team(tmp_path, {"KEY": "own"}, text)
+    async with team.start(SUBMITTER) as submitter:
+        with pytest.raises(SecretsMissing, match=r"\(KEY\)" if lists_names else r"\(KEY, NEVER_SET\)"):
+            await rerun(submitter, first)
+
+
+@pytest.mark.parametrize("is_fork", [True, False], ids=["fork", "dependabot"])
+async def test_only_an_admin_can_pass_a_secret_to_untrusted_code(
+    tmp_path: Path, is_fork: bool, autojump_clock: MockClock
+) -> None:
+    team, _ = await poll_in_new_team(tmp_path, {})
+    request = replace(PLAIN, event="pull_request", git=RunMetadata(ref="refs/heads/dependabot/pip/trio"))
+    passed = RerunRequest(secrets={"KEY": "mine"})
+    async with team.start(ADMIN) as admin:
+        service, provenance = admin.harness.service, replace(FETCHED, is_fork=is_fork)
+        first = await service.peer.submit(
+            await admin.harness.submitter.build_op(request, None, TriggerKey("ci.yml", "pull"), provenance)
+        )
+        await service.cancel(first, "")
+        for refused in (passed, replace(passed, pause_s=60)):
+            with pytest.raises(NotAllowed, match="could read the secrets"):
+                await service.rerun(first, refused)
+        allowed = (await service.rerun(first, replace(passed, allow_untrusted=True))).run
+        await service.cancel(allowed, "")
+        assert admin.start_job(allowed)[1] == {"KEY": "mine"}
+        assert admin.start_job(await rerun(admin, allowed))[1] == {}, "the consent covers one rerun"
+    copy_blobs(tmp_path, ADMIN, WORKER)
+    async with team.start(WORKER) as worker:
+        with pytest.raises(NotAllowed, match="could read the secrets"):
+            await worker.harness.service.rerun(first, replace(passed, allow_untrusted=True))

@@ -52,6 +52,7 @@ def mirrors(tmp_path_factory: pytest.TempPathFactory) -> tuple[Path, str]:
         ("me/inner@main", ("", ""), False, "failure", "does not list me/inner@main"),
         ("me/outer@v1", (", uses: ['me/inner@v1']", ""), False, "failure", "does not list me/inner@v1"),
         ("me/outer@v1", ("test.yml", "other.yml"), False, "success", "ran-moved"),
+        ("me/outer@v1", ("test.yml", "./test.yml"), False, "success", "ran-locked"),
         ("me/outer@v1", ("v0.0.3", "v9"), False, "failure", "action_lock_ignore_unknown"),
         ("me/outer@v1", ("v0.0.3", "v9"), True, "success", "ran-moved"),
     ],
@@ -71,7 +72,7 @@ async def test_the_lockfile_is_enforced(
     source = harness.store_tree({LOCK_FILE: mirrors[1].replace(*edit)})
     result = await harness.run(harness.make_task(make_single_job_workflow(f"- uses: {uses}"), source=source))
     assert (result.status, expected in harness.log.text) == (status, True)
-    assert ("ran-moved" in harness.log.text) == (expected == "ran-moved")
+    assert ("ran-moved" in harness.log.text) == ("no action is pinned" in harness.log.text) == (expected == "ran-moved")
 
 
 @pytest.mark.parametrize(
@@ -101,6 +102,7 @@ async def test_a_called_workflow_follows_the_lockfile_of_its_own_repository(
     [
         "version: v0.0.3\nworkflows: [",
         "version: v0.0.3\nworkflows: [test.yml]",
+        "version: v0.0.3\nworkflow: {test.yml: [a/b@v1]}",
         "version: v0.0.3\nworkflows: {test.yml: [a/b@v1]}",
         "version: v0.0.3\nworkflows: {test.yml: [a/b@v1]}\ndependencies: {a/b@v1: {commit: main}}",
     ],

@@ -6,7 +6,7 @@ from pathlib import Path
 
 from coterie.app.runner_settings import build_runner_settings
 from coterie.cli.admin.doctor_machine import Check
-from coterie.cli.cluster.secrets import filter_by_repository
+from coterie.cli.cluster.secrets import filter_by_repository, find_host_type
 from coterie.cli.options import find_workflows_dir
 from coterie.client.calls.client import Client
 from coterie.client.calls.connection import RequestRejected
@@ -22,7 +22,7 @@ from coterie_protocols.resources import Resources, parse_resource_label
 from coterie_protocols.workflow.model import PlannedJob, Submission
 from coterie_protocols.workflow.plan import plan_workflow
 from coterie_protocols.workflow.run_metadata import RunMetadata
-from coterie_protocols.workflow.secret_usage import ALL, find_secret_usage
+from coterie_protocols.workflow.secret_usage import find_secret_usage, list_unset_secrets
 from coterie_protocols.workflow.secret_validation import TOKEN_NAME
 
 
@@ -46,7 +46,8 @@ def check_workflows(settings: Settings, client: Client | None) -> Iterator[Check
     capabilities = _find_capabilities(settings, client, directory, has_token=TOKEN_NAME in secrets)
     for obstacle in find_obstacles(jobs, capabilities, directory.parent.parent):
         checks.append(Check(f"workflow {obstacle.kind}", "warn", obstacle.problem, obstacle.fix))
-    if missing := sorted(find_secret_usage(texts).secrets - secrets - {ALL, TOKEN_NAME}):
+    host_type = find_host_type(client, directory) if client else ""
+    if missing := sorted(list_unset_secrets(find_secret_usage(texts).secrets, secrets, host_type)):
         command = "coterie secret set" if client else "coterie run --secret"
         problem = f"secrets that are used but not set: {format_names(missing)}"
         checks.append(Check("workflow token", "warn", problem, f"set each one, as in: {command} {missing[0]}"))

@@ -33,7 +33,12 @@ from coterie.client.calls.client import Client, ValueKind
 from coterie.formats.documents import EnvironmentDocument, ValueDocument
 from coterie.system.input_files import STDIN
 from coterie_protocols.errors import UserError
-from coterie_protocols.workflow.secret_validation import DEPENDABOT_SCOPE, TOKEN_NAME, VALUE_BYTES_MAX, validate_name
+from coterie_protocols.workflow.secret_validation import (
+    DEPENDABOT_SCOPE,
+    FORGE_TOKEN_NAMES,
+    VALUE_BYTES_MAX,
+    validate_name,
+)
 
 Scoped = TypeVar("Scoped", ValueDocument, EnvironmentDocument)
 Kind = Literal["secret", "variable"]
@@ -369,20 +374,33 @@ def load_workflow_variables(
     the workflow reads but that are not set.
     """
     from coterie.source.git.repository_names import find_repository_names  # Not needed by the commands in this module.
-    from coterie_protocols.workflow.secret_usage import ALL, find_secret_usage
+    from coterie_protocols.workflow.secret_usage import find_secret_usage, list_unset_secrets
 
     secrets = client.list_values("secret")["values"]
     variables = client.list_values("variable")["values"]
     is_bound = any(entry.get("repository") for entry in (*secrets, *variables, *list_environment_rules(client)))
     names = find_repository_names(directory) if is_bound else ()  # 0.1.0 daemons reject the names
-    missing = find_secret_usage([workflow]).secrets - supplied.secrets.keys() - {ALL, TOKEN_NAME}
-    missing -= {entry["name"] for entry in filter_by_repository(secrets, names)}
+    available = (*supplied.secrets, *(entry["name"] for entry in filter_by_repository(secrets, names)))
+    referenced = find_secret_usage([workflow]).secrets
+    host_type = find_host_type(client, directory) if referenced & FORGE_TOKEN_NAMES else ""  # saves a request
+    missing = list_unset_secrets(referenced, available, host_type)
     warn_unset_secrets(missing, "coterie secret set ", _build_secret_hints(workflow) if missing else {})
     return {
         entry["name"]: entry["value"] or ""
         for entry in filter_by_repository(variables, names)
         if not entry["environment"]
     }, names
+
+
+def find_host_type(client: Client, directory: Path) -> str:
+    """Return the kind of server that hosts the recorded repository of `directory`, or "" if it has none."""
+    from coterie.source.git.repository_names import find_repository_names
+
+    names, recorded = set(find_repository_names(directory)), client.repositories()["repositories"]
+    hosted = (entry for entry in recorded if entry.get("host_type") != "directory")
+    return next(
+        (entry.get("host_type", "") for entry in hosted if names.intersection(entry.get("bound_names", ()))), ""
+    )
 
 
 def _build_secret_hints(workflow: str) -> Mapping[str, str]:

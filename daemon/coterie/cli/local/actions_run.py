@@ -45,7 +45,6 @@ from coterie_protocols.errors import UserError
 from coterie_protocols.workflow.diagnostics import format_problem
 from coterie_protocols.workflow.model import Submission
 from coterie_protocols.workflow.run_metadata import RunMetadata
-from coterie_protocols.workflow.secret_validation import TOKEN_NAME
 
 EXIT_FAILED = 1
 EXIT_INTERRUPTED = 130
@@ -266,10 +265,10 @@ def _unpack_artifacts(run: SavedRun, directory: Path | None) -> None:
 
 def _warn_unset_secrets(submission: Submission, values: SecretsAndVariables) -> None:
     if any("secrets" in text.lower() for text in submission.files.values()):  # avoids parsing most workflows again
-        from coterie_protocols.workflow.secret_usage import ALL, find_job_secrets
+        from coterie_protocols.workflow.secret_usage import find_job_secrets, list_unset_secrets
 
         referenced = find_job_secrets(submission.plan.file, submission.files, {job.job for job in submission.plan.jobs})
-        warn_unset_secrets(referenced - values.secrets.keys() - {ALL, TOKEN_NAME}, "add --secret ")
+        warn_unset_secrets(list_unset_secrets(referenced, values.secrets, submission.git.host_type), "add --secret ")
 
 
 def _make_reporter(prepared: PreparedRun, as_json: bool, options: Mapping[str, Any]) -> LineReporter | SilentReporter:

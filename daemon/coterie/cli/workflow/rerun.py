@@ -32,6 +32,7 @@ Example:   coterie workflow rerun 3fk2                      all jobs
 @click.option("--debug", is_flag=True, help="Pause a job when a step fails, for `coterie shell`.")
 @pause_for_option
 @secret_options
+@click.option("--allow-untrusted", is_flag=True, help="Give those secrets even to a fork or Dependabot (admins only).")
 @click.option(
     "--watch", "watching", is_flag=True, help="Watch the new run until it finishes, and exit with its result."
 )
@@ -49,6 +50,7 @@ def rerun(
     pause_for: float | None,
     secret: tuple[str, ...],
     secret_file: tuple[Path, ...],
+    allow_untrusted: bool,
     watching: bool,
 ) -> None:
     """Rerun a finished RUN as a new run.
@@ -79,7 +81,8 @@ def rerun(
         if pause:
             require_ignored_value_files(Path(), secret_file)
         secrets = read_value_options(secret, secret_file, (), ()).secrets
-        document = client.rerun(target["run"], {"failed": failed, "job": part, "secrets": dict(secrets), **pause})
+        options = {**pause, **({"allow_untrusted": True} if allow_untrusted else {})}  # older daemons reject the key
+        document = client.rerun(target["run"], {"failed": failed, "job": part, "secrets": dict(secrets), **options})
         for warning in document.get("warnings", ()):
             print_message(f"warning: {warning}")
     if watching:

@@ -16,12 +16,13 @@ from coterie.ports.blobs import Blobs
 from coterie.runner.jobs.contexts import build_needs_context
 from coterie_protocols.clock.ops import RULES_V3, Rerun, Submit, get_referenced_blobs
 from coterie_protocols.encoding import Cid
-from coterie_protocols.errors import BadMessage, NotFound, TryLater, UserError
+from coterie_protocols.errors import BadMessage, NotAllowed, NotFound, TryLater, UserError
 from coterie_protocols.identity import PeerId, SigningKey
 from coterie_protocols.replica.queries.runs import RunQueries
 from coterie_protocols.replica.replica import Replica
 from coterie_protocols.scheduling.run import Run
 from coterie_protocols.scheduling.run_numbers import get_first_run
+from coterie_protocols.scheduling.trust import describe_origin
 from coterie_protocols.workflow.deferred_jobs import expand_job
 from coterie_protocols.workflow.document import decode_submission_untrusted, encode_submission
 from coterie_protocols.workflow.job_authority import get_planned_authority
@@ -30,10 +31,11 @@ from coterie_protocols.workflow.sealed_secrets import (
     NotARecipient,
     ScopedValues,
     open_sealed_untrusted,
+    parse_names_untrusted,
     parse_recipients_untrusted,
 )
-from coterie_protocols.workflow.secret_usage import ALL, SecretUsage, find_secret_usage
-from coterie_protocols.workflow.secret_validation import TOKEN_NAME, validate_name
+from coterie_protocols.workflow.secret_usage import ALL, SecretUsage, find_secret_usage, list_unset_secrets
+from coterie_protocols.workflow.secret_validation import validate_name
 
 MEMBERS_NAMED_MAX = 5
 
@@ -90,6 +92,8 @@ class RerunPlanner:
         submission = await self._fetch_plan(op, author)
         if refusal := find_rerun_refusal(run, self.replica, self.blobs):
             raise refusal
+        if request.secrets and not self._is_own_submission(run):
+            self._require_trusted_code(run, submission, request)
         attempt, job = self.replica.runs.get_next_attempt(run), self._resolve_job(run, submission, request.job)
         has_rules_v3 = self.replica.members.rules_version >= RULES_V3
         if not has_rules_v3 and any(task.role or task.always for task in op.tasks):
@@ -120,6 +124,18 @@ class RerunPlanner:
         )
         rerun_op = attach_facts(self.submitter.protect_rerun(rerun_op, submission), submission)
         return attach_large_inputs(rerun_op, submission, self.blobs, self.replica)
+
+    def _require_trusted_code(self, run: Run, submission: Submission, request: RerunRequest) -> None:
+        """Raise NotAllowed if a rerun would pass secrets to untrusted code, unless an admin explicitly allows that."""
+        origin = get_planned_authority(submission).origin
+        if not origin or (request.allow_untrusted and self.replica.local.may("admin")):
+            return
+        hint = "omit the secrets; an admin who has reviewed the code can add --allow-untrusted"
+        if origin == "dependabot":
+            hint += ", or release a secret to all such runs with `coterie secret set NAME --dependabot`"
+        raise NotAllowed(
+            f"run {run.id} executes code from {describe_origin(origin)}, which could read the secrets", hint
+        )
 
     def _keeps_fetch(self, run: Run, request: RerunRequest) -> bool:
         """Return whether the rerun's plan may still say that a poller fetched the commit.
@@ -233,32 +249,46 @@ class RerunPlanner:
         if not submission.secrets:
             return {}
         try:
-            return open_sealed_untrusted(submission.secrets, author, self.key)
+            with suppress(NotARecipient):
+                return open_sealed_untrusted(submission.secrets, author, self.key)
+            sealed_names = parse_names_untrusted(submission.secrets)
         except BadMessage as error:
             raise UserError(f"cannot read the run's secrets: {error}", "submit the workflow again") from None
-        except NotARecipient:
-            stored = self.values.secrets.get_values() if author == self.key.peer_id else {}
-            stored = get_planned_authority(submission).filter_secrets(stored)
+        is_own = author == self.key.peer_id
+        stored = get_planned_authority(submission).filter_secrets(self.values.secrets.get_values() if is_own else {})
         # The plan does not record its repository, so a name that any repository overrides is ambiguous.
-        repository_scoped = (
-            self.values.secrets.get_repository_scoped_names() if author == self.key.peer_id else frozenset[str]()
-        )
+        repository_scoped = self.values.secrets.get_repository_scoped_names() if is_own else frozenset[str]()
         protected = self.values.environments.get_names()  # The plan does not record the allowed environments either.
         stored = {
             scope: {name: values[name] for name in values if name not in repository_scoped}
             for scope, values in stored.items()
             if scope not in protected
         }
-        available = {name.upper() for name in request.secrets}.union(*stored.values())
-        shared = set[str]().union(*submission.shared_secrets.values())  # the machine that runs a job supplies them
-        missing = (used.secrets | (repository_scoped if ALL in used.secrets else set())) - {ALL, TOKEN_NAME}
-        missing -= available | shared
+        passed = {name.upper() for name in request.secrets}
+        if sealed_names is None:
+            referenced = used.secrets | (repository_scoped if ALL in used.secrets else set())
+            self._require_referenced(submission, referenced, passed.union(*stored.values()))
+            return stored
+        missing = {
+            name
+            for scope, names in sealed_names.items()
+            for name in names
+            # The machine that runs a job supplies the shared secrets.
+            if name not in (*passed, *stored.get(scope, ()), *submission.shared_secrets.get(scope, ()))
+        }
+        if missing:
+            raise self._build_missing_error(submission, missing)
+        return stored
+
+    def _require_referenced(self, submission: Submission, referenced: set[str], available: set[str]) -> None:
+        """Raise SecretsMissing if a run may lack a secret. Releases before 0.4.0 list no sealed names."""
+        shared = set[str]().union(*submission.shared_secrets.values())
+        missing = list_unset_secrets(referenced, available | shared, submission.git.host_type)
         # The run never had the other shared secrets, but something was sealed, which may have had the same name.
         others = missing - self.submitter.list_shared_secrets(submission.git.provenance)
         missing = others if others or available else missing
-        if missing or not (available or (shared and ALL not in used.secrets)):
+        if missing or not (available or (shared and ALL not in referenced)):
             raise self._build_missing_error(submission, missing)
-        return stored
 
     def _build_missing_error(self, submission: Submission, missing: set[str]) -> SecretsMissing:
         holders = parse_recipients_untrusted(submission.secrets)

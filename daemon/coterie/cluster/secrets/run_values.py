@@ -13,8 +13,7 @@ from coterie_protocols.replica.replica import Replica
 from coterie_protocols.workflow.environment_rules import EnvironmentRules, Rules
 from coterie_protocols.workflow.job_authority import JobAuthority, derive_authority
 from coterie_protocols.workflow.registration import BOUND_TO_REPOSITORY, PASSED_EXPLICITLY, build_precedence_key
-from coterie_protocols.workflow.secret_usage import ALL, ScopedValues, SecretUsage
-from coterie_protocols.workflow.secret_validation import list_token_names
+from coterie_protocols.workflow.secret_usage import ScopedValues, SecretUsage, list_unset_secrets
 from coterie_protocols.workflow.shared_values import SharedRecord
 
 log = structlog.get_logger(__name__)
@@ -130,7 +129,7 @@ def _overlay(values: ScopedValues, shared: Mapping[SharedRecord, str | None]) ->
 
 def _log_unset_secrets(request: SubmitRequest, used: SecretUsage, authority: JobAuthority, names: set[str]) -> None:
     """Warn about missing secrets of a run that no user submitted. They may be stored on the previous poller."""
-    unset = used.secrets - names - {ALL} - list_token_names(request.git.host_type)
+    unset = list_unset_secrets(used.secrets, names, request.git.host_type)
     if authority.is_trusted and not authority.denied and unset:
         log.warning(
             "a workflow uses secrets that are neither shared with it nor stored on this machine; they will be empty",

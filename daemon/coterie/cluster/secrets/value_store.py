@@ -201,7 +201,7 @@ def seal_for_members(values: ScopedValues, submitter: PeerId, members: Collectio
         return ""
     if not members:
         raise UserError("cannot seal the run's secrets: no member has the `work` role", "see: coterie peer list")
-    return seal(values, submitter, members, secrets.token_bytes(RANDOM_BYTES))
+    return seal(values, submitter, members, secrets.token_bytes(RANDOM_BYTES), lists_names=True)
 
 
 def apply_overrides(stored: ScopedValues, overrides: Mapping[str, str]) -> ScopedValues:

@@ -19,7 +19,12 @@ from coterie_protocols.workflow.deferred_jobs import evaluate_call_arguments, pl
 from coterie_protocols.workflow.job_names import format_job_name
 from coterie_protocols.workflow.model import PlannedJob, Step, Submission, Trigger
 from coterie_protocols.workflow.plan import plan_workflow, read_workflow
-from coterie_protocols.workflow.secret_usage import SecretUsage, find_environments_by_secret, find_secret_usage
+from coterie_protocols.workflow.secret_usage import (
+    SecretUsage,
+    find_environments_by_secret,
+    find_secret_usage,
+    mentions_token,
+)
 from coterie_protocols.workflow.secret_validation import list_token_names
 from coterie_protocols.workflow.static_contexts import build_static_contexts, build_static_github_context
 from coterie_protocols.workflow.token_permissions import (
@@ -38,7 +43,6 @@ _HOSTED_ACTIONS: Final = {
 _PUSHING_ACTIONS: Final = ("stefanzweifel/git-auto-commit-action", "endbug/add-and-commit", "ad-m/github-push-action")
 _PUSH_COMMAND: Final = re.compile(r"\bgit\b[^\n;&|]* push\b|\bsemantic-release\b")
 _MERGE_COMMAND: Final = re.compile(r"\bgh +pr +merge\b")
-_OWN_TOKEN: Final = re.compile(r"secrets\.GITHUB_TOKEN|github\.token", re.IGNORECASE)
 _EXPRESSION: Final = re.compile(r"\$\{\{.*?\}\}", re.DOTALL)
 _UNKNOWN: Final = "\1"
 """Stands for the part of a job's name that depends on the results of other jobs."""
@@ -153,7 +157,7 @@ async def _assess(workflows: CommitWorkflows, commit: str, path: str) -> Assessm
             assessment.pushes = True
             assessment.pushes_without_permission |= permissions.get("contents") != "write"
         (assessment.open_jobs if job.deferred or job.call else assessment.jobs).append(name)
-        assessment.obstacles += _list_obstacles(called, job, workflows.starter.peer.replica)
+        assessment.obstacles += _list_obstacles(called, job, workflows.starter.peer.replica, repository.host_type)
     assessment.obstacles = list(dict.fromkeys(assessment.obstacles))
     return assessment
 
@@ -186,7 +190,7 @@ def _is_push(step: Step) -> bool:
     return _uses(step, *_PUSHING_ACTIONS) or _PUSH_COMMAND.search(step.run or "") is not None
 
 
-def _list_obstacles(submission: Submission, job: PlannedJob, replica: Replica) -> Iterator[str]:
+def _list_obstacles(submission: Submission, job: PlannedJob, replica: Replica, host_type: str) -> Iterator[str]:
     def is_offered(*labels: str) -> bool:
         return any(replica.capacity.offers(peer, labels) for peer in replica.members.find_with_role("work"))
 
@@ -204,9 +208,9 @@ def _list_obstacles(submission: Submission, job: PlannedJob, replica: Replica) -
     if permissions.get("packages") == "write" and permissions != WRITE_ALL:
         yield "it publishes packages with the forge's own token"
     for step in job.steps:
-        if _uses(step, "docker/login-action") and _OWN_TOKEN.search(step.with_.get("password", "")):
+        if _uses(step, "docker/login-action") and mentions_token(step.with_.get("password", ""), host_type):
             yield "it logs in to a registry with the forge's own token"
         env = {**submission.plan.env, **job.env, **step.env}
         token = env.get("GH_TOKEN") or env.get("GITHUB_TOKEN", "")
-        if _MERGE_COMMAND.search(step.run or "") and _OWN_TOKEN.search(token):
+        if _MERGE_COMMAND.search(step.run or "") and mentions_token(token, host_type):
             yield "it merges pull requests with the forge's own token"

@@ -151,7 +151,10 @@ class ActionFinder:
                 data = await trio.to_thread.run_sync(read_source_file, self._source, LOCK_FILE, FILE_BYTES_MAX)
             else:
                 return None
-            return None if data is None else read_action_lock_untrusted(data, path)
+            lock = None if data is None else read_action_lock_untrusted(data, path)
+            if data is not None and lock is None:
+                self._write(f"##[warning]{self._lock_name} does not list {path}, so no action is pinned")
+            return lock
         except BadMessage as error:
             raise JobStepFailed(f"cannot read {self._lock_name}: {error}") from None
         except UserError as error:
