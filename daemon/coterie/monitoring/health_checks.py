@@ -11,7 +11,7 @@ from coterie.cluster.interface import Daemon
 from coterie.cluster.secrets.shared_service import SharedValueService, format_share_command
 from coterie.cluster.triggers.polling_views import DiscoveryView
 from coterie.cluster.triggers.views import TriggerServices
-from coterie.cluster.views import ClockView, IsolationView, MemberView, StatusView, ValueView
+from coterie.cluster.views import ClockView, EnvironmentView, IsolationView, MemberView, StatusView, ValueView
 from coterie.formats.humanize import format_binary_size, format_count, format_duration, format_names
 from coterie.monitoring.notifications.views import NotificationsApi, NotificationsView, PingView, TargetView
 from coterie.network.path_advice import Member
@@ -153,11 +153,10 @@ class HealthChecks:
         """
         watched = [item.repository for item in triggers.repositories.list_repositories() if item.looked_at or item.refs]
         secrets = [item for item in self.daemon.get_value_store("secrets").list() if not item.repository]
-        environments = (item for item in self.daemon.environments.list() if not item.repository)
-        restricted = {item.name for item in environments if item.branches or item.tags or item.approvers}
+        restricted = _list_restricted(self.daemon.environments.list())
         exposed = [item for item in secrets if item.environment not in restricted]
         if self.sharing is not None:
-            shared_rules = {item.name for item in self.sharing.list_environments() if not item.repository}
+            shared_rules = _list_restricted(self.sharing.list_environments())
             shared = self.sharing.list_values("secret")
             exposed += [item for item in shared if not item.repository and item.environment not in shared_rules]
         names = sorted({item.name for item in exposed})
@@ -175,6 +174,13 @@ class HealthChecks:
         if names := sorted({item.name for item in secrets if item.repository in bound_names}):
             message = f"{', '.join(names)}: stored only on this machine, and empty whenever another machine polls"
             yield CheckView("local secrets", "warn", message, "run `coterie secret share NAME --repository REPO`")
+
+
+def _list_restricted(environments: Sequence[EnvironmentView]) -> set[str]:
+    """Return the environments whose rules for all repositories keep out some pushes. `--protected` alone does not."""
+    return {
+        item.name for item in environments if not item.repository and (item.branches or item.tags or item.approvers)
+    }
 
 
 def format_restriction_fix(secrets: Sequence[ValueView]) -> str:

@@ -150,13 +150,13 @@ def derive_authority(
     for name in sorted({*rules, *environments} - {""}) if git.is_debug else ():
         if is_protected(rule := rules.get(name), provenance) or (rule and (rule.restricts_refs or rule.approvers)):
             denied[name] = format_debug_denial(name)
-    ref = f"refs/heads/{git.base_ref}" if event == "pull_request_target" and git.base_ref else git.ref
+    refs = _list_deployed_refs(event, git)
     for name, rule in rules.items():
         if origin:
             runs = "pull requests from forks" if origin == "fork" else "Dependabot's branches"
             denied[name] = f"the environment {name} is not available to {runs}"
-        elif not rule.allows(ref):
-            denied[name] = rule.explain_denial(name, ref)
+        elif rejected := [ref for ref in refs if not rule.allows(ref)]:
+            denied[name] = rule.explain_denial(name, rejected[0])
     if git.is_shadow:
         denied |= dict.fromkeys({ALL, *rules, *environments} - {""}, "a shadow run cannot use environments")
     event_git = merge_git_metadata(event, payload, git)
@@ -203,6 +203,17 @@ def is_protected(rule: "EnvironmentRules | None", provenance: Provenance | None)
 def format_debug_denial(environment: str) -> str:
     subject = "a protected environment" if environment == ALL else f"the protected environment {environment}"
     return f"a debug run cannot use {subject}"
+
+
+def _list_deployed_refs(event: str, git: RunMetadata) -> tuple[str, ...]:
+    """Return the refs that an environment must allow.
+
+    The author of a pull request chooses its base, so the base cannot stand in for the default branch, whose workflow
+    `pull_request_target` runs. A simulated event has only the base.
+    """
+    if event != "pull_request_target" or not git.base_ref:
+        return (git.ref,)
+    return f"refs/heads/{git.base_ref}", *((git.ref,) if git.is_packed_by_poller else ())
 
 
 def _list_requiring_fetch(shared: "SharedSelection", provenance: Provenance | None) -> list[str]:

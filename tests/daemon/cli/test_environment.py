@@ -146,8 +146,11 @@ def test_rules_for_another_name_of_the_repository_warn_about_its_secrets(
 ) -> None:
     monkeypatch.setattr(fake_daemon.secrets, "list", lambda: (ValueView("A", "prod", T0, None, "github.com/acme/app"),))
     command = ("environment", "set", "prod", "--branch", "main", "--repository")
-    assert "no rules apply to the secret A of github.com/acme/app" in cli(*command, "github.com/acme/old").err
-    assert "no rules apply" not in cli(*command, "github.com/acme/app").err
+    assert (
+        "no branch or approval rules apply to the secret A of github.com/acme/app"
+        in cli(*command, "github.com/acme/old").err
+    )
+    assert "rules apply to the secret" not in cli(*command, "github.com/acme/app").err
 
 
 def test_protection_is_suggested_until_the_user_has_chosen(cli: Cli) -> None:
@@ -173,4 +176,14 @@ def test_the_rules_of_a_removed_repository_are_not_shown_as_its_successors(
     listed, changed = cli("environment", "list"), cli("environment", "set", "prod", "--branch", "main")
     assert f"{app} (removed)" in listed.out
     assert all(f"prod is closed in {app}" in result.err for result in (listed, changed))
-    assert not any(text in changed.err for text in ("keep their own rules", "no rules apply"))
+    assert not any(text in changed.err for text in ("keep their own rules", "rules apply to the secret"))
+
+
+@pytest.mark.parametrize("branches", [(), ("main",)])
+def test_protection_alone_is_not_taken_for_a_branch_rule(
+    cli: Cli, fake_daemon: FakeDaemon, tmp_path: Path, branches: tuple[str, ...]
+) -> None:
+    fake_daemon.environments.set(EnvironmentView("prod", "", branches, (), (), protected=True))
+    (file := tmp_path / "key").write_text("value")
+    result = cli("secret", "set", "KEY", "--environment", "prod", "--file", str(file))
+    assert (result.code, "jobs of any branch can read it" in result.err) == (0, not branches)

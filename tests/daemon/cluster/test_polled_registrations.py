@@ -84,11 +84,13 @@ async def test_a_submitted_run_starts_no_workflow_run_with_protected_secrets(
 ) -> None:
     async with team.start(SUBMITTER) as submitter:
         by_submitter = await submitter.submit(BUILD)
+        await submitter.harness.service.cancel(by_submitter, "")
     copy_blobs(tmp_path, SUBMITTER, ADMIN)
     async with team.start(ADMIN) as admin:
         by_poller, pushed = await admin.submit(BUILD), await admin.submit(BUILD, FETCHED)
+        rerun = (await admin.harness.service.rerun(by_submitter, RerunRequest())).run
         await register(admin, shared=True)
-        assert follow(admin, by_submitter) is None
+        assert (follow(admin, by_submitter), follow(admin, rerun)) == (None, None)
         for run, is_fetched in ((by_poller, False), (pushed, True)):
             plan = decode_submission_untrusted(admin.harness.blobs.read_bytes(follow(admin, run).plan))
             assert (get_planned_authority(plan).is_fetched, plan.git.is_packed_by_poller) == (is_fetched, True)

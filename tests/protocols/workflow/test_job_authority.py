@@ -191,3 +191,10 @@ def test_a_submitter_cannot_name_a_cache_scope_of_a_fetched_run(is_added: bool) 
 
 def test_a_debug_rerun_still_has_the_files_that_the_poller_packed() -> None:
     assert debug(Trigger("push", MAIN, FETCHED, {}).git).is_packed_by_poller
+
+
+@pytest.mark.parametrize(("default", "base"), list(product(("main", "develop"), repeat=2)))
+def test_pull_request_target_needs_an_environment_that_allows_the_default_branch(default: str, base: str) -> None:
+    trigger = Trigger("pull_request_target", f"refs/heads/{default}", PULL, pull())
+    authority = trigger.derive(trigger.git | RunMetadata(default_branch=default, base_ref=base))
+    assert authority.allows_secrets("main") == (default == base == "main")

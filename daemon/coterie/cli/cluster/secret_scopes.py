@@ -93,7 +93,7 @@ def warn_repository_access(client: Client, secret: ValueDocument) -> None:
 
 
 def _warn_branch_access(client: Client, secret: ValueDocument) -> None:
-    """Warn if the secret belongs to an environment that has no rules."""
+    """Warn if the secret belongs to an environment that has no branch, tag or approval rules."""
     environment = secret["environment"]
     if environment not in ("", DEPENDABOT_SCOPE) and _is_unprotected(list_environment_rules(client), secret):
         command = f"coterie environment set {shlex.quote(environment)} --branch main"
@@ -127,7 +127,9 @@ def warn_about_unprotected_secrets(client: Client, rules: EnvironmentDocument) -
     for secret in client.list_values("secret")["values"]:
         repository = secret.get("repository", "")
         if secret["environment"] == rules["name"] and repository and _is_unprotected(environments, secret):
-            print_message(f"  warning: no rules apply to the secret {secret['name']} of {repository}")
+            print_message(
+                f"  warning: no branch or approval rules apply to the secret {secret['name']} of {repository}"
+            )
             _warn_branch_access(client, secret)
 
 
@@ -135,7 +137,12 @@ def _is_unprotected(environments: Sequence[EnvironmentDocument], secret: ValueDo
     """Return whether the jobs of any branch can read an environment's secret."""
     repository = secret.get("repository", "")
     is_unreadable = secret.get("is_orphaned") or _is_closed(environments, secret["environment"], repository)
-    return not is_unreadable and _find_rules(environments, secret, repository) is None
+    # Local and shared rules both apply, and `--protected` alone keeps out no branch.
+    kinds = ([rules for rules in environments if format_sharing(rules) == kind] for kind in ("local", "shared"))
+    effective = filter(None, (_find_rules(candidates, secret, repository) for candidates in kinds))
+    return not is_unreadable and not any(
+        rules["branches"] or rules["tags"] or rules["approvers"] for rules in effective
+    )
 
 
 def _find_rules(
@@ -166,7 +173,9 @@ def warn_about_remaining_secrets(
             print_message("    no run gets it, unless its repository comes back under the same ID")
         elif _is_closed(remaining, entry["environment"], repository):
             print_message(f"    the environment is closed in {repository}; see: coterie doctor")
-        elif rules := _find_rules(remaining, entry, repository):
+        elif (rules := _find_rules(remaining, entry, repository)) and not _is_unprotected(
+            remaining, {**entry, "repository": repository}
+        ):
             scope = rules["repository"] or "all repositories"
             print_message(f"    the {format_sharing(rules)} rules for {scope} apply; see: coterie environment list")
         else:

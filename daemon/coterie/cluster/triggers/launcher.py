@@ -110,9 +110,11 @@ class WorkflowLauncher:
 def _list_causers(run: Run, replica: Replica) -> tuple[PeerId, ...]:
     """Return the members that policies must allow for the runs that follow `run`. A poller only relays an event."""
     assert run.submission is not None, "only submitted runs have activities"
-    op = run.submission.op
-    is_relayed = op.rerun is None and replica.coterie.repositories.is_fetched(run)
-    return tuple(dict.fromkeys((*list_requesters(op), *(() if is_relayed else replica.runs.get_owners(run)))))
+    causers = list(list_requesters(run.submission.op))
+    for attempt in (replica.runs.get_original(run), run):  # a rerun has the files and artifacts of the original
+        if attempt.submission and (attempt.submission.op.rerun or not replica.coterie.repositories.is_fetched(attempt)):
+            causers += replica.runs.get_owners(attempt)
+    return tuple(dict.fromkeys(causers))
 
 
 def _leave_to_pollers(git: RunMetadata, replica: Replica) -> None:
