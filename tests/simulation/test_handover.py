@@ -7,6 +7,7 @@ import trio
 
 from coterie.forge.migration.handover import Handover
 from coterie.forge.repositories.recorder import FORGE_LAG_S
+from coterie.forge.repositories.subscription import Subscription
 from coterie_protocols.errors import TryLater, UserError
 from simulation.checkers import CheckFailed
 from simulation.delivery.forge import Outage
@@ -39,8 +40,14 @@ def test_the_handover_survives_random_faults(seed):
 
 
 async def push_and_move(world):
-    world.forge.lag_s = 0.99 * FORGE_LAG_S
-    world.forge.push()
+    read = world.forge.read
+
+    async def push_before_disabling(machine, path=""):
+        if path.endswith("/disable"):
+            world.forge.push()
+        return await read(machine, path)
+
+    world.forge.lag_s, world.forge.read = 0.99 * FORGE_LAG_S, push_before_disabling
     await apply_step(world, Handover.move)
 
 
@@ -52,20 +59,37 @@ async def undo_while_a_poller_is_cut_off(world):
     world.forge.push()
 
 
+async def undo_while_a_blind_poller_is_cut_off(world):
+    world.forge.outages = [Outage(404, 0, 1000, "a", path="/actions/workflows")]
+    await undo_while_a_poller_is_cut_off(world)
+
+
+async def enable_without_telling_the_pollers(world):
+    """This is what a poller sees after it was restored from a backup that predates an undo."""
+    await apply_step(world, Handover.move)
+    world.forge.is_actions_enabled = True
+    world.forge.push()
+
+
+async def find_nothing(subscription, paths):
+    return set()
+
+
 async def skip_recording(handover):
-    return {"refs/heads/main": ""}
+    return [], {"refs/heads/main": ""}
 
 
 @pytest.mark.parametrize(
     ("scene", "faults", "mechanism", "replacement"),
     [
-        (push_and_move, (), "_record_events", skip_recording),
-        (undo_while_a_poller_is_cut_off, (CUT_OFF,), "_wait_for_pollers", do_nothing),
+        (push_and_move, (), (Handover, "_record_history"), skip_recording),
+        (undo_while_a_blind_poller_is_cut_off, (CUT_OFF,), (Handover, "_wait_for_pollers"), do_nothing),
+        (enable_without_telling_the_pollers, (), (Subscription, "find_returned"), find_nothing),
     ],
 )
 def test_each_mechanism_is_needed(monkeypatch, scene, faults, mechanism, replacement):
     simulate(scene, *faults)
-    monkeypatch.setattr(Handover, mechanism, replacement)
+    monkeypatch.setattr(*mechanism, replacement)
     with pytest.raises(CheckFailed, match="both the forge and the coterie"):
         simulate(scene, *faults)
 

@@ -151,5 +151,5 @@ class FakeTriggers:
         if self.directories.pop(directory, None) is None:
             raise NotFound(f"{directory} is not watched", "see: coterie repository list")
 
-    async def migrate(self, *_: object, is_dry_run: bool) -> MigrationView:
+    async def migrate(self, *_: object, **_options: object) -> MigrationView:
         return MIGRATION

@@ -28,7 +28,7 @@ jobs:
     "called.yml": f"on: workflow_call\njobs: {{inner: {{name: Inner, {STEPS}}}}}",
     "release.yml": """
 name: Release
-on: {push: {branches: [main]}}
+on: {push: {branches: [main]}, schedule: [{cron: '0 0 29 2 *'}]}
 jobs:
   publish:
     runs-on: ubuntu-latest
@@ -91,8 +91,13 @@ def test_plan_shadow_move_and_undo(tmp_path: Path, monkeypatch: pytest.MonkeyPat
         names = "Release / publish (push)", "Call / Outer (push)", "Call / Outer / Inner (push)"
         wait_for_value(lambda: list(map(gitea.get_statuses("acme/app", head).get, names)), ["success"] * 3)
 
-        migrate("--undo", "--yes")
+        assert "push to that branch before the undo" in " ".join(migrate("--undo", "--yes")["notes"])
         last = push(work, {"a": "2"})
         wait_for_value(list_released_by_gitea, sorted((first, last)))
         migrate()  # it polls
         assert [item["is_shadow"] for item in list_runs(daemon, "Release")] == [True, False]
+
+        gitea.request("PATCH", api, {"has_pull_requests": False, "has_releases": False})
+        moved = migrate("--move", "--yes", "-w", "release.yml")
+        assert [item["file"] for item in moved["workflows"] if item["mode"] == "moved"] == ["release.yml"]
+        assert moved["notes"] == []

@@ -123,6 +123,7 @@ class MigrateRepositoryBody(_Body):
     """A step of a repository's migration, for the given workflow files or for all that qualify.
 
     A dry run reports what the step would change on the forge. It still adds the repository and imports its values.
+    With `confirmed`, which lists `chosen` and then `changes` of a dry run, the step fails if it would do anything else.
     """
 
     location: PathText
@@ -130,6 +131,7 @@ class MigrateRepositoryBody(_Body):
     step: MigrationStep = "plan"
     workflows: Annotated[tuple[PathText, ...], Field(max_length=500)] = ()
     dry_run: bool = False
+    confirmed: Annotated[tuple[PathText, ...], Field(max_length=10_000)] | None = None
 
 
 class RemoveRepositoryBody(_Body):

@@ -183,7 +183,9 @@ def build_services(
     forge_status = ForgeStatus(repositories, reporting, queues)
     services = ApiServices(
         executions=components.executions,
-        triggers=TriggerServices(registered, manual, repositories, forge_status, migrations),
+        triggers=TriggerServices(
+            registered, manual, repositories, forge_status, migrations, partial(find_outages, peer)
+        ),
         discovery=network,
         blobs=_build_shared_blobs(reloader, components, network),
         network_reporter=network,

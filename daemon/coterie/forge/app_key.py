@@ -17,7 +17,7 @@ import httpx
 from coterie.forge.api import GitHubApi
 from coterie.forge.hosts import Host
 from coterie.forge.responses import ApiError
-from coterie.forge.tokens import Token
+from coterie.forge.tokens import APP_SOURCE, Token
 from coterie_protocols.errors import UserError
 
 if TYPE_CHECKING:  # cryptography is slow to import, so it is loaded only if an App is configured
@@ -28,7 +28,6 @@ JWT_LIFETIME_S: Final = 540
 CLOCK_SKEW_S: Final = 60
 RENEWAL_MARGIN_S: Final = 300
 """How long before its expiry a token is renewed."""
-SOURCE: Final = "the GitHub App"
 _KEY_HINT: Final = "generate a private key in the settings of the GitHub App and download it"
 _PEM_BLOCK: Final = re.compile(
     rb"-----BEGIN (?P<label>[A-Z ]*KEY)-----(?P<body>.*?)-----END (?P=label)-----", re.DOTALL
@@ -64,7 +63,7 @@ class AppKey:
         owner = f"{host.name}/{repository.partition('/')[0]}".lower()
         found = self._installations.get(owner)
         if found is None or found.expires_at - RENEWAL_MARGIN_S < self.now_ms() / 1000:
-            api = GitHubApi(host, Token(self._sign_jwt(), SOURCE), http)
+            api = GitHubApi(host, Token(self._sign_jwt(), APP_SOURCE), http)
             found = self._installations[owner] = await _request_installation_token(api, repository)
         return found
 
@@ -72,7 +71,7 @@ class AppKey:
         self, repository: str, permissions: Mapping[str, str], host: Host, http: httpx.AsyncClient
     ) -> Token:
         """Return a new token for one repository, with those of `permissions` that the App has. Raise ApiError."""
-        api = GitHubApi(host, Token(self._sign_jwt(), SOURCE), http)
+        api = GitHubApi(host, Token(self._sign_jwt(), APP_SOURCE), http)
         return (await _request_installation_token(api, repository, permissions)).token
 
     def _sign_jwt(self) -> str:
@@ -152,7 +151,7 @@ async def _request_installation_token(
         limits = {"repositories": [repository.partition("/")[2]], "permissions": {"metadata": "read", **granted}}
     with (await api.send("POST", f"/app/installations/{installation}/access_tokens", limits)).read() as grant:
         return Installation(
-            Token(grant["token"], SOURCE), datetime.fromisoformat(grant["expires_at"]).timestamp(), available
+            Token(grant["token"], APP_SOURCE), datetime.fromisoformat(grant["expires_at"]).timestamp(), available
         )
 
 

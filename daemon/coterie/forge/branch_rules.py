@@ -4,8 +4,9 @@ Source: GitHub's REST reference for branches, branch protection and rules, and G
 """
 
 from collections.abc import Iterator, Mapping, Sequence
-from dataclasses import dataclass
-from typing import Any, Final
+from dataclasses import dataclass, replace
+from math import inf
+from typing import Any, Final, Literal
 from urllib.parse import quote
 
 from wcmatch import fnmatch
@@ -13,29 +14,35 @@ from wcmatch import fnmatch
 from coterie.forge.api import GitHubApi
 from coterie.forge.responses import ApiError, is_denied
 
-ACTIONS_APP_ID: Final = 15368
-"""The App that provides the checks of GitHub Actions on github.com."""
 ACTIONS_APP: Final = "github-actions"
 """The slug of the App that provides the checks of GitHub Actions. Its ID differs between servers."""
-BRANCHES_MAX: Final = 20
-"""The number of protected branches whose rulesets are read. Each takes a request."""
 GITEA_GLOB_FLAGS: Final = fnmatch.BRACE | fnmatch.DOTMATCH
 """Gitea's rules are glob patterns that can contain {a,b}."""
+
+Source = Literal["any", "actions", "own", "other"]
+"""Who may provide a check: anyone, GitHub Actions, the coterie's App or another App."""
 
 
 @dataclass(frozen=True, slots=True)
 class RequiredCheck:
-    """A check that must pass on `branch`.
+    """A check that one rule requires on its `branches`.
 
     If `app_id` is set, only that GitHub App can provide it. `ruleset` is the ID of the ruleset that requires it, or 0
-    for a branch protection rule. On Gitea and Forgejo, the name `is_pattern`.
+    for a branch protection rule. On Gitea and Forgejo, the name `is_pattern`. `identify_sources` sets `source`.
     """
 
     name: str
-    branch: str
+    branches: tuple[str, ...]
     app_id: int = 0
     ruleset: int = 0
     is_pattern: bool = False
+    source: Source = "any"
+
+    @property
+    def branch(self) -> str:
+        """The branches, for display."""
+        first, *others = self.branches
+        return f"{first} (and {len(others)} more)" if others else first
 
     def matches(self, context: str) -> bool:
         if not self.is_pattern:
@@ -48,18 +55,44 @@ def is_required(context: str, rules: Sequence[RequiredCheck] | None) -> bool:
     return rules is None or any(check.matches(context) for check in rules)
 
 
-async def fetch_branch_rules(api: GitHubApi, full_name: str) -> list[RequiredCheck] | None:
-    """Return the required checks of all protected branches, or None if they cannot all be read. May raise ApiError."""
+async def fetch_branch_rules(api: GitHubApi, full_name: str, branches_max: float = inf) -> list[RequiredCheck] | None:
+    """Return the required checks of all protected branches, or None if they cannot all be read. May raise ApiError.
+
+    On GitHub, each protected branch takes a request, so a caller that asks often should pass `branches_max`.
+    """
     base = f"/repos/{full_name}"
     try:
         if api.host.kind != "github":
             return [check for checks in await api.list_all(f"{base}/branches", _read_gitea_branch) for check in checks]
         branches = await api.list_all(f"{base}/branches", _read_github_branch, params={"protected": "true"})
-        if len(branches) > BRANCHES_MAX:
+        if len(branches) > branches_max:
             return None
-        return [
-            check for name, checks in branches for check in (*checks, *await _fetch_ruleset_checks(api, base, name))
-        ]
+        by_rule: dict[object, RequiredCheck] = {}
+        for name, checks in branches:
+            for check in (*checks, *await _fetch_ruleset_checks(api, base, name)):
+                key = check.name, check.ruleset or name
+                by_rule[key] = replace(check, branches=(*by_rule[key].branches, name)) if key in by_rule else check
+        return list(by_rule.values())
+    except ApiError as error:
+        if not is_denied(error):
+            raise
+        return None
+
+
+async def identify_sources(api: GitHubApi, checks: Sequence[RequiredCheck], own_app_id: str) -> list[RequiredCheck]:
+    """Return the checks with their `source`. If GitHub hides the Actions App, any App may be it. May raise ApiError."""
+    actions_id = await _fetch_actions_id(api) if any(check.app_id for check in checks) else None
+
+    def identify(app_id: int) -> Source:
+        return "own" if str(app_id) == own_app_id else "actions" if actions_id in (app_id, None) else "other"
+
+    return [replace(check, source=identify(check.app_id)) if check.app_id else check for check in checks]
+
+
+async def _fetch_actions_id(api: GitHubApi) -> int | None:
+    try:
+        with (await api.get(f"/apps/{ACTIONS_APP}")).read() as app:
+            return int(app["id"])
     except ApiError as error:
         if not is_denied(error):
             raise
@@ -69,7 +102,7 @@ async def fetch_branch_rules(api: GitHubApi, full_name: str) -> list[RequiredChe
 async def _fetch_ruleset_checks(api: GitHubApi, base: str, branch: str) -> list[RequiredCheck]:
     def read(rule: Mapping[str, Any]) -> Iterator[RequiredCheck]:
         for check in rule["parameters"]["required_status_checks"] if rule["type"] == "required_status_checks" else ():
-            yield RequiredCheck(str(check["context"]), branch, check.get("integration_id") or 0, rule["ruleset_id"])
+            yield RequiredCheck(str(check["context"]), (branch,), check.get("integration_id") or 0, rule["ruleset_id"])
 
     try:
         rules = await api.list_all(f"{base}/rules/branches/{quote(branch)}", lambda rule: list(read(rule)))
@@ -84,10 +117,10 @@ def _read_github_branch(branch: Mapping[str, Any]) -> tuple[str, list[RequiredCh
     name, required = str(branch["name"]), (branch.get("protection") or {}).get("required_status_checks") or {}
     apps = dict.fromkeys(required.get("contexts") or (), 0)
     apps |= {check["context"]: max(check.get("app_id") or 0, 0) for check in required.get("checks") or ()}
-    return name, [RequiredCheck(str(context), name, app_id) for context, app_id in apps.items()]
+    return name, [RequiredCheck(str(context), (name,), app_id) for context, app_id in apps.items()]
 
 
 def _read_gitea_branch(branch: Mapping[str, Any]) -> list[RequiredCheck]:
     """A rule that names no checks requires all that are reported."""
     patterns = (branch.get("status_check_contexts") or ["*"]) if branch.get("enable_status_check") else ()
-    return [RequiredCheck(str(pattern), str(branch["name"]), is_pattern=True) for pattern in patterns]
+    return [RequiredCheck(str(pattern), (str(branch["name"]),), is_pattern=True) for pattern in patterns]

@@ -22,6 +22,10 @@ GH_S_MAX: Final = 10.0
 """The timeout for `gh auth token`."""
 HOST_PREFIX: Final = "COTERIE_TOKEN_"
 """The prefix of per-host variables such as `COTERIE_TOKEN_git_example_org`, which allow using several hosts."""
+APP_SOURCE: Final = "the GitHub App"
+"""The `source` of an App's tokens."""
+_TOKEN_FORM: Final = "/settings/personal-access-tokens/new"
+_REFUSAL: Final = re.compile("Bad credentials|not accessible by personal access token|lacks (?:a permission|the scope)")
 _TOKEN: Final = re.compile(r"[!-~]+")
 _GITHUB: Final = ("GH_TOKEN", "GITHUB_TOKEN")
 _ENTERPRISE: Final = ("GH_ENTERPRISE_TOKEN", "GITHUB_ENTERPRISE_TOKEN")
@@ -56,12 +60,24 @@ def list_token_variables(host: Host) -> tuple[str, ...]:
     return host_variable, *(_GITHUB if host.name == "github.com" or host.name.endswith(".ghe.com") else _ENTERPRISE)
 
 
-def build_token_url(host: Host, full_name: str) -> str:
+def build_token_url(server_url: str, full_name: str, *, administration: str = "read") -> str:
     """Return GitHub's form for a fine-grained token, filled in with what polling, reporting and migrating need."""
     fields = {"name": "Coterie", "target_name": full_name.partition("/")[0], "expires_in": "366"}
     fields |= dict.fromkeys(("actions", "contents", "pull_requests", "statuses"), "write")
-    fields |= dict.fromkeys(("actions_variables", "administration", "environments"), "read")
-    return f"{host.web}/settings/personal-access-tokens/new?{urlencode(fields)}"
+    fields |= {"actions_variables": "read", "administration": administration, "environments": "read"}
+    return f"{server_url}{_TOKEN_FORM}?{urlencode(fields)}"
+
+
+def format_token_advice(server_url: str, full_name: str) -> str:
+    return f"to create a token with the right permissions: {build_token_url(server_url, full_name)}"
+
+
+def needs_new_token(problem: str) -> bool:
+    """Return whether GitHub has refused a personal token, and the text of the error has no link to the form yet.
+
+    Members share their errors as notes, which have no status and are too short for the link.
+    """
+    return _REFUSAL.search(problem) is not None and APP_SOURCE not in problem and _TOKEN_FORM not in problem
 
 
 def parse_token(value: str, source: str) -> Token:

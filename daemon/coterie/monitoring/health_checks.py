@@ -1,7 +1,7 @@
 """Health checks of a daemon and its coterie, with suggested fixes, for the dashboard and `coterie doctor`."""
 
 import shlex
-from collections.abc import Callable, Iterator, Sequence
+from collections.abc import Callable, Collection, Iterator, Sequence
 from dataclasses import dataclass
 from statistics import median_high, median_low
 from typing import Final, Literal
@@ -79,8 +79,11 @@ class HealthChecks:
         if self.triggers is not None:
             yield from self._check_secrets(self.triggers)
             yield from self._check_local_secrets(self.triggers) if status.members > 1 else ()
+            outages = self.triggers.find_outages()
+            for name, problem in outages.items():
+                yield CheckView("repositories", "fail", f"{name}: {problem}", "see: coterie repository list")
             if self.triggers.forge_status is not None:
-                yield from check_repositories(self.triggers.forge_status.status())
+                yield from check_repositories(self.triggers.forge_status.status(), outages)
             for repository in self.triggers.repositories.list_repositories():
                 for warning in repository.warnings:
                     message = f"{repository.repository}: {warning}"
@@ -275,15 +278,15 @@ def check_time_sync(members: Sequence[MemberView]) -> Iterator[CheckView]:
     yield CheckView("time", "warn", message, "run `timedatectl set-ntp true`, or check the other members' clocks")
 
 
-def check_repositories(discovery: DiscoveryView) -> Iterator[CheckView]:
-    """Report the owners, repositories, webhook and runner queues that have errors."""
+def check_repositories(discovery: DiscoveryView, outages: Collection[str] = ()) -> Iterator[CheckView]:
+    """Report the owners, repositories, webhook and runner queues that have errors, except for the `outages`."""
     sources = [(view.owner, view.problem) for view in discovery.owners]
     sources += [(view.repository, view.problem) for view in discovery.repositories]
     sources += [(view.address, view.problem) for view in (discovery.webhook,) if view is not None]
     for source, problem in sources:
-        if problem:
+        if problem and source not in outages:
             yield CheckView("repositories", "warn", f"{source}: {problem}", GITHUB_STATUS_HINT)
-    if sources and not any(problem for _, problem in sources):
+    if sources and not outages and not any(problem for _, problem in sources):
         yield CheckView("repositories", "ok", "all were polled successfully")
     for queue in discovery.runner_queues:
         problem = queue.problem

@@ -24,6 +24,8 @@ CURSORS: Final = "cursors"
 """The subject of the topic with the cursors of an added repository."""
 REMOVED: Final = "removed"
 """The subject of the topic that keeps the names of a removed repository."""
+RUN_NUMBERS: Final = "run-numbers"
+"""The subject of the topic that says, by file name, how many numbers a moved workflow has used on the forge."""
 NOTE_CHARS_MAX: Final = 256
 _ID_CHARS: Final = 16
 

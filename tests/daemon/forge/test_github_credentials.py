@@ -4,6 +4,7 @@ import html
 import json
 import re
 from datetime import UTC, datetime, timedelta
+from functools import partial
 from pathlib import Path
 
 import httpx
@@ -11,16 +12,20 @@ import trio
 from cryptography.hazmat.primitives.asymmetric import rsa
 
 from coterie.cluster.repository_records import update_notes
+from coterie.cluster.triggers.views import TriggerServices
 from coterie.forge.api import GitHubApi, http_client
 from coterie.forge.app_key import AppKey
 from coterie.forge.app_manifest import ManifestFlow
 from coterie.forge.hosts import parse_host
 from coterie.forge.sync import listing
 from coterie.forge.sync.outages import find_alerts, find_outages
+from coterie.forge.tokens import build_token_url
+from coterie.monitoring.health_checks import HealthChecks
 from coterie.monitoring.notifications.alerts import PERSIST_S_MIN, AlertTracker
 from coterie.system.wall_clock import unix_ms
 from coterie_protocols.scheduling.repositories import build_topic
 from daemon.forge.test_added_on_github import CI, github, harness, open_pull_request  # noqa: F401
+from support.fake_daemon import FakeDaemon
 from support.fake_forge.forge import FakeForge, make_json_reply
 from support.git_repository import WorkTree
 from support.repository_harness import JOBS, RepositoryHarness
@@ -65,11 +70,16 @@ async def test_an_expiry_is_announced_and_then_is_an_outage(harness: RepositoryH
     await harness.service.add(url, "", "", None)
     [alert] = find_alerts(harness.peer).values()
     assert f"expires on {github.expiries['token']:%Y-%m-%d}" in alert
+    assert "/settings/personal-access-tokens/new?" in alert
     assert find_outages(harness.peer) == {}
     github.expiries["token"] -= timedelta(days=7)
     await harness.poll()
     [outage] = find_outages(harness.peer).values()
     assert "Bad credentials" in outage
+    assert outage.endswith(build_token_url(github.url, "acme/app"))
+    triggers = TriggerServices(None, None, harness.service, find_outages=partial(find_outages, harness.peer))
+    checks = HealthChecks(FakeDaemon(), triggers=triggers).run_checks().checks
+    assert [check.level for check in checks if outage in check.value] == ["fail"]
     github.tokens.add("new")
     await harness.service.add(url, "", "new", None)
     assert find_alerts(harness.peer) == {}

@@ -10,7 +10,6 @@ import pytest
 from coterie.cluster.repository_records import update_notes
 from coterie.cluster.secrets.shared_service import SharedValueService
 from coterie.cluster.secrets.shared_store import SharedStore
-from coterie.forge.hosts import parse_host
 from coterie.forge.migration import handover
 from coterie.forge.migration.service import MigrationService
 from coterie.forge.reporting.commit_runs import find_commit
@@ -66,8 +65,12 @@ class World:
     def repo(self):
         return self.github.state.repos["acme/app"]
 
-    async def migrate(self, step: str, *files: str, is_dry_run: bool = False):
-        return await self.service.migrate(f"{self.github.url}/acme/app", "", step, files, is_dry_run=is_dry_run)
+    async def migrate(self, step: str, *files: str, is_dry_run: bool = False, **options):
+        return await self.service.migrate(self.url, "", step, files, is_dry_run=is_dry_run, **options)
+
+    @property
+    def url(self) -> str:
+        return f"{self.github.url}/acme/app"
 
     def push(self) -> str:
         self.pushed.append(self.github.state.push("acme/app", {"a": str(len(self.pushed))}).commit)
@@ -108,7 +111,8 @@ def github(tmp_path: Path) -> Generator[FakeForge]:
 
 
 @pytest.fixture
-async def world(tmp_path: Path, github: FakeForge) -> AsyncGenerator[World]:
+async def world(tmp_path: Path, github: FakeForge, monkeypatch: pytest.MonkeyPatch) -> AsyncGenerator[World]:
+    monkeypatch.setattr("coterie.forge.rate_limits.WRITE_INTERVAL_S", 0.0)
     node = ServiceHarness(tmp_path / "node", slots=0, labels=("nowhere",), version=VERSION)
     harness = RepositoryHarness(tmp_path, github.get_environment(), node=node)
     store = SharedStore(harness.replica, harness.node.peer_harness.key)
@@ -135,7 +139,7 @@ async def test_the_plan_says_what_stays_and_imports_values_without_changing_the_
     await world.harness.poll()
     assert (await world.migrate("move", is_dry_run=True)).changes == (
         f"let any source provide the check {CHECK!r} on main",
-        *(f"disable {name}.yml" for name in ("ci", "deploy", "notify")),
+        *(f"disable {name}.yml on the forge" for name in ("ci", "deploy", "notify")),
     )
     assert (world.harness.list_plans(), world.harness.list_registered(), world.list_writes()) == ([], {}, [])
     with pytest.raises(UserError, match="has to stay"):
@@ -273,7 +277,7 @@ async def test_add_selects_workflows_and_warns_that_the_forge_runs_them_too(worl
 
 
 async def test_the_token_of_the_prefilled_link_is_enough_unless_a_rule_must_change(world: World) -> None:
-    link = build_token_url(parse_host(world.github.url, world.github.get_environment()), "acme")
+    link = build_token_url(world.github.url, "acme")
     world.github.permissions["token"] = dict(parse_qsl(urlsplit(link).query))
     assert "write access to Administration" in " ".join((await world.migrate("plan")).notes)
     with pytest.raises(UserError, match=r"(?i)administ"):
@@ -311,11 +315,12 @@ async def test_nothing_moves_if_the_token_cannot_write_statuses(world: World) ->
     world.github.permissions["token"] = dict.fromkeys(
         ("actions", "administration", "contents", "pull_requests"), "write"
     )
-    with pytest.raises(UserError, match="cannot write commit statuses"):
+    with pytest.raises(UserError, match="cannot write commit statuses") as raised:
         await world.migrate("move")
     assert (world.repo.disabled, world.warnings) == (set(), "")
     view = await world.harness.service.add(f"{world.github.url}/acme/app", "", "", None)
     assert "cannot write commit statuses" in view.warnings[-1]
+    assert all("/settings/personal-access-tokens/new?" in text for text in (raised.value.hint, view.warnings[-1]))
 
 
 async def test_later_changes_that_break_a_check_or_a_link_are_reported(world: World) -> None:
@@ -378,6 +383,12 @@ async def test_the_default_permissions_move_with_the_workflows(world: World) -> 
     assert "stamp.yml pushes, but its token would be read-only" in " ".join((await world.migrate("plan")).notes)
     world.repo.default_permissions = "write"
     assert "read-only" not in " ".join((await world.migrate("plan")).notes)
+    disable, world.github.routes[DISABLE] = world.github.routes[DISABLE], lambda _: make_error_reply(403, "no")
+    with pytest.raises(UserError, match="403"):
+        await world.migrate("move", "stamp.yml")
     assert world.harness.service.list_repositories()[0].default_permissions == "read"
+    world.github.routes[DISABLE] = disable
     assert (await world.migrate("move", "stamp.yml")).secrets == ()
     assert world.harness.service.list_repositories()[0].default_permissions == "write"
+    await world.migrate("undo")
+    assert world.harness.service.list_repositories()[0].default_permissions == "read"

@@ -207,6 +207,10 @@ class ModelForge:
             case ["actions", "workflows"]:
                 state = "active" if self.is_actions_enabled else "disabled_manually"
                 return {"workflows": [{"path": ".github/workflows/production.yml", "state": state}]}
+            case ["actions", "permissions"]:
+                return {"enabled": True}
+            case ["actions", *_, "runs"]:
+                return {"workflow_runs": []}
             case ["branches" | "rules" | "branch_protections", *_]:
                 return []
             case ["users", _]:

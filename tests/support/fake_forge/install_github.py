@@ -32,7 +32,8 @@ DELETE /orgs/{org}/actions/runners/{runner_id}, DELETE /repos/{owner}/{repo}/act
 GET /repos/{owner}/{repo}/pulls, GET /repos/{owner}/{repo}/pulls/{pull_number}, GET /repos/{owner}/{repo}/releases
 GET /repos/{owner}/{repo}/activity, GET /repos/{owner}/{repo}/commits/{ref}
 GET /repos/{owner}/{repo}/actions/permissions/access, GET /repos/{owner}/{repo}/actions/variables
-GET /repos/{owner}/{repo}/actions/permissions/workflow
+GET /repos/{owner}/{repo}/actions/permissions/workflow, GET /repos/{owner}/{repo}/actions/permissions
+GET /repos/{owner}/{repo}/actions/workflows/{workflow_id}/runs, GET /apps/{app_slug}
 GET /repos/{owner}/{repo}/branches, GET /repos/{owner}/{repo}/branches/{branch}
 GET /repos/{owner}/{repo}/branches/{branch}/protection/required_status_checks
 PATCH /repos/{owner}/{repo}/branches/{branch}/protection/required_status_checks

@@ -7,7 +7,7 @@ import re
 
 NOT_ACCESSIBLE = "Resource not accessible by personal access token"
 _SCOPES = {
-    "actions/permissions/.*|actions/runners.*|branches/.+/protection.*": "administration",
+    "actions/permissions.*|actions/runners.*|branches/.+/protection.*": "administration",
     "actions/variables": "actions_variables",
     "environments/[^/]+/variables": "environments",
     "actions/.*|environments.*": "actions",

@@ -46,6 +46,7 @@ def serialize_repo(call: RouteCall, repo: Repo, schema: str = "minimal-repositor
         "pushed_at": format_rfc3339(repo.pushed_at),
         "owner": owner,
         "size": len(repo.files),
+        "has_pull_requests": repo.has_pull_requests,
     }
     return call.forge.description.fill_required(schema, payload)
 
@@ -283,6 +284,8 @@ def get_rate_limit(call: RouteCall) -> Reply:
 
 
 def list_pulls(call: RouteCall, repo: Repo) -> Reply:
+    if not repo.has_pull_requests:  # as on Gitea
+        return make_error_reply(404, "Not Found")
     matching = [pull for pull in reversed(repo.pulls) if pull["state"] == call.query.get("state", "open")]
     return call.paginate([_serialize_pull(call, repo, pull, "pull-request-simple") for pull in matching])
 

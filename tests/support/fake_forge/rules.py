@@ -9,7 +9,8 @@ from support.fake_forge.forge import Reply, Route, RouteCall, make_error_reply, 
 from support.fake_forge.rest import REPO, serialize_repo, with_repo
 from support.fake_forge.state import Repo
 
-ACTIONS_APP_ID = 15368
+ACTIONS_APP_ID = 15
+"""Each server gives its own ID to the App of GitHub Actions."""
 RULESET_ID = 7
 
 
@@ -28,7 +29,8 @@ def describe_branch(call: RouteCall, repo: Repo, schema: str) -> dict[str, Any]:
 
 def list_branches(call: RouteCall, repo: Repo) -> Reply:
     branch = describe_branch(call, repo, "short-branch")
-    return call.paginate([branch] if branch["protected"] or call.query.get("protected") != "true" else [])
+    others = [branch | {"name": name, "protection": {"enabled": False}} for name in repo.ruled_branches]
+    return call.paginate([*others, branch] if branch["protected"] or call.query.get("protected") != "true" else [])
 
 
 def get_branch(call: RouteCall, repo: Repo) -> Reply:
@@ -59,13 +61,14 @@ def edit_ruleset(call: RouteCall, repo: Repo) -> Reply:
 
 
 def list_branch_rules(call: RouteCall, repo: Repo) -> Reply:
-    rules = repo.rules if call.parameters["branch"] == repo.branch else []
+    rules = repo.rules if call.parameters["branch"] in (repo.branch, *repo.ruled_branches) else []
     return call.paginate([{**rule, "ruleset_id": RULESET_ID} for rule in rules])
 
 
 def list_runs(call: RouteCall, repo: Repo) -> Reply:
     """Workflow runs: newest first."""
     runs = [run for run in reversed(repo.runs) if run["head_sha"] == call.query.get("head_sha", run["head_sha"])]
+    runs = [run for run in runs if run["path"].endswith(f"/{call.parameters.get('workflow_id', '')}".rstrip("/"))]
     fields = {"repository": serialize_repo(call, repo), "head_repository": serialize_repo(call, repo)}
     runs = [call.forge.description.fill_required("workflow-run", run | fields) for run in runs]
     return call.paginate(runs, lambda items: {"total_count": len(runs), "workflow_runs": items})
@@ -99,6 +102,18 @@ def get_access_level(call: RouteCall, repo: Repo) -> Reply:
     return make_json_reply({"access_level": repo.access_level})
 
 
+def get_permissions(call: RouteCall, repo: Repo) -> Reply:
+    """Actions permissions: turning Actions off leaves the state of each workflow as it is."""
+    return make_json_reply({"enabled": repo.has_actions})
+
+
+def get_app(call: RouteCall) -> Reply:
+    """Apps: anyone can look up a public App."""
+    if call.parameters["app_slug"] != "github-actions":
+        return make_error_reply(404, "Not Found")
+    return make_json_reply(call.forge.description.fill_required("nullable-integration", {"id": ACTIONS_APP_ID}))
+
+
 def get_default_permissions(call: RouteCall, repo: Repo) -> Reply:
     return make_json_reply(
         {"default_workflow_permissions": repo.default_permissions, "can_approve_pull_request_reviews": False}
@@ -121,10 +136,12 @@ ROUTES: dict[str, Route] = {
         f"GET {REPO}/rules/branches/{{branch}}": list_branch_rules,
         f"GET {REPO}/actions/permissions/access": get_access_level,
         f"GET {REPO}/actions/permissions/workflow": get_default_permissions,
+        f"GET {REPO}/actions/permissions": get_permissions,
         f"GET {REPO}/actions/runs": list_runs,
+        f"GET {REPO}/actions/workflows/{{workflow_id}}/runs": list_runs,
         f"GET {REPO}/actions/variables": list_variables,
         f"GET {REPO}/environments": list_environments,
         f"GET {_ENVIRONMENT}/variables": list_variables,
         f"GET {_ENVIRONMENT}/deployment-branch-policies": list_branch_policies,
     }.items()
-}
+} | {"GET /apps/{app_slug}": get_app}

@@ -53,6 +53,10 @@ class Repo:
     """The required checks of the default branch's protection rule, if it has one."""
     rules: list[dict[str, Any]] = field(default_factory=list)
     """The rules of a ruleset for the default branch."""
+    ruled_branches: list[str] = field(default_factory=list)
+    """Other branches to which that ruleset applies."""
+    has_actions: bool = True
+    has_pull_requests: bool = True
     environments: list[dict[str, Any]] = field(default_factory=list)
     variables: dict[str, dict[str, str]] = field(default_factory=dict)
     """By environment, or "" for the repository."""
@@ -70,7 +74,8 @@ class Repo:
         times = {"run_started_at": format_rfc3339(self.pushed_at), "updated_at": format_rfc3339(self.pushed_at + 90)}
         result = {"event": event, "head_sha": commit, "status": "completed", "conclusion": "success", **times}
         paths = (f".github/workflows/{file}" for file in files)
-        self.runs += [{"path": path, **result} for path in paths if path not in self.disabled]
+        for path in (path for path in paths if path not in self.disabled):
+            self.runs.append({"path": path, "run_number": 1 + sum(run["path"] == path for run in self.runs), **result})
 
     @property
     def full_name(self) -> str:

@@ -95,7 +95,9 @@ def _add_migration_routes(router: APIRouter, migrations: MigrationOperations) ->
     @router.post("/v1/repositories/migrate", **describe_response(MigrationView))
     async def migrate(body: bodies.MigrateRepositoryBody) -> Response:
         """Plan, shadow, move or give back the workflows that a forge's own Actions run."""
-        view = await migrations.migrate(body.location, body.token, body.step, body.workflows, is_dry_run=body.dry_run)
+        view = await migrations.migrate(
+            body.location, body.token, body.step, body.workflows, is_dry_run=body.dry_run, confirmed=body.confirmed
+        )
         return build_json_response(view)
 
 

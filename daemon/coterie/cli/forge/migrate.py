@@ -58,7 +58,7 @@ def migrate(
         preview = client.migrate_repository({**request, "dry_run": True})
         if preview["chosen"] or preview["changes"]:
             _confirm(preview, step)
-        request["workflows"] = tuple(preview["chosen"]) or files
+        request["confirmed"] = (*preview["chosen"], *preview["changes"])
     document = client.migrate_repository(request)
     refresh_recorded_names(client)
     if as_json:
@@ -73,13 +73,13 @@ def migrate(
 
 def _confirm(preview: MigrationDocument, step: str) -> None:
     for change in preview["changes"]:
-        print_message(f"on the forge: {change}")
+        print_message(f"this will {change}")
     for note in preview["notes"]:
         print_message(note)
     if step == "move" and preview["secrets"]:
         print_message(f"warning: these secrets are not set: {', '.join(item['name'] for item in preview['secrets'])}")
     place = "coterie" if step == "move" else "forge"
-    confirm(f"Run {', '.join(preview['chosen']) or 'the workflows'} only on the {place}?", yes=False)
+    confirm(f"Run {', '.join(preview['chosen'])} only on the {place}?" if preview["chosen"] else "Continue?", yes=False)
 
 
 def _print_plan(document: MigrationDocument) -> None:

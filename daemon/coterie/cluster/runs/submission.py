@@ -26,6 +26,7 @@ from coterie_protocols.encoding import Cid
 from coterie_protocols.errors import TryLater, UserError
 from coterie_protocols.identity import PeerId, SigningKey
 from coterie_protocols.replica.replica import Replica
+from coterie_protocols.scheduling.repositories import RUN_NUMBERS, build_topic
 from coterie_protocols.scheduling.task_facts import ON_BEHALF_OF_INPUT, collect_task_facts
 from coterie_protocols.sync.messages import DISK, QUEUED
 from coterie_protocols.workflow.calls import WORKFLOWS_DIR
@@ -301,9 +302,13 @@ def plan_submission(
 
 
 def get_next_run_number(request: SubmitRequest, replica: Replica) -> int:
-    """Return the number of a workflow's next run, counting those under the repository's former names."""
+    """Return the number of a workflow's next run, counting those under former names and on the forge."""
     names = get_repository_name(request.git), *request.git.former_names.split()
-    return 1 + sum(replica.runs.get_next_number(name, request.file) - 1 for name in names)
+    count = sum(replica.runs.get_next_number(name, request.file) - 1 for name in names)
+    provenance = request.git.provenance
+    offsets = replica.coterie.get_notes(build_topic(provenance.repository_id, RUN_NUMBERS)) if provenance else {}
+    offset = offsets.get(request.file.rpartition("/")[2])
+    return 1 + count + (int(offset.text) if offset and offset.text.isdecimal() else 0)
 
 
 def _build_options(request: SubmitRequest, replica: Replica, skips_by_default: bool | None) -> RunOptions:

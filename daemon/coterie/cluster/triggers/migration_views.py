@@ -76,7 +76,17 @@ class MigrationOperations(Protocol):
     """The service behind the route for migrations. Errors are UserErrors."""
 
     async def migrate(
-        self, location: str, token: str, step: MigrationStep, files: tuple[str, ...], *, is_dry_run: bool
+        self,
+        location: str,
+        token: str,
+        step: MigrationStep,
+        files: tuple[str, ...],
+        *,
+        is_dry_run: bool,
+        confirmed: tuple[str, ...] | None = None,
     ) -> MigrationView:
-        """Apply a step to the given workflow files, or to all for which it is possible."""
+        """Apply a step to the given workflow files, or to all for which it is possible.
+
+        If `confirmed` is not None, change nothing unless it equals `chosen` followed by `changes`.
+        """
         ...

@@ -1,5 +1,6 @@
 """API views and service protocols for registered workflows and repositories."""
 
+from collections.abc import Callable, Mapping
 from dataclasses import dataclass
 from pathlib import Path
 from typing import Literal, Protocol
@@ -218,3 +219,5 @@ class TriggerServices:
     repositories: RepositoryOperations
     forge_status: ForgeStatusProvider | None = None
     migrations: MigrationOperations | None = None
+    find_outages: Callable[[], Mapping[str, str]] = dict
+    """Returns, by name, why no member can poll or report an added repository."""

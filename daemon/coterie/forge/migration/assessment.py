@@ -6,8 +6,10 @@ from dataclasses import dataclass, field
 from typing import Final
 
 from coterie.cluster.oidc_signers import list_signers
-from coterie.forge.branch_rules import ACTIONS_APP_ID, RequiredCheck
+from coterie.forge.branch_rules import RequiredCheck
 from coterie.forge.check_names import format_check_name, read_workflow_name
+from coterie.forge.migration.pushing_steps import appears_to_push
+from coterie.forge.reporting.commit_runs import REPORTED_EVENTS
 from coterie.forge.repositories.commit_workflows import TRANSIENT_ERRORS, CommitWorkflows
 from coterie.forge.repositories.events import RepositoryEvent
 from coterie.forge.repositories.workflow_modes import get_file_name
@@ -40,8 +42,6 @@ _HOSTED_ACTIONS: Final = {
     "actions/deploy-pages": "it deploys to GitHub Pages",
     "github/codeql-action": "it uploads to GitHub's code scanning",
 }
-_PUSHING_ACTIONS: Final = ("stefanzweifel/git-auto-commit-action", "endbug/add-and-commit", "ad-m/github-push-action")
-_PUSH_COMMAND: Final = re.compile(r"\bgit\b[^\n;&|]* push\b|\bsemantic-release\b")
 _MERGE_COMMAND: Final = re.compile(r"\bgh +pr +merge\b")
 _EXPRESSION: Final = re.compile(r"\$\{\{.*?\}\}", re.DOTALL)
 _UNKNOWN: Final = "\1"
@@ -53,6 +53,7 @@ class Assessment:
     """One workflow. `jobs` has the display names of its jobs, and `open_jobs` the start of those not yet known."""
 
     file: str
+    path: str
     name: str
     title: str
     """The name as in its checks."""
@@ -61,6 +62,8 @@ class Assessment:
     job_keys: Sequence[str] = ()
     jobs: list[str] = field(default_factory=list[str])
     open_jobs: list[str] = field(default_factory=list[str])
+    required_names: set[str] = field(default_factory=set[str])
+    """The names of its checks that a branch rule requires."""
     usage: SecretUsage = field(default_factory=SecretUsage)
     environments_by_secret: Mapping[str, set[str]] = field(default_factory=dict[str, set[str]])
     pushes: bool = False
@@ -68,23 +71,28 @@ class Assessment:
     has_own_secrets: bool = False
     pushes_without_permission: bool = False
 
+    def list_check_names(self, host_type: str) -> set[str]:
+        """Return the names of the checks of the jobs that are known."""
+        events = {trigger.event for trigger in self.triggers}.intersection(REPORTED_EVENTS)
+        return {format_check_name(host_type, self.title, event, job) for event in events for job in self.jobs}
+
     def provides(self, check: RequiredCheck, host_type: str) -> bool:
         """Return whether the workflow reports a job under a required name once it has moved."""
+        if check.source == "other":  # another service's check must not be unbound because a job has its name
+            return False
         for event in (trigger.event for trigger in self.triggers):
             if any(check.matches(format_check_name(host_type, self.title, event, job)) for job in self.jobs):
                 return True
             for job in self.open_jobs:
                 pattern = re.escape(format_check_name(host_type, self.title, event, f"{job}\0"))
-                pattern = pattern.replace("\0", "(?: [(/].*)?").replace(_UNKNOWN, ".*")
-                # An unknown name must not be taken for the check of another service, and unbound from it.
-                if (_UNKNOWN not in job or check.app_id in (0, ACTIONS_APP_ID)) and re.fullmatch(pattern, check.name):
+                if re.fullmatch(pattern.replace("\0", "(?: [(/].*)?").replace(_UNKNOWN, ".*"), check.name):
                     return True
         return False
 
     def owns(self, check: RequiredCheck, host_type: str) -> bool:
         """Return whether a required name belongs to this workflow, even if the coterie would not report it."""
         if host_type == "github":
-            return check.name in self.jobs
+            return check.source != "other" and check.name in self.jobs
         return check.name.startswith(f"{self.title} / ".lstrip())
 
     def follows(self, other: "Assessment") -> bool:
@@ -108,24 +116,21 @@ async def assess_workflows(workflows: CommitWorkflows, commit: str) -> dict[str,
     }
 
 
-def find_linked(files: Sequence[str], assessments: Mapping[str, Assessment]) -> list[str]:
-    """Return `files`, and the workflows that `workflow_run` or a possible loop links to them in either direction."""
-    linked = list(files)
-    for file in linked:  # it grows
-        this = assessments[file]
-        others = (item for item in assessments.values() if _is_linked(item, this) or _is_linked(this, item))
-        linked += [item.file for item in others if item.file not in linked]
-    return linked
-
-
-def _is_linked(first: Assessment, second: Assessment) -> bool:
-    return first.follows(second) or first.may_loop_with(second)
+def describe_link(first: Assessment, second: Assessment) -> str:
+    """Return why two workflows must run on the same side, as words that precede the second's file, or ""."""
+    if first.may_loop_with(second) or second.may_loop_with(first):
+        return "its pushes could start a loop with"
+    if first.follows(second) or second.follows(first):
+        return "`workflow_run` links it to"
+    # If the two sides report one name, the forge shows the later result instead of the worse one.
+    shared = first.required_names & second.required_names
+    return f"it shares the required check {min(shared)!r} with" if shared else ""
 
 
 async def _assess(workflows: CommitWorkflows, commit: str, path: str) -> Assessment:
     files, subscription = await workflows.read_files(commit), workflows.subscription
     title, submitter = read_workflow_name(files[path]), workflows.starter.registry.submitter
-    assessment = Assessment(get_file_name(path), title.strip() or get_file_name(path), title)
+    assessment = Assessment(get_file_name(path), path, title.strip() or get_file_name(path), title)
     event = RepositoryEvent("push", "", subscription.default_ref, commit, "", {})
     try:
         request = workflows.build_request(path, files, event)
@@ -151,8 +156,11 @@ async def _assess(workflows: CommitWorkflows, commit: str, path: str) -> Assessm
         assessment.obstacles.append(f"these of its triggers are not served: {', '.join(unserved)}")
     repository = workflows.repository
     assessment.has_own_secrets = bool(assessment.usage.secrets - list_token_names(repository.host_type))
+    pushes_by_job: dict[tuple[str, str], bool] = {}  # the jobs of a matrix have the same steps
     for name, called, job in _iter_jobs(submission, "", repository.host_type):
-        if any(map(_is_push, job.steps)):
+        if (key := (called.plan.file, job.job)) not in pushes_by_job:
+            pushes_by_job[key] = await appears_to_push(job.steps, workflows.git, commit)
+        if pushes_by_job[key]:
             permissions = resolve_permissions(called, job.job, get_default_permissions(repository.default_permissions))
             assessment.pushes = True
             assessment.pushes_without_permission |= permissions.get("contents") != "write"
@@ -184,10 +192,6 @@ def _read_open_name(submission: Submission, job: PlannedJob) -> str:
 
 def _uses(step: Step, *prefixes: str) -> bool:
     return any(name.lower().startswith(prefixes) for name in iter_action_names(step.uses))
-
-
-def _is_push(step: Step) -> bool:
-    return _uses(step, *_PUSHING_ACTIONS) or _PUSH_COMMAND.search(step.run or "") is not None
 
 
 def _list_obstacles(submission: Submission, job: PlannedJob, replica: Replica, host_type: str) -> Iterator[str]:

@@ -10,16 +10,16 @@ import structlog
 import trio
 
 from coterie.cluster.repository_records import read_notes, update_notes
-from coterie.forge.app_key import SOURCE
-from coterie.forge.branch_rules import ACTIONS_APP_ID, RequiredCheck
-from coterie.forge.migration.forge_actions import ForgeActions
-from coterie.forge.migration.state import MigrationState, build_binding_key, fetch_state
+from coterie.forge.branch_rules import RequiredCheck
+from coterie.forge.migration.state import OWN_PREFIX, MigrationState, build_binding_key, fetch_state
+from coterie.forge.repositories.forge_actions import ForgeActions
 from coterie.forge.repositories.repository_sync import format_with_hint
 from coterie.forge.repositories.workflow_modes import compute_digest, read_modes
 from coterie.forge.responses import ApiResponse
 from coterie.forge.sync.added import FORGE_TYPES
 from coterie.forge.sync.added_poller import AddedPoller
-from coterie.forge.sync.listing import APP_PREFIX, EXPIRY_PREFIX, MEMBER_PREFIXES, WARNINGS
+from coterie.forge.sync.listing import APP_PREFIX, EXPIRY_PREFIX, MEMBER_PREFIXES, WARNINGS, add_token_advice
+from coterie.forge.tokens import APP_SOURCE
 from coterie_protocols.errors import UserError
 from coterie_protocols.scheduling.repositories import Repository, build_topic
 
@@ -27,9 +27,11 @@ CHECK_INTERVAL_S: Final = 30.0
 AUDIT_INTERVAL_S: Final = 3600.0
 """How often a repository is audited even if its modes and its default branch stay the same."""
 AUDIT_INTERVAL_S_MIN: Final = 300.0
+BRANCHES_MAX: Final = 100
+"""With more protected branches, an audit leaves out the required checks, because each branch takes a request."""
 EXPIRY_NOTICE_S: Final = 7 * 86_400
 _MIGRATE: Final = "coterie repository migrate"
-_OWN_PREFIX: Final = "coterie: "
+_BOUND: Final = "only another App may provide it; let any source provide it"
 
 log = structlog.get_logger(__name__)
 
@@ -66,16 +68,17 @@ class Auditor:
         try:
             api, app = await added.get_api(repository, entry), added.clients.app
             response = await api.get(f"/repos/{repository.full_name}")
-            is_renewed = api.token is not None and api.token.source == SOURCE
+            is_renewed = api.token is not None and api.token.source == APP_SOURCE
             expiry = None if is_renewed else response.find_token_expiry(EXPIRY_NOTICE_S)
             notes = {
                 EXPIRY_PREFIX + peer.replica.me: f"{expiry:%Y-%m-%d}" if expiry else "",
                 APP_PREFIX + peer.replica.me: app.id if app and api.host.kind == "github" else "",
             }
             if is_leader:
-                state = await fetch_state(self.poller.sync.starter, await added.subscribe(repository, entry))
+                subscription = await added.subscribe(repository, entry)
+                state = await fetch_state(self.poller.sync.starter, subscription, app, BRANCHES_MAX)
                 notes |= {key: "" for key in read_notes(peer, topic) if not key.startswith(MEMBER_PREFIXES)}
-                warnings = [*_list_warnings(state, app.id if app else ""), *(() if app else _check_token(response))]
+                warnings = [*_list_warnings(state), *(() if app else _check_token(response))]
                 notes |= {str(index): text for index, text in enumerate(warnings)}
             if peer.replica.coterie.repositories.get(repository.id) is not None:
                 await update_notes(peer, topic, notes)
@@ -93,7 +96,7 @@ class Auditor:
             if api.token is not None:
                 await ForgeActions(api, repository.full_name).require_status_access()
         except UserError as error:
-            return [format_with_hint(error)]
+            return [add_token_advice(format_with_hint(error), repository)]
         return []
 
 
@@ -108,37 +111,46 @@ def _check_token(response: ApiResponse) -> Iterator[str]:
         yield "the token lacks the scope `repo`, so commits get no statuses; replace it with `--with-token`"
 
 
-def _list_warnings(state: MigrationState, app_id: str) -> Iterator[str]:
-    running = [file for file in state.assessments if state.get_mode(file) in ("run", "moved")]
-    if twice := [file for file in running if state.forge_states.get(file) == "active"]:
+def _list_warnings(state: MigrationState) -> Iterator[str]:
+    if twice := [file for file in state.assessments if len(_find_sides(state, file)) > 1]:
         yield f"these workflows also run on the forge's Actions; stop that with `{_MIGRATE} --move`: {', '.join(twice)}"
-    yield from list_outages(state, app_id)
+    yield from list_outages(state)
 
 
-def list_outages(state: MigrationState, app_id: str) -> Iterator[str]:
-    """Yield what runs or is reported nowhere. `app_id` is that of the coterie's App, if it has one."""
+def list_outages(state: MigrationState) -> Iterator[str]:
+    """Yield what does not run or is not reported where it should be."""
+    if returned := ", ".join(file for file in state.assessments if _is_returned(state, file)):
+        yield f"the forge runs these moved workflows again, so they do not run here; use --move or --undo: {returned}"
     sides = {file: _find_sides(state, file) for file in state.assessments}
     for (file, item), (other, followed) in permutations(state.assessments.items(), 2):
         if sides[file] and sides[other] and not sides[file] & sides[other] and item.follows(followed):
             yield f"{file} follows {other}, which runs on the other side; move or undo both: {_MIGRATE} --help"
         if sides[file] == {"coterie"} and "forge" in sides[other] and item.may_loop_with(followed):
             yield f"{file} and {other} both push, and may start each other for ever; move or undo both"
+        shared = item.required_names & followed.required_names
+        if shared and state.get_mode(file) == "moved" and sides[file] != sides[other] and "forge" in sides[other]:
+            yield f"{file} and {other} report {min(shared)!r} from both sides, which can hide a failure; rename one"
     if interrupted := state.list_interrupted():
         yield f"a handover was interrupted; finish it with `{_MIGRATE} --move` or `--undo`: {', '.join(interrupted)}"
     for check in state.rules or ():
-        if cause := _explain_missing_check(state, check, app_id):
+        if cause := _explain_missing_check(state, check):
             yield f"{check.branch} requires the check {check.name!r}, but {cause}"
 
 
+def _is_returned(state: MigrationState, file: str) -> bool:
+    return state.get_mode(file) == "moved" and state.forge_states.get(file) == "active"
+
+
 def _find_sides(state: MigrationState, file: str) -> set[str]:
-    runs = {"coterie": state.get_mode(file) in ("run", "moved"), "forge": state.forge_states.get(file) == "active"}
+    runs_here = state.get_mode(file) in ("run", "moved") and not _is_returned(state, file)
+    runs = {"coterie": runs_here, "forge": state.forge_states.get_effective(file) == "active"}
     return {side for side, is_running in runs.items() if is_running}
 
 
-def _explain_missing_check(state: MigrationState, check: RequiredCheck, app_id: str) -> str:
+def _explain_missing_check(state: MigrationState, check: RequiredCheck) -> str:
     """Return why a required check never arrives, or an empty string if it does or may come from another service."""
-    if check.name.startswith(_OWN_PREFIX):
-        file, _, job = check.name.removeprefix(_OWN_PREFIX).partition(" / ")
+    if check.name.startswith(OWN_PREFIX):
+        file, _, job = check.name.removeprefix(OWN_PREFIX).partition(" / ")
         if check.is_pattern and not {"*", "?", "{", "["}.isdisjoint(check.name):
             is_reported = any(state.get_mode(name) == "run" for name in state.assessments)
         else:
@@ -148,13 +160,15 @@ def _explain_missing_check(state: MigrationState, check: RequiredCheck, app_id: 
     providers = state.find_providers(check)
     if not providers:
         has_moved = build_binding_key(check) in state.read_undo_notes()
+        if check.source == "other":
+            return _BOUND if has_moved else ""
         is_lost = has_moved or any(state.get_mode(file) == "moved" for file in state.find_owners(check))
         if is_lost:
             return "no workflow reports that name; change the rule or the job's `name`"
-        is_doubtful = check.app_id == ACTIONS_APP_ID and "moved" in map(state.get_mode, state.assessments)
+        is_doubtful = check.source == "actions" and "moved" in map(state.get_mode, state.assessments)
         return "only from the forge's Actions; if a moved workflow reports it, allow any source" if is_doubtful else ""
     if any(state.forge_states.get(file) != "disabled" for file in providers):
         return ""
     if not any(state.get_mode(file) == "moved" for file in providers):
         return f"{providers[0]} is disabled on the forge; to report that name: {_MIGRATE} --move -w {providers[0]}"
-    return "" if str(check.app_id) in ("0", app_id) else "only another App may provide it; let any source provide it"
+    return _BOUND if check.source == "actions" else ""

@@ -6,6 +6,7 @@ from urllib.parse import quote
 from coterie.forge.api import GitHubApi
 from coterie.forge.branch_rules import RequiredCheck
 from coterie.forge.responses import ApiError, is_denied
+from coterie.forge.tokens import build_token_url
 
 ANY_SOURCE: Final = -1
 """In branch protection. Without an `app_id`, GitHub would bind the check to the App that last provided it."""
@@ -17,14 +18,15 @@ async def bind_check(api: GitHubApi, full_name: str, check: RequiredCheck, app_i
         if check.ruleset:
             await _bind_in_ruleset(api, f"/repos/{full_name}/rulesets/{check.ruleset}", check.name, app_id)
         else:
-            path = f"/repos/{full_name}/branches/{quote(check.branch)}/protection/required_status_checks"
+            path = f"/repos/{full_name}/branches/{quote(check.branches[0])}/protection/required_status_checks"
             await _bind_in_protection(api, path, check.name, app_id)
     except ApiError as error:
         if not is_denied(error):
             raise
+        url = build_token_url(api.host.web, full_name, administration="write")
         raise ApiError(
             f"cannot change the source of the required check {check.name!r} on {check.branch}: {error.message}",
-            "change it in the rules of the repository or its organization, or use a token that may administer them",
+            f"change it in the rules of the repository or its organization, or use a token that may do so: {url}",
             error.response,
         ) from None
 

@@ -4,16 +4,18 @@ from collections.abc import Collection
 from dataclasses import dataclass, replace
 from typing import Final
 
-from coterie.forge.migration.forge_actions import ForgeActions
 from coterie.forge.repositories.activities import Activity
 from coterie.forge.repositories.commit_workflows import CommitWorkflows
+from coterie.forge.repositories.cursors import PULL_PREFIX
 from coterie.forge.repositories.events import RepositoryEvent, build_push_events
+from coterie.forge.repositories.forge_actions import ForgeActions
 from coterie.forge.repositories.forge_queries import Document, list_pull_requests
 from coterie.forge.repositories.payloads import complete_event
 from coterie.forge.repositories.pull_request_events import PullRequestEvents, is_from_fork
 from coterie.forge.repositories.pushers import UNKNOWN_USER
 from coterie.forge.repositories.pushes import BRANCH, Refs, read_push
 from coterie.forge.repositories.workflow_modes import get_file_name
+from coterie_protocols.errors import TryLater
 
 SHADOWED_PULL_REQUESTS_MAX: Final = 5
 
@@ -29,6 +31,8 @@ class CatchUp:
 
     async def start_shadow_runs(self) -> None:
         """Run the last commit of the default branch and the newest pull requests, to have something to compare."""
+        if not self.files:  # the repository may be empty
+            return
         git, ref = self.workflows.git, self.workflows.subscription.default_ref
         parent = await git.query_line("rev-parse", "--verify", "-q", f"{self.refs[ref]}^")
         push = await read_push(git, ref, {ref: parent} if parent else {}, self.refs)
@@ -42,19 +46,22 @@ class CatchUp:
     async def start_moved_runs(self) -> list[str]:
         """Run the open pull requests, and return what happened to each.
 
-        A workflow that the forge has already started or queued for a pull request keeps that result. Another run could
-        repeat a deployment, and would block a pull request that is ready to be merged.
+        A workflow that either side has already started or queued for a pull request's head keeps that result. Another
+        run could repeat a deployment, and would block a pull request that is ready to be merged.
         """
         notes: list[str] = []
         for pull_request in await self._list_open():
-            runs, name = await self.actions.list_runs(pull_request["head"]["sha"]), f"#{pull_request['number']}"
+            number, head = int(pull_request["number"]), str(pull_request["head"]["sha"])
+            runs, name = await self.actions.list_runs(head), f"#{number}"
+            if self.workflows.subscription.cursors.take_snapshot().values.get(f"{PULL_PREFIX}{number}/head") != head:
+                continue  # the poller starts its runs
             if runs is None:
                 notes.append(f"the forge did not list its runs of pull request {name}; to run it here, push to it")
                 continue
-            started = {run.file for run in runs if run.is_valid and run.event.startswith("pull_request")}
+            started = {run.file for run in runs if run.event.startswith("pull_request")}
             if kept := sorted(started.intersection(self.files)):
                 notes.append(f"pull request {name} keeps the forge's results of {', '.join(kept)} until its next push")
-            missing = set(self.files) - started
+            missing = set(self.files) - started - self._find_started_here(number, head)
             for event in await self._build_events(pull_request, "moved") if missing else ():
                 if not event.is_fork:
                     notes += [f"started {file} for pull request {name}" for file in await self._start(event, missing)]
@@ -62,8 +69,23 @@ class CatchUp:
                     notes.append(f"pull request {name} is from a fork; to request its approval, close and reopen it")
         return notes
 
+    def _find_started_here(self, number: int, head: str) -> set[str]:
+        replica, files = self.workflows.starter.peer.replica, set[str]()
+        for run in replica.runs.all:
+            origin = run.origin
+            if origin and origin.trigger_key and head in origin.trigger_key.key and not run.invalidation:
+                provenance = replica.coterie.repositories.get_provenance(run)
+                subject = (provenance.repository_id, provenance.pull_request) if provenance else None
+                if subject == (self.workflows.repository.id, number) and not origin.is_trial:
+                    files.add(get_file_name(origin.file[1]))
+        return files
+
     async def _list_open(self) -> list[Document]:
-        pull_requests = await list_pull_requests(self.actions.api, self.actions.full_name) or ()
+        pull_requests = await list_pull_requests(self.actions.api, self.actions.full_name)
+        if pull_requests is None:
+            if await self.workflows.subscription.offers_pull_requests():
+                raise TryLater("the forge did not list the open pull requests", "run the same command again")
+            return []
         return [item for item in pull_requests if item["state"] == "open" and BRANCH + item["base"]["ref"] in self.refs]
 
     async def _build_events(self, pull_request: Document, cause: str) -> list[RepositoryEvent]:

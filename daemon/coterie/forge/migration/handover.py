@@ -5,7 +5,7 @@ may have run is recorded, or when every poller has stopped. An event in between 
 """
 
 from collections.abc import Sequence
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from typing import Final
 
 import trio
@@ -14,12 +14,14 @@ from coterie.cluster.repository_records import read_notes, update_notes
 from coterie.forge.branch_rules import RequiredCheck
 from coterie.forge.migration.bindings import bind_check
 from coterie.forge.migration.catch_up import CatchUp
-from coterie.forge.migration.state import MigrationState, build_binding_key
+from coterie.forge.migration.state import UNFINISHED_PREFIX, WRITE_DEFAULT_KEY, MigrationState, build_binding_key
+from coterie.forge.repositories.events import RepositoryEvent
 from coterie.forge.repositories.forge_queries import list_pull_requests
 from coterie.forge.repositories.pushes import Refs, read_refs
 from coterie.forge.repositories.repository_sync import RepositorySync
 from coterie.forge.repositories.workflow_modes import (
     ACKNOWLEDGED,
+    OTHERS,
     acknowledge_modes,
     compute_digest,
     read_modes,
@@ -29,7 +31,7 @@ from coterie.forge.responses import ApiError, is_denied
 from coterie.forge.sync.added_poller import read_pollers
 from coterie.peer.peer import Peer
 from coterie_protocols.errors import TryLater, UserError
-from coterie_protocols.scheduling.repositories import build_topic
+from coterie_protocols.scheduling.repositories import RUN_NUMBERS, build_topic
 
 ACKNOWLEDGE_S_MAX: Final = 30.0
 _AGAIN: Final = "run the same command again"
@@ -37,11 +39,17 @@ _AGAIN: Final = "run the same command again"
 
 @dataclass(frozen=True, slots=True)
 class Handover:
-    """The handover of the workflow `files`. Its steps can be repeated after a failure, and may raise UserError."""
+    """The handover of the workflow `files`. Its steps can be repeated after a failure, and may raise UserError.
+
+    A move also stops the `staying` workflows here, which have run on both sides. With `grants_write`, it gives write
+    access to jobs without `permissions`.
+    """
 
     sync: RepositorySync
     state: MigrationState
     files: Sequence[str]
+    staying: Sequence[str] = ()
+    grants_write: bool = False
 
     @property
     def _peer(self) -> Peer:
@@ -50,19 +58,28 @@ class Handover:
     # -- moving -----------------------------------------------------------------------------------------------------
 
     def describe_move(self) -> list[str]:
-        """Return what `move` changes on the forge."""
-        checks = [f"let any source provide the check {item.name!r} on {item.branch}" for item in self.list_bound()]
-        return [*checks, *(f"disable {file}" for file in self.files if self.state.forge_states.get(file) == "active")]
+        """Return what `move` changes."""
+        return [
+            *(f"let any source provide the check {item.name!r} on {item.branch}" for item in self.list_bound()),
+            *(f"disable {file} on the forge" for file in self._list_active()),
+            *(f"stop running {file} here, because it stays on the forge" for file in self.staying),
+            *(["let jobs without `permissions` write, as they do on the forge"] if self.grants_write else []),
+        ]
 
     async def move(self) -> list[str]:
         """Move the workflows, and return notes for the user."""
         state, actions = self.state, self.state.actions
+        if not self.files:
+            if self.staying:
+                await self._switch_modes()
+            return []
         if state.forge_states.default == "unknown" and state.repository.host_type != "forgejo":
             raise UserError(
                 "the forge did not show which workflows it runs, so they could run on both sides",
                 f"use Gitea 1.24 or later, or a token that can write to Actions, and {_AGAIN}",
             )
         await actions.require_status_access()
+        await self._poll("the move has not begun")  # it could not finish either
         earlier = self._describe_earlier_attempt()
         previous = {file: f"{state.get_mode(file)} {state.forge_states.get(file)}" for file in self.files}
         previous |= {build_binding_key(check): str(check.app_id) for check in self._list_provided()}
@@ -75,24 +92,65 @@ class Handover:
                 if is_denied(error) and not index:  # nothing has changed, so there is nothing to undo
                     await update_notes(self._peer, state.undo_topic, dict.fromkeys(previous.keys() - recorded, ""))
                 raise
+        # Once such a workflow is disabled, a poller would take the events that the forge has run for its own.
+        returned = [file for file in self._list_active() if state.get_mode(file) == "moved"]
+        await write_modes(self._peer, state.repository.id, dict.fromkeys(returned, "off"))
         before = await self._fetch_refs()
+        for file in self._list_active():
+            await actions.set_enabled(file, is_enabled=False)
+        numbering, after = await self._record_history()
+        unfinished = [UNFINISHED_PREFIX + file for file in self.files]
+        await update_notes(self._peer, state.undo_topic, dict.fromkeys(unfinished, "yes"))
+        await self._switch_modes()
+        started = await CatchUp(state.workflows, actions, after, self.files).start_moved_runs()
+        await update_notes(self._peer, state.undo_topic, dict.fromkeys(unfinished, ""))
+        return [*earlier, *numbering, *_describe_gap(before, after), *started]
+
+    def _list_active(self) -> list[str]:
+        return [file for file in self.files if self.state.forge_states.get(file) == "active"]
+
+    async def _switch_modes(self) -> None:
+        state, modes = self.state, dict[str, str]()
+        if state.get_mode(OTHERS) == "run" and state.forge_states.get_effective(OTHERS) == "active":
+            # The forge enables every new or renamed workflow, so from now on those stay there.
+            modes = {file: "run" for file in state.assessments if state.get_mode(file) == "run"} | {OTHERS: "off"}
+        modes |= dict.fromkeys(self.staying, "off") | dict.fromkeys(self.files, "moved")
+        if self.grants_write:
+            await update_notes(self._peer, state.undo_topic, {WRITE_DEFAULT_KEY: "yes"})
+            await self._set_default_permissions("write")
+        await write_modes(self._peer, state.repository.id, modes)
+        await self.sync.sync(state.workflows.subscription)  # it registers and ends the schedules
+
+    async def _set_default_permissions(self, level: str) -> None:
+        record = self.sync.replica.coterie.repositories.get(self.state.repository.id)
+        if record is not None:
+            await self.sync.record(replace(record, default_permissions=level), sets_options=True)
+
+    async def _continue_numbering(self) -> list[str]:
+        """Make `github.run_number` continue after the forge's last one, because versions are often derived from it."""
+        state, workflows, unknown = self.state, self.state.workflows, list[str]()
+        topic, ref = build_topic(state.repository.id, RUN_NUMBERS), workflows.subscription.default_ref
+        event = RepositoryEvent("push", "", ref, state.refs[ref], "", {})
         for file in self.files:
-            if state.forge_states.get(file) == "active":
-                await actions.set_enabled(file, is_enabled=False)
-        after = await self._record_events()
-        await write_modes(self._peer, state.repository.id, dict.fromkeys(self.files, "moved"))
-        await self.sync.sync(state.workflows.subscription)  # it registers the schedules
-        return [
-            *earlier,
-            *_describe_gap(before, after),
-            *await CatchUp(state.workflows, actions, after, self.files).start_moved_runs(),
-        ]
+            if (last := await state.actions.fetch_last_number(file)) is None:
+                unknown.append(file)
+                continue
+            request = workflows.build_request(
+                state.assessments[file].path, await workflows.read_files(event.commit), event
+            )
+            if (missing := last + 1 - workflows.get_next_number(request)) > 0:
+                offset = read_notes(self._peer, topic).get(file, "")
+                await update_notes(self._peer, topic, {file: str(missing + (int(offset) if offset.isdecimal() else 0))})
+        note = (
+            f"the forge did not list its runs of {', '.join(unknown)}, so `github.run_number` does not continue there"
+        )
+        return [note] if unknown else []
 
     def _list_provided(self) -> list[RequiredCheck]:
         return [check for check in self.state.rules or () if set(self.state.find_providers(check)) & set(self.files)]
 
     def list_bound(self) -> list[RequiredCheck]:
-        return [check for check in self._list_provided() if check.app_id]
+        return [check for check in self._list_provided() if check.source == "actions"]
 
     def _describe_earlier_attempt(self) -> list[str]:
         files = ", ".join(file for file in self.state.list_interrupted() if file in self.files)
@@ -102,23 +160,33 @@ class Handover:
     async def _fetch_refs(self) -> Refs:
         return await read_refs(await self.state.workflows.subscription.fetch(()))
 
-    async def _record_events(self) -> Refs:
-        """Record every event up to now under the current modes, and return the refs."""
-        await trio.sleep(self.sync.lag_s)  # until then, a replica of the forge may not show the last one
+    async def _record_history(self) -> tuple[list[str], Refs]:
+        """Record the run numbers, and every event up to now under the current modes. Return notes and the refs."""
+        await trio.sleep(self.sync.lag_s)  # until then, a replica of the forge may not show the last event or run
+        return await self._continue_numbering(), await self._poll("the workflows run nowhere at the moment")
+
+    async def _poll(self, consequence: str) -> Refs:
         result = await self.sync.sync(self.state.workflows.subscription, is_leader=False)
         if result.problem or not result.is_complete:
-            cause = result.problem or "the repository keeps changing"
-            raise TryLater(f"the workflows run nowhere at the moment, because a poll failed: {cause}", _AGAIN)
+            cause = result.problem or "the repository keeps changing, or the forge hides its pull requests or releases"
+            raise TryLater(f"{consequence}, because a poll failed: {cause}", _AGAIN)
         return result.refs
 
     # -- undoing ----------------------------------------------------------------------------------------------------
 
     def describe_undo(self) -> list[str]:
-        """Return what `undo` changes on the forge."""
-        checks = [
-            f"let only its former App provide the check {item.name!r} on {item.branch}" for item in self._list_unbound()
-        ]
-        return [*(f"enable {file}" for file in self.files if self._get_previous(file)[1] == "active"), *checks]
+        """Return what `undo` changes."""
+        checks = (f"restore the source of the check {item.name!r} on {item.branch}" for item in self._list_rebound())
+        default = ["make the token of jobs without `permissions` read-only again"] if self._revokes_write() else []
+        return [*(f"enable {file} on the forge" for file in self.list_to_enable()), *checks, *default]
+
+    def list_to_enable(self) -> list[str]:
+        listed = self.state.forge_states.listed
+        return [file for file in self.files if self._get_previous(file)[1] == "active" and listed.get(file) != "active"]
+
+    def _revokes_write(self) -> bool:
+        is_last = set(self.state.list_touched()) <= set(self.files)
+        return is_last and WRITE_DEFAULT_KEY in self.state.read_undo_notes()
 
     async def undo(self) -> list[str]:
         """Return the workflows to the forge, and return notes for the user."""
@@ -126,21 +194,33 @@ class Handover:
         await self.sync.sync(state.workflows.subscription, is_leader=False)
         previous = {file: self._get_previous(file) for file in self.files}
         # A workflow that ran on both sides before the move does not do so again.
-        modes = {file: "run" if item == ("run", "disabled") else "off" for file, item in previous.items()}
+        only_here = [("run", "disabled"), *([("run", "active")] if state.forge_states.is_turned_off else [])]
+        modes = {file: "run" if item in only_here else "off" for file, item in previous.items()}
         await write_modes(self._peer, state.repository.id, modes)
         await self.sync.sync(state.workflows.subscription)  # it ends the schedules
         await self._wait_for_pollers()
-        for file, (_, forge_state) in previous.items():
-            if forge_state == "active" and file in state.assessments:
-                await state.actions.set_enabled(file, is_enabled=True)
-            await update_notes(self._peer, state.undo_topic, {file: ""})
+        if self._revokes_write():
+            await self._set_default_permissions("")
+            await update_notes(self._peer, state.undo_topic, {WRITE_DEFAULT_KEY: ""})
+        for file in self.files:
+            notes += await self._enable(file) if file in self.list_to_enable() else []
+            await update_notes(self._peer, state.undo_topic, {file: "", UNFINISHED_PREFIX + file: ""})
         for file, (mode, forge_state) in previous.items():
             notes += [f"enable {file} on the forge's Actions page"] if forge_state == "unknown" else []
-            notes += [f"{file} no longer runs on both sides"] if (mode, forge_state) == ("run", "active") else []
+            notes += [f"{file} no longer runs here"] if (mode, modes[file]) == ("run", "off") else []
         for check in self._list_returned():
-            if not self._is_unbound(check):
+            if not self._is_rebound(check):
                 await update_notes(self._peer, state.undo_topic, {build_binding_key(check): ""})
         return [*notes, *_describe_gap(before, await self._fetch_refs()), *await self._restore_bindings()]
+
+    async def _enable(self, file: str) -> list[str]:
+        try:
+            await self.state.actions.set_enabled(file, is_enabled=True)
+        except ApiError as error:
+            if file in self.state.assessments or not is_denied(error):
+                raise
+            return [f"{file} is not on the default branch, so it stays disabled; if it returns, enable it on the forge"]
+        return []
 
     def _get_previous(self, file: str) -> tuple[str, str]:
         """Return a workflow's mode and its state on the forge before the move, or empty strings if it has not moved."""
@@ -167,13 +247,15 @@ class Handover:
             )
 
     def _get_former_app(self, check: RequiredCheck) -> int:
-        return int(self.state.read_undo_notes()[build_binding_key(check)])
+        """Return the App to which a check was bound, unless that is the coterie's own, which no longer provides it."""
+        former = int(self.state.read_undo_notes()[build_binding_key(check)])
+        return 0 if check.source == "own" and former == check.app_id else former
 
-    def _list_unbound(self) -> list[RequiredCheck]:
-        return list(filter(self._is_unbound, self._list_returned()))
+    def _list_rebound(self) -> list[RequiredCheck]:
+        return list(filter(self._is_rebound, self._list_returned()))
 
-    def _is_unbound(self, check: RequiredCheck) -> bool:
-        return self._get_former_app(check) not in (0, check.app_id)
+    def _is_rebound(self, check: RequiredCheck) -> bool:
+        return check.source == "own" or self._get_former_app(check) not in (0, check.app_id)
 
     def _list_returned(self) -> list[RequiredCheck]:
         """Return the checks that have moved, and that no other moved workflow provides."""
@@ -188,15 +270,15 @@ class Handover:
     async def _restore_bindings(self) -> list[str]:
         """Bind the checks again, unless that would block a pull request that has only the coterie's results."""
         actions, notes = self.state.actions, list[str]()
-        for check in self._list_unbound():
+        for check in self._list_rebound():
             providers, blocked = self.state.find_providers(check), list[str]()
             for item in await list_pull_requests(actions.api, actions.full_name) or ():
-                is_affected = item["state"] == "open" and item["base"]["ref"] == check.branch
+                is_affected = item["state"] == "open" and item["base"]["ref"] in check.branches
                 if is_affected and not any(
                     run.file in providers for run in await actions.list_runs(item["head"]["sha"]) or ()
                 ):
                     blocked.append(f"#{item['number']}")
-            if blocked:
+            if blocked and self._get_former_app(check):
                 notes.append(
                     f"any source can still provide the check {check.name!r}, because the forge has not run it for "
                     f"{', '.join(blocked)}; after their next push or merge, {_AGAIN}"

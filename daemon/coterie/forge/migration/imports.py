@@ -6,17 +6,19 @@ from typing import Any, Final
 from urllib.parse import quote
 
 from coterie.cluster.secrets.shared_service import SharedValueService
+from coterie.cluster.secrets.value_file import ALL_REPOSITORIES
 from coterie.cluster.views import EnvironmentView
 from coterie.forge.api import GitHubApi
 from coterie.forge.responses import ApiError, is_denied
 from coterie_protocols.scheduling.repositories import Repository
+from coterie_protocols.workflow.secret_validation import BadValue
 
 _IMPORTED_RULES: Final = ("branch_policy", "required_reviewers")
 
 
 @dataclass(slots=True)
 class Importer:
-    """Shares the forge's values with the coterie. It never replaces one that the coterie has for the repository."""
+    """Shares the forge's values with the coterie. It never replaces one that the coterie has, shared or not."""
 
     api: GitHubApi
     repository: Repository
@@ -24,6 +26,8 @@ class Importer:
     notes: list[str] = field(default_factory=list[str])
     has_environments: bool = True
     """False if the forge has hidden the environments from the token."""
+    conflicts: set[str] = field(default_factory=set[str])
+    """The environments whose rules were not imported, because that would replace local ones or those for all."""
     lacks_write_default: bool = False
     """Whether jobs without `permissions` can write on the forge, and the coterie has no such setting yet."""
 
@@ -60,13 +64,12 @@ class Importer:
                 raise
             return
         self.lacks_write_default = settings.get("default_workflow_permissions") == "write"
-        if self.lacks_write_default:
-            self.notes.append("from the move on, jobs without `permissions` can write here, as they do on the forge")
 
     async def _import_variables(self, environment: str, key: str, own_path: str, *owner_paths: str) -> None:
         def read(variable: Mapping[str, Any]) -> tuple[str, str]:
             return str(variable["name"]), str(variable["value" if key else "data"])
 
+        values: dict[str, str] = {}
         for path in (own_path, *owner_paths):  # the first value of a name wins
             try:
                 variables = await self.api.list_all(path, read, key)
@@ -76,14 +79,30 @@ class Importer:
                 if path == own_path and error.status == 403:
                     self.notes.append(f"no variables were imported: {error.message}")
                 continue
-            for name, value in variables:
-                if not self.sharing.has("variable", self.repository.name, environment, name):
-                    await self.sharing.set_value("variable", self.repository.name, environment, name, value)
-                    self.notes.append(f"imported the variable {name}{f' of {environment}' if environment else ''}")
+            values = dict(variables) | values
+        scope = self.repository.name, environment.lower()
+        shared = self.sharing.list_values("variable")
+        known = {item.name: item.value for item in shared if (item.repository, item.environment) == scope}
+        for name, value in values.items():
+            subject = f"the variable {name}{f' of {environment}' if environment else ''}"
+            try:
+                if self.sharing.local.variables.get(name, environment, self.repository.name) is not None:
+                    self.notes.append(f"{subject} is stored only on this machine; see: coterie variable share --help")
+                elif not self.sharing.has("variable", *scope, name):
+                    await self.sharing.set_value("variable", *scope, name, value)
+                    self.notes.append(f"imported {subject}")
+                elif known.get(name.upper(), value) != value:
+                    self.notes.append(f"{subject} has another value on the forge; see: coterie variable list")
+            except BadValue as error:
+                self.notes.append(f"cannot import {subject}: {error.message}")
 
     async def _import_rules(self, environment: Mapping[str, Any], path: str) -> None:
         name, policy = environment["name"], environment.get("deployment_branch_policy") or {}
         if self.sharing.has("environment", self.repository.name, name) or not (policy or environment["rules"]):
+            return
+        local = (self.sharing.local.environments.get(name, scope) for scope in (self.repository.name, ALL_REPOSITORIES))
+        if any(rules is not None for rules in local) or self.sharing.has("environment", ALL_REPOSITORIES, name):
+            self.conflicts.add(name.lower())
             return
         refs: list[tuple[str, str]] = []
         if policy.get("protected_branches"):

@@ -33,6 +33,8 @@ from coterie_protocols.workflow.trigger_filters import get_string_at
 CHECK_ANNOTATIONS_MAX: Final = 50
 """GitHub's limit per request."""
 ANNOTATION_TITLE_CHARS_MAX: Final = 255
+BRANCHES_MAX: Final = 20
+"""With more protected branches, reading their rules would take too many requests, so any name may be required."""
 COMMENT_MARKER: Final = "<!-- coterie: {} -->"
 """The prefix of a workflow's summary comment, used to find the comment again."""
 _LEVELS: Final = {"error": "failure", "warning": "warning", "notice": "notice"}
@@ -69,7 +71,7 @@ class CommitReport:
         """Return the reports to show, given the state that the forge has for each context. May raise ApiError."""
         reports = self.reports
         if any(report.as_required() is not report for report in reports):
-            rules = await fetch_branch_rules(api, self.commit.repository)
+            rules = await fetch_branch_rules(api, self.commit.repository, BRANCHES_MAX)
             reports = [item.as_required() if is_required(item.context, rules) else item for item in reports]
         updates = select_updates(reports, current, self.commit, self.has_duplicate)
         return limit_to_budget(updates, current, api.writes_left)

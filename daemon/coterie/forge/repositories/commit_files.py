@@ -1,7 +1,7 @@
 """Access to the files of one commit. The working tree is never read, since it may contain anything."""
 
 import tempfile
-from collections.abc import Sequence
+from collections.abc import Collection, Sequence
 from functools import partial
 from pathlib import Path
 
@@ -81,6 +81,16 @@ async def read_workflow_files(
         else:
             text_by_path[path] = text
     return text_by_path
+
+
+async def read_text_files(repository: GitRepository, commit: str, paths: Collection[str]) -> list[str]:
+    """Return the text of those `paths` that are short files in a commit. Raise GitReadError on failure."""
+    listing = await repository.run_git("ls-tree", "-z", "-l", commit, "--", *paths) if paths else ""
+    return [
+        await _read_blob(repository, blob)
+        for path, blob, size_bytes in map(_parse_tree_entry, filter(None, listing.split("\0")))
+        if path in paths and size_bytes is not None and size_bytes <= TEXT_CHARS_MAX
+    ]
 
 
 async def _read_blob(repository: GitRepository, blob: str) -> str:

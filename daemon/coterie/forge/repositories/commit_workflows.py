@@ -20,6 +20,7 @@ from coterie.forge.repositories.commit_files import pack_commit, read_workflow_f
 from coterie.forge.repositories.events import RepositoryEvent
 from coterie.forge.repositories.generated_workflows import build_failing_workflow
 from coterie.forge.repositories.git import GitReadError, GitRepository
+from coterie.forge.repositories.loops import require_no_loop
 from coterie.forge.repositories.names import build_name_prefix, get_canonical_name, shorten_name
 from coterie.forge.repositories.payloads import complete_event
 from coterie.forge.repositories.pushes import read_commit
@@ -125,6 +126,8 @@ class CommitWorkflows:
         runs, earlier = list[Submit](), Counter[str]()
         for event in events:
             paths = [path for path in await self.select(event) if not self._has_run(path, event)]
+            returned = await self.subscription.find_returned(paths)
+            paths = [path for path in paths if path not in returned]
             complete = await complete_event(self.subscription, self.git, event) if paths else event
             for path in paths:
                 runs.append(await self.build_reported_run(path, complete, earlier[path]))
@@ -147,11 +150,16 @@ class CommitWorkflows:
         files = await self.read_files(event.commit)
         if isinstance(error := _parse(path, files[path]), UserError):
             raise error.with_traceback(None)
+        await require_no_loop(self.starter.peer, self.subscription, self.git, event)
         source, request = await self._archive_commit(event.commit, event.ref), self.build_request(path, files, event)
         if earlier:
-            number = get_next_run_number(request, self.starter.peer.replica) + earlier
+            number = self.get_next_number(request) + earlier
             request = replace(request, git=request.git | RunMetadata(run_number=str(number)))
         return await self._plan(request, source, event)
+
+    def get_next_number(self, request: SubmitRequest) -> int:
+        request = replace(request, git=request.git.with_provenance(self.repository.build_provenance()))
+        return get_next_run_number(request, self.starter.peer.replica)
 
     async def _plan(self, request: SubmitRequest, source: Cid | None, event: RepositoryEvent) -> Submit:
         trigger_key = self._build_trigger_key(request.file, event)

@@ -59,7 +59,7 @@ class PullRequestSync:
         items = await list_pull_requests(
             self.api, name, lambda item: newest is not None and int(item["number"]) > newest
         )
-        recorder.is_incomplete |= items is None
+        recorder.is_incomplete |= items is None and await self.workflows.subscription.offers_pull_requests()
         if items is None and (self.refs or NEWEST_KEY in cursors):  # an empty repository has no pull requests
             return
         listed: dict[int, Document | None] = {int(item["number"]): item for item in items or ()}

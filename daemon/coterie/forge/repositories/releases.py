@@ -34,7 +34,7 @@ async def sync_releases(
     """Handle every change since the cursors. Releases that exist at the first sync trigger nothing."""
     cursors = recorder.snapshot.values
     items = await list_releases(api, workflows.repository.full_name)
-    recorder.is_incomplete |= items is None
+    recorder.is_incomplete |= items is None and await workflows.subscription.offers_releases()
     if items is None and (NEWEST_KEY in cursors or any(ref.startswith(TAG) for ref in refs)):
         return  # only a repository without tags certainly has no releases
     listed = {int(item["id"]): item for item in items or ()}

@@ -1,16 +1,17 @@
 """A subscription: which events of a repository this machine turns into runs, and how it reads them."""
 
-from collections.abc import Awaitable, Callable, Mapping, Sequence
+from collections.abc import Awaitable, Callable, Iterable, Mapping, Sequence
 from dataclasses import dataclass
 from typing import Final
 
 from coterie.forge.api import GitHubApi
 from coterie.forge.repositories.commit_files import WORKFLOWS_DIR
 from coterie.forge.repositories.cursors import ALL_REFS, CursorStore
+from coterie.forge.repositories.forge_actions import ForgeActions
 from coterie.forge.repositories.forge_queries import Document
 from coterie.forge.repositories.git import GitRepository
 from coterie.forge.repositories.pushes import BRANCH
-from coterie.forge.repositories.workflow_modes import Mode, get_mode
+from coterie.forge.repositories.workflow_modes import Mode, get_file_name, get_mode
 from coterie.forge.rest_source import WORKFLOW_DIRS
 from coterie.forge.shared_actions import find_shared_remote
 from coterie.runner.actions.action_sources import PrivateRemote
@@ -67,6 +68,26 @@ class Subscription:
 
     def get_mode(self, path: str) -> Mode:
         return get_mode(self.read_modes(), path)
+
+    async def find_returned(self, paths: Iterable[str]) -> set[str]:
+        """Return those moved workflows that are enabled on the forge again. Raise ApiError on failure.
+
+        The forge has the last word, because this machine may not know of an undo. Ask after reading the event.
+        """
+        moved = [path for path in paths if self.get_mode(path) == "moved"]
+        if not moved or self.api is None:
+            return set()
+        states = await ForgeActions(self.api, self.repository.full_name).list_workflows() or {}
+        return {path for path in moved if states.get(get_file_name(path)) == "active"}
+
+    async def offers_pull_requests(self) -> bool:
+        """Return False if they are turned off, as they are in a mirror on Gitea. May raise UserError."""
+        document = await self.describe()
+        return document.get("has_pull_requests") is not False and not document.get("mirror")
+
+    async def offers_releases(self) -> bool:
+        """Return False if they are turned off. May raise UserError."""
+        return (await self.describe()).get("has_releases") is not False
 
     @property
     def workflow_dirs(self) -> tuple[str, ...]:

@@ -1,6 +1,7 @@
 """Adds and removes repositories."""
 
 import os
+import shlex
 from collections.abc import Mapping, Sequence
 from dataclasses import dataclass, field, replace
 
@@ -32,6 +33,7 @@ from coterie.source.git.repository_names import normalize_repository_name
 from coterie_protocols.errors import NotAllowed, NotFound, UserError, suggest_names
 from coterie_protocols.scheduling.repositories import CURSORS, Repository, build_topic
 from coterie_protocols.workflow.secret_validation import BadValue
+from coterie_protocols.workflow.tags import read_tags_untrusted
 
 
 @dataclass(slots=True)
@@ -87,6 +89,8 @@ class RepositoryCommands:
                 subscription = await added.subscribe(repository, entry)
                 git = await subscription.fetch(())
                 modes = await _select_workflows(subscription, git, files) if files else {}
+                if initial_modes and recorded is not None and recorded.mode == "discovered":
+                    await _require_untagged(subscription, git)
             except UserError:
                 if stored is None:
                     await trio.to_thread.run_sync(added.entries.remove, entry.id)
@@ -180,12 +184,30 @@ class RepositoryCommands:
         return matches[0]
 
 
+async def _read_default_workflows(subscription: Subscription, git: GitRepository) -> dict[str, str]:
+    """Return the text of the default branch's workflows, by file name."""
+    head = (await read_refs(git)).get(subscription.default_ref)
+    texts = await read_workflow_files(git, head, subscription.workflow_dirs) if head else {}
+    return {get_file_name(path): text for path, text in texts.items()}
+
+
+async def _require_untagged(subscription: Subscription, git: GitRepository) -> None:
+    """Raise UserError if discovery runs workflows. Adding would stop them, or give them more events and a token."""
+    texts, repository = await _read_default_workflows(subscription, git), subscription.repository
+    if tagged := [name for name, text in texts.items() if read_tags_untrusted(text).route != "github"]:
+        options = [word for name in tagged for word in ("-w", name)]
+        command = shlex.join(
+            ("coterie", "repository", "add", f"{repository.server_url}/{repository.full_name}", *options)
+        )
+        raise UserError(
+            f"discovery runs {', '.join(tagged)} of {repository.name}, but only an added repository can be migrated",
+            f"add it first, which runs them for all branches and pull requests: {command}",
+        )
+
+
 async def _select_workflows(subscription: Subscription, git: GitRepository, files: Sequence[str]) -> dict[str, str]:
     """Return the changes to the modes after which only `files` run, or all workflows if they include OTHERS."""
-    head, names = (await read_refs(git)).get(subscription.default_ref), set(map(get_file_name, files))
-    existing = list(
-        map(get_file_name, await read_workflow_files(git, head, subscription.workflow_dirs) if head else ())
-    )
+    existing, names = list(await _read_default_workflows(subscription, git)), set(map(get_file_name, files))
     for name in sorted(names.difference(existing, [OTHERS])):
         raise NotFound(f"the default branch has no workflow {name}", suggest_names(name, existing))
     modes = subscription.read_modes()

@@ -12,6 +12,7 @@ from coterie.forge.repositories.cursors import SharedCursors
 from coterie.forge.repositories.repository_sync import UNSERVED_KEY, SyncState
 from coterie.forge.repositories.workflow_modes import OTHERS, get_mode, read_modes
 from coterie.forge.sync.added_poller import READY, read_pollers
+from coterie.forge.tokens import format_token_advice, needs_new_token
 from coterie.peer.peer import Peer
 from coterie.system.wall_clock import format_rfc3339
 from coterie_protocols.identity import PeerId
@@ -46,8 +47,11 @@ def build_repository_view(
     is_repeated = any(poll_problem[:100] in problem for problem in access_problems)
     notes.pop("poll", None)
     problems = (*access_problems, *([poll_problem] if poll_problem and not is_repeated else ()), *notes.values())
+    problems = tuple(add_token_advice(problem, repository) for problem in problems)
     get_name, warnings = peer.replica.members.get_name, read_notes(peer, build_topic(repository.id, WARNINGS))
-    audit = (text for key, text in warnings.items() if not key.startswith(MEMBER_PREFIXES))
+    audit = (
+        add_token_advice(text, repository) for key, text in warnings.items() if not key.startswith(MEMBER_PREFIXES)
+    )
     cursors = SharedCursors(peer, repository.cursor_topic)
     return RepositoryView(
         directory=repository.url if repository.host_type == "directory" else "",
@@ -77,6 +81,13 @@ def build_repository_view(
     )
 
 
+def add_token_advice(problem: str, repository: Repository) -> str:
+    """Return a problem, with a link to GitHub's token form if a new token would solve it."""
+    if repository.host_type != "github" or not needs_new_token(problem):
+        return problem
+    return f"{problem}; {format_token_advice(repository.server_url, repository.full_name)}"
+
+
 def _check_apps(peer: Peer, repository: Repository, notes: Mapping[str, str]) -> Iterator[str]:
     """Only the App that started a check run can complete it, and a commit status does not replace one."""
     apps = {member: notes.get(APP_PREFIX + member, "") for member in read_pollers(peer, repository)}
@@ -94,7 +105,7 @@ def list_expiries(replica: Replica, repository: Repository) -> dict[PeerId, str]
     dates = {PeerId(key.removeprefix(EXPIRY_PREFIX)): note.text for key, note in notes.items()}
     return {
         member: f"the token of {replica.members.get_name(member)} expires on {date}; replace it there with "
-        "`coterie repository add --with-token`"
+        f"`coterie repository add --with-token`; {format_token_advice(repository.server_url, repository.full_name)}"
         for member, date in dates.items()
         if member in replica.members
     }

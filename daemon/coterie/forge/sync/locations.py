@@ -9,7 +9,6 @@ from urllib.parse import urlsplit
 
 import trio
 
-from coterie.forge.app_key import SOURCE
 from coterie.forge.clients import ForgeClients
 from coterie.forge.hosts import Host, parse_host
 from coterie.forge.repositories.directories import derive_repository_name
@@ -18,7 +17,14 @@ from coterie.forge.repositories.git import GitReadError, open_repository
 from coterie.forge.responses import ApiError, ForgeUnreachable
 from coterie.forge.sync.added_list import AddedEntry
 from coterie.forge.sync.mirrors import RemoteRepository, find_remote_default_branch
-from coterie.forge.tokens import Token, build_token_url, list_token_variables, parse_token
+from coterie.forge.tokens import (
+    APP_SOURCE,
+    Token,
+    format_token_advice,
+    list_token_variables,
+    needs_new_token,
+    parse_token,
+)
 from coterie.source.git.repository_names import build_host_facts, normalize_repository_name
 from coterie_protocols.errors import NotFound, UserError
 from coterie_protocols.scheduling.repositories import NOTE_CHARS_MAX, Repository, derive_repository_id
@@ -121,17 +127,17 @@ async def _locate_on_forge(url: str, token: str, clients: ForgeClients, known: S
     except ApiError as error:
         if is_guess and not (error.response and "x-github-request-id" in error.response.headers):
             return None
-        if error.status == 401 and api.host.kind == "github" and api.token and api.token.source != SOURCE:
-            error.hint = f"{error.hint}; to create one: {build_token_url(api.host, full_name)}"
+        if api.host.kind == "github" and needs_new_token(f"{error.message} {error.hint}"):
+            error.hint = f"{error.hint}; {format_token_advice(api.host.web, full_name)}"
         raise
     if status is None:
         if is_guess and api.token is None:
             return None
         hint = format_access_hint(api.host, api.token)
-        if api.token is not None and api.token.source == SOURCE:
+        if api.token is not None and api.token.source == APP_SOURCE:
             hint = "check the name, and install the GitHub App on that repository"
         elif api.host.kind == "github":
-            hint += f"; to create a token with the right permissions: {build_token_url(api.host, full_name)}"
+            hint += f"; {format_token_advice(api.host.web, full_name)}"
         raise NotFound(f"{api.host.name}/{full_name} was not found", hint)
     repository = describe_on_forge(api.host, status)
     return Location(repository, AddedEntry(repository.id, api.host.kind, api.host.web, status.id, token))

@@ -2,14 +2,14 @@
 
 from coterie.cluster.repository_records import read_notes
 from coterie.forge.sync.added_poller import READY, elect_leader, read_pollers
-from coterie.forge.sync.listing import list_access_problems, list_expiries, list_report_problems
+from coterie.forge.sync.listing import add_token_advice, list_access_problems, list_expiries, list_report_problems
 from coterie.peer.peer import Peer
 from coterie_protocols.scheduling.repositories import PROBLEMS, Repository, build_topic
 
 
 def find_outages(peer: Peer) -> dict[str, str]:
     """Return, by name, why a repository cannot be polled or reported. An error counts only if nobody took over."""
-    problems = {repository.name: _explain_outage(peer, repository) for repository in _list_added(peer)}
+    problems = {item.name: add_token_advice(_explain_outage(peer, item), item) for item in _list_added(peer)}
     return {name: problem for name, problem in problems.items() if problem}
 
 

@@ -12,17 +12,20 @@ from coterie.forge.repositories.names import build_name_prefix
 from coterie.forge.repositories.pushes import BRANCH
 from coterie.forge.repositories.repository_sync import RepositorySync
 from coterie.forge.repositories.subscription import Subscription
+from coterie.forge.repositories.workflow_modes import read_modes
 from coterie.peer.blob_fetcher import BlobFetcher
 from coterie_protocols.clock.ops import RunId
 from coterie_protocols.clock.transitions import derive_chain_id
 from coterie_protocols.effects import StartWorkflow
 from coterie_protocols.errors import TryLater, UserError
+from coterie_protocols.scheduling.registrations import Registration
 from coterie_protocols.scheduling.repositories import Repository
 from coterie_protocols.scheduling.workflow_starter import SCHEDULE
 from coterie_protocols.workflow.document import decode_submission_untrusted
 
 REFRESH_S_MAX: Final = 20.0
 """How long a triggered run waits for the newest commit. A scheduled one then starts with the last known commit."""
+FORGE_CHECK_S_MAX: Final = 5.0
 
 log = structlog.get_logger(__name__)
 
@@ -44,10 +47,12 @@ class WorkflowRefresher:
         """
         replica, name = self.sync.replica, start.trigger_key.workflow
         registration = replica.coterie.registrations.get(name)
-        if registration is None or registration.header.author != replica.me:
-            return
         repository = next((item for item in self.list_repositories() if name.startswith(build_name_prefix(item))), None)
-        if repository is None:
+        if registration is None or repository is None:
+            return
+        if start.event == SCHEDULE and await self._is_returned(registration, repository):
+            raise TryLater("it has moved here, but is enabled on the forge again", "see: coterie repository migrate")
+        if registration.header.author != replica.me:
             return
         if start.event == SCHEDULE:
             await self._fetch_head(repository)
@@ -58,6 +63,19 @@ class WorkflowRefresher:
                 fetched = await self._fetch_head(repository)
                 if (is_ahead and not fetched) or not await self._is_current(name, repository, fetched):
                     raise TryLater("it is not registered from the newest commit yet", "see: coterie repository list")
+
+    async def _is_returned(self, registration: Registration, repository: Repository) -> bool:
+        """Return whether the forge shows that it runs a moved workflow. Schedules continue while it does not answer."""
+        if "moved" not in read_modes(self.sync.starter.peer, repository.id).values():
+            return False
+        file = (await self.sync.starter.registry.fetch_listener(registration)).file
+        with trio.move_on_after(FORGE_CHECK_S_MAX):
+            try:
+                subscription = await self.subscribe(repository.id)
+                return subscription is not None and bool(await subscription.find_returned([file]))
+            except UserError as error:
+                log.warning("cannot read the state of a workflow", repository=repository.name, reason=error.message)
+        return False
 
     async def _follows_unrecorded_commit(self, start: StartWorkflow, repository: Repository) -> bool:
         """Return whether the followed run is for a commit of the default branch whose push is not recorded.

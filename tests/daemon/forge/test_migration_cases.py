@@ -1,0 +1,226 @@
+"""Tests migrations of repositories that are not in the usual state, against the fake GitHub."""
+
+from dataclasses import replace
+
+import pytest
+
+from coterie.cluster.repository_records import record_job_push
+from coterie.forge.migration.catch_up import CatchUp
+from coterie.forge.migration.pushing_steps import appears_to_push
+from coterie.forge.repositories import loops
+from coterie.forge.repositories.forge_actions import _read_run
+from coterie.forge.repositories.git import GitRepository
+from coterie.forge.sync.poller import DiscoveryRules
+from coterie_protocols.clock.ops import TriggerKey
+from coterie_protocols.effects import StartWorkflow
+from coterie_protocols.errors import TryLater, UserError
+from coterie_protocols.policy import Policy
+from coterie_protocols.workflow.environment_rules import EnvironmentRules
+from coterie_protocols.workflow.plan import plan_workflow
+from daemon.forge.test_added_on_github import open_pull_request, push
+from daemon.forge.test_migration import CHECK, DISABLE, STEPS, WORKFLOWS, World, push_workflows
+from daemon.forge.test_migration import github as github
+from daemon.forge.test_migration import world as world
+from support.fake_forge.forge import make_error_reply
+from support.fake_forge.rules import ACTIONS_APP_ID
+from support.git_repository import WorkTree
+from support.repository_harness import WORKFLOWS_DIR
+
+
+def get_modes(view) -> dict[str, str]:
+    return {item.file: item.mode for item in view.workflows if item.mode != "off"}
+
+
+def get_obstacles(view, file: str) -> str:
+    return next("; ".join(item.obstacles) for item in view.workflows if item.file == file)
+
+
+def list_pull_request_runs(world: World) -> list[str]:
+    return [plan.git.ref for plan in world.harness.list_plans() if plan.event == "pull_request"]
+
+
+async def test_a_disabled_workflow_moves_only_if_it_is_named(world: World) -> None:
+    world.repo.disabled.add(f"{WORKFLOWS_DIR}/notify.yml")
+    preview = await world.migrate("move", "ci.yml", is_dry_run=True)
+    assert (preview.chosen, "name them with -w: notify.yml" in " ".join(preview.notes)) == (("ci.yml",), True)
+    world.repo.has_actions = False
+    with pytest.raises(TryLater, match="has changed since it was confirmed"):
+        await world.migrate("move", confirmed=(*preview.chosen, *preview.changes))
+    named = await world.migrate("move", "deploy.yml", is_dry_run=True)
+    assert (named.chosen, "will start running here: deploy.yml" in " ".join(named.notes)) == (("deploy.yml",), True)
+    assert ((await world.migrate("move")).chosen, world.list_writes()) == ((), [])
+
+
+async def test_the_plan_leaves_a_discovered_repository_running(world: World) -> None:
+    push_workflows(world, deploy=f"# P2P: p2p-only\n{WORKFLOWS['deploy.yml']}")
+    rules = DiscoveryRules((world.url.removeprefix("http://"),))
+    world.harness.restart(owners=(f"{world.github.url}/acme",), rules=rules)
+    world.service = replace(world.service, commands=world.harness.service.commands)
+    await world.harness.poll()
+    with pytest.raises(UserError, match=r"discovery runs deploy\.yml") as raised:
+        await world.migrate("plan")
+    assert raised.value.hint.endswith(f"coterie repository add {world.url} -w deploy.yml")
+    assert [item.mode for item in world.harness.service.list_repositories()] == ["discovered"]
+    assert len(world.harness.list_registered()) == 1
+
+
+async def test_the_plan_replaces_no_values_and_warns_about_forks(world: World, monkeypatch) -> None:
+    sharing, name, rules = world.service.sharing, world.url.removeprefix("http://"), EnvironmentRules(("stable",))
+    sharing.local.environments.set("production", name, rules)
+    sharing.local.variables.set("REGION", "", "us", name)
+    world.repo.variables[""] |= {"GITHUB_X": "reserved", "SIZE": "1"}
+    plan = await world.migrate("plan")
+    assert (sharing.local.environments.get("production", name), sharing.list_environments()) == (rules, ())
+    assert sharing.local.variables.get("REGION", "", name) == "us"
+    assert "has rules both on the forge and here" in get_obstacles(plan, "deploy.yml")
+    assert "untrusted" not in " ".join(plan.notes)
+    world.repo.variables[""]["SIZE"] = "2"
+    monkeypatch.setattr(type(world.harness.replica.capacity), "get_policy", lambda *_: Policy(untrusted=False))
+    notes = " ".join((await world.migrate("plan")).notes)
+    assert all(text in notes for text in ("SIZE has another value", "cannot import", "no member accepts untrusted"))
+
+
+async def test_a_secret_of_another_environment_is_still_missing(world: World) -> None:
+    name = (await world.migrate("plan")).repository
+    await world.service.sharing.set_value("secret", name, "staging", "DEPLOY", "value")
+    assert ("DEPLOY", "production") in [(item.name, item.environment) for item in (await world.migrate("plan")).secrets]
+
+
+async def test_nothing_runs_on_both_sides_after_the_move_of_an_added_repository(world: World) -> None:
+    await world.harness.service.add(world.url, "", "", None)
+    open_pull_request(world.github, {"b": "1"})
+    await world.harness.poll()
+    world.repo.protection = [{"context": "coterie: deploy.yml / deploy", "app_id": None}]
+    moved = await world.migrate("move")
+    assert get_modes(moved) == {"ci.yml": "moved", "notify.yml": "moved", "deploy.yml": "run"}
+    assert "which a move renames" in get_obstacles(moved, "deploy.yml")
+    assert list_pull_request_runs(world) == ["refs/pull/1/merge"]
+    assert not world.harness.service.list_repositories()[0].runs_all_workflows
+
+
+async def test_each_pull_request_runs_once_even_if_the_move_has_to_be_repeated(world: World, monkeypatch) -> None:
+    cancelled, pushed, _ = (open_pull_request(world.github, {name: "1"}) for name in "bcd")
+    world.repo.start_actions("pull_request", cancelled["head"]["sha"], "ci.yml")
+    world.repo.runs[-1] |= {"conclusion": "cancelled", "run_number": 41}
+    start = CatchUp.start_moved_runs
+
+    async def fail(_):
+        raise TryLater("the forge is down")
+
+    async def push_and_start(catch_up):
+        pushed["head"]["sha"] = push(world.github, "refs/pull/2/head", {"c": "2"})
+        return await start(catch_up)
+
+    monkeypatch.setattr(CatchUp, "start_moved_runs", fail)
+    with pytest.raises(TryLater):
+        await world.migrate("move", "ci.yml")
+    monkeypatch.setattr(CatchUp, "start_moved_runs", push_and_start)
+    await world.migrate("move", "ci.yml")
+    await world.harness.poll()
+    assert list_pull_request_runs(world) == ["refs/pull/3/merge", "refs/pull/2/merge"]
+    numbers = [plan.git.run_number for plan in world.harness.list_plans() if plan.event == "pull_request"]
+    assert (numbers, world.warnings) == (["42", "43"], "")
+
+
+async def test_a_move_needs_a_complete_poll_but_no_pull_requests(world: World) -> None:
+    await world.migrate("plan")
+    route = "GET /repos/{owner}/{repo}/pulls"
+    list_pulls, world.github.routes[route] = world.github.routes[route], lambda _: make_error_reply(404, "no")
+    with pytest.raises(TryLater, match="has not begun"):
+        await world.migrate("move", "deploy.yml")
+    assert world.repo.disabled == set()
+    world.github.routes[route], world.repo.has_pull_requests = list_pulls, False
+    assert get_modes(await world.migrate("move", "deploy.yml")) == {"deploy.yml": "moved"}
+
+
+async def test_a_ruleset_for_many_branches_is_changed_once_and_other_services_keep_their_checks(world: World) -> None:
+    checks = [{"context": CHECK, "integration_id": ACTIONS_APP_ID}, {"context": "upload", "integration_id": 9}]
+    required = {"required_status_checks": checks, "strict_required_status_checks_policy": False}
+    world.repo.protection, world.repo.rules = None, [{"type": "required_status_checks", "parameters": required}]
+    world.repo.ruled_branches = [f"release-{number}" for number in range(20)]
+    await world.migrate("move", "ci.yml")
+    assert world.repo.rules[0]["parameters"]["required_status_checks"] == [{"context": CHECK}, checks[1]]
+    assert sum("rulesets" in target for target in world.list_writes()) == 1
+
+
+async def test_workflows_that_share_a_required_name_stay_together(world: World) -> None:
+    push_workflows(world, twin=f"on: push\njobs: {{a: {{name: {CHECK}, runs-on: macos-latest, steps: [{{run: a}}]}}}}")
+    plan = await world.migrate("plan")
+    assert get_obstacles(plan, "ci.yml") == f"it shares the required check {CHECK!r} with twin.yml"
+
+
+async def test_a_moved_workflow_that_the_forge_runs_again_starts_nothing_here(world: World) -> None:
+    await world.migrate("move", "deploy.yml")
+    [name] = world.harness.list_registered()
+    replica = world.harness.replica
+    start = StartWorkflow(replica.coterie.registrations[name].op, replica.me, TriggerKey(name, "1"), "schedule", "")
+    await world.harness.service.refresher.refresh(start)
+    world.repo.disabled.clear()
+    with pytest.raises(TryLater, match="enabled on the forge again"):
+        await world.harness.service.refresher.refresh(start)
+    disable = world.github.routes[DISABLE]
+    world.github.routes[DISABLE] = lambda call: world.push() and disable(call)
+    world.push()
+    assert "do not run here" in " ".join((await world.migrate("plan")).notes)
+    await world.migrate("move", "deploy.yml")
+    assert world.count_deployments() == [(1, 0), (1, 0)]
+
+
+async def test_an_undo_finishes_after_a_workflow_was_deleted(world: World) -> None:
+    await world.migrate("move", "deploy.yml")
+    world.github.state.push("acme/app", {f"{WORKFLOWS_DIR}/deploy.yml": None})
+    assert "so it stays disabled" in " ".join((await world.migrate("undo")).notes)
+    assert world.warnings == ""
+
+
+async def test_the_shadow_run_of_a_release_is_compared(world: World) -> None:
+    push_workflows(world, notes=f"on: {{release: {{types: [published]}}}}\njobs: {{a: {{{STEPS}}}}}")
+    await world.migrate("shadow", "notes.yml")
+    commit = push(world.github, "refs/tags/v1", {"b": "1"})
+    world.repo.releases.append({"id": 1, "tag_name": "v1"})
+    world.repo.start_actions("release", commit, "notes.yml")
+    [item] = (await world.migrate("plan")).comparisons
+    assert (item.event, item.commit, item.forge_result) == ("release", commit, "success")
+
+
+def test_gitea_lists_a_run_under_the_name_of_its_webhook() -> None:
+    run = _read_run({"path": "ci.yml@refs/pull/1/head", "event": "pull_request_sync", "status": "queued"})
+    assert (run.file, run.event, run.seconds) == ("ci.yml", "pull_request", None)
+
+
+@pytest.mark.parametrize(("is_by_forge", "expected"), [(True, [False, False, True]), (False, [False] * 3)])
+async def test_a_loop_between_the_two_sides_is_stopped(world: World, monkeypatch, is_by_forge, expected) -> None:
+    monkeypatch.setattr(loops, "ROUNDS_MAX", 3)
+    view = await world.harness.service.add(world.url, "", "", None, files=("deploy.yml",))
+    for number in range(3):
+        before, after = world.repo.commit, world.github.state.push("acme/app", {"stamp": str(number)}).commit
+        await record_job_push(world.harness.peer, view.id, "refs/heads/main", before, after)
+        world.repo.start_actions("push", after, "windows.yml")
+        await world.harness.poll()
+        world.github.state.pushes += 0 if is_by_forge else 100  # the forge's run takes 90 s
+        world.github.state.push("acme/app", {"reply": str(number)})
+        await world.harness.poll()
+    steps = [plan.plan.jobs[0].steps[0] for plan in world.harness.list_plans()]
+    assert ["stopped a loop" in (step.name or "") for step in steps] == expected
+
+
+async def test_pushes_are_recognized_in_steps_scripts_and_local_actions(tmp_path) -> None:
+    work = WorkTree.create(tmp_path / "app")
+    files = {
+        "ci/outer.sh": "python ci/inner.py",
+        "ci/inner.py": 'run(["git", "push"])',
+        "test.sh": "# git push\n./test.sh",
+    }
+    commit = work.commit(files | {"stamp/action.yml": "runs: {steps: [{uses: EndBug/add-and-commit@v9}]}"})
+    cases = {
+        "run: git -c commit.gpgsign=false push": True,
+        "run: git stash push": False,
+        "run: git commit -m 'do not push'; git config push.default simple": False,
+        "run: ./ci/outer.sh": True,
+        "run: sh test.sh ../other.sh ./": False,
+        "uses: ./stamp": True,
+    }
+    for step, expected in cases.items():
+        text = f"on: push\njobs:\n  a:\n    runs-on: x\n    steps:\n    - {step}"
+        steps = plan_workflow("a.yml", text, event=None).jobs[0].steps
+        assert await appears_to_push(steps, GitRepository(work.directory / ".git"), commit) == expected, step
