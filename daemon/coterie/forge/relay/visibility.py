@@ -6,6 +6,7 @@ from collections.abc import Mapping
 from dataclasses import dataclass
 from typing import Any, Final
 
+from coterie.forge.public_fields import select_public_fields
 from coterie.forge.relay.api_routes import RouteKind
 from coterie.forge.relay.grant import RelayError
 from coterie.forge.relay.issue_rules import get_item_scope
@@ -14,11 +15,6 @@ from coterie.forge.relay.upstream import read_body
 from coterie.runner.service.http import Response
 from coterie_protocols.workflow.token_permissions import has_permission
 
-_CREDENTIALS: Final = ("temp_clone_token",)
-_ACCOUNT_DETAILS: Final = ("email", "login_name", "source_id", "is_admin", "last_login", "language")
-"""Gitea shows these fields of an account to its owner and to administrators, even if they are private."""
-_RELATED_REPOSITORIES: Final = ("parent", "source", "template_repository")
-_REPOSITORY_IDENTITY: Final = ("id", "node_id", "name", "full_name", "owner", "fork", "private")
 _OWN_EVENTS: Final = frozenset(
     """
     assigned assignees auto_merge_disabled auto_merge_enabled auto_rebase_enabled auto_squash_enabled base_ref_changed
@@ -71,11 +67,11 @@ class AnswerFilter:
             document = json.loads(data)
             if response.status < 300:
                 document = self._select(kind, document)
-            body = json.dumps(self._redact(document)).encode()
+            body = json.dumps(select_public_fields(document, self.rules.grant.repository.full_name, self._adapt))
         except (ValueError, RecursionError):
             status = response.status if response.status >= 400 else 502
             raise RelayError(f"the forge answered with status {response.status} and no JSON", status) from None
-        return Response(response.status, response.headers, body)
+        return Response(response.status, response.headers, body.encode())
 
     def _select(self, kind: RouteKind, document: object) -> object:
         if isinstance(document, list):
@@ -126,35 +122,17 @@ class AnswerFilter:
     def _is_own(self, full_name: object) -> bool:
         return str(full_name).lower() == self.rules.grant.repository.full_name.lower()
 
-    def _is_hidden_repository(self, value: object) -> bool:
-        if not isinstance(value, dict) or "private" not in value or self._is_own(value.get("full_name")):
-            return False
-        owner = value.get("owner")
-        is_owner_hidden = isinstance(owner, dict) and owner.get("visibility", "public") != "public"
-        return bool(value["private"] or value.get("internal") or is_owner_hidden)
-
-    def _redact(self, value: object) -> object:
-        """Remove credentials, private details of accounts, and other private repositories, at any depth."""
-        if isinstance(value, list):
-            return [self._redact(item) for item in value]
-        if not isinstance(value, dict):
-            return value
-        if self._is_hidden_repository(value):  # the head of a pull request, which already shows the name
-            value = {key: value[key] for key in _REPOSITORY_IDENTITY if key in value}
+    def _adapt(self, value: Mapping[str, Any]) -> Mapping[str, Any]:
+        """Return the fields of an object that depend on the job."""
+        if "login" in value:  # only the route for a collaborator's permission has them
+            return {key: value[key] for key in ("permissions", "role_name") if key in value}
         if "full_name" in value and isinstance(rights := value.get("permissions"), dict):  # the credential owner's
-            can_push = self._is_own(value["full_name"]) and has_permission(
-                self.rules.grant.permissions, "contents", "write"
-            )
-            kept = ("pull", "triage", "push") if can_push else ("pull",)
-            value = {**value, "permissions": {name: held and name in kept for name, held in rights.items()}}
+            can_write = has_permission(self.rules.grant.permissions, "contents", "write")
+            kept = ("pull", "triage", "push") if can_write and self._is_own(value["full_name"]) else ("pull",)
+            return {"permissions": {name: held and name in kept for name, held in rights.items()}}
         if self.uploads_url and (upload := _UPLOAD_PATH.search(str(value.get("upload_url")))):
-            value = {**value, "upload_url": self.uploads_url + upload[0]}
-        removed = (*_CREDENTIALS, *(_ACCOUNT_DETAILS if "login" in value else ()))
-        return {
-            key: None if key in _RELATED_REPOSITORIES and self._is_hidden_repository(item) else self._redact(item)
-            for key, item in value.items()
-            if key not in removed
-        }
+            return {"upload_url": self.uploads_url + upload[0]}
+        return {}
 
     @staticmethod
     def _require(is_visible: bool) -> None:

@@ -1,7 +1,6 @@
 """Completes an event's payload with what the forge's own webhook would have: the repository, the sender and URLs.
 
-Source: docs.github.com, "Webhook events and payloads". The forge describes a repository as the token's owner sees it,
-so only the fields of the webhook are copied.
+Source: docs.github.com, "Webhook events and payloads".
 """
 
 import re
@@ -10,6 +9,7 @@ from typing import Final
 from urllib.parse import quote
 
 from coterie.forge.api import GitHubApi
+from coterie.forge.public_fields import RELATED_REPOSITORIES, select_public_fields
 from coterie.forge.repositories.events import RepositoryEvent
 from coterie.forge.repositories.forge_queries import Document
 from coterie.forge.repositories.git import GitRepository
@@ -20,14 +20,8 @@ from coterie_protocols.workflow.model import Json
 from coterie_protocols.workflow.static_contexts import build_user_payload
 from coterie_protocols.workflow.trigger_filters import get_string_at
 
-_REPOSITORY_KEY: Final = re.compile(
-    r"\w+_(?:url|at|count)|has_\w+|id|node_id|url|name|full_name|private|visibility|description|fork|homepage|size"
-    r"|language|license|topics|archived|disabled|forks|open_issues|watchers|default_branch|allow_forking|is_template"
-    r"|web_commit_signoff_required"
-)
-_PRIVATE_KEYS: Final = ("original_url", "mirror_url")
-"""They may contain the credentials of an import."""
-_ACCOUNT_KEY: Final = re.compile(r"\w+_url|url|login|id|node_id|gravatar_id|type|site_admin")
+_DESCRIBED_EVENTS: Final = ("pull_request", "pull_request_target", "release")
+"""The events whose payloads are documents of the forge."""
 _DIFF_COUNTS: Final = {"changed_files": "file", "additions": "insertion", "deletions": "deletion"}
 
 
@@ -35,12 +29,15 @@ async def complete_event(subscription: Subscription, git: GitRepository, event: 
     """Return the event with a complete payload, as far as the forge shows it. May raise UserError."""
     if subscription.api is None:
         return event
-    payload, url = dict(event.payload), f"{subscription.api.host.web}/{subscription.repository.full_name}"
+    full_name = subscription.repository.full_name
+    payload, url = dict(event.payload), f"{subscription.api.host.web}/{full_name}"
+    if event.name in _DESCRIBED_EVENTS:
+        payload = select_public_fields(payload, full_name)
     if document := await subscription.describe():
-        owner = _select_account(document.get("owner") or {})
-        fields = {key: value for key, value in document.items() if _REPOSITORY_KEY.fullmatch(key)}
-        fields |= {key: None for key in _PRIVATE_KEYS if key in fields}
-        payload["repository"] = {**fields, "owner": {"name": owner.get("login"), **owner}}
+        fields = select_public_fields(document, str(document.get("full_name")))
+        fields = {key: value for key, value in fields.items() if key not in (*RELATED_REPOSITORIES, "organization")}
+        owner = fields.get("owner") or {}
+        payload["repository"] = {**fields, "owner": {**owner, "name": owner.get("login")}}
         if event.name == "create":
             payload["description"] = fields.get("description")
         if owner.get("type") == "Organization":
@@ -54,10 +51,6 @@ async def complete_event(subscription: Subscription, git: GitRepository, event: 
     return replace(event, payload=payload)
 
 
-def _select_account(account: Document) -> dict[str, Json]:
-    return {key: value for key, value in account.items() if _ACCOUNT_KEY.fullmatch(key)}
-
-
 async def _describe_sender(api: GitHubApi, event: RepositoryEvent) -> dict[str, Json]:
     account: Document = {}
     try:
@@ -66,7 +59,8 @@ async def _describe_sender(api: GitHubApi, event: RepositoryEvent) -> dict[str, 
     except ApiError as error:
         if not is_denied(error):
             raise
-    return build_user_payload(event.actor) | _select_account(account)
+    public: dict[str, Json] = select_public_fields({"login": event.actor, **account}, "")
+    return build_user_payload(event.actor) | public
 
 
 def _link_push(payload: Document, url: str) -> dict[str, Json]:
