@@ -87,6 +87,7 @@ async def open_relayed_job(
     full_name: str = "acme/app",
     visibility: str = "",
     reads_shared_actions: bool = True,
+    is_dependabot: bool = False,
     host: Host | None = None,
     credential: str = "",
     transport: httpx.AsyncBaseTransport | None = None,
@@ -103,7 +104,7 @@ async def open_relayed_job(
     grant = Grant(
         repository, url, git_dir, host, token, permissions, TOKEN, job.record_push, record_edit or job.record_edit
     )
-    grant = replace(grant, reads_shared_actions=reads_shared_actions)
+    grant = replace(grant, reads_shared_actions=reads_shared_actions, is_dependabot=is_dependabot)
     git = RunMetadata(repository=full_name, server_url=host.web if host else "", api_url=host.api if host else "")
     submission = Submission(plan_workflow("ci.yml", WORKFLOW, event="push"), "push", {}, {}, git)
     base_env = {"PATH": os.environ["PATH"], "HOME": str(workspace.home), "TOKEN": TOKEN, **ENVIRON, **(env or {})}

@@ -238,6 +238,46 @@ async def test_the_api_cannot_put_a_forks_commit_on_a_tag_or_branch(tmp_path, fi
     assert [push.ref for push in job.pushes] == ["refs/tags/v1"]
 
 
+async def test_a_release_never_keeps_a_target_that_could_become_a_forks_commit(tmp_path):
+    """Once a branch is deleted, the forge reads a name such as `abc1234` as an abbreviated commit ID."""
+    remote, stored = tmp_path / "remote", {"draft": True, "tag_name": "v1", "target_commitish": "abc1234"}
+    async with open_job(tmp_path, WRITE_ALL, str(remote / ".git"), stored) as (job, received):
+        result = await job.run(f"""
+            git init -q -b main {remote} && cd {remote} && git commit -q --allow-empty -m base
+            git tag v1 && git branch abc1234 && git branch x-1-gabc1234 && git rev-parse HEAD
+        """)
+        for target in ("abc1234", "x-1-gabc1234"):
+            draft = {"tag_name": "v2", "draft": True, "target_commitish": target}
+            await job.call_api("POST", "/repos/acme/app/releases", draft)
+        await job.call_api("PATCH", "/repos/acme/app/releases/1", {"draft": False})
+    sent = [json.loads(request.content) for request in received if request.method != "GET"]
+    assert [fields.get("target_commitish") for fields in sent] == [result.stdout.strip()] * 3
+
+
+async def test_dependabots_job_changes_only_dependabots_branches(tmp_path):
+    remote, documents = tmp_path / "remote", {"/pulls/1": {"number": 1, "state": "closed", "base": {"ref": "main"}}}
+    denied = [
+        ("POST", "git/refs", {"ref": "refs/heads/new", "sha": "main"}),
+        ("POST", "git/refs", {"ref": "refs/tags/dependabot/v1", "sha": "main"}),
+        ("PUT", "contents/a", {"branch": "topic"}),
+        ("POST", "releases", {"tag_name": "v1"}),
+        ("PATCH", "releases/1", {"name": "x"}),
+        ("DELETE", "releases/1", None),
+        ("POST", "releases/1/assets", None),
+        ("PATCH", "pulls/1", {"base": "dependabot/pip/trio"}),
+        ("PUT", "pulls/1/merge", {}),
+    ]
+    options = {"documents": documents, "is_dependabot": True}
+    async with open_job(tmp_path, WRITE_ALL, str(remote / ".git"), **options) as (job, received):
+        await job.run(f"git init -q -b main {remote} && cd {remote} && git commit -q --allow-empty -m base")
+        for method, path, body in denied:
+            response = await job.call_api(method, f"/repos/acme/app/{path}", body)
+            assert (response.status_code, "--dependabot" in response.text) == (403, True), path
+        assert ({request.method for request in received}, job.pushes) == ({"GET"}, [])
+        assert (await job.call_api("PUT", "/repos/acme/app/contents/a", {"branch": "dependabot/pip/trio"})).is_success
+        assert (await job.call_api("PATCH", "/repos/acme/app/pulls/1", {"title": "x", "base": "main"})).is_success
+
+
 async def test_other_requests_get_neither_the_credential_nor_the_token(tmp_path):
     async with open_job(tmp_path, WRITE_ALL) as (job, received):
         await job.call_api("GET", "/repos/acme/other")

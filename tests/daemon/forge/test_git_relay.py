@@ -62,6 +62,29 @@ async def test_branches_that_add_no_workflow_version_can_be_pushed_and_deleted(t
     assert bare.git("branch", "--format=%(refname:short)").split() == ["main", "pages"], result.stdout
 
 
+async def test_a_malformed_tree_of_a_fork_cannot_hide_a_workflow(tmp_path, bare):
+    script = f"""
+        export GIT_DIR={bare.directory}
+        evil=$(printf '100644 blob %s\\tfork.yml' $(echo 'on: push' | git hash-object -w --stdin) | git mktree)
+        twice=$( (git ls-tree main:.github; printf '040000 tree %s\\tworkflows' $evil) | git mktree)
+        root=$(printf '040000 tree %s\\t.github' $twice | git mktree)
+        git update-ref refs/pull/1/head $(git commit-tree -p main -m fork $root)
+        unset GIT_DIR
+        git fetch -q origin refs/pull/1/head && git push origin FETCH_HEAD:main
+    """
+    async with open_relayed_job(tmp_path, str(bare.directory), WRITE) as job:
+        assert "cannot change workflow files" in (await job.run_in_checkout(script)).stdout
+
+
+async def test_dependabots_job_pushes_only_to_dependabots_branches(tmp_path, bare):
+    refs = ("heads/main", "heads/new", "tags/v1", "notes/commits", "heads/dependabot/pip/trio")
+    script = f"{COMMIT}; for ref in {' '.join(refs)}; do git push origin HEAD:refs/$ref || true; done"
+    async with open_relayed_job(tmp_path, str(bare.directory), WRITE, is_dependabot=True) as job:
+        result = await job.run_in_checkout(script)
+    assert result.stdout.count("can change only Dependabot's branches") == 4
+    assert [push.ref for push in job.pushes] == ["refs/heads/dependabot/pip/trio"]
+
+
 async def test_the_token_is_required_read_only_by_default_and_expires(tmp_path, bare):
     async with open_relayed_job(tmp_path, str(bare.directory), {"contents": "read"}) as job:
         assert "lacks the permission `contents: write`" in (await job.run_in_checkout(f"{COMMIT}; git push")).stdout

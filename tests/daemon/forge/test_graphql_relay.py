@@ -122,15 +122,32 @@ async def test_the_author_of_a_commit_is_readable_but_not_the_account(tmp_path):
         assert "`email`" in await find_denial(job, build_query("user { email }"))
 
 
-@pytest.mark.parametrize(("client", "is_local"), [("@semantic-release/github", True), ("octokit-core.js/5", False)])
-async def test_a_program_in_a_step_uploads_assets_through_the_relay(tmp_path, client, is_local):
+@pytest.mark.needs_tool("node")
+async def test_the_upload_url_is_the_forges_only_for_a_client_that_is_redirected(tmp_path):
+    script = f"""
+        const url = process.env.GITHUB_API_URL + "/repos/acme/app/releases/tags/v1";
+        const options = {{headers: {{authorization: "token {TOKEN}", "user-agent": "octokit.js"}}}};
+        const show = (release) => console.log(release.upload_url);
+        fetch(url, options).then((response) => response.json()).then(show);
+        require("http").get(url, options, (response) => require("stream/consumers").json(response).then(show));
+    """
     async with open_job(tmp_path, WRITE_ALL) as (job, received):
-        release = await job.call_api("GET", "/repos/acme/app/releases/tags/v1", **{"user-agent": client})
-        url = httpx.URL(release.json()["upload_url"].removesuffix("{?name,label}"))
-        assert (url.host != "uploads.github.com") == is_local
-        if is_local:
-            assert (await job.call_url("POST", str(url), {})).status_code == 200
-            assert received[-1] == "POST /releases/1/assets"
+        in_action = await job.run(f"node --require \"$COTERIE_NODE_HOOK\" -e '{script}'")
+        [url] = set((await job.run(f"node -e '{script}'")).stdout.split())
+        assert url.startswith("http://127.0.0.1:")
+        assert (await job.call_url("POST", url.removesuffix("{?name,label}"), {})).status_code == 200
+        assert received[-1] == "POST /releases/1/assets"
+        by_gh = await job.call_api("GET", "/repos/acme/app/releases/tags/v1", Host="api.github.com")
+    assert [*in_action.stdout.split(), by_gh.json()["upload_url"]] == [RELEASE["upload_url"]] * 3
+
+
+async def test_a_mutation_names_its_branches_as_they_were_checked(tmp_path):
+    query = "mutation($input: CreatePullRequestInput!) { createPullRequest(input: $input) { clientMutationId } }"
+    plain = {"repositoryId": "R", "headRefName": "topic", "baseRefName": "main"}
+    async with open_job(tmp_path, WRITE_ALL) as (job, _):
+        assert not await find_denial(job, query, input=plain)
+        for name in ({"headRefName": "acme:topic"}, {"baseRefName": "refs/heads/main"}, {"baseRefName": "main "}):
+            assert "plain name" in await find_denial(job, query, input=plain | name)
 
 
 async def test_an_omitted_field_leaves_the_rest_of_the_query_intact(tmp_path):
@@ -194,6 +211,7 @@ async def test_gh_works(tmp_path, command, expected):
     [
         (HOST, "issue comment 1 --body B", "`issues: write`"),
         (HOST, "api graphql -f query='{organization(login: \"acme\") {id}}'", "configure a GitHub App"),
+        (HOST, "pr merge 2 --auto --merge", "`coterie secret set NAME --dependabot`"),
         (GITEA, "issue list", "give gh a token of your own"),
     ],
 )

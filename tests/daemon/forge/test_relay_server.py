@@ -38,16 +38,14 @@ FETCHED = Provenance("id", "github", is_added=True, is_fetched=True)
 REPOSITORY = Repository("id", "forge.test/acme/app", "added", "github", "acme/app")
 
 
-async def request_token(
-    tmp_path, provenance=FETCHED, *, asker=2, has_ended=False, is_enabled=True, app=None, pause_s=0
-):
+async def request_token(tmp_path, provenance=FETCHED, *, asker=2, has_ended=False, is_enabled=True, app=None, **facts):
     """Return the reply to member `asker`, which wants all permissions for a task that member 2 has claimed."""
     submission = Submission(plan_workflow("ci.yml", WORKFLOW), "push", {}, {}, RunMetadata(), {"ci.yml": WORKFLOW})
     history, blobs = EventBuilder(), BlobStore(tmp_path / "blobs", 10_000_000)
     plan = blobs.put(encode_submission(submission))
     blobs.close()
     members = {number: history.join(number).header.author for number in (2, 3)}
-    run = run_of(history.write(1, replace(submit(), plan=plan, facts=RunFacts(provenance=provenance, pause_s=pause_s))))
+    run = run_of(history.write(1, replace(submit(), plan=plan, facts=RunFacts(provenance=provenance, **facts))))
     claimed = history.write(2, claim(run))
     if has_ended:
         history.write(2, done(run, claimed))
@@ -104,3 +102,6 @@ async def test_an_installation_token_is_scoped_and_revoked(tmp_path, monkeypatch
         {"repositories": ["app"], "permissions": permissions},
     )
     assert (revocation.method, revocation.headers["authorization"]) == ("DELETE", "Bearer ghs_1")
+    app = AppKey("1", rsa.generate_private_key(65537, 1024), unix_ms)
+    reply = await request_token(tmp_path / "dependabot", app=app, untrusted="dependabot")
+    assert (reply.token, reply.permissions["contents"]) == ("", "write"), "GitHub could not limit it to some branches"

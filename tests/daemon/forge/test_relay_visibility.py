@@ -32,6 +32,16 @@ ANSWERS = {
     "/issues/1/dependencies": [OWN_ISSUE, OTHER_ISSUE],
     "/issues/1/parent": OTHER_ISSUE,
     "/pulls/1": {"title": "own", "head": {"repo": HIDDEN}, "base": {"repo": {"temp_clone_token": "SECRET"}}},
+    "/pulls/2": {
+        "title": "own",
+        "user": {"login": "ada", "restricted": "SECRET", "added_in_a_later_version": "SECRET"},
+        "base": {
+            "repo": {"full_name": "acme/app", "original_url": "https://SECRET@old.test", "repo_transfer": "SECRET"}
+        },
+        "requested_reviewers_teams": [
+            {"units_map": "SECRET", "organization": {"id": 1, "username": "", "email": "SECRET"}}
+        ],
+    },
     "/pulls/1/reviews": [{"state": "COMMENTED", "body": "own"}, PENDING],
     "/pulls/1/reviews/2": PENDING,
     "/pulls/1/reviews/2/comments": [{"body": "SECRET"}],
@@ -136,6 +146,25 @@ async def test_graphql_hides_draft_releases_from_a_read_only_token(tmp_path):
         response = await job.call_api("POST", "/graphql", {"query": query})
     assert response.json() == {"release": None, "releases": {"nodes": [{"name": "v1"}]}}
     assert received[0].content.count(b"coterieIsDraft: isDraft") == 2
+
+
+async def test_graphql_hides_pending_reviews_from_a_read_only_token(tmp_path):
+    query = '{ repository(owner: "acme", name: "app") { pullRequest(number: 1) { reviews { nodes { body } } } } }'
+    answer = {"nodes": [{"body": state, "coterieState": state} for state in ("PENDING", "COMMENTED")]}
+    async with open_job(tmp_path, READ_ALL, {"/graphql": answer}) as (job, received):
+        response = await job.call_api("POST", "/graphql", {"query": query})
+    assert response.json() == {"nodes": [{"body": "COMMENTED"}]}
+    assert b"coterieState: state" in received[0].content
+
+
+async def test_another_spelling_of_a_number_evades_no_check(tmp_path):
+    padded = "0" * 20 + "2"
+    calls = [("GET", "pulls/+1/reviews"), ("GET", f"releases/assets/{padded}")]
+    calls += [("PATCH", f"{collection}/{padded}") for collection in ("releases", "pulls")]
+    async with open_job(tmp_path, WRITE_ALL) as (job, received):
+        for method, path in calls:
+            assert (await job.call_api(method, f"{PREFIX}/{path}")).status_code == 403, path
+    assert received == []
 
 
 async def test_unlisted_routes_and_forks_never_get_the_credential(tmp_path):

@@ -5,25 +5,31 @@ import re
 from collections.abc import Awaitable, Callable, Mapping
 from dataclasses import dataclass
 from functools import partial
+from http import HTTPStatus
 from typing import Any, Final
 from urllib.parse import quote
 
 from coterie.forge.relay.api_routes import ApiRoute, RouteKind, find_route
 from coterie.forge.relay.api_writes import Fields, WriteChecker
+from coterie.forge.relay.dependabot_rules import deny_to_dependabot
 from coterie.forge.relay.edit_recording import EditRecorder
-from coterie.forge.relay.grant import RelayError, build_permission_error
+from coterie.forge.relay.grant import MERGE_DENIED, RelayError, build_permission_error
 from coterie.forge.relay.issue_rules import authorize_issue_read
 from coterie.forge.relay.ref_names import find_own_branch
 from coterie.forge.relay.ref_rules import RefRules
 from coterie.forge.relay.upstream import Upstream
 from coterie.forge.relay.visibility import AnswerFilter
 from coterie.forge.repositories.pull_request_events import parse_commit_id
+from coterie.forge.responses import ApiError
+from coterie.formats.hosts import is_loopback_host
+from coterie.ports.relay import REDIRECT_HEADER
 from coterie.runner.service.http import HttpRequest, Response, build_json_response
 
 BODY_BYTES_MAX: Final = 16 * 1024 * 1024
 _WHOLE_ANSWER: Final = {"accept-encoding": "identity", "range": ""}
 """The headers that request an answer which the relay can parse."""
-_REDIRECTED_CLIENTS: Final = ("octokit", "actions/", "GitHub CLI")
+BASE_SEGMENTS_MAX: Final = 8
+_MERGE: Final = re.compile(r"/pulls/\d+/merge")
 _ASSIGNEES: Final = re.compile(r"/issues/\d+/assignees")
 
 
@@ -53,11 +59,15 @@ class ApiRelay:
         return await answers.apply(kind, await self._send(request, route, url, path))
 
     def _build_uploads_url(self, request: HttpRequest) -> str:
-        """JavaScript actions and gh reach the relay anyway, and an action may pass the forge's URL to another job."""
-        host = self.rules.grant.host
-        if host is None or request.headers.get("user-agent", "").startswith(_REDIRECTED_CLIENTS):
+        """Return the gateway's address for uploads, unless the client also reaches the relay at the forge's.
+
+        The forge's address is preferred, because it stays valid if the job passes it to another one.
+        """
+        grant, address = self.rules.grant, request.headers.get("host", "")
+        is_redirected = REDIRECT_HEADER in request.headers or not is_loopback_host(address.rpartition(":")[0])
+        if grant.host is None or is_redirected or not grant.reports_redirects:
             return ""
-        return f"http://{request.headers.get('host', '')}/api/{'uploads' if host.kind == 'github' else 'v1'}"
+        return f"http://{address}/api/{'uploads' if grant.host.kind == 'github' else 'v1'}"
 
     async def _send(self, request: HttpRequest, route: ApiRoute, url: str, path: str) -> Response:
         host, headers = self.rules.grant.host, None if route.kind == "content" else _WHOLE_ANSWER
@@ -69,6 +79,8 @@ class ApiRelay:
             return await self._find_pull_requests(request.query)
         if not path and request.method == "GET":  # the client follows the redirect of a renamed repository
             return build_json_response((await self.rules.create_api().get(url)).json_object())
+        if route.kind == "lookup":
+            return await self._look_up_pull_request(path.removeprefix("/pulls/"))
         if route.level == "read" or route.kind == "asset":
             return await forward()
         body = await _read_fields(request)
@@ -98,10 +110,14 @@ class ApiRelay:
 
     def _require_route(self, method: str, path: str) -> ApiRoute:
         route = find_route(method, path)
+        if route is None and _MERGE.fullmatch(path):
+            raise RelayError(MERGE_DENIED)
         if route is None:
             raise RelayError(f"the job's token cannot call {method} {path or '/'}; pass a token of your own")
         if not route.is_allowed(self.rules.grant.permissions):
             raise build_permission_error(route.scopes[0], route.level)
+        if route.level == "write" and path.startswith("/releases"):
+            deny_to_dependabot(self.rules.grant, "write releases")
         return route
 
     async def _change_assignees(self, method: str, path: str, fields: Fields) -> Response:
@@ -126,6 +142,23 @@ class ApiRelay:
         path, state = f"/repos/{self.rules.grant.repository.full_name}/pulls", query.get("state", "open")
         pulls = await self.rules.create_api().list_all(path, select, params={"state": state})
         return build_json_response([pull for pull in pulls if pull])
+
+    async def _look_up_pull_request(self, names: str) -> Response:
+        """Return the pull request for BASE/HEAD. The forge needs the slashes within the base to be escaped.
+
+        The job's path is already decoded, but at most one prefix is a branch: git cannot have both `a` and `a/b`.
+        """
+        api, parts = self.rules.create_api(), names.split("/")
+        for count in range(1, min(len(parts), BASE_SEGMENTS_MAX + 1)) if api.host.kind != "github" else ():
+            base, head = quote("/".join(parts[:count]), safe=""), quote("/".join(parts[count:]))
+            try:
+                response = await api.get(f"/repos/{self.rules.grant.repository.full_name}/pulls/{base}/{head}")
+            except ApiError as error:
+                if error.status != HTTPStatus.NOT_FOUND:
+                    raise
+            else:
+                return build_json_response(response.json_object())
+        raise RelayError("Not Found", 404)
 
     async def _create_commit(self, path: str, fields: Fields) -> Response:
         grant = self.rules.grant

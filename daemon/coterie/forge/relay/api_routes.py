@@ -28,6 +28,7 @@ RouteKind = Literal[
     "content",
     "events",
     "linked",
+    "lookup",
 ]
 """Selects the checks of a write (`api_writes.py`), and what is removed from an answer (`visibility.py`)."""
 
@@ -38,6 +39,8 @@ _READ: Final = "GET HEAD"
 _REF: Final = "[^:]+"
 """A branch, tag or commit. With a colon, it could name a fork."""
 _FILE: Final = "(?:/.+)?"
+_NUMBER: Final = "(?!0)[0-9]{1,18}"
+"""What `\\d+` stands for in a pattern. A forge also accepts other spellings, which later checks could miss."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -52,6 +55,9 @@ class ApiRoute:
     @property
     def level(self) -> str:
         return "read" if self.methods.startswith("GET") else "write"
+
+    def matches(self, method: str, path: str) -> bool:
+        return method in self.methods.split() and bool(re.fullmatch(self.pattern.replace(r"\d+", _NUMBER), path))
 
     def is_allowed(self, permissions: Permissions) -> bool:
         return not self.scopes or any(has_permission(permissions, scope, self.level) for scope in self.scopes)
@@ -74,7 +80,7 @@ ROUTES: Final = (
     ApiRoute(_READ, r"/pulls(?:/pinned|/\d+(?:\.diff|\.patch|/commits|/files|/merge|/requested_reviewers)?)?", _PULLS),
     ApiRoute(_READ, r"/pulls/(?:\d+/(?:reviews/\d+/)?comments|comments(?:/\d+(?:/reactions)?)?)", _PULLS),
     ApiRoute(_READ, r"/pulls/\d+/reviews(?:/\d+)?", _PULLS, "review"),
-    ApiRoute(_READ, rf"/pulls/(?!\d+/|comments/)[^/:]+/{_REF}", _PULLS),  # Gitea's lookup by base and head
+    ApiRoute(_READ, rf"/pulls/(?![-+0-9]+/|comments/)[^/:]+/{_REF}", _PULLS, "lookup"),  # Gitea's, by base and head
     ApiRoute(_READ, "/issues(?:/pinned)?", _ISSUES, "issue"),
     ApiRoute(_READ, "/issues/comments", _ISSUES, "comments"),
     ApiRoute(_READ, r"/issues/\d+/(?:comments|labels|assignees/[^/]+)", _ISSUES),
@@ -114,5 +120,4 @@ ROUTES: Final = (
 
 def find_route(method: str, path: str) -> ApiRoute | None:
     """Return the first route that matches a request."""
-    candidates = (route for route in ROUTES if method in route.methods.split())
-    return next((route for route in candidates if re.fullmatch(route.pattern, path, re.ASCII)), None)
+    return next((route for route in ROUTES if route.matches(method, path)), None)

@@ -11,13 +11,24 @@ from urllib.parse import quote
 
 from coterie.cluster.repository_records import OPENED_PULL
 from coterie.forge.relay.api_routes import RouteKind
+from coterie.forge.relay.dependabot_rules import deny_to_dependabot
 from coterie.forge.relay.git_protocol import RefUpdate
-from coterie.forge.relay.grant import RelayError
+from coterie.forge.relay.grant import OWN_TOKEN_HINT, RelayError
 from coterie.forge.relay.imitation import reject_reserved_comment, reject_reserved_name
 from coterie.forge.relay.issue_rules import authorize_issue_write
 from coterie.forge.relay.push_checks import WORKFLOW_DIRS, Quarantine
-from coterie.forge.relay.ref_names import BRANCH, TAG, find_own_branch, is_plain_name, is_valid_ref, require_plain_name
+from coterie.forge.relay.ref_names import (
+    BRANCH,
+    TAG,
+    find_own_branch,
+    is_plain_name,
+    is_valid_ref,
+    require_plain_name,
+    resembles_commit,
+)
 from coterie.forge.relay.ref_rules import WORKFLOWS_DENIED, RefRules
+from coterie.forge.relay.side_effects import reject_empty_pull_request
+from coterie_protocols.workflow.trigger_filters import get_string_at
 
 Fields = Mapping[str, Any]
 
@@ -44,7 +55,7 @@ class WriteChecker:
             case "release":
                 return await self._check_release(path, fields)
             case "pull":
-                return await self._check_pull_request(fields) if method == "POST" else self._check_base(fields)
+                return await (self._check_pull_request(fields) if method == "POST" else self._check_edit(path, fields))
             case "review":
                 return _check_review(fields)
             case "status":
@@ -126,14 +137,16 @@ class WriteChecker:
         target = given_target or _get_text(stored, "target_commitish") or self.rules.grant.repository.default_branch
         async with self.rules.open_copy() as copy:
             if tag and await copy.read_ref(TAG + tag):
-                pinned = await _require_commit(copy, TAG + tag) if given_target else ""
+                # The forge uses the stored target if the tag is deleted in the meantime.
+                is_safe = not given_target and await _is_safe_target(copy, target)
+                pinned = "" if is_safe else await _require_commit(copy, TAG + tag)
             else:
                 pinned = await _require_commit(copy, target)
                 check = self.rules.check if is_draft else self.rules.authorize  # a draft has no tag yet
                 await check([RefUpdate(TAG + (tag or "untagged"), "", pinned)], copy)
                 # A draft follows its branch until it is published.
                 branch = target.removeprefix(BRANCH)
-                if is_draft and await copy.read_ref(BRANCH + branch):
+                if is_draft and not resembles_commit(branch) and await copy.read_ref(BRANCH + branch):
                     pinned = target if is_plain_name(branch) and "/" not in branch else BRANCH + branch
         return {**checked, "target_commitish": pinned} if pinned else checked
 
@@ -146,12 +159,22 @@ class WriteChecker:
         checked["head"] = branch = require_plain_name(branch.removeprefix(BRANCH), "branch")
         with (await self.rules.create_api().get(f"/repos/{name}/branches/{quote(branch)}")).read() as document:
             head = document["commit"].get("sha") or document["commit"]["id"]
+        await reject_empty_pull_request(self.rules, _get_text(checked, "base"), head)
         await grant.record_push(RefUpdate(OPENED_PULL + branch, "", head))
+        return checked
+
+    async def _check_edit(self, path: str, fields: Fields) -> Fields:
+        checked = self._check_base(fields)
+        if base := _get_text(checked, "base"):
+            stored = await self._fetch(path)
+            if base != get_string_at(stored, "base", "ref"):
+                deny_to_dependabot(self.rules.grant, "change the base of a pull request")
+                await reject_empty_pull_request(self.rules, base, get_string_at(stored, "head", "sha"))
         return checked
 
     def _check_base(self, fields: Fields) -> Fields:
         if not (base := _get_text(fields, "base")):
-            return fields
+            return {key: value for key, value in fields.items() if key != "base"}
         branch = find_own_branch(base, self.rules.grant.repository.full_name) or base
         return {**fields, "base": require_plain_name(branch.removeprefix(BRANCH), "branch")}
 
@@ -159,7 +182,9 @@ class WriteChecker:
 def _check_review(fields: Fields) -> Fields:
     event, comments = _get_text(fields, "event").upper(), fields.get("comments")
     if event not in _REVIEW_EVENTS:
-        raise RelayError("the job's token cannot approve pull requests; use the event COMMENT or REQUEST_CHANGES")
+        raise RelayError(
+            f"the job's token cannot approve pull requests; use COMMENT or REQUEST_CHANGES, or {OWN_TOKEN_HINT}"
+        )
     for item in (fields, *(comments if isinstance(comments, list) else ())):
         for key, text in item.items() if isinstance(item, Mapping) else ():
             if key.lower() == "body":
@@ -172,6 +197,12 @@ async def _require_commit(copy: Quarantine, name: str) -> str:
     if (commit := await copy.find_commit(name)) and await copy.is_on_branch_or_tag(commit):
         return commit
     raise RelayError(f"{name[:200]!r} is not a commit on one of the repository's branches or tags", 422)
+
+
+async def _is_safe_target(copy: Quarantine, target: str) -> bool:
+    """Return whether a release's target cannot mean a fork's commit, even after its branch is deleted."""
+    name = target.removeprefix(BRANCH)
+    return is_plain_name(name) and not resembles_commit(name) and bool(await copy.read_ref(BRANCH + name))
 
 
 def _get_text(fields: Fields, key: str) -> str:

@@ -138,8 +138,10 @@ class EditRecorder:
         grant, api = self.rules.grant, self.rules.create_api()
 
         async def read_releases() -> list[Document]:
-            releases = await list_releases(api, grant.repository.full_name) or ()
-            return [item for item in releases if item["id"] == release_id or item["tag_name"] == tag]
+            releases = await list_releases(api, grant.repository.full_name) or ()  # Gitea ignores the case of a tag
+            return [
+                item for item in releases if item["id"] == release_id or item["tag_name"].lower() == str(tag).lower()
+            ]
 
         async def record() -> None:
             before, after = (
@@ -173,7 +175,7 @@ def _has_item(pull: Document, collection: str, reference: str) -> bool:
     """Return whether an open pull request has a label or milestone. Routes refer to one by name, ID or number."""
     items = (pull.get("labels") or []) if collection == "labels" else [pull.get("milestone") or {}]
     references = {str(item.get(key)).lower() for item in items for key in ("id", "number", "name", "title")}
-    return pull["state"] == "open" and reference.lower() in references
+    return pull["state"] == "open" and not references.isdisjoint((reference.lower(), reference.lstrip("+0")))
 
 
 async def _finish(record: Callable[[], Awaitable[None]]) -> None:

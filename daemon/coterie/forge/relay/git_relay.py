@@ -31,6 +31,7 @@ from coterie.forge.relay.git_protocol import (
 from coterie.forge.relay.grant import RelayError
 from coterie.forge.relay.push_checks import Quarantine
 from coterie.forge.relay.ref_rules import RefRules
+from coterie.forge.relay.side_effects import reject_release_changes
 from coterie.forge.relay.upstream import Upstream
 from coterie.runner.service.http import CHUNK_BYTES, HttpRequest, Response
 from coterie.source.git.git_command import GitFailed
@@ -115,6 +116,7 @@ class GitRelay:
                 raise RelayError(TOO_MANY_UPDATES)
             if push.has_capability("push-options"):  # on Gitea, they can change the repository's settings
                 raise RelayError("the job's token cannot send push options")
+            await reject_release_changes(self.rules, push.updates)
             async with self.rules.open_copy() as copy:
                 if any(update.new for update in push.updates):
                     await copy.import_pack(body)

@@ -17,6 +17,11 @@ from coterie_protocols.scheduling.repositories import Repository
 from coterie_protocols.workflow.token_permissions import Permissions, has_permission
 
 CREATED_COMMITS_MAX: Final = 100
+OWN_TOKEN_HINT: Final = (
+    "give this step a token of your own, stored with `coterie secret set NAME` or, for Dependabot's runs, with "
+    "`coterie secret set NAME --dependabot`"
+)
+MERGE_DENIED: Final = f"the job's token cannot merge pull requests or enable auto-merge; {OWN_TOKEN_HINT}"
 
 
 class RelayError(Exception):
@@ -62,6 +67,10 @@ class Grant:
     is_supplied: bool = False
     """Whether the job's token is a secret that the server itself accepts. The relay then only records pushes."""
     reads_shared_actions: bool = False
+    is_dependabot: bool = False
+    """Whether the job runs Dependabot's code. See `dependabot_rules.py`."""
+    reports_redirects: bool = True
+    """Whether the job's JavaScript actions send REDIRECT_HEADER, which those of earlier releases do not."""
     created_commits: CreatedCommits = field(default_factory=CreatedCommits)
 
     def is_presented(self, request: HttpRequest) -> bool:

@@ -22,15 +22,23 @@ from graphql import (
 from coterie.forge.relay.grant import RelayError, build_permission_error
 from coterie_protocols.workflow.token_permissions import Permissions, has_permission
 
-Scope = Literal["repository", "identity", "commits", "releases", "release", "items", "item", "pulls", "pull"]
-"""The last six are the parts of the repository scope whose answers are filtered: a list of releases or one release,
-a list or one item that can be either an issue or a pull request, and pull requests that may belong elsewhere. In
-`commits`, the author is a line of the commit and not an account."""
-_ELEMENT_SCOPES: Final[Mapping[Scope, Scope]] = {"releases": "release", "items": "item", "pulls": "pull"}
+Scope = Literal[
+    "repository", "identity", "commits", "releases", "release", "reviews", "review", "items", "item", "pulls", "pull"
+]
+"""The last eight are the parts of the repository scope whose answers are filtered, as a list or one by one: releases,
+reviews, items that can be either an issue or a pull request, and pull requests that may belong elsewhere. In `commits`,
+the author is a line of the commit and not an account."""
+_ELEMENT_SCOPES: Final[Mapping[Scope, Scope]] = {
+    "releases": "release",
+    "reviews": "review",
+    "items": "item",
+    "pulls": "pull",
+}
+_STATE_MARK: Final = "coterieState"
 _DRAFT_MARK: Final = "coterieIsDraft"
 _HIDDEN_MARK: Final = "coterieIsHidden"
 _REPOSITORY_MARK: Final = "coterieRepository"
-_MARKS: Final = (_DRAFT_MARK, _HIDDEN_MARK, _REPOSITORY_MARK)
+_MARKS: Final = (_STATE_MARK, _DRAFT_MARK, _HIDDEN_MARK, _REPOSITORY_MARK)
 
 
 def _split(names: str) -> frozenset[str]:
@@ -113,9 +121,11 @@ class SelectionChecker:
                 self.check(self.fragments[selection.name.value].selection_set, scope)
 
     def _build_mark(self, scope: Scope) -> FieldNode | InlineFragmentNode | None:
-        """Return a selection whose value is truthy for the objects that the job may not see."""
+        """Return a selection whose value identifies the objects that the job may not see."""
         if scope == "release":
             return FieldNode(alias=NameNode(value=_DRAFT_MARK), name=NameNode(value="isDraft"), arguments=())
+        if scope == "review":
+            return FieldNode(alias=NameNode(value=_STATE_MARK), name=NameNode(value="state"), arguments=())
         if scope == "pull":
             name = SelectionSetNode(selections=(FieldNode(name=NameNode(value="nameWithOwner"), arguments=()),))
             alias = NameNode(value=_REPOSITORY_MARK)
@@ -139,6 +149,8 @@ class SelectionChecker:
             require_read(self.permissions, *_REPOSITORY_FIELDS[name])
             if name in ("issueOrPullRequest", "associatedPullRequests"):
                 return "item" if name == "issueOrPullRequest" else "pulls"
+            if name == "reviews" and not has_permission(self.permissions, "pull-requests", "write"):
+                return "reviews"
             if name in _COMMIT_FIELDS:
                 return "commits"
             if has_permission(self.permissions, "contents", "write"):
@@ -168,7 +180,8 @@ def _is_marked(value: object, full_name: str) -> bool:
     if not isinstance(value, dict):
         return False
     owner = value.get(_REPOSITORY_MARK, {"nameWithOwner": full_name}) or {}
-    return bool(value.get(_DRAFT_MARK) or value.get(_HIDDEN_MARK)) or owner.get("nameWithOwner") != full_name
+    is_unpublished = value.get(_DRAFT_MARK) or value.get(_STATE_MARK) == "PENDING"
+    return bool(is_unpublished or value.get(_HIDDEN_MARK)) or owner.get("nameWithOwner") != full_name
 
 
 def require_read(permissions: Permissions, *scopes: str) -> None:

@@ -15,7 +15,7 @@ from graphql import DocumentNode, FieldNode, FragmentDefinitionNode, GraphQLErro
 from graphql.validation import ASTValidationRule
 
 from coterie.forge.relay.api_relay import ApiRelay
-from coterie.forge.relay.grant import RelayError
+from coterie.forge.relay.grant import MERGE_DENIED, RelayError
 from coterie.forge.relay.graphql_fields import SelectionChecker, build_unsupported_error, remove_marked, require_read
 from coterie.forge.relay.ref_rules import RefRules
 from coterie.forge.relay.upstream import Upstream, read_json
@@ -46,6 +46,7 @@ class Mutation(NamedTuple):
     keys: str = ""
 
 
+_MERGES: Final = ("mergePullRequest", "enablePullRequestAutoMerge", "enqueuePullRequest")
 _EDITS: Final = "title body state assigneeIds labelIds milestoneId"
 _REVIEWERS: Final = "userIds teamIds botIds userLogins teamSlugs botLogins union"
 MUTATIONS: Final = {
@@ -127,7 +128,14 @@ class GraphQLRelay:
             raise build_unsupported_error("subscriptions, or several mutations in one request,")
         method, path, fields = await self._translate(roots[0].name.value, _read_arguments(roots[0], variables))
         checker.check(roots[0].selection_set, "repository")
-        return await ApiRelay(self.rules, self.upstream).write(method, path, fields, lambda _: forward())
+
+        async def send(checked: Mapping[str, Any]) -> Response:
+            for key in ("head", "base"):  # the forge receives the job's own document
+                if fields[key] and fields[key] != checked.get(key):
+                    raise RelayError(f"`{key}RefName` must be the plain name of a branch, such as {checked.get(key)!r}")
+            return await forward()
+
+        return await ApiRelay(self.rules, self.upstream).write(method, path, fields, send)
 
     async def _check_query(self, root: FieldNode, arguments: Mapping[str, Any], checker: SelectionChecker) -> None:
         permissions = self.rules.grant.permissions
@@ -176,6 +184,8 @@ class GraphQLRelay:
     async def _translate(self, name: str, arguments: Mapping[str, Any]) -> tuple[str, str, dict[str, Any]]:
         """Return the method, path and checked fields of the REST request that has the same effect as a mutation."""
         mutation, inputs = MUTATIONS.get(name), arguments.get("input")
+        if name in _MERGES:
+            raise RelayError(MERGE_DENIED)
         if mutation is None or not isinstance(inputs, dict):
             raise build_unsupported_error(f"the mutation `{name}`")
         allowed_keys = {mutation.id_key, "clientMutationId", *mutation.keys.split()}

@@ -22,6 +22,7 @@ class RelayRequest(BaseModel):
     permissions: dict[str, str]
     token: str = Field(default="", repr=False)
     is_supplied: bool = False
+    reports_redirects: bool = False
 
 
 class RelayReply(BaseModel):

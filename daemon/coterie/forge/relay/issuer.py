@@ -42,7 +42,9 @@ class RelayTokenIssuer:
         relays = _RelayFinder(self, [record.submission.header.author, replica.me], asks_all)
         repository = replica.coterie.repositories.get(provenance.repository_id)
         requested = permissions(get_default_permissions(repository.default_permissions if repository else ""))
-        request = RelayRequest(run=run, claim=claim, permissions=dict(requested), is_supplied=bool(supplied))
+        request = RelayRequest(
+            run=run, claim=claim, permissions=dict(requested), is_supplied=bool(supplied), reports_redirects=True
+        )
         async with AsyncExitStack() as resources:
             try:
                 _, reply = await relays.connect(request, resources)

@@ -70,17 +70,21 @@ class Quarantine:
         return not await self.run_git("rev-list", "--max-count=1", commit, "--not", "--branches", "--tags")
 
     async def peel(self, update: RefUpdate) -> RefUpdate:
-        """Return the update with commit IDs in place of tag IDs. Raise GitFailed if the new value is no commit."""
-        old, new = await self.resolve([f"{id_ or '-'}^{{commit}}" for id_ in (update.old, update.new)])
+        """Return the update between commits, starting from the ref's real value instead of the one that the job claims.
+
+        Pollers take the old commit for a person's push. Raise GitFailed if the new value is no commit.
+        """
+        current = await self.read_ref(update.ref)
+        old, new = await self.resolve([f"{id_ or '-'}^{{commit}}" for id_ in (current, update.new)])
         if update.new and not new:
             raise GitFailed(f"{update.ref} must point to a commit")
-        return RefUpdate(update.ref, old or update.old, new)
+        return RefUpdate(update.ref, old or current, new)
 
     async def classify(self, update: RefUpdate) -> set[str]:
         """Return the types of those rules of GitHub that forbid this peeled update of a branch, but not every one."""
         if not update.new or not update.ref.startswith(BRANCH):
             return {"deletion"}
-        current = await self.read_ref(update.ref)  # the job's word about the old value is not checked yet
+        current = update.old
         known = (current,) if current else ("--branches",)
         kinds = {
             "non_fast_forward": current
@@ -93,7 +97,7 @@ class Quarantine:
 
     async def read_new_messages(self, update: RefUpdate, is_default_branch: bool) -> str:
         """Return the messages of the commits that a peeled update adds to the repository, or to its default branch."""
-        known = filter(None, [await self.read_ref(update.ref)]) if is_default_branch else ("--branches", "--tags")
+        known = filter(None, [update.old]) if is_default_branch else ("--branches", "--tags")
         return await self.run_git("rev-list", "--encoding=none", "--format=%B", update.new, "--not", *known)
 
     async def changes_workflows(self, update: RefUpdate, is_default_branch: bool) -> bool:
@@ -111,6 +115,12 @@ class Quarantine:
         trees = await self.resolve([f"{id_}:{directory}" for id_ in ids for directory in WORKFLOW_DIRS])
         count = len(WORKFLOW_DIRS)
         workflows = {id_: tuple(trees[index * count : (index + 1) * count]) for index, id_ in enumerate(ids)}
+        # A malformed tree, which a fork can push, may have a directory twice. Pollers read both, and `resolve` one.
+        entries = await self.run_git("ls-tree", "-z", update.new, *WORKFLOW_DIRS)
+        if sorted(entry.split()[2] for entry in entries.split("\0") if entry) != sorted(
+            filter(None, workflows[update.new])
+        ):
+            return True
         if is_default_branch and workflows[update.new] != workflows[update.ref]:
             return True
         # A new history, as on a `gh-pages` branch, starts without any workflows.

@@ -28,6 +28,11 @@ def is_plain_name(name: str) -> bool:
     return is_valid_ref(name) and not _AMBIGUOUS.fullmatch(name)
 
 
+def resembles_commit(name: str) -> bool:
+    """Return whether git reads a name as an abbreviated commit ID once no ref has that name."""
+    return re.fullmatch(r"(?:.*-g)?[0-9a-fA-F]{4,}", name) is not None
+
+
 def require_plain_name(name: str, kind: str) -> str:
     """Return the short name of a branch or tag. Raise RelayError unless it is plain."""
     if not is_plain_name(name):

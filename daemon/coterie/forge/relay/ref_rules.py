@@ -10,6 +10,7 @@ import httpx
 
 from coterie.forge.api import GitHubApi
 from coterie.forge.relay.closing_keywords import reject_foreign_closing
+from coterie.forge.relay.dependabot_rules import authorize_dependabot_ref
 from coterie.forge.relay.git_protocol import RefUpdate
 from coterie.forge.relay.grant import Grant, RelayError
 from coterie.forge.relay.protection import is_branch_protected, is_tag_protected
@@ -61,7 +62,8 @@ class RefRules:
     async def authorize(self, updates: Sequence[RefUpdate], copy: Quarantine) -> None:
         """Check updates whose objects are in `copy`, and record them as the job's. Raise GitFailed on failure."""
         for update in await self.check(updates, copy):
-            await self.grant.record_push(update)
+            if update.old != update.new:  # its record would replace that of the push which moved the ref there
+                await self.grant.record_push(update)
 
     async def check(self, updates: Sequence[RefUpdate], copy: Quarantine) -> list[RefUpdate]:
         """Check updates whose objects are in `copy`, and return them peeled. Raise GitFailed on failure."""
@@ -89,6 +91,7 @@ class RefRules:
         """
         if not update.ref.startswith(_WRITABLE) or not is_valid_ref(update.ref):
             raise RelayError("the job's token can change only branches, tags and notes")
+        authorize_dependabot_ref(self.grant, update.ref)
         if self.grant.host is None:
             return
         api, repository, name = self.create_api(), self.grant.repository.full_name, update.ref.split("/", 2)[2]

@@ -30,12 +30,14 @@ from coterie.peer.blob_fetcher import BlobFetcher
 from coterie.peer.peer import Peer
 from coterie.runner.plans import RunPlanCache
 from coterie.sandbox.untrusted_files import remove_tree
+from coterie.source.git.changes import NULL_SHA
 from coterie.system.disk import make_private_dir
 from coterie_protocols.bounded_cache import BoundedCache
 from coterie_protocols.clock.ops import TaskSpec
 from coterie_protocols.errors import BadMessage, UserError
 from coterie_protocols.identity import PeerId
 from coterie_protocols.scheduling.run import Run
+from coterie_protocols.scheduling.trust import get_declared_origin
 from coterie_protocols.workflow.job_authority import derive_authority
 from coterie_protocols.workflow.model import Submission
 from coterie_protocols.workflow.token_permissions import (
@@ -107,7 +109,9 @@ class RelayServer:
         if not provenance or not access:
             raise RelayError(NO_ACCESS)
         repository, submission = access.repository, await self._read_plan(run)
-        authority = derive_authority(submission.event, submission.payload, submission.git.with_provenance(provenance))
+        assert run.submission is not None
+        git, origin = submission.git.with_provenance(provenance), get_declared_origin(run.submission.op.facts)
+        authority = derive_authority(submission.event, submission.payload, git, declared_origin=origin)
         recorders = partial(self._record_push, repository.id), partial(record_job_edit, self.peer, repository.id)
         if request.is_supplied:
             is_directory = access.url.startswith("/")
@@ -128,6 +132,8 @@ class RelayServer:
         return replace(
             grant,
             reads_shared_actions=authority.reads_shared_actions,
+            is_dependabot=authority.origin == "dependabot",
+            reports_redirects=request.reports_redirects,
             created_commits=self._created.get(request.claim) or self._created.put(request.claim, CreatedCommits()),
         )
 
@@ -152,15 +158,17 @@ class RelayServer:
         return self.plans.read(op.plan).submission
 
     async def _record_push(self, repository_id: str, update: RefUpdate) -> None:
-        absent = "0" * len(update.old or update.new)
-        await record_job_push(self.peer, repository_id, update.ref, update.old or absent, update.new or absent)
+        await record_job_push(self.peer, repository_id, update.ref, update.old or NULL_SHA, update.new or NULL_SHA)
 
     @asynccontextmanager
     async def _issue_installation_token(
         self, grant: Grant, http: httpx.AsyncClient, installation: Installation | None
     ) -> AsyncGenerator[str]:
-        """Yield a token of the GitHub App that is revoked on exit, or an empty string if there is no App."""
-        if self.app is None or grant.host is None or installation is None:
+        """Yield a token of the GitHub App that is revoked on exit, or an empty string if there is no App.
+
+        Dependabot's jobs get none, because GitHub could not limit it to Dependabot's branches.
+        """
+        if self.app is None or grant.host is None or installation is None or grant.is_dependabot:
             yield ""
             return
         scopes = {scope.replace("-", "_"): level for scope, level in grant.permissions.items()}

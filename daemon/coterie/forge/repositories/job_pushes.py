@@ -14,7 +14,9 @@ from coterie.cluster.repository_records import (
     update_notes,
 )
 from coterie.peer.peer import Peer
+from coterie.source.git.changes import NULL_SHA
 from coterie_protocols.errors import TryLater
+from coterie_protocols.scheduling.notes import NoteValue
 from coterie_protocols.scheduling.repositories import build_topic
 
 RETENTION_MS: Final = 86_400_000
@@ -34,6 +36,8 @@ class JobPushes:
     peer: Peer
     repository_id: str
     _handled: dict[str, str] = field(default_factory=dict[str, str])
+    _followed: dict[str, NoteValue] = field(default_factory=dict[str, NoteValue])
+    """The notes that `rewind` has used. A job that repeats a push in the meantime replaces the note."""
     _notes_at_start: dict[str, str] = field(init=False)
     _pending_at_start: set[str] = field(init=False)
 
@@ -51,17 +55,22 @@ class JobPushes:
         The result is `before` if only jobs moved the ref, and `after` if the last push was not a job's. Raise
         TryLater while a job is making a commit on the ref whose ID is not recorded yet. If it never is, the next
         unexplained move of the ref counts as that commit.
+
+        There is one note per commit, so a job that returns a ref to a commit erases where the ref came from. The whole
+        move then counts as the job's.
         """
         notes, prefix = dict(self.peer.replica.coterie.get_notes(self._topic)), build_job_push_key(ref, "")
         if any(key.startswith(EDIT_PREFIX + prefix) and self._is_pending(key) for key in notes):
             raise TryLater(f"a job is committing to {ref}")
         announced = self._list_announced_commits(ref)
-        handled = {} if include_handled else self._handled
+        handled, followed = dict[str, str](), dict[str, NoteValue]()
         while after != before:
-            if note := notes.pop(key := build_job_push_key(ref, after), None):
+            if (key := build_job_push_key(ref, after)) in followed:
+                return before  # nothing is marked, because one of these pushes may still be on its way
+            if note := notes.get(key):
                 if note.text.startswith(_HANDLED) and not include_handled:
                     break
-                after = note.text.removeprefix(_HANDLED)
+                after, followed[key] = note.text.removeprefix(_HANDLED), note
             else:
                 # A commit that was announced on top of `after` has not arrived yet.
                 announced = {name: parent for name, parent in announced.items() if parent != after}
@@ -74,7 +83,27 @@ class JobPushes:
             for name in [name for name, parent in announced.items() if parent == after]:
                 handled[name] = ""
                 del announced[name]
+        if not include_handled:
+            self._handled |= handled
+            self._followed |= followed
         return after
+
+    def list_moves(self, ref: str) -> list[tuple[str, str]]:
+        """Return the old and the new commit of each recorded push to `ref`, including those that were handled."""
+        notes, prefix = self.peer.replica.coterie.get_notes(self._topic), build_job_push_key(ref, "")
+        keys = (key for key in notes if key.startswith(prefix))
+        return [(notes[key].text.removeprefix(_HANDLED), key.removeprefix(prefix)) for key in keys]
+
+    def trace(self, ref: str, commit: str) -> list[str]:
+        """Return `commit`, and then the commits from which jobs moved `ref` there, newest first."""
+        sources, commits = {after: before for before, after in self.list_moves(ref)}, [commit]
+        while commits[-1] in sources:
+            commits.append(sources.pop(commits[-1]))
+        return commits
+
+    def has_deleted(self, ref: str) -> bool:
+        """Return whether a job has deleted `ref`, even if it exists again."""
+        return len(self.trace(ref, NULL_SHA)) > 1
 
     def _list_announced_commits(self, ref: str) -> dict[str, str]:
         """Return the parents of the jobs' commits to `ref` whose outcome is unknown, by note key and oldest first."""
@@ -117,8 +146,13 @@ class JobPushes:
             if key.startswith(f"{EDIT_PREFIX}{number}/") and key not in self._pending_at_start:
                 self._handled[key] = ""
 
-    async def save(self) -> None:
-        """Mark the pushes that `rewind` found, and prune old and discarded notes. Raise UserError on failure."""
-        notes = self.peer.replica.coterie.get_notes(self._topic)
-        expired = {key: "" for key, note in notes.items() if self.peer.now().wall_ms - note.time_ms > RETENTION_MS}
-        await update_notes(self.peer, self._topic, self._handled | expired)
+    async def save(self, *, is_complete: bool) -> None:
+        """Mark the pushes that `rewind` found, and prune discarded notes. Raise UserError on failure.
+
+        Old notes are pruned only if the sync `is_complete`, because a change that it left behind still needs its note.
+        """
+        notes, now_ms = self.peer.replica.coterie.get_notes(self._topic), self.peer.now().wall_ms
+        replaced = {key for key, note in self._followed.items() if notes.get(key) != note}
+        handled = {key: text for key, text in self._handled.items() if key not in replaced}
+        expired = {key: "" for key, note in notes.items() if is_complete and now_ms - note.time_ms > RETENTION_MS}
+        await update_notes(self.peer, self._topic, handled | expired)

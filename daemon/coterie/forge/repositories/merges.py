@@ -38,6 +38,13 @@ async def merge_pull_request(git: GitRepository, number: int, base: str, head: s
     return (await git.run_git("commit-tree", "-p", base, "-p", head, "-m", message, tree, environ=environ)).strip()
 
 
+async def has_ancestor(git: GitRepository, tip: str, commit: str) -> bool:
+    """Return whether `commit` is in the history of `tip`. It need not exist. Raise GitReadError on failure."""
+    if await git.query_line("cat-file", "-t", commit) != "commit":
+        return False
+    return not await git.run_git("rev-list", "--max-count=1", commit, f"^{tip}")
+
+
 async def is_contained(git: GitRepository, number: int, head: str, commit: str) -> bool:
     """Return whether `commit` has all changes of `head`, also after a squash or a rebase. Raise GitReadError."""
     merge = await merge_pull_request(git, number, commit, head)

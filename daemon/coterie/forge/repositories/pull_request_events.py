@@ -30,7 +30,7 @@ class PullRequestEvents:
         head, base_ref = await self._fetch_head(number, pull_request), BRANCH + str(pull_request["base"]["ref"])
         base, was_merged = self.refs[base_ref], is_merged(pull_request)
         if was_merged:
-            ref, commit = base_ref, await self._require_commit(number, pull_request.get("merge_commit_sha") or base)
+            ref, commit = base_ref, await self._require_commit(number, self.get_merge_commit(pull_request))
             base = await git.query_line("rev-parse", "--verify", "-q", f"{commit}^") or base
         else:
             ref, merge = f"refs/pull/{number}/merge", await merge_pull_request(git, number, base, head)
@@ -69,10 +69,14 @@ class PullRequestEvents:
         await self._fetch_refs(number)
         head = await git.query_line("rev-parse", "--verify", "-q", f"refs/pull/{number}/head")
         if is_merged(pull_request):
-            base = self.refs[BRANCH + str(pull_request["base"]["ref"])]
-            merge = await self._require_commit(number, pull_request.get("merge_commit_sha") or base)
+            merge = await self._require_commit(number, self.get_merge_commit(pull_request))
             head = head if head and await is_contained(git, number, head, merge) else merge
         return {**pull_request, "head": {**pull_request["head"], "sha": head}} if head else pull_request
+
+    def get_merge_commit(self, pull_request: Document) -> str:
+        """Return the commit with which a pull request was merged, or else the head of its base branch."""
+        merge = pull_request.get("merge_commit_sha") if is_merged(pull_request) else None
+        return parse_commit_id(merge or self.refs[BRANCH + str(pull_request["base"]["ref"])])
 
     async def _fetch_refs(self, number: int) -> None:
         await self.workflows.subscription.fetch([f"+refs/pull/{number}/*:refs/pull/{number}/*"])
@@ -112,11 +116,11 @@ def is_from_fork(pull_request: Document) -> bool:
     That includes a deleted fork, and Gitea's AGit flow, with which anyone who can read pushes to `refs/for/`.
     """
     head, base = pull_request["head"], pull_request["base"]
-    is_agit = (_get_head_branch(pull_request) or "refs/").startswith("refs/")
+    is_agit = (get_head_branch(pull_request) or "refs/").startswith("refs/")
     return is_agit or not head.get("repo") or head["repo"]["id"] != base["repo"]["id"]
 
 
-def _get_head_branch(pull_request: Document) -> str:
+def get_head_branch(pull_request: Document) -> str:
     """Gitea gives the pull request's ref for a deleted branch and for AGit. Only the former has a name in `label`."""
     head = pull_request["head"]
     ref = str(head["ref"] or "")
@@ -127,7 +131,7 @@ def _get_head_branch(pull_request: Document) -> str:
 
 def _normalize(pull_request: Document, merge: str, base: str) -> dict[str, Json]:
     """Return a pull request as GitHub's webhooks describe it, with the commits that the run uses."""
-    head = {**pull_request["head"], "ref": _get_head_branch(pull_request)}
+    head = {**pull_request["head"], "ref": get_head_branch(pull_request)}
     if is_from_fork(pull_request) and head.get("repo") and head["repo"]["id"] == pull_request["base"]["repo"]["id"]:
         head["repo"] = None  # workflows and secrets recognize a fork by its repository
     return {

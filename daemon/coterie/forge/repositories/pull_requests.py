@@ -24,7 +24,9 @@ from coterie.forge.repositories.cursors import PULL_PREFIX
 from coterie.forge.repositories.events import RepositoryEvent
 from coterie.forge.repositories.forge_queries import Document, fetch_pull_request, list_pull_requests
 from coterie.forge.repositories.fork_approvals import find_request, request_approval
+from coterie.forge.repositories.job_effects import is_closed_by_job, is_retargeted_by_job
 from coterie.forge.repositories.job_pushes import JobPushes
+from coterie.forge.repositories.merges import has_ancestor
 from coterie.forge.repositories.progress import Progress
 from coterie.forge.repositories.pull_request_events import PullRequestEvents, is_from_fork, is_merged, parse_commit_id
 from coterie.forge.repositories.pushers import FORGE_ACTIONS_USERS, PusherFinder
@@ -102,11 +104,12 @@ class PullRequestSync:
             activities.pop(0)
         if not is_fork and activities and activities[0].action == "opened":
             marker = OPENED_PULL + str(pull_request["head"]["ref"])
-            if self.job_pushes.rewind(marker, NULL_SHA, head) != head:
+            if any(self.job_pushes.rewind(marker, NULL_SHA, at) != at for at in self.job_pushes.trace(branch, head)):
                 return []
         if activities and not is_merged(pull_request):
             by_jobs = self.job_pushes.find_edits(number)
             activities = [item for item in activities if not compute_fingerprints(item, pull_request) <= by_jobs]
+            activities = [item for item in activities if not is_retargeted_by_job(self.job_pushes, old, item)]
             if self.job_pushes.has_unrecorded_edit(number):  # it may have caused any activity except these
                 activities = [item for item in activities if item.action in ("opened", "synchronize")]
         base_ref = BRANCH + str(pull_request["base"]["ref"])
@@ -125,6 +128,15 @@ class PullRequestSync:
             self.progress.notices[f"pull/{number}"] = f"pull request #{number} does not run: it has merge conflicts"
             return None
         events = [event for event in events if await self.workflows.select(event)]
+        if events and pull_request["state"] != "open":
+            git, commit = self.workflows.git, builder.get_merge_commit(pull_request)
+            # A merge needs no approval only because its code is on the base branch.
+            if is_merged(pull_request) and not await has_ancestor(git, self.refs[base_ref], commit):
+                if not self.recorder.confirm_absence(f"merge of {PULL_PREFIX}{number}"):
+                    return None
+                events = []
+            elif await is_closed_by_job(git, self.job_pushes, old, pull_request, commit):
+                events = []
         if is_fork and events and not is_merged(pull_request):
             decision, request = await request_approval(self.workflows, self.recorder, events[0])
             if decision == "pending" and request is not None:

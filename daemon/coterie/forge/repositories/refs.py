@@ -8,9 +8,10 @@ from coterie.forge.repositories.commit_workflows import CommitWorkflows
 from coterie.forge.repositories.cursors import RefChanges
 from coterie.forge.repositories.events import RepositoryEvent, build_delete_event, build_push_events
 from coterie.forge.repositories.job_pushes import JobPushes
+from coterie.forge.repositories.merges import has_ancestor
 from coterie.forge.repositories.progress import Progress
 from coterie.forge.repositories.pushers import FORGE_ACTIONS_USERS, PusherFinder, Pushers, RefUpdate
-from coterie.forge.repositories.pushes import iter_changed_refs, read_commit, read_push
+from coterie.forge.repositories.pushes import TAG, iter_changed_refs, read_commit, read_push
 from coterie.forge.repositories.recorder import ChangeRecorder
 from coterie.source.git.changes import NULL_SHA
 from coterie_protocols.workflow.trigger_filters import get_string_at
@@ -55,14 +56,33 @@ class RefSync:
 
     async def _build_events(self, ref: str, changes: RefChanges) -> list[RepositoryEvent]:
         """Return those events of a created, moved or deleted ref that start workflows. Raise UserError on failure."""
-        before, after = (refs.get(ref, NULL_SHA) for refs in (changes.before, changes.after))
+        before, current = [await self._peel(ref, refs.get(ref, NULL_SHA)) for refs in (changes.before, changes.after)]
+        after = current
         for _ in range(REWINDS_MAX):
-            after = self.job_pushes.rewind(ref, before, after)
-            events = await self._build_events_until(ref, changes, after)
+            rewound = self.job_pushes.rewind(ref, before, after)
+            if rewound not in (before, after) and not await self._is_visible_push(rewound, current):
+                return []
+            after = rewound
+            events = await self._build_events_until(ref, changes, after) if after != before else []
             if self.finder is None or not any(event.actor in FORGE_ACTIONS_USERS for event in events):
                 return events
             after = await self.finder.rewind_forge_jobs(ref, before, after)
         return []
+
+    async def _peel(self, ref: str, id_: str) -> str:
+        """Return the commit behind a tag of a tag, as the relay records it. Git before 2.45 lists the inner tag."""
+        if not ref.startswith(TAG) or id_ == NULL_SHA:
+            return id_
+        return await self.workflows.git.query_line("rev-parse", "--verify", "-q", f"{id_}^{{commit}}") or id_
+
+    async def _is_visible_push(self, commit: str, current: str) -> bool:
+        """Return whether the forge confirms a person's push of `commit`, which so far only a job's record implies.
+
+        The mirror also has the commits of forks, so it is not enough that the commit exists.
+        """
+        if not commit.strip("0"):
+            return True
+        return current != NULL_SHA and await has_ancestor(self.workflows.git, current, commit)
 
     async def _build_events_until(self, ref: str, changes: RefChanges, after: str) -> list[RepositoryEvent]:
         subscription, git = self.workflows.subscription, self.workflows.git

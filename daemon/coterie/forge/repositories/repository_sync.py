@@ -253,7 +253,7 @@ class RepositorySync:
             with progress.isolate():
                 await self._register(state, workflows, cursors)
         if not progress.errors and not recorder.is_outdated and self._may_publish:
-            await job_pushes.save()
+            await job_pushes.save(is_complete=recorder.repeat_at == inf)
 
     def _describe_source(self, state: SyncState) -> object:
         """Return a value that changes whenever the repository's workflows have to be registered again."""

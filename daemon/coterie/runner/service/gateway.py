@@ -22,7 +22,15 @@ from urllib.request import proxy_bypass_environment  # type: ignore[attr-defined
 import trio
 
 from coterie.formats.hosts import is_loopback_host
-from coterie.ports.relay import API_PATH, GRAPHQL_PATH, REPOSITORY_PATH, SHARED_PATH, TOKEN_PREFIX, JobToken
+from coterie.ports.relay import (
+    API_PATH,
+    GRAPHQL_PATH,
+    REDIRECT_HEADER,
+    REPOSITORY_PATH,
+    SHARED_PATH,
+    TOKEN_PREFIX,
+    JobToken,
+)
 from coterie.runner.actions.action_sources import PrivateRemote
 from coterie.runner.job_helpers.git_program import LFS_URL_VARIABLE
 from coterie.runner.jobs.contexts import NODE_HOOK_VARIABLE, REMOTE_VARIABLE, JobConfig
@@ -221,7 +229,7 @@ def _install_node_hook(api_url: str, port: int, directory: Path) -> Mapping[str,
     hosts = [f"{api.hostname}:{api_port}" for api_port in ((api.port,) if api.port else (443, 80))]
     hosts += [f"uploads.{hosts[0].removeprefix('api.')}"] if not api.path else []
     hook = directory / _NODE_HOOK.name
-    hook.write_text(f"{_NODE_HOOK.read_text()}\nredirect({hosts!r}, {port});\n")
+    hook.write_text(f"{_NODE_HOOK.read_text()}\nredirect({hosts!r}, {port}, {REDIRECT_HEADER!r});\n")
     hook.chmod(_READABLE)
     return {NODE_HOOK_VARIABLE: str(hook)}
 

@@ -1,11 +1,13 @@
 // Preloaded into JavaScript actions. Some actions, such as create-pull-request, ignore GITHUB_API_URL and connect to
 // the forge, which does not know the job's token. This hook sends those connections to the job's gateway as plain HTTP.
 "use strict";
+const diagnostics = require("diagnostics_channel");
+const http = require("http");
 const net = require("net");
 const tls = require("tls");
 
 // `hosts` has the form ["name:port"]. gateway.py appends the call.
-function redirect(hosts, port) {
+function redirect(hosts, port, header) {
   const connect = net.connect;
   const wrap = (original, event, defaultPort) =>
     function (options, ...rest) {
@@ -20,4 +22,17 @@ function redirect(hosts, port) {
     };
   net.connect = net.createConnection = wrap(connect, "connect", 80);
   tls.connect = wrap(tls.connect, "secureConnect", 443);
+
+  // The header tells the relay that this process can use the forge's own URLs. It is added for `http` and for `fetch`.
+  const gateway = `127.0.0.1:${port}`;
+  const addRequest = http.Agent.prototype.addRequest;
+  http.Agent.prototype.addRequest = function (request, options, ...rest) {
+    if (`${options?.host}:${options?.port}` === gateway && !request.headersSent) request.setHeader(header, "1");
+    return addRequest.call(this, request, options, ...rest);
+  };
+  // The reference keeps the channel, and with it the subscription, from being collected.
+  redirect.channel = diagnostics.channel("undici:request:create");
+  redirect.channel.subscribe(({ request }) => {
+    if (String(request.origin).replace(/\/$/, "") === `http://${gateway}`) request.addHeader(header, "1");
+  });
 }

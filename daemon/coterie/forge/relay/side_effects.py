@@ -1,0 +1,49 @@
+"""Denies the writes to which Gitea and Forgejo react with a change that pollers could not tell from a person's.
+
+`forge/repositories/job_effects.py` recognizes the side effects that follow from a job's recorded pushes.
+"""
+
+from collections.abc import Sequence
+from functools import partial
+from urllib.parse import quote
+
+from coterie.forge.relay.git_protocol import RefUpdate
+from coterie.forge.relay.grant import RelayError
+from coterie.forge.relay.protection import fetch_optional
+from coterie.forge.relay.ref_names import BRANCH, TAG
+from coterie.forge.relay.ref_rules import RefRules
+
+
+async def reject_release_changes(rules: RefRules, updates: Sequence[RefUpdate]) -> None:
+    """Deny a push that would publish a draft, or turn a release into one. Raise RelayError or ApiError."""
+    host, full_name = rules.grant.host, rules.grant.repository.full_name
+    if host is None or host.kind == "github":
+        return
+    api = rules.create_api()
+    for update in (update for update in updates if update.ref.startswith(TAG)):
+        tag = update.ref.removeprefix(TAG)
+        # The forge finds the release, because it ignores the case of the tag by rules of its own.
+        fetch = partial(api.get, f"/repos/{full_name}/releases/tags/{quote(tag, safe='')}")
+        if (response := await fetch_optional(api, full_name, fetch, (403, 404))) is None:
+            continue
+        is_draft = response.json_object().get("draft")
+        if update.new and is_draft:
+            raise RelayError(f"pushing the tag {tag} would publish its draft release; publish it through the API first")
+        if not update.new and not is_draft:
+            raise RelayError(
+                f"deleting the tag {tag} would turn its release into a draft; delete the release first, or move the "
+                "tag with --force"
+            )
+
+
+async def reject_empty_pull_request(rules: RefRules, base: str, head: str) -> None:
+    """Deny a base branch that contains the commit `head`. Raise RelayError or GitFailed.
+
+    The forge may mark such a pull request as merged. GitHub rejects it by itself.
+    """
+    if rules.grant.host is None or rules.grant.host.kind == "github":
+        return
+    async with rules.open_copy() as copy:
+        tip, commit = await copy.read_ref(BRANCH + base), await copy.find_commit(head)
+        if tip and commit and not await copy.run_git("rev-list", "--max-count=1", commit, "--not", tip):
+            raise RelayError(f"No commits between {base} and {head[:7]}", 422)  # actions look for GitHub's wording

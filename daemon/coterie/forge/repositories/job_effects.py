@@ -1,0 +1,55 @@
+"""Recognizes what a forge did to a pull request in reaction to a job's pushes. Like those, it starts no workflows.
+
+The rules compare commits, never times. `forge/relay/side_effects.py` denies the writes for which that is not enough.
+"""
+
+from collections.abc import Sequence
+
+from coterie.forge.repositories.activities import Activity, State
+from coterie.forge.repositories.forge_queries import Document
+from coterie.forge.repositories.git import GitRepository
+from coterie.forge.repositories.job_pushes import JobPushes
+from coterie.forge.repositories.merges import has_ancestor
+from coterie.forge.repositories.pull_request_events import get_head_branch, is_from_fork, is_merged
+from coterie.forge.repositories.pushes import BRANCH
+from coterie.source.git.changes import NULL_SHA
+
+
+def is_retargeted_by_job(job_pushes: JobPushes, old: State, activity: Activity) -> bool:
+    """Return whether an activity only replaces a base branch that a job has deleted."""
+    changes = activity.payload.get("changes")
+    return (
+        isinstance(changes, dict) and set(changes) == {"base"} and job_pushes.has_deleted(BRANCH + old.get("base", ""))
+    )
+
+
+async def is_closed_by_job(
+    git: GitRepository, job_pushes: JobPushes, old: State, pull_request: Document, commit: str
+) -> bool:
+    """Return whether a job's push closed or merged a pull request. May raise GitReadError.
+
+    `commit` is its merge commit or, if it is not merged, the head of its base branch.
+    """
+    head, base_ref = str(pull_request["head"]["sha"]), BRANCH + str(pull_request["base"]["ref"])
+    if is_merged(pull_request):
+        moves = job_pushes.list_moves(base_ref)
+        return any([await _is_added_by(git, moves, merged) for merged in {head, commit}])
+    if job_pushes.has_deleted(base_ref):
+        return True
+    if is_from_fork(pull_request):
+        return False
+    branch = BRANCH + get_head_branch(pull_request)
+    if head in job_pushes.trace(branch, NULL_SHA):
+        return True
+    # GitHub closes a pull request once its head has no commits of its own.
+    return old["head"] in job_pushes.trace(branch, head)[1:] and await has_ancestor(git, commit, head)
+
+
+async def _is_added_by(git: GitRepository, moves: Sequence[tuple[str, str]], commit: str) -> bool:
+    """Return whether one of the moves of a branch brought `commit` into its history."""
+    tips = {tip for move in moves for tip in move if tip.strip("0")}
+    if not tips:
+        return False
+    options = ("--ancestry-path", "--ignore-missing", f"^{commit}", "--stdin")
+    descendants = {commit, *(await git.run_git("rev-list", *options, stdin="\n".join(tips))).split()}
+    return any(after in descendants and before not in descendants for before, after in moves)

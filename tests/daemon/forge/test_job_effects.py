@@ -1,0 +1,187 @@
+"""Nothing that follows from a job's pushes is taken for a person's change."""
+
+from collections.abc import AsyncGenerator
+from pathlib import Path
+
+import httpx
+import pytest
+
+from coterie.cluster.repository_records import OPENED_PULL, record_job_push
+from coterie.forge.relay.git_protocol import FLUSH, PushRequest, RefUpdate, encode_push_request
+from coterie.forge.repositories import job_pushes
+from coterie.forge.repositories.absences import ABSENT_ANSWERS_MIN
+from coterie.ports.relay import REPOSITORY_PATH
+from coterie.source.git.changes import NULL_SHA
+from daemon.forge.test_added_on_github import CI, open_pull_request, push
+from support.fake_forge.forge import FakeForge
+from support.fake_forge.server import serve_forge
+from support.git_repository import WorkTree
+from support.relay_harness import TOKEN, open_relayed_job
+from support.repository_harness import JOBS, RepositoryHarness
+
+MAIN = "refs/heads/main"
+COMMIT = "git commit -q --allow-empty -m $RANDOM"
+WRITE = {"contents": "write"}
+EMPTY_PACK = b"PACK\0\0\0\2\0\0\0\0" + bytes.fromhex("029d08823bd8a8eab510ad6ac75c823cfd3ed31e")
+TYPES = "{types: [opened, closed, edited]}"
+MERGED = {"state": "closed", "merged_at": "2026-01-01T00:00:00Z"}
+
+
+async def record(harness: RepositoryHarness, ref: str, old: str, new: str) -> None:
+    [view] = harness.service.list_repositories()
+    await record_job_push(harness.peer, view.id, ref, old or NULL_SHA, new or NULL_SHA)
+
+
+@pytest.fixture
+def bare(tmp_path: Path) -> WorkTree:
+    work = WorkTree.create(tmp_path / "source")
+    work.commit({CI: f"on: [push, create, delete]\n{JOBS}"})
+    work.git("clone", "--quiet", "--bare", ".", str(tmp_path / "app.git"))
+    work.git("push", "--quiet", str(tmp_path / "app.git"), "main:topic")
+    work.commit({CI: f"on: push\nname: fork\n{JOBS}"})
+    work.git("push", "--quiet", str(tmp_path / "app.git"), "HEAD:refs/pull/1/head")
+    return WorkTree(tmp_path / "app.git")
+
+
+@pytest.fixture
+async def local(tmp_path: Path, bare: WorkTree) -> AsyncGenerator[RepositoryHarness]:
+    harness = RepositoryHarness(tmp_path)
+    async with harness.start():
+        await harness.service.add(str(bare.directory), "", "", None)
+        yield harness
+
+
+@pytest.mark.parametrize(
+    "script",
+    [
+        f"{COMMIT}; git push origin HEAD:topic; git push origin :topic; git push origin HEAD:topic",
+        f"{COMMIT}; git push; {COMMIT}; git push; git push -f origin HEAD~:main",
+        "git tag -am inner inner; git tag -am outer outer inner; git push origin outer",
+        "git tag v1; git push origin v1; git tag -fam again v1; git push -f origin v1",
+    ],
+    ids=["recreated", "returned", "tag of a tag", "same commit"],
+)
+async def test_no_sequence_of_pushes_starts_a_workflow(tmp_path, local, bare, script):
+    async with open_relayed_job(tmp_path, str(bare.directory), WRITE) as job:
+        result = await job.run_in_checkout(f"git branch -qu origin/main\n{script}")
+    assert result.returncode == 0, result.stdout
+    for update in job.pushes:
+        await record(local, update.ref, update.old, update.new)
+    await local.poll()
+    assert local.list_plans() == []
+
+
+async def test_a_false_old_commit_does_not_run_a_forks_workflow(tmp_path, local, bare):
+    first, fork = bare.git("rev-parse", "main", "refs/pull/1/head").split()
+    async with (
+        open_relayed_job(tmp_path, str(bare.directory), WRITE) as job,
+        httpx.AsyncClient(trust_env=False) as http,
+    ):
+        url = httpx.URL(job.env["GITHUB_API_URL"]).join(f"{REPOSITORY_PATH}/git-receive-pack")
+        commands = encode_push_request(PushRequest((RefUpdate("refs/heads/new", fork, first),), ("report-status",)))
+        response = await http.post(url, content=commands + EMPTY_PACK, headers={"Authorization": f"token {TOKEN}"})
+    assert response.content.endswith(FLUSH)
+    assert job.pushes == [RefUpdate("refs/heads/new", "", first)]
+    await record(local, "refs/heads/new", fork, first)  # as the relay of an earlier release would
+    bare.git("branch", "new", first)
+    await local.poll()
+    assert local.list_plans() == []
+
+
+async def test_an_old_record_outlasts_a_poll_that_defers_its_push(local, bare, monkeypatch):
+    first = bare.git("rev-parse", "main")
+    await record(local, "refs/heads/new", "", first)
+    bare.git("branch", "new", first)
+    monkeypatch.setattr(job_pushes, "RETENTION_MS", -1)
+    monkeypatch.setattr("coterie.forge.repositories.recorder.BACKLOG_S_MAX", 0.0)
+    monkeypatch.setattr("coterie.forge.repositories.repository_sync.POLLS_PER_SYNC_MAX", 1)
+    await local.poll()
+    monkeypatch.undo()
+    await local.poll()
+    assert local.list_plans() == []
+
+
+async def test_a_push_that_a_job_repeats_during_a_poll_is_not_marked_as_handled(local):
+    [view], (a, b, c) = local.service.list_repositories(), (letter * 40 for letter in "abc")
+    await record(local, MAIN, a, b)
+    await record(local, MAIN, b, c)
+    pushes = job_pushes.JobPushes(local.peer, view.id)
+    assert pushes.rewind(MAIN, a, c) == a
+    await record(local, MAIN, c, b)
+    await pushes.save(is_complete=True)
+    assert job_pushes.JobPushes(local.peer, view.id).rewind(MAIN, c, b) == c
+
+
+@pytest.fixture
+async def hosted(tmp_path: Path) -> AsyncGenerator[tuple[RepositoryHarness, FakeForge]]:
+    github = FakeForge()
+    github.state.git_root = tmp_path / "git"
+    triggers = f"{{pull_request: {TYPES}, pull_request_target: {TYPES}, release: {{types: [unpublished]}}}}"
+    github.state.push("acme/app", {CI: f"on: {triggers}\n{JOBS}"})
+    github.state.push("bob/app", {"a": "1"})
+    with serve_forge(github):
+        harness = RepositoryHarness(tmp_path, github.get_environment())
+        async with harness.start():
+            yield harness, github
+
+
+async def add(harness: RepositoryHarness, github: FakeForge) -> WorkTree:
+    await harness.service.add(f"{github.url}/acme/app", "", "", True)
+    github.state.repos["acme/app"].pushed_at += 1
+    return WorkTree(github.state.git_root / "work")
+
+
+async def poll(harness: RepositoryHarness) -> list[tuple[int, str]]:
+    await harness.poll()
+    return sorted({(plan.payload.get("number"), plan.payload.get("action")) for plan in harness.list_plans()})
+
+
+async def test_a_pull_request_that_a_jobs_push_merges_starts_nothing(hosted):
+    harness, github = hosted
+    by_person, by_job = (open_pull_request(github, {name: "1"}, fork="bob/app") for name in "bc")
+    work, commits = await add(harness, github), []
+    work.git("checkout", "--quiet", "--detach", "origin/main")
+    for pull in (by_person, by_job):
+        work.git("merge", "--quiet", "--no-ff", "--no-edit", pull["head"]["sha"])
+        commits.append(work.git("rev-parse", "HEAD"))
+        pull |= {**MERGED, "merge_commit_sha": commits[-1]}
+    await record(harness, MAIN, *commits)
+    work.git("push", "--quiet", "origin", "HEAD:main")
+    assert await poll(harness) == [(1, "closed")]
+
+
+async def test_a_merge_counts_only_if_the_base_branch_has_it(hosted, monkeypatch):
+    harness, github = hosted
+    monkeypatch.setattr("coterie.forge.repositories.absences.ABSENT_S_MIN", 0.0)
+    pull = open_pull_request(github, {CI: f"on: {{pull_request: {TYPES}}}\nname: fork\n{JOBS}"}, fork="bob/app")
+    await add(harness, github)
+    pull |= {**MERGED, "merge_commit_sha": pull["head"]["sha"]}
+    for _ in range(ABSENT_ANSWERS_MIN):
+        assert await poll(harness) == []
+    assert harness.service.list_repositories()[0].pull_requests == ()
+
+
+async def test_what_a_forge_does_to_pull_requests_and_releases_after_a_jobs_push_starts_nothing(hosted):
+    harness, github = hosted
+    repo, pulls = github.state.repos["acme/app"], [open_pull_request(github, {"b": str(n)}) for n in range(4)]
+    deleted, emptied, retargeted, by_person = pulls
+    for pull in pulls:
+        pull["head"]["ref"] = f"topic-{pull['number']}"
+    retargeted["base"]["ref"], tagged = "next", push(github, "refs/tags/v1", {"c": "1"})
+    repo.releases.append({"id": 1, "tag_name": "v1"})
+    await add(harness, github)
+    for ref, old, new in (
+        ("heads/topic-1", deleted["head"]["sha"], ""),
+        ("heads/topic-2", emptied["head"]["sha"], repo.commit),
+        ("heads/next", repo.commit, ""),
+        ("heads/topic-4", repo.commit, by_person["head"]["sha"]),
+        ("tags/v1", tagged, ""),
+    ):
+        await record(harness, f"refs/{ref}", old, new)
+    emptied["head"]["sha"], retargeted["base"]["ref"], repo.releases[0]["draft"] = repo.commit, "main", True
+    for pull in (deleted, emptied, by_person):
+        pull["state"] = "closed"
+    opened = open_pull_request(github, {"b": "4"})
+    await record(harness, f"{OPENED_PULL}fix", "", tagged)
+    await record(harness, "refs/heads/fix", tagged, opened["head"]["sha"])
+    assert await poll(harness) == [(4, "closed")]

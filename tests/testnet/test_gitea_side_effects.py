@@ -1,0 +1,49 @@
+"""What a real Gitea does in reaction to a job's writes, and what it tells only the owner of the credential."""
+
+import json
+
+import pytest
+
+from support.gitea import ADMIN, serve_gitea
+from support.relay_comparison import open_gitea_job
+from support.repository_harness import JOBS, WORKFLOWS_DIR, RepositoryHarness
+
+pytestmark = pytest.mark.needs_tool("gitea")
+
+API = "/repos/acme/app"
+PRIVATE = ("email", "is_admin", "last_login", "login_name", "prohibit_login", "permissions", "internal_tracker")
+
+
+async def test_side_effects_lookups_and_payloads(tmp_path):
+    with serve_gitea() as gitea:
+        work = gitea.create_repository("app", tmp_path / "work")
+        work.commit({f"{WORKFLOWS_DIR}/ci.yml": f"on: {{pull_request: , release: {{types: [published]}}}}\n{JOBS}"})
+        work.git("branch", "release/1.x")
+        work.git("checkout", "--quiet", "-b", "fix/a")
+        work.commit({"a": "1"})
+        work.git("push", "--quiet", "origin", "main", "release/1.x", "fix/a", "fix/a:copy")
+        harness = RepositoryHarness(tmp_path, gitea.get_environment())
+        async with harness.start():
+            await harness.service.add(f"{gitea.url}/acme/app", "", "", None)
+            pull = {"title": "Fix", "head": "fix/a", "base": "release/1.x", "assignees": [ADMIN]}
+            gitea.request("POST", f"{API}/pulls", pull)
+            for release in ({"tag_name": "v1"}, {"tag_name": "App/v2", "draft": True}):
+                gitea.request("POST", f"{API}/releases", {**release, "target_commitish": "main"})
+            await harness.poll()
+        payloads = {plan.event: json.dumps(plan.payload) for plan in harness.list_plans()}
+        assert payloads.keys() == {"pull_request", "release"}
+        assert [key for key in PRIVATE for text in payloads.values() if f'"{key}"' in text] == []
+
+        async with open_gitea_job(gitea, tmp_path, "acme/app", {"contents": "write", "pull-requests": "write"}) as job:
+            result = await job.run_in_checkout("git push origin HEAD:refs/tags/app/V2 || git push origin :refs/tags/v1")
+            assert "would publish its draft release" in result.stdout
+            assert "would turn its release into a draft" in result.stdout
+            for path, status in (("release%2F1.x/fix/a", 200), ("release/1.x/fix%2Fa", 200), ("main/fix/a", 404)):
+                assert (await job.call_api("GET", f"{API}/pulls/{path}")).status_code == status, path
+            for method, path, fields in (("PATCH", "/1", {"base": "copy"}), ("POST", "", pull | {"base": "copy"})):
+                assert "No commits between" in (await job.call_api(method, f"{API}/pulls{path}", fields)).text
+            assert (await job.call_api("PATCH", f"{API}/pulls/1", {"base": "main"})).is_success
+
+        work.git("push", "--quiet", "origin", "main:refs/tags/App/v2", ":refs/tags/v1")
+        drafts = {item["tag_name"]: item["draft"] for item in gitea.request("GET", f"{API}/releases")}
+        assert drafts == {"v1": True, "App/v2": False}, "without the relay, Gitea does both"
