@@ -22,6 +22,8 @@ class CheckoutHarness:
     def __init__(self, directory: Path) -> None:
         self.runner_harness = RunnerHarness(directory)
         self.for_other_peers = False
+        self.ref = ""
+        """`github.ref`, if the event is not a push of what is checked out."""
         self.excluded: tuple[str, ...] = ()
         self.remote, self.root = directory / "remote.git", directory / "repository"
         run_git(directory, "init", "-q", "--bare", "-b", "main", str(self.remote))
@@ -47,7 +49,13 @@ class CheckoutHarness:
     async def run(self, steps: str, full_history: bool = False) -> TaskResult:
         workflow = make_single_job_workflow(steps)
         source = self.pack_source_tree(make_single_job_workflow(_DEEP_CHECKOUT) if full_history else workflow)
-        return await self.runner_harness.run(self.runner_harness.make_task(workflow, source=source), 60)
+        return await self.runner_harness.run(
+            self.runner_harness.make_task(workflow, source=source, ref=self.ref or self._get_ref()), 60
+        )
+
+    def _get_ref(self) -> str:
+        branch = run_git(self.root, "branch", "--show-current")
+        return branch and f"refs/heads/{branch}"
 
     async def assert_succeeds(self, steps: str, full_history: bool = False) -> None:
         assert (await self.run(steps, full_history)).status == "success", self.runner_harness.log.text

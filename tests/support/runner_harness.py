@@ -100,10 +100,11 @@ class RunnerHarness:
         payload: Mapping[str, Json] | None = None,
         files: Mapping[str, str] | None = None,
         attempt: int = 1,
+        ref: str = "refs/heads/main",
     ) -> StartTask:
         """Build a task of the workflow, by default for its first job."""
         plan = plan_workflow("test.yml", workflow, event="push")
-        git = RunMetadata(sha="a" * 40, ref="refs/heads/main", ref_name="main", repository="me/it", actor="me")
+        git = RunMetadata(sha="a" * 40, ref=ref, ref_name="main", repository="me/it", actor="me")
         submission = Submission(plan, "push", payload or {}, inputs or {}, git, files or {})
         id = task or ("run" if placement == "run" else plan.jobs[0].id)
         return StartTask(

@@ -15,7 +15,12 @@ from coterie.local.standalone_settings import load_standalone_settings
 from coterie.runner.actions.action_finder import load_called_workflows
 from coterie.runner.actions.action_sources import ActionSources
 from coterie.runner.runs.workflow_instance import RunValues, WorkflowInstance
-from coterie.source.git.changes import build_push_payload, find_changed_paths, find_uncommitted_paths
+from coterie.source.git.changes import (
+    build_push_payload,
+    find_changed_paths,
+    find_uncommitted_paths,
+    simulate_ref_event,
+)
 from coterie.system.input_files import read_workflow_in_tree, read_workflow_text
 from coterie_protocols.errors import UserError
 from coterie_protocols.workflow.calls import CALL, resolve_call
@@ -121,7 +126,8 @@ async def _build_workflow(
     payload = {**_build_schedule_payload(event, workflow), **cast(Mapping[str, Json], request.payload)}
     if event == "push" and not payload and git.sha:
         payload = build_push_payload(tree)
-    payload = build_pull_request_payload(event, payload, git, workflow.triggers)
+    simulated, git = simulate_ref_event(tree, event, payload, git)
+    payload = build_pull_request_payload(event, simulated, git, workflow.triggers)
     facts = merge_git_metadata(event, payload, git | RunMetadata(actor=request.actor) if request.actor else git)
     contexts: dict[str, Json] = {
         "github": build_static_github_context(event, payload, facts),

@@ -28,11 +28,13 @@ FILES: Final = "files"
 COMMIT: Final = "commit"
 MODULES: Final = "modules/"
 REMOTE: Final = "remote"
+UNPUSHED: Final = "unpushed"
 """Ref names under COTERIE_REFS. Older releases ignore the names that they do not know.
 
 - `files` is the work tree, including uncommitted changes.
 - `modules/N/` has the same refs for the Nth submodule, plus its `commit`, `refs/heads/` and `refs/tags/`.
 - `remote` is the newest commit that the remote has. A fetch can only deepen a history that reaches it.
+- `unpushed` exists if the remote is not known to have the commit on its branch or tag.
 """
 LFS_PATHSPEC: Final = ":(attr:filter=lfs)"
 """The pathspec for files that Git LFS stores as pointers."""
@@ -114,7 +116,8 @@ def append_history(
         _append(tar, HistoryFacts("", branch, origin or _get_origin_url(repository), {}, ()), None)
         return AppendedHistory(has_files=False)
     ref = (branch or _find_exact_tag(repository, commit_id)) if ref is None else ref
-    refs = {**(_list_branches_and_tags(repository) if full_history else {})}
+    # Any tag of the commit can become the ref of a simulated event.
+    refs = _list_branches_and_tags(repository) if full_history else _list_tags_at(repository, commit_id)
     if ref:
         refs[ref] = (
             _query_git(repository, "rev-parse", "--verify", "--quiet", ref)
@@ -129,6 +132,8 @@ def append_history(
         if _query_git(repository, "rev-parse", "--is-inside-work-tree") == "true":
             tree = recorder.record(repository, commit_id)
             refs[f"{COTERIE_REFS}{REMOTE}"], ancestors = _find_unpushed(repository, commit_id)
+            if ref and not _is_pushed(repository, ref, commit_id):
+                refs[f"{COTERIE_REFS}{UNPUSHED}"] = commit_id
         else:
             tree, ancestors = recorder.record_commit(repository, commit_id), []
         refs |= dict(_list_tree_refs(tree, COTERIE_REFS, full_history))
@@ -149,6 +154,19 @@ def _find_unpushed(repository: Path, commit: str) -> tuple[str, list[str]]:
     if not pushed or len(lines) - len(pushed) > UNPUSHED_COMMITS_MAX:
         return commit, []
     return pushed[-1], [line.removeprefix("-") for line in lines]
+
+
+def _is_pushed(repository: Path, ref: str, commit: str) -> bool:
+    """Return whether the remote's branch contains the commit. Git does not record which tags a remote has."""
+    tracking_ref = ref.replace("refs/heads/", "refs/remotes/origin/", 1)
+    return tracking_ref != ref and bool(_query_git(repository, "for-each-ref", f"--contains={commit}", tracking_ref))
+
+
+def _list_tags_at(repository: Path, commit: str) -> dict[str, str]:
+    output = _run_git(
+        repository, "for-each-ref", f"--points-at={commit}", "--format=%(refname) %(objectname)", "refs/tags"
+    )
+    return dict(line.split(" ") for line in output.splitlines())
 
 
 def _list_tree_refs(tree: WorkTree, prefix: str, full_history: bool) -> Iterator[tuple[str, str]]:

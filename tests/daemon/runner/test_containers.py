@@ -132,12 +132,6 @@ async def test_containers_get_mirrors_and_a_read_only_tool_cache(
     assert result.status == "success", harness.log.text
 
 
-async def test_reports_a_tool_that_is_only_on_the_host(harness: RunnerHarness) -> None:
-    result = await run(harness, "- uses: actions/setup-python@v6\n- run: '! python3 --version'", f"container: {IMAGE}")
-    assert result.status == "success", harness.log.text
-    assert "which is not visible in the job container" in harness.log.text
-
-
 FAKE_DOCKER = """#!/bin/sh
 case $1 in
     info) echo '{"ServerVersion": "0"}' ;;

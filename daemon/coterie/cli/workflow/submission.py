@@ -62,6 +62,7 @@ def build_submission(
     from coterie.cli.workflow.recorded_names import fetch_recorded_names
     from coterie.cli.workflow.trial_runs import find_trial_changes, warn_if_workflow_pushes
     from coterie.client.request import upload_tree
+    from coterie.source.git.changes import simulate_ref_event
     from coterie.source.git.git_command import find_source_root, query_git
     from coterie.source.requirements import has_action_lock, uses_actions
     from coterie.system.input_files import read_workflow_text
@@ -81,6 +82,8 @@ def build_submission(
     root, path = find_source_root(file), file.resolve()
     called = read_called_workflows(root, workflow.text)
     event_payload = _build_payload(workflow, root, git, payload or {})
+    if not for_registration:
+        event_payload, git = simulate_ref_event(root, workflow.event, event_payload, git)
     value_files = (*secret_file, *var_file, *env_file)
     if pause := build_pause_field(pause_on_failure, pause_for):
         require_ignored_value_files(root, value_files)

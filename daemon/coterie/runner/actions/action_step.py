@@ -10,6 +10,7 @@ from typing import Final, assert_never, cast
 from coterie.runner.actions.built_in_call import build_call
 from coterie.runner.actions.program_action import run_docker, run_javascript
 from coterie.runner.built_in.action import ActionFailed, BuiltInAction
+from coterie.runner.built_in.helper_process import find_container_problem
 from coterie.runner.jobs.job_state import JobRuntimeState
 from coterie.runner.steps.step_context import StepContext, format_section
 from coterie.runner.steps.step_use import JobStepFailed, ResolvedAction, Stage, StepInstance, StepScope, StepStopped
@@ -124,18 +125,25 @@ async def run_built_in(step: StepContext, action: BuiltInAction, inputs: Mapping
     handler = action.post if step.stage == "post" else action.main
     assert handler is not None, "a stage is only started if the action defines it"
     await step.log_start(format_section("with", inputs))
-    effects, container = step.effects, step.job.resources.containers.job
-    if container is not None:  # built-in actions run outside the job container
-        inputs = {name: container.paths.to_host(value) for name, value in inputs.items()}
+    in_container = action.enters_container and await _can_enter_container(step)
     try:
-        await handler(build_call(step, inputs))
+        await handler(build_call(step, inputs, in_container))
     except ActionFailed as error:
         raise JobStepFailed(str(error)) from None
-    if container is not None and not all([await container.can_access(directory) for directory in effects.path]):
+
+
+async def _can_enter_container(step: StepContext) -> bool:
+    job, container = step.job, step.job.resources.containers.job
+    if container is None:
+        return False
+    if job.container_problem is None:
+        job.container_problem = await find_container_problem(container)
+    if job.container_problem:
         step.output.warning(
-            "This action sets up a tool on the host, which is not visible in the job container. Steps can only "
-            "use the tools in the container's image."
+            "This action runs outside the job container, and shares only the job's directories with it, because "
+            f"Coterie's Python does not run in the container: {job.container_problem}"
         )
+    return not job.container_problem
 
 
 async def run_composite(

@@ -2,15 +2,24 @@
 
 from collections.abc import Mapping
 
-from coterie.runner.built_in.action import ActionCall
+from coterie.runner.built_in.action import ActionCall, translate_lines
 from coterie.runner.steps.step_context import StepContext
 
 
-def build_call(step: StepContext, inputs: Mapping[str, str]) -> ActionCall:
+def build_call(step: StepContext, inputs: Mapping[str, str], in_container: bool = False) -> ActionCall:
+    """Return the call of an action, with the paths of the job container if it runs there, and else the host's."""
     job, effects = step.job, step.effects
+    variables = host_variables = step.build_host_variables()
+    if (container := job.resources.containers.job) is not None:
+        translate = container.paths.to_container if in_container else container.paths.to_host
+        inputs = {name: translate_lines(value, translate) for name, value in inputs.items()}
+        if in_container:
+            variables = {name: translate(value) for name, value in step.build_variables().items()}
     return ActionCall(
         inputs={name.lower(): value for name, value in inputs.items()},
-        variables=step.build_host_variables(),
+        variables=variables,
+        host_variables=host_variables,
+        container=container if in_container else None,
         github=step.github,
         workspace=job.config.workspace,
         processes=job.resources.processes,

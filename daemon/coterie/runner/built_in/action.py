@@ -5,16 +5,31 @@ Inputs are parsed as in GitHub's toolkit: actions/toolkit, packages/core/src/cor
 
 import re
 from collections.abc import Awaitable, Callable, Mapping
-from dataclasses import dataclass, field
+from dataclasses import dataclass, field, replace
 from pathlib import Path
-from typing import Literal
+from typing import Literal, Protocol
 
 from coterie.ports.tasks import ArtifactStore
 from coterie.runner.files.exchange import ExchangeDirectory
 from coterie.runner.output.masks import Masker
-from coterie.sandbox.isolation.job_processes import JobProcesses
+from coterie.sandbox.isolation.job_processes import CommandOutput, Exit, JobCommand, JobProcesses
 from coterie.sandbox.workspace import Workspace
 from coterie_protocols.workflow.model import Json, Submission
+
+
+class ContainerPaths(Protocol):
+    def to_container(self, text: str) -> str: ...
+    def to_host(self, text: str) -> str: ...
+
+
+class ActionContainer(Protocol):
+    """What actions need of a job container. `containers.job_container.JobContainer` implements and documents it."""
+
+    @property
+    def paths(self) -> ContainerPaths: ...
+    @property
+    def variables(self) -> Mapping[str, str]: ...
+    async def run(self, command: JobCommand, listener: CommandOutput) -> Exit: ...
 
 
 def _find_no_mirror(owner: str, name: str) -> None:
@@ -50,11 +65,37 @@ class ActionCall:
     attempt: int = 1
     on_checkout: "Callable[[ActionCall, str], Awaitable[None]] | None" = None
     """Called with the directory in which the run's source tree has been checked out."""
+    container: ActionContainer | None = None
+    """The job container, if the action runs in it. `inputs`, `variables` and the results then have its paths."""
+    host_variables: Mapping[str, str] = field(default_factory=dict[str, str])
+    """The value that `variables` has outside the container."""
     job_status: Literal["success", "failure", "cancelled"] = "success"
     outputs: dict[str, str] = field(default_factory=dict[str, str])
     state: dict[str, str] = field(default_factory=dict[str, str])
     env: dict[str, str] = field(default_factory=dict[str, str])
     path: list[str] = field(default_factory=list[str])
+
+    @property
+    def source_dir(self) -> Path:
+        """GITHUB_WORKSPACE as the action sees it."""
+        return self.to_action(self.workspace.source)
+
+    def to_action(self, path: Path) -> Path:
+        """Return the path at which the action sees a host path."""
+        return Path(self.container.paths.to_container(str(path))) if self.container else self.workspace.to_job(path)
+
+    def leave_container(self, text: str) -> str:
+        """Translate the path or pattern on each line to what processes outside the job container see."""
+        return translate_lines(text, self.container.paths.to_host) if self.container else text
+
+    def on_host(self) -> "ActionCall":
+        """Return a call whose helpers run outside the job container."""
+        return replace(self, container=None, variables=self.host_variables) if self.container else self
+
+
+def translate_lines(text: str, translate: Callable[[str], str]) -> str:
+    """Translate the path on each line of an input, where it can be indented or negated."""
+    return re.sub(r"(?m)^([ \t!]*)(/.*)", lambda match: match[1] + translate(match[2]), text)
 
 
 StageHandler = Callable[[ActionCall], Awaitable[None]]
@@ -71,6 +112,7 @@ class BuiltInAction:
 
     Each input in the real action's `action.yml` is in one of three groups. `inputs` are implemented. `unsupported` ones
     cause a warning, and `unneeded` ones, which cannot change the result, a line in the log. Both map to the reason.
+    If the job has a container, the helpers of an action that `enters_container` run in it, as the real action does.
     """
 
     main: StageHandler
@@ -78,6 +120,7 @@ class BuiltInAction:
     inputs: tuple[str, ...] = ()
     unsupported: Mapping[str, str] = field(default_factory=dict[str, str])
     unneeded: Mapping[str, str] = field(default_factory=dict[str, str])
+    enters_container: bool = False
 
 
 _TRUE, _FALSE = ("true", "True", "TRUE"), ("false", "False", "FALSE")

@@ -19,6 +19,7 @@ from coterie.runner.built_in.action import (
     get_multiline_input,
     get_required_input,
 )
+from coterie.runner.built_in.container_runtime import find_archiver
 from coterie.runner.built_in.helper_process import copy_to_job, generate_file_name, get_response_int, run_helper
 from coterie.runner.caches import (
     check_keys,
@@ -140,7 +141,8 @@ async def _pack(call: ActionCall, key: str) -> bool:
 
 
 def _choose_compression(call: ActionCall) -> str:
-    return "zstd" if shutil.which("zstd", path=call.variables.get("PATH", "")) else "gzip"
+    zstd = find_archiver("zstd") if call.container else shutil.which("zstd", path=call.variables.get("PATH", ""))
+    return "zstd" if zstd else "gzip"
 
 
 def _is_same_key(first: str, second: str) -> bool:
@@ -155,12 +157,15 @@ _UNNEEDED: Final = {**_CROSS_OS, "upload-chunk-size": "caches are not uploaded"}
 CACHE: Final = BuiltInAction(
     main=_restore,
     post=_save_post_job,
+    enters_container=True,
     inputs=_RESTORE_INPUTS,
     unsupported={"save-always": "as on GitHub, use actions/cache/save with `if: always()`"},
     unneeded=_UNNEEDED,
 )
-CACHE_RESTORE: Final = BuiltInAction(main=_restore_only, inputs=_RESTORE_INPUTS, unneeded=_CROSS_OS)
-CACHE_SAVE: Final = BuiltInAction(main=_save_only, inputs=("path", "key"), unneeded=_UNNEEDED)
+CACHE_RESTORE: Final = BuiltInAction(
+    main=_restore_only, enters_container=True, inputs=_RESTORE_INPUTS, unneeded=_CROSS_OS
+)
+CACHE_SAVE: Final = BuiltInAction(main=_save_only, enters_container=True, inputs=("path", "key"), unneeded=_UNNEEDED)
 
 
 _PATHS_STATE = "CACHE_PATHS"
@@ -191,11 +196,11 @@ async def restore_packages(
     if files and not digest:
         searched = " or ".join(files).replace("\n", ",")
         raise NoDependencyFiles(
-            f"No file in {call.workspace.job_source} matched to [{searched}], "
+            f"No file in {call.source_dir} matched to [{searched}], "
             "make sure you have checked out the target repository"
         )
     # The paths are part of a cache's identity, and differ between jobs that have no fixed paths.
-    portable_dirs = ((str(call.workspace.job_source), "."), (call.variables["HOME"], "~"))
+    portable_dirs = ((str(call.source_dir), "."), (call.variables["HOME"], "~"))
     call.state[_PATHS_STATE] = "\n".join(translate_path(path, portable_dirs) for path in paths)
     key = call.state[_KEY_STATE] = f"{name}-{digest}"
     if restore:
@@ -213,6 +218,6 @@ async def save_packages(call: ActionCall) -> None:
 
 async def _hash_dependency_files(call: ActionCall, patterns: str) -> str:
     try:
-        return await hash_files(call.processes, call.workspace, patterns.splitlines())
+        return await hash_files(call.processes, call.workspace, call.leave_container(patterns).splitlines())
     except ExpressionError as error:
         raise ActionFailed(str(error)) from None

@@ -21,7 +21,7 @@ from coterie.runner.built_in.action import (
     get_multiline_input,
 )
 from coterie.runner.built_in.fork_checkout import find_approved_target, selects_dependabot, selects_fork
-from coterie.runner.built_in.helper_process import copy_to_job, run_helper
+from coterie.runner.built_in.helper_process import copy_to_job, generate_file_name, run_helper
 from coterie.runner.job_helpers.git_program import KEY_VARIABLE, TOKEN_VARIABLE
 from coterie.runner.jobs.contexts import REMOTE_VARIABLE
 from coterie.source.git.git_view import git_view
@@ -57,21 +57,50 @@ async def _check_out(call: ActionCall) -> None:
         options |= {"ref": approved[0] or approved[1], "pinned": approved[1]}
     if is_run_repository:
         hosted_url = provenance.url if provenance and provenance.host_type != "directory" and is_fetched else ""
-        options |= {"origin": call.variables.get(REMOTE_VARIABLE) or hosted_url, "fetched": is_fetched, "own": True}
-    response = await run_helper(
-        call,
-        "checkout",
-        env={TOKEN_VARIABLE: _select_token(call, url), KEY_VARIABLE: get_input(call, "ssh-key")},
-        directory=directory,
-        archive=archive,
-        url=url,
-        inputs=options,
-    )
+        options |= {
+            "origin": call.on_host().variables.get(REMOTE_VARIABLE) or hosted_url,
+            "fetched": is_fetched,
+            "own": True,
+        }
+        options["run_ref"] = "" if is_fetched or not call.github.get("sha") else call.github.get("ref") or ""
+    response = await _run_checkout(call, directory, archive, url, options)
     call.outputs["commit"] = str(response.get("commit") or "")
     is_source_tree = is_run_repository and (not options["ref"] or call.outputs["commit"] == call.github.get("sha"))
     if is_source_tree and call.on_checkout is not None:
         await call.on_checkout(call, directory)
-    call.outputs["ref"] = ref or (str(call.github.get("ref") or "") if is_run_repository else "")
+    default_ref = call.github.get("ref") if is_run_repository else response.get("branch")
+    call.outputs["ref"] = "" if ref.lower() == call.outputs["commit"] else ref or str(default_ref or "")
+
+
+async def _run_checkout(
+    call: ActionCall, directory: str, archive: str, url: str, options: dict[str, Json]
+) -> dict[str, Json]:
+    """Run the helper. If a job container lacks the programs, use the machine's and copy the result into it."""
+    env = {TOKEN_VARIABLE: _select_token(call, url), KEY_VARIABLE: get_input(call, "ssh-key")}
+    if call.container is None or not (reason := await _explain_missing_git(call, options)):
+        return await run_helper(call, "checkout", env, directory=directory, archive=archive, url=url, inputs=options)
+    call.write(f"Using the machine's git, because {reason}.")
+    host, staging_dir = call.on_host(), call.exchange.get_path(generate_file_name("checkout"))
+    inputs: dict[str, Json] = {**options, "staged": True}
+    response = await run_helper(host, "checkout", env, directory=staging_dir, archive=archive, url=url, inputs=inputs)
+    await run_helper(
+        call,
+        "container_checkout.copy",
+        source=staging_dir,
+        directory=directory,
+        clean=options["clean"],
+        safe=options["safe"],
+    )
+    await run_helper(host, "container_checkout.remove", directory=staging_dir)
+    return response
+
+
+async def _explain_missing_git(call: ActionCall, options: dict[str, Json]) -> str:
+    if REMOTE_VARIABLE in call.host_variables and REMOTE_VARIABLE not in call.variables:
+        return "github.token does not work in the container"
+    programs: list[Json] = [*(["git-lfs"] if options["lfs"] else []), *(["ssh"] if get_input(call, "ssh-key") else [])]
+    missing = (await run_helper(call, "container_checkout.find_missing", programs=programs)).get("missing")
+    return f"the container lacks {missing}" if missing else ""
 
 
 def _refuse_untrusted_code(call: ActionCall, repository: str) -> None:
@@ -129,7 +158,7 @@ def _pack_mirror(mirror: Path, archive: Path, url: str, ref: str, full_history: 
 
 
 def _get_checkout_dir(call: ActionCall) -> str:
-    workspace = str(call.workspace.job_source)
+    workspace = str(call.source_dir)
     directory = os.path.normpath(os.path.join(workspace, get_input(call, "path")))
     if not f"{directory}/".startswith(f"{workspace}/"):
         raise ActionFailed(f"Repository path '{directory}' is not under '{workspace}'")
@@ -179,6 +208,7 @@ def _get_submodule_mode(call: ActionCall) -> str:
 
 CHECKOUT: Final = BuiltInAction(
     main=_check_out,
+    enters_container=True,
     inputs=(
         *("repository", "ref", "token", "ssh-key", "ssh-known-hosts", "ssh-strict", "ssh-user", "persist-credentials"),
         *("path", "clean", "filter", "sparse-checkout", "sparse-checkout-cone-mode", "fetch-depth", "fetch-tags"),

@@ -73,7 +73,7 @@ def _get_download_dir(call: ActionCall) -> str:
     path = get_input(call, "path")
     if path.startswith("~"):
         path = call.variables["HOME"] + path[1:]
-    return os.path.normpath(os.path.join(call.workspace.job_source, path))
+    return os.path.normpath(os.path.join(call.source_dir, path))
 
 
 def _is_current_run(call: ActionCall) -> bool:
@@ -164,6 +164,7 @@ async def unpack_artifact(call: ActionCall, artifact: Artifact, directory: str, 
 
 DOWNLOAD_ARTIFACT: Final = BuiltInAction(
     main=_download,
+    enters_container=True,
     inputs=(
         *("name", "artifact-ids", "path", "pattern", "merge-multiple", "run-id"),
         *("skip-decompress", "digest-mismatch"),
@@ -193,6 +194,7 @@ async def _merge(call: ActionCall) -> None:
 
 MERGE_ARTIFACTS: Final = BuiltInAction(
     main=_merge,
+    enters_container=True,
     inputs=("name", "pattern", "separate-directories", "compression-level", "delete-merged", "include-hidden-files"),
     unneeded=RETENTION_INPUT,
 )

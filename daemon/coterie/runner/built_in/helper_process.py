@@ -1,10 +1,11 @@
 """Runs the helpers in `coterie.runner.job_helpers`.
 
-They run as job processes, so that they access files with the job's privileges.
+They run as job processes, or in the job container, so that they access files with the privileges of steps.
 """
 
 import json
 import sys
+from collections import deque
 from collections.abc import Mapping
 from contextlib import suppress
 from dataclasses import replace
@@ -14,7 +15,8 @@ from uuid import uuid4
 
 import trio
 
-from coterie.runner.built_in.action import ActionCall, ActionFailed
+from coterie.runner.built_in.action import ActionCall, ActionContainer, ActionFailed
+from coterie.runner.built_in.container_runtime import PYTHON as CONTAINER_PYTHON
 from coterie.runner.files.exchange import UnexpectedFile
 from coterie.runner.job_helpers.__main__ import REQUEST_VARIABLE, RESPONSE_PREFIX
 from coterie.sandbox.isolation.job_processes import CannotStart, JobCommand, JobProcesses, SupervisorLost
@@ -27,18 +29,36 @@ async def run_helper(
 ) -> dict[str, Json]:
     """Run a job helper for an action in the workspace, and log its output. See `call_helper`."""
     listener = OutputListener(call.write, split_policy=call.masker)
-    return await call_helper(
-        call.processes, task, request, {**call.variables, **env}, call.workspace.job_source, listener
-    )
+    processes, python = (call.container, CONTAINER_PYTHON) if call.container else (call.processes, sys.executable)
+    return await call_helper(processes, task, request, {**call.variables, **env}, call.source_dir, listener, python)
+
+
+async def find_container_problem(container: ActionContainer) -> str:
+    """Return why helpers cannot run in the job container, or an empty string if they can."""
+    lines = deque[str](maxlen=1)
+    try:
+        await call_helper(
+            container,
+            "programs.check",
+            {},
+            container.variables,
+            Path("/"),
+            OutputListener(lines.append),
+            CONTAINER_PYTHON,
+        )
+    except ActionFailed as error:
+        return lines[-1] if lines else str(error)
+    return ""
 
 
 async def call_helper(
-    processes: JobProcesses,
+    processes: JobProcesses | ActionContainer,
     task: str,
     request: Mapping[str, Json],
     env: Mapping[str, str],
     cwd: Path,
     listener: OutputListener,
+    python: str = sys.executable,
 ) -> dict[str, Json]:
     """Run a job helper and return its response. Raise ActionFailed on failure.
 
@@ -52,7 +72,7 @@ async def call_helper(
         else:
             listener.on_line(line)
 
-    argv = (sys.executable, "-I", "-m", "coterie.runner.job_helpers", task)
+    argv = (python, "-I", "-m", "coterie.runner.job_helpers", task)
     variables = {**env, REQUEST_VARIABLE: json.dumps(request)}
     variables.pop("LD_LIBRARY_PATH", None)  # after setup-python, it would give the helper another Python's library
     try:

@@ -55,6 +55,7 @@ def _get_request(call: ActionCall) -> tuple[str, str]:
 SETUP_GO: Final = BuiltInAction(
     main=_set_up_go,
     post=save_packages,
+    enters_container=True,
     inputs=(
         *("go-version", "go-version-file", "check-latest", "cache", "cache-dependency-path", "architecture"),
         "go-download-base-url",

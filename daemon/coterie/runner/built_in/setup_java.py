@@ -113,6 +113,7 @@ async def _save_cache(call: ActionCall) -> None:
 SETUP_JAVA: Final = BuiltInAction(
     main=_set_up_java,
     post=_save_cache,
+    enters_container=True,
     inputs=(
         *("java-version", "java-version-file", "distribution", "java-package", "architecture", "jdk-file", "jdkFile"),
         *("check-latest", "set-default", "server-id", "server-username-env-var", "server-username"),

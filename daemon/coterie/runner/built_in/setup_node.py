@@ -129,6 +129,7 @@ async def _find_cache(call: ActionCall, manager: str, directory: str) -> str:
 SETUP_NODE: Final = BuiltInAction(
     main=_set_up_node,
     post=save_packages,
+    enters_container=True,
     inputs=(
         *("node-version", "node-version-file", "architecture", "check-latest", "registry-url", "scope", "always-auth"),
         *("cache", "package-manager-cache", "cache-dependency-path", "mirror", "mirror-token"),

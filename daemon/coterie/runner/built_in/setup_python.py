@@ -123,6 +123,7 @@ async def _find_cache(call: ActionCall, manager: str, python: str) -> list[str]:
 SETUP_PYTHON: Final = BuiltInAction(
     main=_set_up_python,
     post=save_packages,
+    enters_container=True,
     inputs=(
         *("python-version", "python-version-file", "cache", "architecture", "check-latest", "cache-dependency-path"),
         *("update-environment", "allow-prereleases", "freethreaded", "pip-version", "pip-install"),

@@ -30,7 +30,7 @@ _FROM_PACKAGE_INDEX: Final = "uv is installed from the Python package index"
 
 
 async def _set_up_uv(call: ActionCall) -> None:
-    directory = _resolve_path(call, get_input(call, "working-directory", "."), str(call.workspace.job_source))
+    directory = _resolve_path(call, get_input(call, "working-directory", "."), str(call.source_dir))
     version_file = read_version_file(call, "version-file", directory)
     request = get_input(call, "version") or _read_uv_version(call, version_file, directory)
     strategy = get_input(call, "resolution-strategy", "highest")
@@ -124,6 +124,7 @@ async def _save_cache(call: ActionCall) -> None:
 SETUP_UV: Final = BuiltInAction(
     main=_set_up_uv,
     post=_save_cache,
+    enters_container=True,
     inputs=(
         *("version", "version-file", "python-version", "activate-environment", "venv-path", "no-project"),
         *("working-directory", "enable-cache", "cache-dependency-glob", "restore-cache", "save-cache", "cache-suffix"),

@@ -30,7 +30,8 @@ class Installation:
 
 def get_tool_locations(call: ActionCall) -> dict[str, Json]:
     """Return the helper arguments that say where to look for tools."""
-    return {"home": str(get_home_dir()), "cache": str(call.workspace.to_job(call.workspace.tools))}
+    home = call.variables["HOME"] if call.container else str(get_home_dir())
+    return {"home": home, "cache": str(call.to_action(call.workspace.tools))}
 
 
 async def set_up_tool(call: ActionCall, kind: str, request: str, options: Mapping[str, str | bool]) -> Installation:

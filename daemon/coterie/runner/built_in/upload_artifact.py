@@ -114,6 +114,7 @@ def _report_no_files(call: ActionCall, no_files_policy: str, patterns: str) -> N
 RETENTION_INPUT: Final = {"retention-days": "an artifact is retained as long as its run"}
 UPLOAD_ARTIFACT: Final = BuiltInAction(
     main=_upload,
+    enters_container=True,
     inputs=(
         *("name", "path", "if-no-files-found", "compression-level", "overwrite"),
         *("include-hidden-files", "archive"),

@@ -21,7 +21,7 @@ def read_project_file(call: ActionCall, path: str) -> str | None:
     workspace = call.workspace
     # Only the root is resolved, because a step may have replaced any directory under it with a symlink.
     inside = workspace.root.resolve() / workspace.source.relative_to(workspace.root)
-    data = read_guarded(workspace.source / workspace.to_host(path), inside, _FILE_BYTES_MAX)
+    data = read_guarded(workspace.source / workspace.to_host(call.leave_container(path)), inside, _FILE_BYTES_MAX)
     if data is None:
         return None
     encoding = "utf-16" if data.startswith((codecs.BOM_UTF16_LE, codecs.BOM_UTF16_BE)) else "utf-8-sig"
@@ -39,7 +39,7 @@ def read_version_file(call: ActionCall, input_: str, directory: str = "") -> tup
     path = os.path.join(directory, name)
     content = read_project_file(call, path)
     if content is None:
-        raise ActionFailed(f"The specified version file at: {call.workspace.job_source / path} does not exist")
+        raise ActionFailed(f"The specified version file at: {call.source_dir / path} does not exist")
     return path, content
 
 

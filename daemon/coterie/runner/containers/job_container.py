@@ -11,6 +11,9 @@ from dataclasses import dataclass
 from functools import partial
 from typing import Final
 
+import trio
+
+from coterie.runner.built_in.container_runtime import prepare_runtime
 from coterie.runner.containers.engine import EngineClient, EngineFailed
 from coterie.runner.containers.factory import ContainerFactory, build_env_options
 from coterie.runner.containers.spec import ContainerSpec
@@ -90,8 +93,6 @@ _START_SCRIPT: Final = (
 runc starts the step in a new session, but crun does not.
 """
 _SIGNAL_SCRIPT: Final = 'kill "-$0" "-$1" || kill "-$0" "$1"'
-_CHECK_LINKS_SCRIPT: Final = 'test -d "$0" && for f in "$0"/*; do test -e "$f" || exit 1; done'
-"""Fails if a directory is missing or has symlinks to programs that do not exist in the container."""
 _KILL_SCRIPT: Final = (
     'for s in /proc/[0-9]*/stat; do read -r l <"$s" || continue; p=${s#/proc/}; set -- "$1" ${l##*) }; '
     'if [ "$5" = "$1" ]; then kill -s KILL "${p%/stat}"; fi; done; kill -s KILL "$1"'
@@ -159,16 +160,6 @@ class JobContainer:
         except EngineFailed:
             return  # the step has already exited
 
-    async def can_access(self, directory: str) -> bool:
-        """Return whether the programs in a directory that a step added to PATH exist in the container."""
-        try:
-            await self.client.engine.query(
-                "exec", self.id, "sh", "-c", _CHECK_LINKS_SCRIPT, self.paths.to_container(directory)
-            )
-        except EngineFailed:
-            return False
-        return True
-
     async def find_node(self) -> str:
         """Return a Node.js that runs in the container, preferably the host's. Raise JobStepFailed if there is none."""
         for program in (_NODE_PATH, "node"):
@@ -203,6 +194,7 @@ async def start_job_container(
     `defaults` are the variables that steps get unless the image or the workflow sets them.
     """
     node = _find_host_node()
+    runtime = await trio.to_thread.run_sync(prepare_runtime, factory.client.allocate_path("runtime"))
     container = await factory.start(
         spec,
         [
@@ -215,6 +207,7 @@ async def start_job_container(
             ),
             *paths.build_mount_options(),
             *(["--volume", f"{node}:{_NODE_PATH}:ro"] if node else []),
+            *(word for volume in runtime for word in ("--volume", volume)),
         ],
         {"HOME": HOME},
         ["-f", "/dev/null"],

@@ -24,11 +24,13 @@ _ARCHIVED_HOME: Final = "../home/"
 
 Jobs with fixed paths use the same name, so that machines with different isolation levels can share caches.
 """
+_HOMES: Final = {f"{HOSTED_HOME}/work/": f"{HOSTED_HOME}/", "/__w/": "/github/home/"}
+"""HOME by the directory that holds the workspace, in a sandbox with fixed paths and in a job container."""
 
 
 def _get_home() -> str:
     """Return HOME with a trailing slash if the job has fixed paths, and otherwise an empty string."""
-    return f"{HOSTED_HOME}/" if os.getcwd().startswith(f"{HOSTED_HOME}/work/") else ""
+    return next((home for work_dir, home in _HOMES.items() if os.getcwd().startswith(work_dir)), "")
 
 
 def _to_member_name(path: str, workspace: str) -> str:

@@ -6,6 +6,7 @@ Source: actions/checkout, src/{git-source-provider,ref-helper,git-directory-help
 import os
 import re
 import shutil
+from contextlib import nullcontext, suppress
 from dataclasses import dataclass, replace
 from pathlib import Path
 from tempfile import TemporaryFile
@@ -17,13 +18,16 @@ from coterie.runner.job_helpers.git_program import (
     LFS_URL_VARIABLE,
     TOKEN_VARIABLE,
     Git,
+    authorize_submodules,
     configure_ssh_key,
     configure_token,
+    copy_credentials_to_submodules,
     explain_hidden_origin,
     remove_token,
     to_ssh_url,
 )
 from coterie.runner.job_helpers.large_files import check_out_large_files
+from coterie.runner.job_helpers.simulated_refs import add_unpushed_refs, simulate_ref
 from coterie.runner.job_helpers.submitted_source import (
     check_out_submodules,
     compute_depth_to_remote,
@@ -70,20 +74,26 @@ class _CheckoutOptions:
     """The remote to use instead of the one in the archive."""
     fetched: bool = False
     """Whether the archive came from the remote, and so has no commits that the remote lacks."""
+    run_ref: str = ""
+    """`github.ref` of a simulated event. It can be a ref that exists neither in the archive nor on the remote."""
+    staged: bool = False
+    """Whether the checkout will be copied for another user, who may have an older git."""
 
 
 def run(directory: str, archive: str, url: str, inputs: dict[str, Any]) -> dict[str, str]:
-    """Check out into `directory` and return the `commit`. Raise UserError on failure.
+    """Check out into `directory` and return the `commit` and its `branch`. Raise UserError on failure.
 
     `archive` holds the submitted tree or a locally mirrored repository. If it is empty, `url` is fetched instead.
     """
     options, dest = _CheckoutOptions(**inputs), Path(directory)
+    if options.staged:
+        os.umask(0o022)
+    if not archive and shutil.which("git") is None:
+        raise UserError("git is not installed")
     with ignore_machine_configuration():
-        if archive:
-            return {"commit": _check_out_archive(Path(archive), dest, options)}
-        if shutil.which("git") is None:
-            raise UserError("git is not installed")
-        return {"commit": _check_out_remote(dest, url, options)}
+        commit = _check_out_archive(Path(archive), dest, options) if archive else _check_out_remote(dest, url, options)
+        branch = Git(dest).query("symbolic-ref", "--quiet", "HEAD") if commit and not options.own else ""
+    return {"commit": commit, "branch": branch}
 
 
 def _check_out_archive(archive: Path, dest: Path, options: _CheckoutOptions) -> str:
@@ -94,7 +104,7 @@ def _check_out_archive(archive: Path, dest: Path, options: _CheckoutOptions) -> 
         if facts is not None and facts.commit:
             facts = replace(facts, origin=options.origin or facts.origin)
             return _check_out_submitted(archive, dest, staging_dir / "pack", facts, options)
-        _prepare_directory(dest, options.clean)
+        prepare_directory(dest, options.clean)
         if facts is not None:
             log_line("The submitted repository has no commits yet, so all of its files are untracked.")
             _init(dest, "", facts.origin, options).run("symbolic-ref", "HEAD", facts.ref)
@@ -118,11 +128,14 @@ def _read_history(archive: Path, staging_dir: Path) -> HistoryFacts | None:
     return read_facts((staging_dir / "facts").read_bytes())
 
 
-def _prepare_directory(dest: Path, clean: bool) -> None:
-    """Create or empty `dest`. Without `clean`, remove only its `.git`; other files are overwritten later."""
+def prepare_directory(dest: Path, clean: bool) -> None:
+    """Create or empty `dest`. Without `clean`, remove only its `.git` and the files that it tracks."""
     if dest.is_symlink() or dest.is_file():
         dest.unlink()
     dest.mkdir(parents=True, exist_ok=True)
+    if not clean and (dest / ".git").is_dir() and shutil.which("git"):
+        with suppress(UserError):  # a repository that a step has broken, or that has no commits
+            Git(dest).run("read-tree", "--reset", "-u", Git(dest).run("mktree").strip())
     leftovers = list(dest.iterdir()) if clean else [dest / ".git"] if (dest / ".git").exists() else []
     if leftovers:
         log_line(f"Deleting the contents of '{dest}'")
@@ -134,9 +147,10 @@ def _prepare_directory(dest: Path, clean: bool) -> None:
 
 
 def _check_out_submitted(archive: Path, dest: Path, pack: Path, facts: HistoryFacts, options: _CheckoutOptions) -> str:
-    _prepare_directory(dest, options.clean)
+    prepare_directory(dest, options.clean)
     git = _init(dest, facts.commit, facts.origin, options)
     import_pack(git, pack, facts.shallow)
+    facts, unpushed = simulate_ref(git, facts, options.run_ref) if options.own and not options.fetched else (facts, {})
     if options.own and options.ref and facts.origin and (target := _find_newer_target(git, facts, options)):
         (dest / ".git" / "shallow").unlink(missing_ok=True)
         for pack_file in (dest / ".git" / "objects" / "pack").iterdir():  # their history would not match the depth
@@ -153,26 +167,36 @@ def _check_out_submitted(archive: Path, dest: Path, pack: Path, facts: HistoryFa
         git, commit, select_fetched_refs(facts.refs, ref, commit, options.depth, options.tags), facts.shallow, depth
     )
     if (REMOTE in refs or options.fetched) and not facts.origin:
-        create_origin(git, commit, facts.refs, facts.shallow)
+        create_origin(git, commit, {**facts.refs, **unpushed}, facts.shallow)
     newest_pushed = refs.get(REMOTE, facts.commit)
     if options.own and (options.depth != 1 or options.tags) and newest_pushed in facts.shallow:
         _fetch_missing_history(git, newest_pushed if facts.origin else "", options)
     if commit != facts.commit:
         _switch(git, ref, commit, options)
-        return _finish(git, options)
-    _point_head(git, ref, commit)
+    else:
+        _point_head(git, ref, commit)
+        _write_submitted_files(git, archive, refs, facts, options)
+    head = _finish(git, options, archive if commit == facts.commit else None)
+    if unpushed and facts.origin and not options.staged:
+        add_unpushed_refs(git, unpushed, facts.commit, newest_pushed)
+    return head
+
+
+def _write_submitted_files(
+    git: Git, archive: Path, refs: dict[str, str], facts: HistoryFacts, options: _CheckoutOptions
+) -> None:
     if FILES in refs:
         write_files(git, refs[FILES])
-        missing = check_out_submodules(git, refs, facts.shallow, options.depth, options.submodules)
-        if missing and options.submodules:
-            update_submodules(git, missing, options.depth, options.submodules)
+        with authorize_submodules(git) if options.submodules else nullcontext():
+            missing = check_out_submodules(git, refs, facts.shallow, options.depth, options.submodules)
+            if missing and options.submodules:
+                update_submodules(git, missing, options.depth, options.submodules)
     else:  # releases before 2027 submitted the files separately from the Git objects
-        unpack_source(archive, dest)
+        unpack_source(archive, git.directory)
         git.run("reset", "--quiet")
         _empty_submodules(git, options)
     if options.sparse:
         _make_sparse(git, options)
-    return _finish(git, options, archive)
 
 
 def _fetch_missing_history(git: Git, commit: str, options: _CheckoutOptions) -> None:
@@ -264,6 +288,8 @@ def _fetch(git: Git, ref: str, commit: str, options: _CheckoutOptions) -> None:
         specs.append(f"+{commit}:{to_tracking_ref(ref)}")
     elif not ref:
         specs.append(commit)
+    elif not ref.startswith("refs/tags/"):
+        specs.append(f"+{ref}:{ref}")
     limit_options = [f"--depth={options.depth}"] if options.depth else []
     limit_options += ["--unshallow"] if not options.depth and (git.directory / ".git" / "shallow").exists() else []
     limit_options += [f"--filter={options.filter}"] if options.filter else []
@@ -295,11 +321,13 @@ def _switch(git: Git, ref: str, commit: str, options: _CheckoutOptions) -> None:
         _make_sparse(git, options)
     git.run("reset", "--quiet", "--hard")
     if options.submodules:
-        update_submodules(git, (), options.depth, options.submodules)
+        with authorize_submodules(git):
+            update_submodules(git, (), options.depth, options.submodules)
 
 
 def _make_sparse(git: Git, options: _CheckoutOptions) -> None:
-    git.run("sparse-checkout", "set", "--cone" if options.cone else "--no-cone", *options.sparse)
+    git.run("sparse-checkout", "init", "--cone" if options.cone else "--no-cone")  # `set` has these since Git 2.35
+    git.run("sparse-checkout", "set", *options.sparse)
 
 
 def _empty_submodules(git: Git, options: _CheckoutOptions) -> None:
@@ -314,7 +342,7 @@ def _empty_submodules(git: Git, options: _CheckoutOptions) -> None:
 
 
 def _check_out_remote(dest: Path, url: str, options: _CheckoutOptions) -> str:
-    _prepare_directory(dest, options.clean)
+    prepare_directory(dest, options.clean)
     git = _init(dest, "", url, options)
     ref, commit = _resolve_remote_ref(git, options.ref, options.pinned)
     _fetch(git, ref, commit, options)
@@ -342,13 +370,15 @@ def _resolve_remote_ref(git: Git, requested: str, pinned: str) -> tuple[str, str
 
 def _finish(git: Git, options: _CheckoutOptions, archive: Path | None = None) -> str:
     """Complete the checkout and return its commit. `archive` is given if its work tree is the one checked out."""
+    modules = copy_credentials_to_submodules(git) if options.submodules else []
     try:
         if options.lfs:
             check_out_large_files(git, bool(options.submodules), archive)
     finally:
         if not options.persist:
             for url in (git.query("ls-remote", "--get-url", "origin"), os.environ.get(LFS_URL_VARIABLE, "")):
-                remove_token(git, url)
+                for repository in (git, *modules):
+                    remove_token(repository, url)
     commit = git.run("rev-parse", "HEAD").strip()
     log_line(f"HEAD is now at {git.run('log', '-1', '--format=%h %s').strip()}")
     return commit

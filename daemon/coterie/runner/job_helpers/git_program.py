@@ -5,8 +5,11 @@ Source: actions/checkout, src/{git-auth-helper,url-helper}.ts; docs.github.com, 
 
 import base64
 import os
+import re
 import shlex
 import subprocess
+from collections.abc import Generator
+from contextlib import contextmanager
 from dataclasses import dataclass
 from pathlib import Path
 from typing import Final
@@ -43,6 +46,11 @@ class Git:
             return self.run(*arguments).partition("\n")[0]
         except UserError:
             return ""
+
+
+def read_git_version() -> tuple[int, ...]:
+    """Return git's major and minor version, or nothing if it does not run."""
+    return tuple(map(int, re.findall(r"\d+", Git(Path("/")).query("version"))[:2]))
 
 
 TOKEN_VARIABLE: Final = "COTERIE_CHECKOUT_TOKEN"
@@ -82,7 +90,9 @@ def configure_ssh_key(git: Git, hosts: str, strict: bool, persist: bool) -> None
     with open(os.open(key_file, os.O_WRONLY | os.O_CREAT | os.O_EXCL, 0o600), "w") as file:
         file.write(key.strip() + "\n")
     hosts_file = key_file.with_name(f"{key_file.name}_known_hosts")
-    hosts_file.write_text(f"{hosts}\n{GITHUB_HOST_KEY}\n")
+    user_file = Path.home() / ".ssh" / "known_hosts"  # an earlier step may have run ssh-keyscan
+    user_hosts = user_file.read_text(errors="replace") if user_file.is_file() else ""
+    hosts_file.write_text(f"{user_hosts}\n{hosts}\n{GITHUB_HOST_KEY}\n")
     checks = ("-o", "StrictHostKeyChecking=yes", "-o", "CheckHostIP=no") if strict else ()
     command = shlex.join(("ssh", "-i", str(key_file), *checks, "-o", f"UserKnownHostsFile={hosts_file}"))
     os.environ["GIT_SSH_COMMAND"] = command
@@ -95,14 +105,60 @@ def configure_token(git: Git, url: str) -> None:
 
     Command lines are visible to all users, so git receives a placeholder that is then replaced in the config file.
     """
-    token, parts = os.environ.get(TOKEN_VARIABLE, ""), urlsplit(url)
-    if token and parts.scheme in ("https", "http"):
-        basic = base64.b64encode(f"x-access-token:{token}".encode()).decode()
+    if header := _build_header(url):
         git.run("config", _format_header_key(url), _HEADER_PLACEHOLDER)
         config = git.directory / ".git" / "config"
-        config.write_bytes(
-            config.read_bytes().replace(_HEADER_PLACEHOLDER.encode(), f"AUTHORIZATION: basic {basic}".encode())
-        )
+        if not config.exists():  # a submodule
+            config = git.directory / git.query("rev-parse", "--git-path", "config")
+        config.write_bytes(config.read_bytes().replace(_HEADER_PLACEHOLDER.encode(), header.encode()))
+
+
+def _build_header(url: str) -> str:
+    token = os.environ.get(TOKEN_VARIABLE, "")
+    if not token or urlsplit(url).scheme not in ("https", "http"):
+        return ""
+    return f"AUTHORIZATION: basic {base64.b64encode(f'x-access-token:{token}'.encode()).decode()}"
+
+
+def _list_ssh_rewrites(git: Git) -> list[tuple[str, str]]:
+    """Return the setting that makes submodules on the server of `origin` use its protocol, and so the token."""
+    parts = urlsplit(git.query("config", "--get", "remote.origin.url"))
+    is_http = parts.scheme in ("https", "http")
+    return [(f"url.{parts.scheme}://{parts.netloc}/.insteadOf", f"git@{parts.hostname}:")] if is_http else []
+
+
+@contextmanager
+def authorize_submodules(git: Git) -> Generator[None]:
+    """Make the commands in the block use the credentials of `git`, which its submodules do not inherit."""
+    url, count = git.query("ls-remote", "--get-url", "origin"), int(os.environ.get("GIT_CONFIG_COUNT") or 0)
+    settings = _list_ssh_rewrites(git)
+    if header := _build_header(url):
+        settings.append((_format_header_key(url), header))
+    for index, (key, value) in enumerate(settings, count):
+        os.environ.update({f"GIT_CONFIG_KEY_{index}": key, f"GIT_CONFIG_VALUE_{index}": value})
+    os.environ["GIT_CONFIG_COUNT"] = str(count + len(settings))
+    try:
+        yield
+    finally:
+        os.environ["GIT_CONFIG_COUNT"] = str(count)
+
+
+def list_submodules(git: Git) -> list[Git]:
+    """Return the submodules that are checked out, at any depth."""
+    paths = git.run("submodule", "foreach", "--quiet", "--recursive", 'printf "%s\\0" "$displaypath"')
+    return [Git(git.directory / path) for path in paths.split("\0")[:-1]]
+
+
+def copy_credentials_to_submodules(git: Git) -> list[Git]:
+    """Save the credentials of `git` in its submodules, and return those that got any."""
+    url, ssh_command = git.query("ls-remote", "--get-url", "origin"), git.query("config", "--local", "core.sshCommand")
+    settings = [("core.sshCommand", ssh_command)] if ssh_command else _list_ssh_rewrites(git)
+    modules = list_submodules(git) if settings or _build_header(url) else []
+    for module in modules:
+        configure_token(module, url)
+        for key, value in settings:
+            module.run("config", key, value)
+    return modules
 
 
 def remove_token(git: Git, url: str) -> None:

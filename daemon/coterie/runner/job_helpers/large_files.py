@@ -8,7 +8,7 @@ from collections.abc import Iterable
 from pathlib import Path
 from typing import Final
 
-from coterie.runner.job_helpers.git_program import Git, explain_hidden_origin
+from coterie.runner.job_helpers.git_program import Git, explain_hidden_origin, list_submodules
 from coterie.source.extraction import unpack_source
 from coterie.source.history import LFS_PATHSPEC
 from coterie_protocols.errors import UserError
@@ -22,7 +22,7 @@ def check_out_large_files(root: Git, with_submodules: bool, archive: Path | None
 
     The archive comes first, because no remote has the content of uncommitted or unpushed files.
     """
-    files = [(git, _list_large_files(git)) for git in (root, *(_list_submodules(root) if with_submodules else ()))]
+    files = [(git, _list_large_files(git)) for git in (root, *(list_submodules(root) if with_submodules else ()))]
     if archive is not None:
         names = {path.relative_to(root.directory).as_posix() for _, paths in files for path in paths}
         unpack_source(archive, root.directory, only=names)
@@ -41,11 +41,6 @@ def _pull(git: Git) -> None:
         if reason := explain_hidden_origin(git.query("ls-remote", "--get-url", "origin")):
             raise UserError(f"cannot download Git LFS files: {reason}") from None
         raise
-
-
-def _list_submodules(git: Git) -> list[Git]:
-    paths = git.run("submodule", "foreach", "--quiet", "--recursive", 'printf "%s\\0" "$displaypath"')
-    return [Git(git.directory / path) for path in paths.split("\0")[:-1]]
 
 
 def _list_large_files(git: Git) -> set[Path]:

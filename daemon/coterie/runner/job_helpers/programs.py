@@ -7,6 +7,7 @@ import shutil
 import subprocess
 import sys
 from collections.abc import Iterable, Mapping
+from importlib import import_module
 from typing import Final
 
 from coterie.sandbox.isolation.toolchains import find_toolchains
@@ -89,3 +90,10 @@ def read_output(command: list[str], directory: str) -> dict[str, str]:
     """Run a command in `directory`, and return its stdout as `output`. This is a helper task."""
     os.chdir(directory)
     return {"output": run_checked(*command).strip()}
+
+
+def check() -> dict[str, str]:
+    """Load the libraries that helpers need, to find out whether they work in a container. This is a helper task."""
+    for module in ("hashlib", "ssl", "zlib"):
+        import_module(module)
+    return {}

@@ -19,7 +19,7 @@ _PACK: Final = "pack-submitted"
 _ORIGIN: Final = ".git/origin.git"
 _ORIGIN_CONFIG: Final = "[core]\nrepositoryFormatVersion = {}\nbare = true\n[uploadpack]\nallowAnySHA1InWant = true\n"
 """The configuration of a local `origin`. Like GitHub, it serves any commit."""
-_PUBLIC_REFS: Final = ("refs/heads/", "refs/tags/")
+_PUBLIC_REFS: Final = ("refs/heads/", "refs/tags/", "refs/pull/")
 _REJECT_PUSH_HOOK: Final = """#!/bin/sh
 echo "cannot push: the submitted repository has no remote" >&2
 echo "jobs can push to a repository after 'coterie repository add', or with the setting github.job_tokens" >&2

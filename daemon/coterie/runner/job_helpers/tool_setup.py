@@ -141,8 +141,9 @@ def _create_empty_dir(directory: Path) -> Generator[None]:
 
 def _prepare(tool: Tool, version: Version, program: str) -> dict[str, object]:
     directory = tool.prepare(version, program)
-    if directory.is_relative_to(tool.cache):
-        Path(f"{directory}.complete").touch()  # other actions look for tools through this marker
+    marker = Path(f"{directory}.complete")  # other actions look for tools through it
+    if directory.is_relative_to(tool.cache) and not marker.exists():  # a container's user may not own an existing one
+        marker.touch()
     log_line(f"Using {tool.name} {version} from {program}")
     return {"version": tool.describe(version, directory), "directory": str(directory), "warnings": tool.warnings}
 

@@ -93,6 +93,8 @@ class JobRuntimeState:
         self.subjects = AttestationSubjects(config.workspace)
         self.nodes: dict[int, str] = {}
         """The Node.js executable for each major version that an action targets."""
+        self.container_problem: str | None = None
+        """Why built-in actions cannot run in the job container: empty if they can, and None until one has tried."""
         self.started_actions: list[StepInstance] = []
         """The job's top-level action steps in start order. Their `post` stages run in reverse order."""
         self.background: BackgroundSteps

@@ -108,7 +108,9 @@ class Gateway:
     def build_container_variables(self, base_env: Mapping[str, str]) -> dict[str, str]:
         """Return the variables with which a connected container, whose own are `base_env`, uses the gateway."""
         host_env = self.config.base_env
-        env = {name: host_env[name] for name in (REMOTE_VARIABLE, NODE_HOOK_VARIABLE) if name in host_env}
+        env = {
+            name: host_env[name] for name in (REMOTE_VARIABLE, NODE_HOOK_VARIABLE, LFS_URL_VARIABLE) if name in host_env
+        }
         env |= self._other_variables
         env["GIT_CONFIG_COUNT"] = base_env.get("GIT_CONFIG_COUNT", "0")
         for setting in self.git_config:

@@ -6,6 +6,8 @@ from typing import Any, Final
 
 from coterie.source.git.git_command import GitFailed, query_git, run_git
 from coterie_protocols.workflow.model import Json
+from coterie_protocols.workflow.run_metadata import RunMetadata
+from coterie_protocols.workflow.static_contexts import merge_git_metadata
 from coterie_protocols.workflow.trigger_filters import DEFAULT_TYPES, get_string_at
 
 DIFF_S_MAX: Final = 10.0
@@ -47,6 +49,26 @@ def build_push_payload(directory: Path) -> dict[str, Json]:
     if not commits:
         return {}
     return {"before": before or NULL_SHA, "commits": [*reversed(commits)], "head_commit": commits[0]}
+
+
+def simulate_ref_event(
+    directory: Path, event: str, payload: dict[str, Json], git: RunMetadata
+) -> tuple[dict[str, Json], RunMetadata]:
+    """Put a `release` or `create` event on the ref that its payload names. A release defaults to the tag of HEAD."""
+    if event == "create" and (name := get_string_at(payload, "ref")):
+        ref = f"refs/{'tags' if payload.get('ref_type') == 'tag' else 'heads'}/{name}"
+    elif event == "release" and (name := get_string_at(payload, "release", "tag_name") or _find_tag(directory, git)):
+        given = payload.get("release")
+        release: dict[str, Json] = {"tag_name": name, "name": name, "draft": False, "prerelease": False}
+        payload = {"action": "published", **payload, "release": release | (given if isinstance(given, dict) else {})}
+        ref = f"refs/tags/{name}"
+    else:
+        return payload, git
+    return payload, merge_git_metadata("push", {"ref": ref}, git)
+
+
+def _find_tag(directory: Path, git: RunMetadata) -> str:
+    return query_git(directory, "describe", "--tags", "--exact-match", "HEAD") if git.sha else ""
 
 
 def _find_push_base(directory: Path) -> str:

@@ -3,6 +3,7 @@
 import re
 from collections.abc import Mapping
 from pathlib import Path
+from platform import machine
 
 from coterie.runner.job_helpers.programs import run_pip
 from coterie.runner.job_helpers.tools.tool import Release, Tool
@@ -25,7 +26,10 @@ class Uv(Tool):
         return dict.fromkeys(filter(None, map(parse_version, re.split(r"[,\s]+", listing))), Release("uv"))
 
     def download(self, version: Version, release: Release, directory: Path) -> None:
-        run_pip("install", "--no-deps", "--only-binary=:all:", "--target", str(directory), f"uv=={version}")
+        # pip selects builds for its own C library, which in a job container is not the image's.
+        is_musl = any(Path("/lib").glob("ld-musl-*"))
+        options = ("--no-deps", "--only-binary=:all:", *([f"--platform=musllinux_1_1_{machine()}"] if is_musl else []))
+        run_pip("install", *options, "--target", str(directory), f"uv=={version}")
 
     def prepare(self, version: Version, program: str) -> Path:
         return self.link_programs(version, program, ("uv", "uvx"))
