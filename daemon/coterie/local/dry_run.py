@@ -2,19 +2,13 @@
 
 from collections.abc import Sequence
 from dataclasses import asdict, dataclass, replace
-from functools import cache, partial
 from pathlib import Path
 from typing import Any, Final
 
 from coterie.local.execute import build_run_work
-from coterie.local.preflight import (
-    Capabilities,
-    InspectedJob,
-    Obstacle,
-    find_obstacles,
-    get_search_path,
-    probe_job_engine,
-)
+from coterie.local.prediction.machine import Machine, get_search_path
+from coterie.local.prediction.obstacle import Obstacle
+from coterie.local.preflight import Capabilities, InspectedJob, find_obstacles, find_undelivered_events
 from coterie.local.preparation import PreparedRun
 from coterie.local.request import RunRequest
 from coterie.local.resume import ReusableOutcomes
@@ -91,21 +85,25 @@ class _DryRun(WorkflowRun):
 
     def find_obstacles(self, request: RunRequest) -> list[Obstacle]:
         """Inspect the jobs that the forecast did not skip, and those that only a missing label holds back."""
+        isolation = replace(self._settings.isolation, level=request.isolation or self._settings.isolation.level)
+        settings = replace(self._settings, isolation=isolation)
         capabilities = Capabilities(
             find_missing_labels=self._labels.find_missing,
             skips_other_platforms=request.skips_other_platforms,
             skipped_actions=self._settings.actions.skipped,
-            search_path=request.env.get("PATH") or get_search_path(self._settings),
+            machine=Machine(settings, request.env.get("PATH") or get_search_path(settings)),
             label_fix="if this machine is suitable, add --label {}",
             token_fix="" if TOKEN_NAME in request.secrets else f"add --secret {TOKEN_NAME}",
-            probe_job_engine=cache(partial(probe_job_engine, self._settings)),
         )
-        jobs = (
+        jobs = [
             InspectedJob(job.id, job.planned, job.workflow.submission)
             for job in self.machine.iter_jobs()
             if job.outcome.status != "skipped" or _needs_rejected_job(job)
-        )
-        return find_obstacles(jobs, capabilities, Path(request.tree))
+        ]
+        return [
+            *find_obstacles(jobs, capabilities, Path(request.tree)),
+            *find_undelivered_events([self.machine.top.submission.plan]),
+        ]
 
     def start(self, job: MatrixJob) -> None:
         self._started.append(job)

@@ -1,83 +1,41 @@
-"""Predicts what will not work when a workflow runs here: platforms, labels, services, tools and tokens."""
+"""Predicts what will not work when a workflow runs here: platforms, labels, tools, tokens, events and more."""
 
-import re
-import shutil
-import tempfile
 from collections.abc import Callable, Collection, Iterable, Iterator, Sequence
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from pathlib import Path
-from typing import Final, Literal
 
-import trio
-
+from coterie.forge.repositories.served_events import ALL_SERVED_EVENTS, list_unserved
 from coterie.formats.humanize import format_names
+from coterie.local.prediction.job_steps import ReachableStep, build_known_values, list_steps
+from coterie.local.prediction.known_values import UNKNOWN, KnownValues
+from coterie.local.prediction.machine import Machine
+from coterie.local.prediction.obstacle import Obstacle
+from coterie.local.prediction.step_obstacles import StepInspector
 from coterie.runner.actions.reporting_actions import REPORTING_ACTIONS, find_matching_pattern, format_skip_hint
-from coterie.runner.containers.engine import NoEngine
 from coterie.runner.containers.engines import INSTALL_HINT
-from coterie.runner.containers.job_engine import find_job_engine
-from coterie.runner.jobs.environment import build_base_environment
-from coterie.runner.jobs.hosted_tools import DOWNLOAD_PAGES, PACKAGES
-from coterie.runner.jobs.job_runner import JobRunner, RunnerSettings
-from coterie.sandbox.isolation.isolation import IsolationFailed
-from coterie.source.requirements import expand_local_actions
 from coterie_protocols.names import CONTAINERS_LABEL
 from coterie_protocols.workflow.action_reference import RepositoryAction, read_reference
-from coterie_protocols.workflow.model import PlannedJob, Step, Submission
+from coterie_protocols.workflow.model import Plan, PlannedJob, Step, Submission
 from coterie_protocols.workflow.run_options import is_other_platform
 from coterie_protocols.workflow.secret_usage import mentions_token
 from coterie_protocols.workflow.token_permissions import requests_identity
 from coterie_protocols.workflow.trusted_publishing import needs_forge_identity
-
-ObstacleKind = Literal["platform", "label", "service", "tool", "token"]
-
-_COMMAND: Final = re.compile(
-    r"(?:^|[;&|(`]|\b(?:then|do|else|if|sudo|exec|time|xargs)[ \t])[ \t]*(?:\w+=\S*[ \t]+){0,8}([\w.+-]+)(?=[\s;)]|$)",
-    re.MULTILINE,
-)
-_INSTALL_ARGUMENTS: Final = re.compile(r"\binstall\b(.*)")
-_SETUP_ACTIONS: Final = {
-    **dict.fromkeys(("python", "python3", "pip", "pip3"), ("python", "uv", "conda", "mamba")),
-    **dict.fromkeys(("node", "npm", "npx"), ("node", "volta")),
-    **dict.fromkeys(("cargo", "rustc", "rustup"), ("rust", "toolchain")),
-    **dict.fromkeys(("java", "javac"), ("java", "graalvm")),
-    **dict.fromkeys(("ruby", "gem", "rake"), ("ruby",)),
-    **dict.fromkeys(("php", "composer", "phpunit"), ("php",)),
-    **dict.fromkeys(("ghc", "cabal", "stack"), ("haskell",)),
-    "gofmt": ("go",),
-    "conda": ("miniconda",),
-}
-"""Words in the names of the actions that install a program, besides the name of the program itself."""
-_ENGINE_CLIENTS: Final = ("docker", "podman")
-_ALWAYS_PRESENT: Final = frozenset({"sudo", "time"})
-_FOR_OTHER_PLATFORM: Final = re.compile(r"[^|!]*(?:==|,)\s*'(?:windows|macos)[^|!]*", re.IGNORECASE)
-"""Matches conditions such as `runner.os == 'Windows'`, unless they have a negation or an alternative."""
-
-
-@dataclass(frozen=True, slots=True)
-class Obstacle:
-    """Something that will not work, and how to fix it."""
-
-    kind: ObstacleKind
-    problem: str
-    fix: str
 
 
 @dataclass(frozen=True, slots=True)
 class Capabilities:
     """What is available to jobs.
 
-    `find_missing_labels` returns the labels that prevent a job from running. `search_path` is the PATH of steps.
-    `token_fix` says how to provide `github.token`, and is empty if jobs have one. `probe_job_engine` is called only
-    for a job that runs Docker or Podman; see the function of that name.
+    `find_missing_labels` returns the labels that prevent a job from running. `token_fix` says how to provide
+    `github.token`, and is empty if jobs have one.
     """
 
     find_missing_labels: Callable[[PlannedJob], Sequence[str]]
     skips_other_platforms: bool
     skipped_actions: Collection[str]
-    search_path: str
+    machine: Machine
     label_fix: str
     token_fix: str
-    probe_job_engine: Callable[[], str | None] = lambda: None
     identity_fix: str = "only the events of an added repository get them; see: coterie oidc --help"
     """How to provide OpenID Connect tokens, or empty if jobs get them."""
 
@@ -89,37 +47,42 @@ class InspectedJob:
     name: str
     planned: PlannedJob
     submission: Submission
-
-
-def get_search_path(settings: RunnerSettings) -> str:
-    """Return the PATH that steps start with on this machine."""
-    return build_base_environment(settings.env).get("PATH", "")
-
-
-def probe_job_engine(settings: RunnerSettings) -> str | None:
-    """Return what jobs lack to have their own container engine, or "" if nothing. Without a sandbox, return None."""
-    with tempfile.TemporaryDirectory(prefix="coterie-") as directory:
-        try:
-            isolation = trio.run(JobRunner(Path(directory), settings).find_isolation)
-            if isolation.level == "host":
-                return None
-            find_job_engine(isolation.confinement, get_search_path(settings))
-        except IsolationFailed as error:
-            return error.hint
-        except NoEngine as error:
-            return str(error)
-    return ""
+    has_event: bool = True
+    """False if the submission's event and inputs are placeholders."""
 
 
 def find_obstacles(jobs: Iterable[InspectedJob], capabilities: Capabilities, root: Path) -> list[Obstacle]:
     """Return each obstacle once, with the jobs that it affects. `root` is the tree that has their local actions."""
-    jobs_by_obstacle: dict[Obstacle, dict[str, None]] = {}
+    affected: dict[Obstacle, dict[str, bool]] = {}  # whether it is conditional, by job
     for job in jobs:
         for obstacle in _inspect_job(job, capabilities, root):
-            jobs_by_obstacle.setdefault(obstacle, {})[job.name] = None
+            names = affected.setdefault(replace(obstacle, is_conditional=False), {})
+            names[job.name] = names.get(job.name, True) and obstacle.is_conditional
+    return [_add_job_names(obstacle, names) for obstacle, names in affected.items()]
+
+
+def _add_job_names(obstacle: Obstacle, conditional: dict[str, bool]) -> Obstacle:
+    certain, possible = ([name for name, value in conditional.items() if value is kind] for kind in (False, True))
+    lists = (
+        *([format_names(certain)] if certain else ()),
+        *([f"possibly {format_names(possible)}"] if possible else ()),
+    )
+    return replace(obstacle, problem=f"{obstacle.problem}: {'; '.join(lists)}", is_conditional=not certain)
+
+
+def find_undelivered_events(plans: Iterable[Plan]) -> list[Obstacle]:
+    """Return the triggers that start no run even in an added repository."""
+    files: dict[str, dict[str, None]] = {}
+    for plan in plans:
+        for event in sorted(name for trigger in plan.triggers for name in list_unserved(trigger, ALL_SERVED_EVENTS)):
+            files.setdefault(event, {})[Path(plan.file).name] = None
     return [
-        Obstacle(obstacle.kind, f"{obstacle.problem}: {format_names(list(names))}", obstacle.fix)
-        for obstacle, names in jobs_by_obstacle.items()
+        Obstacle(
+            "event",
+            f"the forge's {event} events are never delivered: {format_names(list(names))}",
+            f"keep the workflow on the forge, or start it with: coterie trigger {event.partition(':')[0]}",
+        )
+        for event, names in files.items()
     ]
 
 
@@ -135,17 +98,19 @@ def _inspect_job(job: InspectedJob, capabilities: Capabilities, root: Path) -> I
             yield Obstacle("service", "containers and services need a container engine", INSTALL_HINT)
         else:
             yield Obstacle("label", f"no machine has the label {label}", capabilities.label_fix.format(label))
-    own_steps = (step for step in job.planned.steps if not _is_skipped(step, capabilities.skipped_actions))
-    steps = [
-        step for step in expand_local_actions(root, own_steps) if not _is_skipped(step, capabilities.skipped_actions)
+    if error := capabilities.machine.isolation_error:
+        yield Obstacle("sandbox", error.message, error.hint)
+    values = build_known_values(job.planned, job.submission, has_event=job.has_event)
+    reachable = [
+        step for step in list_steps(job.planned, job.submission, values, root) if not _is_skipped(step, capabilities)
     ]
+    steps = [step.definition for step in reachable]
     for step in steps:
         if (action := _get_action(step)) and find_matching_pattern(REPORTING_ACTIONS, action):
             name = action.repository.lower()
             fix = f"provide its token, or {format_skip_hint(action, step.with_)}"
             yield Obstacle("service", f"{name} reports to an outside service", fix)
-    if job.planned.container is None:
-        yield from _find_missing_tools(steps, capabilities)
+    yield from _inspect_on_machine(job.planned, reachable, values, capabilities.machine, root)
     if steps and requests_identity(job.submission, job.planned.job):
         if needs_forge_identity(steps):
             problem = "trusted publishing and attestations do not accept Coterie's OpenID Connect tokens"
@@ -162,11 +127,8 @@ def _get_action(step: Step) -> RepositoryAction | None:
     return reference if isinstance(reference, RepositoryAction) else None
 
 
-def _is_skipped(step: Step, patterns: Collection[str]) -> bool:
-    if _FOR_OTHER_PLATFORM.fullmatch(step.if_ or ""):
-        return True
-    action = _get_action(step)
-    return action is not None and find_matching_pattern(patterns, action) is not None
+def _is_skipped(step: ReachableStep, capabilities: Capabilities) -> bool:
+    return step.action is not None and find_matching_pattern(capabilities.skipped_actions, step.action) is not None
 
 
 def _uses_token(job: InspectedJob, steps: Iterable[Step]) -> bool:
@@ -175,23 +137,14 @@ def _uses_token(job: InspectedJob, steps: Iterable[Step]) -> bool:
     return any(mentions_token(text, job.submission.git.host_type) for text in (*env, *texts))
 
 
-def _find_missing_tools(steps: Iterable[Step], capabilities: Capabilities) -> Iterator[Obstacle]:
-    """Report the programs of GitHub's image that scripts call, unless an earlier step may have installed them."""
-    installed: set[str] = set()
+def _inspect_on_machine(
+    job: PlannedJob, steps: Iterable[ReachableStep], values: KnownValues, machine: Machine, root: Path
+) -> Iterator[Obstacle]:
+    for definition in (*job.services.values(), *filter(None, (job.container,))):
+        options = values.render(definition.options)
+        if options and UNKNOWN not in options and (problem := machine.check_container_options(options)):
+            yield Obstacle("sandbox", problem, machine.job_engine_remedy or "set `container_engine` to podman")
+    in_container = job.container is not None and values.render(job.container.image) != ""
+    inspector = StepInspector(machine, root, in_container=in_container)
     for step in steps:
-        script = (step.run or "").replace("\\\n", " ")
-        for text in (step.uses or "", *_INSTALL_ARGUMENTS.findall(script)):
-            installed.update(re.split(r"[^a-z0-9+]+", text.lower()), text.split())
-        shell = (step.shell or "bash").split(" ")[0]
-        for name in dict.fromkeys((shell, *(_COMMAND.findall(script) if shell in ("bash", "sh") else ()))):
-            if name in _ENGINE_CLIENTS and (remedy := capabilities.probe_job_engine()) is not None:
-                if remedy:
-                    yield Obstacle("service", "steps have no container engine in this machine's sandbox", remedy)
-                continue
-            if name in _ALWAYS_PRESENT or not (name in PACKAGES or name in DOWNLOAD_PAGES):
-                continue
-            if installed & {name, PACKAGES.get(name), *_SETUP_ACTIONS.get(name, ())}:
-                continue
-            if shutil.which(name, path=capabilities.search_path) is None:
-                fix = f"apt install {PACKAGES[name]}" if name in PACKAGES else f"install it from {DOWNLOAD_PAGES[name]}"
-                yield Obstacle("tool", f"{name} is not installed on this machine", fix)
+        yield from inspector.inspect(step)

@@ -14,7 +14,7 @@ from typing import Final
 
 from coterie.system.input_files import read_workflow_in_tree
 from coterie_protocols.errors import UserError
-from coterie_protocols.workflow.action_file import Composite, read_action_untrusted
+from coterie_protocols.workflow.action_file import ActionFile, Composite, read_action_untrusted
 from coterie_protocols.workflow.action_lock import LOCK_FILE
 from coterie_protocols.workflow.action_reference import LocalAction, RepositoryAction, SelfAction, read_reference
 from coterie_protocols.workflow.calls import LOCAL_PREFIXES
@@ -80,16 +80,17 @@ def expand_local_actions(root: Path, steps: Iterable[Step]) -> Iterator[Step]:
         action = read_reference(step.uses or "")
         if isinstance(action, LocalAction | SelfAction) and action.path not in seen and len(seen) < LOCAL_FILES_MAX:
             seen.add(action.path)
-            pending += reversed(_read_action_steps(root, action.path))
+            definition = read_local_action(root, action.path)
+            pending += reversed(definition.runs.steps) if definition and isinstance(definition.runs, Composite) else ()
 
 
-def _read_action_steps(root: Path, path: str) -> tuple[Step, ...]:
+def read_local_action(root: Path, path: str) -> ActionFile | None:
+    """Return the action in a directory of `root`, or None if it is missing or invalid."""
     with suppress(UserError, OSError):
         for name in (f"./{path}/action.yml", f"./{path}/action.yaml"):
             if (text := read_workflow_in_tree(root, name)) is not None:
-                runs = read_action_untrusted(name, text).runs
-                return runs.steps if isinstance(runs, Composite) else ()
-    return ()
+                return read_action_untrusted(name, text)
+    return None
 
 
 def _iter_workflow_steps(root: Path, workflows: Iterable[str]) -> Iterator[Step]:

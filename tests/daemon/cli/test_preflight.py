@@ -1,15 +1,18 @@
 """Tests for the obstacles that `coterie doctor` and `--dry-run` report in advance."""
 
+import os
 from pathlib import Path
 
 import pytest
 
+from coterie.cli.admin.doctor_machine import check_container_engine
 from coterie.cli.admin.doctor_workflows import check_workflows
 from coterie.settings.settings import Settings
 from support.cli_runner import run_command
+from support.container_engine import require_container_engine
 
 WORKFLOW = """
-on: push
+on: [push, issues]
 jobs:
   test:
     strategy: {matrix: {os: [ubuntu-latest, windows-latest]}}
@@ -29,7 +32,7 @@ jobs:
     permissions: {id-token: write}
     steps: [{run: 'true', env: {GH_TOKEN: "${{ github.token }}", KEY: "${{ secrets.KEY }}"}}]
 """
-KINDS = ["label", "platform", "service", "service", "token", "token", "tool"]
+KINDS = ["event", "label", "platform", "service", "service", "token", "token", "tool"]
 
 
 @pytest.fixture
@@ -85,7 +88,7 @@ def test_fixed_obstacles_are_not_reported(
     monkeypatch.setenv("COTERIE_SKIP_ACTIONS", "codecov/*")
     monkeypatch.setenv("COTERIE_SKIP_OTHER_PLATFORMS", "true")
     forecast = run_command(capsys, "run", str(workflow), "--dry-run", "--json", "--job", "publish").json()
-    assert [obstacle["kind"] for obstacle in forecast["obstacles"]] == ["tool"]
+    assert [obstacle["kind"] for obstacle in forecast["obstacles"]] == ["tool", "event"]
     assert [job["id"] for job in forecast["jobs"] if job["runs"]] == ["test (ubuntu-latest)"]
 
 
@@ -111,3 +114,21 @@ def test_doctor_checks_every_workflow_of_the_repository(workflow: Path) -> None:
     assert checks[0].value.startswith("broken.yml:")
     assert sorted(check.name.removeprefix("workflow ") for check in checks[1:-1]) == KINDS
     assert checks[-1].value.endswith("not set: KEY")
+
+
+@pytest.mark.parametrize("isolation", ["bwrap", pytest.param("host", marks=pytest.mark.nightly)])
+def test_doctor_starts_a_container(isolation: str) -> None:
+    require_container_engine()
+    check = check_container_engine(Settings(container_engine="auto", isolation=isolation))
+    assert check.level == "ok", check.value
+
+
+def test_doctor_reports_an_engine_that_responds_but_starts_nothing(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    script = """case $1 in info) echo '{"ServerVersion": "0"}' ;; create) echo no runtime >&2; exit 1 ;; esac"""
+    (tmp_path / "docker").write_text(f"#!/bin/sh\n{script}\n")
+    (tmp_path / "docker").chmod(0o755)
+    monkeypatch.setenv("PATH", f"{tmp_path}:{os.environ['PATH']}")
+    check = check_container_engine(Settings(container_engine="docker", isolation="host"))
+    assert (check.level, "no runtime" in check.value) == ("warn", True), check.value

@@ -10,14 +10,13 @@ from tempfile import TemporaryDirectory
 import pytest
 import trio
 
-from coterie.local.preflight import probe_job_engine
 from coterie.runner.containers.engine import NoEngine
 from coterie.runner.containers.image_names import is_official_image, list_exact_names
 from coterie.runner.containers.image_stores import UNUSED_S_MAX, ImageStore, StoredImage, open_job_stores
 from coterie.runner.containers.images import TAG_AGE_MS_MAX, list_base_images
 from coterie.runner.containers.job_engine import find_job_engine
-from coterie.runner.jobs.job_runner import RunnerSettings, filter_environment
-from coterie.sandbox.isolation.isolation import Confinement, IsolationSettings
+from coterie.runner.jobs.job_runner import filter_environment
+from coterie.sandbox.isolation.isolation import Confinement
 from coterie.system.wall_clock import unix_ms
 from support.container_engine import IMAGE, require_container_engine
 from support.image_registry import PASSWORD, USER, ImageRegistry, serve_registry
@@ -293,12 +292,10 @@ def test_lists_the_base_images_of_a_dockerfile() -> None:
     assert list_base_images(text) == ["go:1", "b/c"]
 
 
-@pytest.mark.parametrize(("level", "expected"), [("bwrap", ""), ("landlock", "bwrap"), ("host", None)])
-def test_the_dry_run_predicts_whether_steps_can_use_docker(tmp_path: Path, level: str, expected: str | None) -> None:
-    remedy = probe_job_engine(RunnerSettings(env=filter_environment(os.environ), isolation=IsolationSettings(level)))
-    assert expected in remedy if expected else remedy == expected
+@pytest.mark.parametrize(("level", "expected"), [("bwrap", False), ("landlock", True)])
+def test_the_dry_run_predicts_whether_steps_can_use_docker(tmp_path: Path, level: str, expected: bool) -> None:
     (tmp_path / "ci.yml").write_text(make_single_job_workflow("- run: docker ps").replace("any", "ubuntu-latest"))
-    env = {**os.environ, "COTERIE_ISOLATION": level, "XDG_STATE_HOME": str(tmp_path / "state")}
-    command = [sys.executable, "-m", "coterie.cli", "run", "ci.yml", "--dry-run"]
+    env = {**os.environ, "XDG_STATE_HOME": str(tmp_path / "state")}
+    command = [sys.executable, "-m", "coterie.cli", "run", "ci.yml", "--dry-run", "--isolation", level]
     result = subprocess.run(command, cwd=tmp_path, env=env, stdout=subprocess.PIPE, stderr=subprocess.STDOUT, text=True)
-    assert ("steps have no container engine" in result.stdout) == bool(expected), result.stdout
+    assert ("steps have no container engine" in result.stdout) == expected, result.stdout

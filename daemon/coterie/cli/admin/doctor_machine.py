@@ -174,9 +174,10 @@ def check_toolchains() -> Check:
 
 
 def check_container_engine(settings: Settings) -> Check:
-    """Check the container engine. Only jobs that use containers need one."""
+    """Run a job in a container. Only jobs that use containers need an engine."""
     from coterie.app.runner_settings import build_runner_settings, detect_container_engine
-    from coterie.local.preflight import probe_job_engine
+    from coterie.local.prediction.container_probe import probe_containers
+    from coterie.local.prediction.machine import Machine, get_search_path
 
     if settings.container_engine == "none":
         return Check("containers", "ok", "disabled by container_engine")
@@ -184,7 +185,12 @@ def check_container_engine(settings: Settings) -> Check:
         engine = detect_container_engine(settings)
     except UserError as error:
         return Check("containers", "warn", error.message, f"for jobs that need containers, {error.hint}")
-    if remedy := probe_job_engine(build_runner_settings(settings)):
+    runner_settings = build_runner_settings(settings)
+    if problem := probe_containers(runner_settings):
+        fix = "for jobs that need containers, check the requirements in docs/containers.md"
+        return Check("containers", "warn", f"{engine} cannot start a job's container: {problem}", fix)
+    machine = Machine(runner_settings, get_search_path(runner_settings))
+    if machine.is_sandboxed and (remedy := machine.job_engine_remedy):
         return Check("containers", "warn", f"{engine}, but sandboxed steps cannot use Docker", remedy)
     return Check("containers", "ok", engine)
 

@@ -1,7 +1,7 @@
 """The checks of `coterie doctor` for the workflows of the repository in the current directory."""
 
 from collections.abc import Iterator, Sequence
-from functools import cache, partial
+from functools import partial
 from pathlib import Path
 
 from coterie.app.runner_settings import build_runner_settings
@@ -12,7 +12,8 @@ from coterie.client.calls.client import Client
 from coterie.client.calls.connection import RequestRejected
 from coterie.formats.documents import MemberDocument
 from coterie.formats.humanize import format_names
-from coterie.local.preflight import Capabilities, InspectedJob, find_obstacles, get_search_path, probe_job_engine
+from coterie.local.prediction.machine import Machine, get_search_path
+from coterie.local.preflight import Capabilities, InspectedJob, find_obstacles, find_undelivered_events
 from coterie.local.standalone_settings import LocalLabels
 from coterie.settings.settings import Settings
 from coterie.source.git.repository_names import find_repository_names
@@ -44,7 +45,8 @@ def check_workflows(settings: Settings, client: Client | None) -> Iterator[Check
             checks.append(Check("workflow", "warn", error.message.partition("\n")[0], f"see: coterie run {file} -n"))
     secrets = _list_secrets(client, directory)
     capabilities = _find_capabilities(settings, client, directory, has_token=TOKEN_NAME in secrets)
-    for obstacle in find_obstacles(jobs, capabilities, directory.parent.parent):
+    plans = {job.submission.plan.file: job.submission.plan for job in jobs}.values()
+    for obstacle in (*find_obstacles(jobs, capabilities, directory.parent.parent), *find_undelivered_events(plans)):
         checks.append(Check(f"workflow {obstacle.kind}", "warn", obstacle.problem, obstacle.fix))
     host_type = find_host_type(client, directory) if client else ""
     if missing := sorted(list_unset_secrets(find_secret_usage(texts).secrets, secrets, host_type)):
@@ -57,7 +59,7 @@ def check_workflows(settings: Settings, client: Client | None) -> Iterator[Check
 def _list_jobs(file: Path, text: str) -> list[InspectedJob]:
     plan = plan_workflow(file.name, text, event=None, require_inputs=False)
     submission = Submission(plan, plan.events[0], {}, {}, RunMetadata(), {file.name: text})
-    return [InspectedJob(f"{file.name}/{job.job}", job, submission) for job in plan.jobs]
+    return [InspectedJob(f"{file.name}/{job.job}", job, submission, has_event=False) for job in plan.jobs]
 
 
 def _list_secrets(client: Client | None, directory: Path) -> set[str]:
@@ -66,6 +68,7 @@ def _list_secrets(client: Client | None, directory: Path) -> set[str]:
 
 
 def _find_capabilities(settings: Settings, client: Client | None, directory: Path, has_token: bool) -> Capabilities:
+    runner_settings = build_runner_settings(settings)
     is_added = client is not None and _is_added(client, directory)
     token_fix = "add the repository with `coterie repository add`, or set the secret GITHUB_TOKEN"
     identity_fix = "add the repository with `coterie repository add`, and run `coterie oidc --enable`"
@@ -77,11 +80,10 @@ def _find_capabilities(settings: Settings, client: Client | None, directory: Pat
         ),
         skips_other_platforms=is_added if settings.skip_other_platforms is None else settings.skip_other_platforms,
         skipped_actions=settings.skip_actions,
-        search_path=get_search_path(build_runner_settings(settings)),
+        machine=Machine(runner_settings, get_search_path(runner_settings)),
         label_fix="add {} to `labels` in the coterie.yaml of a suitable machine",
         token_fix="" if has_token or is_added else token_fix,
         identity_fix="" if client is not None and is_added and _has_signer(client) else identity_fix,
-        probe_job_engine=cache(partial(probe_job_engine, build_runner_settings(settings))),
     )
 
 

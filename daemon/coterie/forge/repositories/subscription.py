@@ -2,7 +2,6 @@
 
 from collections.abc import Awaitable, Callable, Iterable, Mapping, Sequence
 from dataclasses import dataclass
-from typing import Final
 
 from coterie.forge.api import GitHubApi
 from coterie.forge.repositories.commit_files import WORKFLOWS_DIR
@@ -11,6 +10,7 @@ from coterie.forge.repositories.forge_actions import ForgeActions
 from coterie.forge.repositories.forge_queries import Document
 from coterie.forge.repositories.git import GitRepository
 from coterie.forge.repositories.pushes import BRANCH
+from coterie.forge.repositories.served_events import ALL_SERVED_EVENTS, FORGE_EVENTS, GIT_EVENTS, list_unserved
 from coterie.forge.repositories.workflow_modes import Mode, get_file_name, get_mode
 from coterie.forge.rest_source import WORKFLOW_DIRS
 from coterie.forge.shared_actions import find_shared_remote
@@ -19,14 +19,6 @@ from coterie_protocols.policy import allows_discovered_workflows
 from coterie_protocols.scheduling.repositories import Repository
 from coterie_protocols.workflow.filter_pattern import find_including_pattern
 from coterie_protocols.workflow.model import Trigger
-
-GIT_EVENTS: Final = frozenset(
-    {"push", "create", "delete", "schedule", "workflow_call", "workflow_dispatch", "workflow_run"}
-)
-"""The events that are served for every repository."""
-FORGE_EVENTS: Final = frozenset({"pull_request", "merge_group", "release"})
-UNSERVED_TYPES: Final = frozenset({"enqueued", "dequeued"})
-"""The activity types of pull requests that polling cannot derive from the forge's list of pull requests."""
 
 
 async def _describe_nothing() -> Document:
@@ -97,13 +89,10 @@ class Subscription:
     def served_events(self) -> frozenset[str]:
         if self.api is None or not self.pull_requests:
             return GIT_EVENTS
-        return GIT_EVENTS | FORGE_EVENTS | ({"pull_request_target"} if self.pull_request_target else set[str]())
+        return ALL_SERVED_EVENTS if self.pull_request_target else GIT_EVENTS | FORGE_EVENTS
 
     def list_unserved(self, trigger: Trigger) -> set[str]:
-        """Return a trigger's event if it is not served, and otherwise each unserved activity type as EVENT:TYPE."""
-        if trigger.event not in self.served_events:
-            return {trigger.event}
-        return {f"{trigger.event}:{name}" for name in UNSERVED_TYPES.intersection(trigger.types or ())}
+        return list_unserved(trigger, self.served_events)
 
     @property
     def default_ref(self) -> str:

@@ -168,7 +168,7 @@ def _emulate_apt(name: str, arguments: list[str]) -> int:
     if operands[0] != "install":
         print(f"{name} {operands[0]}: skipped, because jobs cannot change this machine's packages")
         return 0
-    missing = find_missing_packages(operands[1:], _list_installed())
+    missing = find_missing_packages(operands[1:], list_installed_packages())
     if missing:
         packages = " ".join(missing)
         reason = f"{packages} not installed, and jobs cannot install packages on this machine"
@@ -248,7 +248,7 @@ def find_missing_packages(requested: list[str], installed: set[str]) -> list[str
     ]
 
 
-def _list_installed() -> set[str]:
+def list_installed_packages() -> set[str]:
     """Return the names of the installed packages and of the virtual packages that they provide."""
     try:
         listing = subprocess.run(("dpkg-query", "-W", "-f", _DPKG_FORMAT), capture_output=True, text=True, check=False)

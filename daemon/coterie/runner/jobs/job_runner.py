@@ -113,6 +113,8 @@ class RunnerSettings(SandboxSettings):
     """Whether jobs without a `gpu` label may open the GPUs too."""
     shares_graphics: bool = True
     """Whether jobs that get no GPU may open /dev/dri."""
+    offers_sudo: bool = True
+    """Whether an ordinary user's jobs can change system files. Preparing that can take a minute."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -265,9 +267,10 @@ class JobRunner:
         timeout = request.job.timeout_minutes  # an expression cannot be evaluated before the job is set up
         minutes = timeout if isinstance(timeout, int | float) and timeout > 0 else settings.limits.job_minutes
         with trio.move_on_after(minutes * 60) as limit, request.cancellation.interruptible() as wait:
-            isolation = await self._sandboxes.overlay.apply_to(
-                isolation, self.supervisors, self._work_dir, log.handle_line
-            )
+            if settings.offers_sudo:
+                isolation = await self._sandboxes.overlay.apply_to(
+                    isolation, self.supervisors, self._work_dir, log.handle_line
+                )
         if limit.cancelled_caught or wait.cancelled_caught:
             reason = request.cancellation.reason or format_timeout(minutes)
             log.handle_line(f"The job was cancelled while it waited for the sandbox: {reason}")
@@ -290,7 +293,7 @@ class JobRunner:
         workspace, mirrors = request.config.workspace, settings.mirrors
         if is_strict:
             mirrors = mirrors.without_credentials()
-        if request.job.container is not None:  # it shares HOME, while built-in actions still run on the host
+        if request.job.container is not None:  # it shares HOME
             mirrors = replace(mirrors, files=mirrors.select_for_containers().files)
         env = prepare_job_environment(
             workspace, request.config.base_env, isolation.confinement, mirrors, self._sandboxes.overlay.remedy

@@ -63,6 +63,9 @@ class RootlessOverlay:
             return "use Debian or Ubuntu (on other systems, an unprivileged user's jobs cannot change system files)"
         return self._remedy
 
+    def applies_to(self, isolation: Isolation) -> bool:
+        return os.geteuid() != 0 and isolation.level == "bwrap" and _DPKG_STATUS.exists()
+
     async def apply_to(
         self, isolation: Isolation, supervisors: Supervisors, work_dir: Path, write: Callable[[str], None]
     ) -> Isolation:
@@ -70,7 +73,7 @@ class RootlessOverlay:
 
         If the caller is cancelled, the skeleton's update continues until it is complete or the process exits.
         """
-        if os.geteuid() == 0 or isolation.level != "bwrap" or not _DPKG_STATUS.exists():
+        if not self.applies_to(isolation):
             return isolation
         base = isolation.confinement
         overlay_dirs = tuple(sorted({*base.overlay_dirs, *_SYSTEM_DIRS}))

@@ -1,0 +1,157 @@
+"""What this machine provides to the steps of a job. Each fact is probed on first use, because some are slow."""
+
+import os
+import shutil
+import subprocess
+import tempfile
+from dataclasses import dataclass
+from functools import cached_property
+from pathlib import Path
+from typing import Final
+
+import trio
+
+from coterie.runner.containers.engine import Engine, NoEngine, find_engine
+from coterie.runner.containers.job_engine import find_job_engine
+from coterie.runner.containers.rules import ContainerRules
+from coterie.runner.job_helpers.as_root import list_installed_packages
+from coterie.runner.job_helpers.services.installed import find_missing_package
+from coterie.runner.jobs.environment import build_base_environment
+from coterie.runner.jobs.job_runner import JobRunner, RunnerSettings
+from coterie.runner.steps.step_use import JobStepFailed
+from coterie.sandbox.isolation.isolation import Isolation, IsolationFailed, ResourceLimits
+from coterie.sandbox.isolation.rootless_overlay import RootlessOverlay
+from coterie.sandbox.workspace import Workspace
+
+SUDO_S_MAX: Final = 10.0
+USE_BWRAP: Final = "use the isolation level `bwrap` (see `coterie doctor`)"
+
+
+def get_search_path(settings: RunnerSettings) -> str:
+    """Return the PATH that steps start with on this machine."""
+    return build_base_environment(settings.env).get("PATH", "")
+
+
+@dataclass
+class Machine:
+    """This machine, as jobs with these settings see it. A remedy is empty if there is nothing to fix."""
+
+    settings: RunnerSettings
+    search_path: str
+
+    @cached_property
+    def _isolation(self) -> Isolation | IsolationFailed:
+        with tempfile.TemporaryDirectory(prefix="coterie-") as directory:
+            try:
+                return trio.run(JobRunner(Path(directory), self.settings).find_isolation)
+            except IsolationFailed as error:
+                return error
+
+    @property
+    def isolation_error(self) -> IsolationFailed | None:
+        """Why no job can start, if the settings require a level that is not available."""
+        is_required = self.settings.isolation.level not in ("auto", "host")
+        return self._isolation if is_required and isinstance(self._isolation, IsolationFailed) else None
+
+    @property
+    def is_sandboxed(self) -> bool:
+        return isinstance(self._isolation, IsolationFailed) or self._isolation.level != "host"
+
+    def has_program(self, name: str) -> bool:
+        return shutil.which(name, path=self.search_path) is not None
+
+    @cached_property
+    def job_engine_remedy(self) -> str:
+        """What jobs lack to have their own container engine."""
+        if isinstance(self._isolation, IsolationFailed):
+            return self._isolation.hint
+        try:
+            find_job_engine(self._isolation.confinement, self.search_path)
+        except NoEngine as error:
+            return str(error)
+        return ""
+
+    @cached_property
+    def docker_error(self) -> str:
+        """Why the user's own Docker client does not work, or an empty string."""
+        try:
+            find_engine("docker")
+        except NoEngine as error:
+            return str(error)
+        return ""
+
+    def has_docker_plugin(self, name: str) -> bool:
+        directories = [
+            f"{prefix}/{lib}/docker/cli-plugins" for prefix in ("/usr/local", "/usr") for lib in ("lib", "libexec")
+        ]
+        return (
+            shutil.which(f"docker-{name}", path=":".join((*directories, os.path.expanduser("~/.docker/cli-plugins"))))
+            is not None
+        )
+
+    @cached_property
+    def _restricted_engine(self) -> Engine | None:
+        """The machine's engine, if sandboxed jobs have to use it instead of their own."""
+        try:
+            engine = find_engine(self.settings.containers)
+        except NoEngine:
+            return None
+        return engine if self.is_sandboxed and (self.job_engine_remedy or not engine.is_podman) else None
+
+    def check_container_options(self, options: str) -> str:
+        """Return why a container cannot have these options, or an empty string."""
+        if "--gpus" in options or self._restricted_engine is None or isinstance(self._isolation, IsolationFailed):
+            return ""
+        with tempfile.TemporaryDirectory(prefix="coterie-") as directory:
+            level, workspace = self._isolation.level, Workspace(Path(directory))
+            try:
+                ContainerRules(self._restricted_engine, "", workspace, level, ResourceLimits(), True).parse_options(
+                    options
+                )
+            except JobStepFailed as error:
+                return str(error).partition(". ")[0]
+        return ""
+
+    @cached_property
+    def root_remedy(self) -> str:
+        """What jobs lack to change system files with `sudo`."""
+        if isinstance(self._isolation, IsolationFailed):
+            return ""  # reported by itself
+        if self._isolation.level == "host":
+            return "" if os.geteuid() == 0 or self._has_passwordless_sudo() else USE_BWRAP
+        if self._isolation.level != "bwrap":
+            return USE_BWRAP
+        overlay = RootlessOverlay()
+        has_overlay = "/usr" in self._isolation.confinement.overlay_dirs or overlay.applies_to(self._isolation)
+        return "" if has_overlay else overlay.remedy
+
+    def _has_passwordless_sudo(self) -> bool:
+        """The new session has no terminal, like a job's, so a password that the user has just typed does not count."""
+        if (sudo := shutil.which("sudo", path=self.search_path)) is None:
+            return False
+        try:
+            process = subprocess.run(
+                (sudo, "-n", "true"), capture_output=True, timeout=SUDO_S_MAX, check=False, start_new_session=True
+            )
+        except (OSError, subprocess.TimeoutExpired):
+            return False
+        return process.returncode == 0
+
+    @property
+    def uses_own_sudo(self) -> bool:
+        """Whether `sudo` in steps is the machine's, rather than Coterie's replacement."""
+        return not self.is_sandboxed and self.has_program("sudo")
+
+    @property
+    def can_switch_users(self) -> bool:
+        if os.geteuid() == 0 or isinstance(self._isolation, IsolationFailed):
+            return True
+        return bool(self._isolation.confinement.subordinate) if self.is_sandboxed else not self.root_remedy
+
+    @cached_property
+    def packages(self) -> set[str]:
+        return list_installed_packages()
+
+    def find_service_package(self, service: str) -> str | None:
+        """Return the package that provides a service, or None if it is installed."""
+        return find_missing_package(service)

@@ -1,0 +1,16 @@
+"""The result of a prediction."""
+
+from dataclasses import dataclass
+from typing import Literal
+
+ObstacleKind = Literal["platform", "label", "service", "tool", "token", "sandbox", "event"]
+
+
+@dataclass(frozen=True, slots=True)
+class Obstacle:
+    """Something that will not work, and how to fix it. It `is_conditional` if the job might not get that far."""
+
+    kind: ObstacleKind
+    problem: str
+    fix: str
+    is_conditional: bool = False

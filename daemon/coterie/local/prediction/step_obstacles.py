@@ -1,0 +1,190 @@
+"""Compares what the steps of a job call with what the machine provides and what earlier steps install."""
+
+import os
+import re
+from collections.abc import Iterable, Iterator
+from dataclasses import replace
+from pathlib import Path
+from typing import Final
+
+from coterie.local.prediction.job_steps import ReachableStep
+from coterie.local.prediction.machine import Machine
+from coterie.local.prediction.obstacle import Obstacle
+from coterie.local.prediction.program_calls import ProgramCall, find_calls
+from coterie.runner.job_helpers.as_root import find_missing_packages, strip_apt_options
+from coterie.runner.jobs.hosted_tools import DOWNLOAD_PAGES, PACKAGES
+
+_SETUP_ACTIONS: Final = {
+    **dict.fromkeys(("python", "python3", "pip", "pip3"), ("python", "uv", "conda", "mamba", "venv")),
+    **dict.fromkeys(("node", "npm", "npx"), ("node", "volta", "nvm")),
+    **dict.fromkeys(("cargo", "rustc", "rustup"), ("rust", "toolchain", "rustup")),
+    **dict.fromkeys(("java", "javac"), ("java", "graalvm", "jdk")),
+    **dict.fromkeys(("ruby", "gem", "rake"), ("ruby",)),
+    **dict.fromkeys(("php", "composer", "phpunit"), ("php",)),
+    **dict.fromkeys(("ghc", "cabal", "stack"), ("haskell",)),
+    **dict.fromkeys(("psql", "pg_isready"), ("postgresql", "postgres")),
+    "bazel": ("bazelisk",),
+    "conda": ("miniconda",),
+    "google-chrome": ("chrome",),
+    "gofmt": ("go",),
+    "Rscript": ("r",),
+}
+"""Words in the names of the actions and packages that install a program, besides the name of the program itself."""
+_ENVIRONMENT_MANAGERS: Final = frozenset(
+    {"aqua", "asdf", "devbox", "flox", "hermit", "micromamba", "mise", "nix", "pixi"}
+)
+"""These install whatever a file of the project lists."""
+_FILE_INSTALLERS: Final = ("chmod", "cp", "curl", "dpkg", "install", "ln", "mv", "tar", "unzip", "wget")
+_INSTALLING_ACTION: Final = re.compile(r"install|setup|pkgs|packages|tool")
+_ALWAYS_PRESENT: Final = ("bash", "sh", "time")
+_WINDOWS_SHELLS: Final = ("cmd", "powershell")
+_DOCKER_ACTIONS: Final = {
+    **dict.fromkeys(
+        ("docker/bake-action", "docker/build-push-action", "docker/setup-buildx-action"), ("buildx", "build")
+    ),
+    **dict.fromkeys(("docker/login-action", "docker/setup-qemu-action", "addnab/docker-run-action"), ("run",)),
+    **dict.fromkeys(("hoverkraft-tech/compose-action", "isbang/compose-action"), ("compose", "up")),
+}
+"""The Docker command that stands for what each action needs."""
+_DOCKER_PLUGINS: Final = ("buildx", "compose")
+_WITHOUT_ENGINE: Final = ("--help", "--version", "-v", "help", "manifest")
+_SYSTEM_PATH: Final = re.compile(r"(?:^|=)/(?:etc|opt|usr|var)/")
+_KERNEL_PROGRAMS: Final = ("losetup", "modprobe", "snap", "swapoff", "swapon", "udevadm")
+_KERNEL_SETTING: Final = re.compile(r"(?:fs|kernel|vm)\.[\w.]+=")
+_START_COMMANDS: Final = ("start", "restart", "--now")
+
+
+class StepInspector:
+    """Inspects the steps of one job, in order. The programs of a job container are not known."""
+
+    def __init__(self, machine: Machine, root: Path, *, in_container: bool) -> None:
+        self._machine, self._root, self._in_container = machine, root, in_container
+        self._installed: set[str] = set()
+        self._may_have_any_program = False
+
+    def inspect(self, step: ReachableStep) -> Iterator[Obstacle]:
+        for call in (*_list_action_calls(step), *find_calls(step, self._root)):
+            for obstacle in (
+                () if call.may_fail else self._inspect_call(call, is_shell=step.shell.split()[:1] == [call.program])
+            ):
+                yield replace(obstacle, is_conditional=obstacle.is_conditional or call.is_conditional)
+            if call.program in _FILE_INSTALLERS or {"install", "add", "venv"} & set(call.arguments):
+                self._note_installed(call.arguments)
+            self._may_have_any_program |= call.program in _ENVIRONMENT_MANAGERS
+        self._may_have_any_program |= "GITHUB_PATH" in step.script
+        if step.action is not None and step.action.key not in _DOCKER_ACTIONS:
+            name = step.action.key.partition("/")[2]
+            self._note_installed((step.action.key, *(step.inputs.values() if _INSTALLING_ACTION.search(name) else ())))
+            self._may_have_any_program |= not _ENVIRONMENT_MANAGERS.isdisjoint(re.split(r"\W+", name))
+
+    def _note_installed(self, texts: Iterable[str]) -> None:
+        for text in texts:
+            self._installed.update(re.split(r"[^a-z0-9+]+", text.lower()), re.split(r"[\s/,=@]+", text))
+
+    def _inspect_call(self, call: ProgramCall, is_shell: bool) -> Iterator[Obstacle]:
+        if call.program in ("docker", "podman", "docker-compose"):
+            yield from self._inspect_engine_client(call)
+        elif not self._in_container:
+            yield from self._inspect_program(call.program, is_shell)
+            yield from self._inspect_service(call)
+            yield from self._inspect_privileges(call)
+
+    def _inspect_program(self, name: str, is_shell: bool = False) -> Iterator[Obstacle]:
+        is_known = name in PACKAGES or name in DOWNLOAD_PAGES or name == "docker-compose"
+        if name in _ALWAYS_PRESENT or not (is_known or (is_shell and re.fullmatch(r"[\w.+-]+", name))):
+            return
+        if self._installed & {name, PACKAGES.get(name), *_SETUP_ACTIONS.get(name, ())} or self._machine.has_program(
+            name
+        ):
+            return
+        if name in DOWNLOAD_PAGES:
+            fix = f"install it from {DOWNLOAD_PAGES[name]}"
+        elif name in _WINDOWS_SHELLS:
+            fix = "use bash or pwsh, or add `if: runner.os == 'Windows'` to the step"
+        else:
+            fix = (
+                f"apt install {PACKAGES.get(name, name)}" if is_known else "install it, or set it up in an earlier step"
+            )
+        yield Obstacle("tool", f"{name} is not installed on this machine", fix, self._may_have_any_program)
+
+    def _inspect_engine_client(self, call: ProgramCall) -> Iterator[Obstacle]:
+        machine, needs_engine = self._machine, _needs_engine(call)
+        remedy = machine.job_engine_remedy if machine.is_sandboxed else ""
+        if needs_engine and remedy:
+            yield Obstacle("service", "steps have no container engine in this machine's sandbox", remedy)
+        if self._in_container or (needs_engine and remedy):  # the remedy may provide the client too
+            return
+        has_own_engine = machine.is_sandboxed and not remedy
+        if call.program == "docker-compose" or not has_own_engine:
+            yield from self._inspect_program(call.program)
+        uses_machine_docker = call.program != "podman" and not machine.is_sandboxed and machine.has_program("docker")
+        if needs_engine and uses_machine_docker and machine.docker_error:
+            yield Obstacle("service", machine.docker_error, "start Docker, and give Coterie's user access to it")
+        plugin = next(iter(call.arguments), "")
+        if call.program != "docker" or plugin not in _DOCKER_PLUGINS or plugin in self._installed:
+            return
+        is_provided = has_own_engine if plugin == "buildx" else machine.has_program("docker-compose")
+        if not is_provided and not machine.has_docker_plugin(plugin):
+            fix = f"install it from https://github.com/docker/{plugin}"
+            yield Obstacle("tool", f"docker {plugin} is not installed on this machine", fix)
+
+    def _inspect_service(self, call: ProgramCall) -> Iterator[Obstacle]:
+        if call.program not in ("systemctl", "service") and not call.program.startswith("/etc/init.d/"):
+            return
+        if not set(_START_COMMANDS) & set(call.arguments):
+            return
+        names = call.arguments if "/" not in call.program else (os.path.basename(call.program),)
+        for name in (
+            name for name in names if re.fullmatch(r"\w[\w.@-]*", name) and name not in (*_START_COMMANDS, "enable")
+        ):
+            package = self._machine.find_service_package(name)
+            # A package's name and its service's usually start with the same word.
+            stem = re.split(r"\W", name)[0]
+            if package and stem != "docker" and self._installed.isdisjoint((package, stem, stem.removesuffix("d"))):
+                yield Obstacle(
+                    "service", f"the service {name} is not installed on this machine", f"apt install {package}"
+                )
+
+    def _inspect_privileges(self, call: ProgramCall) -> Iterator[Obstacle]:
+        machine = self._machine
+        if call.program in ("apt", "apt-get"):
+            yield from self._inspect_apt(call)
+        if not call.user:
+            return
+        changes_kernel = call.program == "sysctl" and any(map(_KERNEL_SETTING.match, call.arguments))
+        if machine.uses_own_sudo:
+            if machine.root_remedy:
+                yield Obstacle("sandbox", "sudo needs a password on this machine", machine.root_remedy)
+        elif (changes_kernel or call.program in _KERNEL_PROGRAMS) and machine.is_sandboxed:
+            fix = "make that change on the machine, and skip the step with `if: runner.environment == 'github-hosted'`"
+            yield Obstacle("sandbox", f"sudo {call.program} cannot change the machine from the sandbox", fix)
+        elif call.user != "root" and "$" not in call.user and not machine.can_switch_users:
+            fix = "give Coterie's user subordinate IDs (`apt install uidmap`; see subuid(5))"
+            yield Obstacle("sandbox", f"sudo cannot switch to the user {call.user}", fix)
+        elif any(map(_SYSTEM_PATH.search, call.arguments)) and machine.root_remedy:
+            yield Obstacle("sandbox", "sudo cannot change system files", machine.root_remedy, is_conditional=True)
+
+    def _inspect_apt(self, call: ProgramCall) -> Iterator[Obstacle]:
+        command, *packages = strip_apt_options(list(call.arguments)) or [""]
+        if command == "install" and not self._machine.uses_own_sudo and (remedy := self._machine.root_remedy):
+            missing = find_missing_packages([name for name in packages if "$" not in name], self._machine.packages)
+            if missing:
+                names = " ".join(missing)
+                yield Obstacle("sandbox", f"steps cannot install {names}", f"apt install {names}, or {remedy}")
+
+
+def _needs_engine(call: ProgramCall) -> bool:
+    """Return False for a command that the client handles alone, such as `docker compose -f FILE config`."""
+    is_compose = call.program == "docker-compose" or call.arguments[:1] == ("compose",)
+    if is_compose:
+        return "config" not in call.arguments[-3:] and call.arguments[-1:] not in (("version",), ("--version",))
+    return call.arguments[:1] != () and call.arguments[0] not in _WITHOUT_ENGINE and call.arguments[1:2] != ("version",)
+
+
+def _list_action_calls(step: ReachableStep) -> list[ProgramCall]:
+    key = step.action.key if step.action else ""
+    if key in _DOCKER_ACTIONS:
+        return [ProgramCall("docker", _DOCKER_ACTIONS[key], step.is_conditional, step.may_fail)]
+    if key == "actions/checkout" and step.inputs.get("lfs", "").lower() == "true":
+        return [ProgramCall("git-lfs", (), step.is_conditional, step.may_fail)]
+    return []

@@ -1,0 +1,222 @@
+"""Tests what the dry run predicts from the steps of a job, on a machine that is described instead of probed."""
+
+from collections.abc import Callable
+from pathlib import Path
+
+import pytest
+from hypothesis import given, settings, strategies
+
+from coterie.local.prediction.machine import Machine
+from coterie.local.prediction.shell_commands import parse_script
+from coterie.local.preflight import Capabilities, InspectedJob, find_obstacles
+from coterie.runner.containers.engine import Engine
+from coterie.runner.jobs.job_runner import RunnerSettings
+from coterie.sandbox.isolation.isolation import Confinement, Isolation
+from coterie_protocols.workflow.model import Submission
+from coterie_protocols.workflow.plan import plan_workflow
+from coterie_protocols.workflow.run_metadata import RunMetadata
+from support.runner_harness import make_single_job_workflow
+
+NO_ENGINE = "steps have no container engine in this machine's sandbox"
+FILES = {
+    "ci/up.sh": '#!/usr/bin/env bash\n. ci/lib.sh\ncase "$1" in\n  a|b) docker ps ;;\n  (docker) : ;;\nesac',
+    "ci/lib.sh": "bash ci/up.sh",
+    "ci/tool.py": "#!/usr/bin/python3\ndocker = 1",
+    "web/package.json": '{"scripts": {"up": "docker ps", "test": "echo docker"}}',
+    "Makefile": "ENGINE ?= docker\nall: test\ntest:\n\t@echo docker\nup: image\nimage:\n\t@$(ENGINE) build .\n",
+    "act/action.yml": """
+inputs: {images: {default: 'false'}}
+runs: {using: composite, steps: [{if: inputs.images == 'true', shell: bash, run: '${{ github.action_path }}/run'}]}
+""",
+    "act/run": "#!/bin/sh\ndocker ps",
+}
+Predict = Callable[..., list[str]]
+
+
+@pytest.fixture
+def predict(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Predict:
+    """Return the problems of a job on a machine that has only bash and docker, and no overlay, engine or packages."""
+    for name, text in FILES.items():
+        (tmp_path / name).parent.mkdir(exist_ok=True)
+        (tmp_path / name).write_text(text)
+    monkeypatch.setattr(Machine, "has_program", lambda _, name: name in ("bash", "docker"))
+    monkeypatch.setattr(Machine, "has_docker_plugin", lambda *_: False)
+    monkeypatch.setattr(Machine, "can_switch_users", False)
+
+    def predict(steps: str, job: str = "", level: str = "landlock", **facts: object) -> list[str]:
+        machine = Machine(RunnerSettings(), "")
+        vars(machine).update(_isolation=Isolation(Confinement(level)), packages={"curl"}, docker_error="", **facts)
+        plan = plan_workflow("ci.yml", text := make_single_job_workflow(steps, job=job), event="push")
+        submission = Submission(plan, "push", {}, {}, RunMetadata(ref="refs/heads/main"), {"ci.yml": text})
+        capabilities = Capabilities(lambda _: (), False, (), machine, "", "")
+        obstacles = find_obstacles([InspectedJob("it", plan.jobs[0], submission)], capabilities, tmp_path)
+        return [item.problem.rpartition(": ")[0] + "?" * item.is_conditional for item in obstacles]
+
+    return predict
+
+
+def run(script: str) -> str:
+    return "- run: |\n" + "".join(f"    {line}\n" for line in script.splitlines())
+
+
+@pytest.mark.parametrize(
+    "script",
+    [
+        *("docker ps", "cd x && A=1 sudo -E timeout 5m docker ps", 'id="$(docker create x)"', "echo `docker ps`"),
+        *(
+            "cat <<'EOF' | docker build -\nFROM x\nEOF",
+            "cat <<-EOF\n\tit's\n\tEOF\ndocker ps",
+            "ls |\n  xargs -r docker rm",
+        ),
+        *("for i in 1 2; do docker ps; done", "until docker ps; do :; done", "docker ps || { echo no; exit 1; }"),
+        *(
+            "bash -ec 'docker ps'",
+            "diff <(docker ps) x",
+            "echo $# a#b ${#x} $((1<<2))\n\\\n docker ps",
+            "(docker ps) 2>&1",
+        ),
+        *(
+            "make -j2 up",
+            "cd web && npm run up",
+            "sh $GITHUB_WORKSPACE/act/run",
+            "if true; then :; fi; docker compose up",
+        ),
+    ],
+)
+def test_finds_a_call(predict: Predict, script: str) -> None:
+    assert predict(run(script)) == [NO_ENGINE]
+
+
+@pytest.mark.parametrize(
+    "script",
+    [
+        'if [ "$A" ]; then\n docker ps\nfi',
+        "f() { docker ps; }",
+        "[[ -f a && -f b ]] && docker ps",
+        "ls || docker ps",
+        "./ci/up.sh",
+    ],
+)
+def test_marks_a_conditional_call(predict: Predict, script: str) -> None:
+    assert predict(run(script)) == [f"{NO_ENGINE}?"]
+
+
+@pytest.mark.parametrize(
+    "script",
+    [
+        *("# docker ps", "ls # ; docker ps", "echo docker", "echo 'a; docker ps'", 'echo "a\ndocker ps"', "ls >docker"),
+        *(
+            "cat <<EOF >x\ndocker ps\nEOF",
+            "command -v docker",
+            "which docker || exit 0\ndocker ps",
+            "docker ps | cat || true",
+        ),
+        *(
+            "if docker info; then :; fi",
+            "docker() { :; }\ndocker ps",
+            "a=(\n docker\n helm\n)",
+            "for a in docker; do :; done",
+        ),
+        *(
+            "case $a in\n docker) ;;\n helm | go) ;;\nesac",
+            "docker --version",
+            "ci/tool.py",
+            "make",
+            "make up ENGINE=true",
+        ),
+        *("cd web && npm test || :", "sh ../../etc/profile", "curl -o /usr/local/bin/helm x || :\nhelm version"),
+    ],
+)
+def test_raises_no_false_alarm(predict: Predict, script: str) -> None:
+    assert predict(run(script)) == []
+
+
+@pytest.fixture(autouse=True)
+def _ignore_build_tools(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr("coterie.local.prediction.step_obstacles._ALWAYS_PRESENT", ("make", "npm"))
+
+
+@pytest.mark.parametrize(
+    ("fields", "expected"),
+    [
+        ("if: runner.os != 'Linux'", []),
+        ("if: \"matrix.db == 'mysql' && steps.a.outputs.b\"", []),
+        ("if: \"startsWith(github.ref, 'refs/tags/') || env.PUSH == 'yes'\"", []),
+        ("if: failure()", []),
+        ("continue-on-error: true", []),
+        ("if: always() && matrix.db", [NO_ENGINE]),
+        ("if: hashFiles('Dockerfile')", [f"{NO_ENGINE}?"]),
+        ("if: env.SET_BY_A_STEP", [f"{NO_ENGINE}?"]),
+    ],
+)
+def test_evaluates_what_is_known_of_a_condition(predict: Predict, fields: str, expected: list[str]) -> None:
+    assert predict(f"- run: docker ps\n  {fields}", "strategy: {matrix: {db: [sqlite]}}\nenv: {PUSH: 'no'}") == expected
+
+
+def test_follows_actions_with_their_inputs(predict: Predict) -> None:
+    assert predict("- uses: ./act") == []
+    assert predict("- uses: ./act\n- {uses: ./act, with: {images: true}}") == [NO_ENGINE]
+    assert predict("- uses: docker/login-action@v3") == [NO_ENGINE]
+
+
+def test_reports_missing_plugins_of_the_client(predict: Predict) -> None:
+    steps = run("docker buildx build . && docker compose up")
+    compose, buildx = (f"docker {name} is not installed on this machine" for name in ("compose", "buildx"))
+    assert predict(steps, job_engine_remedy="") == [compose]
+    assert predict(steps, level="host") == [buildx, compose]
+    assert predict("- uses: docker/setup-compose-action@v1\n" + steps, job_engine_remedy="") == []
+
+
+def test_only_an_earlier_step_installs_a_program(predict: Predict) -> None:
+    setup, missing = "- uses: azure/setup-helm@v4\n", "helm is not installed on this machine"
+    assert predict(setup + run("helm lint")) == []
+    assert predict(run("helm lint") + setup) == predict(setup + "  if: false\n" + run("helm lint")) == [missing]
+    assert predict("- uses: jdx/mise-action@v2\n" + run("helm lint")) == [f"{missing}?"]
+    assert predict(run("helm lint"), "container: alpine") == []
+    assert predict(run("docker ps"), "defaults: {run: {shell: 'nu {0}'}}") == ["nu is not installed on this machine"]
+
+
+@pytest.mark.parametrize(
+    ("script", "expected"),
+    [
+        ("sudo apt-get -y install curl tree $MORE", ["steps cannot install tree"]),
+        ("sudo -u postgres true", ["sudo cannot switch to the user postgres"]),
+        ("sudo tee /etc/hosts", ["sudo cannot change system files?"]),
+        ("sudo sysctl -w vm.max_map_count=9", ["sudo sysctl cannot change the machine from the sandbox"]),
+        ("sudo systemctl start no-such.service", ["the service no-such.service is not installed on this machine"]),
+        ("sudo apt install no-such || :\nsudo service no-such start", []),
+        ("sudo rm -r build; sudo systemctl stop no-such", []),
+    ],
+)
+def test_predicts_what_sudo_cannot_do(predict: Predict, script: str, expected: list[str]) -> None:
+    assert predict(run(script)) == expected
+
+
+def test_predicts_a_refused_container_option(predict: Predict) -> None:
+    job, engine = "container: {image: a, options: --privileged}", Engine("docker", False, "1", False, frozenset())
+    [problem] = predict(run("true"), job, _restricted_engine=engine)
+    assert "'--privileged' is not allowed" in problem
+    assert predict(run("true"), job, _restricted_engine=None) == []
+
+
+_TOKENS = (
+    *"'\"`\\$(){}<>|&;#\n a=",
+    "<<",
+    "$(",
+    ";;",
+    "if ",
+    "fi ",
+    "case ",
+    " in ",
+    "esac ",
+    "do ",
+    "then ",
+    "[[ ",
+    "for ",
+)
+
+
+@settings(max_examples=300, deadline=None)
+@given(strategies.lists(strategies.sampled_from(_TOKENS), max_size=30).map("".join))
+def test_any_text_can_be_parsed(text: str) -> None:
+    assert all(command.words for command in parse_script(text * 40).commands)
