@@ -45,6 +45,11 @@ def get_default_permissions(level: str) -> Permissions:
     return PERMISSIVE_DEFAULT if level == "write" else DEFAULT_PERMISSIONS
 
 
+def may_request_identity(submission: Submission) -> bool:
+    """Return whether any job of a run may have `id-token: write`. This spares most jobs from parsing a file again."""
+    return any("id-token" in text or "write-all" in text for text in submission.files.values())
+
+
 def requests_identity(submission: Submission, job: str) -> bool:
     return names_identity(resolve_permissions(submission, job))
 

@@ -65,7 +65,7 @@ from coterie_protocols.workflow.job_access import FULL_CACHE_ACCESS, CacheAccess
 from coterie_protocols.workflow.job_authority import SHADOW_CONDITION, SHADOW_REASON, get_planned_authority
 from coterie_protocols.workflow.model import PlannedJob, Submission
 from coterie_protocols.workflow.secret_validation import TOKEN_NAME
-from coterie_protocols.workflow.token_permissions import names_identity
+from coterie_protocols.workflow.token_permissions import may_request_identity, names_identity
 
 if TYPE_CHECKING:
     from coterie.ports.debugger import Debugger
@@ -413,7 +413,7 @@ class JobRunner:
                 granted = ", ".join(f"{scope}: {level}" for scope, level in sorted(token.permissions.items()))
                 granted = "those of the secret GITHUB_TOKEN" if token.is_supplied else granted or "none"
                 write(f"##[warning]{token.problem}" if token.problem else f"Token permissions: {granted}")
-            permissions = request.get_permissions({})
+            permissions = request.get_permissions({}) if may_request_identity(config.submission) else {}
             if gateway and token and callable(token.identity) and permissions.get("id-token") == "write":
                 from coterie.runner.service.identity_endpoint import serve_identity
 
