@@ -1,6 +1,8 @@
-"""Tests that a job cannot reach the directories in which the sandbox stores its changes to the machine."""
+"""Tests that a job cannot change what its sandbox is made of: the layers of its overlay mounts, and devices."""
 
 import os
+import subprocess
+import sys
 from pathlib import Path
 
 import pytest
@@ -46,3 +48,20 @@ async def test_changes_to_an_overlay_count_toward_the_disk_limit(tmp_path: Path)
     steps = '- run: for name in a b c; do head -c 3M /dev/zero >"$NVM_DIR/$name"; done; sleep 20'
     result = await make_harness(tmp_path, disk=4 * 2**20).run_steps(steps)
     assert "exceeded its disk limit" in result.reason
+
+
+@pytest.mark.skipif(os.geteuid() != 0, reason="creating a device requires root")
+def test_root_changes_only_its_own_copy_of_a_device(tmp_path: Path) -> None:
+    """The device is in a file system of the test's own mount namespace."""
+    sandbox = f"""
+import os
+from coterie.sandbox.processes.namespaces import enter_sandbox
+own, layers = "{tmp_path}/own", "{tmp_path}/layers"
+enter_sandbox(own, own + "/tmp", [], [], network=False, extra_devices=("/dev/it",), layers_dir=layers)
+os.chmod("/dev/it", 0o666)
+print("changed", flush=True)
+"""
+    (tmp_path / "own/tmp").mkdir(parents=True)
+    script = 'mount -t tmpfs dev /dev; mknod -m 600 /dev/it c 1 3; "$0" -c "$1"; stat -c %a /dev/it'
+    command = ("unshare", "--mount", "sh", "-ec", script, sys.executable, sandbox)
+    assert subprocess.run(command, capture_output=True, text=True, check=True).stdout.split() == ["changed", "600"]

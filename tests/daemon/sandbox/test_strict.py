@@ -260,3 +260,18 @@ def test_settings_that_not_every_user_can_read_are_private(tmp_path: Path, monke
     assert {path for path in paths if path.startswith(f"{tmp_path}/")} == {f"{tmp_path}/ssh/key", f"{tmp_path}/private"}
     assert "/home" in paths
     assert "/usr" not in paths
+    assert "/var/log" in paths  # not only the files that it has now
+
+
+def test_copies_of_settings_that_are_no_longer_public_are_private(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    settings, skeleton = tmp_path / "etc", tmp_path / "machine"
+    for directory, names in ((settings, ("public",)), (Path(f"{skeleton}{settings}"), ("public", "deleted", "shadow"))):
+        directory.mkdir(parents=True)
+        for name in names:
+            (directory / name).touch()
+            (directory / name).chmod(0o644)
+    monkeypatch.setattr(masking, "_CONFIG_DIRS", (str(settings),))
+    paths = masking.list_private_paths(str(skeleton))
+    assert [path for path in paths if path.startswith(f"{settings}/")] == [f"{settings}/deleted"]

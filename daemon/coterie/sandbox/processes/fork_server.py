@@ -280,7 +280,7 @@ def confine(
                 subordinate,
                 aliases,
                 devices,
-                (*token_files, *(list_private_paths() if is_strict else ())),
+                (*token_files, *(list_private_paths(skeleton_dir) if is_strict else ())),
                 allows_setuid=not is_strict,
                 account=account,
                 layers_dir=layers_dir,

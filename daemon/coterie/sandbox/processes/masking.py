@@ -19,8 +19,12 @@ _PACKAGE_STATE = (
     *(f"/var/cache/{name}" for name in ("apt", "debconf", "fontconfig")),
 )
 _VISIBLE = frozenset((*PROGRAM_DIRS, *_PACKAGE_STATE, "/dev", "/proc", "/sys", "/tmp", "/var/tmp"))
-_FILTERED_DIRS = ("/", "/nix", "/gnu", "/var", "/var/lib", "/var/cache", "/var/log")
+_FILTERED_DIRS = ("/", "/nix", "/gnu", "/var", "/var/lib", "/var/cache")
 """The directories of which only the `_VISIBLE` entries are shown. Installers expect the others to exist, if empty."""
+_LOG_DIR = "/var/log"
+"""Masked as a whole, because log rotation gives files new names during a job. Its subdirectories are recreated."""
+_GENERATED_FILES = ("shadow", "gshadow")
+"""The files of a skeleton that are not copies of the machine's."""
 _CONFIG_DIRS = ("/etc", "/usr/etc", "/usr/local/etc", "/var/cache/debconf")
 """The visible directories in which only file permissions protect keys and passwords."""
 _ALWAYS_MASKED = (
@@ -32,8 +36,11 @@ _STAGING_DIR = "/dev/.masks"
 """Where the replacements for files are mounted during the set-up. The kernel clones only mounts that are attached."""
 
 
-def list_private_paths() -> list[str]:
-    """Return everything except the system directories, and the settings in those that not every user can read."""
+def list_private_paths(skeleton_dir: str = "") -> list[str]:
+    """Return everything except the system directories, and the settings in those that not every user can read.
+
+    That includes the settings that were deleted or made private after they had been copied to `skeleton_dir`.
+    """
     paths = [os.path.realpath(path) for path in _ALWAYS_MASKED if os.path.exists(path)]
     for directory in _FILTERED_DIRS:
         if os.path.isdir(directory) and not os.access(directory, os.R_OK):
@@ -56,7 +63,26 @@ def list_private_paths() -> list[str]:
                     paths.append(entry.path)
             elif stat.S_ISDIR(mode):
                 pending.append(entry.path)
+    return [*paths, *(_list_private_copies(skeleton_dir) if skeleton_dir else ())]
+
+
+def _list_private_copies(skeleton_dir: str) -> list[str]:
+    paths: list[str] = []
+    pending = [skeleton_dir + directory for directory in _CONFIG_DIRS]
+    while pending:
+        for entry in _scan(pending.pop()):
+            if entry.is_dir(follow_symlinks=False):
+                pending.append(entry.path)
+            elif entry.name not in _GENERATED_FILES and not _is_public(path := entry.path[len(skeleton_dir) :]):
+                paths.append(path)
     return paths
+
+
+def _is_public(file: str) -> bool:
+    try:
+        return bool(os.stat(file).st_mode & stat.S_IROTH)
+    except OSError:
+        return False
 
 
 def _scan(directory: str) -> list[os.DirEntry[str]]:
@@ -85,6 +111,9 @@ class Masks:
             path: create_empty_tree(f"{scratch_dir}/{number}")
             for number, path in enumerate(sorted(set(paths) - set(self._files)))
         }
+        for entry in _scan(_LOG_DIR) if _LOG_DIR in self._directories else ():
+            if entry.is_dir(follow_symlinks=False):
+                os.mkdir(entry.name, dir_fd=self._directories[_LOG_DIR])
 
     def delete_from_overlay(self, overlay: int, directory: str) -> None:
         """Delete or rewrite the files in the overlay for `directory`. Unlike a mount point, these can be replaced."""

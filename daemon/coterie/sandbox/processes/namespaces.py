@@ -213,13 +213,13 @@ def _build_mounts(
     submounts = clone_submounts(system_overlays) if system_overlays else {}
     private_root = create_empty_tree(f"{layers_dir}/root") if system_overlays else None
     spare_disk = create_empty_tree(f"{layers_dir}/mnt")
-    is_shifted = has_users and os.geteuid() == 0
-    copied_devices = {path: os.stat(path) for path in devices if is_shifted and _is_device(path)}
-    mounted = sorted({job_dir, *shown, *devices} - copied_devices.keys())
+    copied_devices = {path: os.stat(path) for path in devices if os.geteuid() == 0 and _is_device(path)}
+    mounted = sorted({job_dir, *shown, *devices})
     mount_points = {path: os.path.isdir(path) for path in mounted if os.path.exists(path)}
     trees = {path: overlays[path] if path in overlays else clone_tree(path) for path in mount_points}
     private = [(path, clone_tree(tmp)) for path in PRIVATE_DIRS if os.path.isdir(path)]
-    for path in (trees.keys() & set(shown)) - overlays.keys():
+    # A device on a read-only mount can still be written to, but its owner and permissions cannot be changed.
+    for path in (trees.keys() & {*shown, *devices}) - overlays.keys():
         make_read_only(trees[path])
     make_read_only("/")
     for path in system_overlays:
@@ -230,8 +230,9 @@ def _build_mounts(
     masks.cover_directories()
     covers = [path for path in sorted({*hidden, "/dev"}) if _mount_tmpfs(path, _EMPTY_TMPFS_OPTIONS)]
     for path, is_dir in mount_points.items():
-        _create_mount_point(path, is_dir)
-        attach_tree(trees[path], path)
+        if path not in copied_devices or not copy_device(path, copied_devices[path]):
+            _create_mount_point(path, is_dir)
+            attach_tree(trees[path], path)
         os.close(trees[path])
         covers += [
             hidden_path
@@ -242,9 +243,7 @@ def _build_mounts(
     _open_spare_disk(spare_disk)
     covers += _mount_aliases(aliases, list(mount_points))
     _populate_dev(shared_memory)
-    for path, original in copied_devices.items():
-        copy_device(path, original)
-    if has_users and not is_shifted:
+    if has_users and os.geteuid() != 0:
         _create_mount_point(ROOT_NAMESPACE_FILE, is_dir=False)
     if has_gateway and os.path.exists(_RESOLV_CONF):
         _replace_resolv_conf()

@@ -68,8 +68,17 @@ class ShiftedRoot:
         return tree
 
 
-def copy_device(path: str, original: os.stat_result) -> None:
-    """Create a device node that belongs to the job's root. Device file systems cannot be idmapped."""
+def copy_device(path: str, original: os.stat_result) -> bool:
+    """Create a device node that belongs to the job's root. Return False if this process may not create devices.
+
+    Device file systems cannot be idmapped, and steps expect commands such as `chmod 666 /dev/kvm` to work.
+    """
     os.makedirs(os.path.dirname(path), exist_ok=True)
-    os.mknod(path, original.st_mode, original.st_rdev)
+    try:
+        os.mknod(path, original.st_mode, original.st_rdev)
+    except (PermissionError, FileExistsError):
+        return False
     os.chmod(path, stat.S_IMODE(original.st_mode))
+    attach_tree(tree := clone_tree(path), path)  # it stays writable when /dev becomes read-only
+    os.close(tree)
+    return True
