@@ -163,6 +163,16 @@ async def test_root_cannot_read_system_secrets_but_can_change_the_system(site: S
     assert (await trio.Path("/etc/shadow").stat()).st_size
 
 
+@pytest.mark.nightly
+@pytest.mark.needs_tool("pg_createcluster")
+async def test_a_job_can_start_postgresql_without_the_machines_settings(site: Site, tmp_path: Path) -> None:
+    harness, query = make_harness(tmp_path), "sudo -u postgres psql -At -c 'SHOW data_directory'"
+    with enter_network(site.here):
+        result = await run_fork(harness, f"- run: sudo systemctl start postgresql\n- run: {query}")
+    assert result.status == "success", harness.log.text
+    assert "/home/.services/postgresql" in harness.log.lines
+
+
 SCRIPT = """
 import runpy, sys, trio
 from pathlib import Path
