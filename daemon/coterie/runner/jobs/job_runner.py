@@ -164,6 +164,7 @@ class JobRunner:
         self.engines = EngineProvider(settings.containers)
         self._sandboxes = Sandboxes(work_dir, self.supervisors, probe_cache)
         self._gpus = GpuPool()
+        self._expects_more_jobs = False
         self._env = build_base_environment(settings.env)
 
     def configure(self, settings: RunnerSettings) -> None:
@@ -177,7 +178,7 @@ class JobRunner:
         Raise IsolationFailed if the required isolation is unavailable.
         """
         async with self.supervisors.hold():
-            isolation = await self.find_isolation()
+            isolation, self._expects_more_jobs = await self.find_isolation(), True
             await self.supervisors.prepare_network(self._sandboxes.plan_job_network())
             async with self._removal.run_in_background(), trio.open_nursery() as nursery:
                 nursery.start_soon(self.engines.remove_orphans)
@@ -244,7 +245,8 @@ class JobRunner:
         finally:
             if not (self.settings.keep_failed and outcome.status == "failure"):
                 await self._removal.remove(workspace)
-        await self.supervisors.prepare_network(self._sandboxes.plan_job_network())
+        if self._expects_more_jobs:
+            await self.supervisors.prepare_network(self._sandboxes.plan_job_network())
         return outcome
 
     async def _run_steps(self, request: JobRequest, gpus: GpuAccess) -> JobOutcome:

@@ -374,7 +374,9 @@ def _find_linked_programs(search_path: str) -> Iterator[str]:
     for directory in {os.path.realpath(path) for path in search_path.split(":") if path.startswith("/")}:
         with suppress(OSError), os.scandir(directory) as entries:  # PATH may list missing or unreadable directories
             for link in (entry for entry in entries if entry.is_symlink()):
-                path = os.path.normpath(os.path.join(directory, os.readlink(link)))
+                if "tmp/" not in (path := os.path.join(directory, os.readlink(link))):
+                    continue  # /usr/bin has hundreds of links
+                path = os.path.normpath(path)
                 is_program = is_below(path, _PRIVATE_DIRS) and os.path.isfile(path) and os.stat(path).st_mode & 0o111
                 if is_program and os.path.realpath(path) == path:
                     yield path

@@ -188,6 +188,8 @@ class ForkServer:
 
 def _fork_supervisor(network: NetworkPlan | None) -> tuple[int, socket.socket]:
     """Return the PID of a new supervisor, and the socket on which it expects its job."""
+    if network is not None:  # once, instead of in the helper of every job
+        __import__("coterie.sandbox.processes.network_helper")
     channel, child_channel = socket.socketpair(socket.AF_UNIX, socket.SOCK_SEQPACKET)
     if (pid := os.fork()) == 0:
         _supervise(child_channel.detach(), network)

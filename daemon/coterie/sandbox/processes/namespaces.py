@@ -162,7 +162,7 @@ def enter_sandbox(
     )
     if private_network:
         private_network.wait_until_active()
-    _fork_init()
+    _fork_init(private_network.helper_pids[:1] if private_network else [])
     if shifted_root:
         shifted_root.enter()
     elif is_root:
@@ -352,13 +352,17 @@ def _replace_resolv_conf() -> None:
     os.close(tree)
 
 
-def _fork_init() -> None:
-    """Fork PID 1 of a new PID namespace and return in it. The parent waits outside, then exits."""
+def _fork_init(helpers: list[int]) -> None:
+    """Fork PID 1 of a new PID namespace and return in it. The parent waits outside, then exits.
+
+    It also waits for its other children, the `helpers`, because orphans make the fork server scan all processes.
+    """
     unshare(CLONE_NEWPID)
     inner = os.fork()
     if inner:
         close_descriptors(0)
-        os.waitpid(inner, 0)
+        for pid in (inner, *helpers):
+            os.waitpid(pid, 0)
         os._exit(0)
     mount("proc", "/proc", MS_NOSUID | MS_NODEV | MS_NOEXEC)
 

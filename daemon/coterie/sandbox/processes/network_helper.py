@@ -88,6 +88,8 @@ def serve(
             threading.Thread(target=_accept, args=(listener, connect, slots), daemon=True).start()
         message, descriptors, _, _ = socket.recv_fds(supervisor, _MESSAGE_BYTES_MAX, 1)
         if not message:
+            slirp.kill()
+            slirp.wait()
             return
         listeners = [(socket.socket(fileno=descriptors[0]), partial(_connect_to_port, marshal.loads(message)))]
 

@@ -121,7 +121,7 @@ def _run_network_helper(
     try:
         close_descriptors(_FIRST_NONSTANDARD_FD, channel - 1)
         close_descriptors(channel + 1)
-        from coterie.sandbox.processes.network_helper import serve  # lazy: its imports slow down forks
+        from coterie.sandbox.processes.network_helper import serve  # lazy: only private networks need it
 
         serve(channel, program, list(shown), list(hidden), firewall, divert_program)
     except BaseException as error:  # noqa: BLE001 - a forked child must not return into its parent's code
