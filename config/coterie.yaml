@@ -35,6 +35,9 @@ port_mapping: true
 # Which peers this machine relays connections for, if it is reachable itself: `members` (those behind routers that block
 # incoming connections), `anyone` (also non-members, for up to 2 minutes and 256 KiB in each direction) or `nobody`.
 relay_for: members
+# Limit on the rate at which this machine sends files and logs to other members, and separately on the rate at which it
+# receives them. Example: 2MB, which is 16 Mbit/s. At least 250kB. null: no limit.
+transfer_bytes_per_s_max: null
 # IP addresses, address ranges (such as 192.0.2.0/24) and peer IDs to block, for both incoming and outgoing connections.
 deny: []
 # Key file of a private network, in the format that IPFS nodes use. Peers without the key receive no response, and this

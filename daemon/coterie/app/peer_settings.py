@@ -145,6 +145,7 @@ def build_network_settings(
         aliases=Aliases((alias,), (alias,)),
         listen=listen,
         deny=settings.deny,
+        transfer_bytes_per_s_max=settings.transfer_bytes_per_s_max,
         proxy=_find_proxy(),
         network_key=None if key_file is None else read_network_key(key_file),
         announce=settings.announce,

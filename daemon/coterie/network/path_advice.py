@@ -63,7 +63,9 @@ def diagnose_path(member: Member, unreached: UnreachedReport, vantage: Vantage) 
     if usable and not any(dial.is_local for dial in plausible):
         fix = f"on {name}, add {usable[0]} to the `bootstrap` setting and run `coterie restart`"
     is_certain = member.is_alive or vantage.is_joining
-    return Trouble(f"No response from {name}: {cause}.", fix if is_certain else f"if {name} is running: {fix}")
+    return Trouble(
+        f"No response from {name}: {cause}.", fix if is_certain else f"start {name}; if it is running: {fix}"
+    )
 
 
 def _find_cause(name: str, direct: list[DialReport], plausible: list[DialReport], vantage: Vantage) -> tuple[str, str]:

@@ -133,6 +133,7 @@ class Settings(BaseSettings):
     announce: AnnounceAddresses = ()
     port_mapping: bool = True
     relay_for: Literal["members", "anyone", "nobody"] = "members"
+    transfer_bytes_per_s_max: Size | None = Field(default=None, ge=250_000, le=1024**4)
     deny: DeniedPeers = ()
     network_key: AbsolutePath | None = None
 

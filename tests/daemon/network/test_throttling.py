@@ -16,8 +16,8 @@ from coterie.network.transport.throttling import (
     MULTISTREAM_PREAMBLE,
     SHARED_BURST_S,
     STREAM_S,
-    CpuBudget,
     HandshakeLimit,
+    LeakyBucket,
     ReadThrottle,
     WrongNetworkKey,
     estimate_frame_cost,
@@ -63,7 +63,7 @@ def test_neighbors_have_a_combined_limit() -> None:
 
 
 def test_idle_time_accumulates_at_most_one_burst() -> None:
-    budget = CpuBudget(0.1)
+    budget = LeakyBucket(0.1)
     assert budget.spend(BURST_S, 1e6) == 0
     assert budget.spend(0.01, 1e6) == pytest.approx(0.1)
 

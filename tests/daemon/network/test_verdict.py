@@ -161,7 +161,7 @@ WITH_RELAY = make_report(LOCAL, relay=RelayReport(("12D3KooWRelay",), (), None))
     ("report", "dials", "is_alive", "what", "fix"),
     [
         (NATED, [PRIVATE], True, "only private addresses on another network (192.168.1.2:7411)", "add a relay"),
-        (NATED, [PRIVATE], False, "only private addresses", "if bob is running: add a relay"),
+        (NATED, [PRIVATE], False, "only private addresses", "start bob; if it is running: add a relay"),
         (NATED, [replace(PRIVATE, error="Connection refused")], True, "only private addresses", "add a relay"),
         (NATED, [], True, "no direct address", "add a relay"),
         (make_report(GLOBAL, IPV6), [PRIVATE], True, "private", "on bob, add /ip4/9.9.9.9/tcp/7411/p2p/ME to the"),

@@ -41,7 +41,15 @@ def test_example_file_lists_every_setting_with_its_default() -> None:
     assert load_settings(CONFIG / "coterie.yaml") == Settings()
     machine_dependent = {"data_dir", "socket", "name", "slots", "engine_steps", "engine_resources"}
     machine_dependent |= {"job_memory", "job_disk", "job_tool_cache", "machine_cpus", "machine_memory"}
-    others = {"action_mirrors", "action_cache", "public_network", "dns_server", "network_key", "skip_other_platforms"}
+    others = {
+        "transfer_bytes_per_s_max",
+        "action_mirrors",
+        "action_cache",
+        "public_network",
+        "dns_server",
+        "network_key",
+        "skip_other_platforms",
+    }
     assert {key for key, value in documented.items() if value is None} == machine_dependent | others
 
 

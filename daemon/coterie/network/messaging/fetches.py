@@ -32,6 +32,7 @@ from coterie.network.messaging.framing import (
 )
 from coterie.network.report import LiveCounters
 from coterie.network.settings import NetworkSettings
+from coterie.network.transport.throttling import LeakyBucket
 from coterie.ports.network import Serve, Unreachable
 from coterie_protocols.errors import BadMessage
 from coterie_protocols.identity import PeerId
@@ -61,6 +62,20 @@ def encode_length(length: int) -> bytes:
     return length.to_bytes(8, "big")
 
 
+class _Pacer:
+    """Limits the combined rate of the responses in one direction."""
+
+    def __init__(self, settings: NetworkSettings) -> None:
+        rate = settings.transfer_bytes_per_s_max
+        self._bucket = LeakyBucket(rate, BATCH_BYTES) if rate else None
+        self.batch_bytes = settings.chunk_bytes_max if rate else BATCH_BYTES
+        """Paced batches are small, so that no response waits for its turn until the other side times out."""
+
+    async def wait(self, size: int) -> None:
+        if self._bucket is not None:
+            await trio.sleep(self._bucket.spend(size, trio.current_time()))
+
+
 class FetchProtocol:
     """The client and server of the fetch protocol, used for blobs and logs."""
 
@@ -78,6 +93,7 @@ class FetchProtocol:
         self._is_member = is_member
         self._counters = counters
         self._serving = Counter[PeerId]()
+        self._uploads, self._downloads = _Pacer(settings), _Pacer(settings)
 
     @asynccontextmanager
     async def fetch(self, peer: PeerId, request: bytes) -> AsyncGenerator[AsyncIterator[bytes]]:
@@ -85,7 +101,7 @@ class FetchProtocol:
         if len(request) > self._settings.request_bytes_max:
             raise ValueError(f"the request has {len(request)} bytes; the limit is {self._settings.request_bytes_max}")
         link, stream = await self._open(peer)
-        response = _FetchResponse(self._settings, self._counters, link, stream)
+        response = _FetchResponse(self._settings, self._counters, self._downloads, link, stream)
         link.fetching = True
         try:
             try:
@@ -175,8 +191,10 @@ class FetchProtocol:
                 async with self._serve(link.peer, request) as chunks:
                     async for data in chunks:
                         chunk = data[: response_bytes_max - sent_bytes]
-                        for start in range(0, len(chunk), BATCH_BYTES):
-                            await send.send(_encode_chunks(chunk[start : start + BATCH_BYTES], size))
+                        for start in range(0, len(chunk), self._uploads.batch_bytes):
+                            batch = _encode_chunks(chunk[start : start + self._uploads.batch_bytes], size)
+                            await self._uploads.wait(len(batch))
+                            await send.send(batch)
                         sent_bytes += len(chunk)
                         if len(chunk) < len(data):
                             raise BadMessage(f"the response exceeds the relay's data limit{link.describe_limit()}")
@@ -210,9 +228,12 @@ def _encode_error(reason: str) -> bytes:
 class _FetchResponse(AsyncIterator[bytes]):
     """The client's iterator over the response chunks."""
 
-    def __init__(self, settings: NetworkSettings, counters: LiveCounters, link: Link, stream: "INetStream") -> None:
+    def __init__(
+        self, settings: NetworkSettings, counters: LiveCounters, pacer: _Pacer, link: Link, stream: "INetStream"
+    ) -> None:
         self._idle_timeout_s = settings.fetch_idle_timeout_s
-        self._reader = FrameReader(stream, settings.chunk_bytes_max + 1, settings.write_timeout_s, BATCH_BYTES)
+        self._reader = FrameReader(stream, settings.chunk_bytes_max + 1, settings.write_timeout_s, pacer.batch_bytes)
+        self._pacer = pacer
         self._counters = counters
         self._link = link
         self._received_bytes = 0
@@ -234,6 +255,7 @@ class _FetchResponse(AsyncIterator[bytes]):
                 data = b"".join(parts)
                 self._received_bytes += len(data)
                 if data:
+                    await self._pacer.wait(len(data))
                     return data
             elif kind == END and data == encode_length(self._received_bytes):
                 self.complete = True

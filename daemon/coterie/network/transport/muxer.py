@@ -14,15 +14,15 @@ from coterie.network.messaging.framing import WRITE_BYTES
 from coterie.network.transport.connection import iter_layers
 from coterie.network.transport.throttling import BYTE_S, FRAME_S, ReadThrottle, estimate_frame_cost
 from coterie.network.transport.websocket import WebSocket
+from coterie.network.transport.window_growth import BASE_WINDOW_BYTES, WindowGrowth
 from coterie.system.patches import patch
 from coterie_protocols.identity import PeerId
 
 if TYPE_CHECKING:
     from libp2p.stream_muxer.yamux.yamux import Yamux
 
-WINDOW_BYTES_MAX: Final = 1024 * 1024
-"""The maximum bytes in flight per stream. py-libp2p's own limit is 16 MiB."""
-UNREAD_BYTES_MAX: Final = WINDOW_BYTES_MAX + 2 * 64 * 1024
+UNREAD_BYTES_MAX: Final = BASE_WINDOW_BYTES + 2 * 64 * 1024
+"""The limit on unread bytes per stream. This and the next limit rise by what `WindowGrowth` has granted."""
 BUFFERED_BYTES_MAX: Final = 32 * 1024 * 1024
 """The limit on unread bytes across all streams of a member's connection."""
 NON_MEMBER_BUFFERED_BYTES_MAX: Final = 4 * 1024 * 1024
@@ -44,7 +44,7 @@ def patch_flow_control() -> None:
     window update for every read, and it reads length prefixes byte by byte. Each update costs a frame and a system
     call. Without batching, updates make up three quarters of all frames on an idle gossip connection.
     """
-    patch(yamux, MAX_WINDOW_SIZE=WINDOW_BYTES_MAX)
+    patch(yamux, MAX_WINDOW_SIZE=BASE_WINDOW_BYTES)
     patch(yamux.YamuxStream, _auto_tune_and_send_window_update=_send_batched_window_update, write=_write_data)
 
 
@@ -70,7 +70,10 @@ async def _send_batched_window_update(stream: Any, *, bytes_read: int = 0) -> No
             return
         stream._pending_recv_release -= credit
         stream.recv_window += credit
-        credit += stream._apply_autotune_epoch(len(stream.conn.stream_buffers.get(stream.stream_id, b"")))
+        growth: int = stream.conn.coterie_transport.grow_window(stream.stream_id, stream.target_recv_window, credit)
+        stream.target_recv_window += growth
+        stream.recv_window += growth
+        credit += growth + stream._apply_autotune_epoch(len(stream.conn.stream_buffers.get(stream.stream_id, b"")))
     await stream.send_window_update(credit)
 
 
@@ -100,6 +103,7 @@ class YamuxConnection:
         patch(session, read=self._read, close=self._close)
         patch(session.conn, read_msg=self._receive)
         patch(muxed, _write_frame=self._write_frame, stream_buffers=_Buffers(self._check_buffer_limits))
+        self._windows = WindowGrowth(muxed.stream_buffers)
         for layer in iter_layers(muxed):
             if isinstance(layer, TrioTCPStream):  # the muxer has one reader, and serializes its writes
                 patch(layer, read_lock=nullcontext(), write_lock=nullcontext())
@@ -119,10 +123,15 @@ class YamuxConnection:
         if self._muxed._nursery is not None:
             self._muxed._nursery.cancel_scope.cancel()
 
+    def grow_window(self, stream: int, window_bytes: int, read_bytes: int) -> int:
+        """Record a read from a stream, and return by how much its window grows. Only members get larger windows."""
+        return self._windows.grow(stream, window_bytes, read_bytes, trio.current_time()) if self._is_unthrottled else 0
+
     def _check_buffer_limits(self, stream_bytes: int, total_bytes: int) -> bool:
         """Return whether the buffered bytes are within the limits. If not, abort the connection."""
         total_bytes_max = BUFFERED_BYTES_MAX if self._is_unthrottled else NON_MEMBER_BUFFERED_BYTES_MAX
-        if stream_bytes <= UNREAD_BYTES_MAX and total_bytes <= total_bytes_max:
+        extra_bytes = self._windows.extra_bytes
+        if stream_bytes <= UNREAD_BYTES_MAX + extra_bytes and total_bytes <= total_bytes_max + extra_bytes:
             return True
         self.abort()
         return False
@@ -155,6 +164,7 @@ class YamuxConnection:
         data = await self._read_record()
         self.last_received_at = trio.current_time()
         self.received_bytes += len(data)
+        self._windows.record_rtt(self.rtt_s)
         self._received.set()
         self._is_unthrottled = self._throttle.is_exempt(self._peer)
         if not self._is_unthrottled:

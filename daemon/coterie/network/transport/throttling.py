@@ -43,17 +43,17 @@ MULTISTREAM_PREAMBLE: Final = b"\x13/multistream/1.0.0\n"
 """The first bytes that every peer sends."""
 
 
-class CpuBudget:
-    """A budget for a share of one CPU, implemented as a leaky bucket (GCRA, ITU-T I.371)."""
+class LeakyBucket:
+    """A budget of `rate` per second (GCRA, ITU-T I.371). The unit is a second of CPU time, or a byte."""
 
-    def __init__(self, share: float, burst_s: float = BURST_S) -> None:
-        self._share = share
-        self._burst_s = burst_s
+    def __init__(self, rate: float, burst: float = BURST_S) -> None:
+        self._rate = rate
+        self._burst = burst
         self._free_at = -inf
 
-    def spend(self, cost_s: float, now: float) -> float:
-        """Charge `cost_s` of CPU time and return the number of seconds to wait before doing the work."""
-        self._free_at = max(self._free_at, now - self._burst_s / self._share) + cost_s / self._share
+    def spend(self, cost: float, now: float) -> float:
+        """Charge `cost` and return the number of seconds to wait before doing the work."""
+        self._free_at = max(self._free_at, now - self._burst / self._rate) + cost / self._rate
         return max(0.0, self._free_at - now)
 
 
@@ -62,10 +62,10 @@ class ReadThrottle:
 
     def __init__(self, settings: NetworkSettings, get_trust: TrustLookup) -> None:
         self._get_trust = get_trust
-        self._untrusted_budget = CpuBudget(settings.untrusted_cpu_share, SHARED_BURST_S)
-        self._shared_neighbor_budget = CpuBudget(settings.all_neighbors_cpu_share, SHARED_BURST_S)
+        self._untrusted_budget = LeakyBucket(settings.untrusted_cpu_share, SHARED_BURST_S)
+        self._shared_neighbor_budget = LeakyBucket(settings.all_neighbors_cpu_share, SHARED_BURST_S)
         self._share = settings.neighbor_cpu_share
-        self._neighbor_budgets = BoundedCache[PeerId, CpuBudget](NEIGHBORS_MAX)
+        self._neighbor_budgets = BoundedCache[PeerId, LeakyBucket](NEIGHBORS_MAX)
 
     def is_exempt(self, peer: PeerId) -> bool:
         """Return whether `peer` is a member. Members are never throttled."""
@@ -77,8 +77,8 @@ class ReadThrottle:
             return max(self._get_budget(peer).spend(cost_s, now), self._shared_neighbor_budget.spend(cost_s, now))
         return self._untrusted_budget.spend(cost_s, now)
 
-    def _get_budget(self, peer: PeerId) -> CpuBudget:
-        return self._neighbor_budgets.get(peer) or self._neighbor_budgets.put(peer, CpuBudget(self._share))
+    def _get_budget(self, peer: PeerId) -> LeakyBucket:
+        return self._neighbor_budgets.get(peer) or self._neighbor_budgets.put(peer, LeakyBucket(self._share))
 
 
 def estimate_frame_cost(header: bytes) -> float:
