@@ -7,6 +7,7 @@ import subprocess
 import sys
 import tarfile
 import tempfile
+import zipfile
 from collections.abc import Iterator
 from pathlib import Path
 
@@ -104,6 +105,24 @@ async def test_actions_use_the_tools_of_the_image(tmp_path: Path, git_image: str
 """
     log = await run(harness, steps, f"{{image: {git_image}, options: --user 1234}}")
     assert "the machine's git" not in log
+
+
+@pytest.mark.nightly
+async def test_setup_actions_download_into_an_image_without_pip(tmp_path: Path) -> None:
+    harness = make_harness(tmp_path)
+    with zipfile.ZipFile(harness.root / "uv-98.0.0-py3-none-any.whl", "w") as wheel:
+        program = zipfile.ZipInfo("uv-98.0.0.data/scripts/uv")
+        program.external_attr = 0o100755 << 16
+        wheel.writestr(program, "#!/bin/sh\necho uv 98.0.0")
+        wheel.writestr("uv-98.0.0.dist-info/METADATA", "Metadata-Version: 2.1\nName: uv\nVersion: 98.0.0\n")
+        wheel.writestr("uv-98.0.0.dist-info/WHEEL", "Wheel-Version: 1.0\nRoot-Is-Purelib: true\nTag: py3-none-any\n")
+        wheel.writestr("uv-98.0.0.dist-info/RECORD", "")
+    steps = """
+- uses: actions/checkout@v5
+- {uses: astral-sh/setup-uv@v7, with: {version: 98.0.0}, env: {PIP_NO_INDEX: 1, PIP_FIND_LINKS: .}}
+- run: test "$(uv)" = "uv 98.0.0"
+"""
+    await run(harness, steps)
 
 
 @pytest.mark.nightly
