@@ -18,6 +18,7 @@ from coterie_protocols.workflow.run_metadata import RunMetadata
 from support.runner_harness import make_single_job_workflow
 
 NO_ENGINE = "steps have no container engine in this machine's sandbox"
+NO_SERVICES = "steps cannot start services"
 FILES = {
     "ci/up.sh": '#!/usr/bin/env bash\n. ci/lib.sh\ncase "$1" in\n  a|b) docker ps ;;\n  (docker) : ;;\nesac',
     "ci/lib.sh": "bash ci/up.sh",
@@ -183,8 +184,11 @@ def test_only_an_earlier_step_installs_a_program(predict: Predict) -> None:
         ("sudo -u postgres true", ["sudo cannot switch to the user postgres"]),
         ("sudo tee /etc/hosts", ["sudo cannot change system files?"]),
         ("sudo sysctl -w vm.max_map_count=9", ["sudo sysctl cannot change the machine from the sandbox"]),
-        ("sudo systemctl start no-such.service", ["the service no-such.service is not installed on this machine"]),
-        ("sudo apt install no-such || :\nsudo service no-such start", []),
+        (
+            "sudo systemctl start no-such.service",
+            ["the service no-such.service is not installed on this machine", NO_SERVICES],
+        ),
+        ("sudo apt install no-such || :\nsudo service no-such start", [NO_SERVICES]),
         ("sudo rm -r build; sudo systemctl stop no-such", []),
     ],
 )

@@ -129,21 +129,16 @@ class StepInspector:
             yield Obstacle("tool", f"docker {plugin} is not installed on this machine", fix)
 
     def _inspect_service(self, call: ProgramCall) -> Iterator[Obstacle]:
-        if call.program not in ("systemctl", "service") and not call.program.startswith("/etc/init.d/"):
-            return
-        if not set(_START_COMMANDS) & set(call.arguments):
-            return
-        names = call.arguments if "/" not in call.program else (os.path.basename(call.program),)
-        for name in (
-            name for name in names if re.fullmatch(r"\w[\w.@-]*", name) and name not in (*_START_COMMANDS, "enable")
-        ):
-            package = self._machine.find_service_package(name)
+        machine = self._machine
+        for name in _list_started_services(call):
+            package, stem = machine.find_service_package(name), re.split(r"\W", name)[0]
             # A package's name and its service's usually start with the same word.
-            stem = re.split(r"\W", name)[0]
-            if package and stem != "docker" and self._installed.isdisjoint((package, stem, stem.removesuffix("d"))):
+            if package and self._installed.isdisjoint((package, stem, stem.removesuffix("d"))):
                 yield Obstacle(
                     "service", f"the service {name} is not installed on this machine", f"apt install {package}"
                 )
+            if machine.is_sandboxed and machine.root_remedy:
+                yield Obstacle("sandbox", "steps cannot start services", machine.root_remedy)
 
     def _inspect_privileges(self, call: ProgramCall) -> Iterator[Obstacle]:
         machine = self._machine
@@ -171,6 +166,20 @@ class StepInspector:
             if missing:
                 names = " ".join(missing)
                 yield Obstacle("sandbox", f"steps cannot install {names}", f"apt install {names}, or {remedy}")
+
+
+def _list_started_services(call: ProgramCall) -> list[str]:
+    """Docker is left out, because a job's engine starts by itself."""
+    is_init_script = call.program.startswith("/etc/init.d/")
+    if not (is_init_script or call.program in ("systemctl", "service")) or set(_START_COMMANDS).isdisjoint(
+        call.arguments
+    ):
+        return []
+    names = (os.path.basename(call.program),) if is_init_script else call.arguments
+    ignored = (*_START_COMMANDS, "enable", "docker")
+    return [
+        name for name in names if re.fullmatch(r"\w[\w.@-]*", name) and name.removesuffix(".service") not in ignored
+    ]
 
 
 def _needs_engine(call: ProgramCall) -> bool:
