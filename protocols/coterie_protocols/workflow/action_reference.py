@@ -6,7 +6,7 @@ from dataclasses import dataclass
 from typing import Final
 
 _REPOSITORY: Final = re.compile(r"(?P<owner>[^/\\@]+)[/\\](?P<name>[^/\\@]+)(?P<path>[/\\][^@]+)?@(?P<ref>[^@]+)")
-_SERVER: Final = re.compile(r"https://([A-Za-z0-9][A-Za-z0-9.-]*(?::[0-9]{1,5})?)/")
+_SERVER: Final = re.compile(r"(https?)://([A-Za-z0-9][A-Za-z0-9.-]*(?::[0-9]{1,5})?)/")
 IMAGE_PREFIX: Final = "docker://"
 SELF_PREFIX: Final = "$/"
 
@@ -53,6 +53,7 @@ class RepositoryAction:
     path: str
     ref: str
     host: str = ""
+    scheme: str = "https"
 
     @property
     def location(self) -> str:
@@ -70,7 +71,7 @@ class RepositoryAction:
         return f"{self.repository}/{self.path}".rstrip("/").lower()
 
     def __str__(self) -> str:
-        return f"{'https://' if self.host else ''}{self.location}/{self.path}".rstrip("/") + f"@{self.ref}"
+        return f"{f'{self.scheme}://' if self.host else ''}{self.location}/{self.path}".rstrip("/") + f"@{self.ref}"
 
 
 ActionReference = LocalAction | SelfAction | ImageAction | RepositoryAction
@@ -89,8 +90,9 @@ def read_reference(uses: str) -> ActionReference | None:
     if match is None:
         return None
     path = (match["path"] or "").replace("\\", "/").strip("/")
-    host = server[1].lower() if server else ""
-    return RepositoryAction(match["owner"], match["name"], path, match["ref"], "" if host == "github.com" else host)
+    if server is None or server[2].lower() == "github.com":
+        return RepositoryAction(match["owner"], match["name"], path, match["ref"])
+    return RepositoryAction(match["owner"], match["name"], path, match["ref"], server[2].lower(), server[1])
 
 
 def iter_action_names(uses: str | None) -> Iterator[str]:

@@ -14,6 +14,8 @@ from coterie.runner.jobs.job_runner import RunnerSettings, filter_environment
 from coterie_protocols.clock.provenance import Provenance
 from coterie_protocols.workflow.action_reference import RepositoryAction, read_reference
 from coterie_protocols.workflow.document import decode_submission_untrusted, encode_submission
+from support.fake_forge.forge import FakeForge
+from support.fake_forge.server import serve_forge
 from support.fake_web_server import Reply, serve_fake_web
 from support.runner_harness import SHORT_GRACE, RunnerHarness, make_single_job_workflow
 
@@ -331,6 +333,19 @@ async def test_a_forks_job_cannot_read_a_mirror(hub: Path, tmp_path: Path, step:
     fork = replace(submission, git=submission.git.with_provenance(Provenance("id", "git", is_fork=True)))
     result = await harness.run(replace(task, plan=harness.blobs.put(encode_submission(fork))), 60)
     assert (result.status, "action_mirrors_public: true" in harness.log.text) == ("failure", True), harness.log.text
+
+
+async def test_only_trusted_jobs_fetch_an_action_over_plain_http(hub: Path, tmp_path: Path) -> None:
+    forge = FakeForge("github")
+    forge.state.git_root = tmp_path / "git"
+    forge.state.push("me/hello", {"action.yml": "name: plain"})
+    sources = ActionSources(url=hub.as_uri(), cache=tmp_path / "cache")
+    with serve_forge(forge):
+        uses = f"{forge.url}/me/hello.git@main"
+        assert str(parse_action(uses)) == uses
+        assert "plain" in await download_action_file(sources, tmp_path / "out", uses)
+    with pytest.raises(ActionNotFound, match="over HTTPS"):
+        await download_action_file(ActionSources(is_trusted=False), tmp_path / "out", "http://gitea.com/me/hello@main")
 
 
 async def test_an_action_on_another_server_is_never_taken_from_a_mirror(hub: Path, tmp_path: Path) -> None:

@@ -133,7 +133,7 @@ class ActionSources:
         """Return the directory that overrides the action's repository, if any."""
         key = f"{action.location.lower()}@{action.ref}"
         for name, directory in self.overrides.items():
-            repository, _, ref = name.removeprefix("https://").removeprefix("github.com/").partition("@")
+            repository, _, ref = re.sub("^https?://", "", name).removeprefix("github.com/").partition("@")
             if f"{repository.lower()}@{ref}" == key:
                 return directory
         return None
@@ -179,9 +179,9 @@ class ActionSources:
             raise ActionNotFound(f"Unable to read action `{action}`: {error}") from None
 
     async def _resolve_commit(self, action: RepositoryAction, write: Callable[[str], None]) -> _Commit:
-        if action.host and not self.is_trusted and action.host not in PUBLIC_HOSTS:
+        if action.host and not self.is_trusted and (action.host not in PUBLIC_HOSTS or action.scheme != "https"):
             raise ActionNotFound(
-                f"Unable to resolve action `{action}`: untrusted jobs can use only {', '.join(PUBLIC_HOSTS)}"
+                f"Unable to resolve action `{action}`: untrusted jobs can use only {', '.join(PUBLIC_HOSTS)} over HTTPS"
             )
         mirror = None if action.host else self.find_mirror(action.owner, action.name)
         if mirror is not None:
@@ -217,7 +217,7 @@ class ActionSources:
         return None
 
     async def _fetch_cached(self, action: RepositoryAction, cache_dir: Path, write: Callable[[str], None]) -> _Commit:
-        url = f"https://{action.location}" if action.host else f"{self.url.rstrip('/')}/{action.repository}"
+        url = f"{action.scheme}://{action.location}" if action.host else f"{self.url.rstrip('/')}/{action.repository}"
         ref_file, marker = cache_dir / "refs" / quote(action.ref, safe=""), cache_dir / _PUBLIC_MARKER
         plain_url, pinned = _USER_INFO.sub("", url), action.ref if is_commit_id(action.ref) else ""
         is_public = marker.exists() and marker.read_text() == plain_url
@@ -275,7 +275,9 @@ class ActionSources:
 
 
 def _get_owner_dir(action: RepositoryAction) -> str:
-    return f"{action.owner}@{action.host}" if action.host else action.owner
+    """Anyone on the network can alter what comes over plain HTTP, so it is kept apart."""
+    suffix = "@http" if action.scheme == "http" else ""
+    return f"{action.owner}@{action.host}{suffix}" if action.host else action.owner
 
 
 async def _resolve(git_dir: Path, action: RepositoryAction) -> str:
