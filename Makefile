@@ -21,7 +21,7 @@ PIP := $(BIN)/python -m pip --disable-pip-version-check -qq
 LOCK := $(BIN)/uv pip compile pyproject.toml --all-extras --universal --python-version 3.11 --generate-hashes \
     --no-annotate --no-emit-index-url --custom-compile-command 'make lock' --quiet
 
-.PHONY: help install demo quick test lint format types check coverage bench simulate nightly soak package package-test service-test lock clean
+.PHONY: help install descriptions demo quick test lint format types check coverage bench simulate nightly soak package package-test service-test lock clean
 
 help: ## Show this list
 	@grep -hE '^[a-z-]+:.*##' $(MAKEFILE_LIST) | sed -E 's/:.*## /\t/' | expand -t 14
@@ -105,6 +105,8 @@ lock: $(DEVELOPMENT) ## Regenerate the lock files for Python 3.11 to 3.14
 	$(LOCK) --group dev --upgrade -o requirements-dev.lock
 	$(LOCK) --group build --constraint requirements-dev.lock --upgrade -o requirements.lock
 
+descriptions: $(DESCRIPTIONS) ## Install the forges' API descriptions, which the tests need
+
 clean: ## Remove all generated files
 	rm -rf $(VENV) .venv-* .service-test .pytest_cache .mypy_cache .ruff_cache .import_linter_cache .hypothesis .coverage dist
 	find . -name __pycache__ -type d -prune -exec rm -rf {} +
@@ -132,7 +134,8 @@ $(DEVELOPMENT): $(INSTALLED) requirements-dev.lock
 	@$(PRECOMPILE) -m compileall -q -j 0 $(VENV)/lib
 	@touch $@
 
-$(DESCRIPTIONS): tests/support/fake_forge/install_github.py | $(DEVELOPMENT)
-	@echo "Installing GitHub's API descriptions and example payloads ..."
+$(DESCRIPTIONS): tests/support/fake_forge/install_github.py tests/support/fake_forge/install_gitea.py | $(DEVELOPMENT)
+	@echo "Installing the forges' API descriptions and example payloads ..."
 	@cd tests && ../$(BIN)/python -m support.fake_forge.install_github
+	@cd tests && ../$(BIN)/python -m support.fake_forge.install_gitea
 	@touch $@

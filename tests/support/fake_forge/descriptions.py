@@ -10,7 +10,7 @@ from typing import Any
 import graphql
 from jsonschema import Draft202012Validator
 
-DESCRIPTIONS_DIR = Path(__file__).parent / "descriptions"
+GITEA_DIR = Path(sys.prefix, "share", "gitea")
 GITHUB_DIR = Path(sys.prefix, "share", "github")
 MULTI_SEGMENT_PARAMETERS = ("path", "filepath", "ref")
 """Path parameters that may contain slashes."""
@@ -31,8 +31,12 @@ def _compile_template(template: str) -> re.Pattern[str]:
 
 def read_github_file(name: str) -> str:
     """Return a file that `install_github` has installed."""
-    assert (GITHUB_DIR / name).exists(), "GitHub's API descriptions are missing; `make quick` installs them"
-    return (GITHUB_DIR / name).read_text()
+    return _read_installed(GITHUB_DIR / name)
+
+
+def _read_installed(path: Path) -> str:
+    assert path.exists(), f"{path} is missing; install it with `make descriptions`"
+    return path.read_text()
 
 
 @cache
@@ -44,8 +48,7 @@ class ApiDescription:
     """The routes and schemas of one API."""
 
     def __init__(self, name: str) -> None:
-        file = f"{name}.json"
-        self.spec = json.loads(read_github_file(file) if name == "github" else (DESCRIPTIONS_DIR / file).read_text())
+        self.spec = json.loads(_read_installed((GITHUB_DIR if name == "github" else GITEA_DIR) / f"{name}.json"))
         self._validators: dict[str, Draft202012Validator] = {}
 
     def find_template(self, route: str) -> str:

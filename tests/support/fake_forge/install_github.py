@@ -11,9 +11,8 @@ from tempfile import TemporaryDirectory
 from typing import Any
 
 from support.fake_forge.descriptions import GITHUB_DIR
-from support.fake_forge.trim_descriptions import parse_routes, strip_documentation
+from support.fake_forge.install_gitea import DOWNLOAD_S_MAX, parse_routes, strip_documentation
 
-DOWNLOAD_S_MAX = 600
 ROUTES = """
 GET /rate_limit, GET /user, GET /users/{username}, GET /user/repos, GET /users/{username}/repos, GET /orgs/{org}/repos
 GET /repos/{owner}/{repo}, GET /repos/{owner}/{repo}/contents/{path}, GET /repos/{owner}/{repo}/git/blobs/{file_sha}
