@@ -33,7 +33,7 @@ RESPONSES = {
     "coterie.cluster.overview.views": "RunRowsView",
     "coterie.cluster.tasks.views": "TasksView",
     "coterie.cluster.triggers.migration_views": "MigrationView",
-    "coterie.cluster.triggers.polling_views": "DiscoveryView",
+    "coterie.cluster.triggers.polling_views": "AppKeyHoldersView DiscoveryView",
     "coterie.cluster.triggers.views": "RegistrationsView OutcomesView RepositoriesView",
     "coterie.cluster.views": "RunsView RunStepsView ArtifactsView MembersView ClockView StatusView VerifyView "
     "CopiesView InviteView ValuesView EnvironmentsView",

@@ -134,6 +134,13 @@ class MigrateRepositoryBody(_Body):
     confirmed: Annotated[tuple[PathText, ...], Field(max_length=10_000)] | None = None
 
 
+class AppKeyBody(_Body):
+    """The name or ID of the member that gets this machine's GitHub App key, or with `withdraw` stops using it."""
+
+    member: Label
+    withdraw: bool = False
+
+
 class RemoveRepositoryBody(_Body):
     """The ID, name, URL or path of a repository to remove. With `local`, only this machine's access is removed."""
 

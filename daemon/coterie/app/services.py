@@ -41,6 +41,7 @@ from coterie.cluster.triggers.views import TriggerServices
 from coterie.dashboard.dashboard import Dashboard
 from coterie.dashboard.run_link_server import RunLinkServer
 from coterie.forge.app_key import AppKey, read_app_key
+from coterie.forge.app_key_sharing import AppKeySharing, find_given_key
 from coterie.forge.migration.service import MigrationService
 from coterie.forge.relay.handshake import RELAY_SERVICE
 from coterie.forge.relay.issuer import RelayTokenIssuer
@@ -126,7 +127,7 @@ def build_services(
     reloader.subscribe(
         ("pull_request_comments",), lambda changed: setattr(commenter, "mode", changed.pull_request_comments)
     )
-    app = _read_app_key(settings)
+    app = _read_app_key(settings, peer, key)
     runner_configs = [entry.to_queue_settings() for entry in settings.github.runners]
     queues = RunnerQueues(runner_configs, peer, daemon.submitter, singleton_tasks, settings.name, app=app)
     copier = build_copier(peer.replica, network.streams, network.connected, blob_fetcher)
@@ -184,7 +185,13 @@ def build_services(
     services = ApiServices(
         executions=components.executions,
         triggers=TriggerServices(
-            registered, manual, repositories, forge_status, migrations, partial(find_outages, peer)
+            registered,
+            manual,
+            repositories,
+            forge_status,
+            migrations,
+            AppKeySharing(peer, app),
+            partial(find_outages, peer),
         ),
         discovery=network,
         blobs=_build_shared_blobs(reloader, components, network),
@@ -303,11 +310,13 @@ def _build_metrics_port(settings: Settings, service: DaemonService) -> MetricsSe
     return port
 
 
-def _read_app_key(settings: Settings) -> AppKey | None:
+def _read_app_key(settings: Settings, peer: Peer, key: SigningKey) -> AppKey | None:
     """Load the GitHub App's key. An unusable key raises UserError only if a setting asks for reports or job tokens."""
     github = settings.github
     try:
-        return read_app_key(github.app_id, github.app_key, unix_ms) if github.app_key else None
+        if github.app_key:
+            return read_app_key(github.app_id, github.app_key, unix_ms)
+        return find_given_key(peer.replica, key, unix_ms)
     except UserError as error:
         if github.report or github.job_tokens:
             raise

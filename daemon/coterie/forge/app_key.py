@@ -74,6 +74,12 @@ class AppKey:
         api = GitHubApi(host, Token(self._sign_jwt(), APP_SOURCE), http)
         return (await _request_installation_token(api, repository, permissions)).token
 
+    def export_key(self) -> str:
+        """Return the private key in PEM format."""
+        from cryptography.hazmat.primitives.serialization import Encoding, NoEncryption, PrivateFormat
+
+        return self.key.private_bytes(Encoding.PEM, PrivateFormat.PKCS8, NoEncryption()).decode()
+
     def _sign_jwt(self) -> str:
         """Return a JSON Web Token that authenticates the App."""
         from cryptography.hazmat.primitives.asymmetric.padding import PKCS1v15
@@ -89,13 +95,19 @@ class AppKey:
 
 def read_app_key(id_: str, path: Path, now_ms: Callable[[], int]) -> AppKey:
     """Load the App's RSA private key from a PKCS#1, PKCS#8 or OpenSSH file. Raise UserError on failure."""
+    try:
+        return parse_app_key(id_, path.read_bytes(), str(path), now_ms)
+    except OSError as error:
+        raise UserError(f"cannot read {path}: {error.strerror}", "check the `github.app_key` setting") from None
+
+
+def parse_app_key(id_: str, data: bytes, path: str, now_ms: Callable[[], int]) -> AppKey:
+    """Like `read_app_key`, for the content of a file. Errors call it `path`."""
     from cryptography.exceptions import UnsupportedAlgorithm
     from cryptography.hazmat.primitives.asymmetric.rsa import RSAPrivateKey
 
     try:
-        key = _parse_private_key(path.read_bytes())
-    except OSError as error:
-        raise UserError(f"cannot read {path}: {error.strerror}", "check the `github.app_key` setting") from None
+        key = _parse_private_key(data)
     except TypeError:  # how cryptography reports a missing password
         raise UserError(f"the private key in {path} is encrypted", f"remove its passphrase, or {_KEY_HINT}") from None
     except (ValueError, UnsupportedAlgorithm):

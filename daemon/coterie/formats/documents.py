@@ -378,6 +378,11 @@ class MigrationDocument(TypedDict):
     schema: Literal["coterie.migration/1"]
 
 
+class AppKeyHoldersDocument(TypedDict):
+    members: list[str]
+    schema: Literal["coterie.github-app-holders/1"]
+
+
 class LimitDocument(TypedDict):
     name: str
     limit: int

@@ -1,10 +1,12 @@
 """Tests that the fake forge matches GitHub behavior that the API description does not cover."""
 
 import subprocess
+from dataclasses import replace
 
 import httpx
 import pytest
 
+from support.fake_forge.apps import create_app
 from support.fake_forge.forge import FakeForge
 from support.fake_forge.server import serve_forge
 from support.git_repository import WorkTree
@@ -70,10 +72,24 @@ def test_git_applies_tokens_and_rulesets_and_starts_workflows(github, tmp_path):
     assert "GH013" in git("token", "push", "+main~:main").stderr
 
 
+def test_only_a_current_jwt_with_the_apps_signature_is_accepted(github):
+    app, other = create_app(github), create_app(github)
+    signers = [app, replace(app, key=other.key), replace(app, id="1")]
+    signers += [replace(app, now_ms=lambda s=s: app.now_ms() + s * 1000) for s in (-600, 120)]
+    headers = [{**HEADERS, "Authorization": f"Bearer {signer._sign_jwt()}"} for signer in signers]
+    with httpx.Client(transport=github.make_transport(), base_url=github.url) as http:
+        statuses = [
+            http.post("/app/installations/77/access_tokens", json={}, headers=item).status_code for item in headers
+        ]
+        assert statuses == [201, 401, 401, 401, 401]
+        assert http.get("/user", headers=headers[0]).status_code == 401
+
+
 def test_an_installation_token_is_limited_and_expires(github):
+    jwt = create_app(github)._sign_jwt()
     for name in ("app", "other"):
         github.state.push(f"acme/{name}", {"a": "b"}, private=True)
-    with httpx.Client(base_url=github.url, headers={**HEADERS, "Authorization": "Bearer a.b.c"}) as http:
+    with httpx.Client(base_url=github.url, headers={**HEADERS, "Authorization": f"Bearer {jwt}"}) as http:
         path = "/app/installations/77/access_tokens"
         assert http.post(path, json={"permissions": {"administration": "write"}}).status_code == 422
         token = http.post(path, json={"repositories": ["app"], "permissions": {"contents": "read"}}).json()["token"]

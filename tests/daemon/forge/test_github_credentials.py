@@ -8,13 +8,15 @@ from functools import partial
 from pathlib import Path
 
 import httpx
+import pytest
 import trio
-from cryptography.hazmat.primitives.asymmetric import rsa
 
 from coterie.cluster.repository_records import update_notes
+from coterie.cluster.secrets.record_notes import RecordNotes
+from coterie.cluster.secrets.shared_store import SharedStore
 from coterie.cluster.triggers.views import TriggerServices
 from coterie.forge.api import GitHubApi, http_client
-from coterie.forge.app_key import AppKey
+from coterie.forge.app_key_sharing import TOPIC_PREFIX, AppKeySharing, find_given_key
 from coterie.forge.app_manifest import ManifestFlow
 from coterie.forge.hosts import parse_host
 from coterie.forge.sync import listing
@@ -23,17 +25,20 @@ from coterie.forge.tokens import build_token_url
 from coterie.monitoring.health_checks import HealthChecks
 from coterie.monitoring.notifications.alerts import PERSIST_S_MIN, AlertTracker
 from coterie.system.wall_clock import unix_ms
+from coterie_protocols.errors import UserError
 from coterie_protocols.scheduling.repositories import build_topic
+from coterie_protocols.workflow.sealed_secrets import parse_recipients_untrusted
 from daemon.forge.test_added_on_github import CI, github, harness, open_pull_request  # noqa: F401
 from support.fake_daemon import FakeDaemon
-from support.fake_forge.forge import FakeForge, make_json_reply
+from support.fake_forge.apps import create_app
+from support.fake_forge.forge import FakeForge
 from support.git_repository import WorkTree
 from support.repository_harness import JOBS, RepositoryHarness
 
 
 async def test_an_app_alone_is_enough_to_poll(tmp_path: Path, github: FakeForge) -> None:  # noqa: F811
     environment = {name: value for name, value in github.get_environment().items() if "TOKEN" not in name}
-    member = RepositoryHarness(tmp_path, environment, app=AppKey("1", rsa.generate_private_key(65537, 1024), unix_ms))
+    member = RepositoryHarness(tmp_path, environment, app=create_app(github))
     async with member.start():
         await member.service.add(f"{github.url}/acme/app", "", "", None)
         open_pull_request(github, {"b": "1"})
@@ -42,24 +47,40 @@ async def test_an_app_alone_is_enough_to_poll(tmp_path: Path, github: FakeForge)
 
 
 async def test_the_manifest_flow_accepts_only_its_own_redirect(github: FakeForge) -> None:  # noqa: F811
-    app = {"id": 5, "pem": "the key", "html_url": f"{github.url}/apps/coterie"}
-    github.routes["POST /app-manifests/{code}/conversions"] = lambda _: make_json_reply(app, 201)
-
     async def browse(url: str) -> None:
         async with httpx.AsyncClient(trust_env=False, verify=False) as browser:
             action, manifest = re.findall(r'(?:action|value)="([^"]*)"', (await browser.get(url)).text)
             assert action.startswith(f"{github.url}/organizations/acme/settings/apps/new?state=")
+            redirect = await browser.post(action, data={"manifest": html.unescape(manifest)})
             manifest = json.loads(html.unescape(manifest))
             assert manifest["default_permissions"]["checks"] == "write"
             assert manifest["default_permissions"]["administration"] == "read"
             assert (await browser.get(f"{manifest['redirect_url']}?code=a&state=b")).status_code == 404
-            answer = await browser.get(f"{manifest['redirect_url']}?code=a&{action.partition('?')[2]}")
-            assert answer.headers["location"] == f"{app['html_url']}/installations/new"
+            answer = await browser.get(redirect.headers["location"])
+            assert answer.headers["location"] == f"{github.url}/apps/coterie/installations/new"
 
     async with http_client() as http, trio.open_nursery() as nursery:
         api = GitHubApi(parse_host("", github.get_environment()), None, http)
         created = await ManifestFlow(api, "acme", False).run(0, lambda url: nursery.start_soon(browse, url))
-    assert (created.id, created.private_key) == ("5", "the key")
+    assert created.private_key == github.apps[created.id].export_key()
+
+
+async def test_only_the_member_to_which_an_admin_gives_the_key_can_read_it(harness, github) -> None:  # noqa: F811
+    app, key, me = create_app(github), harness.node.peer_harness.key, harness.replica.me
+    keys, name = AppKeySharing(harness.peer, app), harness.replica.members.get_name(me)
+    assert find_given_key(harness.replica, key, unix_ms) is None
+    assert (await keys.give(name, is_given=True)).members == (name,)
+    given = find_given_key(harness.replica, key, unix_ms)
+    assert (given.id, given.export_key()) == (app.id, app.export_key())
+    [record] = RecordNotes(harness.replica, TOPIC_PREFIX).read_all().values()
+    assert parse_recipients_untrusted(record.content) == {me}
+    assert SharedStore(harness.replica, key).records.read_all() == {}  # jobs never see it
+    with pytest.raises(UserError, match="has no GitHub App"):
+        await AppKeySharing(harness.peer, None).give(name, is_given=True)
+    with pytest.raises(UserError, match="not found"):
+        await keys.give("nobody", is_given=True)
+    assert (await keys.give(name, is_given=False)).members == ()
+    assert find_given_key(harness.replica, key, unix_ms) is None
 
 
 async def test_an_expiry_is_announced_and_then_is_an_outage(harness: RepositoryHarness, github: FakeForge) -> None:  # noqa: F811
@@ -92,7 +113,7 @@ async def test_members_with_different_apps_get_a_warning(harness: RepositoryHarn
     monkeypatch.setattr(listing, "read_pollers", lambda *_: dict.fromkeys((me, "other"), "ready"))
     await update_notes(harness.peer, topic, {f"{listing.APP_PREFIX}other": "55"})
     warning, *others = harness.service.list_repositories()[0].warnings
-    assert f"give its key to {harness.replica.members.get_name(me)}," in warning
+    assert f"--give {harness.replica.members.get_name(me)}`" in warning
     await update_notes(harness.peer, topic, {listing.APP_PREFIX + me: "55"})
     assert harness.service.list_repositories()[0].warnings == tuple(others)
 

@@ -5,19 +5,17 @@ from dataclasses import replace
 
 import httpx
 import pytest
-from cryptography.hazmat.primitives.asymmetric import rsa
 
 from coterie.cluster.views import JobStepsView, StepView
-from coterie.forge.app_key import AppKey
 from coterie.forge.hosts import Owner, parse_host
 from coterie.forge.reporting.accounts import ReportingAccounts
 from coterie.forge.reporting.commit_runs import Commit
 from coterie.forge.reporting.reports import build_reports
 from coterie.forge.reporting.senders import CommitReport
 from coterie.forge.responses import ApiError
-from coterie.system.wall_clock import unix_ms
 from coterie_protocols.scheduling.step_records import Annotation
 from daemon.forge.test_reports import JOB, RUN
+from support.fake_forge.apps import create_app
 from support.fake_forge.forge import FakeForge
 
 SHA = "a" * 40
@@ -117,8 +115,8 @@ async def test_a_job_that_could_not_run_satisfies_no_required_check(github, repo
 
 
 @pytest.fixture
-def app():
-    return AppKey("123", rsa.generate_private_key(65537, 1024), unix_ms)
+def app(github):
+    return create_app(github)
 
 
 async def test_an_app_leaves_a_check_run_of_actions_with_the_same_name_alone(github, repo, app, autojump_clock):

@@ -21,8 +21,10 @@ from urllib.parse import parse_qsl, unquote, urlencode, urlsplit
 
 import httpx
 
+from coterie.forge.app_key import AppKey
 from coterie.forge.app_manifest import PERMISSIONS
 from coterie.system.wall_clock import unix_ms
+from support.fake_forge import apps
 from support.fake_forge.descriptions import ApiDescription, match_route
 from support.fake_forge.permissions import NOT_ACCESSIBLE, find_permission
 from support.fake_forge.state import ForgeState
@@ -100,6 +102,8 @@ class FakeForge:
     """The valid tokens. A request without a token sees only public repositories."""
     permissions: dict[str, Mapping[str, str]] = field(default_factory=dict)
     """The levels of fine-grained tokens, by scope. Any other token may do everything."""
+    apps: dict[str, AppKey] = field(default_factory=dict)
+    """The GitHub Apps by ID. See `apps.create_app`."""
     app_permissions: Mapping[str, str] = field(default_factory=lambda: dict(PERMISSIONS))
     """What the owner has granted to the test's GitHub App."""
     repositories: dict[str, list[str]] = field(default_factory=dict)
@@ -130,7 +134,7 @@ class FakeForge:
         from support.fake_forge import gitea, rest, rules
 
         self.routes = {
-            **(rest.ROUTES | rules.ROUTES if self.kind == "github" else gitea.get_routes(self.kind)),
+            **(rest.ROUTES | rules.ROUTES | apps.ROUTES if self.kind == "github" else gitea.get_routes(self.kind)),
             **self.routes,
         }
         self.description = ApiDescription(self.kind)
@@ -200,7 +204,9 @@ class FakeForge:
     def _apply_limits(self, call: RouteCall) -> Reply:
         if "user-agent" not in call.request.headers:
             return make_error_reply(403, "Request forbidden by administrative rules.")
-        is_app = call.token.count(".") == 2  # a GitHub App's JWT, which the route verifies
+        is_app = call.path.startswith("/app/") or call.path.endswith("/installation")  # only these routes take a JWT
+        if is_app and (problem := apps.find_jwt_problem(self, call.token)):
+            return make_error_reply(401, problem)
         expiry = self.expiries.get(call.token)
         if call.token and not is_app and not self.is_valid(call.token):
             return make_error_reply(401, "Bad credentials")

@@ -250,8 +250,6 @@ def list_comments(call: RouteCall, repo: Repo) -> Reply:
 
 def get_installation(call: RouteCall, repo: Repo) -> Reply:
     """Return the installation of the App that the JWT identifies."""
-    if call.token.count(".") != 2:
-        return make_error_reply(401, "A JSON web token could not be decoded")
     if not repo.has_app:
         return make_error_reply(404, "Not Found")
     installation = {"id": 77, "permissions": dict(call.forge.app_permissions)}
@@ -260,8 +258,6 @@ def get_installation(call: RouteCall, repo: Repo) -> Reply:
 
 def create_installation_token(call: RouteCall) -> Reply:
     """Apps, "Create an installation access token": it lasts an hour, and can only have less than the App."""
-    if call.token.count(".") != 2:
-        return make_error_reply(401, "A JSON web token could not be decoded")
     forge, limits = call.forge, call.body or {}
     token, permissions = f"ghs_{len(forge.tokens)}", limits.get("permissions") or dict(forge.app_permissions)
     if any(forge.app_permissions.get(scope) not in (level, "write") for scope, level in permissions.items()):

@@ -1,8 +1,6 @@
 """Serves a fake forge on a free port of 127.0.0.1, including its repositories for `git clone`.
 
-To start it manually with two sample repositories, and print the environment variables for using it:
-
-    cd tests && python -m support.fake_forge.server
+docs/contributing.md says how to start it by hand.
 """
 
 import shlex
@@ -11,11 +9,14 @@ import threading
 from collections.abc import Generator
 from contextlib import contextmanager, suppress
 from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
+from pathlib import Path
+from tempfile import TemporaryDirectory
 from typing import Any
 from urllib.parse import urlsplit
 
 from support.fake_forge.forge import FakeForge
 from support.fake_forge.git_server import handle_git_request
+from support.fake_forge.rules import ACTIONS_APP_ID
 from support.fake_web_server import HttpRequest
 
 
@@ -92,12 +93,26 @@ def serve_forge(forge: FakeForge) -> Generator[FakeForge]:
     assert not forge.validation_errors, "\n".join(forge.validation_errors)
 
 
+def add_samples(forge: FakeForge) -> None:
+    """Create a tagged repository, and one that can be migrated."""
+    jobs = "jobs:\n  test:\n    name: Tests\n    runs-on: ubuntu-latest\n    steps: [{run: date}]\n"
+    forge.state.push("acme/app", {".github/workflows/scrape.yml": f"on: push\nenv:\n  P2P_TAGS: p2p-only\n{jobs}"})
+    workflows = {
+        "ci.yml": f"on: [push, pull_request]\n{jobs}",
+        "deploy.yml": "on: push\n" + jobs.replace("name: Tests", "environment: production"),
+        "windows.yml": "on: push\n" + jobs.replace("Tests", "Windows").replace("ubuntu", "windows"),
+    }
+    site = forge.state.push("acme/site", {f".github/workflows/{name}": text for name, text in workflows.items()})
+    site.protection, site.variables = [{"context": "Tests", "app_id": ACTIONS_APP_ID}], {"": {"REGION": "eu"}}
+    site.start_actions("push", site.commit, *workflows)
+
+
 if __name__ == "__main__":
-    github = FakeForge()
-    text = "on: push\nenv:\n  P2P_TAGS: scrape\njobs:\n  a:\n    runs-on: ubuntu-latest\n    steps: [{run: date}]\n"
-    github.state.push("acme/app", {".github/workflows/scrape.yml": text})
-    github.state.push("acme/site", {".github/workflows/ci.yml": text.replace("  P2P_TAGS: scrape", "  CI: yes")})
-    with serve_forge(github), suppress(KeyboardInterrupt):
-        for name, value in github.get_environment().items():
-            print(f"export {name}={shlex.quote(value)}", flush=True)
-        threading.Event().wait()
+    with TemporaryDirectory() as directory, suppress(KeyboardInterrupt):
+        github = FakeForge()
+        github.state.git_root = Path(directory)
+        add_samples(github)
+        with serve_forge(github):
+            for name, value in github.get_environment().items():
+                print(f"export {name}={shlex.quote(value)}", flush=True)
+            threading.Event().wait()

@@ -9,7 +9,12 @@ from coterie.api.uploads import Uploads
 from coterie.cluster.requests import RegisterRequest, TriggerRequest
 from coterie.cluster.triggers import views
 from coterie.cluster.triggers.migration_views import MigrationOperations, MigrationView
-from coterie.cluster.triggers.polling_views import DiscoveryView, ForgeStatusProvider
+from coterie.cluster.triggers.polling_views import (
+    AppKeyHoldersView,
+    AppKeyOperations,
+    DiscoveryView,
+    ForgeStatusProvider,
+)
 
 
 def build_trigger_router(triggers: views.TriggerServices, uploads: Uploads) -> APIRouter:
@@ -21,6 +26,8 @@ def build_trigger_router(triggers: views.TriggerServices, uploads: Uploads) -> A
         _add_forge_routes(router, triggers.forge_status)
     if triggers.migrations is not None:
         _add_migration_routes(router, triggers.migrations)
+    if triggers.app_keys is not None:
+        _add_app_key_routes(router, triggers.app_keys)
     return router
 
 
@@ -99,6 +106,13 @@ def _add_migration_routes(router: APIRouter, migrations: MigrationOperations) ->
             body.location, body.token, body.step, body.workflows, is_dry_run=body.dry_run, confirmed=body.confirmed
         )
         return build_json_response(view)
+
+
+def _add_app_key_routes(router: APIRouter, app_keys: AppKeyOperations) -> None:
+    @router.post("/v1/github/app-key", **describe_response(AppKeyHoldersView))
+    async def give_app_key(body: bodies.AppKeyBody) -> Response:
+        """Give this machine's GitHub App key to a member, which uses it from its next start. Only for admins."""
+        return build_json_response(await app_keys.give(body.member, is_given=not body.withdraw))
 
 
 def _add_forge_routes(router: APIRouter, forge_status: ForgeStatusProvider) -> None:

@@ -6,7 +6,7 @@ from typing import Final
 
 import click
 
-from coterie.cli.options import config_option, json_option
+from coterie.cli.options import config_option, daemon_options, get_client
 from coterie.cli.render.output import print_json, print_message
 from coterie_protocols.errors import UserError
 
@@ -17,14 +17,41 @@ KEY_FILE: Final = "github-app.pem"
 @click.argument("organization", required=False)
 @click.option("--runners", is_flag=True, help="Also let the App register self-hosted runners.")
 @click.option("--port", type=click.IntRange(0, 65535), default=0, help="Loopback port for the browser  [default: any]")
+@click.option("--give", metavar="MEMBER", help="Instead of creating an App, give this machine's key to a member.")
+@click.option("--withdraw", metavar="MEMBER", help="Make a member stop using the key that it was given.")
 @config_option
-@json_option
-def app(organization: str | None, runners: bool, port: int, config: Path | None, as_json: bool) -> None:
+@daemon_options
+def app(
+    socket: Path | None,
+    as_json: bool,
+    organization: str | None,
+    runners: bool,
+    port: int,
+    give: str | None,
+    withdraw: str | None,
+    config: Path | None,
+) -> None:
     """Create a GitHub App for ORGANIZATION, or for your own account, and use it instead of a personal token.
 
     GitHub asks for confirmation in your browser, and then which repositories the App may access. Its key stays on this
-    machine.
+    machine, unless an admin gives it to another member.
     """
+    if give is None and withdraw is None:
+        _create_app(organization, runners, port, config, as_json=as_json)
+        return
+    if organization or runners or port or None not in (give, withdraw):
+        raise click.UsageError("pass --give or --withdraw alone")
+    member = give or withdraw or ""
+    document = get_client(socket).give_app_key(member, withdraw=give is None)
+    if as_json:
+        print_json(document)
+    elif give is None:
+        print_message(f"{member} stops using the key at its next start; to revoke the key, delete it on GitHub")
+    else:
+        print_message(f"gave the key to {member}; to use it, run there: coterie restart")
+
+
+def _create_app(organization: str | None, runners: bool, port: int, config: Path | None, *, as_json: bool) -> None:
     import webbrowser
 
     import trio

@@ -23,6 +23,7 @@ from coterie.client.calls.connection import (
     quote_segment,
 )
 from coterie.formats.documents import (
+    AppKeyHoldersDocument,
     ArtifactsDocument,
     BlobDocument,
     ChecksDocument,
@@ -115,6 +116,10 @@ class Client(ExecutionCalls, TaskCalls):
     def github(self) -> DiscoveryDocument:
         """Return which peers poll the repositories on forges, and the polling status."""
         return self._call("GET", "/v1/github")
+
+    def give_app_key(self, member: str, *, withdraw: bool = False) -> AppKeyHoldersDocument:
+        """Give this machine's GitHub App key to a member, or withdraw it, and return the members that have it."""
+        return self._post("/v1/github/app-key", {"member": member, "withdraw": withdraw})
 
     def notifications(self) -> NotificationsDocument:
         """Return the notification targets and their status."""

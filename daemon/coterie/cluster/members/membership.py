@@ -8,6 +8,7 @@ from typing import Final
 
 import trio
 
+from coterie.cluster.members.lookup import find_member
 from coterie.cluster.members.older_releases import OldReleaseTracker
 from coterie.cluster.members.readable_secrets import find_readable_secrets, list_sealed_blobs
 from coterie.cluster.members.views import (
@@ -46,8 +47,6 @@ Invite = Callable[[tuple[str, ...], tuple[str, ...], int, float, str], InviteVie
 REPLACEMENT_VALID_S: Final = 7 * 86_400.0
 DRAIN_ACK_TIMEOUT_S: Final = 10.0
 """How long to wait for a member to acknowledge a drain request."""
-ID_SUFFIX_CHARS_MIN = 6
-"""The minimum length of a suffix that identifies a peer ID."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -67,7 +66,7 @@ class MembershipService:
 
     async def remove(self, name: str, since: str, reason: str) -> RemovalView:
         """Remove a member, invalidating its events from the event or run `since` onward. May raise UserError."""
-        member = self._find_member(name, include_former=bool(since))
+        member = find_member(self._replica, name, include_former=bool(since))
         if member == self._replica.me:
             raise UserError("cannot remove this machine with this command", "to leave the coterie, run: coterie leave")
         member_name = self._replica.members.get_name(member)
@@ -97,7 +96,7 @@ class MembershipService:
 
     async def replace(self, name: str, since: str, reason: str) -> ReplacementView:
         """Remove a member, and invite a replacement with the same name, roles and labels. May raise UserError."""
-        member = self._find_member(name)
+        member = find_member(self._replica, name)
         record, member_name = self._replica.members[member], self._replica.members.get_name(member)
         labels = self._replica.members.get_invited_labels(member)
         invitation = self.invite(tuple(sorted(record.roles)), labels, 1, REPLACEMENT_VALID_S, member_name)
@@ -106,7 +105,7 @@ class MembershipService:
 
     async def set_roles(self, name: str, roles: Collection[Role]) -> RolesView:
         """Replace the roles of a member. May raise UserError."""
-        member = self._find_member(name)
+        member = find_member(self._replica, name)
         was_signer = member in list_signers(self._replica)
         await self.peer.set_roles(member, frozenset(roles))
         current_roles = self._replica.members[member].roles
@@ -124,7 +123,7 @@ class MembershipService:
 
     async def name_successor(self, name: str) -> HeirView:
         """Make another admin the successor, which ranks directly after this peer. May raise UserError."""
-        member = self._find_member(name)
+        member = find_member(self._replica, name)
         await self.peer.set_successor(member)
         return HeirView(member, self._replica.members.get_name(member))
 
@@ -134,7 +133,9 @@ class MembershipService:
 
     async def set_voters(self, names: Sequence[str], force: bool) -> VotersView:
         """Name the voters, or choose the default if `names` is empty. May raise UserError."""
-        return await change_voters(self.peer, tuple(dict.fromkeys(map(self._find_member, names))), force=force)
+        return await change_voters(
+            self.peer, tuple(dict.fromkeys(find_member(self._replica, name) for name in names)), force=force
+        )
 
     def get_warning(self) -> str:
         """Return the warning that every command shows while another machine uses this key, or an empty string."""
@@ -147,7 +148,7 @@ class MembershipService:
 
     async def drain(self, name: str, on: bool, keep: bool) -> DrainView:
         """Start or stop draining a member, or this machine if `name` is empty. May raise UserError."""
-        member = self._find_member(name) if name else self._replica.me
+        member = find_member(self._replica, name) if name else self._replica.me
         with self.peer.changes.watch() as changes, trio.move_on_after(DRAIN_ACK_TIMEOUT_S):
             await self.peer.drain(member, on=on, keep=keep)
             while self._replica.capacity.is_draining(member) != on:
@@ -162,7 +163,7 @@ class MembershipService:
 
     def get_drain_status(self, name: str) -> DrainView:
         """Return the drain state and unfinished claims of a member, or of this machine if `name` is empty."""
-        member = self._find_member(name) if name else self._replica.me
+        member = find_member(self._replica, name) if name else self._replica.me
         held = tuple(
             HeldTaskView(run.id, run.submission.op.workflow, task)
             for run in self._replica.runs.unfinished
@@ -196,30 +197,6 @@ class MembershipService:
     async def shut_down(self) -> None:
         """Stop participating in the coterie. Call this after the response to `leave` has been sent."""
         self.peer.removed.set()
-
-    def _find_member(self, text: str, *, include_former: bool = False) -> PeerId:
-        """Find a member by name, ID or ID suffix."""
-        members, former = self._replica.members, self._replica.members.former
-        matches = self._match_members(text, (*members, *(former if include_former else ())))
-        if len(matches) == 1:
-            return matches[0]
-        if matches:
-            raise NotFound(f"{len(matches)} members are named {text!r}", f"use an ID instead: {' or '.join(matches)}")
-        if former_matches := self._match_members(text, tuple(former)):
-            last = max((former[peer] for peer in former_matches), key=lambda removal: removal.time_ms)
-            cause = (
-                "it left"
-                if last.by == last.member.peer
-                else f"it was removed by {self._replica.members.get_name(last.by)}"
-            )
-            raise NotFound(f"{text} is no longer a member: {cause}", "see: coterie peer list --all")
-        raise NotFound(f"member {text!r} not found", "see: coterie peer list")
-
-    def _match_members(self, text: str, candidates: Sequence[PeerId]) -> list[PeerId]:
-        suffix = text.removeprefix("…")
-        return [peer for peer in candidates if text in (peer, self._replica.members.get_name(peer))] or [
-            peer for peer in candidates if len(suffix) >= ID_SUFFIX_CHARS_MIN and peer.endswith(suffix)
-        ]
 
     def _find_event(self, text: str, member: PeerId) -> Cid:
         """Resolve an event ID, or resolve a run ID to the member's first event in that run."""

@@ -112,3 +112,19 @@ class ForgeStatusProvider(Protocol):
     def status(self) -> DiscoveryView:
         """Return the state of the owners, repositories and runner queues."""
         ...
+
+
+@dataclass(frozen=True, slots=True)
+class AppKeyHoldersView:
+    """The names of the members to which an admin has given the key of a GitHub App."""
+
+    members: tuple[str, ...]
+    schema: Literal["coterie.github-app-holders/1"] = "coterie.github-app-holders/1"
+
+
+class AppKeyOperations(Protocol):
+    """The service behind /v1/github/app-key."""
+
+    async def give(self, member: str, *, is_given: bool) -> AppKeyHoldersView:
+        """Give this machine's App key to a member, or withdraw it. Raise UserError on failure."""
+        ...

@@ -7,7 +7,7 @@ from typing import Literal, Protocol
 
 from coterie.cluster.requests import RegisterRequest, TriggerRequest
 from coterie.cluster.triggers.migration_views import MigrationOperations
-from coterie.cluster.triggers.polling_views import ForgeStatusProvider
+from coterie.cluster.triggers.polling_views import AppKeyOperations, ForgeStatusProvider
 from coterie_protocols.clock.ops import MissedRunPolicy, OverlapPolicy
 
 
@@ -219,5 +219,6 @@ class TriggerServices:
     repositories: RepositoryOperations
     forge_status: ForgeStatusProvider | None = None
     migrations: MigrationOperations | None = None
+    app_keys: AppKeyOperations | None = None
     find_outages: Callable[[], Mapping[str, str]] = dict
     """Returns, by name, why no member can poll or report an added repository."""

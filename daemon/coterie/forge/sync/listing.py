@@ -94,8 +94,9 @@ def _check_apps(peer: Peer, repository: Repository, notes: Mapping[str, str]) ->
     if len(set(apps.values())) > 1:
         names = sorted(peer.replica.members.get_name(member) for member in apps if apps[member] != max(apps.values()))
         yield (
-            f"checks can stay pending after a failover, because not every member has the same GitHub App; give its key "
-            f"to {', '.join(names)}, or run `coterie repository remove --local` there"
+            "checks can stay pending after a failover, because not every member has the same GitHub App; run "
+            f"{' and '.join(f'`coterie github app --give {shlex.quote(name)}`' for name in names)} on an admin's "
+            "machine that has it, or `coterie repository remove --local` on the others"
         )
 
 

@@ -1,0 +1,77 @@
+"""Gives the key of a GitHub App to one other member, encrypted for only that member.
+
+The records have topics of their own, so no job can name them, and nobody re-encrypts them for other members.
+"""
+
+import secrets
+from collections.abc import Callable
+from dataclasses import dataclass, field, replace
+from typing import Final
+
+import trio
+
+from coterie.cluster.members.lookup import find_member
+from coterie.cluster.secrets.record_notes import RecordNotes
+from coterie.cluster.triggers.polling_views import AppKeyHoldersView
+from coterie.forge.app_key import AppKey, parse_app_key
+from coterie.peer.peer import Peer
+from coterie_protocols.errors import LOST_ADMIN_HINT, BadMessage, NotAllowed, UserError
+from coterie_protocols.identity import PeerId, SigningKey
+from coterie_protocols.replica.replica import Replica
+from coterie_protocols.scheduling.notes import SHARED_TOPIC_PREFIX
+from coterie_protocols.workflow.shared_values import (
+    SECRET_RANDOM_BYTES,
+    SharedRecord,
+    open_secret_untrusted,
+    seal_secret,
+)
+
+TOPIC_PREFIX: Final = f"{SHARED_TOPIC_PREFIX}app-keys/"
+"""Only admins may write these topics. The name of each record is its recipient's ID."""
+
+
+@dataclass(slots=True)
+class AppKeySharing:
+    """Implements `AppKeyOperations`. `app` is the App that this machine uses, if any."""
+
+    peer: Peer
+    app: AppKey | None
+    _lock: trio.Lock = field(default_factory=trio.Lock)
+
+    async def give(self, member: str, *, is_given: bool) -> AppKeyHoldersView:
+        replica = self.peer.replica
+        if not replica.local.may("admin"):
+            raise NotAllowed("only an admin can share the App's key", f"use an admin's machine; {LOST_ADMIN_HINT}")
+        recipient, records = find_member(replica, member), RecordNotes(replica, TOPIC_PREFIX)
+        record = _build_record(recipient)
+        async with self._lock:
+            if not is_given:
+                await records.delete(record.id, self.peer.write_notes)
+            elif self.app is None:
+                raise UserError(
+                    "this machine has no GitHub App", "run `coterie github app`, and then `coterie restart`"
+                )
+            else:
+                value, random = f"{self.app.id}\n{self.app.export_key()}", secrets.token_bytes(SECRET_RANDOM_BYTES)
+                content, digest = seal_secret(value, [recipient], random)
+                await records.write(replace(record, content=content, digest=digest), self.peer.write_notes)
+        holders = (PeerId(item.name) for item in records.read_all().values())
+        return AppKeyHoldersView(
+            tuple(sorted(replica.members.get_name(id_) for id_ in holders if id_ in replica.members))
+        )
+
+
+def find_given_key(replica: Replica, key: SigningKey, now_ms: Callable[[], int]) -> AppKey | None:
+    """Return the App whose key an admin has given to this machine, if any. Raise UserError if it is unusable."""
+    record = RecordNotes(replica, TOPIC_PREFIX).read_all().get(_build_record(replica.me).id)
+    if record is None:
+        return None
+    try:
+        id_, _, text = open_secret_untrusted(record.content, record.digest, key).partition("\n")
+    except BadMessage as error:
+        raise UserError(f"cannot decrypt the App's key: {error}", "ask an admin to give it again") from None
+    return parse_app_key(id_, text.encode(), "the record that an admin has shared", now_ms)
+
+
+def _build_record(recipient: PeerId) -> SharedRecord:
+    return SharedRecord("secret", "", "", recipient)
