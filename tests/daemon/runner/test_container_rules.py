@@ -66,7 +66,8 @@ def test_sandboxed_container_names_become_network_aliases() -> None:
     assert make_rules().parse_options(text) == [
         "--network-alias",
         "db",
-        "--network-alias=db",
+        "--network-alias",
+        "db",
         "--health-cmd",
         "x --name y",
     ]
@@ -74,12 +75,22 @@ def test_sandboxed_container_names_become_network_aliases() -> None:
 
 
 @pytest.mark.parametrize(
-    "option", ["--privileged", "--device=/dev/kvm", "--pid host", "-v /:/x", "-e HOME", "--net=host"]
+    "option",
+    [
+        *("--privileged", "--device=/dev/kvm", "--pid host", "-v /:/x", "-e HOME", "--net=host", "--volume=..:/x"),
+        *("--mount type=bind,src=/,dst=/x", "--mount type=tmpfs,type=bind,dst=/x", "--mount dst=/x"),
+    ],
 )
 def test_sandboxed_job_rejects_unsafe_options(option: str) -> None:
     with pytest.raises(JobStepFailed, match="is not allowed because jobs are isolated"):
         make_rules().parse_options(option)
     assert make_rules("host").parse_options(option) == option.split()
+
+
+def test_sandboxed_job_accepts_harmless_options() -> None:
+    text = "--entrypoint '' --mount=type=tmpfs,destination=/data --restart always --memory-swap -1 -v db:/db --init"
+    expected = ["--entrypoint", "", "--mount", "type=tmpfs,destination=/data", "-v", "coterie-1-2.3.4-db:/db", "--init"]
+    assert make_rules().parse_options(text) == expected
 
 
 @pytest.mark.parametrize("volume", ["/etc:/x", "../..:/x", "~:/x:ro", "/var/run/docker.sock:/x"])

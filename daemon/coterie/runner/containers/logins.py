@@ -49,16 +49,15 @@ def replace_logins(directory: Path, logins: Mapping[str, object]) -> Generator[d
     have to be redirected.
     """
     home, docker, config = get_home_dir(), directory / "docker", directory / "config"
-    user_docker = Path(os.environ.get("DOCKER_CONFIG") or home / ".docker")
     user_config = Path(os.environ.get("XDG_CONFIG_HOME") or home / ".config")
     directory.mkdir(mode=0o700)
     try:
-        _link_entries(user_docker, docker, _CONFIG_FILE)
+        _link_entries(get_user_docker_dir(), docker, _CONFIG_FILE)
         _link_entries(user_config, config, "containers")
         _link_entries(user_config / "containers", config / "containers", "auth.json")
         file = docker / _CONFIG_FILE
         file.touch(0o600)
-        settings = {**_read_client_settings(user_docker / _CONFIG_FILE), "auths": logins or _NO_LOGIN}
+        settings = {**read_client_settings(), "auths": logins or _NO_LOGIN}
         file.write_text(json.dumps(settings), encoding="utf-8")
         yield {
             "DOCKER_CONFIG": str(docker),
@@ -80,9 +79,14 @@ def _link_entries(source: Path, dest: Path, excluded: str) -> None:
         (dest / name).symlink_to(source.absolute() / name)
 
 
-def _read_client_settings(file: Path) -> dict[str, object]:
+def get_user_docker_dir() -> Path:
+    return Path(os.environ.get("DOCKER_CONFIG") or get_home_dir() / ".docker")
+
+
+def read_client_settings() -> dict[str, object]:
+    """Return the settings of the user's Docker client, without its logins."""
     try:
-        value: object = json.loads(file.read_bytes())
+        value: object = json.loads((get_user_docker_dir() / _CONFIG_FILE).read_bytes())
     except (OSError, ValueError):  # Docker ignores such a file too
         return {}
     settings = cast("dict[str, object]", value) if isinstance(value, dict) else {}

@@ -12,6 +12,7 @@ from dataclasses import dataclass
 from itertools import islice
 from typing import Final
 
+from coterie.runner.containers.docker_client import find_daemon_variables
 from coterie.runner.containers.engine import Engine
 from coterie.runner.containers.gpu_options import build_gpu_options
 from coterie.runner.containers.job_engine import JobEngine
@@ -30,7 +31,8 @@ _ALLOWED_VALUE_OPTIONS: Final = frozenset(
         *("--health-start-period", "--health-timeout", "--hostname", "-h", "--label", "-l", "--mac-address"),
         *("--memory", "-m", "--name", "--network-alias", "--pids-limit", "--platform", "--publish", "-p", "--pull"),
         *("--shm-size", "--stop-signal", "--stop-timeout", "--tmpfs", "--ulimit", "--user", "-u", "--workdir", "-w"),
-        "--gpus",
+        *("--gpus", "--entrypoint", "--restart", "--memory-swap", "--memory-reservation", "--memory-swappiness"),
+        *("--cpuset-cpus", "--domainname", "-c", "--mount", "--volume", "-v"),
     )
 )
 _SOCKET: Final = "/var/run/docker.sock"
@@ -71,19 +73,24 @@ class ContainerRules:
         return [*self._isolate_options(others), *shared]
 
     def _isolate_options(self, arguments: list[str]) -> list[str]:
-        if self._is_restricted:
-            for name, value in _iter_options(arguments):
-                # `--env NAME` without a value would copy the variable from the daemon's environment.
-                if name not in _ALLOWED_FLAGS | _ALLOWED_VALUE_OPTIONS or (
-                    name in ("--env", "-e") and "=" not in value
-                ):
-                    raise JobStepFailed(
-                        f"container option '{name}' is not allowed because jobs are isolated ({self.level}). The "
-                        "machine's owner can allow it with `isolation: host`."
-                    )
-            # Container names are global, so two jobs could collide. A network alias gives the same hostname.
-            return [re.sub("^--name(?==|$)", "--network-alias", argument) for argument in arguments]
-        return arguments
+        if not self._is_restricted:
+            return arguments
+        if refused := find_refused_option(arguments):
+            raise JobStepFailed(
+                f"container option '{refused}' is not allowed because jobs are isolated ({self.level}). The "
+                "machine's owner can allow it with `isolation: host`."
+            )
+        return [word for name, value in _iter_options(arguments) for word in self._isolate_option(name, value)]
+
+    def _isolate_option(self, name: str, value: str) -> list[str]:
+        if name in _ALLOWED_FLAGS:
+            return [f"{name}={value}" if value else name]
+        if name == "--name":  # names are global, so two jobs could collide, and an alias gives the same hostname
+            return ["--network-alias", value]
+        if name in ("--volume", "-v"):
+            return [name, self.resolve_volume(value)]
+        # These would keep a container after a reboot, or add swap to the job's memory limit.
+        return [] if name in ("--restart", "--memory-swap") else [name, value]
 
     def resolve_volume(self, text: str) -> str:
         """Return the value for `--volume`. Named volumes are private to the job and are removed with it.
@@ -129,12 +136,34 @@ class ContainerRules:
             arguments += ["--pids-limit", str(limit)]
         if self.gpus.reserved:
             arguments += build_gpu_options(self.gpus, is_podman=self.engine.is_podman)
-        has_docker = self.level == "host" and not self.engine.is_podman and os.path.exists(_SOCKET)
-        if has_docker or isinstance(self.engine, JobEngine):
+        if isinstance(self.engine, JobEngine):
             arguments += ["--volume", f"{_SOCKET}:{_SOCKET}"]
+        elif self.level == "host" and not self.engine.is_podman:
+            own = find_daemon_variables().get("DOCKER_HOST", "").removeprefix("unix://")
+            if source := next(filter(os.path.exists, (own, _SOCKET) if self.engine.is_rootless else (_SOCKET,)), ""):
+                arguments += ["--volume", f"{source}:{_SOCKET}"]
         return arguments
 
 
+def find_refused_option(arguments: Sequence[str]) -> str:
+    """Return the first option that the machine's engine does not get from a sandboxed job, or an empty string."""
+    for name, value in _iter_options(arguments):
+        if (
+            name not in _ALLOWED_FLAGS | _ALLOWED_VALUE_OPTIONS
+            or (name in ("--env", "-e") and "=" not in value)  # it would copy a variable of the daemon
+            or (name == "--mount" and not _is_tmpfs_mount(value))
+            or (name in ("--volume", "-v") and ":" in value and value.startswith(("/", ".", "~")))
+        ):
+            return name
+    return ""
+
+
+def _is_tmpfs_mount(text: str) -> bool:
+    fields = text.split(",")
+    return "type=tmpfs" in fields and all(map(_TMPFS_FIELD.fullmatch, fields))
+
+
+_TMPFS_FIELD: Final = re.compile(r"type=tmpfs|(destination|dst|target|tmpfs-size|tmpfs-mode)=[\w./-]+|readonly|ro")
 _SIZE: Final = re.compile(r"(\d+(?:\.\d+)?) ?([kmgtp]?)(?:i?b)?", re.IGNORECASE | re.ASCII)
 _UNITS: Final = ("", "k", "m", "g", "t", "p")
 

@@ -1,0 +1,88 @@
+"""Gives the Docker client in a job's steps the user's plugins and, without a sandbox, the user's daemon.
+
+The client looks for both in HOME, and a job has its own.
+"""
+
+import hashlib
+import json
+import os
+import shlex
+import shutil
+import sys
+from collections.abc import Mapping
+from contextlib import suppress
+from pathlib import Path
+from typing import Final
+
+from coterie.runner.containers.logins import get_user_docker_dir, read_client_settings
+
+_DAEMON_VARIABLES: Final = (
+    "DOCKER_HOST",
+    "DOCKER_TLS_VERIFY",
+    "DOCKER_CERT_PATH",
+    "DOCKER_API_VERSION",
+    "CONTAINER_HOST",
+)
+_SYSTEM_PLUGIN_DIRS: Final = tuple(
+    f"{prefix}/{directory}/docker/cli-plugins" for prefix in ("/usr/local", "/usr") for directory in ("lib", "libexec")
+)
+_COMPOSE: Final = "docker-compose"
+_BUILDX: Final = "docker-buildx"
+_METADATA: Final = (
+    """[ "$1" != docker-cli-plugin-metadata ] || exec echo '{"SchemaVersion":"0.1.0","Vendor":"Coterie"}'"""
+)
+_AS_COMMAND: Final = f'{_METADATA}\nunset DOCKER_CLI_PLUGIN_ORIGINAL_CLI_COMMAND\n[ "$1" != %s ] || shift\n'
+"""Lets a program that is not a plugin act as one."""
+
+
+def find_daemon_variables() -> dict[str, str]:
+    """Return the variables that select the daemon of the user's client, even if a context selects it."""
+    variables = {name: os.environ[name] for name in _DAEMON_VARIABLES if os.environ.get(name)}
+    directory = get_user_docker_dir()
+    context = os.environ.get("DOCKER_CONTEXT") or read_client_settings().get("currentContext")
+    if "DOCKER_HOST" in variables or not isinstance(context, str):
+        return variables
+    key = hashlib.sha256(os.fsencode(context)).hexdigest()
+    with suppress(OSError, ValueError, LookupError, TypeError):  # the default context has no file
+        endpoint = json.loads((directory / "contexts/meta" / key / "meta.json").read_bytes())["Endpoints"]["docker"]
+        variables["DOCKER_HOST"] = str(endpoint["Host"])
+        if (certificates := directory / "contexts/tls" / key / "docker").is_dir():
+            variables |= {"DOCKER_CERT_PATH": str(certificates), "DOCKER_TLS_VERIFY": "1"}
+    return variables
+
+
+def find_user_plugins() -> dict[str, str]:
+    """Return the real paths of the plugins that only this user has, by file name."""
+    extra_dirs = read_client_settings().get("cliPluginsExtraDirs")
+    directories = (
+        *(map(str, extra_dirs) if isinstance(extra_dirs, list) else ()),
+        get_user_docker_dir() / "cli-plugins",
+    )
+    files = (file for directory in reversed(directories) for file in Path(directory).glob("docker-*"))
+    return {file.name: os.path.realpath(file) for file in files if os.path.isfile(file) and os.access(file, os.X_OK)}
+
+
+def install_plugins(home: Path, plugins: Mapping[str, str], search_path: str, *, has_own_engine: bool) -> None:
+    """Add the user's `plugins` to a job's HOME, with Compose if it is only on the PATH.
+
+    They are scripts, because a step that installs another version would write through a link.
+    """
+    scripts = {name: _format_call(path) for name, path in plugins.items()}
+    if _COMPOSE not in scripts:
+        if plugin := shutil.which(_COMPOSE, path=":".join(_SYSTEM_PLUGIN_DIRS)):
+            scripts[_COMPOSE] = _format_call(plugin)
+        elif program := shutil.which(_COMPOSE, path=search_path):
+            scripts[_COMPOSE] = _AS_COMMAND % "compose" + _format_call(program)
+    if has_own_engine:
+        buildx = _format_call(sys.executable, "-I", "-m", "coterie.runner.job_helpers.buildx")
+        scripts[_BUILDX] = _AS_COMMAND % "buildx" + f"unset LD_LIBRARY_PATH\n{buildx}"
+        if _COMPOSE in scripts:  # it would connect to BuildKit itself
+            scripts[_COMPOSE] = f"export DOCKER_BUILDKIT=0 COMPOSE_BAKE=false\n{scripts[_COMPOSE]}"
+    for name, script in scripts.items():
+        (file := home / ".docker/cli-plugins" / name).parent.mkdir(parents=True, exist_ok=True)
+        file.write_text(f"#!/bin/sh\n{script}\n", encoding="utf-8", errors="surrogateescape")
+        file.chmod(0o755)
+
+
+def _format_call(*command: str) -> str:
+    return f'exec {shlex.join(command)} "$@"'
