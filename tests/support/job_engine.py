@@ -13,19 +13,24 @@ from support.container_engine import require_container_engine
 from support.runner_harness import SHORT_GRACE, RunnerHarness, make_single_job_workflow
 
 TIMEOUT_S = 180
+SAVE_BUSYBOX = (
+    '(mkdir -p /tmp/root/bin && cd /tmp/root/bin && cp "$(command -v busybox)" . && '
+    "for name in $(./busybox --list); do test -e $name || ln -s busybox $name; done)"
+)
+"""A command that creates the files of a base image in /tmp/root."""
 NEEDS_JOB_ENGINE = [
     pytest.mark.skipif(os.geteuid() != 0, reason="the tests set up both kinds of users"),
     *map(pytest.mark.needs_tool, ("podman", "crun", "slirp4netns", "nft", "docker", "docker-compose", "newuidmap")),
 ]
 
 
-def make_harness(directory: Path, **isolation) -> RunnerHarness:
+def make_harness(directory: Path, level: str = "bwrap", **isolation) -> RunnerHarness:
     require_container_engine()
     directory.mkdir(exist_ok=True)
     settings = RunnerSettings(
         env=filter_environment(os.environ),
         grace=SHORT_GRACE,
-        isolation=IsolationSettings("bwrap", **isolation),
+        isolation=IsolationSettings(level, **isolation),
         image_dir=directory.parent / "images",
     )
     return RunnerHarness(directory, settings)

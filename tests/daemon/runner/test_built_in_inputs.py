@@ -67,6 +67,18 @@ INTERFACES = {
         sparse-checkout sparse-checkout-cone-mode fetch-depth fetch-tags show-progress lfs submodules
         set-safe-directory github-server-url allow-unsafe-pr-checkout -> ref commit
     """,
+    "docker/build-push-action": """
+        add-hosts allow annotations attests build-args build-contexts builder cache-from cache-to call cgroup-parent
+        context file labels load network no-cache no-cache-filters outputs platforms provenance pull push sbom secrets
+        secret-envs secret-files shm-size ssh tags target ulimit github-token -> imageid digest metadata
+    """,
+    "docker/setup-buildx-action": """
+        version driver driver-opts buildkitd-flags buildkitd-config buildkitd-config-inline use name endpoint platforms
+        append keep-state cache-binary cleanup -> name driver platforms nodes endpoint status flags
+    """,
+    "docker/setup-qemu-action": """
+        image platforms reset cache-image -> platforms
+    """,
 }
 """The inputs and, after the arrow, the outputs in the `action.yml` of each real action."""
 
@@ -82,7 +94,7 @@ def collect_function_strings(*modules: object) -> set[str]:
 
 @pytest.mark.parametrize("key", INTERFACES)
 def test_every_input_is_read_or_reported(key: str) -> None:
-    action = load_built_in(key)
+    action = load_built_in(key, has_own_engine=True)
     assert action is not None
     inputs, outputs = (set(names.split()) for names in INTERFACES[key].split("->"))
     declared = [*action.inputs, *action.unsupported, *action.unneeded]

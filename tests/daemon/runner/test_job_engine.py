@@ -51,9 +51,9 @@ jobs:
       - run: |
           mkdir -p root/bin && cp "$(command -v busybox)" root/bin
           for name in $(busybox --list); do test -e root/bin/$name || ln -s busybox root/bin/$name; done
-          docker build --quiet --tag app .
+          docker buildx build --quiet --tag app .
           test "$(podman run --rm app stat -c %u /owned)" = 70
-          docker-compose run --rm -T client
+          docker compose run --rm -T client
           curl --fail --silent --output /dev/null localhost:5432/true
           docker run --rm --volume "$PWD:/out" --user 65534:65534 app cp /out/ci.yml /out/copy
           docker run --rm --name again app sh -c 'exit 7' || echo "docker exited with $?."
@@ -98,6 +98,8 @@ def test_two_jobs_build_an_image_and_publish_the_same_port(user: int) -> None:
         result = run_as_ordinary_user(command, **options) if user else subprocess.run(command, **options)
         assert result.returncode == 0, result.stdout + result.stderr
         markers = ("docker exited with 7.", "Compose exited with 8.", "confined-42")
+        assert "cannot save" not in result.stdout
+        assert list(top.glob("state/**/layers/*/storage/overlay/*/diff/owned"))
         assert [result.stdout.count(marker) for marker in markers] == [2, 2, 2], result.stdout
         assert (
             subprocess.run(["pgrep", "-af", f"(podman|conmon|aardvark).*{name}"], capture_output=True, text=True).stdout

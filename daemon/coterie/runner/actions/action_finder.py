@@ -75,6 +75,7 @@ class ActionFinder:
         file: str = "",
     ) -> None:
         self.sources = sources
+        self.has_own_engine = False
         self._policy = policy
         self._workspace = workspace.source
         self._resolved_workspace = workspace.source.resolve()  # resolved before a step can replace it with a symlink
@@ -224,7 +225,7 @@ class ActionFinder:
 
     async def _load_remote(self, reference: RepositoryAction) -> ResolvedAction:
         is_overridden = self.sources.find_override(reference) is not None
-        built_in_action = None if is_overridden else load_built_in(reference.key)
+        built_in_action = None if is_overridden else load_built_in(reference.key, has_own_engine=self.has_own_engine)
         if built_in_action is not None:
             return ResolvedAction(reference, built_in_action)
         commit = None if is_overridden or self._lock is None else self._lock.find_commit(reference)

@@ -25,16 +25,22 @@ _ACTIONS: Final[Mapping[str, str]] = {
     "coterie/runner": "self_hosted_runner:SELF_HOSTED_RUNNER",
 }
 """`module:name` by lower-case `owner/repository[/path]`. All versions of an action share one implementation."""
+_OWN_ENGINE_ACTIONS: Final[Mapping[str, str]] = {
+    "docker/build-push-action": "docker_build:BUILD_PUSH",
+    "docker/setup-buildx-action": "docker_setup:SETUP_BUILDX",
+    "docker/setup-qemu-action": "docker_setup:SETUP_QEMU",
+}
+"""These are built in only for a job that has its own container engine, where the real ones cannot work."""
 
 
-def load_built_in(key: str) -> BuiltInAction | None:
+def load_built_in(key: str, *, has_own_engine: bool = False) -> BuiltInAction | None:
     """Import and return the built-in action for `key`, or return None if there is none."""
-    if key not in _ACTIONS:
+    if not is_built_in(key, has_own_engine=has_own_engine):
         return None
-    module, _, name = _ACTIONS[key].partition(":")
+    module, _, name = {**_ACTIONS, **_OWN_ENGINE_ACTIONS}[key].partition(":")
     return cast(BuiltInAction, getattr(import_module(f"{__name__}.{module}"), name))
 
 
-def is_built_in(key: str) -> bool:
+def is_built_in(key: str, *, has_own_engine: bool = False) -> bool:
     """Return whether `key` names a built-in action, without importing it."""
-    return key in _ACTIONS
+    return key in _ACTIONS or (has_own_engine and key in _OWN_ENGINE_ACTIONS)

@@ -7,7 +7,6 @@ Only the runner adds images, from a registry or from the machine's engine.
 """
 
 import errno
-import hashlib
 import os
 import shutil
 from collections.abc import AsyncGenerator, Sequence
@@ -18,10 +17,17 @@ from typing import Final
 
 import trio
 
-from coterie.runner.containers.directory_locks import REMOVED_PREFIX, lock_directory, remove_directory
 from coterie.runner.containers.engine import Engine, EngineFailed
 from coterie.runner.containers.image_names import normalize_image_name
 from coterie.runner.containers.job_engine import HELPER_COMMAND
+from coterie.runner.containers.saved_layers import SETS_DIR, SavedLayers
+from coterie.runner.containers.store_directories import (
+    REMOVED_PREFIX,
+    create_lock_files,
+    hash_name,
+    lock_directory,
+    remove_directory,
+)
 from coterie.sandbox.untrusted_files import remove_tree
 from coterie.system.disk import write_file_durably
 from coterie.system.wall_clock import unix_ms
@@ -30,10 +36,6 @@ UNUSED_S_MAX: Final = 14 * 24 * 3600.0
 CLEANUP_INTERVAL_S: Final = 3600.0
 OPEN_ATTEMPTS_MAX: Final = 3
 _SHARED: Final = "official"
-_LOCK_FILES: Final = tuple(
-    f"{driver}-{kind}/{kind}.lock" for driver in ("overlay", "vfs") for kind in ("images", "layers")
-)
-"""Podman cannot open a read-only store without these."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -93,7 +95,7 @@ class ImageStore:
         write_file_durably(self._get_entry(name), f"{image.id} {image.pulled_ms} {image.source_id}".encode())
 
     def _get_entry(self, name: str) -> Path:
-        return self._index / f"image-{_hash(normalize_image_name(name))}"
+        return self._index / f"image-{hash_name(normalize_image_name(name))}"
 
     async def remove_unused(self, podman: str, now_s: float) -> None:
         """Remove the images that no job has asked for recently, unless a job is running. Raise EngineFailed."""
@@ -116,12 +118,6 @@ class ImageStore:
             await engine.query("rmi", "--force", *ids)
 
 
-def create_lock_files(storage: Path) -> None:
-    for name in _LOCK_FILES:
-        (storage / name).parent.mkdir(parents=True, exist_ok=True)
-        (storage / name).touch()
-
-
 @dataclass(frozen=True, slots=True)
 class JobImageStores:
     """The stores of one job. Its images go to `private`, unless they may go to `shared`. It only reads `inherited`."""
@@ -141,7 +137,7 @@ async def open_job_stores(
     directory: Path, scopes: Sequence[str], temporary_dir: Path | None
 ) -> AsyncGenerator[JobImageStores]:
     """Open the stores for a job's cache scopes. Its images go to `temporary_dir`, or else to the first scope."""
-    scoped = [ImageStore(directory / _hash(scope)) for scope in dict.fromkeys(scopes)]
+    scoped = [ImageStore(directory / hash_name(scope)) for scope in dict.fromkeys(scopes)]
     shared, private = ImageStore(directory / _SHARED), ImageStore(temporary_dir) if temporary_dir else scoped.pop(0)
     with ExitStack() as stack:
         if temporary_dir:
@@ -153,7 +149,7 @@ async def open_job_stores(
 
 
 async def keep_stores_clean(directory: Path) -> None:
-    """Remove the unused images from all stores in `directory` periodically, until cancelled."""
+    """Remove the unused images and layers from all stores in `directory` periodically, until cancelled."""
     while True:
         for path in list(directory.glob("*")):  # noqa: ASYNC240 - there are few
             try:
@@ -170,9 +166,7 @@ async def _clean(path: Path) -> None:
         with lock_directory(path, is_exclusive=True) as is_abandoned:
             if is_abandoned:
                 await remove_directory(path, path.parent)
+    elif path.name == SETS_DIR:
+        await SavedLayers(path.parent).evict(unix_ms())
     elif (path / "index").exists():
         await ImageStore(path).remove_unused(shutil.which("podman") or "podman", unix_ms() / 1000)
-
-
-def _hash(text: str) -> str:
-    return hashlib.sha256(text.encode("utf-8", "replace")).hexdigest()[:32]

@@ -33,8 +33,14 @@ from coterie.system.locations import shorten_socket_path
 STARTS_MAX: Final = 3
 OUTPUT_BYTES_MAX: Final = 4 * 1024**2
 HELPER_COMMAND: Final = (sys.executable, "-I", "-m", "coterie.runner.job_helpers.engine")
-STEP_VARIABLES: Final[Mapping[str, str]] = {"CONTAINER_HOST": f"unix://{DOCKER_SOCKET}", "DOCKER_BUILDKIT": "0"}
-"""These make `podman` use the engine, and `docker build` use its builder instead of starting BuildKit."""
+STEP_VARIABLES: Final[Mapping[str, str]] = {
+    "CONTAINER_HOST": f"unix://{DOCKER_SOCKET}",  # `podman` uses the engine
+    "DOCKER_BUILDKIT": "0",  # clients use the engine's builder instead of BuildKit
+    "TESTCONTAINERS_RYUK_DISABLED": "true",  # nothing outlives the job, so no container has to clean up
+    # If the machine is itself a container, Testcontainers would look for published ports at another address.
+    "TESTCONTAINERS_HOST_OVERRIDE": "localhost",
+    "TESTCONTAINERS_CONNECTION_MODE": "docker_host",
+}
 _PACKAGES: Final = ("podman", "crun", SLIRP_PROGRAM, "iptables")
 _NETWORK_HELPER_DIRS: Final = (
     "/usr/lib/podman",
@@ -93,6 +99,15 @@ class JobEngineConfig:
     @property
     def state_dir(self) -> Path:
         return self.job_dir / "containers"
+
+    @property
+    def storage(self) -> Path:
+        return self.state_dir / "storage"
+
+    @property
+    def has_storage(self) -> bool:
+        """Whether the engine has been used."""
+        return os.path.lexists(self.storage)
 
     def listen(self) -> socket.socket:
         """Create the engine's directories and return its socket. Call this before the sandbox starts."""
@@ -169,7 +184,7 @@ class JobEngineService:
     async def _run(self) -> str:
         """Run the engine until it exits, and return the reason."""
         config = self.config
-        argv = (*HELPER_COMMAND, "serve", config.podman, str(config.state_dir / "storage"), *map(str, config.stores))
+        argv = (*HELPER_COMMAND, "serve", config.podman, str(config.storage), *map(str, config.stores))
         command, listener = JobCommand(argv, config.env, Path("/")), {"c": self._listener.fileno()}
         try:
             code, [output] = await _run_captured(self._processes, command, listener, "m")

@@ -22,8 +22,8 @@ INTERRUPTED = 130
 
 def main() -> None:
     """Run the task named on the command line and print its response."""
-    module, _, function = sys.argv[1].partition(".")
-    task = getattr(import_module(f"coterie.runner.job_helpers.{module}"), function or "run")
+    module, _, function = sys.argv[1].rpartition(".") if "." in sys.argv[1] else (sys.argv[1], "", "run")
+    task = getattr(import_module(f"coterie.runner.job_helpers.{module}"), function)
     try:
         response = task(**json.loads(os.environ.pop(REQUEST_VARIABLE)))
     except UserError as error:

@@ -1,23 +1,28 @@
-"""Prepares a job's own container engine before its sandbox starts."""
+"""Prepares a job's own container engine and its Docker client before its sandbox starts, and saves its layers after."""
 
 import os
 import socket
-from collections.abc import AsyncGenerator, Mapping
-from contextlib import asynccontextmanager
-from dataclasses import dataclass, field
+from collections.abc import AsyncGenerator, Callable, Mapping, Sequence
+from contextlib import ExitStack, asynccontextmanager
+from dataclasses import dataclass, field, replace
 from pathlib import Path
 
 import trio
 
+from coterie.runner.containers.docker_client import find_daemon_variables, find_user_plugins, install_plugins
 from coterie.runner.containers.engine import NoEngine
 from coterie.runner.containers.image_stores import JobImageStores, open_job_stores
 from coterie.runner.containers.job_engine import STEP_VARIABLES, JobEngineConfig, JobEngineService, find_job_engine
+from coterie.runner.containers.layer_extraction import JobStorage
+from coterie.runner.containers.saved_layers import LayerSet, SavedLayers
 from coterie.runner.jobs.environment import LAST_RESORT_DIR
+from coterie.runner.output.masks import Masker
 from coterie.sandbox.isolation.isolation import Confinement
 from coterie.sandbox.isolation.job_processes import JobProcesses
 from coterie.sandbox.untrusted_files import remove_tree
 from coterie.sandbox.workspace import Workspace
 from coterie.system.disk import translate_disk_errors
+from coterie.system.wall_clock import unix_ms
 from coterie_protocols.workflow.job_access import CacheAccess
 from coterie_protocols.workflow.job_authority import JobAuthority
 from coterie_protocols.workflow.model import PlannedJob
@@ -41,11 +46,13 @@ class EngineSetup:
 
 @dataclass(frozen=True, slots=True)
 class ImageAccess:
-    """The directory of the machine's image stores, and what the job may do with caches."""
+    """The directory of the machine's image stores, what the job may do with caches, and its secrets and log."""
 
     directory: Path
     authority: JobAuthority
     access: CacheAccess
+    masker: Masker
+    write: Callable[[str], None]
 
     @property
     def scopes(self) -> tuple[str, ...]:
@@ -67,20 +74,40 @@ async def prepare_engine(
         podman, remedy = await trio.to_thread.run_sync(find_job_engine, confinement, env.get("PATH", "")), ""
     except NoEngine as error:
         podman, remedy = "", str(error)
+    plugins: dict[str, str] = {}
+    if job.container is None and (podman or confinement.level == "host"):  # a container has its own programs
+        plugins = find_user_plugins()
+        with translate_disk_errors(workspace.home):
+            install_plugins(workspace.home, plugins, env.get("PATH", ""), has_own_engine=bool(podman))
     if not podman:
-        yield EngineSetup(confinement, remedy)
+        yield EngineSetup(confinement, remedy, find_daemon_variables() if confinement.level == "host" else {})
         return
-    job_dir = Path(confinement.job_dir)
-    temporary_dir = None if images.saves else job_dir.with_suffix(".images")
-    async with open_job_stores(images.directory.resolve(), images.scopes, temporary_dir) as stores:
-        storages = tuple(store.storage for store in stores.readable)
-        client_env = {**env, "HOME": str(workspace.to_job(workspace.home))}
-        config = JobEngineConfig(podman, job_dir, job_dir.with_suffix(".client"), storages, client_env)
-        try:
+    confinement = replace(confinement, shown=(*confinement.shown, *plugins.values()))
+    job_dir, image_dir = Path(confinement.job_dir), images.directory.resolve()
+    temporary_dir, layers = None if images.saves else job_dir.with_suffix(".images"), SavedLayers(image_dir)
+    async with open_job_stores(image_dir, images.scopes, temporary_dir) as stores:
+        with ExitStack() as stack:
+            storages = [store.storage for store in stores.readable]
+            sets = layers.open(stack, images.scopes, storages)
+            storages += [item.storage for item in sets]
+            client_env = {**env, "HOME": str(workspace.to_job(workspace.home))}
+            config = JobEngineConfig(podman, job_dir, job_dir.with_suffix(".client"), tuple(storages), client_env)
+            stack.callback(remove_tree, config.client_dir)
             with translate_disk_errors(config.client_dir):
-                listener = config.listen()
+                listener = stack.enter_context(config.listen())
                 os.symlink(podman, workspace.support / LAST_RESORT_DIR / "docker")
-            with listener:
-                yield EngineSetup(config.extend(confinement), "", STEP_VARIABLES, (config, listener, stores))
-        finally:
-            remove_tree(config.client_dir)
+            yield EngineSetup(config.extend(confinement), "", STEP_VARIABLES, (config, listener, stores))
+            # The files of a deployment's image may have secrets that other branches must not read.
+            if images.saves and job.environment is None and config.has_storage:
+                await _save_layers(layers, JobStorage(job_dir, config.storage), sets, stack, images)
+
+
+async def _save_layers(
+    layers: SavedLayers, storage: JobStorage, sets: Sequence[LayerSet], locks: ExitStack, images: ImageAccess
+) -> None:
+    try:
+        await layers.save(storage, images.scopes[0], sets, images.masker.reveals_secret)
+        locks.close()
+        await layers.evict(unix_ms())
+    except (OSError, ValueError) as error:
+        images.write(f"##[warning]cannot save the job's image layers for later jobs: {error}")

@@ -339,8 +339,9 @@ class JobRunner:
                 and (settings.uses_registry_logins or isolation.level == "host"),
                 kill_switch=request.kill_switch,
             )
-            images = ImageAccess(self._image_dir, authority, request.cache_access)
+            images = ImageAccess(self._image_dir, authority, request.cache_access, request.config.masker, setup.write)
             engine = await stack.enter_async_context(prepare_engine(request.job, workspace, confinement, env, images))
+            actions.has_own_engine = engine.prepared is not None
             request = replace(
                 request, config=replace(request.config, base_env={**engine.variables, **env}), store=store
             )

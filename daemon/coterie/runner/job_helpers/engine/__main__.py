@@ -4,6 +4,7 @@
   API on the listening socket that it inherits as descriptor 3. The images of each STORE are available read-only.
 - `store PODMAN STORE ARGUMENT...` runs a Podman command on an image store, outside any sandbox. The files get the
   owners and the format that the engines of jobs expect.
+- `measure DIRECTORY` prints the disk usage of a directory that has files of those users, in bytes.
 
 Podman cannot create the namespace itself, because a job is not allowed to run newuidmap(1).
 """
@@ -22,6 +23,7 @@ from pathlib import Path
 from tempfile import TemporaryDirectory
 from typing import Final
 
+from coterie.runner.job_helpers.engine.entry import ENTRY_FILE, describe_entry
 from coterie.runner.job_helpers.engine.health_checks import check_health
 from coterie.runner.job_helpers.engine.podman_api import PodmanApi
 from coterie.runner.job_helpers.engine.removal_waits import RemovalWaits
@@ -67,17 +69,25 @@ json.dump(container, sys.stdout)
 
 
 def main() -> None:
-    mode, podman, storage, *arguments = sys.argv[1:]
+    mode, *arguments = sys.argv[1:]
     enter_engine_namespace(is_in_job=mode == "serve")
+    if mode == "measure":
+        os.execvp("du", ["du", "--summarize", "--block-size=1", "--", *arguments])
+    podman, storage, *arguments = arguments
     unshare(CLONE_NEWNS)
     mount("", "/", MS_REC | MS_PRIVATE)
     if mode == "serve":
-        sys.exit(_serve(podman, _configure(Path(ENGINE_RUNTIME_DIR), storage, arguments)))
-    os.execve(podman, [podman, "--root", storage, *arguments], _configure(Path(_STORE_RUNTIME_DIR), storage, ()))
+        with open(ENTRY_FILE, "w", encoding="utf-8") as entry:
+            variables = _configure(Path(ENGINE_RUNTIME_DIR), storage, arguments)
+            variables["HOME"] = _create_home(Path(ENGINE_RUNTIME_DIR))
+            entry.write(describe_entry(podman, variables))
+        sys.exit(_serve(podman, {**os.environ, **variables}))
+    variables = _configure(Path(_STORE_RUNTIME_DIR), storage, ())
+    os.execve(podman, [podman, "--root", storage, *arguments], {**os.environ, **variables})
 
 
 def _configure(runtime_dir: Path, storage: str, stores: Sequence[str]) -> dict[str, str]:
-    """Write Podman's settings to a new file system on `runtime_dir`, and return its environment."""
+    """Write Podman's settings to a new file system on `runtime_dir`, and return the variables that select them."""
     mount("tmpfs", str(runtime_dir), MS_NOSUID | MS_NODEV, "mode=700")
     mount("tmpfs", _CGROUP_DIR, MS_NOSUID | MS_NODEV, "size=1m")  # the job's own limits apply to its containers
     settings: _Tables = {
@@ -113,7 +123,6 @@ def _configure(runtime_dir: Path, storage: str, stores: Sequence[str]) -> dict[s
         "storage.options": {"additionalimagestores": list(stores)},
     }
     return {
-        **os.environ,
         "CONTAINERS_CONF": _write_settings(runtime_dir / "containers.conf", settings),
         "CONTAINERS_STORAGE_CONF": _write_settings(runtime_dir / "storage.conf", storage_settings),
         "XDG_RUNTIME_DIR": str(runtime_dir),
@@ -144,11 +153,14 @@ def _write_settings(file: Path, tables: _Tables) -> str:
     return str(file)
 
 
+def _create_home(runtime_dir: Path) -> str:
+    (registries := runtime_dir / "home/.config/containers/registries.conf.d").mkdir(parents=True)
+    (registries / "docker.conf").write_text(_REGISTRIES, encoding="utf-8")
+    return str(runtime_dir / "home")
+
+
 def _serve(podman: str, env: Mapping[str, str]) -> int:
     """Run the service until it exits, and return its exit code."""
-    home = Path(env["XDG_RUNTIME_DIR"], "home")
-    (registries := home / ".config/containers/registries.conf.d").mkdir(parents=True)
-    (registries / "docker.conf").write_text(_REGISTRIES, encoding="utf-8")
     api = PodmanApi(f"{env['XDG_RUNTIME_DIR']}/podman.sock")
     with socket.socket(socket.AF_UNIX) as listener:
         listener.bind(api.socket_path)
@@ -157,7 +169,7 @@ def _serve(podman: str, env: Mapping[str, str]) -> int:
             die_with_parent(signal.SIGKILL)
             os.dup2(listener.fileno(), _LISTENER_FD)
             activation = {"LISTEN_FDS": "1", "LISTEN_PID": str(os.getpid())}  # see sd_listen_fds(3)
-            os.execve(podman, [podman, "system", "service", "--time=0"], {**env, **activation, "HOME": str(home)})
+            os.execve(podman, [podman, "system", "service", "--time=0"], {**env, **activation})
     waits = RemovalWaits(api)
     threading.Thread(target=_accept, args=(socket.socket(fileno=_LISTENER_FD), waits), daemon=True).start()
     with suppress(ConnectionError, HTTPException):  # the service has exited, and its output says why

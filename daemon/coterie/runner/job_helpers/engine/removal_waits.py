@@ -1,7 +1,8 @@
 """Gives `docker run --rm` the exit code of its container.
 
 The client waits for the container's removal, and Podman 4.3 answers that request with the exit code 0. This module
-answers it instead, from Podman's events. It copies all other traffic unchanged, and protects nothing.
+answers it instead, from Podman's events. It also answers the request to prune the build cache, which Podman does not
+have and on which `docker system prune` would fail. It copies all other traffic unchanged, and protects nothing.
 """
 
 import json
@@ -16,6 +17,7 @@ from coterie.runner.job_helpers.engine.podman_api import PodmanApi
 from coterie.sandbox.processes.socket_copy import CHUNK_BYTES, copy_until_eof
 
 _WAIT_REQUEST: Final = re.compile(rb"POST (?:/v[\d.]+)?/containers/([\w.-]+)/wait\?condition=removed HTTP/1\.1\r\n")
+_PRUNE_REQUEST: Final = re.compile(rb"POST (?:/v[\d.]+)?/build/prune[? ]")
 _RESPONSE_HEAD: Final = b"HTTP/1.1 200 OK\r\nContent-Type: application/json\r\nConnection: close\r\n\r\n"
 _NEVER_RAN: Final = 125
 
@@ -48,6 +50,9 @@ class RemovalWaits:
                     request = _WAIT_REQUEST.match(chunk)
                     if request and (container := self._api.inspect(request[1].decode()).get("Id")):
                         self._answer(client, container)
+                        break
+                    if _PRUNE_REQUEST.match(chunk):
+                        client.sendall(_RESPONSE_HEAD + b"{}")
                         break
                     podman.sendall(chunk)
             with suppress(OSError):

@@ -1,18 +1,32 @@
-"""Keeps a directory from being removed while the jobs of any process use it."""
+"""Names, creates and removes the directories of images. A lock keeps one while the jobs of any process use it."""
 
 import fcntl
+import hashlib
 import os
 from collections.abc import Generator
 from contextlib import contextmanager
 from pathlib import Path
 from typing import Final
-from uuid import uuid4
 
 import trio
 
 from coterie.sandbox.untrusted_files import remove_tree
 
 REMOVED_PREFIX: Final = "removed-"
+_LOCK_FILES: Final = tuple(
+    f"{driver}-{kind}/{kind}.lock" for driver in ("overlay", "vfs") for kind in ("images", "layers")
+)
+"""Podman cannot open a read-only store without these."""
+
+
+def hash_name(text: str) -> str:
+    return hashlib.sha256(text.encode("utf-8", "replace")).hexdigest()[:32]
+
+
+def create_lock_files(storage: Path) -> None:
+    for name in _LOCK_FILES:
+        (storage / name).parent.mkdir(parents=True, exist_ok=True)
+        (storage / name).touch()
 
 
 @contextmanager
@@ -38,5 +52,5 @@ def lock_directory(directory: Path, *, is_exclusive: bool = False, waits: bool =
 
 async def remove_directory(directory: Path, trash_dir: Path) -> None:
     """Remove a directory that is locked exclusively. An interruption leaves the rest in `trash_dir`."""
-    moved = directory.rename(trash_dir / f"{REMOVED_PREFIX}{uuid4().hex}")  # noqa: ASYNC240 - it takes no time
+    moved = directory.rename(trash_dir / f"{REMOVED_PREFIX}{os.urandom(16).hex()}")  # noqa: ASYNC240 - it takes no time
     await trio.to_thread.run_sync(remove_tree, moved, abandon_on_cancel=True)

@@ -1,0 +1,83 @@
+"""Tests that the Docker client in steps has the user's daemon and plugins, and that other clients work."""
+
+import hashlib
+import json
+import sys
+from pathlib import Path
+
+import pytest
+
+from coterie.runner.containers.docker_client import find_daemon_variables
+from support.job_engine import NEEDS_JOB_ENGINE, SAVE_BUSYBOX, make_harness, run
+
+pytestmark = NEEDS_JOB_ENGINE
+
+PLUGIN = """#!/bin/sh
+[ "$1" = docker-cli-plugin-metadata ] && exec echo '{"SchemaVersion": "0.1.0", "Vendor": "test"}'
+echo "the user's plugin: $*"
+"""
+
+
+@pytest.fixture
+def docker_dir(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Path:
+    (directory := tmp_path / "user/.docker").mkdir(parents=True)
+    monkeypatch.setenv("DOCKER_CONFIG", str(directory))
+    for name in ("DOCKER_HOST", "DOCKER_CONTEXT", "CONTAINER_HOST"):
+        monkeypatch.delenv(name, raising=False)
+    return directory
+
+
+@pytest.mark.parametrize("level", ["host", "bwrap"])
+async def test_steps_get_the_users_plugins_and_only_without_a_sandbox_the_users_daemon(
+    tmp_path: Path, docker_dir: Path, monkeypatch: pytest.MonkeyPatch, level: str
+) -> None:
+    (plugin := docker_dir / "cli-plugins/docker-compose").parent.mkdir()
+    plugin.write_text(PLUGIN)
+    plugin.chmod(0o755)
+    harness = make_harness(tmp_path / "runner", level, hidden=(docker_dir,))
+    monkeypatch.setenv("DOCKER_HOST", host := f"unix://{tmp_path}/docker.sock")
+    await harness.run_steps(
+        '- run: docker compose up && true >~/.docker/cli-plugins/docker-compose && echo "<$DOCKER_HOST>"'
+    )
+    assert {"the user's plugin: compose up", f"<{host}>" if level == "host" else "<>"} <= set(harness.log.lines)
+    assert plugin.read_text() == PLUGIN
+
+
+def test_the_users_context_selects_the_daemon(docker_dir: Path) -> None:
+    (docker_dir / "config.json").write_text('{"currentContext": "rootless"}')
+    assert "DOCKER_HOST" not in find_daemon_variables()
+    (context := docker_dir / "contexts/meta" / hashlib.sha256(b"rootless").hexdigest()).mkdir(parents=True)
+    (context / "meta.json").write_text(json.dumps({"Endpoints": {"docker": {"Host": "unix:///rootless.sock"}}}))
+    assert find_daemon_variables()["DOCKER_HOST"] == "unix:///rootless.sock"
+
+
+SERVER_TEST = """
+from urllib.request import urlopen
+from testcontainers.core.container import DockerContainer
+from testcontainers.core.wait_strategies import LogMessageWaitStrategy
+
+command = "sh -c 'echo served >/page && httpd -p 80 -h / && echo ready && exec sleep 60'"
+container = DockerContainer("app").with_command(command).with_exposed_ports(80)
+with container.waiting_for(LogMessageWaitStrategy("ready")):
+    print(urlopen(f"http://{container.get_container_host_ip()}:{container.get_exposed_port(80)}/page").read())
+    print("exec", container.exec("false").exit_code)
+"""
+
+
+@pytest.mark.nightly
+async def test_compose_builds_and_testcontainers_serves(tmp_path: Path, docker_dir: Path) -> None:
+    steps = f"""
+- run: |
+    {SAVE_BUSYBOX}
+    mv /tmp/root . && DOCKER_BUILDKIT=1 docker compose build
+    {sys.executable} server_test.py
+    test -z "$(docker ps --all --quiet)"
+"""
+    files = {
+        "Dockerfile": "FROM scratch\nCOPY root /",
+        "compose.yml": "services: {app: {image: app, build: .}}",
+        "server_test.py": SERVER_TEST,
+    }
+    harness = make_harness(tmp_path / "runner")
+    assert (await run(harness, steps, files=files)).status == "success", harness.log.text
+    assert {r"b'served\n'", "exec 1"} <= set(harness.log.lines)
