@@ -165,6 +165,8 @@ def test_reports_missing_plugins_of_the_client(predict: Predict) -> None:
     compose, buildx = (f"docker {name} is not installed on this machine" for name in ("compose", "buildx"))
     assert predict(steps, job_engine_remedy="") == [compose]
     assert predict(steps, level="host") == [buildx, compose]
+    bake = "docker buildx bake is not available in the job's own engine"
+    assert predict("- uses: docker/bake-action@v6", job_engine_remedy="") == [bake]
     assert predict("- uses: docker/setup-compose-action@v1\n" + steps, job_engine_remedy="") == []
 
 

@@ -39,9 +39,8 @@ _INSTALLING_ACTION: Final = re.compile(r"install|setup|pkgs|packages|tool")
 _ALWAYS_PRESENT: Final = ("bash", "sh", "time")
 _WINDOWS_SHELLS: Final = ("cmd", "powershell")
 _DOCKER_ACTIONS: Final = {
-    **dict.fromkeys(
-        ("docker/bake-action", "docker/build-push-action", "docker/setup-buildx-action"), ("buildx", "build")
-    ),
+    **dict.fromkeys(("docker/build-push-action", "docker/setup-buildx-action"), ("buildx", "build")),
+    "docker/bake-action": ("buildx", "bake"),
     **dict.fromkeys(("docker/login-action", "docker/setup-qemu-action", "addnab/docker-run-action"), ("run",)),
     **dict.fromkeys(("hoverkraft-tech/compose-action", "isbang/compose-action"), ("compose", "up")),
 }
@@ -115,6 +114,9 @@ class StepInspector:
         if self._in_container or (needs_engine and remedy):  # the remedy may provide the client too
             return
         has_own_engine = machine.is_sandboxed and not remedy
+        if has_own_engine and call.arguments[:2] in (("buildx", "bake"), ("buildx", "imagetools")):
+            problem = f"docker buildx {call.arguments[1]} is not available in the job's own engine"
+            yield Obstacle("tool", problem, "use `docker buildx build`, or a machine with Docker and `isolation: host`")
         if call.program == "docker-compose" or not has_own_engine:
             yield from self._inspect_program(call.program)
         uses_machine_docker = call.program != "podman" and not machine.is_sandboxed and machine.has_program("docker")

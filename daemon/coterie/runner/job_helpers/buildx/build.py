@@ -102,13 +102,16 @@ def _find_logins() -> dict[str, object]:
     """Return the logins of `docker login` and `podman login`, which the engine's own directories would hide."""
     runtime_dirs = (f"/tmp/podman-run-{os.getuid()}", f"/run/user/{os.getuid()}", os.environ.get("XDG_RUNTIME_DIR"))
     docker_dir = os.environ.get("DOCKER_CONFIG") or Path.home() / ".docker"
-    files = (*(f"{path}/containers/auth.json" for path in runtime_dirs if path), os.environ.get("REGISTRY_AUTH_FILE"))
+    files = [Path(path, "containers/auth.json") for path in runtime_dirs if path]
+    files += [Path(os.environ.get("REGISTRY_AUTH_FILE", "")), Path(docker_dir, "config.json")]
     # docker/login-action writes a login that has a `scope` to a directory of Buildx.
-    scoped = sorted(Path(os.environ.get("BUILDX_CONFIG") or f"{docker_dir}/buildx").glob("config/**/config.json"))
+    files += sorted(Path(os.environ.get("BUILDX_CONFIG") or f"{docker_dir}/buildx").glob("config/**/config.json"))
     logins: dict[str, object] = {}
-    for file in filter(os.path.isfile, filter(None, (*files, f"{docker_dir}/config.json", *scoped))):
+    for file in files:
+        if not os.path.isfile(file):
+            continue
         try:
-            logins |= json.loads(Path(file).read_bytes() or "{}").get("auths") or {}
+            logins |= json.loads(file.read_bytes() or "{}").get("auths") or {}
         except (ValueError, AttributeError, TypeError):
             raise UserError(f"cannot read the registry logins in {file}: it is not a valid configuration") from None
     return logins
