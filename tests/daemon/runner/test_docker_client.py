@@ -21,6 +21,7 @@ echo "the user's plugin: $*"
 @pytest.fixture
 def docker_dir(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Path:
     (directory := tmp_path / "user/.docker").mkdir(parents=True)
+    (directory / "config.json").write_text("{}")  # Podman fails without it
     monkeypatch.setenv("DOCKER_CONFIG", str(directory))
     for name in ("DOCKER_HOST", "DOCKER_CONTEXT", "CONTAINER_HOST"):
         monkeypatch.delenv(name, raising=False)

@@ -70,15 +70,8 @@ async def prepare_engine(
     job: PlannedJob, workspace: Workspace, confinement: Confinement, env: Mapping[str, str], images: ImageAccess
 ) -> AsyncGenerator[EngineSetup]:
     """Create the engine's socket and directories, and remove them on exit. Raise DiskFailed on disk errors."""
-    try:
-        podman, remedy = await trio.to_thread.run_sync(find_job_engine, confinement, env.get("PATH", "")), ""
-    except NoEngine as error:
-        podman, remedy = "", str(error)
-    plugins: dict[str, str] = {}
-    if job.container is None and (podman or confinement.level == "host"):  # a container has its own programs
-        plugins = find_user_plugins()
-        with translate_disk_errors(workspace.home):
-            install_plugins(workspace.home, plugins, env.get("PATH", ""), has_own_engine=bool(podman))
+    with translate_disk_errors(workspace.home):
+        podman, remedy, plugins = await trio.to_thread.run_sync(_set_up_programs, job, workspace, confinement, env)
     if not podman:
         yield EngineSetup(confinement, remedy, find_daemon_variables() if confinement.level == "host" else {})
         return
@@ -100,6 +93,22 @@ async def prepare_engine(
             # The files of a deployment's image may have secrets that other branches must not read.
             if images.saves and job.environment is None and config.has_storage:
                 await _save_layers(layers, JobStorage(job_dir, config.storage), sets, stack, images)
+
+
+def _set_up_programs(
+    job: PlannedJob, workspace: Workspace, confinement: Confinement, env: Mapping[str, str]
+) -> tuple[str, str, dict[str, str]]:
+    """Return Podman or else a remedy, and the user's plugins that the job got. Searching the PATH can be slow."""
+    search_path = env.get("PATH", "")
+    try:
+        podman, remedy = find_job_engine(confinement, search_path), ""
+    except NoEngine as error:
+        podman, remedy = "", str(error)
+    if job.container is not None or not (podman or confinement.level == "host"):  # a container has its own programs
+        return podman, remedy, {}
+    plugins = find_user_plugins()
+    install_plugins(workspace.home, plugins, search_path, has_own_engine=bool(podman))
+    return podman, remedy, plugins
 
 
 async def _save_layers(
