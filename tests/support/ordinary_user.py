@@ -24,7 +24,12 @@ _TUN = "/dev/net/tun"
 
 def run_as_ordinary_user(command: list[str], **options) -> subprocess.CompletedProcess:
     with tempfile.TemporaryDirectory() as directory:
-        return subprocess.run([sys.executable, "-P", __file__, directory, *command], **options)
+        return subprocess.run([*build_wrapper(Path(directory)), *command], **options)
+
+
+def build_wrapper(directory: Path) -> list[str]:
+    """Return the prefix of such a command. It writes a file to `directory`."""
+    return [sys.executable, "-P", __file__, str(directory)]
 
 
 def _enter(directory: Path) -> None:
