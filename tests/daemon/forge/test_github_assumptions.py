@@ -15,8 +15,10 @@ from dataclasses import dataclass
 import pytest
 
 from coterie.forge.api import GitHubApi, http_client
+from coterie.forge.branch_rules import RequiredCheck, identify_sources
 from coterie.forge.hosts import parse_host
 from coterie.forge.relay.protection import is_branch_protected
+from coterie.forge.repositories.forge_actions import ForgeActions
 from coterie.forge.repositories.forge_queries import fetch_status, fetch_statuses
 from coterie.forge.responses import ApiError
 from coterie.forge.tokens import Token
@@ -46,7 +48,8 @@ async def scratch(tmp_path):
         else:
             github, name = stack.enter_context(serve_forge(FakeForge())), "acme/app"
             github.state.git_root = tmp_path
-            github.state.push(name, {".github/workflows/ci.yml": "on: push"}, private=True)
+            repo = github.state.push(name, {".github/workflows/ci.yml": "on: push"}, private=True)
+            repo.start_actions("push", repo.commit, "ci.yml", "ci.yml")
             host, token = parse_host(github.url, github.get_environment()), "token"
         async with http_client() as http:
             scratch = Scratch(GitHubApi(host, Token(token, "SCRATCH_TOKEN"), http), name)
@@ -95,6 +98,18 @@ async def test_a_workflow_is_disabled_and_enabled_by_its_file_name(scratch):
         workflows = (await scratch.get("/actions/workflows"))["workflows"]
         states += [item["state"] for item in workflows if item["path"] == ".github/workflows/ci.yml"]
     assert states == ["disabled_manually", "active"]
+
+
+async def test_the_actions_app_can_be_told_from_other_apps(scratch):
+    [check] = await identify_sources(scratch.api, [RequiredCheck("a", (scratch.branch,), app_id=1)], "")
+    assert check.source == "other"
+
+
+async def test_the_first_listed_run_has_the_highest_number(scratch):
+    actions = ForgeActions(scratch.api, scratch.name)
+    runs = (await scratch.get("/actions/workflows/ci.yml/runs"))["workflow_runs"]
+    assert await actions.fetch_last_number("ci.yml") == max((run["run_number"] for run in runs), default=0)
+    assert not (await actions.fetch_states()).is_turned_off
 
 
 async def test_a_ruleset_is_told_apart_from_a_protection_rule(scratch):
