@@ -135,6 +135,32 @@ async def test_shared_memory_counts(tmp_path: Path, level: str, kind: str) -> No
     assert "The job exceeded its memory limit of 150 MiB (job_memory)." in reason
 
 
+CONCEALMENTS = {
+    "it denies tracing": "libc.prctl(4, 0); hog()  # PR_SET_DUMPABLE",
+    "its main thread has exited": "threading.Thread(target=hog).start(); libc.pthread_exit(None)",
+    # A mount point can be renamed from a namespace in which nothing is mounted on it.
+    "it has renamed /proc": """
+root = os.open("/", os.O_PATH)
+assert libc.unshare(0x10020000) == libc.mount(b"", b"/tmp", b"tmpfs", 0, None) == 0  # CLONE_NEWUSER | CLONE_NEWNS
+os.chdir("/tmp")
+assert libc.pivot_root(b".", b".") == libc.umount2(b".", 2) == 0  # MNT_DETACH
+os.rename("proc", "moved", src_dir_fd=root, dst_dir_fd=root)
+os.mkdir("proc", dir_fd=root)
+hog()""",
+}
+
+
+@pytest.mark.usefixtures("no_groups")
+@pytest.mark.parametrize("kind", CONCEALMENTS)
+async def test_a_concealed_process_counts_toward_the_memory_limit(tmp_path: Path, kind: str) -> None:
+    if "/proc" in kind and os.geteuid() != 0:
+        pytest.skip("only root's jobs have a writable root directory without a skeleton")
+    definitions = "libc = ctypes.CDLL(None)\ndef hog(): data = b'x' * 200_000_000; time.sleep(10)"
+    script = f"{PYTHON} - <<'END'\nimport ctypes, os, threading, time\n{definitions}\n{CONCEALMENTS[kind]}\nEND"
+    reason = await run_until_failure(make_harness(tmp_path, "bwrap", ResourceLimits(memory=150 * MIB)), script)
+    assert "The job exceeded its memory limit of 150 MiB (job_memory)." in reason
+
+
 @pytest.mark.usefixtures("no_groups")
 @pytest.mark.parametrize("level", PRIVATE_SHM_LEVELS)
 @pytest.mark.parametrize("hog", [PERSISTENT_FILE, PERSISTENT_SEGMENT])

@@ -36,6 +36,7 @@ from coterie.sandbox.processes.process_table import (
     list_children,
     list_live_processes,
     open_children_file,
+    pin_proc,
     try_signal,
 )
 from coterie.sandbox.processes.shared_memory import isolate_shared_memory
@@ -288,6 +289,7 @@ def confine(
                 layers_dir=layers_dir,
             )
             layers.append(layers_fd)
+            pin_proc()
         case "landlock":
             isolate_shared_memory(memory)
             apply_landlock([job_dir, *devices], shown, hidden, token_files)

@@ -1,5 +1,6 @@
 """Reads the process table from proc(5) for supervisors. This module may only import the standard library."""
 
+import io
 import os
 import stat
 from collections.abc import Iterator
@@ -7,6 +8,36 @@ from collections.abc import Iterator
 UNKNOWN = 0  # the owner ID of processes that cannot be attributed to a command
 READ_BYTES = 4096
 TRACKING_VARIABLE = "COTERIE_TRACKING_ID"
+_proc_dir: list[int] = []
+"""The descriptor from `pin_proc`, if any."""
+
+
+def pin_proc() -> None:
+    """Keep reading the file system that is mounted on /proc now.
+
+    A job with a writable root directory can rename or remove that mount point from a mount namespace of its own.
+    """
+    _proc_dir[:] = [os.open("/proc", os.O_PATH | os.O_DIRECTORY | os.O_CLOEXEC)]
+
+
+def _locate(name: str) -> tuple[str, int | None]:
+    """Return the path and the `dir_fd` of an entry of /proc."""
+    return (name, _proc_dir[0]) if _proc_dir else (f"/proc/{name}", None)
+
+
+def open_proc_file(name: str) -> io.BufferedReader:
+    """Open a file that is named relative to /proc."""
+    path, parent = _locate(name)
+    return io.BufferedReader(io.FileIO(os.open(path, os.O_RDONLY | os.O_CLOEXEC, dir_fd=parent)), READ_BYTES)
+
+
+def _list_proc_dir(name: str) -> list[str]:
+    path, parent = _locate(name)
+    directory = os.open(path, os.O_RDONLY | os.O_DIRECTORY | os.O_CLOEXEC, dir_fd=parent)
+    try:
+        return os.listdir(directory)
+    finally:
+        os.close(directory)
 
 
 def try_signal(pid: int, number: int) -> None:
@@ -38,19 +69,21 @@ def list_children(file: int | None) -> list[int]:
 
 def list_live_processes() -> dict[int, tuple[int, int]]:
     """Return the parent PID and session ID of every process except zombies."""
-    states = {int(name): read_process_state(int(name)) for name in os.listdir("/proc") if name.isdigit()}
+    states = {int(name): read_process_state(int(name)) for name in _list_proc_dir(".") if name.isdigit()}
     return {pid: state for pid, state in states.items() if state is not None}
 
 
 def read_process_state(pid: int) -> tuple[int, int] | None:
     """Return a process's parent PID and session ID, or None if it is dead."""
     try:
-        with open(f"/proc/{pid}/stat", "rb", buffering=0) as file:
+        with open_proc_file(f"{pid}/stat") as file:
             # Format (proc(5)): pid (comm) state ppid pgrp session …, where comm may contain spaces and parentheses.
-            fields = file.read(1024).rpartition(b")")[2].split(None, 5)
+            fields = file.read1(1024).rpartition(b")")[2].split(None, 18)
     except (FileNotFoundError, ProcessLookupError, PermissionError):
         return None
-    return None if fields[0] in (b"Z", b"X") else (int(fields[1]), int(fields[3]))
+    # The state is that of the main thread, which other threads can outlive.
+    is_dead = fields[0] in (b"Z", b"X") and int(fields[17]) <= 1
+    return None if is_dead else (int(fields[1]), int(fields[3]))
 
 
 def find_owner(pid: int, parents: dict[int, int], owners: dict[int, int]) -> int | None:
@@ -77,12 +110,28 @@ def list_descendants() -> list[int]:
 def measure_process_memory(pid: int, exact: bool) -> int:
     """Return a process's memory use in bytes.
 
-    With `exact`, return its proportional share of anonymous memory (PSS). Otherwise, return its resident anonymous
-    memory plus the shared memory that it has mapped.
+    With `exact`, return its proportional share of anonymous memory (PSS), or all of it if the process cannot be traced.
+    Otherwise, return its resident anonymous memory plus the shared memory that it has mapped.
     """
-    name, field_names = ("smaps_rollup", (b"Pss_Anon:",)) if exact else ("status", (b"RssAnon:", b"RssShmem:"))
+    if used := _measure_thread_memory(str(pid), exact):
+        return used
     try:
-        with open(f"/proc/{pid}/{name}", "rb") as file:
+        threads = _list_proc_dir(f"{pid}/task")  # a main thread that has exited shows no memory
+    except (FileNotFoundError, ProcessLookupError, PermissionError):
+        return 0
+    return next(filter(None, (_measure_thread_memory(f"{pid}/task/{thread}", exact) for thread in threads)), 0)
+
+
+def _measure_thread_memory(directory: str, exact: bool) -> int:
+    if not exact:
+        return _sum_sizes(f"{directory}/status", b"RssAnon:", b"RssShmem:")
+    # A process that denies tracing or has changed its user reveals only its status.
+    return _sum_sizes(f"{directory}/smaps_rollup", b"Pss_Anon:") or _sum_sizes(f"{directory}/status", b"RssAnon:")
+
+
+def _sum_sizes(name: str, *field_names: bytes) -> int:
+    try:
+        with open_proc_file(name) as file:
             return sum(int(line.split()[1]) * 1024 for line in file if line.startswith(field_names))
     except (FileNotFoundError, ProcessLookupError, PermissionError):
         return 0
@@ -92,12 +141,13 @@ def stat_open_files(processes: list[int]) -> Iterator[os.stat_result]:
     """Yield the status of each file that `processes` have open, once per descriptor."""
     for pid in processes:
         try:
-            descriptors = os.listdir(f"/proc/{pid}/fd")
+            descriptors = _list_proc_dir(f"{pid}/fd")
         except OSError:
             continue  # the process has exited or changed its user
         for number in descriptors:
+            path, parent = _locate(f"{pid}/fd/{number}")
             try:
-                yield os.stat(f"/proc/{pid}/fd/{number}")
+                yield os.stat(path, dir_fd=parent)
             except OSError:
                 continue
 
@@ -133,7 +183,7 @@ def read_tracked_command(pid: int) -> int:
     """Return the command ID from a process's tracking variable, or UNKNOWN."""
     prefix = TRACKING_VARIABLE.encode() + b"="
     try:
-        with open(f"/proc/{pid}/environ", "rb") as file:
+        with open_proc_file(f"{pid}/environ") as file:
             entries = [entry for entry in file.read().split(b"\0") if entry.startswith(prefix)]
     except (FileNotFoundError, ProcessLookupError, PermissionError):
         return UNKNOWN

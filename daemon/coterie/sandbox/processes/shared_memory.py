@@ -10,7 +10,7 @@ import os
 
 from coterie.sandbox.processes.namespaces import build_shm_options
 from coterie.sandbox.processes.process_calls import open_memfd
-from coterie.sandbox.processes.process_table import list_writable_paths, stat_open_files
+from coterie.sandbox.processes.process_table import list_writable_paths, open_proc_file, stat_open_files
 from coterie.sandbox.processes.system_calls import (
     CLONE_NEWIPC,
     CLONE_NEWNS,
@@ -23,7 +23,7 @@ from coterie.sandbox.processes.system_calls import (
 )
 
 SHM_DIR = "/dev/shm"
-_SEGMENTS = "/proc/sysvipc/shm"
+_SEGMENTS = "sysvipc/shm"
 _CREATOR, _ATTACHED, _RSS = 4, 6, 14  # columns: creator PID, attach count, resident bytes
 
 
@@ -96,7 +96,7 @@ class SharedMemory:
         """
         total, is_counted = 0, False
         try:
-            with open(f"/proc/{pid}/smaps", "rb") as file:
+            with open_proc_file(f"{pid}/smaps") as file:
                 for line in file:
                     fields = line.split(None, 5)
                     if not fields[0].endswith(b":"):  # a new mapping: address, perms, offset, device, inode, path
@@ -197,7 +197,7 @@ def _list_shm_names() -> set[str]:
 def _read_segments() -> dict[int, list[int]]:
     """Return the rows of /proc/sysvipc/shm by segment ID."""
     try:
-        with open(_SEGMENTS, "rb") as file:
+        with open_proc_file(_SEGMENTS) as file:
             rows = [list(map(int, line.split())) for line in file.readlines()[1:]]
     except FileNotFoundError:
         return {}  # the kernel has no System V IPC
