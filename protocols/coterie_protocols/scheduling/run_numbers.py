@@ -34,15 +34,15 @@ def find_runs(name: str, runs: "Iterable[Run]") -> "list[Run]":
     """Return the runs whose ids start with `name` or, if there are none, the newest attempt with that numeric id."""
     runs = tuple(runs)
     matches = [run for run in runs if run.id.startswith(name)] if name else []
-    return matches or find_by_numeric_id(name, runs)
+    return matches or list_attempts(name, runs)[-1:]
 
 
-def find_by_numeric_id(name: str, runs: "Iterable[Run]") -> "list[Run]":
-    """Return the newest attempt with this numeric id, if any."""
+def list_attempts(name: str, runs: "Iterable[Run]") -> "list[Run]":
+    """Return the runs that claim this numeric id, newest last. Any submitter can add one."""
     if not (name.isascii() and name.isdecimal()) or len(name) > len(str(_ID_LIMIT)):
         return []
     attempts = [run for run in runs if to_numeric_id(get_first_run(run)) == int(name)]
-    return sorted(attempts, key=_get_attempt_order)[-1:]
+    return sorted(attempts, key=_get_attempt_order)
 
 
 def _get_attempt_order(run: "Run") -> tuple[int, RunId]:

@@ -19,7 +19,7 @@ def _identify_repository(git: RunMetadata) -> str:
 
     Only a submitter's form has a slash before the scope's first `@`. Watched clones differ in ID, but share caches.
     """
-    if (provenance := git.provenance) is not None and provenance.is_fetched:
+    if (provenance := git.provenance) is not None and (provenance.is_fetched or git.repeats_fetch):
         return provenance.repository_id if provenance.is_added else f"fetched@{_name_repository(git)}"
     return _name_repository(git).replace("@", "%40")
 

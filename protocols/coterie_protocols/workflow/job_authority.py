@@ -49,8 +49,9 @@ class JobAuthority:
     """The most that the jobs of a run may do.
 
     `requester` is the member for which a poller submitted the run, if any. A job restores caches from `cache_scopes`
-    in order, and saves them in the first. `cache_access` applies unless the workflow has a `cache-mode`. `denied` has
-    the reason for each environment that the run cannot use, and `approvers` has those that require approval.
+    in order, and saves them in the first. `cache_access` applies unless the workflow has a `cache-mode`, which cannot
+    exceed `cache_access_max`. `denied` has the reason for each environment that the run cannot use, and `approvers` has
+    those that require approval.
     """
 
     origin: UntrustedOrigin = ""
@@ -61,6 +62,7 @@ class JobAuthority:
     token: TokenAccess = "read"
     cache_scopes: tuple[str, ...] = ()
     cache_access: CacheAccess = FULL_CACHE_ACCESS
+    cache_access_max: CacheAccess = FULL_CACHE_ACCESS
     denied: Mapping[str, str] = field(default_factory=dict[str, str])
     approvers: Mapping[str, tuple[PeerId, ...]] = field(default_factory=dict[str, tuple[PeerId, ...]])
 
@@ -101,7 +103,7 @@ class JobAuthority:
 
     def limit_cache_access(self, access: CacheAccess) -> CacheAccess:
         """Return what remains of the access that a `cache-mode` grants."""
-        return access & READ_CACHE_ACCESS if self.is_debug else access
+        return access & self.cache_access_max
 
     def describe(self) -> str:
         """Summarize what follows from the trigger alone, in one line."""
@@ -160,6 +162,7 @@ def derive_authority(
     if git.is_shadow:
         denied |= dict.fromkeys({ALL, *rules, *environments} - {""}, "a shadow run cannot use environments")
     event_git = merge_git_metadata(event, payload, git)
+    cache_access_max = READ_CACHE_ACCESS if git.is_debug or git.repeats_fetch else FULL_CACHE_ACCESS
     return JobAuthority(
         origin=origin,
         is_fetched=is_fetched,
@@ -168,7 +171,8 @@ def derive_authority(
         requester=git.requester,
         token="read" if origin == "fork" or git.is_shadow or not is_fetched else "declared" if origin else "default",
         cache_scopes=_list_cache_scopes(event, event_git, origin),
-        cache_access=READ_CACHE_ACCESS if git.is_debug or _is_low_trust(event, event_git) else FULL_CACHE_ACCESS,
+        cache_access=READ_CACHE_ACCESS if _is_low_trust(event, event_git) else cache_access_max,
+        cache_access_max=cache_access_max,
         denied=denied,
         approvers={name: rule.approvers for name, rule in rules.items() if rule.approvers and name not in denied},
     )

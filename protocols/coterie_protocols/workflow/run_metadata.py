@@ -14,6 +14,7 @@ from coterie_protocols.clock.submission import PAUSE_S_MAX
 _PROVENANCE_KEY: Final = "provenance"
 _UNCOMMITTED_KEY: Final = "uncommitted"
 _UNCONFIRMED_KEY: Final = "unconfirmed_fetch"
+_REPEATED_KEY: Final = "repeated_fetch"
 _PAUSE_KEY: Final = "pause_s"
 _PAUSE_CHARS_MAX: Final = 256
 
@@ -158,6 +159,17 @@ class RunMetadata(_StringMap):
         """Whether the source tree is said to be a poller's archive. This describes its layout and grants nothing."""
         provenance = self.provenance
         return (provenance is not None and provenance.is_fetched) or _UNCONFIRMED_KEY in self._entries
+
+    @property
+    def repeats_fetch(self) -> bool:
+        """Whether the run is not fetched, but its result stands for that of a fetched run.
+
+        The machine that runs a job derives this from the clock, whatever the plan says.
+        """
+        return _REPEATED_KEY in self._entries
+
+    def with_repeated_fetch(self, repeats_fetch: bool) -> Self:
+        return self._replace(_REPEATED_KEY, "true" if repeats_fetch else None)
 
     def with_requester(self, member: str) -> Self:
         return self._replace("requester", member or None)

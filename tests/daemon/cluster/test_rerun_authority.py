@@ -61,7 +61,7 @@ def resolve_authority(member: Member, run: str) -> JobAuthority:
 
 
 @pytest.mark.parametrize("secrets", [{}, {"KEY": "injected"}, {"KEY": "injected", "TOKEN": "injected"}])
-async def test_only_a_pollers_rerun_has_the_caches_of_a_fetched_run(
+async def test_only_a_pollers_rerun_saves_the_caches_of_a_fetched_run(
     tmp_path: Path, secrets: dict[str, str], autojump_clock: MockClock
 ) -> None:
     team, first = await poll_in_new_team(tmp_path, {})
@@ -71,7 +71,10 @@ async def test_only_a_pollers_rerun_has_the_caches_of_a_fetched_run(
     async with team.start(ADMIN) as admin:
         fetched, reduced = resolve_authority(admin, first), resolve_authority(admin, by_submitter)
         assert (fetched.is_fetched, reduced.is_fetched) == (True, False)
-        assert set(reduced.cache_scopes).isdisjoint(fetched.cache_scopes)
+        if secrets:
+            assert set(reduced.cache_scopes).isdisjoint(fetched.cache_scopes)
+        else:
+            assert "save" not in reduced.limit_cache_access(fetched.cache_access)
         assert resolve_authority(admin, await rerun(admin, first, **secrets)) == fetched
         assert resolve_authority(admin, await rerun(admin, by_submitter)) == (reduced if secrets else fetched)
 

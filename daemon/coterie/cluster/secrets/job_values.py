@@ -55,6 +55,7 @@ class JobValueResolver:
         provenance = None if run is None else self._get_provenance(run)
         if provenance is None or not provenance.is_fetched:
             submission = replace(submission, git=submission.git.without_fetch())
+        submission = replace(submission, git=submission.git.with_repeated_fetch(self._repeats_fetch(run)))
         if run is None:
             return submission, sealed
         git = confirm_provenance(submission.git, provenance)
@@ -99,6 +100,13 @@ class JobValueResolver:
             if authority.allows_secrets(record.environment):
                 secrets.setdefault(record.job_environment, {})[record.name] = self._decrypt(record, sealed)
         return replace(submission, environments={**submission.environments, **authority.denied}), secrets
+
+    def _repeats_fetch(self, run: Run | None) -> bool:
+        """Return whether a rerun's result stands for a fetched run's. Submitters' caches must not affect it then."""
+        runs, is_fetched = self.peer.replica.runs, self.peer.replica.coterie.repositories.is_fetched
+        if run is None or run.submission is None or run.submission.op.is_debug or is_fetched(run):
+            return False
+        return is_fetched(runs.get_original(run)) and runs.is_faithful_rerun(run)
 
     def _get_provenance(self, run: Run) -> Provenance | None:
         """Return the run's provenance. A submitter cannot lift the default protection by denying that it applies."""

@@ -68,7 +68,7 @@ class WorkflowLauncher:
         upstream = None if start.event == SCHEDULE else replica.runs.get(RunId(start.subject))
         repositories = replica.coterie.repositories
         if upstream is not None:
-            git = git.with_requester(" ".join(_list_causers(upstream, replica)))
+            git = git.with_requester(" ".join(list_causers(upstream, replica)))
             git = git if repositories.is_fetched(upstream) else git.without_fetch()
         workflow = replace(read_registration(self._blobs, start.register.workflow), git=git)
         is_fetched = repositories.is_poller(start.author)
@@ -99,7 +99,7 @@ class WorkflowLauncher:
             self._last_plan = start.plan, decode_submission_untrusted(self._blobs.read_bytes(start.plan))
         submission, repositories = self._last_plan[1], replica.coterie.repositories
         is_fetched = repositories.is_fetched(run)
-        is_by_pollers = all(map(repositories.is_poller, _list_causers(run, replica)))
+        is_by_pollers = all(map(repositories.is_poller, list_causers(run, replica)))
         if not may_follow(listener.git, submission.git, is_upstream_fetched=is_fetched, is_by_pollers=is_by_pollers):
             return None
         if submission.plan.file == APPROVAL_FILE:  # its success must not pass for that of a workflow that matches `*`
@@ -107,13 +107,16 @@ class WorkflowLauncher:
         return build_workflow_run_event(start.action, run, submission, replica.runs)
 
 
-def _list_causers(run: Run, replica: Replica) -> tuple[PeerId, ...]:
+def list_causers(run: Run, replica: Replica) -> tuple[PeerId, ...]:
     """Return the members that policies must allow for the runs that follow `run`. A poller only relays an event."""
     assert run.submission is not None, "only submitted runs have activities"
-    causers = list(list_requesters(run.submission.op))
-    for attempt in (replica.runs.get_original(run), run):  # a rerun has the files and artifacts of the original
-        if attempt.submission and (attempt.submission.op.rerun or not replica.coterie.repositories.is_fetched(attempt)):
-            causers += replica.runs.get_owners(attempt)
+    runs, is_fetched = replica.runs, replica.coterie.repositories.is_fetched
+    causers = [*list_requesters(run.submission.op), *(runs.get_owners(run) if run.submission.op.rerun else ())]
+    attempt: Run | None = run
+    while attempt and attempt.submission and not is_fetched(attempt):  # a rerun has the files of its predecessor
+        causers += runs.get_owners(attempt)
+        rerun = attempt.submission.op.rerun
+        attempt = runs.get(rerun.run) if rerun else None
     return tuple(dict.fromkeys(causers))
 
 

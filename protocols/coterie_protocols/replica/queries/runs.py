@@ -9,13 +9,14 @@ from coterie_protocols.clock.submission import ForgeOrder
 from coterie_protocols.effects import StartTask
 from coterie_protocols.encoding import Cid
 from coterie_protocols.identity import PeerId
+from coterie_protocols.replica.queries.repositories import RepositoryQueries
 from coterie_protocols.results import NeedResult, get_conclusion
 from coterie_protocols.scheduling import reruns
 from coterie_protocols.scheduling.approval import Gate, get_approval, get_pending_approvals
 from coterie_protocols.scheduling.attempts import describe_attempt
 from coterie_protocols.scheduling.run import Run, RunStatus
 from coterie_protocols.scheduling.run_access import may_read_run
-from coterie_protocols.scheduling.run_numbers import compute_next_number, find_by_numeric_id, find_runs
+from coterie_protocols.scheduling.run_numbers import compute_next_number, find_runs, list_attempts
 from coterie_protocols.scheduling.run_summary import Conclusion
 from coterie_protocols.scheduling.state import State
 from coterie_protocols.scheduling.task import ClaimRecord, DoneRecord, TaskAttemptState, TaskView
@@ -59,9 +60,25 @@ class RunQueries:
 
     def find_for_job(self, reader: RunId, name: str, *, crosses_repositories: bool = False) -> Run | None:
         """Return the run with exactly this ID or numeric ID, if the jobs of the run `reader` may read it."""
-        own, run = self.get(reader), self.get(RunId(name)) or next(iter(find_by_numeric_id(name, self.all)), None)
+        own = self.get(reader)
+        run = self.get(RunId(name)) or (own and self._select_attempt(own, list_attempts(name, self.all)))
         is_allowed = own and run and may_read_run(own, run, crosses_repositories=crosses_repositories)
         return run if is_allowed else None
+
+    def _select_attempt(self, reader: Run, attempts: list[Run]) -> Run | None:
+        """Return the attempt that started `reader`, or else the newest of the most trusted ones.
+
+        Otherwise, any submitter could replace the artifacts that a deployment downloads by writing a rerun.
+        """
+        origin = self.get_original(reader).origin
+        followed = parse_activity_key(origin.trigger_key) if origin and origin.trigger_key else None
+        is_fetched = RepositoryQueries(self._state).is_fetched
+
+        def rank(run: Run) -> tuple[bool, ...]:
+            is_debug = run.submission is not None and run.submission.op.is_debug
+            return followed is not None and run.id == followed.run, is_fetched(run), not is_debug
+
+        return max(reversed(attempts), key=rank, default=None)
 
     def find_by_trigger(self, key: TriggerKey) -> Run | None:
         """Return the winning run for a trigger key."""
