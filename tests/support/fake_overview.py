@@ -83,7 +83,9 @@ def _matches_filter(row: RunRow, run_filter: RunFilter) -> bool:
 
 def _make_run_row(run: RunView) -> RunRow:
     failed_job = next((job for job in run.jobs if job.has_failed), None)
-    failure = FailureView(failed_job.id, "Test", failed_job.reason, "src/a.py", 7, 3) if failed_job else None
+    failure = (
+        FailureView(failed_job.id, "Test", failed_job.reason, "src/a.py", 7, 3, failed_job.name) if failed_job else None
+    )
     return RunRow(
         run=run.run,
         workflow=run.workflow,

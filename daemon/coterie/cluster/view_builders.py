@@ -11,6 +11,7 @@ from coterie.cluster.diagnosis.finality import explain_finality
 from coterie.cluster.diagnosis.scheduling import explain_placement, explain_queued, find_rejections, format_limits
 from coterie.cluster.runs.artifacts import find_artifact_conflicts
 from coterie.cluster.runs.attempts import build_attempt_views
+from coterie.cluster.runs.job_names import name_tasks
 from coterie.cluster.views import (
     RUN_CHARS_SHOWN,
     AttemptView,
@@ -22,7 +23,7 @@ from coterie.cluster.views import (
     MemberView,
     RunView,
 )
-from coterie.formats.short_names import match_jobs
+from coterie.formats.short_names import match_named_jobs
 from coterie.peer.fork_requests import find_rerun_refusal
 from coterie.ports.network import KnownPeer
 from coterie.system.wall_clock import format_rfc3339, unix_ms
@@ -53,10 +54,11 @@ def build_run_view(replica: Replica, run: Run, steps: Mapping[Cid, str], now: fl
     assert submission is not None, "only submitted runs are shown"
     views = [replica.runs.get_task(run, task) for task in run.specs]
     if submission.op.placement == "run":
-        jobs = _expand_single_task_run(_build_job_view(views[0], replica, run, steps, now), views[0])
+        jobs = _expand_single_task_run(_build_job_view(views[0], views[0].spec.id, replica, run, steps, now), views[0])
     else:
-        shown = (view for view in views if view.spec.role not in _HIDDEN_ROLES)
-        jobs = tuple(_build_job_view(view, replica, run, steps, now) for view in shown)
+        names = _name_shown_tasks(run)
+        shown = (view for view in views if view.spec.id in names)
+        jobs = tuple(_build_job_view(view, names[view.spec.id], replica, run, steps, now) for view in shown)
     status = replica.runs.get_status(run)
     end_times = [job.ended_at for job in jobs if job.ended_at is not None and job.kept_from is None]
     if not end_times:  # No job ever started, so the run finished when it was cancelled.
@@ -93,6 +95,10 @@ def build_run_view(replica: Replica, run: Run, steps: Mapping[Cid, str], now: fl
         duplicate_of=counterpart.id if (counterpart := replica.runs.find_counterpart(run)) else None,
         can_rerun=find_rerun_refusal(run, replica, blobs=None) is None,
     )
+
+
+def _name_shown_tasks(run: Run) -> dict[str, str]:
+    return name_tasks(run, [spec for spec in run.specs.values() if spec.role not in _HIDDEN_ROLES])
 
 
 def _describe_limits(replica: Replica, member: PeerId) -> Mapping[str, str]:
@@ -150,7 +156,9 @@ def _describe_pending_approval(view: TaskView, replica: Replica, run: Run) -> tu
     return gate.approvers, f"waiting for approval by {names} for {environments}: {format_run_command('approve', run)}"
 
 
-def _build_job_view(view: TaskView, replica: Replica, run: Run, steps: Mapping[Cid, str], now: float) -> JobView:
+def _build_job_view(
+    view: TaskView, name: str, replica: Replica, run: Run, steps: Mapping[Cid, str], now: float
+) -> JobView:
     claim, done = view.state.claim, view.done
     concurrency_reason = _describe_concurrency_wait(view, replica, run)
     quorum_reason = replica.finality.get_wait_reason(run, view.spec.id)
@@ -170,6 +178,7 @@ def _build_job_view(view: TaskView, replica: Replica, run: Run, steps: Mapping[C
     return JobView(
         id=view.spec.id,
         job=view.spec.job,
+        name=name,
         status="waiting" if concurrency_reason or approvers or quorum_reason else _get_job_status(view),
         peer=original_claim.author if visible_claim and original_claim else None,
         attempt=visible_claim.op.attempt if visible_claim else 0,
@@ -252,6 +261,7 @@ def _build_reported_job_view(report: JobReport, task_job: JobView) -> JobView:
     return JobView(
         id=report.id,
         job=report.id.split(" (")[0],
+        name=report.id,
         status=report.status,
         peer=task_job.peer,
         attempt=task_job.attempt,
@@ -336,8 +346,7 @@ def find_task_specs(run: Run, job: str) -> list[TaskSpec]:
     if job in run.specs:
         return [run.specs[job]]
     exact = [spec for spec in run.specs.values() if spec.job == job]
-    shown = (spec.id for spec in run.specs.values() if spec.role not in _HIDDEN_ROLES)
-    return exact or [run.specs[id_] for id_ in match_jobs(job, shown)]
+    return exact or [run.specs[id_] for id_ in match_named_jobs(job, _name_shown_tasks(run))]
 
 
 def add_address_book_data(view: MemberView, known_peer: KnownPeer, wall_ms: Callable[[], int] = unix_ms) -> MemberView:

@@ -98,6 +98,8 @@ class JobView:
     """Why a running or finished job went to its machine."""
     is_tolerated: bool = False
     """Whether the job failed with `continue-on-error`, so that it does not fail the run."""
+    name: str = ""
+    """The name to show: the job's evaluated `name` after those of its callers, or else its ID."""
     has_failed: bool = field(default=False, init=False)
     """Whether the job failed or timed out. The status of a job that timed out is `cancelled`."""
 

@@ -179,12 +179,12 @@ def _format_page(run: RunView, summary: ChangeSummary, token: str, withheld: Col
     yield f"<p>{escape(', '.join(filter(None, details)))}</p>"
     yield "<table><tr><th>Job<th>Result<th>Reason"
     for index, job in enumerate(run.jobs):
-        name = escape(sanitize_line(job.id))
+        name = escape(sanitize_line(job.name or job.id))
         name = f'<a href="{token}/{index}">{name}</a>' if job.peer and job.id not in withheld else name
         reason = _WITHHELD if job.id in withheld else sanitize_line(job.reason)
         yield f"<tr><td>{name}<td>{job.status}<td>{escape(reason)}"
     yield "</table>"
     withheld_names = set(map(sanitize_line, withheld))
     for failed in (job for job in summary.jobs if job.job not in withheld_names):
-        yield f"<h2>{escape(' / '.join(filter(None, (failed.job, failed.step))))}</h2>"
+        yield f"<h2>{escape(' / '.join(filter(None, (failed.title, failed.step))))}</h2>"
         yield "<pre>" + escape("\n".join((*failed.lines, format_error(failed)))) + "</pre>"

@@ -262,6 +262,7 @@ class FailureDocument(TypedDict):
     file: str
     line: int | None
     log_line: int | None
+    job_name: NotRequired[str]
 
 
 class RunRowDocument(TypedDict):
@@ -574,6 +575,7 @@ class JobDocument(TypedDict):
     pauses: NotRequired[list[PauseDocument]]
     placement_note: NotRequired[str]
     is_tolerated: NotRequired[bool]
+    name: NotRequired[str]
     has_failed: NotRequired[bool]
 
 

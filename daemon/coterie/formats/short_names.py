@@ -1,7 +1,7 @@
 """The short names by which users refer to workflows, matrix jobs, repositories and statuses."""
 
 import re
-from collections.abc import Iterable
+from collections.abc import Iterable, Mapping
 from typing import Final
 
 WORKFLOW_SUFFIXES: Final = (".yml", ".yaml")
@@ -21,6 +21,14 @@ def match_jobs(name: str, ids: Iterable[str]) -> list[str]:
         or [id_ for id_ in ids if id_.startswith(name)]
         or [id_ for id_ in ids if words and words <= _split_words(id_)]
     )
+
+
+def match_named_jobs(name: str, names: Mapping[str, str]) -> list[str]:
+    """Like `match_jobs`, given the display name of each job by ID. Names count only if no ID matches."""
+    if ids := match_jobs(name, names):
+        return ids
+    matches = set(match_jobs(name, names.values()))
+    return [id_ for id_, shown in names.items() if shown in matches]
 
 
 def _split_words(text: str) -> set[str]:

@@ -60,7 +60,7 @@ class TaskSpec:
     is true only if a dependency fails. `callers` is derived and not transmitted: it has the `close` tasks of the calls
     that enclose the task, outermost first.
 
-    `name` is the job's display name without its callers. It is set only if the run's options ask for it.
+    `name` is the job's display name without its callers. It may be empty, and the ID is then shown instead.
     """
 
     id: str

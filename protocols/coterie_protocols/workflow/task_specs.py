@@ -50,6 +50,8 @@ GATE_SUFFIX: Final = " (approval gate)"
 """Ends the id of a gate that an expansion creates. The deferred job already has the usual placeholder id."""
 
 CHARS_MAX: Final = 256
+NAMED_BYTES_MAX: Final = 24 * 1024
+"""If the IDs and names of the tasks in one op take more than this, the names are omitted so that the op still fits."""
 
 
 def build_task_specs(
@@ -104,7 +106,7 @@ def build_job_tasks(
         for job in combinations:
             gate_id = job.id if job.deferred else format_placeholder_id(job.id)
             tasks += _build_gate_or_tasks(job, gates, options, gate_id)
-    return tuple(tasks)
+    return _limit_names(tasks, options)
 
 
 def build_matrix_tasks(
@@ -119,7 +121,15 @@ def build_matrix_tasks(
         is_affected = is_incomplete or _depends_on_options(job, options)
         job_tasks = _build_gate_or_tasks(job, gates, options, job.id + GATE_SUFFIX)
         tasks += map(_require_current_release, job_tasks) if is_affected and not options.has_rules_v3 else job_tasks
-    return tuple(tasks)
+    return _limit_names(tasks, options)
+
+
+def _limit_names(tasks: Sequence[TaskSpec], options: RunOptions) -> tuple[TaskSpec, ...]:
+    """Drop names that take too much space, unless commit statuses depend on them."""
+    size = sum(len(f"{task.id}{task.name}".encode(errors="replace")) for task in tasks)
+    if options.name_style or size <= NAMED_BYTES_MAX:
+        return tuple(tasks)
+    return tuple(replace(task, name="") if task.name else task for task in tasks)
 
 
 def _select_combinations(combinations: Sequence[PlannedJob], options: RunOptions) -> Sequence[PlannedJob]:
@@ -154,6 +164,8 @@ def _apply_options(task: TaskSpec, job: PlannedJob, options: RunOptions) -> Task
     """Name a job's task, and mark it if the job's `if` may hold after a cancellation."""
     if options.name_style:
         task = replace(task, name=format_job_name(job, options.name_style)[:CHARS_MAX])
+    elif job.name not in (job.id, job.job):
+        task = replace(task, name=job.name[:CHARS_MAX])
     if not options.has_rules_v3 or not may_run_after_cancellation(job.if_, has_failure=True):
         return task
     return replace(task, always=True, after_failure=not may_run_after_cancellation(job.if_))
@@ -211,6 +223,11 @@ def format_placeholder_id(job: str) -> str:
     `job` is the key of a job whose `if` has not been evaluated yet, or the id of a job that is waiting for approval.
     """
     return f"{job} ({DEFERRED})"
+
+
+def strip_placeholder(task: str) -> str:
+    """Return the ID of the job that a task stands for while it waits for its condition, matrix or approval."""
+    return task.removesuffix(format_placeholder_id("")).removesuffix(GATE_SUFFIX)
 
 
 def _build_condition_placeholder(job: PlannedJob) -> TaskSpec:

@@ -1,5 +1,7 @@
 """Tests for how a failed run shows its steps, annotations and summaries."""
 
+from dataclasses import replace
+
 import pytest
 
 from coterie.cli.render.log_text import convert_html_blocks
@@ -89,3 +91,11 @@ def test_watch_ends_with_the_output_of_the_failed_step(cli: Cli, fake_daemon: Fa
     assert lines[begin + 1 :] == [*(f"  test {number}" for number in range(11, 30)), "  error: exit code 1"]
     fake_daemon.job_logs = {}
     assert "✗ build: Test" not in cli("workflow", "watch", RUN).out
+
+
+@pytest.mark.parametrize("command", ["status", "watch", "explain", "list"])
+def test_a_job_is_shown_by_its_name(cli: Cli, fake_daemon: FakeDaemon, command: str) -> None:
+    job = make_job_view("build", "failure", reason="exit code 1")
+    named = replace(job, name="Compile\x1b[2J all")
+    fake_daemon.run_views = {RUN: make_run_view(status="failure", jobs=(named,))}
+    assert "Compile all" in cli("workflow", command, *([] if command == "list" else [RUN])).out

@@ -445,3 +445,12 @@ def test_a_run_cancelled_before_starting_ends_at_the_cancellation_time() -> None
     scenario.history.write(1, cancel(scenario.run), time_ms=5_000)
     view = scenario.build_view()
     assert (view.status, view.ended_at) == ("cancelled", "1970-01-01T00:00:05.000Z")
+
+
+def test_jobs_have_distinct_names_and_can_be_selected_by_them() -> None:
+    names = {"a": "Unit tests", "b": "Lint", "c": "Lint", "Unit": ""}
+    scenario = RunScenario(submit(*(replace(spec(id_), name=name) for id_, name in names.items())))
+    assert [job.name for job in scenario.build_view().jobs] == ["Unit tests", "Lint [b]", "Lint [c]", "Unit"]
+    run = scenario.make_harness().replica.state.run(scenario.run)
+    assert run is not None
+    assert [task.id for name in ("Unit", "unit TESTS") for task in find_task_specs(run, name)] == ["Unit", "a"]

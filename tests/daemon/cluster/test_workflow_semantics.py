@@ -53,6 +53,17 @@ async def test_called_jobs_have_their_own_labels(tmp_path: Path) -> None:
     ]
 
 
+async def test_the_name_of_a_called_job_reveals_no_secret(tmp_path: Path) -> None:
+    called = "on: {workflow_call: {inputs: {t: {type: string}}}}"
+    called += f"\njobs: {{a: {{name: 'With ${{{{ inputs.t }}}}', {PASSES}}}}}"
+    text = f"on: push\njobs: {{call: {{name: Backend, {CALL}, with: {{t: '${{{{ github.token }}}}'}}}}}}"
+    request = build_request(WorkflowCase(text, files={"called.yml": called}))
+    async with open_cluster(tmp_path) as cluster:
+        run = (await cluster.service.submit(replace(request, secrets={"GITHUB_TOKEN": "not-for-the-clock"}))).run
+        view = await cluster.wait_until(run, lambda view: len(view.jobs) == 2)
+    assert [job.name for job in view.jobs] == ["Backend / With ***", "Backend"]
+
+
 async def test_matrix_option_selects_combinations_of_a_called_workflow(tmp_path: Path) -> None:
     request = build(f"call: {{{CALL}}}", f"test: {{strategy: {{matrix: {{n: [1, 2]}}}}, {PASSES}}}")
     async with open_cluster(tmp_path) as cluster:

@@ -148,6 +148,47 @@ def test_reusable_workflow_jobs_replace_their_caller(results: list[Any]) -> None
     ]
 
 
+LISTED_CALLS = register_script(
+    "run/reusable.js",
+    """
+        const jobs = it.expandReusableWorkflows(argument, new Map(argument.map(({ id }) => [id, []])));
+        const { layoutGraph } = await import(new URL("run/layout.js", src));
+        return layoutGraph(jobs).boxes.flatMap((box) => box.rows.map((row) => [row.id, box.layer]));
+    """,
+    [
+        make_job("first"),
+        make_job("call / a", "first"),
+        make_job("call / inner / b", "first", "call / a", status="failure"),
+        make_job("call / inner", "first", "call / a", "call / inner / b", status="failure"),
+        make_job("call", "first", "call / a", "call / inner", status="failure"),
+        make_job("last / c", "call"),
+        make_job("last", "call", "last / c", status="failure", reason="an output is invalid"),
+    ],
+)
+
+
+def test_called_jobs_appear_once_and_precede_the_dependents_of_their_caller(results: list[Any]) -> None:
+    expected = [["first", 0], ["call / a", 1], ["call / inner / b", 2], ["last / c", 3], ["last", 4]]
+    assert results[LISTED_CALLS] == expected
+
+
+DISPLAY_NAMES = register_script(
+    "run/jobnames.js",
+    "return [...it.buildShortNames(argument).values()];",
+    [
+        *({**make_job("t", cell=f"{python}, linux"), "name": f"Test ({python}, linux)"} for python in ("3.11", "3.12")),
+        {**make_job("u", cell="3.12"), "name": "Python 3.12"},
+        {**make_job("d", cell="..."), "name": "Deploy"},
+        make_job("e", cell="..."),
+        make_job("call (x) / unit", cell="1"),
+    ],
+)
+
+
+def test_jobs_are_shown_by_their_display_names(results: list[Any]) -> None:
+    assert results[DISPLAY_NAMES] == ["Test (3.11)", "Test (3.12)", "Python 3.12", "Deploy", "e", "call (x) / unit (1)"]
+
+
 def make_finished_job(name: str, started: str, ended: str, *needs: str) -> dict[str, object]:
     return make_job(name, *needs, started_at=f"2026-11-{started}Z", ended_at=f"2026-11-{ended}Z", kept_from=None)
 

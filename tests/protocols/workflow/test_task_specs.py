@@ -165,3 +165,15 @@ def test_other_platforms_are_recognized_by_whole_words() -> None:
 def test_long_names_of_called_jobs_stay_distinct_and_within_the_limit() -> None:
     names = {qualify_name("c" * 200 + " / ", "j" * 190 + suffix) for suffix in "12"}
     assert [len(name) for name in names] == [256, 256]
+
+
+def test_tasks_have_the_names_that_differ_from_their_ids_while_these_fit() -> None:
+    def list_names(name: str, size: int) -> list[str]:
+        job = "runs-on: x, steps: [{run: make}]"
+        strategy = f"strategy: {{matrix: {{n: {[*range(size)]}}}}}"
+        text = f"on: push\njobs: {{a: {{{job}}}, b: {{name: '{name}', {strategy}, {job}}}}}"
+        return [task.name for task in build_task_specs(plan_workflow("ci.yml", text, event="push"), "job")]
+
+    assert list_names("Part ${{ matrix.n }}", 2) == ["", "Part 0", "Part 1"]
+    assert list_names("Test", 1) == ["", "Test (0)"]
+    assert not any(list_names("long " * 50 + "${{ matrix.n }}", 256))

@@ -4,7 +4,14 @@ from collections.abc import Iterable
 from typing import Literal, TypedDict
 
 from coterie.cli.render.execution_table import format_step_progress
-from coterie.cli.render.formatting import format_age, format_count, format_run_time, map_peer_names, shorten_run_id
+from coterie.cli.render.formatting import (
+    format_age,
+    format_count,
+    format_run_time,
+    map_peer_names,
+    name_job,
+    shorten_run_id,
+)
 from coterie.cli.workflow.targets import list_executions
 from coterie.client.calls.client import Client
 from coterie.formats.documents import CapacityDocument, ExecutionDocument, JobDocument, MemberDocument, RunDocument
@@ -38,6 +45,7 @@ class TopJobDocument(TypedDict):
     run: str
     workflow: str
     job: str
+    name: str
     status: str
     peer: str | None
     attempt: int
@@ -115,6 +123,7 @@ def _describe_job(run: RunDocument, job: JobDocument, names: dict[str, str]) -> 
         "run": run["run"],
         "workflow": run["workflow"],
         "job": job["id"],
+        "name": name_job(job),
         "status": job["status"],
         "peer": job["peer"],
         "attempt": job["attempt"],
@@ -149,7 +158,7 @@ def format_running_rows(document: TopDocument) -> list[list[str]]:
     jobs = [
         [
             job["workflow"],
-            job["job"],
+            job["name"],
             shorten_run_id(job["run"]),
             job["machine"],
             format_run_time(job),
@@ -173,6 +182,6 @@ def format_running_rows(document: TopDocument) -> list[list[str]]:
 def format_queue_rows(document: TopDocument) -> list[list[str]]:
     """Return the queued jobs as rows for QUEUE_HEADINGS."""
     return [
-        [job["workflow"], job["job"], shorten_run_id(job["run"]), format_age(job["submitted_at"]), job["reason"]]
+        [job["workflow"], job["name"], shorten_run_id(job["run"]), format_age(job["submitted_at"]), job["reason"]]
         for job in document["queue"]
     ]

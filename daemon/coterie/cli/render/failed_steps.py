@@ -8,6 +8,7 @@ from typing import TYPE_CHECKING, Final
 from coterie.cli.render.log_blocks import split_lines
 from coterie.cli.render.log_text import format_log_line
 from coterie.cli.render.output import colorize, print_text
+from coterie.cli.render.terminal_text import flatten_line
 from coterie.formats.failure_summary import explain_exit_code, explain_step_failure
 from coterie_protocols.errors import UserError
 
@@ -44,10 +45,11 @@ def _explain_job(job: "JobDocument", steps: "Sequence[StepDocument]") -> str:
     return explain_step_failure(step["name"], step["reason"], step.get("cause", ""))
 
 
-def print_failures(failed: Mapping[str, FailedStep]) -> None:
-    """Print the last lines of each job's failed step."""
+def print_failures(failed: Mapping[str, FailedStep], names: Mapping[str, str] | None = None) -> None:
+    """Print the last lines of each job's failed step. `names` has the jobs' display names by ID."""
     for job, failure in list(failed.items())[:FAILURES_MAX]:
-        print_text(f"\n{colorize('✗', 'red')} {colorize(f'{job}: {failure.title}', 'bold')}")
+        name = flatten_line((names or {}).get(job, job))
+        print_text(f"\n{colorize('✗', 'red')} {colorize(f'{name}: {failure.title}', 'bold')}")
         for line in failure.lines:
             print_text(line)
 

@@ -9,7 +9,13 @@ from coterie.formats.humanize import format_duration as format_duration
 from coterie_protocols.results import get_conclusion
 
 if TYPE_CHECKING:
-    from coterie.formats.documents import FormerMemberDocument, MemberDocument, MembersDocument, RunDocument
+    from coterie.formats.documents import (
+        FormerMemberDocument,
+        JobDocument,
+        MemberDocument,
+        MembersDocument,
+        RunDocument,
+    )
 
 RUN_CHARS = 12
 EXECUTION_CHARS = 16  # `ex-`, nine characters of timestamp, and four random ones
@@ -72,6 +78,16 @@ def format_run_time(document: Timed) -> str:
 def get_run_conclusion(run: "RunDocument") -> str:
     """Return the status to display for a run. Older daemons send no `conclusion` key."""
     return get_conclusion(run["status"], (job["status"] for job in run["jobs"]))
+
+
+def name_job(job: "JobDocument") -> str:
+    """Return the name to display for a job, on one line. Older daemons send only its ID."""
+    return " ".join(job.get("name", "").split()) or job["id"]
+
+
+def map_job_names(run: "RunDocument") -> dict[str, str]:
+    """Map the IDs of a run's jobs to the names to display."""
+    return {job["id"]: name_job(job) for job in run["jobs"]}
 
 
 def format_cancellation(run: "RunDocument", names: Mapping[str, str]) -> str:

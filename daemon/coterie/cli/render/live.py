@@ -25,6 +25,7 @@ from coterie.cli.render.formatting import (
     format_run_time,
     get_run_conclusion,
     map_peer_names,
+    name_job,
     seconds_between,
 )
 from coterie.cli.render.log_text import END_GROUP, GROUP, strip_timestamp
@@ -174,10 +175,10 @@ def render_run(run: RunDocument, names: Mapping[str, str], last_lines: Mapping[s
         if rows_max is None
         else _select_most_urgent(jobs, lambda job: JOB_URGENCY[job["status"]], lines, rows_max - 2)
     )
-    name = _measure_width(job["id"] for job in shown)
+    name = _measure_width(map(name_job, shown))
     peer = _measure_width(format_job_peer(job, names) for job in shown)
     for job in shown:
-        row = _render_row(job["status"], pad_to_width(job["id"], name))
+        row = _render_row(job["status"], pad_to_width(name_job(job), name))
         row.append(f"  {pad_to_width(format_job_peer(job, names), peer)}", "blue")
         node = tree.add(
             _append_details(

@@ -10,6 +10,7 @@ from coterie.cli.render.formatting import (
     format_duration,
     format_run_time,
     get_run_conclusion,
+    name_job,
     seconds_between,
     shorten_run_id,
 )
@@ -66,7 +67,7 @@ def describe_row(row: RunRowDocument) -> ListedRun:
         _format_progress(total - sum(row["jobs"].get(status, 0) for status in _UNFINISHED), total),
         row["submitted_at"],
         format_duration(seconds_between(row["submitted_at"], row["ended_at"])),
-        f"{failure['job']}: {failure['message']}" if failure else "",
+        f"{failure.get('job_name') or failure['job']}: {failure['message']}" if failure else "",
     )
 
 
@@ -78,7 +79,7 @@ def describe_failure(run: RunDocument, row: RunRowDocument | None) -> dict[str, 
     message = failure["message"]
     if has_failed and failure["step"]:  # a timeout is not the fault of the step that it interrupted
         message = explain_step_failure(failure["step"], message, "")
-    return {"failure": f"{failure['job']}: {message}", "brief_failure": describe_row(row).failure}
+    return {"failure": f"{failure['job']}: {message}", "brief_failure": f"{failure['job']}: {failure['message']}"}
 
 
 def get_local_source(document: RunOrExecutionDocument) -> "LocalSource | None":
@@ -101,12 +102,14 @@ def describe_run(run: RunDocument) -> ListedRun:
     )
     if (source := get_local_source(run)) is None:
         return listed
+    failure = cast("LocalRunDocument", run)["brief_failure"]
+    culprit = next((job for job in run["jobs"] if failure.startswith(f"{job['id']}: ")), None)
     return listed._replace(
         repository=source["repository"],
         branch=source["branch"],
         title=source["title"],
         actor=source["actor"],
-        failure=cast("LocalRunDocument", run)["brief_failure"],
+        failure=name_job(culprit) + failure.removeprefix(culprit["id"]) if culprit else failure,
     )
 
 

@@ -8,7 +8,7 @@ import click
 
 from coterie.cli.options import daemon_options, run_argument, text_argument
 from coterie.cli.render.execution_table import get_first_line
-from coterie.cli.render.formatting import format_cancellation, format_clock_time, map_peer_names
+from coterie.cli.render.formatting import format_cancellation, format_clock_time, map_peer_names, name_job
 from coterie.cli.render.output import colorize, format_status, print_json, print_text, wrap_to_terminal
 from coterie.cli.render.terminal_text import flatten_line, sanitize_document
 from coterie.cli.workflow.status import format_attempts, has_superseded_attempts
@@ -77,6 +77,7 @@ def _explain_job(job: JobDocument, jobs: Sequence[JobDocument], members: Members
     attempts = format_attempts(job, map_peer_names(members)) if has_superseded_attempts(job) else ()
     return {
         "step": job["id"],
+        "name": name_job(job),
         "state": job["status"],
         "attempt": job["attempt"],
         "why": "\n".join((_format_reason(job, jobs, members) + _format_priority_change(job, priority), *attempts)),
@@ -122,7 +123,8 @@ def print_explanation(steps: list[ExplainedStepDocument]) -> None:
         print_text("every step completed on its first attempt")
     for step in sanitize_document(steps):
         attempt = f"  attempt {step['attempt']}" if step["attempt"] > 1 else ""
-        print_text(f"{format_status(step['state'])}  {colorize(step['step'], 'bold')}{colorize(attempt, 'yellow')}")
+        name = str(step.get("name") or step["step"])  # only the jobs of a run have names
+        print_text(f"{format_status(step['state'])}  {colorize(name, 'bold')}{colorize(attempt, 'yellow')}")
         reason = str(step["why"]).removeprefix(f"{step['state']}: ")
         for line in () if reason == step["state"] else reason.splitlines():
             print_text(f"    {wrap_to_terminal(line, 4)}")

@@ -7,7 +7,7 @@ from typing import Final
 
 import trio
 
-from coterie.cli.render.formatting import shorten_run_id
+from coterie.cli.render.formatting import map_job_names, shorten_run_id
 from coterie.cli.workflow.clone import Clone
 from coterie.cli.workflow.targets import find_target, is_execution
 from coterie.client.calls.client import Client
@@ -15,7 +15,7 @@ from coterie.client.calls.connection import DaemonNotRunning, RequestRejected
 from coterie.client.debugging import DebugClient
 from coterie.formats.documents import PauseDocument, RunDocument
 from coterie.formats.humanize import format_names
-from coterie.formats.short_names import match_jobs
+from coterie.formats.short_names import match_named_jobs
 from coterie.source.git.git_command import query_git
 from coterie_protocols.errors import NotFound, TryLater, UserError
 
@@ -35,8 +35,8 @@ def list_pauses(run: RunDocument, job: str | None = None) -> list[PauseDocument]
     pauses = [pause for entry in run["jobs"] for pause in entry.get("pauses", ())]
     if not job:
         return pauses
-    names = {*(entry["id"] for entry in run["jobs"]), *(pause["job"] for pause in pauses)}
-    selected = match_jobs(job, sorted(names))
+    names = {pause["job"]: pause["job"] for pause in pauses} | map_job_names(run)
+    selected = match_named_jobs(job, names)
     return [pause for pause in pauses if pause["job"] in selected]
 
 
@@ -70,7 +70,7 @@ def wait_for_pause(client: Client, run: str, job: str | None, resumed: Collectio
 def _is_settled(run: RunDocument, job: str | None, resumed: Collection[str]) -> bool:
     if run["ended_at"] or any(pause["id"] not in resumed for pause in list_pauses(run, job)):
         return True
-    selected = match_jobs(job, [entry["id"] for entry in run["jobs"]]) if job else ()
+    selected = match_named_jobs(job, map_job_names(run)) if job else ()
     statuses = {entry["status"] for entry in run["jobs"] if entry["id"] in selected}
     return bool(statuses) and statuses.isdisjoint(("waiting", "queued", "running"))
 

@@ -18,7 +18,9 @@ from coterie.cli.render.formatting import (
     format_finality,
     format_run_time,
     get_run_conclusion,
+    map_job_names,
     map_peer_names,
+    name_job,
     seconds_between,
     shorten_peer_id,
     shorten_run_id,
@@ -100,7 +102,7 @@ def status(socket: Path | None, as_json: bool, run: str, everything: bool, log_f
     print_run(explain_failures(document, jobs), map_peer_names(client.members()), describe_source(client, document))
     print_steps(document, jobs, everything)
     if any(is_failed_job(job["status"], job["reason"]) for job in document["jobs"]):
-        print_failures(fetch_failed_steps(client, document, jobs))
+        print_failures(fetch_failed_steps(client, document, jobs), map_job_names(document))
     print_hints(document, jobs)
 
 
@@ -178,12 +180,13 @@ def print_run(run: RunDocument, names: Mapping[str, str], source: str = "") -> N
     for line in format_rejected_jobs(run, names):
         print_note(line)
     for job in filter(has_superseded_attempts, run["jobs"]):
-        print_text(f"\n{colorize(job['id'], 'bold')}")
+        print_text(f"\n{colorize(name_job(job), 'bold')}")
         for line in format_attempts(job, names):
             print_text(f"  {wrap_to_terminal(line, 4)}")
     for pause in (pause for job in run["jobs"] for pause in job.get("pauses", ())):
         until = format_clock_time(pause["expires_at"])
-        print_text(f"\n{colorize(pause['job'], 'bold')} is paused at the step '{pause['step']}' until {until}")
+        name = map_job_names(run).get(pause["job"], pause["job"])
+        print_text(f"\n{colorize(name, 'bold')} is paused at the step '{pause['step']}' until {until}")
         print_text(f"  to attach: {pause['command']}")
     for warning in run.get("warnings", ()):
         print_text(f"\n{colorize('warning:', 'yellow')} {wrap_to_terminal(warning, 2)}")
@@ -206,7 +209,7 @@ def format_attempts(job: JobDocument, names: Mapping[str, str]) -> Iterator[str]
 
 def print_omissions(run: RunDocument) -> None:
     """Print how many jobs were left out because of their platform, if any."""
-    if omissions := format_omissions((job["id"], job["status"], job["reason"]) for job in run["jobs"]):
+    if omissions := format_omissions((name_job(job), job["status"], job["reason"]) for job in run["jobs"]):
         print_note(omissions)
 
 
@@ -215,7 +218,7 @@ def format_rejected_jobs(run: RunDocument, names: Mapping[str, str]) -> Iterator
     jobs_by_reasons = dict[tuple[str, ...], list[str]]()
     for job in run["jobs"]:
         if reasons := tuple(describe_rejections(job, names)):
-            jobs_by_reasons.setdefault(reasons, []).append(job["id"])
+            jobs_by_reasons.setdefault(reasons, []).append(name_job(job))
     for reasons, jobs in jobs_by_reasons.items():
         yield f"no member can run {format_names(jobs)}:"
         yield from (f"  {reason}" for reason in reasons)
@@ -244,7 +247,7 @@ def format_job_peer(job: JobDocument, names: Mapping[str, str]) -> str:
 def _format_row(job: JobDocument, names: Mapping[str, str]) -> list[str]:
     attempt = str(job["attempt"]) if job["attempt"] else ""
     return [
-        job["id"],
+        name_job(job),
         format_status(job["status"]),
         format_job_peer(job, names),
         attempt,
@@ -257,12 +260,14 @@ def print_steps(run: RunDocument, jobs: Sequence[JobStepsDocument], everything: 
     """Print the steps of failed jobs, or of all jobs with `everything`, and then the annotations, errors first."""
     run, jobs = sanitize_document(run), sanitize_document(jobs)
     failed = {job["id"] for job in run["jobs"] if job["status"] in ("failure", "cancelled")}
+    names = {job["id"]: job["id"] for job in jobs} | map_job_names(run)
     for job in jobs:
+        name = names[job["id"]]
         if job["missing"]:
-            print_text(f"\n{colorize(job['id'], 'bold')}  {colorize('steps unavailable: ' + job['missing'], 'dim')}")
+            print_text(f"\n{colorize(name, 'bold')}  {colorize('steps unavailable: ' + job['missing'], 'dim')}")
         elif everything or job["id"] in failed:
-            _print_job(job)
-    _print_annotations(jobs)
+            _print_job(job, name)
+    _print_annotations(jobs, names)
 
 
 def _format_usage(job: JobStepsDocument) -> str:
@@ -273,8 +278,8 @@ def _format_usage(job: JobStepsDocument) -> str:
     return f"  {colorize(usage, 'dim')}" if peak_memory else ""
 
 
-def _print_job(job: JobStepsDocument) -> None:
-    print_text(f"\n{colorize(job['id'], 'bold')}{_format_usage(job)}")
+def _print_job(job: JobStepsDocument, name: str) -> None:
+    print_text(f"\n{colorize(name, 'bold')}{_format_usage(job)}")
     rows: list[list[str]] = []
     for step in sorted(job["steps"], key=lambda step: step["number"]):
         symbol, color = STATUS_STYLES[step["conclusion"]]
@@ -291,13 +296,13 @@ def _print_job(job: JobStepsDocument) -> None:
         print_table(["", "", "", ""], rows)
 
 
-def _print_annotations(jobs: Sequence[JobStepsDocument]) -> None:
+def _print_annotations(jobs: Sequence[JobStepsDocument], names: Mapping[str, str]) -> None:
     annotations = sorted(_iter_annotations(jobs), key=lambda pair: list(ANNOTATION_STYLES).index(pair[1]["level"]))
     if not annotations:
         return
     print_text(f"\n{colorize('annotations', 'bold')}")
     for job, annotation in annotations[:ANNOTATIONS_SHOWN]:
-        _print_annotation(job, annotation)
+        _print_annotation(names[job], annotation)
     if len(annotations) > ANNOTATIONS_SHOWN:
         print_text(colorize(f"  … {len(annotations) - ANNOTATIONS_SHOWN} more: see --json", "dim"))
 

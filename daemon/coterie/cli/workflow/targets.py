@@ -4,10 +4,10 @@ from pathlib import Path
 from typing import TYPE_CHECKING, NoReturn
 
 from coterie.cli.options import get_client
-from coterie.cli.render.formatting import EXECUTION_CHARS, EXECUTION_PREFIX, shorten_run_id
+from coterie.cli.render.formatting import EXECUTION_CHARS, EXECUTION_PREFIX, map_job_names, shorten_run_id
 from coterie.client.calls.client import Client, DaemonNotRunning, RequestRejected
 from coterie.formats.documents import ExecutionDocument, RunDocument, RunOrExecutionDocument
-from coterie.formats.short_names import match_jobs
+from coterie.formats.short_names import match_named_jobs
 from coterie.local.store.directories import find_matching_runs
 from coterie_protocols.errors import NotFound, UserError, format_truncated_list, suggest_names
 
@@ -137,10 +137,10 @@ def find_job(run: RunDocument, name: str) -> str:
 
 def find_jobs(run: RunDocument, name: str) -> list[str]:
     """Return the IDs of the jobs that an ID or a short name selects. Raise NotFound if there are none."""
-    ids: list[str] = [job["id"] for job in run["jobs"]]
-    if matches := match_jobs(name, ids):
+    names = map_job_names(run)
+    if matches := match_named_jobs(name, names):
         return matches
-    raise NotFound(f"the run has no job {name!r}", suggest_names(name, ids))
+    raise NotFound(f"the run has no job {name!r}", suggest_names(name, list(names)))
 
 
 def list_executions(client: Client, limit: int) -> list[ExecutionDocument]:

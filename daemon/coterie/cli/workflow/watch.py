@@ -31,7 +31,9 @@ from coterie.cli.render.formatting import (
     format_run_time,
     format_state_line,
     get_run_conclusion,
+    map_job_names,
     map_peer_names,
+    name_job,
     seconds_between,
     shorten_run_id,
 )
@@ -264,7 +266,7 @@ def show_run(client: Client, run: str, as_json: bool, final_only: bool, until_fi
     if final["status"] != "success" and list_failed_jobs(final) and not as_json:
         jobs = client.run_steps(final["run"])["jobs"]
         print_steps(final, jobs, everything=False)
-        print_failures(fetch_failed_steps(client, final, jobs))
+        print_failures(fetch_failed_steps(client, final, jobs), map_job_names(final))
     return 0 if final["status"] == "success" else EXIT_FAILED
 
 
@@ -303,7 +305,7 @@ def _print_run_lines(client: Client, follower: RunFollower) -> RunDocument:
             line = format_job_line(job, names)
             if printed.get(job["id"]) != line:
                 printed[job["id"]] = line
-                print_text(f"{job['id']}: {line}")
+                print_text(f"{name_job(job)}: {line}")
     elapsed = format_duration(seconds_between(run["submitted_at"], run["ended_at"]))
     print_text(f"{run['run']}: {get_run_conclusion(run)}{format_finality(run)} after {elapsed}")
     return run

@@ -66,4 +66,4 @@ def _find_dependencies(job: "JobDocument", jobs: "Sequence[JobDocument]") -> "li
 
 
 def _format_jobs(jobs: "Iterable[JobDocument]") -> str:
-    return format_names([f"{job['id']} ({job['status']})" for job in jobs])
+    return format_names([f"{job.get('name') or job['id']} ({job['status']})" for job in jobs])

@@ -94,4 +94,6 @@ class FailureCache:
 
 def _to_view(failure: JobFailure, log_line: int | None = None) -> FailureView:
     message = truncate_to_line(failure.cause, MESSAGE_CHARS_MAX)
-    return FailureView(failure.job.id, failure.step_name, message, failure.file, failure.line, log_line)
+    return FailureView(
+        failure.job.id, failure.step_name, message, failure.file, failure.line, log_line, failure.job.name
+    )

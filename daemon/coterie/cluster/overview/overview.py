@@ -226,6 +226,7 @@ class OverviewService:
             commit=self._rows.get_commit(entry).head,
             environments=job.environments,
             pauses=job.pauses,
+            name=job.name,
         )
 
 

@@ -21,6 +21,7 @@ class FailureView:
     file: str
     line: int | None
     log_line: int | None
+    job_name: str = ""
 
 
 @dataclass(frozen=True, slots=True)
@@ -151,6 +152,7 @@ class JobRow:
     commit: str = ""
     environments: tuple[str, ...] = ()
     pauses: tuple[PauseView, ...] = ()
+    name: str = ""
 
 
 @dataclass(frozen=True, slots=True)

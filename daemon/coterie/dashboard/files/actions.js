@@ -2,7 +2,7 @@
 
 import { post } from "./api.js";
 import { navigate } from "./router.js";
-import { Button, html, getJobName, buildJobPath, useState } from "./components.js";
+import { Button, html, buildJobPath, useState } from "./components.js";
 
 const buildApiPath = (run) => `/v1/workflows/${encodeURIComponent(run)}`;
 
@@ -19,14 +19,14 @@ export async function rerun(run, scope = {}) {
 export const rerunFailed = (run) => rerun(run, { failed: true });
 
 /** Controls to approve or reject a job that is waiting for approval from this machine. */
-export function Approval({ run, job, environments, commit }) {
+export function Approval({ run, job, name, environments, commit }) {
   const [comment, setComment] = useState("");
   const submitDecision = (reject) => post(`${buildApiPath(run)}/approval`, { job, reject, comment });
   return html`<div class="decision">
     <p>Approve ${commit ? html`commit <code title=${commit}>${commit.slice(0, 7)}</code> ` : null}for <b>${environments.join(", ")}</b>?</p>
-    <input type="text" aria-label="Comment on ${getJobName(job)}" placeholder="Comment" value=${comment}
+    <input type="text" aria-label="Comment on ${name}" placeholder="Comment" value=${comment}
       onInput=${(event) => setComment(event.target.value)} />
     <${Button} kind="main" onPress=${() => submitDecision(false)}>Approve<//>
-    <${Button} confirmText="Reject ${getJobName(job)}? The job will fail." onPress=${() => submitDecision(true)}>Reject<//>
+    <${Button} confirmText="Reject ${name}? The job will fail." onPress=${() => submitDecision(true)}>Reject<//>
   </div>`;
 }

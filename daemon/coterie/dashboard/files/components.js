@@ -83,10 +83,10 @@ export function getDuplicateKeyError(status) {
 
 /** The job, step and line at which a run failed. `failure` comes from a row of the run list. */
 export function Failure({ run, failure }) {
-  const { job, step, message, file, line, log_line: logLine } = failure;
+  const { job, job_name: name, step, message, file, line, log_line: logLine } = failure;
   const position = file ? `${file}${line ? `:${line}` : ""}` : "";
   return html`<div class="failure">
-    <a class="where" href=${buildJobPath(run, job, logLine)}><b>${job}</b>${step ? html` › ${step}` : null}</a>
+    <a class="where" href=${buildJobPath(run, job, logLine)}><b>${name || job}</b>${step ? html` › ${step}` : null}</a>
     ${message ? html`<p class="message">${message}</p>` : null}
     ${position ? html`<code class="place">${position}</code>` : null}
   </div>`;

@@ -9,6 +9,7 @@ import { Annotations } from "./run/annotations.js";
 import { expandReusableWorkflows } from "./run/reusable.js";
 import { VISIBLE_FAILURES_MAX, Failures } from "./run/failures.js";
 import { Graph } from "./run/graph.js";
+import { getFullName } from "./run/jobnames.js";
 import { JobTable } from "./run/jobtable.js";
 import { JobPage } from "./run/job.js";
 import { countByStatus } from "./run/layout.js";
@@ -33,7 +34,7 @@ export function RunPage({ run: id, job: jobId }) {
   const job =
     run?.jobs.find((candidate) => candidate.id === jobId) ??
     data?.jobs.find((candidate) => candidate.id === jobId || `${candidate.job} (...)` === jobId); // a job that calls a reusable workflow, or a matrix that was not expanded yet
-  useTitle(run, jobId);
+  useTitle(run, job ? getFullName(job) : jobId);
   if (!run) return error ? html`<h1>Run ${shortenRunId(id)}</h1><${ErrorMessage} error=${error} />` : null;
   const pageProps = { run, row, getPeerName, steps, localPeer: status?.peer };
   if (jobId && !job) return isLoaded ? html`<${JobNotFound} run=${run} job=${jobId} />` : null;

@@ -15,7 +15,7 @@ from coterie.formats.humanize import format_duration, truncate_to_line
 from coterie.formats.lines import strip_control_characters
 from coterie_protocols.names import CALL_SEPARATOR
 from coterie_protocols.results import NO_MACHINE
-from coterie_protocols.workflow.task_specs import GATE_SUFFIX, format_placeholder_id
+from coterie_protocols.workflow.task_specs import strip_placeholder
 
 SUMMARIZED_JOBS_MIN: Final = 21
 """A run with this many jobs also has a status for the whole workflow. Before 0.4.0, that was its only status."""
@@ -136,11 +136,6 @@ def build_reports(
             JobReport(format_context(commit, ""), state, description, run, None, is_announced, bool(incomplete))
         )
     return tuple(reports)
-
-
-def strip_placeholder(task: str) -> str:
-    """Return the ID of the job that a task stands for while it waits for its condition, matrix or approval."""
-    return task.removesuffix(format_placeholder_id("")).removesuffix(GATE_SUFFIX)
 
 
 def merge_reports(runs: Iterable[tuple[Hashable, Sequence[JobReport]]]) -> tuple[JobReport, ...]:

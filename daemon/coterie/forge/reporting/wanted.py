@@ -5,12 +5,12 @@ from dataclasses import dataclass, replace
 from math import inf
 from typing import Protocol
 
+from coterie.cluster.runs.job_names import name_task
 from coterie.cluster.views import JobStepsView, JobView, RunView
 from coterie.forge.check_names import format_check_name
 from coterie.forge.reporting.commit_runs import Commit, list_commit_runs
 from coterie.forge.reporting.reports import STATES, JobReport, build_reports, merge_reports
 from coterie.peer.fork_requests import is_withdrawn
-from coterie_protocols.names import CALL_SEPARATOR
 from coterie_protocols.replica.queries.runs import RunQueries
 from coterie_protocols.replica.replica import Replica
 from coterie_protocols.results import OMISSIONS
@@ -105,12 +105,8 @@ def _build_run_reports(run: Run, commit: Commit, replica: Replica, views: RunVie
 
 
 def _name_job(run: Run, job: JobView) -> str:
-    """Return the display name of a job, preceded by those of its callers."""
     spec = run.specs.get(job.id)
-    if spec is None:
-        return job.id
-    path = (*(run.specs[caller] for caller in spec.callers), spec)
-    return CALL_SEPARATOR.join(item.name or item.job.rpartition(CALL_SEPARATOR)[2] for item in path)
+    return job.id if spec is None else name_task(run, spec)
 
 
 def _awaits_expansion(run: Run, job: JobView) -> bool:

@@ -142,6 +142,7 @@ def _describe_job(
     return {
         "id": job.id,
         "job": definition.key or job.id.partition(" (")[0],
+        "name": result.name if result and result.name not in ("", definition.key) else job.id,
         "status": result.status if result else "running" if is_run_active else "cancelled",
         "peer": None,
         "attempt": job.attempt if job.log else 0,

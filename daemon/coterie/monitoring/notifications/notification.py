@@ -19,7 +19,10 @@ _OUTCOMES: Final = {"failed": "failed", "fixed": "is fixed", "cancelled": "was c
 
 @dataclass(frozen=True, slots=True)
 class FailedJob:
-    """A failed job and its first failed step, with the step's error message or its last lines of output."""
+    """A failed job and its first failed step, with the step's error message or its last lines of output.
+
+    `job` is its ID, and `name` is what people see.
+    """
 
     job: str
     machine: str
@@ -29,6 +32,11 @@ class FailedJob:
     line: int | None
     lines: tuple[str, ...]
     command: str
+    name: str = ""
+
+    @property
+    def title(self) -> str:
+        return self.name or self.job
 
 
 @dataclass(frozen=True, slots=True)
@@ -58,6 +66,7 @@ class ChangeSummary:
     url: str = ""
     waiting_job: str = ""
     approvers: tuple[str, ...] = ()
+    waiting_job_name: str = ""
 
     @property
     def branch(self) -> str:
@@ -164,13 +173,14 @@ def _format_change(change: ChangeSummary, *, with_heading: bool) -> Iterator[str
     if change.url:
         yield change.url
     if change.waiting_job:
-        yield f"job {change.waiting_job} waits for approval by {' or '.join(change.approvers)}: {change.command}"
+        name = change.waiting_job_name or change.waiting_job
+        yield f"job {name} waits for approval by {' or '.join(change.approvers)}: {change.command}"
     if change.is_revision:
         yield "this replaces the provisional result of the same run"
     for job in change.jobs:
         step = f", step {job.step}" if job.step else ""
         machine = f", on {job.machine}" if job.machine else ""
-        yield f"job {job.job}{step}{machine}: {format_error(job)}"
+        yield f"job {job.title}{step}{machine}: {format_error(job)}"
         yield from (f"| {line}" for line in job.lines)
         yield f"see: {job.command}"
     if change.jobs_left_out:

@@ -140,7 +140,7 @@ def format_comment(
 
 def _format_failure(failure: ChangeSummary) -> Iterator[str]:
     for job in failure.jobs:
-        heading = " / ".join(filter(None, (failure.title, job.job, job.step)))
+        heading = " / ".join(filter(None, (failure.title, job.title, job.step)))
         block = "\n".join((heading, "", *job.lines, format_error(job)))
         fence = "`" * (max([2, *map(len, re.findall("`+", block))]) + 1)
         yield f"\n{fence}text\n{block}\n{fence}\n"

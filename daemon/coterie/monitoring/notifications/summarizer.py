@@ -13,7 +13,7 @@ from coterie.cluster.diagnosis.failures import JobFailure, diagnose_failure, ext
 from coterie.cluster.interface import Daemon
 from coterie.cluster.overview.commits import CommitInfo, read_commit
 from coterie.cluster.views import RUN_CHARS_SHOWN, RunView
-from coterie.formats.humanize import truncate_to_fit
+from coterie.formats.humanize import format_names, truncate_to_fit
 from coterie.formats.lines import strip_control_characters
 from coterie.monitoring.notifications.notification import JOBS_MAX, ChangeSummary, FailedJob
 from coterie.monitoring.notifications.result_changes import ResultChange, WorkflowSubject, build_subject
@@ -83,7 +83,9 @@ class ChangeSummarizer:
         """Summarize a change of result. Raise UserError if the run has been pruned."""
         run = self.daemon.run(change.run)
         failed = find_decisive_failures(run) if change.result == "failed" else []
-        approvers = dict.fromkeys(peer for job in run.jobs if job.job == change.job for peer in job.approvers)
+        waiting = [job for job in run.jobs if job.job == change.job and job.approvers]
+        approvers = dict.fromkeys(peer for job in waiting for peer in job.approvers)
+        waiting_names = format_names([job.name for job in waiting if job.name not in ("", job.id)]) if waiting else ""
         commit = await self.details.fetch_commit(change.run) if self.details else CommitInfo()
         steps = await self.daemon.fetch_steps(run.run, summaries=False) if failed else ()
         short_id = run.run[:RUN_CHARS_SHOWN]
@@ -107,6 +109,7 @@ class ChangeSummarizer:
             author=sanitize_line(commit.author),
             url=self.details.get_url(run.run) if self.details else "",
             waiting_job=sanitize_line(change.job),
+            waiting_job_name=sanitize_line(waiting_names or change.job),
             approvers=tuple(sanitize_line(self.get_member_name(PeerId(peer))) for peer in approvers),
         )
 
@@ -117,6 +120,7 @@ class ChangeSummarizer:
         name = sanitize_line(job.id)
         return FailedJob(
             job=name,
+            name=sanitize_line(job.name) or name,
             machine=sanitize_line(self.get_member_name(PeerId(job.peer))) if job.peer else "",
             step=truncate_to_fit(sanitize_line(failure.step_name), STEP_CHARS_MAX),
             reason=sanitize_line(failure.message),

@@ -124,7 +124,8 @@ class JobTask:
         submission = workflow.submission
         expanded = replace(submission, plan=replace(submission.plan, jobs=tuple(combinations)))
         gates = build_gates(expanded, submission.approvers, split_calls=True) if self._task.role == "nested" else {}
-        tasks = build_matrix_tasks(combinations, submission.options, workflow.is_incomplete(jobs[0]), gates)
+        named = _mask_names(workflow, combinations)
+        tasks = build_matrix_tasks(named, submission.options, workflow.is_incomplete(jobs[0]), gates)
         return _qualify_in(workflow, tasks)
 
     def _expand_call(self) -> JobOutcome | Expansion:
@@ -138,7 +139,8 @@ class JobTask:
             if outcome := self.workflow.find_own_deadlock(name):
                 return outcome
         gates = build_gates(submission, submission.approvers, split_calls=True)
-        tasks = mark_called_tasks(build_job_tasks(submission.plan.jobs, gates, submission.options), submission)
+        named = _mask_names(called, submission.plan.jobs)
+        tasks = mark_called_tasks(build_job_tasks(named, gates, submission.options), submission)
         return qualify_tasks(called.prefix, add_locks(_drop_held_groups(called, tasks), [*groups.values()][::-1]))
 
     def _close_call(self) -> JobOutcome:
@@ -152,6 +154,14 @@ class JobTask:
         if isinstance(outcome, JobOutcome) and outcome.status == opening.result:
             return outcome
         return JobOutcome("failure" if opening.result == "success" else opening.result, "the call did not start")
+
+
+def _mask_names(workflow: WorkflowInstance, jobs: Sequence[PlannedJob]) -> list[PlannedJob]:
+    """Keep secrets out of the clock. A name can use the inputs of a call, and these can contain `github.token`."""
+    if workflow.parent is None:
+        return list(jobs)
+    _, _, masker = workflow.values.get_defaults()
+    return [replace(job, name=masker.mask(job.name)) if masker.reveals_secret(job.name) else job for job in jobs]
 
 
 def _qualify_in(workflow: WorkflowInstance, tasks: Expansion) -> Expansion:

@@ -3,7 +3,7 @@
 import { useLiveQuery } from "../api.js";
 import { Button, Duration, Machine, StatusIcon, Status, html, buildJobPath, formatDuration, useStableRows, useEffect, useMaySubmit, useMemo, useRef } from "../components.js";
 import { Annotations } from "./annotations.js";
-import { isUnexpanded, buildShortNames } from "./jobnames.js";
+import { buildShortNames, getFullName } from "./jobnames.js";
 import { sortByUrgency } from "./layout.js";
 import { Paused, Waiting } from "./waiting.js";
 import { Log } from "../log/log.js";
@@ -16,7 +16,7 @@ export function JobPage({ run, row, job, getPeerName, steps, localPeer }) {
   return html`
     <p class="way"><a href=${buildJobPath(run.run)}>← ${row?.title || run.workflow}</a> <span class="quiet-text">${row?.repository}</span></p>
     <div class="head">
-      <h1>${isUnexpanded(job) ? job.job : job.id}</h1>
+      <h1 title=${job.id}>${getFullName(job)}</h1>
       <span role="status"><${Status} status=${job.status} /></span>
       ${job.started_at
         ? html`<span class="quiet-text">

@@ -3,26 +3,35 @@
 /** Return whether a job is a placeholder for a matrix that cannot be expanded until its dependencies finish. */
 export const isUnexpanded = (job) => job.id === `${job.job} (...)`;
 
-/** Return a label for each job of a matrix, omitting the values that all combinations share. */
+/** Return a job's full display name. */
+export const getFullName = (job) => (job.name && job.name !== job.id ? job.name : isUnexpanded(job) ? job.job : job.id);
+
+/** Return the name that the jobs of a matrix have before their values, or null if an expression names each of them. */
+export function getMatrixTitle(matrixJobs) {
+  const titles = new Set(matrixJobs.map((job) => {
+    const [name, suffix] = [getFullName(job), job.id.slice(job.job.length)];
+    return /^ \(.*\)$/s.test(suffix) && name.endsWith(suffix) ? name.slice(0, -suffix.length) : null;
+  }));
+  return titles.size === 1 ? [...titles][0] : null;
+}
+
+/** Return a label for each job of a matrix: its own name, or else the values that not all combinations share. */
 export function buildMatrixLabels(matrixJobs) {
-  if (matrixJobs.some((matrixJob) => matrixJob.caller)) return new Map(matrixJobs.map((matrixJob) => [matrixJob, matrixJob.id.replace(`${matrixJob.caller} / `, "")]));
-  const values = matrixJobs.map((matrixJob) => (/^[^(]*\((.*)\)$/s.exec(matrixJob.id)?.[1] ?? matrixJob.id).split(", "));
+  if (matrixJobs.some((job) => job.caller)) return new Map(matrixJobs.map((job) => [job, job.id.replace(`${job.caller} / `, "")]));
+  if (getMatrixTitle(matrixJobs) === null) return new Map(matrixJobs.map((job) => [job, getFullName(job)]));
+  const values = matrixJobs.map((job) => job.id.slice(job.job.length + " (".length, -1).split(", "));
   const columns = values[0].length;
   const isTable = values.every((row) => row.length === columns);
   const varies = (column) => !isTable || values.length === 1 || values.some((row) => row[column] !== values[0][column]);
-  return new Map(matrixJobs.map((matrixJob, index) => [matrixJob, values[index].filter((_, column) => varies(column)).join(", ")]));
+  return new Map(matrixJobs.map((job, index) => [job, values[index].filter((_, column) => varies(column)).join(", ")]));
 }
 
 /** Return short names by job ID, such as "test (3.13)" for "test (3.13, ubuntu-latest)". */
 export function buildShortNames(jobs) {
   const names = new Map();
-  for (const [name, matrixJobs] of Map.groupBy(jobs, (job) => job.job)) {
-    for (const [matrixJob, label] of buildMatrixLabels(matrixJobs)) names.set(matrixJob.id, formatName(matrixJob, name, label));
+  for (const matrixJobs of Map.groupBy(jobs, (job) => job.job).values()) {
+    const title = getMatrixTitle(matrixJobs);
+    for (const [job, label] of buildMatrixLabels(matrixJobs)) names.set(job.id, title === null || job.caller ? getFullName(job) : `${title} (${label})`);
   }
   return names;
-}
-
-function formatName(matrixJob, name, label) {
-  if (matrixJob.caller) return matrixJob.id;
-  return matrixJob.id === name || isUnexpanded(matrixJob) ? name : `${name} (${label})`;
 }

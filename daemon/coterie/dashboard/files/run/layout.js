@@ -1,7 +1,7 @@
 // Pure functions for layered graph layout. Jobs are placed in layers from left to right by dependency, and vertically
 // close to the jobs they are connected to.
 
-import { isUnexpanded } from "./jobnames.js";
+import { getFullName, getMatrixTitle, isUnexpanded } from "./jobnames.js";
 
 export const BOX_WIDTH = 232;
 export const ROW_HEIGHT = 28;
@@ -49,7 +49,8 @@ function buildBoxes(jobs, expanded) {
   const boxById = new Map();
   const boxes = [...byName].map(([name, matrixJobs]) => {
     const isMatrix = matrixJobs.length > 1 || (matrixJobs[0].id !== name && !isUnexpanded(matrixJobs[0]));
-    const box = { key: name, name, jobs: matrixJobs, isMatrix, ...selectRows(matrixJobs, expanded.has(name)), needs: new Set() };
+    const title = isMatrix ? getMatrixTitle(matrixJobs) ?? name : getFullName(matrixJobs[0]);
+    const box = { key: name, name: title, jobs: matrixJobs, isMatrix, ...selectRows(matrixJobs, expanded.has(name)), needs: new Set() };
     for (const id of [name, ...matrixJobs.map((matrixJob) => matrixJob.id)]) boxById.set(id, box);
     return initGeometry(box);
   });

@@ -33,7 +33,7 @@ export function Paused({ jobs }) {
   return html`<section aria-labelledby="paused">
     <h2 id="paused">Paused for debugging</h2>
     ${pauses.map((pause) => html`<div key=${pause.id}>
-      <p><b>${pause.job}</b> is paused at the failed step <b>${pause.step}</b> until ${new Date(pause.expires_at).toLocaleTimeString()}.</p>
+      <p><b>${jobs.find((job) => job.id === pause.job)?.name || pause.job}</b> is paused at the failed step <b>${pause.step}</b> until ${new Date(pause.expires_at).toLocaleTimeString()}.</p>
       <p><${Command} text=${pause.command} /></p>
     </div>`)}
   </section>`;
@@ -62,6 +62,6 @@ function Reason({ run, commit, jobs, name, explanation, getPeerName, canApprove 
     <ul class="candidates">${blockers.map(({ why, peers, count: total }) => html`<li key=${why}>
       <${StatusIcon} kind=${why ? "failure" : "success"} /><b>${peers.map(getPeerName).join(", ")}</b>
       ${total > peers.length ? `and ${(total - peers.length).toLocaleString("en")} more ` : ""}${why || "can run this job"}</li>`)}</ul>
-    ${canApprove ? html`<${Approval} run=${run} job=${job.id} environments=${job.environments} commit=${commit} />` : null}
+    ${canApprove ? html`<${Approval} run=${run} job=${job.id} name=${name} environments=${job.environments} commit=${commit} />` : null}
   </article>`;
 }

@@ -1,0 +1,33 @@
+"""The names under which people see the jobs of a run. Commands and routes identify a job by its ID."""
+
+from collections import Counter
+from collections.abc import Sequence
+
+from coterie_protocols.clock.ops import TaskSpec
+from coterie_protocols.names import CALL_SEPARATOR
+from coterie_protocols.scheduling.run import Run
+from coterie_protocols.workflow.task_specs import strip_placeholder
+
+
+def name_task(run: Run, spec: TaskSpec) -> str:
+    """Return the display name of a task's job, preceded by those of its callers."""
+    return CALL_SEPARATOR.join(item.name or _derive_name(item) for item in _list_path(run, spec))
+
+
+def name_tasks(run: Run, specs: Sequence[TaskSpec]) -> dict[str, str]:
+    """Return the name to show for each task, by ID. A name that several tasks share is followed by the ID."""
+    names = {
+        spec.id: name_task(run, spec) if any(item.name for item in _list_path(run, spec)) else spec.id for spec in specs
+    }
+    counts = Counter(names.values())
+    return {id_: name if counts[name] == 1 or name == id_ else f"{name} [{id_}]" for id_, name in names.items()}
+
+
+def _list_path(run: Run, spec: TaskSpec) -> tuple[TaskSpec, ...]:
+    return (*(run.specs[caller] for caller in spec.callers), spec)
+
+
+def _derive_name(spec: TaskSpec) -> str:
+    """Return the key and the matrix values of a job, without its callers."""
+    values = strip_placeholder(spec.id).removeprefix(spec.job) if spec.id.startswith(spec.job) else ""
+    return spec.job.rpartition(CALL_SEPARATOR)[2] + values
