@@ -107,6 +107,7 @@ def _make_run_row(run: RunView) -> RunRow:
         awaits_approval=any(job.approvers for job in run.jobs)
         and not any(job.status in ("queued", "running") for job in run.jobs),
         may_cancel=run.ended_at is None,
+        inputs={},
     )
 
 

@@ -177,6 +177,9 @@ def _format_page(run: RunView, summary: ChangeSummary, token: str, withheld: Col
     kind = "shadow run" if run.is_shadow else kind
     details = (summary.context, summary.branch, kind)
     yield f"<p>{escape(', '.join(filter(None, details)))}</p>"
+    for text, url in (("Commit", summary.commit_url), ("Pull request", summary.pull_request_url)):
+        if url:
+            yield f'<a href="{escape(url)}">{text}</a>'
     yield "<table><tr><th>Job<th>Result<th>Reason"
     for index, job in enumerate(run.jobs):
         name = escape(sanitize_line(job.name or job.id))

@@ -265,6 +265,21 @@ class FailureDocument(TypedDict):
     job_name: NotRequired[str]
 
 
+class CommitDocument(TypedDict):
+    sha: str
+    title: str
+    author: str
+    url: str
+
+
+class BreakageDocument(TypedDict):
+    last_success: str
+    first_failure: str
+    commits: list[CommitDocument]
+    is_complete: bool
+    compare_url: str
+
+
 class RunRowDocument(TypedDict):
     run: str
     workflow: str
@@ -293,6 +308,11 @@ class RunRowDocument(TypedDict):
     is_automatic: NotRequired[bool]
     awaits_approval: NotRequired[bool]
     may_cancel: NotRequired[bool]
+    commit_url: NotRequired[str]
+    pull_request_url: NotRequired[str]
+    requested_by: NotRequired[str]
+    inputs: NotRequired[dict[str, str] | None]
+    breakage: NotRequired[BreakageDocument | None]
     schema: Literal["coterie.run-row/1"]
 
 

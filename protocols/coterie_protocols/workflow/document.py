@@ -79,6 +79,11 @@ def decode_trigger_data_untrusted(data: bytes) -> tuple[RunMetadata, Mapping[str
     return RunMetadata.from_map(values.parse_string_map(fields, "git")), values.parse_json_object(fields, "payload")
 
 
+def decode_inputs_untrusted(data: bytes) -> Mapping[str, Json]:
+    """Decode only `inputs`. Raise BadMessage if the data is invalid."""
+    return values.parse_json_object(Fields(_load_json(data), "submission"), "inputs")
+
+
 def _load_json(data: bytes) -> object:
     if len(data) > SUBMISSION_BYTES_MAX:
         raise BadMessage(f"submission: {len(data)} bytes; the limit is {SUBMISSION_BYTES_MAX}")

@@ -8,9 +8,11 @@ from pathlib import Path
 
 import pytest
 
+from coterie.cluster.overview.views import BreakageView, CommitView, RunRow
 from support.browser import Browser
 from support.dashboard_harness import DashboardClient, serve_dashboard
-from support.fake_daemon import RUN, FakeDaemon, make_job_view, make_run_view
+from support.fake_daemon import PEER, RUN, FakeDaemon, make_job_view, make_run_view
+from support.fake_overview import FakeOverview
 
 Address = Callable[[], str]
 
@@ -106,6 +108,42 @@ def test_actions_follow_the_roles(
     with serve_dashboard(daemon, tmp_path) as address:
         pages = [[f"/runs/{RUN}", actions], ["/machines", []]]
         assert chromium.visit(address(), script, pages) == actions
+
+
+def test_run_page_shows_its_context_as_text_on_a_phone(
+    chromium: Browser, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    forge = "https://git.example.org/acme/app"
+    commits = (CommitView("1" * 40, "Round <b>totals</b>", "Ada", f"{forge}/commit/1"),)
+
+    async def get_row(self: FakeOverview, run: str) -> RunRow:
+        return replace(
+            await get_plain_row(self, run),
+            inputs={"version": "<i>v7</i>\u202e", "notes": "x" * 200},
+            requested_by="bert",
+            commit_url=f"{forge}/commit/0",
+            pull_request=7,
+            pull_request_url=f"{forge}/pulls/7",
+            breakage=BreakageView("a" * 26, "b" * 26, commits, True, f"{forge}/compare/0...1"),
+        )
+
+    get_plain_row = FakeOverview.get_row
+    monkeypatch.setattr(FakeOverview, "get_row", get_row)
+    gate = make_job_view("deploy (...)", "waiting", job="deploy", approvers=(PEER,), environments=("production",))
+    daemon = FakeDaemon()
+    daemon.run_views = {RUN: make_run_view(RUN, "running", (replace(gate, name="Release"),))}
+    script = """
+        await page.getByLabel("Comment on Release").waitFor();
+        const links = await page.locator("main a[href^=https]").evaluateAll((all) => all.map((link) => link.href));
+        const width = await page.evaluate(() => document.documentElement.scrollWidth);
+        return [await page.locator("main").innerText(), links, width, await axe(page)];
+    """
+    with serve_dashboard(daemon, tmp_path) as address:
+        text, links, width, violations = chromium.visit(address(), script, path=f"/runs/{RUN}", width=390)
+    for expected in ("Requested by bert", r"<i>v7</i>\u{202e}", "Round <b>totals</b>"):
+        assert text.count(expected) == 1
+    assert links == [f"{forge}/{path}" for path in ("pulls/7", "commit/0", "commit/1", "compare/0...1")]
+    assert (width, violations) == (390, [])
 
 
 def test_provisional_result_is_labelled(chromium: Browser, tmp_path: Path) -> None:

@@ -5,6 +5,8 @@ from pathlib import Path
 
 import pytest
 
+from coterie.cluster.overview.overview import OverviewService
+from coterie.cluster.triggers.views import RepositoryView
 from coterie.forge.hosts import parse_host
 from coterie.forge.repositories.git import open_repository
 from coterie.forge.repositories.subscription import Subscription
@@ -83,6 +85,23 @@ async def test_a_push_starts_the_tagged_workflows_of_that_commit(harness: SyncHa
     facts = harness.get_last_submit().facts
     assert facts is not None
     assert (facts.repository, facts.ref, facts.tags) == ("github.com/acme/app", "refs/heads/main", {"": ("p2p-only",)})
+
+
+async def test_a_deleted_workflow_is_no_result_of_its_branch(harness: SyncHarness) -> None:
+    async def list_latest() -> list[str]:
+        await harness.sync()
+        recorded = RepositoryView("", "github.com/acme/app", (), "main", 0, None, "")
+        [summary] = (await OverviewService(harness.node.service).summarize_repositories([recorded])).repositories
+        return [row.file.rpartition("/")[2] for row in summary.latest]
+
+    await harness.sync()
+    harness.commit({}, a="2")
+    assert await list_latest() == ["scrape.yml"]
+    harness.work.git("mv", f"{WORKFLOWS_DIR}/scrape.yml", f"{WORKFLOWS_DIR}/fetch.yml")
+    harness.commit({}, a="3")
+    assert await list_latest() == ["fetch.yml"]
+    harness.commit({"scrape": SCRAPE})
+    assert sorted(await list_latest()) == ["fetch.yml", "scrape.yml"]
 
 
 async def test_a_successor_starts_missed_pushes_without_duplicates(harness: SyncHarness) -> None:

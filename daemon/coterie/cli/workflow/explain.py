@@ -10,8 +10,9 @@ from coterie.cli.options import daemon_options, run_argument, text_argument
 from coterie.cli.render.execution_table import get_first_line
 from coterie.cli.render.formatting import format_cancellation, format_clock_time, map_peer_names, name_job
 from coterie.cli.render.output import colorize, format_status, print_json, print_text, wrap_to_terminal
+from coterie.cli.render.run_context import format_breakage, format_request, select_context
 from coterie.cli.render.terminal_text import flatten_line, sanitize_document
-from coterie.cli.workflow.status import format_attempts, has_superseded_attempts
+from coterie.cli.workflow.status import fetch_row, format_attempts, has_superseded_attempts
 from coterie.cli.workflow.targets import find_job, find_run, is_execution
 from coterie.client.calls.client import Document
 from coterie.cluster.diagnosis.waiting import explain_skipped, explain_waiting
@@ -32,13 +33,19 @@ def explain(socket: Path | None, as_json: bool, run: str, step: str | None) -> N
     Explains the jobs of a run, or the steps of an execution.
     """
     client, target = find_run(socket, run)
-    document = (
-        client.explain(target["id"], step) if is_execution(target) else explain_run(target, client.members(), step)
-    )
+    context: list[str] = []
+    if is_execution(target):
+        document: Mapping[str, Any] = client.explain(target["id"], step)
+    else:
+        row = fetch_row(client, target)
+        document = {**explain_run(target, client.members(), step), **select_context(row)}
+        context = [*format_request(target, row), *format_breakage(row)]
     if as_json:
         print_json(document)
     else:
         print_explanation(document["steps"])
+        for line in context:
+            print_text(wrap_to_terminal(line, 2))
         for note in filter(None, map(document.get, ("cancellation", "finality_note"))):
             print_text(wrap_to_terminal(flatten_line(str(note)), 2))
         if authority := document.get("authority"):

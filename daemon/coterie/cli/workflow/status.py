@@ -36,6 +36,7 @@ from coterie.cli.render.output import (
     print_text,
     wrap_to_terminal,
 )
+from coterie.cli.render.run_context import format_breakage, format_request, format_source, select_context
 from coterie.cli.render.run_list import describe_failure, get_local_source
 from coterie.cli.render.terminal_text import flatten_line, sanitize_document
 from coterie.cli.workflow.registrations import format_trigger
@@ -95,11 +96,13 @@ def status(socket: Path | None, as_json: bool, run: str, everything: bool, log_f
         return
     has_finished_jobs = any(job["ended_at"] for job in document["jobs"])
     jobs = client.run_steps(document["run"])["jobs"] if has_finished_jobs else []
+    row = fetch_row(client, document)
     if as_json:
-        failure = {} if get_local_source(document) else describe_failure(document, _fetch_row(client, document))
-        print_json({**document, **failure, "steps": jobs})
+        failure = {} if get_local_source(document) else describe_failure(document, row)
+        print_json({**document, **failure, **select_context(row), "steps": jobs})
         return
-    print_run(explain_failures(document, jobs), map_peer_names(client.members()), describe_source(client, document))
+    context = (_describe_source(document, row), *format_request(document, row), *format_breakage(row))
+    print_run(explain_failures(document, jobs), map_peer_names(client.members()), context)
     print_steps(document, jobs, everything)
     if any(is_failed_job(job["status"], job["reason"]) for job in document["jobs"]):
         print_failures(fetch_failed_steps(client, document, jobs), map_job_names(document))
@@ -116,19 +119,18 @@ def _show_execution_status(client: Client, document: ExecutionDocument, everythi
         print_execution(document, steps, sum(document["counts"].values()) - len(steps))
 
 
-def describe_source(client: Client, run: RunDocument) -> str:
+def _describe_source(run: RunDocument, row: RunRowDocument | None) -> str:
     """Return the repository, branch, commit and actor of a run, as far as they are known."""
     if source := get_local_source(run):
         commit = f"{source['commit'][:7]} {source['title']}".strip()
         return flatten_line(" · ".join(filter(None, (source["repository"], source["branch"], commit, source["actor"]))))
-    if (row := _fetch_row(client, run)) is None:
-        return ""
-    commit = f"{row.get('head', row['commit'])[:7]} {row['title']}".strip()
-    parts = row.get("repository"), row["branch"] or row["tag"] or row.get("head_branch"), commit, row.get("actor")
-    return flatten_line(" · ".join(filter(None, parts)))
+    return format_source(row) if row else ""
 
 
-def _fetch_row(client: Client, run: RunDocument) -> RunRowDocument | None:
+def fetch_row(client: Client, run: RunDocument) -> RunRowDocument | None:
+    """Return the summary of a run, or None for a local run."""
+    if get_local_source(run):
+        return None
     try:
         return client.run_row(run["run"])
     except RequestRejected as error:
@@ -137,8 +139,8 @@ def _fetch_row(client: Client, run: RunDocument) -> RunRowDocument | None:
         return None  # older daemons have no summaries
 
 
-def print_run(run: RunDocument, names: Mapping[str, str], source: str = "") -> None:
-    """Print a run, its jobs and their failure reasons. `names` maps peer IDs to names."""
+def print_run(run: RunDocument, names: Mapping[str, str], context: Sequence[str] = ()) -> None:
+    """Print a run, its `context`, its jobs and their failure reasons. `names` maps peer IDs to names."""
     run, names = sanitize_document(run), sanitize_document(names)
     elapsed = (
         f", took {format_duration(seconds_between(run['submitted_at'], run['ended_at']))}" if run["ended_at"] else ""
@@ -159,8 +161,8 @@ def print_run(run: RunDocument, names: Mapping[str, str], source: str = "") -> N
     details = f"{event} {submitter}, {format_age(run['submitted_at'])}{elapsed}"
     details += ", final" if run.get("finality") == "final" else ""
     print_text(f"  {colorize(wrap_to_terminal(details, 2), 'dim')}")
-    if source:
-        print_text(f"  {wrap_to_terminal(source, 2)}")
+    for line in filter(None, context):
+        print_text(f"  {wrap_to_terminal(line, 2)}")
     if cancellation := format_cancellation(run, names):
         print_text(f"  {colorize(wrap_to_terminal(cancellation, 2), 'yellow')}")
     if note := run.get("finality_note"):

@@ -1,15 +1,18 @@
 """Implements the overview queries on the runs in this peer's clock."""
 
 from collections import Counter
-from collections.abc import Callable, Container, Iterable, Iterator, Sequence
+from collections.abc import Callable, Container, Iterable, Iterator, Mapping, Sequence
+from dataclasses import replace
 from itertools import chain, islice
 from typing import Final, NamedTuple, Protocol
 
 import trio
 
 from coterie.cluster.daemon_service import DaemonService
+from coterie.cluster.deleted_workflows import list_deleted_workflows
 from coterie.cluster.diagnosis.failures import find_decisive_failures
 from coterie.cluster.diagnosis.waiting import find_blocked_jobs
+from coterie.cluster.overview.breakages import find_breakage, list_branch_runs
 from coterie.cluster.overview.commits import CommitInfo
 from coterie.cluster.overview.explanations import explain_run
 from coterie.cluster.overview.failures import FailureCache
@@ -125,9 +128,16 @@ class OverviewService:
         runs = await self._rows.build_views([*started, *reversed(queued)][:RUNS_INSPECTED_MAX])
         uninspected = len(started) + len(queued) - len(runs)
         running = [self._build_job_row(run, job) for run in runs for job in run.jobs if job.status == "running"]
-        waiting = [self._build_job_row(run, job) for run in runs for job in find_blocked_jobs(run.jobs)]
+        inputs = await self._fetch_inputs_to_approve(runs)
+        waiting = [
+            self._build_job_row(run, job, inputs.get(run.run)) for run in runs for job in find_blocked_jobs(run.jobs)
+        ]
         failing = {run.run for run in runs if find_decisive_failures(run)}
-        failed = list(find_unresolved_failures(self._index.iter_newest(), self._index.get_reported_status, failing))
+        deleted = list_deleted_workflows(self._service.peer)
+        existing = (
+            entry for entry in self._index.iter_newest() if (entry.repository, entry.branch, entry.file) not in deleted
+        )
+        failed = list(find_unresolved_failures(existing, self._index.get_reported_status, failing))
         rows = await self._rows.build_rows(failed[:FAILED_SHOWN])
         machines = self._service.list_members()
         busy, free, draining, offline = partition_machines(machines, {job.peer for job in running})
@@ -149,6 +159,17 @@ class OverviewService:
             again_s=self._get_retry_delay(rows),
         )
 
+    async def _fetch_inputs_to_approve(self, runs: Iterable[RunView]) -> dict[str, Mapping[str, str] | None]:
+        """Return the inputs of the runs that wait for this machine's approval, by ID."""
+        asking = (run for run in runs if any(self._replica.me in job.approvers for job in run.jobs))
+        entries = [self._index.get_entry(run.run) for run in asking]
+        await self._rows.fetch_plans(entries)
+        inputs: dict[str, Mapping[str, str] | None] = {}
+        for entry in entries:
+            inputs[entry.run.id] = self._rows.get_inputs(entry)
+            await trio.lowlevel.checkpoint()
+        return inputs
+
     async def list_rows(self, run_filter: RunFilter, before: str, limit: int) -> RunRowsView:
         """Return matching runs, newest first, optionally only those older than `before`. May raise NotFound."""
         await self._index.refresh()
@@ -162,7 +183,7 @@ class OverviewService:
         """Return the state of the `recorded` repositories, and of any others that have runs."""
         await self._index.refresh()
         summaries, total = await summarize_repositories(
-            recorded, self._index.iter_newest(), self._replica.runs, self._rows
+            recorded, self._index, self._replica.runs, self._rows, list_deleted_workflows(self._service.peer)
         )
         rows = (row for summary in summaries for row in (*summary.latest, *summary.recent))
         return RepositorySummariesView(tuple(summaries), total, self._get_retry_delay(rows))
@@ -202,14 +223,21 @@ class OverviewService:
     async def get_row(self, run: str) -> RunRow:
         """Return the summary of a run. May raise NotFound."""
         await self._index.refresh()
-        return (await self._rows.build_rows([self._index.get_entry(self._service.run(run).run)]))[0]
+        entry = self._index.get_entry(self._service.run(run).run)
+        [row] = await self._rows.build_rows([entry])
+        if row.failure is not None:
+            related = (other for other in self._index.iter_newest() if other.repository == entry.repository)
+            history = list_branch_runs(related, entry.branch, self._replica.runs)
+            if breakage := find_breakage(entry, history, self._index.get_reported_status):
+                [row] = await self._rows.add_breakages([row], {row.run: breakage})
+        return replace(row, inputs=self._rows.get_inputs(entry))
 
     def explain(self, run: str) -> ExplainView:
         """Explain why the jobs of a run are waiting. May raise NotFound."""
         return explain_run(self._service, self._service.run(run))
 
-    def _build_job_row(self, run: RunView, job: JobView) -> JobRow:
-        entry = self._index.get_entry(run.run)
+    def _build_job_row(self, run: RunView, job: JobView, inputs: Mapping[str, str] | None = None) -> JobRow:
+        entry, asks = self._index.get_entry(run.run), self._replica.me in job.approvers
         return JobRow(
             run=run.run,
             workflow=run.workflow,
@@ -221,12 +249,14 @@ class OverviewService:
             submitted_at=run.submitted_at,
             step=job.step,
             why=job.reason,
-            asks=self._replica.me in job.approvers,
+            asks=asks,
             repository=entry.repository,
             commit=self._rows.get_commit(entry).head,
             environments=job.environments,
             pauses=job.pauses,
             name=job.name,
+            requested_by=self._rows.name_requester(entry),
+            inputs=inputs if asks else None,
         )
 
 

@@ -1,11 +1,12 @@
 """Summarizes each repository: its default branch, open pull requests, recent runs and their durations."""
 
 from collections import Counter, defaultdict
-from collections.abc import Iterable, Sequence
+from collections.abc import Callable, Container, Iterable, Sequence
 from itertools import islice
 from typing import Final
 
-from coterie.cluster.overview.run_index import IndexEntry
+from coterie.cluster.overview.breakages import Breakage, find_breakage, list_branch_runs
+from coterie.cluster.overview.run_index import IndexEntry, RunIndex
 from coterie.cluster.overview.run_rows import RunRowBuilder
 from coterie.cluster.overview.views import DurationView, PullRequestRow, RepositorySummary, RunRow
 from coterie.cluster.triggers.views import RepositoryView
@@ -22,39 +23,55 @@ _URGENCY: Final = ("failure", "running", "queued", "cancelled", "success")
 
 
 async def summarize_repositories(
-    recorded: Sequence[RepositoryView], newest: Iterable[IndexEntry], runs: RunQueries, builder: RunRowBuilder
+    recorded: Sequence[RepositoryView],
+    index: RunIndex,
+    runs: RunQueries,
+    builder: RunRowBuilder,
+    deleted: Container[tuple[str, str, str]],
 ) -> tuple[list[RepositorySummary], int]:
     """Return the most recently active repositories, and the number of all repositories.
 
-    A repository that is not recorded appears too, if someone has submitted runs from a clone of it.
+    A repository that is not recorded appears too, if someone has submitted runs from a clone of it. `deleted`
+    has the repository, branch and file of the workflows that no longer exist.
     """
     names = {alias.lower(): view.repository for view in recorded for alias in (*view.bound_names, view.repository)}
     views = {view.repository: view for view in recorded}
     entries = defaultdict[str, list[IndexEntry]](list)
-    for entry in newest:
+    for entry in index.iter_newest():
         if entry.repository:
             entries[names.get(entry.repository, entry.repository)].append(entry)
     order = list(dict.fromkeys((*entries, *views)))
     selections = [
-        _Selection(name, views.get(name), entries[name][:RUNS_INSPECTED_MAX]) for name in order[:REPOSITORIES_MAX]
+        _Selection(name, views.get(name), entries[name][:RUNS_INSPECTED_MAX], runs, deleted)
+        for name in order[:REPOSITORIES_MAX]
     ]
     shown = {entry.run.id: entry for selection in selections for entry in selection.list_shown()}
-    rows = {row.run: row for row in await builder.build_rows(list(shown.values()))}
+    built = await builder.build_rows(list(shown.values()))
+    breakages = dict(item for selection in selections for item in selection.find_breakages(index.get_reported_status))
+    rows = {row.run: row for row in await builder.add_breakages(built, breakages)}
     return [selection.summarize(rows, runs) for selection in selections], len(order)
 
 
 class _Selection:
     """The runs that the summary of one repository shows. `entries` are its runs, newest first."""
 
-    def __init__(self, name: str, view: RepositoryView | None, entries: Sequence[IndexEntry]) -> None:
+    def __init__(
+        self,
+        name: str,
+        view: RepositoryView | None,
+        entries: Sequence[IndexEntry],
+        runs: RunQueries,
+        deleted: Container[tuple[str, str, str]],
+    ) -> None:
         self._name, self._view, self._recent = name, view, entries[:RECENT_SHOWN]
         self._branch = view.default_branch if view else ""
         results = [entry for entry in entries if not entry.origin.is_trial]
-        on_branch = [entry for entry in results if self._branch and entry.branch == self._branch]
-        # These events run on the default branch, but their results are about other commits.
-        on_branch = [entry for entry in on_branch if entry.origin.event not in ("pull_request_target", "delete")]
-        self._latest = _select_latest(on_branch)
-        self._history = on_branch or results
+        self._branch_runs = list_branch_runs(results, self._branch, runs)
+        existing = [
+            run for run in self._branch_runs if (run.first.repository, self._branch, run.first.file) not in deleted
+        ]
+        self._latest = _select_latest(run.latest for run in existing)
+        self._history = [run.first for run in existing] or results
         self._numbers = sorted(view.pull_requests if view else (), reverse=True)
         self._pull_requests = {
             number: _select_latest(entry for entry in results if entry.pull_request == number)
@@ -63,6 +80,11 @@ class _Selection:
 
     def list_shown(self) -> list[IndexEntry]:
         return [*self._recent, *self._latest, *(entries[0] for entries in self._pull_requests.values() if entries)]
+
+    def find_breakages(self, get_status: Callable[[IndexEntry], str]) -> list[tuple[str, Breakage]]:
+        """Return the ID and the breakage of each failed run among the latest."""
+        found = ((entry.run.id, find_breakage(entry, self._branch_runs, get_status)) for entry in self._latest)
+        return [(run, breakage) for run, breakage in found if breakage]
 
     def summarize(self, rows: dict[str, RunRow], runs: RunQueries) -> RepositorySummary:
         workflow, durations = self._measure_durations(runs)
@@ -103,5 +125,5 @@ def _select_latest(newest: Iterable[IndexEntry]) -> list[IndexEntry]:
     """Return the newest run of each workflow, those that need attention first."""
     latest: dict[str, IndexEntry] = {}
     for entry in newest:
-        latest.setdefault(entry.file or entry.workflow, entry)
+        latest.setdefault(entry.workflow_key, entry)
     return sorted(latest.values(), key=lambda entry: _URGENCY.index(entry.status))[:WORKFLOWS_SHOWN]

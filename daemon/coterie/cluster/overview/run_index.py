@@ -101,6 +101,11 @@ class IndexEntry:
         return self.origin.file[1]
 
     @property
+    def workflow_key(self) -> str:
+        """What identifies the workflow in its repository. The oldest runs did not record their file."""
+        return self.file or self.workflow
+
+    @property
     def pull_request(self) -> int:
         """The number of the pull request whose merge commit runs, or 0."""
         match = _PULL_REQUEST_REF.fullmatch(self.origin.ref)

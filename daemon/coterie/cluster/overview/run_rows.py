@@ -1,15 +1,18 @@
 """Builds the rows of run lists: a one-line summary of each run, with its failure or its reason for waiting."""
 
 from collections import Counter
-from collections.abc import Iterable, Sequence
+from collections.abc import Iterable, Mapping, Sequence
 from contextlib import suppress
+from dataclasses import replace
 from typing import Final
 
 import trio
 
 from coterie.cluster.daemon_service import DaemonService
+from coterie.cluster.diagnosis.authority import name_requesters
 from coterie.cluster.diagnosis.waiting import find_blocked_jobs
-from coterie.cluster.overview.commits import CommitInfo, read_commit
+from coterie.cluster.overview.breakages import Breakage
+from coterie.cluster.overview.commits import CommitInfo, read_commit, read_inputs
 from coterie.cluster.overview.failures import WAIT_S, FailureCache
 from coterie.cluster.overview.run_index import IndexEntry
 from coterie.cluster.overview.views import RunRow
@@ -18,6 +21,8 @@ from coterie.cluster.views import RunView
 from coterie_protocols.errors import UserError
 from coterie_protocols.identity import PeerId
 from coterie_protocols.scheduling.run import Run
+from coterie_protocols.scheduling.task_facts import list_requesters
+from coterie_protocols.workflow.inputs import DISPATCH
 
 CONCURRENT_FETCHES_MAX: Final = 8
 PLAN_RETRY_S: Final = 5.0
@@ -41,6 +46,14 @@ class RunRowBuilder:
             nursery.start_soon(self._failures.fetch, runs.values())
             nursery.start_soon(self.fetch_plans, entries)
         return tuple(rows.get(entry.run.id) or self._build_row(entry, runs[entry.run.id]) for entry in entries)
+
+    async def add_breakages(self, rows: Iterable[RunRow], breakages: Mapping[str, Breakage]) -> list[RunRow]:
+        """Return the rows with their breakages, which are given by run ID. These change, so they are never cached."""
+        await self.fetch_plans(entry for breakage in breakages.values() for entry in breakage.entries)
+        return [
+            replace(row, breakage=breakages[row.run].describe(self.get_commit)) if row.run in breakages else row
+            for row in rows
+        ]
 
     async def fetch_plans(self, entries: Iterable[IndexEntry]) -> None:
         """Fetch the plans that this machine lacks, because they name the commits. Wait at most WAIT_S."""
@@ -100,6 +113,9 @@ class RunRowBuilder:
             and not any(job.status in ("queued", "running") for job in run.jobs),
             may_cancel=run.ended_at is None and self._may_cancel(entry.run),
             is_provisional=run.finality == "provisional",
+            commit_url=commit.url,
+            pull_request_url=commit.pull_request_url,
+            requested_by=self.name_requester(entry),
         )
         if (
             run.ended_at is not None
@@ -109,6 +125,20 @@ class RunRowBuilder:
         ):
             entry.row = row
         return row
+
+    def name_requester(self, entry: IndexEntry) -> str:
+        """Name who asked for a run. Only the actor of a polled event is more than the submitter's word."""
+        assert entry.run.submission is not None, "only submitted runs are listed"
+        op = entry.run.submission.op
+        if op.rerun is not None:  # it inherits the actor and the requester of its original
+            return self._replica.members.get_name(entry.origin.submitter)
+        is_polled = op.forge_order is not None and op.event != DISPATCH and not list_requesters(op)
+        return (self.get_commit(entry).actor if is_polled else "") or name_requesters(self._replica, entry.run.id)
+
+    def get_inputs(self, entry: IndexEntry) -> dict[str, str] | None:
+        """Return the run's inputs, or None if its plan is not stored locally."""
+        assert entry.run.submission is not None, "only submitted runs are listed"
+        return read_inputs(self._service.blobs, entry.run.submission.op.plan)
 
     def _may_cancel(self, run: Run) -> bool:
         replica = self._replica

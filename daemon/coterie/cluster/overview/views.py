@@ -25,6 +25,31 @@ class FailureView:
 
 
 @dataclass(frozen=True, slots=True)
+class CommitView:
+    """A commit. `url` is its page on the forge, or empty."""
+
+    sha: str
+    title: str
+    author: str
+    url: str
+
+
+@dataclass(frozen=True, slots=True)
+class BreakageView:
+    """The start of a series of failures of a workflow on a branch.
+
+    `commits` are those after the last successful run, up to that of the first failed run, newest first. If there are
+    none and the list `is_complete`, the same commit both succeeded and failed. `compare_url` shows the whole range.
+    """
+
+    last_success: str
+    first_failure: str
+    commits: tuple[CommitView, ...]
+    is_complete: bool
+    compare_url: str
+
+
+@dataclass(frozen=True, slots=True)
 class RunRow:
     """A one-line summary of a run. `jobs` counts its jobs by status, and `why` is the reason it is waiting.
 
@@ -62,6 +87,14 @@ class RunRow:
     awaits_approval: bool = False
     may_cancel: bool = False
     """Whether the run is in progress, and this machine may cancel it."""
+    commit_url: str = ""
+    pull_request_url: str = ""
+    requested_by: str = ""
+    """The person whose push or other event started the run, or the member that submitted, dispatched or reran it."""
+    inputs: Mapping[str, str] | None = None
+    """The inputs, including defaults. Null in lists, and while no reachable member has the run's plan."""
+    breakage: BreakageView | None = None
+    """Set for a failed run on a branch that has an earlier success. Run lists omit it."""
     schema: Literal["coterie.run-row/1"] = "coterie.run-row/1"
 
 
@@ -103,8 +136,8 @@ class DurationView:
 class RepositorySummary:
     """The state of a repository. Unless it `is_recorded`, its runs were submitted by hand.
 
-    `latest` has the newest run of each workflow on the default branch, and `status` combines them. `durations` belong
-    to the latest runs of `trend_workflow`, oldest first. `pull_requests` is truncated.
+    `latest` has the newest run of each existing workflow on the default branch, and `status` combines them.
+    `durations` belong to the latest runs of `trend_workflow`, oldest first. `pull_requests` is truncated.
     """
 
     repository: str
@@ -153,6 +186,9 @@ class JobRow:
     environments: tuple[str, ...] = ()
     pauses: tuple[PauseView, ...] = ()
     name: str = ""
+    requested_by: str = ""
+    inputs: Mapping[str, str] | None = None
+    """As in RunRow, but only if the job `asks`."""
 
 
 @dataclass(frozen=True, slots=True)

@@ -1,6 +1,7 @@
 // Run actions shared by several pages: cancel, rerun and approve.
 
 import { post } from "./api.js";
+import { Request } from "./context.js";
 import { navigate } from "./router.js";
 import { Button, html, buildJobPath, useState } from "./components.js";
 
@@ -18,11 +19,12 @@ export async function rerun(run, scope = {}) {
 /** Rerun the jobs that did not succeed. */
 export const rerunFailed = (run) => rerun(run, { failed: true });
 
-/** Controls to approve or reject a job that is waiting for approval from this machine. */
-export function Approval({ run, job, name, environments, commit }) {
+/** Controls to approve or reject a job that is waiting for approval from this machine. `request` is as in Request. */
+export function Approval({ run, job, name, environments, commit, request }) {
   const [comment, setComment] = useState("");
   const submitDecision = (reject) => post(`${buildApiPath(run)}/approval`, { job, reject, comment });
   return html`<div class="decision">
+    <${Request} row=${request} />
     <p>Approve ${commit ? html`commit <code title=${commit}>${commit.slice(0, 7)}</code> ` : null}for <b>${environments.join(", ")}</b>?</p>
     <input type="text" aria-label="Comment on ${name}" placeholder="Comment" value=${comment}
       onInput=${(event) => setComment(event.target.value)} />

@@ -161,7 +161,7 @@ const WaitingJob = ({ row, others }) => html`<${Item} kind=${row.asks ? "asks" :
   name=${others ? `${row.name || row.job} and ${formatCount(others, "other")}` : getJobName(row.name || row.job)} subtitle=${joinNames(row.workflow, shortenRepository(row.repository))}
   time=${html`<${Duration} from=${row.submitted_at} />`}>
   <p class="inset">${row.asks ? "Waiting for approval from this machine." : row.why || "about to start"}</p>
-  ${row.asks ? html`<div class="inset"><${Approval} run=${row.run} job=${row.job} name=${getJobName(row.name || row.job)} environments=${row.environments} commit=${row.commit} /></div>` : null}
+  ${row.asks ? html`<div class="inset"><${Approval} run=${row.run} job=${row.job} name=${getJobName(row.name || row.job)} environments=${row.environments} commit=${row.commit} request=${row} /></div>` : null}
 <//>`;
 
 const joinNames = (...names) => names.filter(Boolean).join(" · ");

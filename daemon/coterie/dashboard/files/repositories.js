@@ -1,6 +1,7 @@
 // The home page: each repository with its default branch, open pull requests, recent runs and duration trend.
 
 import { useLiveQuery } from "./api.js";
+import { Breakage } from "./context.js";
 import { withQuery } from "./router.js";
 import {
   RelativeTime, EmptyState, ErrorMessage, Failure, Provisional, Status, StatusIcon, html, buildJobPath, formatCount, formatDuration, getDuplicateKeyError, getRunStatus,
@@ -45,8 +46,9 @@ function Repository({ summary, isAmbiguous }) {
       ${summary.is_recorded ? html`<div>
         <h3>Default branch</h3>
         ${latest.length ? null : html`<p class="quiet-text">No runs yet.</p>`}
-        <ul>${latest.map((row) => html`<${Run} key=${row.run} row=${row} name=${row.workflow} detail=${row.title}>
+        <ul>${latest.map((row) => html`<${Run} key=${row.run} row=${row} name=${row.workflow} detail=${row.breakage ? "" : row.title}>
           ${row.failure ? html`<${Failure} run=${row.run} failure=${row.failure} />` : null}
+          ${row.breakage ? html`<div class="inset"><${Breakage} row=${row} /></div>` : null}
         <//>`)}</ul>
       </div>` : null}
       ${openCount ? html`<div>

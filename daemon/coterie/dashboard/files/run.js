@@ -5,6 +5,7 @@ import { useLocation, withQuery } from "./router.js";
 import {
   RelativeTime, Button, Duration, ErrorMessage, Provisional, Status, formatCount, html, buildJobPath, getRunStatus, shortenRunId, formatSize, useEffect, useMaySubmit, useMemo, usePeerNames,
 } from "./components.js";
+import { Breakage, Commit, ForgeLink, Request } from "./context.js";
 import { Annotations } from "./run/annotations.js";
 import { expandReusableWorkflows } from "./run/reusable.js";
 import { VISIBLE_FAILURES_MAX, Failures } from "./run/failures.js";
@@ -47,11 +48,14 @@ export function RunPage({ run: id, job: jobId }) {
 function Overview({ run, row, getPeerName, steps, localPeer }) {
   const failed = run.jobs.filter((job) => job.has_failed);
   const reportedIds = new Set(failed.slice(0, VISIBLE_FAILURES_MAX).map((job) => job.id));
+  const isAsking = run.jobs.some((job) => job.approvers.includes(localPeer)); // the approval then shows the inputs
   return html`
     <${RunHeader} run=${run} row=${row} getPeerName=${getPeerName} />
     <${Paused} jobs=${run.jobs} />
     <${Failures} run=${run} failed=${failed} steps=${steps} />
-    ${run.ended_at ? null : html`<${Waiting} run=${run} commit=${row?.head} jobs=${getBlockedJobs(run)} getPeerName=${getPeerName} localPeer=${localPeer} />`}
+    ${row?.breakage ? html`<section aria-labelledby="breakage"><h2 id="breakage">What changed</h2><${Breakage} row=${row} /></section>` : null}
+    ${Object.keys(row?.inputs ?? {}).length && !isAsking ? html`<section aria-labelledby="inputs"><h2 id="inputs">Inputs</h2><${Request} row=${row} /></section>` : null}
+    ${run.ended_at ? null : html`<${Waiting} run=${run} row=${row} jobs=${getBlockedJobs(run)} getPeerName=${getPeerName} localPeer=${localPeer} />`}
     <${Approvals} run=${run} commit=${row?.head} />
     <${Annotations} run=${run} jobs=${[...steps].filter(([id]) => !reportedIds.has(id))} />
     <${Jobs} run=${run} steps=${steps} getPeerName=${getPeerName} />
@@ -74,8 +78,10 @@ function RunHeader({ run, row, getPeerName }) {
       ${row?.workflow && row.workflow !== name ? html`<li><a href=${withQuery("/runs", { workflow: row.workflow })}>${row.workflow}</a></li>` : null}
       <li>${run.is_debug ? `debug run of ${run.event}` : run.is_trial ? `trial ${run.event} with uncommitted changes` : run.event}</li>
       ${ref ? html`<li><a href=${withQuery("/runs", { [row.branch ? "branch" : "tag"]: ref })}>${ref}</a></li>` : null}
-      ${row?.pull_request ? html`<li>${row.head_branch} #${row.pull_request}</li>` : null}
-      ${row?.commit ? html`<li><code title=${row.commit}>${(row.head || row.commit).slice(0, 7)}</code></li>` : null}
+      ${row?.pull_request || row?.pull_request_url
+        ? html`<li><${ForgeLink} url=${row.pull_request_url}>${row.head_branch} ${row.pull_request ? `#${row.pull_request}` : "(pull request)"}<//></li>`
+        : null}
+      ${row?.commit ? html`<li><${Commit} sha=${row.head || row.commit} url=${row.commit_url} /></li>` : null}
       <li><${RelativeTime} at=${run.submitted_at} /> by ${row?.actor || getPeerName(run.submitter)}</li>
       <li>${run.ended_at ? "took " : "for "}<${Duration} from=${run.submitted_at} to=${run.ended_at} /></li>
       ${run.cancelled_by ? html`<li title=${run.cancel_reason}>cancelled by ${getPeerName(run.cancelled_by)} <${RelativeTime} at=${run.cancelled_at} /></li>` : null}

@@ -13,6 +13,7 @@ from typing import Final
 import structlog
 import trio
 
+from coterie.cluster.deleted_workflows import DELETED_WORKFLOWS, record_deleted_workflows
 from coterie.cluster.repository_records import delete_repository, read_notes, save_repository, update_notes
 from coterie.forge.repositories.commit_workflows import CommitWorkflows, RunStarter
 from coterie.forge.repositories.cursors import CursorSnapshot, compare_refs, list_recorded_refs
@@ -286,6 +287,9 @@ class RepositorySync:
             # A watched repository's registrations are never pruned from the clock, so a restart must not repeat them.
             state.registered_names, registration_errors = await workflows.register(head)
             errors = registration_errors | errors
+        if head and self._may_publish:
+            repository, files = subscription.repository, await workflows.read_files(head)
+            await record_deleted_workflows(self.starter.peer, repository, build_name_prefix(repository), files)
         state.workflow_problems = {**errors, UNSERVED_KEY: " ".join(sorted(unserved))}
         state.registered_from = source
 
@@ -337,4 +341,5 @@ class RepositorySync:
         async with state.lock if state else trio.Lock():
             await self.unregister(repository)
             if self._may_publish:
-                await delete_repository(self.starter.peer, repository.id, (PROBLEMS, REPORT_PROBLEMS, *subjects))
+                topics = (PROBLEMS, REPORT_PROBLEMS, DELETED_WORKFLOWS, *subjects)
+                await delete_repository(self.starter.peer, repository.id, topics)

@@ -67,6 +67,8 @@ class ChangeSummary:
     waiting_job: str = ""
     approvers: tuple[str, ...] = ()
     waiting_job_name: str = ""
+    commit_url: str = ""
+    pull_request_url: str = ""
 
     @property
     def branch(self) -> str:

@@ -106,6 +106,8 @@ class ChangeSummarizer:
             is_provisional=run.finality == "provisional",
             is_revision=change.is_revision,
             commit=sanitize_line(commit.head),
+            commit_url=commit.url,
+            pull_request_url=commit.pull_request_url,
             author=sanitize_line(commit.author),
             url=self.details.get_url(run.run) if self.details else "",
             waiting_job=sanitize_line(change.job),

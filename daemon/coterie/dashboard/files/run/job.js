@@ -29,7 +29,7 @@ export function JobPage({ run, row, job, getPeerName, steps, localPeer }) {
     <div class="job-page ${run.jobs.length > 1 ? "" : "alone"}">
       ${run.jobs.length > 1 ? html`<${JobSidebar} run=${run} job=${job} />` : null}
       <div class="content">
-        ${job.ended_at || job.status === "running" ? null : html`<${WaitExplanation} run=${run} commit=${row?.head} job=${job} getPeerName=${getPeerName} localPeer=${localPeer} />`}
+        ${job.ended_at || job.status === "running" ? null : html`<${WaitExplanation} run=${run} row=${row} job=${job} getPeerName=${getPeerName} localPeer=${localPeer} />`}
         <${Paused} jobs=${[job]} />
         <${Annotations} run=${run} jobs=${[[job.id, records]]} />
         <${Log} key=${job.id} run=${run.run} job=${job} steps=${records} />
@@ -46,10 +46,10 @@ function Usage({ records }) {
 }
 
 /** Why the job has not started, and what blocks it on each machine. */
-function WaitExplanation({ run, commit, job, getPeerName, localPeer }) {
+function WaitExplanation({ run, row, job, getPeerName, localPeer }) {
   const { data } = useLiveQuery(`/v1/workflows/${run.run}/explain`, (change) => change.coterie || change.runs.includes(run.run));
   const explanation = data?.jobs.find((entry) => entry.job === job.id);
-  return html`<${Waiting} run=${run} commit=${commit} jobs=${[job]} explanation=${explanation} getPeerName=${getPeerName} localPeer=${localPeer} />`;
+  return html`<${Waiting} run=${run} row=${row} jobs=${[job]} explanation=${explanation} getPeerName=${getPeerName} localPeer=${localPeer} />`;
 }
 
 /** A button that reruns a finished job in a new run. */

@@ -13,14 +13,14 @@ export const getBlockedJobs = (run) =>
 /**
  * `localPeer` is the machine that serves the dashboard. On a job page, `explanation` is its coterie.explain/1 entry.
  */
-export function Waiting({ run, commit, jobs, explanation = null, getPeerName, localPeer }) {
+export function Waiting({ run, row, jobs, explanation = null, getPeerName, localPeer }) {
   const names = useMemo(() => buildShortNames(run.jobs), [run.jobs]);
   if (!jobs.length) return null;
   const getGroupKey = (job) => (job.approvers.includes(localPeer) ? job.id : JSON.stringify([job.refused_by, job.reason, job.needs]));
   const reasons = [...Map.groupBy(jobs, getGroupKey)];
   return html`<section aria-labelledby="waiting">
     <h2 id="waiting">${jobs.some((job) => !job.approvers.length) ? "Waiting to start" : "Waiting for approval"}</h2>
-    ${reasons.slice(0, VISIBLE_REASONS_MAX).map(([key, group]) => html`<${Reason} key=${key} run=${run.run} commit=${commit} jobs=${group}
+    ${reasons.slice(0, VISIBLE_REASONS_MAX).map(([key, group]) => html`<${Reason} key=${key} run=${run.run} row=${row} jobs=${group}
       name=${names.get(group[0].id)} explanation=${explanation} getPeerName=${getPeerName} canApprove=${group[0].approvers.includes(localPeer)} />`)}
     ${reasons.length > VISIBLE_REASONS_MAX ? html`<p class="quiet-text">More jobs are waiting for other reasons; see the job list.</p>` : null}
   </section>`;
@@ -51,7 +51,7 @@ export function Approvals({ run, commit }) {
   </section>`;
 }
 
-function Reason({ run, commit, jobs, name, explanation, getPeerName, canApprove }) {
+function Reason({ run, row, jobs, name, explanation, getPeerName, canApprove }) {
   const [job] = jobs;
   const blockers = explanation?.machines ?? job.refused_by;
   const reason = canApprove ? "" : (job.refused_by.length ? "" : explanation?.why) || job.reason; // the list below shows which machines rejected the job
@@ -62,6 +62,6 @@ function Reason({ run, commit, jobs, name, explanation, getPeerName, canApprove 
     <ul class="candidates">${blockers.map(({ why, peers, count: total }) => html`<li key=${why}>
       <${StatusIcon} kind=${why ? "failure" : "success"} /><b>${peers.map(getPeerName).join(", ")}</b>
       ${total > peers.length ? `and ${(total - peers.length).toLocaleString("en")} more ` : ""}${why || "can run this job"}</li>`)}</ul>
-    ${canApprove ? html`<${Approval} run=${run} job=${job.id} name=${name} environments=${job.environments} commit=${commit} />` : null}
+    ${canApprove && row ? html`<${Approval} run=${run} job=${job.id} name=${name} environments=${job.environments} commit=${row.head} request=${row} />` : null}
   </article>`;
 }

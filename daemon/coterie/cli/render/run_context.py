@@ -1,0 +1,62 @@
+"""The context of a run from its summary: its source, who requested it with which inputs, and what broke its branch."""
+
+import json
+from collections.abc import Iterator
+from typing import Final
+
+from coterie.cli.render.formatting import format_count, shorten_run_id
+from coterie.cli.render.terminal_text import flatten_line
+from coterie.formats.documents import RunDocument, RunRowDocument
+
+CONTEXT_KEYS: Final = ("requested_by", "inputs", "commit_url", "pull_request_url", "breakage")
+
+
+def select_context(row: RunRowDocument | None) -> dict[str, object]:
+    """Return the keys that `--json` adds to a run. Local runs and older daemons have none."""
+    return {key: value for key, value in (row or {}).items() if key in CONTEXT_KEYS}
+
+
+def format_source(row: RunRowDocument) -> str:
+    """Return the repository, branch, commit and actor of a run, as far as they are known."""
+    commit = f"{row.get('head', row['commit'])[:7]} {row['title']}".strip()
+    parts = row.get("repository"), row["branch"] or row["tag"] or row.get("head_branch"), commit, row.get("actor")
+    return flatten_line(" · ".join(filter(None, parts)))
+
+
+def format_request(run: RunDocument, row: RunRowDocument | None) -> Iterator[str]:
+    """Yield the requester and the inputs of a run that has inputs or needs approval."""
+    if row is None or "inputs" not in row:
+        return
+    inputs = row["inputs"]
+    if not inputs and not any(job.get("environments") for job in run["jobs"]):
+        return
+    yield flatten_line(f"requested by {row.get('requested_by')}")
+    if inputs is None:
+        yield "inputs unknown: no reachable member has the run's plan"
+    for name, value in (inputs or {}).items():
+        yield f"input {_quote(name)}: {_quote(value)}"
+
+
+def _quote(text: str) -> str:
+    """Escape what a terminal would hide or interpret. An approver must see the exact value."""
+    is_plain = text and text.isprintable() and text == text.strip() and not text.startswith('"')
+    return text if is_plain else json.dumps(text)
+
+
+def format_breakage(row: RunRowDocument | None) -> Iterator[str]:
+    """Yield the commits between the last successful run of a failing workflow and the first failed one."""
+    if row is None or not (breakage := row.get("breakage")):
+        return
+    first, commits = breakage["first_failure"], breakage["commits"]
+    since = "this run" if first == row["run"] else f"run {shorten_run_id(first)}"
+    start = flatten_line(f"failing on {row['branch']} since {since}")
+    last = f"run {shorten_run_id(breakage['last_success'])}"
+    if not commits:
+        yield f"{start}; {'the same commit' if breakage['is_complete'] else 'it last'} succeeded in {last}"
+        return
+    count = format_count(len(commits), "commit") if breakage["is_complete"] else "known commits"
+    yield f"{start}; {count} since it succeeded in {last}:"
+    for commit in commits:
+        yield flatten_line(f"  {commit['sha'][:7]} {commit['title']} ({commit['author']})")
+    if not breakage["is_complete"]:
+        yield flatten_line(f"  there may be others{': ' if breakage['compare_url'] else ''}{breakage['compare_url']}")
