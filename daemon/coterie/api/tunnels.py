@@ -14,7 +14,7 @@ from coterie.cluster.debugging.tunnels import ShellTunnels
 from coterie_protocols.errors import NotFound
 
 _REQUEST: Final = re.compile(rb"CONNECT /v1/runs/(\w+)/pauses/(\w+) HTTP/1\.1\r\n")
-_ACCEPTED: Final = b"HTTP/1.1 200 OK\r\ncontent-length: 0\r\n\r\n"
+_ACCEPTED: Final = "HTTP/1.1 200 OK\r\ncontent-length: 0\r\ncoterie-relay-limit: {}\r\n\r\n"
 
 
 async def is_tunnel_request(stream: trio.SocketStream) -> bool:
@@ -37,8 +37,8 @@ async def serve_tunnel(stream: trio.SocketStream, tunnels: ShellTunnels) -> None
     if not head.endswith(b"\r\n\r\n") or (match := _REQUEST.match(head)) is None:
         raise NotFound("the only target of a CONNECT request is /v1/runs/RUN/pauses/PAUSE")
 
-    async def accept() -> trio.abc.Stream:
-        await stream.send_all(_ACCEPTED)
+    async def accept(relay_limit: str) -> trio.abc.Stream:
+        await stream.send_all(_ACCEPTED.format(relay_limit).encode())
         return stream
 
     await tunnels.attach(match[1].decode(), match[2].decode(), accept)

@@ -72,8 +72,7 @@ class DebugClient:
                     await channel.send(request)
                     yield channel
         except (trio.BrokenResourceError, ConnectionError) as error:
-            hint = "try again; if `coterie network status` shows a limited relay, it ends a session at its data limit"
-            raise TryLater(f"lost the connection to the job: {error}", hint) from None
+            raise TryLater(f"lost the connection to the job: {error}", "try again") from None
         except BadMessage as error:
             raise UserError(f"the job sent an invalid reply: {error}") from None
 

@@ -152,6 +152,10 @@ class MemberStreams(Protocol):
         """
         ...
 
+    def get_relay_limit(self, peer: PeerId) -> str:
+        """Return the limit at which a public relay would end a new stream to `peer`, or an empty string."""
+        ...
+
 
 class Unreachable(Exception):
     """The peer cannot be reached, or the connection was interrupted."""

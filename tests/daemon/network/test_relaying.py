@@ -149,6 +149,8 @@ async def test_large_blob_is_resumed_across_limited_circuits(monkeypatch: pytest
         await reserve(left, relay)
         await connect_to(right, left)
         left.responder = answer
+        limits = [right.libp2p.streams.get_relay_limit(node.peer) for node in (left, relay)]
+        assert limits == ["256 KiB or 4 h", ""]
         with pytest.raises(Unreachable, match=r"exceeds the relay's data limit .* after 256 KiB or 4 h"):
             await fetch_all(right.network, left.peer, encode_request(BlobRequest(blob_cid_from_digest(blob))))
         chunks = blob_download.BlobDownload(right.network, blob_cid_from_digest(blob)).stream([left.peer])

@@ -106,12 +106,12 @@ class _ShellClient:
         while True:
             try:
                 return await self._attach()
-            except TryLater:
+            except TryLater as error:
                 if not self._session or (self._lost_at and trio.current_time() > self._lost_at + RECONNECT_S_MAX):
                     raise
                 if self._lost_at is None:
                     self._lost_at = trio.current_time()
-                    print_message("\nThe connection was lost. Reconnecting; press Ctrl-C to give up.")
+                    print_message(f"\nReconnecting ({error.message}). Press Ctrl-C to give up.")
             await trio.sleep(RECONNECT_INTERVAL_S)
 
     async def _attach(self) -> Exited | None:

@@ -13,6 +13,7 @@ from coterie.cli.workflow.targets import find_target, is_execution
 from coterie.client.calls.client import Client
 from coterie.client.calls.connection import DaemonNotRunning, RequestRejected
 from coterie.client.debugging import DebugClient
+from coterie.formats.debug_protocol import unwrap_errors
 from coterie.formats.documents import PauseDocument, RunDocument
 from coterie.formats.humanize import format_names
 from coterie.formats.short_names import match_named_jobs
@@ -88,13 +89,20 @@ def connect_to_pause(client: Client, pause: PauseDocument) -> DebugClient:
     async def connect() -> AsyncGenerator[trio.abc.Stream]:
         target = f"/v1/runs/{pause['run']}/pauses/{pause['id']}"
         try:
-            tunnel = await trio.to_thread.run_sync(client.open_tunnel, target, abandon_on_cancel=True)
+            tunnel, relay_limit = await trio.to_thread.run_sync(client.open_tunnel, target, abandon_on_cancel=True)
         except (DaemonNotRunning, RequestRejected) as error:
             if error.exit_code in (DaemonNotRunning.exit_code, TryLater.exit_code):
                 raise TryLater(error.message, error.hint) from None
             raise
         async with trio.SocketStream(trio.socket.from_stdlib_socket(tunnel)) as stream:
-            yield stream
+            try:
+                with unwrap_errors():
+                    yield stream
+            except trio.BrokenResourceError:
+                if not relay_limit:
+                    raise
+                message = f"lost the connection to the job: a public relay ends each connection after {relay_limit}"
+                raise TryLater(message, "try again; to avoid that limit, follow `coterie network status`") from None
 
     return DebugClient(connect)
 

@@ -106,11 +106,14 @@ class Connection:
         token = os.environ.get(JOB_TOKEN_VARIABLE, "") if self.is_job_socket else ""
         self._credentials = {"Authorization": f"Bearer {token}"} if token else {}
 
-    def open_tunnel(self, target: str) -> socket.socket:
-        """Send a CONNECT request, and return a socket that leads to its target. The caller closes it."""
+    def open_tunnel(self, target: str) -> tuple[socket.socket, str]:
+        """Send a CONNECT request, and return a socket that leads to its target. The caller closes it.
+
+        Also return the limit at which a public relay ends the tunnel, or an empty string.
+        """
         with self._request("CONNECT", target) as response:
             assert response.channel is not None
-            return response.channel.dup()
+            return response.channel.dup(), response.getheader("coterie-relay-limit", "")
 
     def _get(self, target: str, **query: object) -> Any:
         return self._call("GET", add_query(target, query))

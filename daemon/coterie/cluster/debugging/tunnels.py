@@ -24,7 +24,8 @@ HANDSHAKE_S_MAX: Final = 20.0
 LINGER_S_MAX: Final = 5.0
 """How long the job has to read the last data of a client that has disconnected."""
 
-Acceptor = Callable[[], Awaitable[trio.abc.Stream]]
+Acceptor = Callable[[str], Awaitable[trio.abc.Stream]]
+"""Returns the client's stream. The argument is the limit of the public relay on the path, if there is one."""
 
 log = structlog.get_logger(__name__)
 
@@ -47,7 +48,7 @@ class ShellTunnels:
             raise NotFound("the job is no longer paused")
         if holder == replica.me:
             self.paused_jobs.authorize(holder, pause)
-            await self.paused_jobs.serve(holder, pause, await accept())
+            await self.paused_jobs.serve(holder, pause, await accept(""))
             return
         problem = "it did not respond"
         with trio.move_on_after(HANDSHAKE_S_MAX) as handshake:
@@ -56,7 +57,7 @@ class ShellTunnels:
                     await _request_pause(stream, pause)
                     handshake.deadline = float("inf")
                     with suppress(trio.BrokenResourceError):
-                        await _copy_both_ways(await accept(), stream)
+                        await _copy_both_ways(await accept(self.streams.get_relay_limit(holder)), stream)
                     return
             except (Unreachable, trio.BrokenResourceError, BadMessage) as error:
                 problem = str(error).removeprefix(f"{holder}: ")

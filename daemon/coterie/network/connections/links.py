@@ -51,10 +51,15 @@ class Link:
         """Whether this peer opened the connection through an HTTP proxy."""
         return self.route is Route.DIRECT and not self.host
 
-    def describe_limit(self) -> str:
-        """Return the relay's limit as a suffix for the error of a broken stream, or nothing if it is generous."""
+    @property
+    def relay_limit(self) -> str:
+        """The relay's limit, such as "128 KiB or 2 min". Empty if there is no relay, or if its limit is generous."""
         circuit = find_circuit(self.connection.muxed_conn) if self.route is Route.LIMITED else None
-        return f" (the relay ends each connection after {circuit.limit})" if circuit else ""
+        return str(circuit.limit) if circuit else ""
+
+    def describe_limit(self) -> str:
+        """Return the relay's limit as a suffix for the error of a broken stream."""
+        return f" (the relay ends each connection after {self.relay_limit})" if self.relay_limit else ""
 
 
 @dataclass(slots=True, eq=False)

@@ -119,6 +119,10 @@ class StreamProtocol:
             finally:
                 await reset_stream(stream)
 
+    def get_relay_limit(self, peer: PeerId) -> str:
+        session = self._connections.get_session(peer)
+        return session.rank_links()[0].relay_limit if session else ""
+
     async def _open(self, peer: PeerId) -> "INetStream":
         reason = "not connected"
         session = self._connections.get_session(peer)
