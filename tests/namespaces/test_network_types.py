@@ -156,7 +156,7 @@ def test_joining_across_nats_succeeds_after_following_the_hints(internet: Intern
     stuck = invite(near, internet.add("stuck", "cone"), "work")
     wait_for_fix(stuck, "^add a relay on port 443")
     stuck.run_command("status").assert_error(75, "only private addresses on another network")
-    hint = wait_for_fix(near, r"forward TCP port (\d+) on the router to (\S+) and set `announce: \[(.*)]`")
+    hint = wait_for_fix(near, r"forward TCP port (\d+) on the router to (\S+); then set `announce: \[(.*)]`")
     router = internet.routers["near"]
     rule = f'iifname "wan" tcp dport {hint[1]} dnat to {hint[2]}'
     router.run("nft", f"table ip nat {{ chain in {{ type nat hook prerouting priority dstnat; {rule}; }}; }}")

@@ -150,7 +150,7 @@ def _diagnose_unreachable(report: NetworkReport) -> Trouble:
         )
     if mapping is None:
         return Trouble(
-            "The router blocks inbound connections.", f"{_format_forwarding_hint(report)}, or set `port_mapping: true`"
+            "The router blocks inbound connections.", f"{_format_forwarding_hint(report)}; or set `port_mapping: true`"
         )
     if mapping.gateway is None:
         return Trouble(
@@ -160,7 +160,7 @@ def _diagnose_unreachable(report: NetworkReport) -> Trouble:
         return _diagnose_mapping(report, mapping.external)
     return Trouble(
         f"The router {mapping.gateway} blocks inbound connections, and port mapping failed.",
-        f"{_format_forwarding_hint(report)}, or enable UPnP",
+        f"{_format_forwarding_hint(report)}; or enable UPnP",
     )
 
 
@@ -188,7 +188,7 @@ def _format_forwarding_hint(report: NetworkReport) -> str:
         return hint  # Other peers see the router's address, and will find the forwarded port.
     public_ip = (report.public_ip.ipv4 if report.public_ip else None) or "PUBLIC_IP"
     local = f", /ip4/{host}/tcp/{port}" if isinstance(host, IPv4Address) else ""
-    return f"{hint} and set `announce: [/ip4/{public_ip}/tcp/{port}{local}]`"
+    return f"{hint}; then set `announce: [/ip4/{public_ip}/tcp/{port}{local}]`"
 
 
 def _get_listen_port(report: NetworkReport) -> str:

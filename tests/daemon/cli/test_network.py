@@ -2,7 +2,6 @@
 
 import json
 import re
-import textwrap
 from collections.abc import Generator
 from pathlib import Path
 
@@ -92,11 +91,12 @@ def test_locally_reachable_peer(cli: Cli, network: FakeNetworkReporter) -> None:
     network.current_report = BAD
     lines = cli("network", "status").out.splitlines()
     assert lines[0] == "● Reachable only from the local network"
-    assert lines[-4:] == [
+    assert lines[-7:] == [
         "! The router 192.168.7.1 blocks inbound connections, and port mapping failed.",
-        "  fix: forward TCP port 7411 on the router to 192.168.7.2 and set `announce: [/ip4/PUBLIC_IP/tcp/7411, "
-        "/ip4/192.168.7.2/tcp/7411]`, or enable UPnP; "
-        'or add a relay on port 443 (see "Run a relay" in docs/network.md)',
+        "  fix: forward TCP port 7411 on the router to 192.168.7.2;",
+        "       then set `announce: [/ip4/PUBLIC_IP/tcp/7411, /ip4/192.168.7.2/tcp/7411]`;",
+        "       or enable UPnP;",
+        '       or add a relay on port 443 (see "Run a relay" in docs/network.md)',
         "! No other member is connected.",
         "  fix: run `coterie bootstrap history` to see the failed attempts",
     ]
@@ -107,8 +107,8 @@ def test_output_fits_on_one_screen(cli: Cli, network: FakeNetworkReporter) -> No
     for report in (GOOD, BAD):
         network.current_report = report
         lines = cli("network", "status").out.splitlines()
-        assert sum(len(textwrap.wrap(line, 80)) for line in lines) <= 24  # long lines wrap on a terminal
-        assert max(len(line) for line in lines if not line.startswith("  fix:")) <= 85
+        assert len(lines) <= 24
+        assert max(map(len, lines)) <= 85  # the longest lines wrap on a terminal
 
 
 def test_json_output(cli: Cli, network: FakeNetworkReporter) -> None:

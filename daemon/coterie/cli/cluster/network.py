@@ -81,7 +81,8 @@ def _print_network(document: NetworkDocument, names: Mapping[str, str]) -> None:
         print_text(f"  {colorize(heading.ljust(width), 'dim')}  {wrap_to_terminal(text, width + 4)}")
     for problem in verdict["troubles"]:
         print_text(f"{colorize('!', 'yellow')} {wrap_to_terminal(problem['what'], 2)}")
-        print_text(f"  {colorize('fix:', 'cyan')} {wrap_to_terminal(problem['fix'], 7)}")
+        clauses = (wrap_to_terminal(clause, 7) for clause in problem["fix"].split("; "))
+        print_text(f"  {colorize('fix:', 'cyan')} " + ";\n       ".join(clauses))
 
 
 def _format_addresses(addresses: Sequence[OwnAddressDocument], names: Mapping[str, str]) -> Iterator[Line]:
