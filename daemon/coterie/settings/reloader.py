@@ -48,7 +48,8 @@ class SettingsReloader:
         self._error = ""
         self._subscribers: list[tuple[Collection[str], Callable[[Settings], None] | None]] = []
         self._checks: list[Callable[[Settings], object]] = []
-        self._fixed_parts: dict[str, Callable[[Settings], object]] = {}
+        # Setting `listen` to its default value still ends the optional addresses.
+        self._fixed_parts: dict[str, Callable[[Settings], object]] = {"listen": Settings.list_optional_listen_addresses}
 
     def subscribe(self, names: Collection[str], apply: Callable[[Settings], None] | None = None) -> None:
         """Declare that these settings need no restart, and call `apply` whenever one of them changes."""

@@ -36,6 +36,12 @@ def test_current_settings_omit_the_changes_that_need_a_restart(path):
     assert reloader.get_status().restart_needed == ("policy.allow",)
 
 
+def test_turning_off_ipv6_needs_a_restart(path):
+    reloader = SettingsReloader(path, {})
+    path.write_text("slots: 1\nlisten: [/ip4/0.0.0.0/tcp/7411]\n")
+    assert reloader.get_status().restart_needed == ("listen",)
+
+
 def test_failed_check_keeps_all_settings(path):
     def check(settings):
         if settings.slots > 1:
