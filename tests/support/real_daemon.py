@@ -58,8 +58,9 @@ class ProcessResult:
 
 
 def make_isolated_env(home: Path) -> dict[str, str]:
-    """Return an environment for test processes that is isolated from the user's own daemon."""
-    inherited = {name: value for name, value in os.environ.items() if not name.startswith(("COTERIE_", "XDG_"))}
+    """Return an environment for test processes that is isolated from the user's own daemon and proxy."""
+    removed = ("COTERIE_", "XDG_", "HTTPS_PROXY", "https_proxy")
+    inherited = {name: value for name, value in os.environ.items() if not name.startswith(removed)}
     engine = os.environ.get("COTERIE_CONTAINER_ENGINE", "auto")  # see support/environment.py
     return {**inherited, "HOME": str(home), "COTERIE_CONTAINER_ENGINE": engine}
 

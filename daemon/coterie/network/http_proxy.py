@@ -3,6 +3,7 @@
 Errors name the proxy by host and port only, and quote nothing that it sent, so that its credentials cannot reach a log.
 """
 
+import os
 import ssl
 from base64 import b64encode
 from collections.abc import Mapping
@@ -88,7 +89,7 @@ def read_proxy(env: Mapping[str, str]) -> HttpProxy | None:
     # With an unescaped / in the password, the user name and the start of the password would pass as host and port.
     if url.scheme not in _PORTS or not url.hostname or "@" in url.path + url.query + url.fragment:
         raise invalid
-    credentials = unquote_to_bytes(f"{url.username}:{url.password or ''}")
+    credentials = unquote_to_bytes(os.fsencode(f"{url.username}:{url.password or ''}"))
     authorization = b"Basic " + b64encode(credentials) if url.username else b""
     no_proxy = env.get("no_proxy") or env.get("NO_PROXY") or ""
     return HttpProxy(url.hostname, port or _PORTS[url.scheme], url.scheme == "https", authorization, no_proxy)

@@ -95,6 +95,10 @@ def test_unusable_proxy_is_rejected_without_quoting_it(url: str) -> None:
     assert "s3cret" not in f"{caught.value.message} {caught.value.hint}"
 
 
+def test_credentials_need_not_be_utf_8() -> None:
+    assert read_proxy({"https_proxy": "http://a:\udce9@p"}) == read_proxy({"https_proxy": "http://a:%E9@p"})
+
+
 @pytest.mark.parametrize(
     ("address", "is_proxied"),
     [
