@@ -64,7 +64,7 @@ async def call_helper(
 
     The response comes from the job and must be treated as untrusted input.
     """
-    responses: list[str] = []
+    responses = deque[str](maxlen=1)
 
     def on_line(line: str) -> None:
         if line.startswith(RESPONSE_PREFIX):
@@ -88,7 +88,7 @@ async def call_helper(
 
 
 def _decode_response(line: str) -> dict[str, Json] | None:
-    with suppress(ValueError):
+    with suppress(ValueError, RecursionError):
         response: Json = json.loads(line)
         if isinstance(response, dict):
             return response

@@ -65,7 +65,7 @@ async def _select_and_install(
     downloaded: list[Json] = [key.removeprefix(prefix) for key in keys]
     response = await _run_task(call, "select", {**arguments, "request": request, "downloaded": downloaded})
     if "download_dir" in response:
-        version = str(response["version"])
+        version = str(response.get("version"))
         outputs: dict[str, str] = {}  # the step's own outputs describe its `cache` input
         inputs = {"path": str(response["download_dir"]), "key": f"{prefix}{version}"}
         cache_call = replace(call, inputs=inputs, outputs=outputs, state={})
