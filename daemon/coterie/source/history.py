@@ -166,7 +166,7 @@ def _list_tags_at(repository: Path, commit: str) -> dict[str, str]:
     output = _run_git(
         repository, "for-each-ref", f"--points-at={commit}", "--format=%(refname) %(objectname)", "refs/tags"
     )
-    return dict(line.split(" ") for line in output.splitlines())
+    return dict(line.split(" ") for line in output.split("\n") if line)  # a name can contain Unicode line breaks
 
 
 def _list_tree_refs(tree: WorkTree, prefix: str, full_history: bool) -> Iterator[tuple[str, str]]:
@@ -266,7 +266,7 @@ def _list_branches_and_tags(repository: Path) -> dict[str, str]:
     """Return the remote's branches and all tags. Local-only branches are included as if they had been pushed."""
     kinds = ("refs/heads", "refs/remotes/origin", "refs/tags")
     output = _run_git(repository, "for-each-ref", "--format=%(objectname) %(refname)", *kinds)
-    refs = {name: id_ for id_, name in (line.split(" ", 1) for line in output.splitlines())}
+    refs = {name: id_ for id_, name in (line.split(" ", 1) for line in output.split("\n") if line)}
     remote = {
         name.replace("refs/remotes/origin/", "refs/heads/"): id_
         for name, id_ in refs.items()

@@ -126,3 +126,28 @@ async def test_another_kind_of_ref_replaces_the_tracked_files_without_cleaning(h
         + (CHECKOUT + "  with: {ref: refs/changes/1, clean: false}\n")
         + script('test "$(git status --porcelain) $(git log -1 --format=%s)" = "?? left it"')
     )
+
+
+async def test_credentials_that_must_not_persist_are_removed_after_a_failure(
+    harness: CheckoutHarness, server: str
+) -> None:
+    run_git(harness.root, "remote", "set-url", "origin", f"{server}/remote.git")
+    await harness.assert_succeeds(
+        (WITH_TOKEN % "ref: missing, persist-credentials: false" + "  continue-on-error: true\n")
+        + (CHECKOUT + "  with: {path: b, ssh-key: pr1vate, persist-credentials: false}\n")
+        + script('test -e .git/config && ! grep -rlE "AUTHORIZATIO[N]|pr[1]vate" .git/config "$RUNNER_TEMP"')
+    )
+
+
+async def test_a_broken_repository_is_not_mistaken_for_the_enclosing_one(harness: CheckoutHarness) -> None:
+    await harness.assert_succeeds(
+        (CHECKOUT + "- run: mkdir -p inner/.git\n")
+        + (CHECKOUT + "  with: {path: inner, clean: false}\n")
+        + script("test -e file && test -e inner/file")
+    )
+
+
+@pytest.mark.parametrize("full_history", [False, True])
+async def test_a_tag_can_contain_a_unicode_line_break(harness: CheckoutHarness, full_history: bool) -> None:
+    run_git(harness.root, "tag", "a\u2028b")
+    await harness.assert_succeeds(CHECKOUT, full_history)

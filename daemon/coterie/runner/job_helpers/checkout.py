@@ -23,6 +23,7 @@ from coterie.runner.job_helpers.git_program import (
     configure_token,
     copy_credentials_to_submodules,
     explain_hidden_origin,
+    list_submodules,
     remove_token,
     to_ssh_url,
 )
@@ -91,9 +92,24 @@ def run(directory: str, archive: str, url: str, inputs: dict[str, Any]) -> dict[
     if not archive and shutil.which("git") is None:
         raise UserError("git is not installed")
     with ignore_machine_configuration():
-        commit = _check_out_archive(Path(archive), dest, options) if archive else _check_out_remote(dest, url, options)
+        try:
+            commit = (
+                _check_out_archive(Path(archive), dest, options) if archive else _check_out_remote(dest, url, options)
+            )
+        finally:
+            if not options.persist and (dest / ".git" / "config").exists() and shutil.which("git"):
+                _remove_tokens(Git(dest), options)
         branch = Git(dest).query("symbolic-ref", "--quiet", "HEAD") if commit and not options.own else ""
     return {"commit": commit, "branch": branch}
+
+
+def _remove_tokens(git: Git, options: _CheckoutOptions) -> None:
+    repositories = [git]
+    with suppress(UserError):  # a failed checkout may have left submodules that git cannot list
+        repositories += list_submodules(git) if options.submodules else ()
+    for url in (git.query("ls-remote", "--get-url", "origin"), os.environ.get(LFS_URL_VARIABLE, "")):
+        for repository in repositories:
+            remove_token(repository, url)
 
 
 def _check_out_archive(archive: Path, dest: Path, options: _CheckoutOptions) -> str:
@@ -135,7 +151,8 @@ def prepare_directory(dest: Path, clean: bool) -> None:
     dest.mkdir(parents=True, exist_ok=True)
     if not clean and (dest / ".git").is_dir() and shutil.which("git"):
         with suppress(UserError):  # a repository that a step has broken, or that has no commits
-            Git(dest).run("read-tree", "--reset", "-u", Git(dest).run("mktree").strip())
+            own = ("--git-dir=.git", "--work-tree=.")  # git would skip a broken one, and find an enclosing repository
+            Git(dest).run(*own, "read-tree", "--reset", "-u", Git(dest).run(*own, "mktree").strip())
     leftovers = list(dest.iterdir()) if clean else [dest / ".git"] if (dest / ".git").exists() else []
     if leftovers:
         log_line(f"Deleting the contents of '{dest}'")
@@ -370,15 +387,10 @@ def _resolve_remote_ref(git: Git, requested: str, pinned: str) -> tuple[str, str
 
 def _finish(git: Git, options: _CheckoutOptions, archive: Path | None = None) -> str:
     """Complete the checkout and return its commit. `archive` is given if its work tree is the one checked out."""
-    modules = copy_credentials_to_submodules(git) if options.submodules else []
-    try:
-        if options.lfs:
-            check_out_large_files(git, bool(options.submodules), archive)
-    finally:
-        if not options.persist:
-            for url in (git.query("ls-remote", "--get-url", "origin"), os.environ.get(LFS_URL_VARIABLE, "")):
-                for repository in (git, *modules):
-                    remove_token(repository, url)
+    if options.submodules:
+        copy_credentials_to_submodules(git)
+    if options.lfs:
+        check_out_large_files(git, bool(options.submodules), archive)
     commit = git.run("rev-parse", "HEAD").strip()
     log_line(f"HEAD is now at {git.run('log', '-1', '--format=%h %s').strip()}")
     return commit

@@ -3,6 +3,7 @@
 Source: actions/checkout, src/{git-auth-helper,url-helper}.ts; docs.github.com, "GitHub's SSH key fingerprints".
 """
 
+import atexit
 import base64
 import os
 import re
@@ -98,6 +99,8 @@ def configure_ssh_key(git: Git, hosts: str, strict: bool, persist: bool) -> None
     os.environ["GIT_SSH_COMMAND"] = command
     if persist:
         git.run("config", "core.sshCommand", command)
+    else:
+        atexit.register(key_file.unlink, missing_ok=True)  # a helper process makes one checkout
 
 
 def configure_token(git: Git, url: str) -> None:
@@ -149,8 +152,8 @@ def list_submodules(git: Git) -> list[Git]:
     return [Git(git.directory / path) for path in paths.split("\0")[:-1]]
 
 
-def copy_credentials_to_submodules(git: Git) -> list[Git]:
-    """Save the credentials of `git` in its submodules, and return those that got any."""
+def copy_credentials_to_submodules(git: Git) -> None:
+    """Save the credentials of `git` in its submodules."""
     url, ssh_command = git.query("ls-remote", "--get-url", "origin"), git.query("config", "--local", "core.sshCommand")
     settings = [("core.sshCommand", ssh_command)] if ssh_command else _list_ssh_rewrites(git)
     modules = list_submodules(git) if settings or _build_header(url) else []
@@ -158,7 +161,6 @@ def copy_credentials_to_submodules(git: Git) -> list[Git]:
         configure_token(module, url)
         for key, value in settings:
             module.run("config", key, value)
-    return modules
 
 
 def remove_token(git: Git, url: str) -> None:
