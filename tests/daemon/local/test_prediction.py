@@ -1,5 +1,6 @@
 """Tests what the dry run predicts from the steps of a job, on a machine that is described instead of probed."""
 
+import time
 from collections.abc import Callable
 from pathlib import Path
 
@@ -41,7 +42,8 @@ def predict(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Predict:
         (tmp_path / name).parent.mkdir(exist_ok=True)
         (tmp_path / name).write_text(text)
     monkeypatch.setattr(Machine, "has_program", lambda _, name: name in ("bash", "docker"))
-    monkeypatch.setattr(Machine, "has_docker_plugin", lambda *_: False)
+    monkeypatch.setattr("coterie.runner.containers.docker_client._SYSTEM_PLUGIN_DIRS", ())
+    monkeypatch.setenv("DOCKER_CONFIG", str(tmp_path))
     monkeypatch.setattr(Machine, "can_switch_users", False)
 
     def predict(steps: str, job: str = "", level: str = "landlock", **facts: object) -> list[str]:
@@ -170,6 +172,12 @@ def test_reports_missing_plugins_of_the_client(predict: Predict) -> None:
     assert predict("- uses: docker/setup-compose-action@v1\n" + steps, job_engine_remedy="") == []
 
 
+def test_finds_a_plugin_where_the_job_would(predict: Predict, tmp_path: Path) -> None:
+    (tmp_path / "cli-plugins").mkdir()
+    (tmp_path / "cli-plugins/docker-compose").touch(0o755)
+    assert predict(run("docker compose up"), level="host") == []
+
+
 def test_only_an_earlier_step_installs_a_program(predict: Predict) -> None:
     setup, missing = "- uses: azure/setup-helm@v4\n", "helm is not installed on this machine"
     assert predict(setup + run("helm lint")) == []
@@ -226,3 +234,27 @@ _TOKENS = (
 @given(strategies.lists(strategies.sampled_from(_TOKENS), max_size=30).map("".join))
 def test_any_text_can_be_parsed(text: str) -> None:
     assert all(command.words for command in parse_script(text * 40).commands)
+
+
+_MANY = 20_000
+_DOUBLING_ACTION = "inputs: {a: {}}\nruns: {using: composite, steps: [{uses: ./act, with: {a: '%s'}}]}"
+
+
+@pytest.mark.parametrize(
+    ("name", "text"),
+    [
+        ("Makefile", f"V = {'x' * 10 * _MANY}\nall:\n\t{'$(V)' * _MANY}\n"),
+        ("Makefile", f"{'a ' * 3 * _MANY}: {'b ' * 3 * _MANY}\n\t{'x' * 10 * _MANY}\n"),
+        ("Makefile", f"all:\n\t{'make;' * (_MANY // 10)}\n" + "# a comment\n" * _MANY),
+        ("act/run", f"sh -{'c' * 20 * _MANY}-"),
+        ("act/run", f"cd {'a/' * 10 * _MANY}\n" + "cd a\n" * (_MANY // 4)),
+        ("act/run", f"{'a|' * (_MANY // 4)}a ||{' ' * 20 * _MANY}b"),
+        ("act/action.yml", _DOUBLING_ACTION % ("${{ inputs.a }}a" * 2)),
+    ],
+    ids=["variable", "rule", "recursive make", "option", "directory", "pipeline", "input"],
+)
+def test_a_file_cannot_multiply_the_work(predict: Predict, tmp_path: Path, name: str, text: str) -> None:
+    (tmp_path / name).write_text(text)
+    started_at = time.process_time()
+    assert predict("- uses: ./act\n" + run("make; sh act/run x || :\ndocker ps")) == [NO_ENGINE]
+    assert time.process_time() - started_at < 10  # minutes or gigabytes without the limits

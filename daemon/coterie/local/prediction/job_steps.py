@@ -3,6 +3,7 @@
 import platform
 from collections.abc import Iterable, Iterator, Mapping
 from dataclasses import dataclass
+from itertools import islice
 from pathlib import Path
 from typing import Final
 
@@ -16,6 +17,7 @@ from coterie_protocols.workflow.static_contexts import build_static_contexts
 
 ACTIONS_MAX: Final = 100
 """The maximum number of uses of composite actions that are expanded in one job."""
+STEPS_MAX: Final = 1000
 WORKSPACE: Final = "$GITHUB_WORKSPACE"
 _EVENT_KEYS: Final = (
     *("event_name", "event", "actor", "repository", "repository_owner"),
@@ -66,7 +68,7 @@ def list_steps(job: PlannedJob, submission: Submission, values: KnownValues, roo
     """Return the steps in order, without those whose condition is known to be false."""
     own, inherited = job.defaults, submission.plan.defaults
     defaults = Defaults(own.shell or inherited.shell, own.working_directory or inherited.working_directory)
-    return list(_iter_steps(job.steps, values, defaults, None, root, set()))
+    return list(islice(_iter_steps(job.steps, values, defaults, None, root, set()), STEPS_MAX))
 
 
 def _iter_steps(

@@ -19,6 +19,8 @@ from coterie_protocols.workflow.model import Json
 
 UNKNOWN: Final = "$UNKNOWN"
 """What an expression without a known value leaves in a script."""
+VALUES_CHARS_MAX: Final = 16 * 1024
+"""The limit on the values that fill one template. An action that calls itself could double an input each time."""
 _FUNCTIONS: Final = build_status_functions("success")
 
 
@@ -60,7 +62,15 @@ class KnownValues:
             parts = split_template(template)
         except ExpressionError:
             return UNKNOWN
-        return "".join(self._render(part.text) if part.is_expression else part.text for part in parts)
+        texts, remaining = list[str](), VALUES_CHARS_MAX
+        for part in parts:
+            text = part.text
+            if part.is_expression:
+                value = self._render(text) if remaining >= 0 else UNKNOWN
+                remaining -= len(value)
+                text = value if remaining >= 0 else UNKNOWN
+            texts.append(text)
+        return "".join(texts)
 
     def _render(self, source: str) -> str:
         try:

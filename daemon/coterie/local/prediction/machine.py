@@ -11,6 +11,7 @@ from typing import Final
 
 import trio
 
+from coterie.runner.containers.docker_client import has_plugin
 from coterie.runner.containers.engine import Engine, NoEngine, find_engine
 from coterie.runner.containers.job_engine import find_job_engine
 from coterie.runner.containers.rules import ContainerRules
@@ -81,13 +82,7 @@ class Machine:
         return ""
 
     def has_docker_plugin(self, name: str) -> bool:
-        directories = [
-            f"{prefix}/{lib}/docker/cli-plugins" for prefix in ("/usr/local", "/usr") for lib in ("lib", "libexec")
-        ]
-        return (
-            shutil.which(f"docker-{name}", path=":".join((*directories, os.path.expanduser("~/.docker/cli-plugins"))))
-            is not None
-        )
+        return has_plugin(name, self.search_path, has_own_engine=self.is_sandboxed and not self.job_engine_remedy)
 
     @cached_property
     def _restricted_engine(self) -> Engine | None:

@@ -3,6 +3,7 @@
 import json
 import os
 import re
+from collections import deque
 from collections.abc import Iterator, Sequence
 from contextlib import suppress
 from dataclasses import dataclass, replace
@@ -11,12 +12,17 @@ from pathlib import Path
 from typing import Final
 
 from coterie.local.prediction.job_steps import ReachableStep
+from coterie.local.prediction.known_values import UNKNOWN, VALUES_CHARS_MAX
 from coterie.local.prediction.shell_commands import parse_script
 from coterie.runner.built_in.version_file import get_nested
 from coterie.runner.job_helpers.as_root import parse_sudo_arguments
 from coterie.sandbox.untrusted_files import read_guarded
 
 FILE_BYTES_MAX: Final = 512 * 1024
+JOB_BYTES_MAX: Final = 2 * 1024 * 1024
+"""The limit on what one job reads from the repository. Each attempt counts as at least `_READ_BYTES_MIN`."""
+_READ_BYTES_MIN: Final = 1024
+DIRECTORY_CHARS_MAX: Final = 1024
 SCRIPTS_MAX: Final = 50
 """The maximum number of scripts and recipes that are followed from one step."""
 WRAPPERS_MAX: Final = 8
@@ -45,11 +51,32 @@ class ProgramCall:
     user: str = ""
 
 
-def find_calls(step: ReachableStep, root: Path) -> list[ProgramCall]:
+class RepositoryFiles:
+    """The files that the steps of one job call. They are empty once `JOB_BYTES_MAX` is used up."""
+
+    def __init__(self, root: Path) -> None:
+        self._root = root.resolve()
+        self._remaining_bytes = JOB_BYTES_MAX
+
+    def read(self, directory: str, path: str) -> str:
+        """Return a file of the repository, or an empty string."""
+        if self._remaining_bytes <= 0:
+            return ""
+        data = read_guarded(self._root / _join(directory, path), self._root, FILE_BYTES_MAX) or b""
+        self._remaining_bytes -= max(len(data), _READ_BYTES_MIN)
+        return data.decode("utf-8", "replace")
+
+    def charge(self, text: str) -> str:
+        """Count text that was expanded from a file as if it had been read. Return it if it is within the limit."""
+        self._remaining_bytes -= len(text)
+        return text if self._remaining_bytes > 0 else ""
+
+
+def find_calls(step: ReachableStep, files: RepositoryFiles) -> list[ProgramCall]:
     """Return a step's calls in order. A program for which the step looks first, as with `command -v`, may fail."""
     shell = next(iter(step.shell.split()), "")
     start = ProgramCall(shell, (), step.is_conditional, step.may_fail)
-    finder = _CallFinder(root.resolve())
+    finder = _CallFinder(files)
     is_shell_script = os.path.basename(shell) in ("", *SHELLS)
     calls = list(finder.scan(step.script, start, _join(".", step.directory))) if is_shell_script else []
     return [
@@ -66,8 +93,8 @@ def _join(directory: str, path: str) -> str:
 
 
 class _CallFinder:
-    def __init__(self, root: Path) -> None:
-        self._root = root
+    def __init__(self, files: RepositoryFiles) -> None:
+        self._files = files
         self._followed: set[tuple[str, str]] = set()
         self.functions: set[str] = set()
         self.optional: set[str] = set()
@@ -83,7 +110,7 @@ class _CallFinder:
             context = replace(caller, is_conditional=is_conditional, may_fail=caller.may_fail or command.may_fail)
             for call in self._unwrap(command.words, context):
                 if call.program in ("cd", "pushd") and call.arguments:
-                    directory = _join(directory, call.arguments[-1])
+                    directory = _join(directory, call.arguments[-1])[:DIRECTORY_CHARS_MAX]
                 yield call
                 yield from self._follow(call, directory)
 
@@ -106,59 +133,65 @@ class _CallFinder:
     def _follow(self, call: ProgramCall, directory: str) -> Iterator[ProgramCall]:
         operands = [argument for argument in call.arguments if not argument.startswith("-") and argument != "pipefail"]
         if call.program in (*SHELLS, ".", "source") and operands:
-            is_inline = any(re.fullmatch(r"-\w*c\w*", argument) for argument in call.arguments)
-            yield from self.scan(operands[0] if is_inline else self._read(directory, operands[0]), call, directory)
+            is_inline = any(re.fullmatch(r"-(?=\w*c)\w+", argument) for argument in call.arguments)
+            yield from self.scan(
+                operands[0] if is_inline else self._files.read(directory, operands[0]), call, directory
+            )
         elif call.program == "make":
             yield from self._follow_make(call, directory)
         elif call.program in ("npm", "pnpm", "yarn") and operands:
             name = operands[1] if operands[0] in ("run", "run-script") and operands[1:] else operands[0]
             with suppress(ValueError, RecursionError):  # the package manager reports an invalid file
-                script = get_nested(json.loads(self._read(directory, "package.json")), "scripts", name)
+                script = get_nested(json.loads(self._files.read(directory, "package.json")), "scripts", name)
                 if isinstance(script, str) and (call.program != "npm" or operands[0] not in ("ci", "install")):
                     yield from self.scan(script, call, directory)
-        elif "/" in call.program and _SHEBANG.match(text := self._read(directory, call.program)):
+        elif "/" in call.program and _SHEBANG.match(text := self._files.read(directory, call.program)):
             yield from self.scan(text, call, directory)
 
     def _follow_make(self, call: ProgramCall, directory: str) -> Iterator[ProgramCall]:
         file, targets, overrides, arguments = "Makefile", list[str](), dict[str, str](), iter(call.arguments)
         for argument in arguments:
             if argument == "-C":
-                directory = _join(directory, next(arguments, "."))
+                directory = _join(directory, next(arguments, "."))[:DIRECTORY_CHARS_MAX]
             elif argument == "-f":
                 file = next(arguments, file)
             elif "=" in argument:
                 overrides[argument.partition("=")[0]] = argument.partition("=")[2]
             elif not argument.startswith("-"):
                 targets.append(argument)
-        text = self._read(directory, file).replace("\\\n", " ") + "\n"
+        text = self._files.read(directory, file).replace("\\\n", " ") + "\n"
         has_conditions = re.search(r"^ *ifn?(?:eq|def)\b", text, re.MULTILINE) is not None
+        caller = replace(call, is_conditional=call.is_conditional or has_conditions)
         for recipe in _list_recipes(text, targets, overrides):
-            yield from self.scan(recipe, replace(call, is_conditional=call.is_conditional or has_conditions), directory)
-
-    def _read(self, directory: str, path: str) -> str:
-        """Return a file of the repository, or an empty string."""
-        data = (
-            read_guarded(self._root / _join(directory, path), self._root, FILE_BYTES_MAX) if "\0" not in path else b""
-        )
-        return (data or b"").decode("utf-8", "replace")
+            yield from self.scan(self._files.charge(recipe), caller, directory)
 
 
-def _list_recipes(text: str, targets: list[str], overrides: dict[str, str]) -> list[str]:
-    """Return the recipes of explicit targets and their prerequisites as shell scripts, with prerequisites first."""
+def _list_recipes(text: str, targets: list[str], overrides: dict[str, str]) -> Iterator[str]:
+    """Yield the recipes of explicit targets and their prerequisites as shell scripts, with prerequisites first."""
     variables = {"MAKE": "make", **dict(_MAKE_VARIABLE.findall(text)), **overrides}
-    rules: dict[str, tuple[list[str], str]] = {}
-    for names, prerequisites, recipe in _MAKE_RULE.findall(text):
+    rules: list[tuple[str, str, str]] = _MAKE_RULE.findall(text)
+    numbers: dict[str, list[int]] = {}
+    for number, (names, _, _) in enumerate(rules):
         for name in names.split():
-            earlier = rules.get(name, ([], ""))
-            rules[name] = ([*earlier[0], *prerequisites.split()], earlier[1] + recipe)
-    reached = targets or [name for name in rules if not name.startswith(".")][:1]
-    for target in reached:  # it grows
-        reached += [name for name in rules.get(target, ([], ""))[0] if name not in reached][
-            : SCRIPTS_MAX - len(reached)
-        ]
+            numbers.setdefault(name, []).append(number)
+    pending = deque(targets or [name for name in numbers if not name.startswith(".")][:1])
+    reached: dict[int, None] = {}
+    while pending and len(reached) < SCRIPTS_MAX:
+        for number in numbers.pop(pending.popleft(), ()):
+            if number not in reached:
+                reached[number] = None
+                pending += rules[number][1].split()
+    for number in reversed([*reached][:SCRIPTS_MAX]):
+        yield re.sub(r"(?m)^\t[@+]*(?:-.*)?", "", _expand_variables(rules[number][2], variables))
+
+
+def _expand_variables(recipe: str, variables: dict[str, str]) -> str:
+    remaining = VALUES_CHARS_MAX
 
     def expand(match: re.Match[str]) -> str:
-        return "$" if match[0] == "$$" else variables.get(match[1], "$UNKNOWN")
+        nonlocal remaining
+        value = "$" if match[0] == "$$" else variables.get(match[1], UNKNOWN)
+        remaining -= len(value)
+        return value if remaining >= 0 else UNKNOWN
 
-    recipes = (_MAKE_REFERENCE.sub(expand, rules[target][1]) for target in reversed(reached) if target in rules)
-    return [re.sub(r"(?m)^\t[@+]*(?:-.*)?", "", recipe) for recipe in recipes]
+    return _MAKE_REFERENCE.sub(expand, recipe)

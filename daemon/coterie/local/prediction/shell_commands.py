@@ -122,8 +122,9 @@ class _Parser:
         if operator == "\n":
             self._skip_heredocs()
         if operator == "||":
+            is_handled = not _GIVES_UP.match(self._text, self._position)
             for command in self._script.commands[self._list_start :]:
-                command.may_fail |= not _GIVES_UP.match(self._text, self._position)
+                command.may_fail |= is_handled
             self._list_start, self._is_guarded = len(self._script.commands), True
         elif operator == "&&":
             self._is_guarded |= is_test

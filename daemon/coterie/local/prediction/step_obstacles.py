@@ -10,7 +10,7 @@ from typing import Final
 from coterie.local.prediction.job_steps import ReachableStep
 from coterie.local.prediction.machine import Machine
 from coterie.local.prediction.obstacle import Obstacle
-from coterie.local.prediction.program_calls import ProgramCall, find_calls
+from coterie.local.prediction.program_calls import ProgramCall, RepositoryFiles, find_calls
 from coterie.runner.job_helpers.as_root import find_missing_packages, strip_apt_options
 from coterie.runner.jobs.hosted_tools import DOWNLOAD_PAGES, PACKAGES
 
@@ -57,15 +57,14 @@ class StepInspector:
     """Inspects the steps of one job, in order. The programs of a job container are not known."""
 
     def __init__(self, machine: Machine, root: Path, *, in_container: bool) -> None:
-        self._machine, self._root, self._in_container = machine, root, in_container
+        self._machine, self._files, self._in_container = machine, RepositoryFiles(root), in_container
         self._installed: set[str] = set()
         self._may_have_any_program = False
 
     def inspect(self, step: ReachableStep) -> Iterator[Obstacle]:
-        for call in (*_list_action_calls(step), *find_calls(step, self._root)):
-            for obstacle in (
-                () if call.may_fail else self._inspect_call(call, is_shell=step.shell.split()[:1] == [call.program])
-            ):
+        shell = step.shell.split()[:1]
+        for call in (*_list_action_calls(step), *find_calls(step, self._files)):
+            for obstacle in () if call.may_fail else self._inspect_call(call, is_shell=shell == [call.program]):
                 yield replace(obstacle, is_conditional=obstacle.is_conditional or call.is_conditional)
             if call.program in _FILE_INSTALLERS or {"install", "add", "venv"} & set(call.arguments):
                 self._note_installed(call.arguments)
@@ -125,8 +124,7 @@ class StepInspector:
         plugin = next(iter(call.arguments), "")
         if call.program != "docker" or plugin not in _DOCKER_PLUGINS or plugin in self._installed:
             return
-        is_provided = has_own_engine if plugin == "buildx" else machine.has_program("docker-compose")
-        if not is_provided and not machine.has_docker_plugin(plugin):
+        if not machine.has_docker_plugin(plugin):
             fix = f"install it from https://github.com/docker/{plugin}"
             yield Obstacle("tool", f"docker {plugin} is not installed on this machine", fix)
 

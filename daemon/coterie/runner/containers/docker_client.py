@@ -62,14 +62,32 @@ def find_user_plugins() -> dict[str, str]:
     return {file.name: os.path.realpath(file) for file in files if os.path.isfile(file) and os.access(file, os.X_OK)}
 
 
+def _find_system_plugin(file_name: str) -> str | None:
+    return shutil.which(file_name, path=":".join(_SYSTEM_PLUGIN_DIRS))
+
+
+def has_plugin(name: str, search_path: str, *, has_own_engine: bool) -> bool:
+    """Return whether `docker NAME` works in a step after `install_plugins`."""
+    file_name = f"docker-{name}"
+    scripts = _build_scripts(find_user_plugins(), search_path, has_own_engine)
+    return file_name in scripts or _find_system_plugin(file_name) is not None
+
+
 def install_plugins(home: Path, plugins: Mapping[str, str], search_path: str, *, has_own_engine: bool) -> None:
     """Add the user's `plugins` to a job's HOME, with Compose if it is only on the PATH.
 
     They are scripts, because a step that installs another version would write through a link.
     """
+    for name, script in _build_scripts(plugins, search_path, has_own_engine).items():
+        (file := home / ".docker/cli-plugins" / name).parent.mkdir(parents=True, exist_ok=True)
+        file.write_text(f"#!/bin/sh\n{script}\n", encoding="utf-8", errors="surrogateescape")
+        file.chmod(0o755)
+
+
+def _build_scripts(plugins: Mapping[str, str], search_path: str, has_own_engine: bool) -> dict[str, str]:
     scripts = {name: _format_call(path) for name, path in plugins.items()}
     if _COMPOSE not in scripts:
-        if plugin := shutil.which(_COMPOSE, path=":".join(_SYSTEM_PLUGIN_DIRS)):
+        if plugin := _find_system_plugin(_COMPOSE):
             scripts[_COMPOSE] = _format_call(plugin)
         elif program := shutil.which(_COMPOSE, path=search_path):
             scripts[_COMPOSE] = _AS_COMMAND % "compose" + _format_call(program)
@@ -78,10 +96,7 @@ def install_plugins(home: Path, plugins: Mapping[str, str], search_path: str, *,
         scripts[_BUILDX] = _AS_COMMAND % "buildx" + f"unset LD_LIBRARY_PATH\n{buildx}"
         if _COMPOSE in scripts:  # it would connect to BuildKit itself
             scripts[_COMPOSE] = f"export DOCKER_BUILDKIT=0 COMPOSE_BAKE=false\n{scripts[_COMPOSE]}"
-    for name, script in scripts.items():
-        (file := home / ".docker/cli-plugins" / name).parent.mkdir(parents=True, exist_ok=True)
-        file.write_text(f"#!/bin/sh\n{script}\n", encoding="utf-8", errors="surrogateescape")
-        file.chmod(0o755)
+    return scripts
 
 
 def _format_call(*command: str) -> str:
