@@ -9,7 +9,7 @@ from tempfile import TemporaryDirectory
 
 import jwt
 
-from coterie.cluster.oidc_signers import ISSUER_KEY, TOPIC, build_key_notes
+from coterie.cluster.oidc_signers import build_key_notes
 from coterie.cluster.requests import SubmitRequest
 from coterie.cluster.runs.submission import plan_submission
 from coterie.cluster.secrets.job_values import JobValueResolver
@@ -29,6 +29,7 @@ from coterie.system.disk import write_file_durably
 from coterie_protocols.clock.ops import Note, Submit
 from coterie_protocols.identity import PeerId, SigningKey
 from coterie_protocols.replica.replica import Replica
+from coterie_protocols.scheduling.notes import OIDC_ISSUER_KEY, OIDC_TOPIC
 from coterie_protocols.scheduling.repositories import INDEX_TOPIC, Repository, build_topic, repository_to_notes
 from coterie_protocols.workflow.environment_rules import Rules
 from coterie_protocols.workflow.run_metadata import RunMetadata
@@ -53,7 +54,7 @@ def build_notes(signer: PeerId, repository: Repository = REPOSITORY) -> list[Not
     return [
         Note(build_topic(repository.id), repository_to_notes(repository)),
         Note(INDEX_TOPIC, {repository.id: repository.name}),
-        Note(TOPIC, {ISSUER_KEY: ISSUER, **build_key_notes(signer, {"active": _generate_key_file()[0]})}),
+        Note(OIDC_TOPIC, {OIDC_ISSUER_KEY: ISSUER, **build_key_notes(signer, {"active": _generate_key_file()[0]})}),
     ]
 
 

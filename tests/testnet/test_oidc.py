@@ -5,9 +5,12 @@ from pathlib import Path
 
 import pytest
 
+from coterie.cli.admin.doctor_workflows import check_workflows
+from coterie.settings.settings import Settings
 from support.container_engine import IMAGE, require_container_engine
 from support.git_repository import WorkTree
 from support.oidc_harness import ISSUER
+from support.real_daemon import until
 from support.vault import serve_vault
 from testnet.test_job_tokens import DEADLINE_S, FILE, add_repository, list_runs, push_and_succeed, start_pair
 
@@ -78,6 +81,30 @@ def test_a_job_logs_in_to_vault_without_a_key_on_its_machine(tmp_path):
         one.wait_for_run(run, lambda _: any(key["signer"] == "two" for key in one.client.describe_oidc()["keys"]))
         assert "verifiers accept its keys" in one.run_command("peer", "remove", "two", "--yes").stderr
         assert {key["signer"] for key in one.client.describe_oidc()["keys"]} == {"one"}
+
+
+@pytest.mark.nightly
+def test_commands_report_a_missing_and_a_former_signer(tmp_path, monkeypatch):
+    create_repository(tmp_path).commit({FILE: HEAD + WITHOUT_TOKEN})
+    monkeypatch.chdir(tmp_path / "work")
+    with start_pair(tmp_path, {"slots": 0}, {}) as (one, two):
+
+        def doctor_asks_for_a_signer() -> bool:
+            return "coterie oidc" in repr(list(check_workflows(Settings(container_engine="none"), one.client)))
+
+        add_repository(one, tmp_path / "app.git")
+        assert doctor_asks_for_a_signer()
+        assert "verifiers" not in one.run_command("peer", "role", "two", "admin", "submit").stderr
+        until(two.client.status, lambda status: "admin" in status["roles"], DEADLINE_S)
+        two.client.enable_oidc(ISSUER)
+        until(one.client.describe_oidc, lambda document: document["keys"], DEADLINE_S)
+        assert not doctor_asks_for_a_signer()
+        assert "verifiers accept its keys" in one.run_command("peer", "role", "two", "submit").stderr
+        assert doctor_asks_for_a_signer()
+        until(two.client.status, lambda status: "admin" not in status["roles"], DEADLINE_S)
+        one.client.set_roles("two", ["admin", "submit"])
+        until(two.client.status, lambda status: "admin" in status["roles"], DEADLINE_S)
+        assert "verifiers accept its keys" in two.run_command("leave", "--yes").stderr
 
 
 @pytest.mark.nightly

@@ -9,11 +9,8 @@ from typing import Final, Literal
 
 from coterie_protocols.identity import PeerId
 from coterie_protocols.replica.replica import Replica
-from coterie_protocols.scheduling.notes import SHARED_TOPIC_PREFIX
+from coterie_protocols.scheduling.notes import OIDC_ISSUER_KEY, OIDC_TOPIC
 from coterie_protocols.scheduling.repositories import NOTE_CHARS_MAX
-
-TOPIC: Final = f"{SHARED_TOPIC_PREFIX}oidc"
-ISSUER_KEY: Final = "issuer"
 
 KeyState = Literal["active", "next", "retired"]
 """A key is published one rotation before it signs, and until the tokens that it has signed have expired."""
@@ -30,7 +27,7 @@ class PublishedKey:
 
 def get_issuer(replica: Replica) -> str:
     """Return the issuer's URL, or an empty string if no member has ever been a signer."""
-    note = replica.coterie.get_notes(TOPIC).get(ISSUER_KEY)
+    note = replica.coterie.get_notes(OIDC_TOPIC).get(OIDC_ISSUER_KEY)
     return note.text if note else ""
 
 
@@ -41,7 +38,7 @@ def list_signers(replica: Replica) -> list[PeerId]:
 
 def read_keys(replica: Replica, member: PeerId) -> dict[KeyState, PublishedKey]:
     """Return the keys that a member has published."""
-    notes = replica.coterie.get_notes(TOPIC)
+    notes = replica.coterie.get_notes(OIDC_TOPIC)
     keys: dict[KeyState, PublishedKey] = {}
     for state in KEY_STATES:
         first, second = map(notes.get, _name_notes(member, state))
@@ -60,4 +57,4 @@ def build_key_notes(member: PeerId, moduli: dict[KeyState, str]) -> dict[str, st
 
 
 def _name_notes(member: PeerId, state: KeyState) -> tuple[str, str]:
-    return f"{member}/{state}/0", f"{member}/{state}/1"
+    return f"{state}/0/{member}", f"{state}/1/{member}"

@@ -34,6 +34,8 @@ from coterie_protocols.workflow.task_specs import format_environment
 
 CLEANUP_S_MAX: Final = 300
 """How long after a cancellation a job still gets tokens, for the steps that clean up."""
+_EVENTS_WITHOUT_ACCOUNT: Final = ("workflow_dispatch", "schedule", "workflow_run")
+"""Their actor can be the name of a member or of a commit's author, both of which are self-chosen."""
 _GITHUB_CLAIMS: Final = (
     *("actor", "actor_id", "base_ref", "event_name", "head_ref", "ref", "ref_type", "repository", "repository_owner"),
     *("repository_owner_id", "run_attempt", "run_id", "run_number", "sha", "workflow", "workflow_ref", "workflow_sha"),
@@ -115,6 +117,8 @@ class ClaimResolver:
 
         config = self.jobs.build_config(attempt, workflow.submission)
         github, context = build_github_context(config, job.job), build_job_context(config, "")
+        if repository.host_type in ("git", "directory") or submission.event in _EVENTS_WITHOUT_ACCOUNT:
+            github |= {"actor": "", "actor_id": ""}
         if environment:
             subject = format_subject(repository, "environment", environment)
         elif submission.event.startswith("pull_request"):  # `pull_request_target` has the default branch as its ref
@@ -143,7 +147,8 @@ class ClaimResolver:
             return
         cancels = (runs.get_cancellation(run, scope) for scope in ("", task.task, *view.spec.callers))
         cancelled_ms = min((cancel[0].time_ms for cancel in cancels if cancel), default=0)
-        if view.status != "cancelled" or run.invalidation or now_ms > cancelled_ms + 1000 * CLEANUP_S_MAX:
+        # The holder can cancel its own job for a concurrency group, and give that event any time.
+        if view.status != "cancelled" or run.invalidation or abs(now_ms - cancelled_ms) > 1000 * CLEANUP_S_MAX:
             raise NotAllowed(f"it has already ended as {view.status}")
 
 

@@ -9,8 +9,6 @@ from typing import Final, Literal
 import trio
 
 from coterie.cluster.oidc_signers import (
-    ISSUER_KEY,
-    TOPIC,
     KeyState,
     build_key_notes,
     get_issuer,
@@ -23,6 +21,7 @@ from coterie.oidc.signer import CLOCK_SKEW_S, TOKEN_S
 from coterie.peer.peer import Peer
 from coterie_protocols.errors import LOST_ADMIN_HINT, NotAllowed, UserError
 from coterie_protocols.identity import PeerId
+from coterie_protocols.scheduling.notes import OIDC_ISSUER_KEY, OIDC_TOPIC
 from coterie_protocols.scheduling.repositories import NOTE_CHARS_MAX
 
 KEY_FILE: Final = "oidc-keys.json"
@@ -91,7 +90,7 @@ class OidcService:
                 "example: coterie oidc --enable --issuer https://ci.example.org --export DIR",
             )
         async with self._lock:
-            await self.peer.write_notes(TOPIC, {ISSUER_KEY: issuer})
+            await self.peer.write_notes(OIDC_TOPIC, {OIDC_ISSUER_KEY: issuer})
             own, usable = self._read_own(), self.keys.read()
             if not all(own.get(state) in usable for state in ("active", "next")):
                 for state in ("active", "next"):
@@ -114,7 +113,7 @@ class OidcService:
         async with self._lock:
             self.keys.delete()
             if self.peer.replica.me in list_signers(self.peer.replica):
-                await self.peer.write_notes(TOPIC, build_key_notes(self.peer.replica.me, {}))
+                await self.peer.write_notes(OIDC_TOPIC, build_key_notes(self.peer.replica.me, {}))
         return self.describe()
 
     async def _add_key(self) -> str:
@@ -122,7 +121,7 @@ class OidcService:
 
     async def _publish(self, moduli: dict[KeyState, str]) -> None:
         """Replace the public keys in one op. The file has both the old and the new keys until then."""
-        await self.peer.write_notes(TOPIC, build_key_notes(self.peer.replica.me, moduli))
+        await self.peer.write_notes(OIDC_TOPIC, build_key_notes(self.peer.replica.me, moduli))
         self.keys.keep_only((moduli["active"], moduli["next"]))
 
     def _read_own(self) -> dict[KeyState, str]:

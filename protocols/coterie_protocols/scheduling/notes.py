@@ -22,6 +22,9 @@ VERSIONS_TOPIC: Final = "versions"
 """The topic under which each member publishes its protocol version after an upgrade, keyed by its own peer id."""
 SHARED_TOPIC_PREFIX: Final = "shared/"
 """The topics of shared secrets, variables and environment rules, which only admins may write."""
+OIDC_TOPIC: Final = f"{SHARED_TOPIC_PREFIX}oidc"
+"""The topic with the issuer of OpenID Connect tokens, and each signer's public keys, keyed by `STATE/PART/PEER`."""
+OIDC_ISSUER_KEY: Final = "issuer"
 RESEALED_TOPIC_PREFIX: Final = "resealed/"
 """The topics of re-encrypted copies of shared secrets, which the members that can decrypt them may write."""
 NOTIFIED_TOPIC_PREFIX: Final = "notify "
@@ -106,6 +109,8 @@ def is_note_authorized(header: Header, topic: str, key: str, text: str, authorit
         return is_own_key and authority.had_role(header, "work")
     if not authority.had_role(header, "submit"):
         return False
+    if topic == OIDC_TOPIC and key != OIDC_ISSUER_KEY and not is_own_key:
+        return False  # a key under another admin's name would outlast the removal of its author
     if topic.startswith(SHARED_TOPIC_PREFIX):
         return authority.had_role(header, "admin")
     if topic.startswith((REPOSITORY_TOPIC_PREFIX, RESEALED_TOPIC_PREFIX, NOTIFIED_TOPIC_PREFIX)):

@@ -25,6 +25,7 @@ from support.fake_forge.forge import FakeForge, make_error_reply
 from support.fake_forge.rules import ACTIONS_APP_ID
 from support.fake_forge.server import serve_forge
 from support.git_repository import WorkTree
+from support.oidc_harness import build_notes
 from support.repository_harness import WORKFLOWS_DIR, RepositoryHarness
 from support.service_harness import ServiceHarness
 
@@ -119,6 +120,20 @@ async def world(tmp_path: Path, github: FakeForge, monkeypatch: pytest.MonkeyPat
     sharing = SharedValueService(harness.peer, store, harness.node.service.values, unix_ms)
     async with harness.start():
         yield World(github, harness, MigrationService(harness.service.commands, sharing, harness.service.auditor))
+
+
+async def test_a_cloud_login_can_move_once_there_is_a_signer(world: World) -> None:
+    text = f"on: release\npermissions: {{id-token: write}}\njobs: {{a: {{{STEPS}}}}}"
+    world.github.state.push("acme/app", {f"{WORKFLOWS_DIR}/cloud.yml": text})
+
+    async def list_obstacles() -> list[str]:
+        plan = await world.migrate("plan")
+        return [reason for item in plan.workflows if item.file == "cloud.yml" for reason in item.obstacles]
+
+    assert ["coterie oidc --enable" in reason for reason in await list_obstacles()] == [True]
+    note = build_notes(world.harness.replica.me)[-1]
+    await world.harness.peer.write_notes(note.topic, note.entries)
+    assert await list_obstacles() == []
 
 
 async def test_the_plan_says_what_stays_and_imports_values_without_changing_the_forge(world: World) -> None:

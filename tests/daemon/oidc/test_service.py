@@ -6,11 +6,12 @@ from contextlib import asynccontextmanager
 import pytest
 
 from coterie.admin.backup.contents import iter_files
-from coterie.cluster.oidc_signers import ISSUER_KEY, TOPIC, list_signers, read_keys
+from coterie.cluster.oidc_signers import list_signers, read_keys
 from coterie.oidc.keys import KeyFile
 from coterie.oidc.service import KEY_FILE, OidcService
 from coterie_protocols.clock.ops import Note
 from coterie_protocols.errors import NotAllowed, UserError
+from coterie_protocols.scheduling.notes import OIDC_ISSUER_KEY, OIDC_TOPIC
 from protocols.builders import EventBuilder, key
 from support.oidc_harness import ISSUER, build_notes, is_signed_by
 from support.peer_harness import PeerHarness
@@ -78,11 +79,20 @@ async def test_only_current_admins_are_signers(tmp_path):
     history.join(2, "submit", "work")
     history.join(3, "admin", "submit")
     history.write(3, *build_notes(key(3).peer_id))
-    history.write(2, *build_notes(key(1).peer_id), Note(TOPIC, {ISSUER_KEY: "https://other.example.org"}))
+    history.write(2, *build_notes(key(1).peer_id), Note(OIDC_TOPIC, {OIDC_ISSUER_KEY: "https://other.example.org"}))
     async with open_service(tmp_path, history, 2) as (node, service):
         assert (list_signers(node.replica), service.describe().issuer) == ([key(3).peer_id], ISSUER)
         with pytest.raises(NotAllowed):
             await service.enable(ISSUER)
     async with open_service(tmp_path, history) as (node, service):
         await node.peer.remove(key(3).peer_id, None, "")
+        assert service.describe().keys == ()
+
+
+async def test_a_removed_admin_leaves_no_key_under_the_name_of_another(tmp_path):
+    history = EventBuilder()
+    history.join(2, "admin", "submit")
+    history.write(2, *build_notes(key(1).peer_id))
+    history.remove(1, 2)
+    async with open_service(tmp_path, history) as (_, service):
         assert service.describe().keys == ()

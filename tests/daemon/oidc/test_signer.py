@@ -25,6 +25,9 @@ STEPS = "runs-on: x, steps: [{run: x}]"
 ALLOWED = "permissions: {id-token: write}"
 UNPROTECTED = EnvironmentRules(protected=False)
 CALLED = "./.github/workflows/called.yml"
+TAGGED = "acme/app/.github/workflows/called.yml@v1"
+EVENTS = """{
+  push: , pull_request_target: , workflow_dispatch: , schedule: [cron: 0 0 * * *], workflow_run: {workflows: [a]} }"""
 
 
 class NoStreams:
@@ -38,8 +41,8 @@ class Scene:
     def __init__(self, directory, jobs, rules=None, *, author=SIGNER, repository=REPOSITORY, called="", **changes):
         self.directory, self.history, self.blobs = directory, EventBuilder(), MemoryFiles()
         self.history.write(SIGNER, *build_notes(key(SIGNER).peer_id, repository))
-        text = f"on: [push, pull_request_target]\njobs: {{{jobs}}}"
-        files = {CALLED: f"on: workflow_call\njobs: {{{called}}}"} if called else {}
+        text = f"on: {EVENTS}\njobs: {{{jobs}}}"
+        files = dict.fromkeys((CALLED, TAGGED), f"on: workflow_call\njobs: {{{called}}}") if called else {}
         op = plan_run(
             PeerHarness(self.history, version=VERSION).replica, self.blobs, text, rules, files=files, **changes
         )
@@ -139,12 +142,36 @@ async def test_only_the_holder_of_the_current_attempt_gets_a_token(tmp_path):
     assert "not running" in await scene.get_denial(second)
 
 
-@pytest.mark.parametrize("age_s", [CLEANUP_S_MAX - 1, CLEANUP_S_MAX + 1])
+async def test_a_member_that_has_lost_the_work_role_gets_no_token(tmp_path):
+    scene = Scene(tmp_path, f"t: {{{ALLOWED}, {STEPS}}}")
+    claimed = scene.claim()
+    scene.history.set_roles(SIGNER, WORKER, "observe")
+    assert "not running" in await scene.get_denial(claimed)
+
+
+@pytest.mark.parametrize(
+    ("event", "host_type", "actor"),
+    [
+        ("push", "gitea", "alice"),
+        ("pull_request_target", "gitea", "alice"),
+        ("push", "git", ""),
+        ("workflow_dispatch", "gitea", ""),
+        ("schedule", "gitea", ""),
+        ("workflow_run", "gitea", ""),
+    ],
+)
+async def test_the_actor_is_claimed_only_if_the_forge_has_named_it(tmp_path, event, host_type, actor):
+    changes = {"git": MAIN | RunMetadata(actor="alice"), "repository": replace(REPOSITORY, host_type=host_type)}
+    scene = Scene(tmp_path, f"t: {{{ALLOWED}, {STEPS}}}", event=event, **changes)
+    assert (await scene.get_claims(scene.claim()))["actor"] == actor
+
+
+@pytest.mark.parametrize("age_s", [CLEANUP_S_MAX - 1, CLEANUP_S_MAX + 1, -1, -CLEANUP_S_MAX - 1])
 async def test_a_cancelled_job_gets_tokens_only_while_it_cleans_up(tmp_path, age_s):
     scene = Scene(tmp_path, f"t: {{{ALLOWED}, {STEPS}}}")
     claimed = scene.claim()
     scene.history.write(SIGNER, cancel(scene.run), time_ms=WALL_MS - 1000 * age_s)
-    assert bool((await scene.ask(claimed)).token) == (age_s < CLEANUP_S_MAX)
+    assert bool((await scene.ask(claimed)).token) == (abs(age_s) < CLEANUP_S_MAX)
 
 
 @pytest.mark.parametrize(
@@ -172,10 +199,14 @@ async def test_a_plan_cannot_hide_its_environment_from_the_shared_rules(tmp_path
     assert "do not name" in await scene.get_denial(scene.claim())
 
 
-async def test_a_called_job_names_its_own_workflow(tmp_path):
-    scene = Scene(tmp_path, f"call: {{uses: {CALLED}, {ALLOWED}}}", called=f"t: {{{STEPS}}}")
+@pytest.mark.parametrize(
+    ("uses", "ref", "sha"),
+    [(CALLED, "acme/app/.github/workflows/called.yml@refs/heads/main", MAIN.sha), (TAGGED, TAGGED, "")],
+)
+async def test_a_called_job_names_its_own_workflow(tmp_path, uses, ref, sha):
+    scene = Scene(tmp_path, f"call: {{uses: {uses}, {ALLOWED}}}", called=f"t: {{{STEPS}}}")
     claims = await scene.get_claims(scene.claim_called())
-    assert claims["job_workflow_ref"] == "acme/app/.github/workflows/called.yml@refs/heads/main"
+    assert (claims["job_workflow_ref"], claims["job_workflow_sha"]) == (ref, sha)
     assert claims["workflow_ref"] == "acme/app/.github/workflows/ci.yml@refs/heads/main"
 
 

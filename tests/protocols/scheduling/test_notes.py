@@ -67,6 +67,9 @@ ADMIN, POLLER, SUBMITTER, WORKER = 1, 2, 3, 4
     ("topic", "note_key", "text", "authors"),
     [
         ("shared/index", "id", "x", {ADMIN}),
+        ("shared/oidc", "issuer", "x", {ADMIN}),
+        ("shared/oidc", f"active/0/{key(ADMIN).peer_id}", "x", {ADMIN}),
+        ("shared/oidc", f"active/0/{key(POLLER).peer_id}", "x", set()),
         ("resealed/index", "id", "x", {ADMIN, POLLER}),
         ("repositories/index", "id", "x", {ADMIN, POLLER}),
         ("notify target", "since", "x", {ADMIN, POLLER}),

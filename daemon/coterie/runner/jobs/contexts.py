@@ -175,10 +175,11 @@ def build_job_context(config: JobConfig, status: str) -> dict[str, Json]:
     ref, git = format_workflow_ref(config.submission), config.submission.git
     run_repository = git.repository
     repository = run_repository if ref.startswith(f"{run_repository}/") else "/".join(ref.split("/")[:2])
+    is_run_commit = repository == run_repository and ref.endswith((f"@{git.ref}", f"@{git.sha}"))
     return {
         "status": status,
         "workflow_ref": ref,
-        "workflow_sha": git.sha if repository == run_repository else "",
+        "workflow_sha": git.sha if is_run_commit else "",
         "workflow_repository": repository,
         "workflow_file_path": ref.removeprefix(f"{repository}/").partition("@")[0],
     }
