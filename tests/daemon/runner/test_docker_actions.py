@@ -8,6 +8,7 @@ from urllib.request import Request, urlopen
 import pytest
 
 from coterie.runner.built_in import load_built_in
+from coterie.runner.built_in.docker_lists import parse_items, parse_lines
 from coterie.runner.containers.platforms import NATIVE_PLATFORM, list_platforms
 from coterie.runner.job_helpers.buildx.options import Export, parse_options
 from coterie_protocols.errors import UserError
@@ -55,6 +56,7 @@ async def test_builds_the_commit_and_pushes_it_with_the_login_of_a_step(tmp_path
     labels: |
       description=One, two
       title=A "good" app
+      json={{"a":"b","c":"d"}}
     build-args: GREETING=hello, you
     secrets: |
       "key=first-line
@@ -65,6 +67,7 @@ async def test_builds_the_commit_and_pushes_it_with_the_login_of_a_step(tmp_path
     test "$(ls -A)" = web
     test "$(docker run --rm $ID sh -c 'cat /greeting; ls -A /app' | xargs)" = "hello, you build file"
     docker inspect --format '{{{{.Config.Labels.description}}}}/{{{{.Config.Labels.title}}}}' {image}:2
+    docker inspect --format '{{{{.Config.Labels.json}}}}' {image}
     podman inspect {image} | grep -q Healthcheck
     test $DIGEST = "${{{{ fromJSON(steps.build.outputs.metadata)['containerimage.digest'] }}}}"
     for tag in 1 2 latest; do
@@ -76,7 +79,7 @@ async def test_builds_the_commit_and_pushes_it_with_the_login_of_a_step(tmp_path
         harness = make_harness(tmp_path / "runner")
         files = {"web/build/Dockerfile": DOCKERFILE, "web/file": "", "web/.dockerignore": ".dockerignore"}
         assert (await run(harness, steps, files=files)).status == "success", harness.log.text
-    assert 'One, two/A "good" app' in harness.log.lines
+    assert {'One, two/A "good" app', '{"a":"b","c":"d"}'} <= set(harness.log.lines)
     [warning] = [line for line in harness.log.lines if line.startswith("##[warning]")]
     assert "no emulator for sparc" in warning
 
@@ -118,6 +121,14 @@ def test_the_real_actions_run_where_the_job_has_no_engine_of_its_own() -> None:
     for name in ("build-push", "setup-buildx", "setup-qemu"):
         assert load_built_in(f"docker/{name}-action") is None
         assert load_built_in(f"docker/{name}-action", has_own_engine=True) is not None
+
+
+def test_lists_are_parsed_as_by_the_real_actions() -> None:
+    text = 'A={"a":"b","c":"d"}\r\n\n"B=one\n""two"""\nC=x,'
+    assert parse_lines(text) == ['A={"a":"b","c":"d"}', 'B=one\n"two"', "C=x,"]
+    assert parse_items('a, b\n"c,d"\n"e,f",g') == ["a", "b", "c", "d", "e,f", "g"]
+    with pytest.raises(ValueError, match="not closed"):
+        parse_lines('"A=one\nB=""two""')
 
 
 def test_translates_the_options_of_buildx() -> None:

@@ -3,16 +3,16 @@
 Source: docker/build-push-action, action.yml and src/context.ts.
 """
 
-import csv
-import io
 import json
 import os
 import re
+from collections.abc import Callable
 from dataclasses import replace
 from typing import Final
 
 from coterie.runner.built_in.action import ActionCall, ActionFailed, BuiltInAction, get_boolean_input, get_input
 from coterie.runner.built_in.checkout import CHECKOUT
+from coterie.runner.built_in.docker_lists import parse_items, parse_lines
 from coterie.runner.built_in.docker_setup import ONE_BUILDER
 from coterie.runner.built_in.helper_process import generate_file_name, run_helper
 from coterie.runner.job_helpers.buildx.build import DIGEST_KEY, get_image_id
@@ -77,7 +77,7 @@ def _list_secrets(call: ActionCall) -> tuple[list[str], dict[str, str]]:
     """Return the options for the secrets, and the variables that hold those with a literal value."""
     options, variables = list[str](), dict[str, str]()
     entries = {
-        "secrets": [",".join(row).lstrip() for row in _read_rows(call, "secrets")],
+        "secrets": [line.lstrip() for line in _read_list(call, "secrets", parse_lines)],
         "secret-envs": _get_items(call, "secret-envs"),
         "secret-files": _get_lines(call, "secret-files"),
     }
@@ -94,22 +94,19 @@ def _list_secrets(call: ActionCall) -> tuple[list[str], dict[str, str]]:
     return options, variables
 
 
-def _read_rows(call: ActionCall, name: str) -> list[list[str]]:
-    """Read a list input, which is CSV: a value in double quotes can have several lines."""
+def _read_list(call: ActionCall, name: str, parse: Callable[[str], list[str]]) -> list[str]:
     try:
-        return list(csv.reader(io.StringIO(get_input(call, name), newline="")))
-    except csv.Error as error:
+        return parse(get_input(call, name))
+    except ValueError as error:
         raise ActionFailed(f"cannot parse the input '{name}': {error}") from None
 
 
 def _get_items(call: ActionCall, name: str) -> list[str]:
-    """Return the values of an input that commas or line breaks separate."""
-    return [item.strip() for row in _read_rows(call, name) for item in row if item.strip()]
+    return _read_list(call, name, parse_items)
 
 
 def _get_lines(call: ActionCall, name: str) -> list[str]:
-    """Return the values of an input that only line breaks separate."""
-    return [line for row in _read_rows(call, name) if (line := ",".join(row).strip())]
+    return [line.strip() for line in _read_list(call, name, parse_lines)]
 
 
 BUILD_PUSH: Final = BuiltInAction(
