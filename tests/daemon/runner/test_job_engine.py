@@ -193,13 +193,24 @@ async def test_an_image_is_pulled_once_and_no_job_can_change_it(
     async with open_job_stores(tmp_path / "images", ["scope"], None):
         await store.remove_unused(podman, later_s)
     assert store.find(image)
+    store.record(image, StoredImage("0" * 64, 0))
+    await store.remove_unused(podman, unix_ms() / 1000)
+    assert not list(store.storage.glob("overlay/*/diff")), "a newer version of the tag has replaced the image"
     store.record("other", StoredImage("0" * 64, 0))
     os.utime(max((store.directory / "index").iterdir(), key=os.path.getmtime), (later_s, later_s))
     await store.remove_unused(podman, later_s + 60)
     assert not store.find(image)
-    assert not list(store.storage.glob("overlay/*/diff"))
     await store.remove_unused(podman, later_s + 2 * UNUSED_S_MAX)
     assert not store.directory.exists()
+
+
+async def test_a_job_does_not_inherit_the_temporary_store_of_an_earlier_one(tmp_path: Path) -> None:
+    leftover = ImageStore(tmp_path / "1.images")
+    (leftover.directory / "index").mkdir(parents=True)
+    leftover.record("private", StoredImage("0" * 64, 0))
+    async with open_job_stores(tmp_path / "images", [], leftover.directory) as stores:
+        assert stores.private.find("private") is None
+    assert not leftover.directory.exists()
 
 
 async def test_a_job_cannot_supply_the_image_of_another_repository(

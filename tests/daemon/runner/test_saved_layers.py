@@ -9,7 +9,7 @@ from pathlib import Path
 
 import pytest
 
-from coterie.runner.containers import saved_layers
+from coterie.runner.containers import layer_extraction, saved_layers
 from coterie.runner.containers.layer_extraction import JobStorage, list_provided
 from coterie.runner.containers.saved_layers import AGE_MS_MAX, SavedLayers
 from coterie.system.wall_clock import unix_ms
@@ -34,6 +34,7 @@ def make_files(base: str, version: str) -> dict[str, str]:
 
 async def test_a_later_job_reuses_what_steps_have_pulled_and_built(tmp_path: Path) -> None:
     harness = make_harness(tmp_path / "runner")
+    (abandoned := tmp_path / "images/removed-by-a-crashed-run").mkdir(parents=True)
     with serve_registry(tmp_path / "registry") as registry:
         base, downloads = registry.push(IMAGE, "base"), []
         for version in "12":
@@ -42,6 +43,7 @@ async def test_a_later_job_reuses_what_steps_have_pulled_and_built(tmp_path: Pat
     first, second = re.findall(r"(?m)^built (\S+) (\d)$", harness.log.text)
     assert second == (first[0], "2")
     assert downloads[1] - downloads[0] < downloads[0], "only the image's configuration is downloaded again"
+    assert not abandoned.exists(), "without a daemon, nothing else cleans up"
 
 
 @pytest.mark.nightly
@@ -66,7 +68,7 @@ def make_storage(job_dir: Path, layer: str, parent: str = "", config: str = "{}"
     layers = [{"id": layer, **({"parent": parent} if parent else {})}, {"id": "container", "parent": layer}]
     files = {
         "overlay-layers/layers.json": json.dumps(layers),
-        "overlay-images/images.json": json.dumps([{"id": image, "layer": layer, "names": ["app"]}]),
+        "overlay-images/images.json": json.dumps([{"id": image, "layer": layer, "names": ["app"], "Names": ["app"]}]),
         f"overlay-images/{image}/={b64encode(f'sha256:{image}'.encode()).decode()}": config,
         f"overlay/{layer}/link": layer.upper(),
         f"overlay/{layer}/lower": parent and f"l/{parent.upper()}",
@@ -123,6 +125,23 @@ def test_damaged_records_are_refused(tmp_path: Path, text: str) -> None:
     (storage.path / "overlay-images/images.json").write_text(text)
     with pytest.raises(ValueError, match=r"record|Expecting"):
         storage.find_reusable(lambda _: False)
+
+
+async def test_no_spelling_of_a_name_is_saved(tmp_path: Path) -> None:
+    await save(tmp_path, "a")
+    with ExitStack() as stack:
+        [saved] = SavedLayers(tmp_path).open(stack, ["main"], [])
+    assert json.loads((saved.storage / "overlay-images/images.json").read_bytes()) == [{"id": "imagea", "layer": "a"}]
+
+
+def test_a_job_cannot_keep_the_daemon_busy_with_its_records(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    config = json.dumps("--mount=" * 200_000 + "type=cache")
+    storage = make_storage(tmp_path, "a", config=config)
+    assert storage.find_reusable(lambda _: False).layers
+    monkeypatch.setattr(layer_extraction, "RECORDS_BYTES_MAX", 2 * len(config))
+    (storage.path / "overlay-images/images.json").write_text(json.dumps([{"id": "imagea"}] * 3))
+    with pytest.raises(ValueError, match="too large"):
+        JobStorage(storage.job_dir, storage.path).find_reusable(lambda _: False)
 
 
 def test_nothing_is_moved_through_a_link(tmp_path: Path) -> None:

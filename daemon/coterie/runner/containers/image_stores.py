@@ -9,8 +9,8 @@ Only the runner adds images, from a registry or from the machine's engine.
 import errno
 import os
 import shutil
-from collections.abc import AsyncGenerator, Sequence
-from contextlib import ExitStack, asynccontextmanager
+from collections.abc import AsyncGenerator, Callable, Sequence
+from contextlib import AsyncExitStack, ExitStack, asynccontextmanager
 from dataclasses import dataclass
 from pathlib import Path
 from typing import Final
@@ -106,13 +106,16 @@ class ImageStore:
             unused = [entry for entry in entries if entry.stat().st_mtime < now_s - UNUSED_S_MAX]
             if len(unused) == len(entries):
                 await remove_directory(self.directory, self.directory.parent)
-            elif unused:
+            else:
                 for entry in unused:
                     entry.unlink()
                 await self._remove_unlisted(self.build_engine(podman))
 
     async def _remove_unlisted(self, engine: Engine) -> None:
+        """Remove the images that have no entry, such as the former version of a tag."""
         used = {entry.read_text(encoding="ascii").partition(" ")[0] for entry in self._index.iterdir()}
+        if {path.name for path in self.storage.glob("*-images/*") if path.is_dir()} <= used:
+            return  # starting Podman is slow
         stored = (await engine.query("images", "--all", "--no-trunc", "--format", "{{.ID}}")).split()
         if ids := {id_.removeprefix("sha256:") for id_ in stored} - used:
             await engine.query("rmi", "--force", *ids)
@@ -139,26 +142,42 @@ async def open_job_stores(
     """Open the stores for a job's cache scopes. Its images go to `temporary_dir`, or else to the first scope."""
     scoped = [ImageStore(directory / hash_name(scope)) for scope in dict.fromkeys(scopes)]
     shared, private = ImageStore(directory / _SHARED), ImageStore(temporary_dir) if temporary_dir else scoped.pop(0)
-    with ExitStack() as stack:
+    async with AsyncExitStack() as removal:
         if temporary_dir:
-            stack.callback(remove_tree, temporary_dir)
+            remove_tree(temporary_dir)  # an earlier job with the same directory may have failed to remove it
+            removal.push_async_callback(_remove_temporary_store, temporary_dir)
+        stack = removal.enter_context(ExitStack())
         for store in (shared, private):
             await store.open(stack, creates=True)
         inherited = [store for store in scoped if await store.open(stack, creates=False)]
         yield JobImageStores(shared, private, tuple(inherited))
 
 
-async def keep_stores_clean(directory: Path) -> None:
-    """Remove the unused images and layers from all stores in `directory` periodically, until cancelled."""
-    while True:
-        for path in list(directory.glob("*")):  # noqa: ASYNC240 - there are few
-            try:
-                await _clean(path)
-            except (EngineFailed, OSError) as error:
-                import structlog  # lazy: the import takes longer than many jobs
+async def _remove_temporary_store(directory: Path) -> None:
+    with trio.CancelScope(shield=True):
+        await trio.to_thread.run_sync(remove_tree, directory)
 
-                structlog.get_logger(__name__).warning("cannot remove unused images", reason=str(error))
+
+async def keep_stores_clean(directory: Path) -> None:
+    """Call `clean_stores` periodically, until cancelled."""
+    while True:
+        await clean_stores(directory, _log_warning)
         await trio.sleep(CLEANUP_INTERVAL_S)
+
+
+def _log_warning(message: str) -> None:
+    import structlog  # lazy: the import takes longer than many jobs
+
+    structlog.get_logger(__name__).warning(message)
+
+
+async def clean_stores(directory: Path, warn: Callable[[str], None]) -> None:
+    """Remove the unused images and layers from all stores in `directory`, and what a crash has left behind."""
+    for path in list(directory.glob("*")):  # noqa: ASYNC240 - there are few
+        try:
+            await _clean(path)
+        except (EngineFailed, OSError) as error:
+            warn(f"cannot remove unused images: {error}")
 
 
 async def _clean(path: Path) -> None:

@@ -17,12 +17,17 @@ from typing import Any, Final, cast
 from coterie.runner.containers.store_directories import create_lock_files
 from coterie.sandbox.untrusted_files import open_directory, read_guarded
 
-RECORDS_BYTES_MAX: Final = 16 * 1024**2
+RECORDS_BYTES_MAX: Final = 32 * 1024**2
+"""The limit for all the files that are read from one storage."""
+NEEDS_MAX: Final = 10_000
 _LAYERS: Final = "overlay-layers/layers.json"
 _IMAGES: Final = "overlay-images/images.json"
 _NAME: Final = re.compile(r"[0-9A-Za-z]{1,64}")
-_BIND_MOUNT: Final = re.compile(r"--mount=(?!\S*type=(?:cache|secret|ssh|tmpfs))")
-"""Podman 4 reuses the result of such a RUN instruction even if the mounted files have changed."""
+_MOUNT: Final = re.compile(r"--mount=(\S*)")
+_REUSABLE_MOUNT: Final = re.compile(r"type=(?:cache|secret|ssh|tmpfs)")
+"""Podman 4 reuses the result of a RUN instruction with a bind mount even if the mounted files have changed."""
+_KEPT_KEY: Final = re.compile(r"(?!names)[a-z-]+")
+"""Podman ignores the case of keys, so `Names` would be names too."""
 _Record = dict[str, Any]
 
 
@@ -45,12 +50,13 @@ def list_provided(storage: Path) -> set[str]:
     return {name for directory in directories if directory.is_dir() for name in os.listdir(directory)}
 
 
-@dataclass(frozen=True, slots=True)
+@dataclass(slots=True)
 class JobStorage:
     """The storage at `path` in the directory of a job."""
 
     job_dir: Path
     path: Path
+    _bytes_read: int = 0
 
     def find_reusable(self, is_secret: Callable[[str], bool]) -> ReusableImages:
         """Raise ValueError if the storage is damaged."""
@@ -67,7 +73,9 @@ class JobStorage:
         for layer in layers:
             lowers = filter(None, self._read(f"overlay/{layer['id']}/lower").split(":"))
             referenced.update(_check_name(lower.removeprefix("l/")) for lower in lowers)
-        return ReusableImages(images, layers, links, frozenset(referenced - own.keys() - set(links)))
+        if len(needs := referenced - own.keys() - set(links)) > NEEDS_MAX:
+            raise ValueError("the records refer to too many layers")
+        return ReusableImages(images, layers, links, frozenset(needs))
 
     def move(self, reusable: ReusableImages, dest: Path) -> None:
         """Create a store at `dest`. Raise OSError on failure."""
@@ -80,7 +88,7 @@ class JobStorage:
         self._move_entries("overlay-layers", (f"{id_}.tar-split.gz" for id_ in ids), dest)
         self._move_entries("overlay-images", (image["id"] for image in reusable.images), dest)
         for file, records in ((_LAYERS, reusable.layers), (_IMAGES, reusable.images)):
-            nameless = [{key: record[key] for key in record if not key.startswith("names")} for record in records]
+            nameless = [{key: record[key] for key in record if _KEPT_KEY.fullmatch(key)} for record in records]
             (dest / file).write_text(json.dumps(nameless), encoding="utf-8")
 
     def _move_entries(self, directory: str, names: Iterable[str], dest: Path) -> None:
@@ -93,7 +101,8 @@ class JobStorage:
         config = self._read(f"overlay-images/{id_}/={b64encode(f'sha256:{id_}'.encode()).decode()}")
         if not config:  # a manifest list, or only a name for an image in another store
             return False
-        return not _BIND_MOUNT.search(config) and not is_secret(json.dumps(_parse(config), ensure_ascii=False))
+        has_reusable_mounts = all(_REUSABLE_MOUNT.search(mount[1]) for mount in _MOUNT.finditer(config))
+        return has_reusable_mounts and not is_secret(json.dumps(_parse(config), ensure_ascii=False))
 
     def _read_records(self, file: str) -> list[_Record]:
         value = _parse(self._read(file) or "null") or []
@@ -105,9 +114,10 @@ class JobStorage:
         return records
 
     def _read(self, file: str) -> str:
-        data = read_guarded(self.path / file, self.job_dir, RECORDS_BYTES_MAX) or b""
-        if len(data) > RECORDS_BYTES_MAX:
-            raise ValueError(f"{file} is too large")
+        data = read_guarded(self.path / file, self.job_dir, RECORDS_BYTES_MAX - self._bytes_read) or b""
+        self._bytes_read += len(data)
+        if self._bytes_read > RECORDS_BYTES_MAX:
+            raise ValueError("the records of the images are too large")
         return data.decode()
 
 

@@ -86,7 +86,9 @@ class SavedLayers:
         if reusable.layers:
             self._directory.mkdir(mode=0o700, exist_ok=True)
             (staging := self._image_dir / f"{REMOVED_PREFIX}{os.urandom(16).hex()}").mkdir(mode=0o700)
-            with lock_directory(staging):  # if this fails, the next cleanup removes the directory
+            with lock_directory(staging) as is_locked:  # after a failure, the next cleanup removes the directory
+                if not is_locked:
+                    raise OSError("a cleanup has removed their directory")
                 await trio.to_thread.run_sync(storage.move, reusable, staging / "storage")
                 write_file_durably(staging / _NEEDS_FILE, json.dumps(sorted(reusable.needs)).encode())
                 size = await _measure(staging)

@@ -11,7 +11,7 @@ import trio
 
 from coterie.runner.containers.docker_client import find_daemon_variables, find_user_plugins, install_plugins
 from coterie.runner.containers.engine import NoEngine
-from coterie.runner.containers.image_stores import JobImageStores, open_job_stores
+from coterie.runner.containers.image_stores import JobImageStores, clean_stores, open_job_stores
 from coterie.runner.containers.job_engine import STEP_VARIABLES, JobEngineConfig, JobEngineService, find_job_engine
 from coterie.runner.containers.layer_extraction import JobStorage
 from coterie.runner.containers.saved_layers import LayerSet, SavedLayers
@@ -22,7 +22,6 @@ from coterie.sandbox.isolation.job_processes import JobProcesses
 from coterie.sandbox.untrusted_files import remove_tree
 from coterie.sandbox.workspace import Workspace
 from coterie.system.disk import translate_disk_errors
-from coterie.system.wall_clock import unix_ms
 from coterie_protocols.workflow.job_access import CacheAccess
 from coterie_protocols.workflow.job_authority import JobAuthority
 from coterie_protocols.workflow.model import PlannedJob
@@ -92,7 +91,9 @@ async def prepare_engine(
             yield EngineSetup(config.extend(confinement), "", STEP_VARIABLES, (config, listener, stores))
             # The files of a deployment's image may have secrets that other branches must not read.
             if images.saves and job.environment is None and config.has_storage:
-                await _save_layers(layers, JobStorage(job_dir, config.storage), sets, stack, images)
+                await _save_layers(layers, JobStorage(job_dir, config.storage), sets, images)
+    if config.has_storage:  # a run without a daemon has no periodic cleanup
+        await clean_stores(image_dir, lambda message: images.write(f"##[warning]{message}"))
 
 
 def _set_up_programs(
@@ -111,12 +112,8 @@ def _set_up_programs(
     return podman, remedy, plugins
 
 
-async def _save_layers(
-    layers: SavedLayers, storage: JobStorage, sets: Sequence[LayerSet], locks: ExitStack, images: ImageAccess
-) -> None:
+async def _save_layers(layers: SavedLayers, storage: JobStorage, sets: Sequence[LayerSet], images: ImageAccess) -> None:
     try:
         await layers.save(storage, images.scopes[0], sets, images.masker.reveals_secret)
-        locks.close()
-        await layers.evict(unix_ms())
     except (OSError, ValueError) as error:
         images.write(f"##[warning]cannot save the job's image layers for later jobs: {error}")
