@@ -10,7 +10,9 @@ from coterie.cli.cluster.secret_scopes import (
     format_repository,
     format_scope_options,
     format_sharing,
+    is_added,
     list_environment_rules,
+    warn_about_clone,
     warn_about_closed_environments,
     warn_about_overriding_rules,
     warn_about_registrations,
@@ -126,7 +128,7 @@ def _report_rules(client: Client, document: EnvironmentDocument, as_json: bool) 
         print_message("  protected: its jobs start at most once, and one at a time in their concurrency group")
         if outdated := client.status().get("to_upgrade"):
             print_message(f"  this takes effect once these members are upgraded: {flatten_line(', '.join(outdated))}")
-    elif document.get("protected") is None:
+    elif document.get("protected") is None and not is_added(client, document["repository"]):
         print_message("  except in added repositories, a job can run twice after a machine failure")
         print_message("  to prevent that, repeat this command with --protected")
     warn_about_overriding_rules(client, document)
@@ -139,7 +141,8 @@ def _report_rules(client: Client, document: EnvironmentDocument, as_json: bool) 
         f"coterie environment share {shlex.quote(document['name'])}{format_scope_options('', document['repository'])}"
     )
     print_message(f"  local: the rules apply only to runs that this machine starts; to share them: {command}")
-    warn_about_registrations(client)
+    warn_about_registrations(client, document["repository"])
+    warn_about_clone(client, document["repository"])
 
 
 def _format_refs(environment: EnvironmentDocument) -> str:

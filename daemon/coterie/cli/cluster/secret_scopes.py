@@ -2,11 +2,12 @@
 
 import shlex
 from collections.abc import Sequence
+from pathlib import Path
 
 from coterie.cli.render.output import print_message
 from coterie.cli.workflow.targets import HTTP_NOT_FOUND
 from coterie.client.calls.client import Client, RequestRejected
-from coterie.formats.documents import EnvironmentDocument, ValueDocument
+from coterie.formats.documents import EnvironmentDocument, RepositoryDocument, ValueDocument
 from coterie_protocols.workflow.secret_validation import DEPENDABOT_SCOPE
 
 REGISTRATIONS_SHOWN_MAX = 5
@@ -20,6 +21,36 @@ def list_environment_rules(client: Client) -> list[EnvironmentDocument]:
         if error.problem.get("status") == HTTP_NOT_FOUND:
             return []  # Older daemons do not support environment rules.
         raise
+
+
+def _list_repositories(client: Client) -> list[RepositoryDocument]:
+    try:
+        return client.repositories()["repositories"]
+    except RequestRejected as error:
+        if error.problem.get("status") == HTTP_NOT_FOUND:
+            return []
+        raise
+
+
+def is_added(client: Client, repository: str) -> bool:
+    """Return whether the polled runs of an added repository use the values and rules for `repository`."""
+    return bool(repository) and any(
+        entry.get("mode") == "added" and repository in entry.get("bound_names", ())
+        for entry in _list_repositories(client)
+    )
+
+
+def warn_about_clone(client: Client, repository: str) -> None:
+    """Warn if `repository` is a clone of an added repository, whose pushes ignore what is set for the directory."""
+    if not repository.startswith("/") or not Path(repository).is_dir() or is_added(client, repository):
+        return
+    from coterie.source.git.repository_names import find_repository_names
+
+    for name in find_repository_names(Path(repository)):
+        if is_added(client, name):
+            print_message(f"  warning: this applies to runs from this directory, but not to pushes to {name}")
+            print_message(f"  for those, repeat this command with{format_scope_options('', name)}")
+            return
 
 
 def format_scope(value: ValueDocument) -> str:
@@ -56,8 +87,8 @@ def _is_closed(environments: Sequence[EnvironmentDocument], name: str, repositor
     return any(rules["name"] == name and repository in rules.get("closes", ()) for rules in environments)
 
 
-def warn_about_registrations(client: Client) -> None:
-    """Name the workflows that this machine registered, which hold a copy of its local values and rules."""
+def warn_about_registrations(client: Client, repository: str) -> None:
+    """Name the workflows that this machine registered and that may hold its local values and rules for `repository`."""
     local_peer = client.members()["members"][0]["peer"]
     try:
         registrations = client.registrations()["registrations"]
@@ -66,6 +97,13 @@ def warn_about_registrations(client: Client) -> None:
             raise
         return
     names = [registration["name"] for registration in registrations if registration["registered_by"] == local_peer]
+    if names and repository:
+        unaffected = tuple(
+            f"{entry['repository']}:"
+            for entry in _list_repositories(client)
+            if repository not in (entry.get("bound_names") or (repository,))
+        )
+        names = [name for name in names if not name.startswith(unaffected)]
     if names:
         listed = ", ".join(names[:REGISTRATIONS_SHOWN_MAX]) + (", …" if len(names) > REGISTRATIONS_SHOWN_MAX else "")
         print_message(f"  registered workflows hold a copy of the previous local values and rules: {listed}")

@@ -14,6 +14,7 @@ from coterie.cli.cluster.secret_scopes import (
     format_scope_options,
     format_sharing,
     list_environment_rules,
+    warn_about_clone,
     warn_about_registrations,
     warn_repository_access,
 )
@@ -192,7 +193,8 @@ def _report_value(client: Client, kind: Kind, document: ValueDocument, as_json: 
             "  local: only runs that this machine starts use it; to share it: "
             f"coterie {kind} share {document['name']}{options}"
         )
-        warn_about_registrations(client)
+        warn_about_registrations(client, document.get("repository", ""))
+        warn_about_clone(client, document.get("repository", ""))
     if kind == "secret":
         warn_repository_access(client, document)
 
@@ -235,10 +237,11 @@ def _remove_value(
         print_json(document)
         return
     print_message(f"{colorize('✓', 'green', sys.stderr)} removed {kind} {validate_name(name)}")
-    if any(entry.get("is_shared") and entry not in document["values"] for entry in previous):
+    removed = [entry for entry in previous if entry not in document["values"]]
+    if any(entry.get("is_shared") for entry in removed):
         print_message("  it was shared, so it is removed on all machines")
     else:
-        warn_about_registrations(client)
+        warn_about_registrations(client, removed[0].get("repository", "") if removed else "")
 
 
 @secret.command("share", epilog="Example:  coterie secret share DEPLOY_KEY --repository github.com/acme/app")

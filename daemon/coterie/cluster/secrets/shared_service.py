@@ -207,7 +207,8 @@ class SharedValueService:
         if recorded is None:
             raise NotFound(
                 f"cannot share values for {normalize_repository_name(repository)}: the repository has not been added",
-                "add it with `coterie repository add`, or omit --repository to share with all repositories",
+                "pass a name from `coterie repository list` instead of a clone's directory, add the repository with "
+                "`coterie repository add`, or omit --repository to share with all repositories",
             )
         return replace(record, repository_id=recorded.id, repository_name=recorded.bound_name)
 

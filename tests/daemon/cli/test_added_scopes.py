@@ -1,0 +1,53 @@
+"""Tests for what `secret`, `variable` and `environment` say about the scope of an added repository."""
+
+from collections.abc import Generator
+from dataclasses import replace
+from pathlib import Path
+
+import pytest
+
+from coterie.cluster.secrets.value_store import ValueStores
+from support.cli_runner import Cli, open_cli
+from support.fake_daemon import PEER, FakeDaemon, serve_fake_daemon
+from support.fake_triggers import APP, NIGHTLY, FakeTriggers
+from support.git_repository import WorkTree
+
+ADDED, OTHER_ADDED = "git.example.org/acme/app", "git.example.org/acme/web"
+
+
+@pytest.fixture
+def cli(
+    fake_daemon: FakeDaemon, tmp_path: Path, capsys: pytest.CaptureFixture[str], monkeypatch: pytest.MonkeyPatch
+) -> Generator[Cli]:
+    fake_daemon.variables = ValueStores.in_directory(tmp_path, lambda: 0).variables
+    triggers = FakeTriggers()
+    for name in (ADDED, OTHER_ADDED):
+        triggers.directories[name] = replace(APP, directory="", repository=name, bound_names=(name,), mode="added")
+    names = ("nightly", f"{ADDED}:ci.yml", f"{OTHER_ADDED}:ci.yml")
+    triggers.registrations = {name: replace(NIGHTLY, name=name, registered_by=PEER) for name in names}
+    with open_cli(serve_fake_daemon(fake_daemon, tmp_path, triggers), capsys, monkeypatch) as call:
+        yield call
+
+
+@pytest.mark.parametrize("command", ["variable set A 1", "environment set prod --branch main"])
+def test_a_clones_directory_is_not_mistaken_for_the_added_repository(cli: Cli, tmp_path: Path, command: str) -> None:
+    work = WorkTree.create(tmp_path / "app")
+    arguments = (*command.split(), "--repository", str(work.directory))
+    assert "not to pushes" not in cli(*arguments).err
+    work.git("remote", "add", "origin", f"https://{ADDED}.git")
+    stderr = cli(*arguments).err
+    assert f"not to pushes to {ADDED}\n  for those, repeat this command with --repository {ADDED}\n" in stderr
+
+
+def test_protection_is_not_advised_where_it_is_the_default(cli: Cli) -> None:
+    assert "with --protected" not in cli("environment", "set", "prod", "--repository", ADDED).err
+    assert "with --protected" in cli("environment", "set", "prod", "--repository", "github.com/acme/other").err
+
+
+@pytest.mark.parametrize(("options", "is_other_named"), [((), True), (("--repository", ADDED), False)])
+def test_only_affected_registrations_are_named(cli: Cli, options: tuple[str, ...], is_other_named: bool) -> None:
+    for command in ("variable set A 1", "variable remove A", "environment set prod"):
+        stderr = cli(*command.split(), *options).err
+        assert "nightly" in stderr
+        assert f"{ADDED}:ci.yml" in stderr
+        assert (OTHER_ADDED in stderr) == is_other_named
