@@ -130,3 +130,20 @@ async def test_an_lfs_server_that_asks_for_a_password_is_not_asked_repeatedly(ha
         finally:
             server.shutdown()
     assert (result.status, 1 <= len(requests) < 20) == ("failure", True), harness.runner_harness.log.text
+
+
+async def test_the_checkout_of_a_private_repository_says_how_to_get_access(harness: CheckoutHarness) -> None:
+    class Handler(BaseHTTPRequestHandler):
+        def do_GET(self) -> None:
+            self.send_response(401)
+            self.send_header("WWW-Authenticate", "Basic")
+            self.end_headers()
+
+    with HTTPServer(("127.0.0.1", 0), Handler) as server:
+        Thread(target=server.serve_forever, args=(0.01,)).start()
+        try:
+            inputs = f"repository: acme/private, github-server-url: 'http://127.0.0.1:{server.server_port}'"
+            result = await harness.run(CHECKOUT + f"  with: {{{inputs}}}")
+        finally:
+            server.shutdown()
+    assert "pass a secret as `token` or `ssh-key`" in harness.runner_harness.log.text, result.reason

@@ -22,6 +22,7 @@ from coterie.runner.job_helpers.git_program import (
     configure_ssh_key,
     configure_token,
     copy_credentials_to_submodules,
+    explain_denied_access,
     explain_hidden_origin,
     list_submodules,
     remove_token,
@@ -361,8 +362,11 @@ def _empty_submodules(git: Git, options: _CheckoutOptions) -> None:
 def _check_out_remote(dest: Path, url: str, options: _CheckoutOptions) -> str:
     prepare_directory(dest, options.clean)
     git = _init(dest, "", url, options)
-    ref, commit = _resolve_remote_ref(git, options.ref, options.pinned)
-    _fetch(git, ref, commit, options)
+    try:
+        ref, commit = _resolve_remote_ref(git, options.ref, options.pinned)
+        _fetch(git, ref, commit, options)
+    except UserError as error:
+        raise UserError(explain_denied_access(error.message), error.hint) from None
     _switch(git, ref, commit, options)
     return _finish(git, options)
 

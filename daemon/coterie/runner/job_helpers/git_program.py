@@ -79,6 +79,16 @@ def explain_hidden_origin(url: str) -> str:
     )
 
 
+def explain_denied_access(message: str) -> str:
+    """Return git's error `message`, with advice if it says that the server wants other credentials."""
+    if not re.search(r"could not read Username|Authentication failed|repository '.*' not found", message):
+        return message
+    return (
+        f"{message.rstrip('.')}. The repository is private or does not exist. Checkouts do not use this machine's Git "
+        "credentials, and `github.token` reads no other private repository: pass a secret as `token` or `ssh-key`"
+    )
+
+
 def configure_ssh_key(git: Git, hosts: str, strict: bool, persist: bool) -> None:
     """Configure git to use the SSH key, if one was supplied. With `persist`, later steps also use the key.
 
