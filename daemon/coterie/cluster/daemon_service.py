@@ -56,7 +56,15 @@ from coterie.ports.tasks import Logs
 from coterie.retention.views import KeptRunView
 from coterie.system.wall_clock import format_rfc3339, unix_ms
 from coterie_protocols.clock.ops import LABELS_MAX, ROLES, Artifact, Role, RunId
-from coterie_protocols.errors import LOST_ADMIN_HINT, NotAllowed, NotFound, TryLater, UserError, suggest_names
+from coterie_protocols.errors import (
+    LOST_ADMIN_HINT,
+    MISSING_ROLE_HINT,
+    NotAllowed,
+    NotFound,
+    TryLater,
+    UserError,
+    suggest_names,
+)
 from coterie_protocols.identity import PeerId, SigningKey
 from coterie_protocols.replica.pruning import PINNED_RUNS_TOPIC
 from coterie_protocols.replica.replica import Replica
@@ -295,9 +303,7 @@ class DaemonService:
 
     def _require_submitter(self) -> None:
         if not self._replica.local.may("submit"):
-            raise NotAllowed(
-                "this peer does not have the `submit` role", "ask an admin for an invitation with the `submit` role"
-            )
+            raise NotAllowed("this peer does not have the `submit` role", MISSING_ROLE_HINT)
 
     def get_value_store(self, kind: Literal["secrets", "variables"]) -> Values:
         """Return this machine's store of secrets or variables."""

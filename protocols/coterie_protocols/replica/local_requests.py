@@ -23,7 +23,7 @@ from coterie_protocols.clock.submission import ForgeOrder, TransitionRef
 from coterie_protocols.clock.transitions import AWAITED_MAX, HASH_CHARS, Observe, Transition
 from coterie_protocols.effects import Reply
 from coterie_protocols.encoding import Cid
-from coterie_protocols.errors import NotAllowed, NotFound, TryLater, UserError
+from coterie_protocols.errors import MISSING_ROLE_HINT, NotAllowed, NotFound, TryLater, UserError
 from coterie_protocols.identity import PeerId
 from coterie_protocols.replica.drain import DrainController
 from coterie_protocols.replica.event_log import EventLog
@@ -203,9 +203,7 @@ class LocalRequests:
         if self._state.authority.has_role(self._me, "work"):
             self._scheduler.candidates.workers.waiting[request.worker] = request.tags
         else:
-            error = NotAllowed(
-                "this peer does not have the work role", "ask an admin for an invitation with the work role"
-            )
+            error = NotAllowed("this peer does not have the work role", MISSING_ROLE_HINT)
         reaction.effects.append(Reply(request.request, None, error))
 
     def _reserve_combinations(self, ended: TaskEnded) -> TaskEnded:
@@ -284,9 +282,7 @@ def _check(op: RequestOp | Observe, me: PeerId, state: State, get_name: Callable
     """Raise UserError if the local peer may not write the op, or if other peers would reject it."""
     role: Role = "work" if is_pause_note(op) else "submit"
     if not state.authority.has_role(me, role):
-        raise NotAllowed(
-            f"this peer does not have the {role} role", f"ask an admin for an invitation with the {role} role"
-        )
+        raise NotAllowed(f"this peer does not have the {role} role", MISSING_ROLE_HINT)
     if isinstance(op, Cancel) and state.run(op.run) is None:
         raise NotFound(f"no run {op.run}", "see: coterie workflow list")
     if isinstance(op, Unregister) and op.name not in state.registrations:

@@ -102,7 +102,8 @@ class Grant:
 
 def build_permission_error(scope: str, level: str) -> RelayError:
     return RelayError(
-        f"the job's token lacks the permission `{scope}: {level}`. Runs that were submitted by hand or come from a "
-        "fork are always read-only. For other runs, add it to the workflow's `permissions`, or, if the workflow has "
-        "none and the run is not Dependabot's, run `coterie repository add --default-permissions write`"
+        f"the job's token lacks the permission `{scope}: {level}`. It is always read-only in the runs of forks, in "
+        "submitted, shadow and debug runs, and in reruns by a member that has only the `submit` role. For other runs, "
+        "add the permission to the workflow's `permissions`, or, if the workflow has none and the run is not "
+        "Dependabot's, run `coterie repository add --default-permissions write`"
     )

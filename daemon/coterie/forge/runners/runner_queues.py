@@ -19,7 +19,7 @@ from coterie.forge.runners.cluster_provisioner import ClusterProvisioner
 from coterie.forge.runners.provider import RunnerProvider
 from coterie.forge.runners.scopes import RunnerConfig
 from coterie.peer.peer import Peer
-from coterie_protocols.errors import NotAllowed, UserError
+from coterie_protocols.errors import MISSING_ROLE_HINT, NotAllowed, UserError
 
 SINGLETON_PREFIX = "github-runners/"
 RETRY_DELAY_S = 60.0
@@ -83,9 +83,7 @@ class RunnerQueues(Collector):
         await provider.require_token(http)
         replica = self._peer.replica
         if not replica.local.may("submit"):
-            raise NotAllowed(
-                "this peer is not allowed to submit runners", "ask an admin for an invitation with the submit role"
-            )
+            raise NotAllowed("this peer needs the submit role to submit runners", MISSING_ROLE_HINT)
 
     def list_views(self) -> tuple[RunnerQueueView, ...]:
         """Return a view of each queue."""
