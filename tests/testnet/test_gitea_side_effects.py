@@ -4,6 +4,7 @@ import json
 
 import pytest
 
+from coterie.forge.repositories.workflow_modes import write_modes
 from support.gitea import ADMIN, serve_gitea
 from support.relay_comparison import open_gitea_job
 from support.repository_harness import JOBS, WORKFLOWS_DIR, RepositoryHarness
@@ -47,3 +48,23 @@ async def test_side_effects_lookups_and_payloads(tmp_path):
         work.git("push", "--quiet", "origin", "main:refs/tags/App/v2", ":refs/tags/v1")
         drafts = {item["tag_name"]: item["draft"] for item in gitea.request("GET", f"{API}/releases")}
         assert drafts == {"v1": True, "App/v2": False}, "without the relay, Gitea does both"
+
+
+@pytest.mark.nightly
+async def test_a_moved_workflow_still_runs_after_actions_is_turned_off(tmp_path):
+    with serve_gitea(has_actions=True) as gitea:
+        work = gitea.create_repository("app", tmp_path / "work")
+        work.commit({f"{WORKFLOWS_DIR}/ci.yml": f"on: push\n{JOBS}"})
+        work.git("push", "--quiet", "origin", "main")
+        gitea.request("PUT", f"{API}/actions/workflows/ci.yml/disable")
+        harness = RepositoryHarness(tmp_path, gitea.get_environment())
+        async with harness.start():
+            view = await harness.service.add(f"{gitea.url}/acme/app", "", "", None)
+            await write_modes(harness.peer, view.id, {"ci.yml": "moved"})
+            gitea.request("PATCH", API, {"has_actions": False})
+            [listed] = gitea.request("GET", f"{API}/actions/workflows")["workflows"]
+            assert listed["state"] == "active", "Gitea forgets which workflows were disabled"
+            work.commit({"a": "1"})
+            work.git("push", "--quiet", "origin", "main")
+            await harness.poll()
+        assert [plan.git.sha for plan in harness.list_plans()] == [work.git("rev-parse", "HEAD")]

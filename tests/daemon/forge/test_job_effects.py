@@ -10,6 +10,7 @@ from coterie.cluster.repository_records import OPENED_PULL, record_job_push
 from coterie.forge.relay.git_protocol import FLUSH, PushRequest, RefUpdate, encode_push_request
 from coterie.forge.repositories import job_pushes
 from coterie.forge.repositories.absences import ABSENT_ANSWERS_MIN
+from coterie.forge.repositories.git import GitReadError, GitRepository
 from coterie.ports.relay import REPOSITORY_PATH
 from coterie.source.git.changes import NULL_SHA
 from daemon.forge.test_added_on_github import CI, open_pull_request, push
@@ -86,6 +87,25 @@ async def test_a_false_old_commit_does_not_run_a_forks_workflow(tmp_path, local,
     bare.git("branch", "new", first)
     await local.poll()
     assert local.list_plans() == []
+
+
+async def test_a_failure_of_git_does_not_drop_the_push_under_a_jobs(local, bare, monkeypatch):
+    pushed = bare.git("rev-parse", "refs/pull/1/head")
+    by_job = bare.git("commit-tree", "-p", pushed, "-m", "job", f"{pushed}^{{tree}}")
+    await record(local, MAIN, pushed, by_job)
+    bare.git("update-ref", MAIN, by_job)
+    run_git = GitRepository.run_git
+
+    async def fail_to_read_objects(git, *arguments, **options):
+        if arguments[0] == "cat-file":
+            raise GitReadError("too many open files")
+        return await run_git(git, *arguments, **options)
+
+    monkeypatch.setattr(GitRepository, "run_git", fail_to_read_objects)
+    await local.poll()
+    monkeypatch.undo()
+    await local.poll()
+    assert [plan.git.sha for plan in local.list_plans()] == [pushed]
 
 
 async def test_an_old_record_outlasts_a_poll_that_defers_its_push(local, bare, monkeypatch):

@@ -166,6 +166,15 @@ async def test_a_moved_workflow_that_the_forge_runs_again_starts_nothing_here(wo
     assert world.count_deployments() == [(1, 0), (1, 0)]
 
 
+async def test_a_moved_workflow_runs_here_while_actions_is_turned_off(world: World) -> None:
+    await world.migrate("move", "deploy.yml")
+    world.repo.disabled, world.repo.has_actions = set(), False
+    commit = world.github.state.push("acme/app", {"a": "1"}).commit
+    assert "do not run here" not in " ".join((await world.migrate("plan")).notes)
+    await world.harness.poll()
+    assert [plan.git.sha for plan in world.harness.list_plans()] == [commit]
+
+
 async def test_an_undo_finishes_after_a_workflow_was_deleted(world: World) -> None:
     await world.migrate("move", "deploy.yml")
     world.github.state.push("acme/app", {f"{WORKFLOWS_DIR}/deploy.yml": None})
@@ -188,19 +197,33 @@ def test_gitea_lists_a_run_under_the_name_of_its_webhook() -> None:
     assert (run.file, run.event, run.seconds) == ("ci.yml", "pull_request", None)
 
 
-@pytest.mark.parametrize(("is_by_forge", "expected"), [(True, [False, False, True]), (False, [False] * 3)])
-async def test_a_loop_between_the_two_sides_is_stopped(world: World, monkeypatch, is_by_forge, expected) -> None:
-    monkeypatch.setattr(loops, "ROUNDS_MAX", 3)
+@pytest.mark.parametrize(
+    ("run", "delay", "is_loop"),
+    [
+        ({}, 0, True),
+        ({"status": "in_progress", "conclusion": None}, 100, True),
+        ({}, 100, False),  # the forge's run takes 90 s
+        ({"status": "waiting", "conclusion": None}, 100, False),
+        ({"event": "schedule"}, 0, False),
+    ],
+    ids=["loop", "slow loop", "later", "awaiting approval", "scheduled bot"],
+)
+async def test_only_a_loop_between_the_two_sides_is_stopped(world: World, monkeypatch, run, delay, is_loop) -> None:
+    monkeypatch.setattr(loops, "ROUNDS_MAX", 2)
     view = await world.harness.service.add(world.url, "", "", None, files=("deploy.yml",))
-    for number in range(3):
+    for number in range(2):
         before, after = world.repo.commit, world.github.state.push("acme/app", {"stamp": str(number)}).commit
         await record_job_push(world.harness.peer, view.id, "refs/heads/main", before, after)
         world.repo.start_actions("push", after, "windows.yml")
-        await world.harness.poll()
-        world.github.state.pushes += 0 if is_by_forge else 100  # the forge's run takes 90 s
+        world.repo.runs[-1] |= run
+        world.github.state.pushes += delay
         world.github.state.push("acme/app", {"reply": str(number)})
         await world.harness.poll()
+    if is_loop:
+        world.github.state.push("acme/app", {"fix": "1"})
+        await world.harness.poll()
     steps = [plan.plan.jobs[0].steps[0] for plan in world.harness.list_plans()]
+    expected = [False, True, False] if is_loop else [False, False]
     assert ["stopped a loop" in (step.name or "") for step in steps] == expected
 
 

@@ -50,6 +50,8 @@ class Mirror:
                 return blobs[blob][1]
             case ["cat-file", "-t", commit]:
                 return "commit" if commit in self._parents else ""
+            case ["cat-file", "--batch-check=%(objecttype)"]:
+                return "commit\n" if stdin.strip() in self._parents else f"{stdin.strip()} missing\n"
             case ["rev-list", "--topo-order", *_, commit, "--stdin"]:
                 return self._list_commits(commit, stdin.split())
             case ["rev-list", "--max-count=1", commit, excluded]:

@@ -138,7 +138,7 @@ def list_outages(state: MigrationState) -> Iterator[str]:
 
 
 def _is_returned(state: MigrationState, file: str) -> bool:
-    return state.get_mode(file) == "moved" and state.forge_states.get(file) == "active"
+    return state.get_mode(file) == "moved" and state.forge_states.get_effective(file) == "active"
 
 
 def _find_sides(state: MigrationState, file: str) -> set[str]:

@@ -23,6 +23,7 @@ class ForgeRun(NamedTuple):
     """A run on the forge. `result` is its conclusion, or its status until it has one.
 
     `branch` may also be a tag. The times are Unix times, or infinity if the run has not got that far.
+    `idle_since_s` is when it ended, or began to wait for a runner or an approval.
     """
 
     file: str
@@ -31,6 +32,7 @@ class ForgeRun(NamedTuple):
     result: str
     started_s: float
     ended_s: float
+    idle_since_s: float
 
     @property
     def seconds(self) -> float | None:
@@ -68,12 +70,22 @@ class ForgeActions:
         return f"/repos/{self.full_name}/actions"
 
     async def fetch_states(self) -> WorkflowStates:
-        if (await self.api.get(f"/repos/{self.full_name}")).json_object().get("has_actions") is False:
+        if await self._is_turned_off_on_gitea():
             return WorkflowStates({}, "disabled")
         if (listed := await self.list_workflows()) is None:
             return WorkflowStates({}, "unknown")
+        return WorkflowStates(listed, "active", await self._is_turned_off_on_github())
+
+    async def is_turned_off(self) -> bool:
+        """Return whether the repository runs no workflows at all. Both forges may still list them as active."""
+        return await self._is_turned_off_on_gitea() or await self._is_turned_off_on_github()
+
+    async def _is_turned_off_on_gitea(self) -> bool:
+        return (await self.api.get(f"/repos/{self.full_name}")).json_object().get("has_actions") is False
+
+    async def _is_turned_off_on_github(self) -> bool:
         settings = await self._fetch_optional("permissions") if self.api.host.kind == "github" else None
-        return WorkflowStates(listed, "active", settings is not None and settings.json_object().get("enabled") is False)
+        return settings is not None and settings.json_object().get("enabled") is False
 
     async def list_workflows(self) -> dict[str, ForgeState] | None:
         """Return the state of each workflow by file name, or None if the forge does not list them."""
@@ -141,6 +153,7 @@ def _read_run(run: Mapping[str, Any]) -> ForgeRun:
         result=str(run.get("conclusion") or run["status"]),
         started_s=_parse_time(run.get("run_started_at") or run.get("started_at")),
         ended_s=_parse_time(end) if run["status"] == "completed" else inf,
+        idle_since_s=inf if run["status"] == "in_progress" else _parse_time(end),
     )
 
 

@@ -25,6 +25,8 @@ ROUNDS_MAX: Final = 10
 """A person can commit on top of a job's push while the forge is still running it, but hardly this often in a row."""
 COMMITS_MAX: Final = 200
 CLOCK_SKEW_S: Final = 5.0
+_PUSH_EVENTS: Final = ("push", "pull_request", "pull_request_target", "workflow_run")
+"""The events that a push causes. A schedule or dispatch also runs for a job's commit, but would have run without it."""
 
 
 class _Round(NamedTuple):
@@ -50,6 +52,8 @@ async def require_no_loop(peer: Peer, subscription: Subscription, git: GitReposi
     rounds, files = await _list_rounds(JobPushes(peer, repository.id), git, ref, head), set[str]()
     if len(rounds) < ROUNDS_MAX:
         return
+    if len(rounds[0].times_s) > max(len(item.times_s) for item in rounds[1:]):
+        return  # a push after the one that was stopped
     for commit, times_s in rounds:
         try:
             runs = await ForgeActions(subscription.api, repository.full_name).list_runs(commit) or ()
@@ -68,7 +72,7 @@ async def _list_rounds(job_pushes: JobPushes, git: GitRepository, ref: str, head
     """Return the latest rounds, newest first, as far back as one author made all the commits between them."""
     log = await git.run_git("log", "--first-parent", f"--max-count={COMMITS_MAX}", "--format=%H %ct %ae", head, "--")
     rounds, times_s, authors, resume_at = list[_Round](), list[int](), set[str](), ""
-    for line in log.splitlines():
+    for line in log.split("\n")[:-1]:  # an address can contain other line separators
         commit, time_s, author = line.split(" ", 2)
         if resume_at not in ("", commit):  # a job can push several commits at once
             continue
@@ -86,4 +90,5 @@ async def _list_rounds(job_pushes: JobPushes, git: GitRepository, ref: str, head
 
 
 def _was_running(run: ForgeRun, times_s: Sequence[int]) -> bool:
-    return all(run.started_s - CLOCK_SKEW_S <= time_s <= run.ended_s + CLOCK_SKEW_S for time_s in times_s)
+    first_s, last_s = run.started_s - CLOCK_SKEW_S, run.idle_since_s + CLOCK_SKEW_S
+    return run.event in _PUSH_EVENTS and all(first_s <= time_s <= last_s for time_s in times_s)

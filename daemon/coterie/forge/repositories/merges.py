@@ -40,7 +40,7 @@ async def merge_pull_request(git: GitRepository, number: int, base: str, head: s
 
 async def has_ancestor(git: GitRepository, tip: str, commit: str) -> bool:
     """Return whether `commit` is in the history of `tip`. It need not exist. Raise GitReadError on failure."""
-    if await git.query_line("cat-file", "-t", commit) != "commit":
+    if await git.run_git("cat-file", "--batch-check=%(objecttype)", stdin=f"{commit}\n") != "commit\n":
         return False
     return not await git.run_git("rev-list", "--max-count=1", commit, f"^{tip}")
 

@@ -69,8 +69,10 @@ class Subscription:
         moved = [path for path in paths if self.get_mode(path) == "moved"]
         if not moved or self.api is None:
             return set()
-        states = await ForgeActions(self.api, self.repository.full_name).list_workflows() or {}
-        return {path for path in moved if states.get(get_file_name(path)) == "active"}
+        actions = ForgeActions(self.api, self.repository.full_name)
+        states = await actions.list_workflows() or {}
+        active = {path for path in moved if states.get(get_file_name(path)) == "active"}
+        return set() if active and await actions.is_turned_off() else active
 
     async def offers_pull_requests(self) -> bool:
         """Return False if they are turned off, as they are in a mirror on Gitea. May raise UserError."""
