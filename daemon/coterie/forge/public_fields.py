@@ -19,7 +19,7 @@ _REPOSITORY: Final = re.compile(
     r"|organization|visibility|internal|description|homepage|website|size|language|licenses?|topics|archived|disabled"
     r"|empty|mirror|template|is_template|forks|open_issues|watchers|default_branch|object_format_name"
     r"|web_commit_signoff_required|delete_branch_on_merge|default_merge_style|use_squash_pr_title_as_default"
-    r"|(?:squash_)?merge_commit_(?:title|message)"
+    r"|(?:squash_)?merge_commit_(?:title|message)|custom_properties"
 )
 _ANY: Final = re.compile("(?!temp_clone_token$).*", re.DOTALL)
 _IMPORT_URLS: Final = ("original_url", "mirror_url")

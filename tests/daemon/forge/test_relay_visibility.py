@@ -157,6 +157,12 @@ async def test_graphql_hides_pending_reviews_from_a_read_only_token(tmp_path):
     assert b"coterieState: state" in received[0].content
 
 
+async def test_a_job_sees_the_custom_properties_of_its_repository(tmp_path):
+    repository = {"full_name": "acme/app", "custom_properties": {"tier": "1"}}
+    async with open_job(tmp_path, READ_ALL, {"": repository}) as (job, _):
+        assert (await job.call_api("GET", PREFIX)).json() == repository
+
+
 async def test_another_spelling_of_a_number_evades_no_check(tmp_path):
     padded = "0" * 20 + "2"
     calls = [("GET", "pulls/+1/reviews"), ("GET", f"releases/assets/{padded}")]
