@@ -311,14 +311,17 @@ def _build_metrics_port(settings: Settings, service: DaemonService) -> MetricsSe
 
 
 def _read_app_key(settings: Settings, peer: Peer, key: SigningKey) -> AppKey | None:
-    """Load the GitHub App's key. An unusable key raises UserError only if a setting asks for reports or job tokens."""
+    """Load the GitHub App's key. An unusable file raises UserError only if a setting asks for reports or job tokens.
+
+    A key that an admin has given never does, because only a running daemon can receive its replacement.
+    """
     github = settings.github
     try:
         if github.app_key:
             return read_app_key(github.app_id, github.app_key, unix_ms)
         return find_given_key(peer.replica, key, unix_ms)
     except UserError as error:
-        if github.report or github.job_tokens:
+        if github.app_key and (github.report or github.job_tokens):
             raise
         log.warning("the GitHub App is not used", reason=error.message, hint=error.hint)
         return None

@@ -15,7 +15,7 @@ from coterie.cluster.secrets.record_notes import RecordNotes
 from coterie.cluster.triggers.polling_views import AppKeyHoldersView
 from coterie.forge.app_key import AppKey, parse_app_key
 from coterie.peer.peer import Peer
-from coterie_protocols.errors import LOST_ADMIN_HINT, BadMessage, NotAllowed, UserError
+from coterie_protocols.errors import LOST_ADMIN_HINT, BadMessage, NotAllowed, NotFound, UserError
 from coterie_protocols.identity import PeerId, SigningKey
 from coterie_protocols.replica.replica import Replica
 from coterie_protocols.scheduling.notes import SHARED_TOPIC_PREFIX
@@ -42,15 +42,21 @@ class AppKeySharing:
         replica = self.peer.replica
         if not replica.local.may("admin"):
             raise NotAllowed("only an admin can share the App's key", f"use an admin's machine; {LOST_ADMIN_HINT}")
-        recipient, records = find_member(replica, member), RecordNotes(replica, TOPIC_PREFIX)
-        record = _build_record(recipient)
+        recipient = find_member(replica, member, include_former=not is_given)
+        records, record = RecordNotes(replica, TOPIC_PREFIX), _build_record(recipient)
         async with self._lock:
             if not is_given:
+                if record.id not in records.read_all():
+                    hint = "a key in its own settings stays in use; to revoke that one, delete it on GitHub"
+                    raise NotFound(f"this machine knows of no key that was given to {member}", hint)
                 await records.delete(record.id, self.peer.write_notes)
             elif self.app is None:
                 raise UserError(
                     "this machine has no GitHub App", "run `coterie github app`, and then `coterie restart`"
                 )
+            elif not replica.coterie.repositories.is_poller(recipient):
+                hint = "it needs the role `submit`, and `work` or `admin`; see: coterie peer list"
+                raise NotAllowed(f"{member} cannot poll repositories, so it does not get the App's key", hint)
             else:
                 value, random = f"{self.app.id}\n{self.app.export_key()}", secrets.token_bytes(SECRET_RANDOM_BYTES)
                 content, digest = seal_secret(value, [recipient], random)

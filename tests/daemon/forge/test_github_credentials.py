@@ -6,11 +6,13 @@ import re
 from datetime import UTC, datetime, timedelta
 from functools import partial
 from pathlib import Path
+from types import SimpleNamespace
 
 import httpx
 import pytest
 import trio
 
+from coterie.app.services import _read_app_key
 from coterie.cluster.repository_records import update_notes
 from coterie.cluster.secrets.record_notes import RecordNotes
 from coterie.cluster.secrets.shared_store import SharedStore
@@ -25,14 +27,19 @@ from coterie.forge.tokens import build_token_url
 from coterie.monitoring.health_checks import HealthChecks
 from coterie.monitoring.notifications.alerts import PERSIST_S_MIN, AlertTracker
 from coterie.system.wall_clock import unix_ms
+from coterie_protocols.clock.ops import Note
 from coterie_protocols.errors import UserError
+from coterie_protocols.scheduling.notes import NAMES_TOPIC
 from coterie_protocols.scheduling.repositories import build_topic
 from coterie_protocols.workflow.sealed_secrets import parse_recipients_untrusted
 from daemon.forge.test_added_on_github import CI, github, harness, open_pull_request  # noqa: F401
+from protocols.builders import EventBuilder
+from protocols.builders import key as make_key
 from support.fake_daemon import FakeDaemon
 from support.fake_forge.apps import create_app
 from support.fake_forge.forge import FakeForge
 from support.git_repository import WorkTree
+from support.peer_harness import PeerHarness
 from support.repository_harness import JOBS, RepositoryHarness
 
 
@@ -81,6 +88,33 @@ async def test_only_the_member_to_which_an_admin_gives_the_key_can_read_it(harne
         await keys.give("nobody", is_given=True)
     assert (await keys.give(name, is_given=False)).members == ()
     assert find_given_key(harness.replica, key, unix_ms) is None
+
+
+async def test_the_key_goes_only_to_the_poller_that_the_admin_means(github) -> None:  # noqa: F811
+    history, poller, observer = EventBuilder(), make_key(2).peer_id, make_key(3).peer_id
+    history.join(2)
+    history.join(3, "observe")
+    history.write(3, Note(NAMES_TOPIC, {observer: poller[-8:]}))
+    member = PeerHarness(history)
+    async with member.start():
+        keys = AppKeySharing(member.peer, create_app(github))
+        with pytest.raises(UserError, match="2 members"):
+            await keys.give(poller[-8:], is_given=True)
+        with pytest.raises(UserError, match="cannot poll"):
+            await keys.give(observer, is_given=True)
+        await keys.give(poller, is_given=True)
+        with pytest.raises(UserError, match="knows of no key"):
+            await keys.give(observer, is_given=False)
+        await member.peer.remove(poller, None, "")
+        await keys.give(poller, is_given=False)
+    assert RecordNotes(member.replica, TOPIC_PREFIX).read_all() == {}
+
+
+async def test_an_unusable_key_from_an_admin_does_not_stop_the_daemon(harness, github) -> None:  # noqa: F811
+    await AppKeySharing(harness.peer, create_app(github)).give(harness.replica.me, is_given=True)
+    settings = SimpleNamespace(github=SimpleNamespace(app_key=None, report=True, job_tokens=True))
+    assert _read_app_key(settings, harness.peer, harness.node.peer_harness.key) is not None
+    assert _read_app_key(settings, harness.peer, make_key(9)) is None
 
 
 async def test_an_expiry_is_announced_and_then_is_an_outage(harness: RepositoryHarness, github: FakeForge) -> None:  # noqa: F811

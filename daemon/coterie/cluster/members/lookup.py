@@ -27,7 +27,10 @@ def find_member(replica: Replica, text: str, *, include_former: bool = False) ->
 
 
 def _match_members(replica: Replica, text: str, candidates: Sequence[PeerId]) -> list[PeerId]:
+    """Members choose their own names, so a name never takes precedence over an ID or its suffix."""
     suffix = text.removeprefix("…")
-    return [peer for peer in candidates if text in (peer, replica.members.get_name(peer))] or [
-        peer for peer in candidates if len(suffix) >= ID_SUFFIX_CHARS_MIN and peer.endswith(suffix)
+    return [peer for peer in candidates if peer == text] or [
+        peer
+        for peer in candidates
+        if text == replica.members.get_name(peer) or (len(suffix) >= ID_SUFFIX_CHARS_MIN and peer.endswith(suffix))
     ]
