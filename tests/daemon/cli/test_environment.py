@@ -1,7 +1,6 @@
 """Tests for `coterie environment`, `coterie workflow approve`, and how other commands show approvals."""
 
 from dataclasses import replace
-from io import StringIO
 from pathlib import Path
 
 import pytest
@@ -82,24 +81,20 @@ def test_submit_sends_the_repository_if_rules_are_scoped_to_one(
     assert [request.repositories for request in fake_daemon.submitted] == [(), (str(work.directory),)]
 
 
-@pytest.mark.parametrize(("answer", "options", "approvals"), [("n", (), 0), ("y", (), 1), ("", ("--yes",), 1)])
-def test_an_approver_confirms_the_inputs(
-    cli: Cli, fake_daemon: FakeDaemon, monkeypatch: pytest.MonkeyPatch, answer: str, options: tuple[str], approvals: int
-) -> None:
+def test_an_approver_sees_the_inputs(cli: Cli, fake_daemon: FakeDaemon, monkeypatch: pytest.MonkeyPatch) -> None:
     async def get_row(self: FakeOverview, run: str) -> RunRow:
         return replace(await get_plain_row(self, run), inputs={"version": "v7"}, requested_by="beta")
 
     get_plain_row = FakeOverview.get_row
     monkeypatch.setattr(FakeOverview, "get_row", get_row)
     monkeypatch.setattr("coterie.cli.workflow.watch.is_interactive", lambda: True)
-    monkeypatch.setattr("sys.stdin", StringIO(f"{answer}\n"))
     fake_daemon.run_views = {RUN: make_run_view(RUN, "running", (AWAITING_APPROVAL,))}
     for command in ("status", "explain"):
         assert "input version: v7" in cli(command, RUN).out
         assert cli(command, RUN, "--json").json()["inputs"] == {"version": "v7"}
-    result = cli("approve", RUN, *options)
+    result = cli("approve", RUN)  # scripts run in terminals too, so it must not ask
     assert "requested by beta\ninput version: v7\n" in result.err
-    assert (len(fake_daemon.decisions), result.code == 0) == (approvals, bool(approvals))
+    assert (len(fake_daemon.decisions), result.code) == (1, 0)
 
 
 def test_an_approval_reaches_the_daemon(cli: Cli, fake_daemon: FakeDaemon) -> None:

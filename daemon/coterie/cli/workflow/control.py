@@ -11,7 +11,7 @@ from coterie.cli.render.output import print_json, print_message, print_raw
 from coterie.cli.render.terminal_text import flatten_line
 from coterie.cli.workflow.targets import find_execution, find_target, is_execution
 from coterie.client.calls.client import Client, Document
-from coterie.formats.documents import ExecutionDocument, RunDocument, RunOrExecutionDocument, RunRowDocument
+from coterie.formats.documents import ExecutionDocument, RunDocument, RunOrExecutionDocument
 from coterie_protocols.errors import NotFound, UserError
 
 ACTIVE_STATUSES = frozenset({"queued", "pending", "running", "paused"})
@@ -84,18 +84,15 @@ def keep(socket: Path | None, as_json: bool, run: str, undo: bool) -> None:
 @click.option("--job", help="Apply only to this job  [default: all that this machine can approve]")
 @click.option("--reject", is_flag=True, help="Reject the jobs, which fails them.")
 @click.option("--comment", default="", help="Comment, shown to other members.")
-@click.option("--yes", "-y", is_flag=True, help="Do not ask for confirmation of the run's inputs.")
-def approve(
-    socket: Path | None, as_json: bool, run: str | None, job: str | None, reject: bool, comment: str, yes: bool
-) -> None:
+def approve(socket: Path | None, as_json: bool, run: str | None, job: str | None, reject: bool, comment: str) -> None:
     """Approve or reject the jobs of RUN that are waiting for approval.
 
     RUN can be omitted if only one run is waiting for this machine's approval, unless it is a fork's commit.
     Configure approvers with `coterie environment set NAME --approver MEMBER`.
 
-    Shows who requested the run, and its inputs. In a terminal, a run with inputs is approved only after confirmation.
+    `coterie status RUN` shows who requested the run, and its inputs.
     """
-    from coterie.cli.render.run_context import format_source  # Not needed by the other commands.
+    from coterie.cli.render.run_context import format_request, format_source  # Not needed by the other commands.
     from coterie.cli.workflow.status import fetch_row
 
     client = get_client(socket)
@@ -106,7 +103,8 @@ def approve(
         _refuse_unnamed_commit(target)
     row = None if as_json else fetch_row(client, target)
     if row is not None and any(entry.get("approvers") for entry in target["jobs"]):
-        _review_request(target, row, may_ask=not (yes or reject))
+        for line in format_request(target, row):
+            print_message(line)
     document = client.approve(target["run"], job, reject, comment)
     if as_json:
         print_json(document)
@@ -119,17 +117,6 @@ def approve(
     print_message(
         f"{'rejected' if reject else 'approved'}; to watch it: coterie workflow watch {shorten_run_id(target['run'])}"
     )
-
-
-def _review_request(run: RunDocument, row: RunRowDocument, *, may_ask: bool) -> None:
-    """Show the requester and the inputs. Raise click.Abort if the user does not confirm inputs."""
-    from coterie.cli.render.run_context import format_request  # Not needed by the other commands.
-    from coterie.cli.workflow.watch import is_interactive
-
-    for line in format_request(run, row):
-        print_message(line)
-    if may_ask and row.get("inputs", {}) != {} and is_interactive():
-        click.confirm(f"Approve {flatten_line(run['workflow'])}?", abort=True, err=True)
 
 
 def _refuse_unnamed_commit(run: RunDocument) -> None:
