@@ -64,6 +64,19 @@ async def test_the_name_of_a_called_job_reveals_no_secret(tmp_path: Path) -> Non
     assert [job.name for job in view.jobs] == ["Backend / With ***", "Backend"]
 
 
+@pytest.mark.parametrize("key", ["strategy: {matrix: {t: [T]}}", "concurrency: T", "environment: T"])
+async def test_a_called_job_fails_instead_of_recording_a_secret(tmp_path: Path, key: str) -> None:
+    key = key.replace("T", "'${{ inputs.t }}'")
+    called = f"on: {{workflow_call: {{inputs: {{t: {{type: string}}}}}}}}\njobs: {{a: {{{key}, {PASSES}}}}}"
+    text = f"on: push\njobs: {{call: {{{CALL}, with: {{t: '${{{{ github.token }}}}'}}}}}}"
+    request = build_request(WorkflowCase(text, files={"called.yml": called}))
+    async with open_cluster(tmp_path) as cluster:
+        run = (await cluster.service.submit(replace(request, secrets={"GITHUB_TOKEN": "not-for-the-clock"}))).run
+        view = await cluster.wait_until(run, lambda view: view.status in ("success", "failure"))
+    assert "not-for-the-clock" not in repr(view)
+    assert "would reveal a secret" in repr(view)
+
+
 async def test_matrix_option_selects_combinations_of_a_called_workflow(tmp_path: Path) -> None:
     request = build(f"call: {{{CALL}}}", f"test: {{strategy: {{matrix: {{n: [1, 2]}}}}, {PASSES}}}")
     async with open_cluster(tmp_path) as cluster:

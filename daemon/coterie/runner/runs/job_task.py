@@ -8,6 +8,7 @@ from collections.abc import Sequence
 from dataclasses import replace
 
 from coterie.runner.jobs.job import JobOutcome
+from coterie.runner.output.masks import Masker
 from coterie.runner.runs.job_evaluator import JobEvaluator
 from coterie.runner.runs.run_machine import close_call
 from coterie.runner.runs.workflow_instance import WorkflowInstance
@@ -19,6 +20,7 @@ from coterie_protocols.workflow.call_tasks import add_locks, format_opening_name
 from coterie_protocols.workflow.calls import get_declared_outputs
 from coterie_protocols.workflow.environments import build_gates, mark_called_tasks
 from coterie_protocols.workflow.model import PlannedJob
+from coterie_protocols.workflow.secret_validation import TOKEN_NAME
 from coterie_protocols.workflow.task_specs import (
     GATE_SUFFIX,
     build_group,
@@ -157,10 +159,24 @@ class JobTask:
 
 
 def _mask_names(workflow: WorkflowInstance, jobs: Sequence[PlannedJob]) -> list[PlannedJob]:
-    """Keep secrets out of the clock. A name can use the inputs of a call, and these can contain `github.token`."""
+    """Keep secrets out of the clock. The inputs of a call can contain `github.token`.
+
+    Raise UserError if the token is in a value that scheduling depends on, and that therefore cannot be masked.
+    """
     if workflow.parent is None:
         return list(jobs)
-    _, _, masker = workflow.values.get_defaults()
+    root = workflow
+    while root.parent is not None:
+        root, _ = root.parent
+    secrets, _, masker = root.values.get_defaults()
+    token = Masker((secrets.get(TOKEN_NAME, ""),))
+    for job in jobs:
+        groups = (key.concurrency.group for key in (workflow.submission.plan, job) if key.concurrency)
+        if any(map(token.reveals_secret, (job.id, job.environment or "", *job.labels, *groups))):
+            raise UserError(
+                f"the matrix, labels, concurrency group or environment of job {job.job!r} would reveal a secret: "
+                "pass `github.token` in `secrets` instead of `with`"
+            )
     return [replace(job, name=masker.mask(job.name)) if masker.reveals_secret(job.name) else job for job in jobs]
 
 
