@@ -1,5 +1,6 @@
 """Builds the image of an action. The machine's engine does that outside the job's sandbox, so it needs precautions."""
 
+import errno
 import hashlib
 import json
 import os
@@ -21,6 +22,8 @@ from coterie.sandbox.untrusted_files import read_guarded, remove_tree
 from coterie.system.locations import get_home_dir
 
 BUILD_FILE_BYTES_MAX: Final = 1024**2
+COPIED_BYTES_MAX: Final = 1024**3
+"""The limit on the files of a context that cannot be hard-linked. Their copies do not count toward the job's disk."""
 _IGNORE_SUFFIXES: Final = (".dockerignore", ".containerignore")
 _PREPROCESSED_SUFFIX: Final = ".in"
 """Podman passes a Dockerfile with this suffix through `cpp`, whose `#include` reads any file."""
@@ -159,19 +162,39 @@ def _copy_context(source: Path, root: Path, dest: Path) -> None:
         if not Path(os.readlink(f"/proc/self/fd/{source_fd}")).is_relative_to(root):
             raise JobStepFailed(f"{source} is outside the job's directories")
         dest.mkdir(mode=0o700, parents=True)
+        remaining = COPIED_BYTES_MAX
         for path, directories, files, dir_fd in os.fwalk(".", dir_fd=source_fd):
             for name in directories + files:
-                _link_entry(dir_fd, name, dest / path / name)
+                try:
+                    remaining -= _add_entry(dir_fd, name, dest / path / name, remaining)
+                except OSError as error:
+                    raise JobStepFailed(f"cannot copy the action's {Path(path, name)}: {error.strerror}") from None
     finally:
         os.close(source_fd)
 
 
-def _link_entry(dir_fd: int, name: str, dest: Path) -> None:
-    """Hard-link a regular file, or recreate a directory or symlink, at `dest`. Skip other file types."""
+def _add_entry(dir_fd: int, name: str, dest: Path, bytes_max: int) -> int:
+    """Recreate a regular file, directory or symlink at `dest`, and return the bytes copied. Skip other file types."""
     mode = os.stat(name, dir_fd=dir_fd, follow_symlinks=False).st_mode
     if stat.S_ISDIR(mode):
         dest.mkdir(mode=stat.S_IMODE(mode) | 0o700)
     elif stat.S_ISLNK(mode):
         dest.symlink_to(os.readlink(name, dir_fd=dir_fd))
     elif stat.S_ISREG(mode):
-        os.link(name, dest, src_dir_fd=dir_fd, follow_symlinks=False)
+        try:
+            os.link(name, dest, src_dir_fd=dir_fd, follow_symlinks=False)
+        except PermissionError:  # fs.protected_hardlinks: the file belongs to a container's user
+            return _copy_file(dir_fd, name, dest, bytes_max)
+    return 0
+
+
+def _copy_file(dir_fd: int, name: str, dest: Path, bytes_max: int) -> int:
+    """Copy a file that the job may replace or extend at any time, and return its size."""
+    with open(os.open(name, os.O_RDONLY | os.O_NOFOLLOW | os.O_NONBLOCK | os.O_CLOEXEC, dir_fd=dir_fd), "rb") as source:
+        status = os.fstat(source.fileno())
+        if status.st_size > bytes_max:
+            raise OSError(errno.EFBIG, "the files of other users in its directory exceed 1 GiB")
+        with dest.open("xb") as copy:
+            os.sendfile(copy.fileno(), source.fileno(), 0, status.st_size)
+    dest.chmod(status.st_mode & 0o777 | 0o400)
+    return status.st_size
