@@ -100,6 +100,7 @@ async def test_postgresql_starts_with_a_new_cluster_and_the_jobs_settings(tmp_pa
     before = list_postgresql_files()
     start = """
 echo 'max_connections = 23' | sudo tee -a /etc/postgresql/*/main/postgresql.conf
+sudo sed -i d /etc/postgresql/*/main/pg_hba.conf
 sudo systemctl start postgresql.service
 """
     use = """
@@ -111,6 +112,7 @@ sudo -u postgres psql -At -c 'SHOW data_directory'
 """
     harness = await run_scripts(tmp_path, start, use)
     assert {"23", "/home/.services/postgresql"} <= set(harness.log.lines)
+    assert "pg_hba.conf has no effect" in harness.log.text
     assert list_postgresql_files() == before
 
 

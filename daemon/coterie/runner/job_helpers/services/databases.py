@@ -6,6 +6,7 @@ The machine's own data may be unreadable, in use or private, so no job's server 
 import os
 import re
 import shutil
+import sys
 from pathlib import Path
 from typing import Final
 
@@ -22,15 +23,23 @@ from coterie.runner.job_helpers.services.units import Unit
 _CLUSTERS_DIR: Final = Path("/etc/postgresql")
 _POSTGRESQL_DIR: Final = Path("/usr/lib/postgresql")
 _REDIS_SETTINGS: Final = Path("/etc/redis/redis.conf")
+_LOST_EDIT: Final = (
+    "The edit of {} has no effect: jobs cannot read the machine's version, so the file was empty. "
+    "Edit it after starting PostgreSQL, and then restart the service."
+)
 _MYSQL_LOGIN: Final = "ALTER USER root@localhost IDENTIFIED BY 'root';\n"
 _MARIADB_LOGIN: Final = (
     "ALTER USER root@localhost IDENTIFIED VIA unix_socket OR mysql_native_password USING PASSWORD('root');\n"
 )
 
 
+def _is_touched_by_job(file: Path) -> bool:
+    """Return whether a file is newer than the sandbox, whose /dev is read-only once it is set up."""
+    return file.is_file() and file.stat().st_mtime_ns >= os.stat("/dev").st_mtime_ns
+
+
 def _is_written_by_job(file: Path) -> bool:
-    """Return whether a file is not empty and is newer than the sandbox, whose /dev is read-only once it is set up."""
-    return file.is_file() and file.stat().st_size > 0 and file.stat().st_mtime_ns >= os.stat("/dev").st_mtime_ns
+    return _is_touched_by_job(file) and file.stat().st_size > 0
 
 
 class PostgreSql(InitScript):
@@ -54,6 +63,9 @@ class PostgreSql(InitScript):
         versions = installed & {path.parent.name for path in inherited} or (set() if own else installed)
         cluster = _CLUSTERS_DIR / max(versions, key=float, default="none") / "main"
         changes = {file: file.read_bytes() for file in cluster.rglob("*.conf") if _is_written_by_job(file)}
+        rules = cluster / "pg_hba.conf"
+        if cluster in inherited and _is_touched_by_job(rules) and rules not in changes:
+            print(f"::warning::{_LOST_EDIT.format(rules)}", file=sys.stderr)
         for path in inherited:
             shutil.rmtree(path)
         if versions and cluster not in own:
