@@ -30,6 +30,8 @@ FILES = {
 inputs: {images: {default: 'false'}}
 runs: {using: composite, steps: [{if: inputs.images == 'true', shell: bash, run: '${{ github.action_path }}/run'}]}
 """,
+    "web/Dockerfile": "FROM alpine\nRUN true",
+    "web/new.Dockerfile": "FROM alpine\nRUN <<EOF\ntrue\nEOF",
     "act/run": "#!/bin/sh\ndocker ps",
 }
 Predict = Callable[..., list[str]]
@@ -176,6 +178,34 @@ def test_finds_a_plugin_where_the_job_would(predict: Predict, tmp_path: Path) ->
     (tmp_path / "cli-plugins").mkdir()
     (tmp_path / "cli-plugins/docker-compose").touch(0o755)
     assert predict(run("docker compose up"), level="host") == []
+
+
+BUILD = "- uses: docker/build-push-action@v6\n  with: "
+
+
+@pytest.mark.parametrize(
+    ("steps", "problem"),
+    [
+        (run("docker container top web"), "docker top is not"),
+        (run("docker swarm init"), "docker swarm init is not"),
+        (run("docker run --pid host app"), "--pid host is not"),
+        (run("docker run --link=db app"), "--link is not"),
+        (run("docker build --check ."), "cannot check"),
+        (run("cd web && docker build -f new.Dockerfile ."), "here-documents"),
+        (run("docker buildx build --platform linux/amd64,linux/arm64 web"), "no emulator to build for arm64"),
+        (BUILD + "{context: '{{defaultContext}}:web', file: new.Dockerfile}", "here-documents"),
+        (BUILD + "{context: web, platforms: linux/arm/v7}", "no emulator to build for arm"),
+        (BUILD + "{outputs: 'type=image,name=${{ steps.a.outputs.b }},push-by-digest=true'}", "by digest"),
+        (BUILD + "{context: web, outputs: '${{ steps.a.outputs.b }}', platforms: '${{ steps.a.outputs.c }}'}", ""),
+        (BUILD + "{context: web, outputs: 'type=${{ steps.a.outputs.b }}'}", ""),
+        (BUILD + "{context: web, outputs: type=registry, platforms: linux/amd64/v2}", ""),
+        (run('docker build $OPTIONS web && docker build "${ALL[@]}" && docker run app top'), ""),
+        (run("docker build --platform linux/arm64 ci && docker build --help"), ""),
+    ],
+)
+def test_reports_what_the_jobs_own_engine_lacks(predict: Predict, steps: str, problem: str) -> None:
+    problems = predict(steps, job_engine_remedy="", podman_version=(4, 3, 1), platforms=["linux/amd64"])
+    assert [problem in found for found in problems] == [True] * bool(problem), problems
 
 
 def test_only_an_earlier_step_installs_a_program(predict: Predict) -> None:

@@ -1,6 +1,7 @@
 """What this machine provides to the steps of a job. Each fact is probed on first use, because some are slow."""
 
 import os
+import re
 import shutil
 import subprocess
 import tempfile
@@ -14,6 +15,7 @@ import trio
 from coterie.runner.containers.docker_client import has_plugin
 from coterie.runner.containers.engine import Engine, NoEngine, find_engine
 from coterie.runner.containers.job_engine import find_job_engine
+from coterie.runner.containers.platforms import list_platforms
 from coterie.runner.containers.rules import ContainerRules
 from coterie.runner.job_helpers.as_root import list_installed_packages
 from coterie.runner.job_helpers.services.installed import find_missing_package
@@ -80,6 +82,18 @@ class Machine:
         except NoEngine as error:
             return str(error)
         return ""
+
+    @cached_property
+    def podman_version(self) -> tuple[int, ...]:
+        """Empty if Podman does not work."""
+        try:
+            return tuple(map(int, re.findall(r"\d+", find_engine("podman").version)))
+        except NoEngine:
+            return ()
+
+    @cached_property
+    def platforms(self) -> list[str]:
+        return list_platforms()
 
     def has_docker_plugin(self, name: str) -> bool:
         return has_plugin(name, self.search_path, has_own_engine=self.is_sandboxed and not self.job_engine_remedy)

@@ -41,7 +41,8 @@ _MAKE_REFERENCE: Final = re.compile(r"\$\$|\$[({]([^(){}]*)[)}]")
 class ProgramCall:
     """A program and its arguments. `user` is the one that `sudo` selects, or empty without `sudo`.
 
-    `is_conditional` and `may_fail` are as in `ShellCommand`, and include those of the step.
+    `is_conditional` and `may_fail` are as in `ShellCommand`, and include those of the step. The working `directory` is
+    relative to the workspace.
     """
 
     program: str
@@ -49,6 +50,7 @@ class ProgramCall:
     is_conditional: bool
     may_fail: bool
     user: str = ""
+    directory: str = "."
 
 
 class RepositoryFiles:
@@ -111,7 +113,7 @@ class _CallFinder:
             for call in self._unwrap(command.words, context):
                 if call.program in ("cd", "pushd") and call.arguments:
                     directory = _join(directory, call.arguments[-1])[:DIRECTORY_CHARS_MAX]
-                yield call
+                yield replace(call, directory=directory)
                 yield from self._follow(call, directory)
 
     def _unwrap(self, words: Sequence[str], context: ProgramCall) -> Iterator[ProgramCall]:

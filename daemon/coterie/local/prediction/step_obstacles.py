@@ -2,15 +2,17 @@
 
 import os
 import re
-from collections.abc import Iterable, Iterator
+from collections.abc import Iterable, Iterator, Mapping
 from dataclasses import replace
 from pathlib import Path
 from typing import Final
 
+from coterie.local.prediction.engine_limits import find_engine_limits
 from coterie.local.prediction.job_steps import ReachableStep
 from coterie.local.prediction.machine import Machine
 from coterie.local.prediction.obstacle import Obstacle
 from coterie.local.prediction.program_calls import ProgramCall, RepositoryFiles, find_calls
+from coterie.runner.built_in.docker_build import DEFAULT_CONTEXT
 from coterie.runner.job_helpers.as_root import find_missing_packages, strip_apt_options
 from coterie.runner.jobs.hosted_tools import DOWNLOAD_PAGES, PACKAGES
 
@@ -39,7 +41,8 @@ _INSTALLING_ACTION: Final = re.compile(r"install|setup|pkgs|packages|tool")
 _ALWAYS_PRESENT: Final = ("bash", "sh", "time")
 _WINDOWS_SHELLS: Final = ("cmd", "powershell")
 _DOCKER_ACTIONS: Final = {
-    **dict.fromkeys(("docker/build-push-action", "docker/setup-buildx-action"), ("buildx", "build")),
+    "docker/build-push-action": ("buildx", "build"),
+    "docker/setup-buildx-action": ("buildx", "create"),
     "docker/bake-action": ("buildx", "bake"),
     **dict.fromkeys(("docker/login-action", "docker/setup-qemu-action", "addnab/docker-run-action"), ("run",)),
     **dict.fromkeys(("hoverkraft-tech/compose-action", "isbang/compose-action"), ("compose", "up")),
@@ -113,9 +116,8 @@ class StepInspector:
         if self._in_container or (needs_engine and remedy):  # the remedy may provide the client too
             return
         has_own_engine = machine.is_sandboxed and not remedy
-        if has_own_engine and call.arguments[:2] in (("buildx", "bake"), ("buildx", "imagetools")):
-            problem = f"docker buildx {call.arguments[1]} is not available in the job's own engine"
-            yield Obstacle("tool", problem, "use `docker buildx build`, or a machine with Docker and `isolation: host`")
+        if has_own_engine and call.program != "podman":
+            yield from find_engine_limits(call, machine, self._files)
         if call.program == "docker-compose" or not has_own_engine:
             yield from self._inspect_program(call.program)
         uses_machine_docker = call.program != "podman" and not machine.is_sandboxed and machine.has_program("docker")
@@ -193,7 +195,22 @@ def _needs_engine(call: ProgramCall) -> bool:
 def _list_action_calls(step: ReachableStep) -> list[ProgramCall]:
     key = step.action.key if step.action else ""
     if key in _DOCKER_ACTIONS:
-        return [ProgramCall("docker", _DOCKER_ACTIONS[key], step.is_conditional, step.may_fail)]
+        options = _list_build_options(step.inputs) if key == "docker/build-push-action" else ()
+        return [ProgramCall("docker", (*_DOCKER_ACTIONS[key], *options), step.is_conditional, step.may_fail)]
     if key == "actions/checkout" and step.inputs.get("lfs", "").lower() == "true":
         return [ProgramCall("git-lfs", (), step.is_conditional, step.may_fail)]
     return []
+
+
+def _list_build_options(inputs: Mapping[str, str]) -> list[str]:
+    """Return the arguments of `docker buildx build` that decide whether the job's own engine can run the action."""
+    context, file = inputs.get("context") or "{{defaultContext}}", inputs.get("file", "")
+    if default := DEFAULT_CONTEXT.match(context):
+        context = context[default.end() :] or "."
+        file = file and os.path.join(context, file)
+    names = {"outputs": "output", "platforms": "platform", "call": "call"}
+    lines = ((option, line.strip()) for name, option in names.items() for line in inputs.get(name, "").splitlines())
+    # The unknown part of a value must not hide the known ones, as in `name=${{ env.IMAGE }},push-by-digest=true`.
+    known = ((option, re.sub(r"\b(name|dest)=[^,]*", r"\1=any", line)) for option, line in lines)
+    options = (f"--{option}={line}" for option, line in known if line and "$" not in line)
+    return [*options, "--tag=any", f"--file={file}", "--", context]

@@ -17,7 +17,7 @@ from coterie.runner.built_in.docker_setup import ONE_BUILDER
 from coterie.runner.built_in.helper_process import generate_file_name, run_helper
 from coterie.runner.job_helpers.buildx.build import DIGEST_KEY, get_image_id
 
-_DEFAULT_CONTEXT: Final = re.compile(r"\{\{\s*defaultContext\s*\}\}:?/*")
+DEFAULT_CONTEXT: Final = re.compile(r"\{\{\s*defaultContext\s*\}\}:?/*")
 
 
 async def _build(call: ActionCall) -> None:
@@ -25,14 +25,14 @@ async def _build(call: ActionCall) -> None:
     arguments, file = [*_list_options(call), *secret_options], get_input(call, "file")
     context, git_dir = get_input(call, "context", "{{defaultContext}}"), ""
     named_contexts = _get_lines(call, "build-contexts")
-    if any(map(_DEFAULT_CONTEXT.search, (context, *named_contexts))):
+    if any(map(DEFAULT_CONTEXT.search, (context, *named_contexts))):
         git_dir = await _check_out_default_context(call)
 
     def expand(text: str) -> str:
-        return _DEFAULT_CONTEXT.sub(lambda _: f"{git_dir}/", text)
+        return DEFAULT_CONTEXT.sub(lambda _: f"{git_dir}/", text)
 
     if file:
-        arguments.append(f"--file={os.path.join(expand(context), file) if _DEFAULT_CONTEXT.match(context) else file}")
+        arguments.append(f"--file={os.path.join(expand(context), file) if DEFAULT_CONTEXT.match(context) else file}")
     arguments += [*(f"--build-context={expand(text)}" for text in named_contexts), "--", expand(context)]
     response = await run_helper(call, "buildx.build.run", secret_variables, arguments=[*arguments], git_dir=git_dir)
     metadata = {key: str(value) for key, value in response.items()}

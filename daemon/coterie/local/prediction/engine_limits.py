@@ -1,0 +1,67 @@
+"""Finds the Docker commands that the job's own engine cannot run."""
+
+import os
+import re
+from collections.abc import Iterator, Sequence
+from itertools import pairwise
+from typing import Final
+
+from coterie.local.prediction.machine import Machine
+from coterie.local.prediction.obstacle import Obstacle
+from coterie.local.prediction.program_calls import ProgramCall, RepositoryFiles
+from coterie.runner.job_helpers.buildx.options import parse_options
+from coterie_protocols.errors import UserError
+
+BUILD_CHARS_MAX: Final = 8192
+"""A build with longer arguments is not inspected, because parsing them takes quadratic time."""
+_USE_DOCKER: Final = "use a machine with Docker and `isolation: host`"
+_COMMANDS: Final = (("pause",), ("top",), ("compose", "pause"), ("compose", "top"), ("swarm", "init"))
+"""The other commands of Swarm are left out, because workflows use them to deploy to another daemon."""
+_HEREDOC: Final = re.compile(r"^[ \t]*(?:RUN|COPY|ADD)[ \t]+(?:--\S+[ \t]+)*<<-?[\"']?\w", re.I | re.M)
+_RUN: Final = re.compile(r"^[ \t]*RUN\s", re.I | re.M)
+_HEREDOC_PODMAN: Final = (4, 8)
+
+
+def find_engine_limits(call: ProgramCall, machine: Machine, files: RepositoryFiles) -> Iterator[Obstacle]:
+    """Yield the obstacles of a call of `docker` or `docker-compose`."""
+    words = ("compose", *call.arguments) if call.program == "docker-compose" else call.arguments
+    if words[:2] in (("buildx", "bake"), ("buildx", "imagetools")):
+        yield _report_missing(words[:2], "use `docker buildx build`, or a machine with Docker and `isolation: host`")
+    if words[:1] in (("buildx",), ("builder",), ("container",), ("image",)):
+        words = words[1:]
+    yield from (_report_missing(command) for command in _COMMANDS if words[: len(command)] == command)
+    if words[:1] == ("build",):
+        yield from _inspect_build(words[1:], call.directory, machine, files)
+    elif words[:1] in (("run",), ("create",)):
+        if "--pid=host" in words or ("--pid", "host") in pairwise(words):
+            yield _report_missing((words[0], "--pid host"))
+        if any(word.partition("=")[0] == "--link" for word in words):
+            yield _report_missing((words[0], "--link"), "connect the containers with `docker network create`")
+
+
+def _report_missing(command: Sequence[str], fix: str = _USE_DOCKER) -> Obstacle:
+    return Obstacle("tool", f"docker {' '.join(command)} is not available in the job's own engine", fix)
+
+
+def _inspect_build(
+    arguments: Sequence[str], directory: str, machine: Machine, files: RepositoryFiles
+) -> Iterator[Obstacle]:
+    if not {"-h", "--help"}.isdisjoint(arguments) or sum(map(len, arguments)) > BUILD_CHARS_MAX:
+        return
+    try:
+        options = parse_options(arguments, lambda _: None)
+    except UserError as error:
+        if not any("$" in argument for argument in arguments):  # a variable can stand for any number of arguments
+            yield Obstacle("tool", f"the job's own engine refuses a build ({error.message})", _USE_DOCKER)
+        return
+    dockerfile = files.read(directory, options.file or os.path.join(options.context, "Dockerfile"))
+    if _HEREDOC.search(dockerfile) and () < machine.podman_version < _HEREDOC_PODMAN:
+        yield Obstacle(
+            "tool", "a Dockerfile has here-documents, which this Podman lacks", "install Podman 4.8 or later"
+        )
+    architectures = {platform.split("/")[1] for platform in machine.platforms}
+    wanted = (match[1] for platform in options.platforms if (match := re.fullmatch(r"linux/(\w+)(?:/\w+)?", platform)))
+    if _RUN.search(dockerfile) and (missing := sorted(set(wanted) - architectures)):
+        # A Dockerfile that cross-compiles runs its commands on the machine's own platform.
+        problem = f"this machine has no emulator to build for {', '.join(missing)}"
+        yield Obstacle("tool", problem, "apt install qemu-user-static", is_conditional="BUILDPLATFORM" in dockerfile)
