@@ -71,6 +71,7 @@ async def test_compose_builds_and_testcontainers_serves(tmp_path: Path, docker_d
 - run: |
     {SAVE_BUSYBOX}
     mv /tmp/root . && DOCKER_BUILDKIT=1 docker compose build
+    DOCKER_BUILDKIT=1 docker-compose build
     {sys.executable} server_test.py
     test -z "$(docker ps --all --quiet)"
 """
@@ -82,3 +83,27 @@ async def test_compose_builds_and_testcontainers_serves(tmp_path: Path, docker_d
     harness = make_harness(tmp_path / "runner")
     assert (await run(harness, steps, files=files)).status == "success", harness.log.text
     assert {r"b'served\n'", "exec 1"} <= set(harness.log.lines)
+
+
+async def test_commands_that_podman_lacks_work_as_with_docker(tmp_path: Path, docker_dir: Path) -> None:
+    steps = f"""
+- run: |
+    {SAVE_BUSYBOX}
+    mv /tmp/root . && echo key >/tmp/key
+    tar -cz . | docker build --progress=plain --secret id=key,src=/tmp/key --memory 1g --tag app -
+    DOCKER_HOST=unix:///absent docker build . || echo "another daemon: $?"
+    docker save app | gzip -1 >/tmp/app.tgz
+    docker system prune --all --force
+    test -z "$(docker images --quiet app)"
+    docker load --input /tmp/app.tgz
+    docker image load --quiet </tmp/app.tgz
+    echo served-$((40 + 2)) >page && busybox httpd -p 127.0.0.1:8123
+    for network in bridge host; do
+      docker run --rm --network $network --add-host job:host-gateway app wget -qO- http://job:8123/page
+    done
+"""
+    files = {"Dockerfile": "FROM scratch\nCOPY --link root /\nRUN --mount=type=secret,id=key test -s /run/secrets/key"}
+    harness = make_harness(tmp_path / "runner")
+    assert (await run(harness, steps, files=files)).status == "success", harness.log.text
+    assert harness.log.text.count("served-42") == 2
+    assert "another daemon: 1" in harness.log.lines

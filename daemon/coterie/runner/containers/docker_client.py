@@ -33,6 +33,35 @@ _METADATA: Final = (
 )
 _AS_COMMAND: Final = f'{_METADATA}\nunset DOCKER_CLI_PLUGIN_ORIGINAL_CLI_COMMAND\n[ "$1" != %s ] || shift\n'
 """Lets a program that is not a plugin act as one."""
+_WITHOUT_BUILDKIT: Final = "export DOCKER_BUILDKIT=0 COMPOSE_BAKE=false"
+"""Compose would connect to BuildKit itself."""
+_BUILDX_COMMAND: Final = (sys.executable, "-I", "-m", "coterie.runner.job_helpers.buildx")
+_FIND_ORIGINAL: Final = """
+original=$(set -f; IFS=:; for directory in $PATH; do
+    file=$directory/%s
+    [ -f "$file" ] && [ -x "$file" ] && ! [ "$file" -ef "$0" ] && printf %%s "$file" && break
+done)
+"""
+_DOCKER_SCRIPT: Final = """
+case "$1 $2" in "image build" | "builder build" | "image load") shift ;; esac
+if [ "$1" = build ] && [ -z "$DOCKER_HOST$DOCKER_CONTEXT" ] &&
+    ! grep -qs '"currentContext"' "${DOCKER_CONFIG:-$HOME/.docker}/config.json"; then
+    unset LD_LIBRARY_PATH
+    %s
+elif [ "$1" = load ]; then
+    input= previous=
+    for word; do
+        case $previous,$word in -i,* | --input,*) input=$word ;; *,-i=* | *,--input=*) input=${word#*=} ;; esac
+        previous=$word
+    done
+    if { [ -z "$input" ] || [ -f "$input" ]; } && command -v gzip >/dev/null; then
+        gzip -dcf -- "${input:--}" | "$original" "$@" --input=
+        exit
+    fi
+fi
+"""
+"""Gives `docker build` the options of Buildx unless a step has selected another daemon, and decompresses the input of
+`docker load`, which Podman 4.3 fails to do."""
 
 
 def find_daemon_variables() -> dict[str, str]:
@@ -78,10 +107,7 @@ def install_plugins(home: Path, plugins: Mapping[str, str], search_path: str, *,
 
     They are scripts, because a step that installs another version would write through a link.
     """
-    for name, script in _build_scripts(plugins, search_path, has_own_engine).items():
-        (file := home / ".docker/cli-plugins" / name).parent.mkdir(parents=True, exist_ok=True)
-        file.write_text(f"#!/bin/sh\n{script}\n", encoding="utf-8", errors="surrogateescape")
-        file.chmod(0o755)
+    _write_scripts(home / ".docker/cli-plugins", _build_scripts(plugins, search_path, has_own_engine))
 
 
 def _build_scripts(plugins: Mapping[str, str], search_path: str, has_own_engine: bool) -> dict[str, str]:
@@ -92,11 +118,27 @@ def _build_scripts(plugins: Mapping[str, str], search_path: str, has_own_engine:
         elif program := shutil.which(_COMPOSE, path=search_path):
             scripts[_COMPOSE] = _AS_COMMAND % "compose" + _format_call(program)
     if has_own_engine:
-        buildx = _format_call(sys.executable, "-I", "-m", "coterie.runner.job_helpers.buildx")
-        scripts[_BUILDX] = _AS_COMMAND % "buildx" + f"unset LD_LIBRARY_PATH\n{buildx}"
-        if _COMPOSE in scripts:  # it would connect to BuildKit itself
-            scripts[_COMPOSE] = f"export DOCKER_BUILDKIT=0 COMPOSE_BAKE=false\n{scripts[_COMPOSE]}"
+        scripts[_BUILDX] = _AS_COMMAND % "buildx" + f"unset LD_LIBRARY_PATH\n{_format_call(*_BUILDX_COMMAND)}"
+        if _COMPOSE in scripts:
+            scripts[_COMPOSE] = f"{_WITHOUT_BUILDKIT}\n{scripts[_COMPOSE]}"
     return scripts
+
+
+def install_commands(directory: Path, search_path: str) -> None:
+    """Adapt the clients to a job's own engine, with scripts in a `directory` that precedes them on the PATH."""
+    scripts = {"docker": _DOCKER_SCRIPT % _format_call(*_BUILDX_COMMAND)}
+    if shutil.which(_COMPOSE, path=search_path):
+        scripts[_COMPOSE] = _WITHOUT_BUILDKIT
+    _write_scripts(
+        directory, {name: f'{_FIND_ORIGINAL % name}{script}\nexec "$original" "$@"' for name, script in scripts.items()}
+    )
+
+
+def _write_scripts(directory: Path, scripts: Mapping[str, str]) -> None:
+    for name, script in scripts.items():
+        (file := directory / name).parent.mkdir(parents=True, exist_ok=True)
+        file.write_text(f"#!/bin/sh\n{script}\n", encoding="utf-8", errors="surrogateescape")
+        file.chmod(0o755)
 
 
 def _format_call(*command: str) -> str:

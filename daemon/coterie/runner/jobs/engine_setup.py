@@ -9,13 +9,18 @@ from pathlib import Path
 
 import trio
 
-from coterie.runner.containers.docker_client import find_daemon_variables, find_user_plugins, install_plugins
+from coterie.runner.containers.docker_client import (
+    find_daemon_variables,
+    find_user_plugins,
+    install_commands,
+    install_plugins,
+)
 from coterie.runner.containers.engine import NoEngine
 from coterie.runner.containers.image_stores import JobImageStores, clean_stores, open_job_stores
 from coterie.runner.containers.job_engine import STEP_VARIABLES, JobEngineConfig, JobEngineService, find_job_engine
 from coterie.runner.containers.layer_extraction import JobStorage
 from coterie.runner.containers.saved_layers import LayerSet, SavedLayers
-from coterie.runner.jobs.environment import LAST_RESORT_DIR
+from coterie.runner.jobs.environment import COMMANDS_DIR, LAST_RESORT_DIR
 from coterie.runner.output.masks import Masker
 from coterie.sandbox.isolation.isolation import Confinement
 from coterie.sandbox.isolation.job_processes import JobProcesses
@@ -109,6 +114,8 @@ def _set_up_programs(
         return podman, remedy, {}
     plugins = find_user_plugins()
     install_plugins(workspace.home, plugins, search_path, has_own_engine=bool(podman))
+    if podman:
+        install_commands(workspace.support / COMMANDS_DIR, search_path)
     return podman, remedy, plugins
 
 

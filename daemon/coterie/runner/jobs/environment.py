@@ -26,6 +26,8 @@ from coterie.sandbox.isolation.toolchains import (
 )
 from coterie.sandbox.workspace import Workspace
 
+COMMANDS_DIR: Final = "commands"
+"""The directory in `Workspace.support` whose programs replace those of the machine in a sandbox."""
 LAST_RESORT_DIR: Final = "on-demand"
 """The last directory on a job's PATH, in `Workspace.support`. It has stand-ins for programs that the machine lacks."""
 _USER_BIN_DIRS: Final = (".local/bin", ".cargo/bin", ".config/composer/vendor/bin", ".dotnet/tools")
@@ -63,10 +65,10 @@ def prepare_job_environment(
     """Create the files that package managers and scripts expect, and return the job's environment."""
     level = confinement.level
     setup = f"export {as_root.REMEDY_VARIABLE}={shlex.quote(overlay_remedy)}\n" if level == "bwrap" else ""
-    commands = _create_shims(workspace, "commands", as_root.COMMANDS, "-S", as_root.__file__, setup=setup)
+    commands = _create_shims(workspace, COMMANDS_DIR, as_root.COMMANDS, "-S", as_root.__file__, setup=setup)
     if level == "bwrap":
         _create_shims(
-            workspace, "commands", _SERVICE_COMMANDS, "-m", "coterie.runner.job_helpers.services", setup=setup
+            workspace, COMMANDS_DIR, _SERVICE_COMMANDS, "-m", "coterie.runner.job_helpers.services", setup=setup
         )
     on_demand = _create_shims(workspace, LAST_RESORT_DIR, ON_DEMAND, "-m", "coterie.runner.job_helpers.on_demand")
     path = env.get("PATH", "")

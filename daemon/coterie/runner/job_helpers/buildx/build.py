@@ -6,6 +6,7 @@ import re
 import shutil
 import subprocess
 import sys
+import tarfile
 from collections.abc import Callable, Mapping, Sequence
 from dataclasses import dataclass
 from pathlib import Path
@@ -123,8 +124,7 @@ def _prepare_source(options: BuildOptions, directory: Path) -> list[str]:
     if _URL.match(context) or _URL.match(file):
         return [*([f"--file={file}"] if file else []), f"--target={options.target}", "--", context]
     if context == "-":
-        (directory / "empty").mkdir()
-        context, file = str(directory / "empty"), "-"
+        context, file = _read_context(directory, file)
     if not os.path.isdir(context):
         raise UserError(f"the build context {context} is not a directory")
     defaults = (os.path.join(context, name) for name in ("Dockerfile", "dockerfile"))
@@ -143,6 +143,18 @@ def _prepare_source(options: BuildOptions, directory: Path) -> list[str]:
         "--",
         context,
     ]
+
+
+def _read_context(directory: Path, file: str) -> tuple[str, str]:
+    """Return the context and the Dockerfile for standard input, which is either a Dockerfile or an archive."""
+    (context := directory / "context").mkdir()
+    with (saved := directory / "input").open("wb") as output:
+        shutil.copyfileobj(sys.stdin.buffer, output)
+    if not tarfile.is_tarfile(saved):
+        return str(context), str(saved)
+    if subprocess.run(("tar", "--no-same-owner", "-xf", saved, "-C", context), check=False).returncode:
+        raise UserError("cannot extract the build context from standard input")
+    return str(context), file and os.path.join(context, file)
 
 
 def _build_platform(podman: _Podman, options: BuildOptions, source: list[str], platform: str, directory: Path) -> str:

@@ -24,7 +24,12 @@ _VALUES: Final = (
     *("builder", "call", "cgroup-parent", "iidfile", "metadata-file", "network", "progress", "provenance", "sbom"),
     "target",
 )
-_FLAGS: Final = ("check", "force-rm", "load", "no-cache", "pull", "push", "rm")
+_CLASSIC_VALUES: Final = (
+    *(("--memory", "-m"), ("--cpu-shares", "-c"), ("--memory-swap",), ("--cpu-period",), ("--cpu-quota",)),
+    *(("--cpuset-cpus",), ("--cpuset-mems",), ("--isolation",), ("--security-opt",)),
+)
+"""Options of Docker's classic builder that have no effect with BuildKit either."""
+_FLAGS: Final = ("check", "compress", "force-rm", "load", "no-cache", "pull", "push", "rm", "squash")
 _TRUE: Final = ("true", "1", "t")
 _FILE_EXPORTERS: Final = ("local", "tar", "oci")
 _IMAGE_EXPORTERS: Final = ("docker", "image", "registry", "cacheonly")
@@ -71,6 +76,8 @@ def _parse_arguments(arguments: Sequence[str]) -> argparse.Namespace:
         parser.add_argument(*names, action="append", default=[])
     for name in _VALUES:
         parser.add_argument(f"--{name}", default="")
+    for names in _CLASSIC_VALUES:
+        parser.add_argument(*names, help=argparse.SUPPRESS)
     for name in _FLAGS:
         parser.add_argument(f"--{name}", action="store_true")
     words: list[str] = []

@@ -57,15 +57,29 @@ location = "127.0.0.1"
 insecure = true
 """
 """Docker's defaults."""
-_READ_ONLY_SYSFS_HOOK: Final = """
+_JOB_ADDRESS: Final = "10.0.2.2"
+"""The address at which slirp4netns lets containers reach the job's localhost."""
+_CONTAINER_HOOK: Final = f"""
 import json, sys
 container = json.load(sys.stdin)
+has_own_network = any(namespace["type"] == "network" for namespace in container["linux"]["namespaces"])
 for mount in container["mounts"]:
     if mount.get("type") == "sysfs":
         mount["options"] = ["nosuid", "noexec", "nodev", "ro"]
+    elif mount["destination"] == "/etc/hosts" and mount["source"].endswith("/userdata/hosts"):
+        with open(mount["source"], "r+b") as hosts:
+            address = b"{_JOB_ADDRESS}" if has_own_network else b"127.0.0.1"
+            content = (b"\\n" + hosts.read()).replace(b"\\nhost-gateway\\t", b"\\n%b\\t" % address)[1:]
+            hosts.seek(0)
+            hosts.write(content)
+            hosts.truncate()
 json.dump(container, sys.stdout)
 """
-"""A privileged container asks for a writable /sys, and would not start because the job's is read-only."""
+"""Adapts a container before it is created.
+
+A privileged container asks for a writable /sys, and would not start because the job's is read-only. Podman 4.3 writes
+the `host-gateway` of `--add-host` to /etc/hosts in place of an address.
+"""
 
 
 def main() -> None:
@@ -90,26 +104,34 @@ def _configure(runtime_dir: Path, storage: str, stores: Sequence[str]) -> dict[s
     """Write Podman's settings to a new file system on `runtime_dir`, and return the variables that select them."""
     mount("tmpfs", str(runtime_dir), MS_NOSUID | MS_NODEV, "mode=700")
     mount("tmpfs", _CGROUP_DIR, MS_NOSUID | MS_NODEV, "size=1m")  # the job's own limits apply to its containers
+    has_pasta = shutil.which("pasta") is not None
     settings: _Tables = {
-        "containers": {"cgroups": "disabled", "keyring": False, "label": False, "log_driver": "k8s-file"},
+        "containers": {
+            "cgroups": "disabled",
+            "keyring": False,
+            "label": False,
+            "log_driver": "k8s-file",
+            "host_containers_internal_ip": "" if has_pasta else _JOB_ADDRESS,
+        },
         "network": {
             "network_backend": "netavark",
             "network_config_dir": f"{runtime_dir}/networks",
-            "default_rootless_network_cmd": "pasta" if shutil.which("pasta") else "slirp4netns",
+            "default_rootless_network_cmd": "pasta" if has_pasta else "slirp4netns",
         },
         "engine": {
             "cgroup_manager": "cgroupfs",
             "events_logger": "file",
             "events_logfile_max_size": "0",  # a reader can miss events when the file is rotated
             "lock_type": "file",
+            "network_cmd_options": ["allow_host_loopback=true"],  # the engine's host is the job
             "runtime": "crun",
             "hooks_dir": [f"{runtime_dir}/hooks"],
             "tmp_dir": f"{runtime_dir}/libpod/tmp",
         },
     }
-    hook = {"path": sys.executable, "args": [sys.executable, "-I", "-S", "-c", _READ_ONLY_SYSFS_HOOK]}
+    hook = {"path": sys.executable, "args": [sys.executable, "-I", "-S", "-c", _CONTAINER_HOOK]}
     (runtime_dir / "hooks").mkdir()
-    (runtime_dir / "hooks/sysfs.json").write_text(
+    (runtime_dir / "hooks/container.json").write_text(
         json.dumps({"version": "1.0.0", "hook": hook, "when": {"always": True}, "stages": ["precreate"]}),
         encoding="utf-8",
     )

@@ -2,7 +2,7 @@
 
 import json
 import socket
-from collections.abc import Iterator
+from collections.abc import Iterator, Mapping
 from contextlib import closing
 from dataclasses import dataclass
 from http import HTTPStatus
@@ -25,20 +25,26 @@ class PodmanApi:
     def follow_events(self) -> Iterator[dict[str, Any]]:
         """Yield all events of containers since the service started, until it exits."""
         query = urlencode({"since": "1", "filters": json.dumps({"type": ["container"]})})
-        with closing(self._get(f"/events?{query}")) as events:
+        with closing(self._request(f"/events?{query}")) as events:
             yield from map(json.loads, events)
 
     def inspect(self, container: str) -> dict[str, Any]:
         """Return the details of a container, or nothing if it does not exist."""
-        with closing(self._get(f"/containers/{container}/json")) as response:
+        with closing(self._request(f"/containers/{container}/json")) as response:
             details: dict[str, Any] = json.load(response) if response.status == HTTPStatus.OK else {}
             return details
 
     def run_health_check(self, container: str) -> None:
-        self._get(f"/containers/{container}/healthcheck").close()
+        self._request(f"/containers/{container}/healthcheck").close()
 
-    def _get(self, path: str) -> HTTPResponse:
+    def prune_all_images(self, filters: Mapping[str, object]) -> list[dict[str, Any]] | None:
+        """Remove the images that no container uses. Return the `Id` and `Size` of each, or None on failure."""
+        query = urlencode({"all": "true", "filters": json.dumps(filters)})
+        with closing(self._request(f"/images/prune?{query}", "POST")) as response:
+            return (json.load(response) or []) if response.status == HTTPStatus.OK else None
+
+    def _request(self, path: str, method: str = "GET") -> HTTPResponse:
         connection = HTTPConnection("localhost")
         connection.sock = self.connect()
-        connection.request("GET", _PREFIX + path, headers={"Connection": "close"})
+        connection.request(method, _PREFIX + path, headers={"Connection": "close"})
         return connection.getresponse()

@@ -1,8 +1,9 @@
 """Gives `docker run --rm` the exit code of its container.
 
 The client waits for the container's removal, and Podman 4.3 answers that request with the exit code 0. This module
-answers it instead, from Podman's events. It also answers the request to prune the build cache, which Podman does not
-have and on which `docker system prune` would fail. It copies all other traffic unchanged, and protects nothing.
+answers it instead, from Podman's events. It also answers two requests on which `docker system prune` would fail: to
+prune the build cache, which Podman does not have, and to prune images that have tags. It copies all other traffic
+unchanged, and protects nothing.
 """
 
 import json
@@ -12,12 +13,14 @@ import threading
 from collections.abc import Mapping
 from contextlib import suppress
 from typing import Any, Final
+from urllib.parse import unquote_plus
 
 from coterie.runner.job_helpers.engine.podman_api import PodmanApi
 from coterie.sandbox.processes.socket_copy import CHUNK_BYTES, copy_until_eof
 
 _WAIT_REQUEST: Final = re.compile(rb"POST (?:/v[\d.]+)?/containers/([\w.-]+)/wait\?condition=removed HTTP/1\.1\r\n")
 _PRUNE_REQUEST: Final = re.compile(rb"POST (?:/v[\d.]+)?/build/prune[? ]")
+_IMAGE_PRUNE_REQUEST: Final = re.compile(rb"POST (?:/v[\d.]+)?/images/prune\?filters=([^& ]+) ")
 _RESPONSE_HEAD: Final = b"HTTP/1.1 200 OK\r\nContent-Type: application/json\r\nConnection: close\r\n\r\n"
 _NEVER_RAN: Final = 125
 
@@ -51,13 +54,29 @@ class RemovalWaits:
                     if request and (container := self._api.inspect(request[1].decode()).get("Id")):
                         self._answer(client, container)
                         break
-                    if _PRUNE_REQUEST.match(chunk):
-                        client.sendall(_RESPONSE_HEAD + b"{}")
+                    if (report := self._prune(chunk)) is not None:
+                        client.sendall(_RESPONSE_HEAD + json.dumps(report).encode())
                         break
                     podman.sendall(chunk)
             with suppress(OSError):
                 podman.shutdown(socket.SHUT_WR)
             responses.join()
+
+    def _prune(self, head: bytes) -> dict[str, object] | None:
+        """Return the answer to a request to prune, or None to leave the request to Podman."""
+        if _PRUNE_REQUEST.match(head):
+            return {}
+        if not (request := _IMAGE_PRUNE_REQUEST.match(head)):
+            return None
+        try:
+            filters = dict(json.loads(unquote_plus(request[1].decode())))
+            includes_tagged = "false" in filters.pop("dangling", ())
+        except (ValueError, TypeError):
+            return None
+        if not includes_tagged or (images := self._api.prune_all_images(filters)) is None:
+            return None
+        deleted = [{"Deleted": f"sha256:{image['Id']}"} for image in images]
+        return {"ImagesDeleted": deleted, "SpaceReclaimed": sum(image.get("Size", 0) for image in images)}
 
     def _answer(self, client: socket.socket, container: str) -> None:
         client.sendall(_RESPONSE_HEAD)  # only then does the client start the container
