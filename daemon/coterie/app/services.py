@@ -150,6 +150,7 @@ def build_services(
         update_comment=commenter.update,
         quotes_output=commenter.may_quote_logs,
     )
+    repositories.commands.on_access = reporting.retry_now
     relay_dir = settings.data_dir / "relay"
     relay = RelayServer(peer, RunPlanCache(components.blobs), blob_fetcher, repositories.find_access, relay_dir, app)
     network.streams.register(RELAY_SERVICE, relay.handle_stream)

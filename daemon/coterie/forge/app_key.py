@@ -16,8 +16,8 @@ import httpx
 
 from coterie.forge.api import GitHubApi
 from coterie.forge.hosts import Host
-from coterie.forge.responses import ApiError
-from coterie.forge.tokens import APP_SOURCE, Token
+from coterie.forge.responses import APP_SOURCE, ApiError
+from coterie.forge.tokens import Token
 from coterie_protocols.errors import UserError
 
 if TYPE_CHECKING:  # cryptography is slow to import, so it is loaded only if an App is configured
@@ -28,6 +28,8 @@ JWT_LIFETIME_S: Final = 540
 CLOCK_SKEW_S: Final = 60
 RENEWAL_MARGIN_S: Final = 300
 """How long before its expiry a token is renewed."""
+REFUSED_AGE_S_MAX: Final = 60
+"""The age at which a token that GitHub has refused is renewed. Only a new one reflects changes to the installation."""
 _KEY_HINT: Final = "generate a private key in the settings of the GitHub App and download it"
 _PEM_BLOCK: Final = re.compile(
     rb"-----BEGIN (?P<label>[A-Z ]*KEY)-----(?P<body>.*?)-----END (?P=label)-----", re.DOTALL
@@ -50,6 +52,7 @@ class AppKey:
     key: "RSAPrivateKey" = field(repr=False)
     now_ms: Callable[[], int]
     _installations: dict[str, Installation] = field(default_factory=dict[str, Installation], repr=False)
+    _issued_at: dict[str, float] = field(default_factory=dict[str, float], repr=False)
 
     async def get_token(self, repository: str, host: Host, http: httpx.AsyncClient) -> Token:
         """Return an installation token for the repository's owner. `repository` may also be an organization.
@@ -61,10 +64,15 @@ class AppKey:
     async def get_installation(self, repository: str, host: Host, http: httpx.AsyncClient) -> Installation:
         """Like `get_token`, with the token's permissions."""
         owner = f"{host.name}/{repository.partition('/')[0]}".lower()
-        found = self._installations.get(owner)
-        if found is None or found.expires_at - RENEWAL_MARGIN_S < self.now_ms() / 1000:
+        found, now = self._installations.get(owner), self.now_ms() / 1000
+        if (
+            found is None
+            or found.expires_at - RENEWAL_MARGIN_S < now
+            or (found.token.refused.is_set() and self._issued_at[owner] + REFUSED_AGE_S_MAX <= now)
+        ):
             api = GitHubApi(host, Token(self._sign_jwt(), APP_SOURCE), http)
             found = self._installations[owner] = await _request_installation_token(api, repository)
+            self._issued_at[owner] = now
         return found
 
     async def create_scoped_token(

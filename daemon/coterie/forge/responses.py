@@ -12,6 +12,8 @@ from urllib.parse import urljoin
 
 from coterie_protocols.errors import UserError
 
+APP_SOURCE: Final = "the GitHub App"
+"""The `source` of an App's tokens."""
 MESSAGE_CHARS_MAX: Final = 500
 _EXIT_CODES: Final = {401: 4, 403: 4, 404: 5, 410: 5, 0: 75, 429: 75, 500: 75, 502: 75, 503: 75, 504: 75}
 _CODES: Final = {4: "not-allowed", 5: "not-found", 75: "try-later"}
@@ -184,11 +186,20 @@ def _format_error(error: object) -> str:
 def _build_hint(response: ApiResponse, token_source: str) -> str:
     if sso_match := re.search(r"required;\s*url=(\S+)", response.headers.get("x-github-sso", "")):
         return f"the organization requires single sign-on: authorize the token at {sso_match[1]}"
+    if response.status == 401 and token_source == APP_SOURCE:
+        return f"check that {APP_SOURCE} is still installed, and is not suspended"
     if response.status == 401:
-        return f"the token from {token_source} is no longer valid: {_RENEW_HINT}" if token_source else _NO_TOKEN_HINT
+        return (
+            f"the token from {token_source} is wrong or no longer valid: {_RENEW_HINT}"
+            if token_source
+            else _NO_TOKEN_HINT
+        )
     required = response.headers.get("x-accepted-github-permissions") or response.headers.get("x-accepted-oauth-scopes")
     if response.status == 403 and token_source:
-        return f"the token from {token_source} lacks a permission{f': {required}' if required else ''}"
+        lack = f"lacks a permission{f': {required}' if required else ''}"
+        if token_source == APP_SOURCE:
+            return f"{APP_SOURCE} {lack}; add it in the App's settings, and accept the change for the installation"
+        return f"the token from {token_source} {lack}"
     if response.status in (403, 404):
         return (
             "check the name and the token's access"

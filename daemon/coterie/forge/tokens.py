@@ -9,21 +9,20 @@ import re
 import shutil
 import subprocess
 from collections.abc import Mapping
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 from typing import Final
 from urllib.parse import urlencode
 
 import trio
 
 from coterie.forge.hosts import Host
+from coterie.forge.responses import APP_SOURCE
 from coterie_protocols.errors import UserError
 
 GH_S_MAX: Final = 10.0
 """The timeout for `gh auth token`."""
 HOST_PREFIX: Final = "COTERIE_TOKEN_"
 """The prefix of per-host variables such as `COTERIE_TOKEN_git_example_org`, which allow using several hosts."""
-APP_SOURCE: Final = "the GitHub App"
-"""The `source` of an App's tokens."""
 _TOKEN_FORM: Final = "/settings/personal-access-tokens/new"
 _REFUSAL: Final = re.compile("Bad credentials|not accessible by personal access token|lacks (?:a permission|the scope)")
 _TOKEN: Final = re.compile(r"[!-~]+")
@@ -34,10 +33,11 @@ _OTHER_FORGES: Final = {"gitea": ("GITEA_TOKEN",), "forgejo": ("FORGEJO_TOKEN",)
 
 @dataclass(frozen=True, slots=True, repr=False)
 class Token:
-    """An API token and a description of its source."""
+    """An API token and a description of its source. `refused` is set once the forge has answered it with 401 or 403."""
 
     value: str
     source: str
+    refused: trio.Event = field(default_factory=trio.Event, compare=False)
 
     def __repr__(self) -> str:
         return f"Token(…{self.value[-4:] if len(self.value) >= 20 else ''}, {self.source})"

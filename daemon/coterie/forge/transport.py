@@ -87,6 +87,8 @@ class ApiTransport:
             if wait is not None and is_last:
                 raise RateLimited(f"{self.host.name} is still rate limiting requests", wait, response)
             if wait is None and (is_last or not _is_retryable(request, response)):
+                if self.token and response.status in (401, 403):
+                    self.token.refused.set()
                 raise build_api_error(request.method, response, self.token.source if self.token else "")
             if wait is None:
                 await self._back_off(attempt)

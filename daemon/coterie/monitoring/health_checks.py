@@ -86,6 +86,8 @@ class HealthChecks:
                 yield from check_repositories(self.triggers.forge_status.status(), outages)
             for repository in self.triggers.repositories.list_repositories():
                 for warning in repository.warnings:
+                    if warning == outages.get(repository.repository):
+                        continue
                     message = f"{repository.repository}: {warning}"
                     yield CheckView(
                         "repositories", "warn", message, "follow that advice; it is checked again within an hour"

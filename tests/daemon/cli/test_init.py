@@ -61,6 +61,13 @@ def test_suggested_command_includes_the_config_and_data_dir(init: Cli, tmp_path:
     assert f"settings are read from {settings};" in stderr
 
 
+def test_the_settings_file_of_the_environment_is_named(init: Cli, tmp_path: Path, monkeypatch) -> None:
+    settings = tmp_path / "other.yaml"
+    settings.write_text("slots: 1\n")
+    monkeypatch.setenv("COTERIE_CONFIG", str(settings))
+    assert f"settings are read from {settings};" in init().err
+
+
 def test_name_argument_suggests_the_name_option(init: Cli) -> None:
     result = init("office")
     assert (result.code, "--name office" in result.err) == (2, True)

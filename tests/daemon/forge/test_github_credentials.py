@@ -18,6 +18,7 @@ from coterie.cluster.secrets.record_notes import RecordNotes
 from coterie.cluster.secrets.shared_store import SharedStore
 from coterie.cluster.triggers.views import TriggerServices
 from coterie.forge.api import GitHubApi, http_client
+from coterie.forge.app_key import REFUSED_AGE_S_MAX
 from coterie.forge.app_key_sharing import TOPIC_PREFIX, AppKeySharing, find_given_key
 from coterie.forge.app_manifest import ManifestFlow
 from coterie.forge.hosts import parse_host
@@ -51,6 +52,43 @@ async def test_an_app_alone_is_enough_to_poll(tmp_path: Path, github: FakeForge)
         open_pull_request(github, {"b": "1"})
         await member.poll()
         assert [plan.event for plan in member.list_plans()] == ["pull_request"]
+
+
+async def test_an_apps_refused_token_is_renewed_but_not_at_every_poll(tmp_path: Path, github: FakeForge) -> None:  # noqa: F811
+    environment = {name: value for name, value in github.get_environment().items() if "TOKEN" not in name}
+    now = github.clock()
+    github.clock = lambda: now
+    member = RepositoryHarness(tmp_path, environment, app=create_app(github))
+    async with member.start():
+        await member.service.add(f"{github.url}/acme/app", "", "", None)
+        github.expiries = dict.fromkeys(github.tokens, datetime.fromtimestamp(0, UTC))  # as after a reinstallation
+        for _ in range(2):
+            await member.poll()
+            [outage] = find_outages(member.peer).values()
+            assert "check that the GitHub App is still installed" in outage
+        github.clock = lambda: now + REFUSED_AGE_S_MAX + 1
+        await member.poll()
+        assert find_outages(member.peer) == {}
+
+
+async def test_a_new_token_ends_the_wait_for_a_rate_limit(tmp_path: Path, github: FakeForge) -> None:  # noqa: F811
+    member, url, accessed = RepositoryHarness(tmp_path, github.get_environment()), f"{github.url}/acme/app", []
+    member.service.added_poller.forge_interval_s = 0.05
+    async with member.start(), trio.open_nursery() as nursery:
+        await member.service.add(url, "", "", None)
+        github.get_quota("token", "graphql").remaining = 0
+        nursery.start_soon(member.service.added_poller.run)
+        with trio.fail_after(20), member.peer.changes.watch() as changes:
+            while not find_outages(member.peer):
+                await changes.wait()
+            github.tokens.add("new")
+            member.service.commands.on_access = accessed.append
+            await member.service.add(url, "", "new", None)
+            open_pull_request(github, {"b": "1"})
+            while not member.list_submits():
+                await changes.wait()
+        nursery.cancel_scope.cancel()
+    assert [repository.full_name for repository in accessed] == ["acme/app"]
 
 
 async def test_the_manifest_flow_accepts_only_its_own_redirect(github: FakeForge) -> None:  # noqa: F811

@@ -2,6 +2,7 @@
 
 from collections.abc import AsyncGenerator, Generator
 from dataclasses import dataclass, field, replace
+from datetime import UTC, datetime, timedelta
 from pathlib import Path
 from urllib.parse import parse_qsl, urlsplit
 
@@ -14,6 +15,7 @@ from coterie.forge.migration import handover
 from coterie.forge.migration.service import MigrationService
 from coterie.forge.reporting.commit_runs import find_commit
 from coterie.forge.reporting.wanted import compute_wanted
+from coterie.forge.sync.outages import find_outages
 from coterie.forge.tokens import build_token_url
 from coterie.system.wall_clock import unix_ms
 from coterie_protocols.errors import TryLater, UserError
@@ -259,6 +261,43 @@ async def test_an_interrupted_move_is_reported_and_can_be_finished(world: World)
     assert (await world.migrate("move")).chosen == ("ci.yml", "deploy.yml", "notify.yml")
     await world.migrate("undo")
     assert (world.repo.disabled, world.warnings) == (set(), "")
+
+
+async def test_a_move_that_an_outage_interrupts_is_reported_without_the_forge(world: World, monkeypatch) -> None:
+    monkeypatch.setattr("coterie.forge.transport.RETRY_DELAY_S", 0.0)
+    disable = world.github.routes[DISABLE]
+
+    def disable_and_fail(call):
+        reply, world.repo.fails = disable(call), True
+        return reply
+
+    world.github.routes[DISABLE] = disable_and_fail
+    with pytest.raises(UserError, match="500"):
+        await world.migrate("move")
+    world.github.routes[DISABLE], world.repo.fails = disable, False
+    world.harness.restart()
+    await world.harness.poll()
+    [outage] = find_outages(world.harness.peer).values()
+    assert outage.startswith("a handover was interrupted")
+    assert outage in world.warnings
+    assert outage in (await world.migrate("plan")).notes
+    await world.migrate("move")
+    assert (find_outages(world.harness.peer), world.warnings) == ({}, "")
+
+
+async def test_a_move_whose_first_change_is_refused_leaves_nothing_to_undo(world: World) -> None:
+    world.repo.protection = None
+    world.github.routes[DISABLE] = lambda _: make_error_reply(403, "no")
+    with pytest.raises(UserError, match="403") as raised:
+        await world.migrate("move")
+    assert "nowhere" not in raised.value.hint
+    assert (find_outages(world.harness.peer), world.warnings) == ({}, "")
+
+
+async def test_the_plan_announces_an_expiry(world: World) -> None:
+    world.github.expiries["token"] = datetime.now(UTC) + timedelta(days=3)
+    assert "expires on" in " ".join((await world.migrate("plan")).notes)
+    assert "expires on" in world.warnings
 
 
 async def test_the_forge_stays_disabled_while_a_poller_may_not_know_of_the_undo(world: World, monkeypatch) -> None:

@@ -97,6 +97,16 @@ async def test_a_rate_limit_delays_the_retry(tmp_path, autojump_clock):
     assert (reporter.problems, len(sender.reports)) == ({}, 1)
 
 
+async def test_a_new_token_ends_the_delay_of_a_rate_limit(tmp_path, autojump_clock):
+    history, _ = make_pushed_run(tmp_path)
+    sender = FakeSender(RateLimited("too many requests", 1000.0))
+    async with run_reporter(ServiceHarness(tmp_path, history), sender) as reporter:
+        await trio.sleep(60)
+        reporter.retry_now("acme/app")
+        await trio.sleep(10)
+    assert (reporter.problems, len(sender.reports)) == ({}, 1)
+
+
 @pytest.mark.parametrize(
     "error", [UserError("the token is invalid"), ApiError("absent", response=ApiResponse(404, ""))]
 )

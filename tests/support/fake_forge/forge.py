@@ -193,7 +193,8 @@ class FakeForge:
             if repo.private or level == "write":
                 return make_error_reply(404, "Not Found")
         elif not self.allows(call.token, scope, level):
-            return make_error_reply(403, NOT_ACCESSIBLE, {"X-Accepted-GitHub-Permissions": f"{scope}={level}"})
+            message = "Resource not accessible by integration" if call.token.startswith("ghs_") else NOT_ACCESSIBLE
+            return make_error_reply(403, message, {"X-Accepted-GitHub-Permissions": f"{scope}={level}"})
         if level == "write" and scope != "administration":
             times, now = self.writes.setdefault(call.token, []), self.clock()
             if any(len(times) >= count and times[-count] > now - window for window, count in WRITE_LIMITS):

@@ -8,7 +8,7 @@ import click
 
 from coterie.cli.options import AdvisedCommand, config_option, data_dir_option, format_location_options, json_option
 from coterie.cli.render.output import print_error, print_json, print_message
-from coterie.system.locations import get_default_data_dir, list_default_config_files
+from coterie.system.locations import get_default_data_dir
 from coterie.system.owner_activity import list_batteries
 from coterie_protocols.errors import UserError
 
@@ -225,6 +225,8 @@ def read_token() -> str:
 
 def print_network_exposure(settings: "Settings", file: Path | None = None) -> None:
     """Print how the daemon will use the network, and the setting that disables each behavior."""
+    from coterie.settings.settings import find_settings_path
+
     is_open = not all(address.startswith(LOOPBACK) for address in settings.listen)
     ipv6 = " and IPv6" if settings.list_optional_listen_addresses() else ""
     behaviors = {
@@ -242,4 +244,4 @@ def print_network_exposure(settings: "Settings", file: Path | None = None) -> No
     print_message("the daemon is configured to do the following; to disable an item, use the setting next to it:")
     for behavior, opt_out in enabled.items():
         print_message(f"  {behavior.ljust(width)}  {opt_out}")
-    print_message(f"settings are read from {file or next(iter(list_default_config_files()))}; see `coterie config`")
+    print_message(f"settings are read from {find_settings_path(file)}; see `coterie config`")

@@ -12,6 +12,7 @@ from coterie.cli.options import daemon_options, get_client
 from coterie.cli.render.formatting import shorten_run_id
 from coterie.cli.render.output import print_json, print_message, print_table, print_text
 from coterie.cli.workflow.recorded_names import refresh_recorded_names
+from coterie.client.calls.connection import StreamEnded
 from coterie.formats.documents import MigratedWorkflowDocument, MigrationDocument
 from coterie.formats.humanize import format_duration
 
@@ -59,7 +60,12 @@ def migrate(
         if preview["chosen"] or preview["changes"]:
             _confirm(preview, step)
         request["confirmed"] = (*preview["chosen"], *preview["changes"])
-    document = client.migrate_repository(request)
+    try:
+        document = client.migrate_repository(request)
+    except (KeyboardInterrupt, StreamEnded):
+        if step in ("move", "undo"):
+            print_message(f"the {step} may be unfinished or still in progress; run the same command again to finish it")
+        raise
     refresh_recorded_names(client)
     if as_json:
         print_json(document)

@@ -15,11 +15,10 @@ from coterie.forge.migration.state import OWN_PREFIX, MigrationState, build_bind
 from coterie.forge.repositories.forge_actions import ForgeActions
 from coterie.forge.repositories.repository_sync import format_with_hint
 from coterie.forge.repositories.workflow_modes import compute_digest, read_modes
-from coterie.forge.responses import ApiResponse
+from coterie.forge.responses import APP_SOURCE, ApiResponse
 from coterie.forge.sync.added import FORGE_TYPES
 from coterie.forge.sync.added_poller import AddedPoller
 from coterie.forge.sync.listing import APP_PREFIX, EXPIRY_PREFIX, MEMBER_PREFIXES, WARNINGS, add_token_advice
-from coterie.forge.tokens import APP_SOURCE
 from coterie_protocols.errors import UserError
 from coterie_protocols.scheduling.repositories import Repository, build_topic
 
@@ -83,6 +82,7 @@ class Auditor:
             if peer.replica.coterie.repositories.get(repository.id) is not None:
                 await update_notes(peer, topic, notes)
         except UserError as error:  # the poller reports the same problem
+            self._audited[repository.id] = None, trio.current_time()  # retry after AUDIT_INTERVAL_S_MIN
             log.info("cannot audit a repository", repository=repository.name, reason=error.message)
 
     async def probe_statuses(self, repository: Repository) -> list[str]:
@@ -130,8 +130,6 @@ def list_outages(state: MigrationState) -> Iterator[str]:
         shared = item.required_names & followed.required_names
         if shared and state.get_mode(file) == "moved" and sides[file] != sides[other] and "forge" in sides[other]:
             yield f"{file} and {other} report {min(shared)!r} from both sides, which can hide a failure; rename one"
-    if interrupted := state.list_interrupted():
-        yield f"a handover was interrupted; finish it with `{_MIGRATE} --move` or `--undo`: {', '.join(interrupted)}"
     for check in state.rules or ():
         if cause := _explain_missing_check(state, check):
             yield f"{check.branch} requires the check {check.name!r}, but {cause}"

@@ -4,7 +4,8 @@ Each event is run by at most one of the two. One side stops, and the other start
 may have run is recorded, or when every poller has stopped. An event in between is run by neither, and is reported.
 """
 
-from collections.abc import Sequence
+from collections.abc import AsyncGenerator, Iterable, Sequence
+from contextlib import asynccontextmanager
 from dataclasses import dataclass, replace
 from typing import Final
 
@@ -14,7 +15,7 @@ from coterie.cluster.repository_records import read_notes, update_notes
 from coterie.forge.branch_rules import RequiredCheck
 from coterie.forge.migration.bindings import bind_check
 from coterie.forge.migration.catch_up import CatchUp
-from coterie.forge.migration.state import UNFINISHED_PREFIX, WRITE_DEFAULT_KEY, MigrationState, build_binding_key
+from coterie.forge.migration.state import WRITE_DEFAULT_KEY, MigrationState, build_binding_key
 from coterie.forge.repositories.events import RepositoryEvent
 from coterie.forge.repositories.forge_queries import list_pull_requests
 from coterie.forge.repositories.pushes import Refs, read_refs
@@ -22,6 +23,7 @@ from coterie.forge.repositories.repository_sync import RepositorySync
 from coterie.forge.repositories.workflow_modes import (
     ACKNOWLEDGED,
     OTHERS,
+    UNFINISHED_PREFIX,
     acknowledge_modes,
     compute_digest,
     read_modes,
@@ -86,18 +88,15 @@ class Handover:
         recorded = state.read_undo_notes()
         await update_notes(self._peer, state.undo_topic, previous | recorded)
         for index, check in enumerate(self.list_bound()):
-            try:
+            async with self._forget_if_denied(() if index else previous.keys() - recorded):
                 await bind_check(actions.api, actions.full_name, check, 0)
-            except ApiError as error:
-                if is_denied(error) and not index:  # nothing has changed, so there is nothing to undo
-                    await update_notes(self._peer, state.undo_topic, dict.fromkeys(previous.keys() - recorded, ""))
-                raise
         # Once such a workflow is disabled, a poller would take the events that the forge has run for its own.
         returned = [file for file in self._list_active() if state.get_mode(file) == "moved"]
         await write_modes(self._peer, state.repository.id, dict.fromkeys(returned, "off"))
         before = await self._fetch_refs()
-        for file in self._list_active():
-            await actions.set_enabled(file, is_enabled=False)
+        for index, file in enumerate(self._list_active()):
+            async with self._forget_if_denied(() if index or self.list_bound() else previous.keys() - recorded):
+                await actions.set_enabled(file, is_enabled=False)
         numbering, after = await self._record_history()
         unfinished = [UNFINISHED_PREFIX + file for file in self.files]
         await update_notes(self._peer, state.undo_topic, dict.fromkeys(unfinished, "yes"))
@@ -105,6 +104,16 @@ class Handover:
         started = await CatchUp(state.workflows, actions, after, self.files).start_moved_runs()
         await update_notes(self._peer, state.undo_topic, dict.fromkeys(unfinished, ""))
         return [*earlier, *numbering, *_describe_gap(before, after), *started]
+
+    @asynccontextmanager
+    async def _forget_if_denied(self, keys: Iterable[str]) -> AsyncGenerator[None]:
+        """Remove undo notes if the forge refuses a request. If that was the first change, there is nothing to undo."""
+        try:
+            yield
+        except ApiError as error:
+            if is_denied(error):
+                await update_notes(self._peer, self.state.undo_topic, dict.fromkeys(keys, ""))
+            raise
 
     def _list_active(self) -> list[str]:
         return [file for file in self.files if self.state.forge_states.get(file) == "active"]

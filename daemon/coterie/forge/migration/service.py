@@ -29,6 +29,7 @@ from coterie.forge.migration.state import MigrationState, fetch_state, require_a
 from coterie.forge.repositories.repository_sync import format_with_hint
 from coterie.forge.repositories.workflow_modes import OTHERS, get_file_name, write_modes
 from coterie.forge.sync.commands import RepositoryCommands
+from coterie.forge.sync.listing import list_expiries, list_handover_problems
 from coterie.forge.tokens import format_token_advice, needs_new_token
 from coterie_protocols.errors import LOST_ADMIN_HINT, NotAllowed, TryLater, UserError
 from coterie_protocols.workflow.secret_usage import ALL, RUNNER_DEBUG_NAMES
@@ -82,7 +83,10 @@ class MigrationService:
                 notes += await self._apply_and_audit(handover, step)
                 current = await fetch_state(sync.starter, subscription, added.clients.app)
                 state = replace(current, assessments=state.assessments)
-            notes += list_outages(state)
+            else:  # the token may be new
+                await self.auditor.audit(repository, is_leader=False)
+            notes += list_handover_problems(added.peer, repository)
+            notes += (*list_outages(state), *list_expiries(sync.replica, repository).values())
             return MigrationView(
                 repository=repository.name,
                 workflows=tuple(

@@ -15,7 +15,7 @@ from coterie.forge.repositories.commit_workflows import CommitWorkflows, RunStar
 from coterie.forge.repositories.forge_actions import ForgeActions, WorkflowStates
 from coterie.forge.repositories.pushes import Refs, read_refs
 from coterie.forge.repositories.subscription import Subscription
-from coterie.forge.repositories.workflow_modes import UNDO, Mode
+from coterie.forge.repositories.workflow_modes import UNDO, Mode, list_interrupted, list_touched
 from coterie_protocols.errors import UserError
 from coterie_protocols.scheduling.repositories import Repository, build_topic
 
@@ -23,8 +23,6 @@ from coterie_protocols.scheduling.repositories import Repository, build_topic
 # contain a slash.
 BINDING_PREFIX: Final = "binding/"
 """Starts the key of the note with the App of a moved workflow's required check, or 0 if it had none."""
-UNFINISHED_PREFIX: Final = "unfinished/"
-"""Followed by a file name, the key of a note that exists while a moved workflow's pull requests await their runs."""
 WRITE_DEFAULT_KEY: Final = "option/default-permissions"
 """The key of a note that exists if a move has given jobs without `permissions` write access."""
 OWN_PREFIX: Final = "coterie: "
@@ -57,15 +55,10 @@ class MigrationState:
         return self.workflows.subscription.get_mode(file)
 
     def list_touched(self) -> list[str]:
-        """Return the workflows whose move has begun, and has not been undone."""
-        return [key for key in self.read_undo_notes() if "/" not in key]
+        return list_touched(self.workflows.starter.peer, self.repository.id)
 
     def list_interrupted(self) -> list[str]:
-        """Return the workflows whose move or undo has not finished. They may run nowhere."""
-        notes = self.read_undo_notes()
-        return [
-            file for file in self.list_touched() if self.get_mode(file) != "moved" or UNFINISHED_PREFIX + file in notes
-        ]
+        return list_interrupted(self.workflows.starter.peer, self.repository.id)
 
     def list_disabled(self) -> list[str]:
         """Return the workflows that are disabled on the forge, but not by a move. That may be on purpose."""

@@ -9,6 +9,7 @@ import httpx
 from coterie.forge.api import GitHubApi
 from coterie.forge.app_key import AppKey
 from coterie.forge.hosts import Host, Owner, detect_forge
+from coterie.forge.rate_limits import RateLimiter
 from coterie.forge.reporting.commit_runs import Commit
 from coterie.forge.reporting.senders import CheckRunSender, CommitStatusSender, ReportSender
 from coterie.forge.responses import ApiError, ApiResponse
@@ -28,6 +29,8 @@ class ReportingAccounts:
     has_comments: bool = True
     _hosts: dict[str, Host] = field(default_factory=dict[str, Host])
     _apis: BoundedCache[tuple[str, str], GitHubApi] = field(default_factory=lambda: BoundedCache(TOKENS_MAX, lru=False))
+    _app_limits: dict[tuple[str, str], RateLimiter] = field(default_factory=dict[tuple[str, str], RateLimiter])
+    """By host and owner. GitHub limits an installation, however often its token is renewed."""
 
     async def get_sender(self, owner: Owner, commit: Commit) -> ReportSender:
         """Return the sender for a commit in one of an owner's repositories. Raise UserError on failure."""
@@ -36,7 +39,9 @@ class ReportingAccounts:
     async def get_host_sender(self, host: Host, commit: Commit, token: Token | None = None) -> ReportSender:
         """Return the sender for a commit on `host`. `token` defaults to one from the environment. Raise UserError."""
         if self.app is not None and host.kind == "github":
-            return CheckRunSender(self._get_api(host, await self.app.get_token(commit.repository, host, self.http)))
+            token = await self.app.get_token(commit.repository, host, self.http)
+            owner = host.name, commit.repository.partition("/")[0].lower()
+            return CheckRunSender(self._get_api(host, token, self._app_limits.setdefault(owner, RateLimiter())))
         token = token or await find_token(host, self.environment)
         if token is None:
             hint = f"set {list_token_variables(host)[-1]} in the daemon's environment"
@@ -48,7 +53,7 @@ class ReportingAccounts:
             self._hosts[host.name] = await detect_forge(host, self.http)
         return self._hosts[host.name]
 
-    def _get_api(self, host: Host, token: Token) -> GitHubApi:
+    def _get_api(self, host: Host, token: Token, limits: RateLimiter | None = None) -> GitHubApi:
         """Return the client for a token, reusing its response cache and rate limits. App tokens change every hour."""
         key = host.name, token.digest
-        return self._apis.get(key) or self._apis.put(key, GitHubApi(host, token, self.http))
+        return self._apis.get(key) or self._apis.put(key, GitHubApi(host, token, self.http, limits=limits))

@@ -153,6 +153,10 @@ class Reconciler:
             tracked.read_at, tracked.failures, tracked.problem = now, tracked.failures + 1, problem
             tracked.rejected_until = -inf
 
+    def retry_now(self, repository: str) -> None:
+        """End the delay after a failure to reach a repository."""
+        self._retries = {name: retry for name, retry in self._retries.items() if name.lower() != repository.lower()}
+
     def record_rejection(self, commit: Commit, problem: str, now: float) -> None:
         """Record that the forge works, but does not accept this commit's statuses."""
         self._retries.pop(commit.repository, None)

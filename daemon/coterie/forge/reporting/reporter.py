@@ -94,6 +94,10 @@ class CommitReporter:
         """The last error of each run whose statuses are waiting for a retry by this member."""
         return self._reconciler.problems if self.is_active else {}
 
+    def retry_now(self, full_name: str) -> None:
+        """End the delay after a failure to report on a repository."""
+        self._reconciler.retry_now(full_name)
+
     async def run(self) -> None:
         """Take part in the election, and report whenever it is this member's turn, until cancelled."""
         with self.peer.changes.watch() as changes, self._ticks.watch() as work, self._ticks.watch() as turns:

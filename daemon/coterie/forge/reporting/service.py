@@ -25,6 +25,7 @@ from coterie.forge.sync.added import FORGE_TYPES
 from coterie.forge.sync.added_poller import read_pollers
 from coterie.peer.peer import Peer
 from coterie_protocols.errors import UserError
+from coterie_protocols.scheduling.repositories import Repository
 
 REPOSITORY_CHECK_S: Final = 2.0
 """The interval at which the service looks for added and removed repositories."""
@@ -129,6 +130,11 @@ class CommitReportingService:
         with scope:
             await reporter.run()
         self._reporters = [other for other in self._reporters if other is not reporter]
+
+    def retry_now(self, repository: Repository) -> None:
+        """Report without further delay, because this machine may have a new token for a repository."""
+        for reporter in self._reporters:
+            reporter.retry_now(repository.full_name)
 
     def problems(self) -> Mapping[str, str]:
         """Return the last error of each run whose statuses are waiting for a retry."""

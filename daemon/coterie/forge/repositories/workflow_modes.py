@@ -18,6 +18,8 @@ ACKNOWLEDGED: Final = "workflows-acknowledged"
 """The subject of the topic in which each member with access records the digest of the modes that it applies."""
 UNDO: Final = "undo"
 """The subject of the topic that records what a move changes, before it does."""
+UNFINISHED_PREFIX: Final = "unfinished/"
+"""Followed by a file name, the key of an undo note that exists while its pull requests await their runs."""
 OTHERS: Final = "*"
 """The key for the workflows that have none of their own."""
 
@@ -34,6 +36,18 @@ def get_mode(modes: Mapping[str, str], path: str) -> Mode:
     """Return a workflow's mode. One that a later release has introduced counts as `off`."""
     mode = modes.get(get_file_name(path)) or modes.get(OTHERS, "run")
     return cast(Mode, mode) if mode in get_args(Mode) else "off"
+
+
+def list_touched(peer: Peer, repository_id: str) -> list[str]:
+    """Return the workflows whose move has begun, and has not been undone."""
+    return [key for key in read_notes(peer, build_topic(repository_id, UNDO)) if "/" not in key]
+
+
+def list_interrupted(peer: Peer, repository_id: str) -> list[str]:
+    """Return the workflows whose move or undo has not finished. They may run nowhere."""
+    modes, notes = read_modes(peer, repository_id), read_notes(peer, build_topic(repository_id, UNDO))
+    touched = list_touched(peer, repository_id)
+    return [file for file in touched if get_mode(modes, file) != "moved" or UNFINISHED_PREFIX + file in notes]
 
 
 def compute_digest(modes: Mapping[str, str]) -> str:

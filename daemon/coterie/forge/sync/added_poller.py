@@ -201,6 +201,12 @@ class AddedPoller:
         if peer.replica.coterie.repositories.get(repository.id) is not None:
             await update_notes(peer, build_topic(repository.id, POLLERS), {peer.replica.me: status})
 
+    def poll_now(self, repository: Repository) -> None:
+        """Make a repository due, even if the forge has asked to wait."""
+        self._next_at.pop(repository.id, None)
+        if self._changes is not None:
+            self._changes.notify([None])
+
     def _take_due(self, targets: Sequence[Target]) -> list[list[Target]]:
         """Return the batches to poll now, and mark them as busy."""
         peer, now = self.added.peer, trio.current_time()

@@ -2,7 +2,7 @@
 
 import os
 import shlex
-from collections.abc import Mapping, Sequence
+from collections.abc import Callable, Mapping, Sequence
 from dataclasses import dataclass, field, replace
 
 import trio
@@ -38,10 +38,11 @@ from coterie_protocols.workflow.tags import read_tags_untrusted
 
 @dataclass(slots=True)
 class RepositoryCommands:
-    """The commands, which run one at a time."""
+    """The commands, which run one at a time. `on_access` is called when a token, perhaps a new one, has worked."""
 
     poller: AddedPoller
     watcher: RepositoryWatcher
+    on_access: Callable[[Repository], None] = lambda _: None
     _lock: trio.Lock = field(default_factory=trio.Lock)
 
     async def add(
@@ -110,6 +111,8 @@ class RepositoryCommands:
             await sync.record(sync.track_renames(subscription).repository, sets_options=True)
             await self.poller.publish(repository, READY)
             state = await sync.sync(subscription, is_leader=self.poller.is_leader(repository))
+            self.poller.poll_now(repository)  # a rate limit of the previous token no longer applies
+            self.on_access(repository)
             return state.subscription.repository
 
     def _find_replaced(self, repository: Repository) -> list[Repository]:

@@ -10,7 +10,7 @@ from coterie.cluster.triggers.registered_repositories import RegisteredFile
 from coterie.cluster.triggers.views import RepositoryView
 from coterie.forge.repositories.cursors import SharedCursors
 from coterie.forge.repositories.repository_sync import UNSERVED_KEY, SyncState
-from coterie.forge.repositories.workflow_modes import OTHERS, get_mode, read_modes
+from coterie.forge.repositories.workflow_modes import OTHERS, get_mode, list_interrupted, read_modes
 from coterie.forge.sync.added_poller import READY, read_pollers
 from coterie.forge.tokens import format_token_advice, needs_new_token
 from coterie.peer.peer import Peer
@@ -70,7 +70,12 @@ def build_repository_view(
         polled_by=get_name(poller) if poller else "",
         pollers=tuple(sorted(map(get_name, read_pollers(peer, repository)))),
         problems=problems,
-        warnings=(*list_expiries(peer.replica, repository).values(), *_check_apps(peer, repository, warnings), *audit),
+        warnings=(
+            *list_handover_problems(peer, repository),
+            *list_expiries(peer.replica, repository).values(),
+            *_check_apps(peer, repository, warnings),
+            *audit,
+        ),
         runs_all_workflows=get_mode(read_modes(peer, repository.id), OTHERS) == "run",
         unserved_events=tuple(unserved.split()),
         default_permissions=repository.default_permissions or "read",
@@ -97,6 +102,15 @@ def _check_apps(peer: Peer, repository: Repository, notes: Mapping[str, str]) ->
             "checks can stay pending after a failover, because not every member has the same GitHub App; run "
             f"{' and '.join(f'`coterie github app --give {shlex.quote(name)}`' for name in names)} on an admin's "
             "machine that has it, or `coterie repository remove --local` on the others"
+        )
+
+
+def list_handover_problems(peer: Peer, repository: Repository) -> Iterator[str]:
+    """Report an unfinished move or undo. This must not need the forge, whose outage may be the cause."""
+    if files := list_interrupted(peer, repository.id):
+        yield (
+            "a handover was interrupted or is in progress, so these workflows may run nowhere; finish it with "
+            f"`coterie repository migrate --move` or `--undo`: {', '.join(files)}"
         )
 
 

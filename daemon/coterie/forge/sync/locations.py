@@ -14,11 +14,10 @@ from coterie.forge.hosts import Host, parse_host
 from coterie.forge.repositories.directories import derive_repository_name
 from coterie.forge.repositories.forge_queries import RepositoryStatus, fetch_status
 from coterie.forge.repositories.git import GitReadError, open_repository
-from coterie.forge.responses import ApiError, ForgeUnreachable
+from coterie.forge.responses import APP_SOURCE, ApiError, ForgeUnreachable
 from coterie.forge.sync.added_list import AddedEntry
 from coterie.forge.sync.mirrors import RemoteRepository, find_remote_default_branch
 from coterie.forge.tokens import (
-    APP_SOURCE,
     Token,
     format_token_advice,
     list_token_variables,
