@@ -2,6 +2,7 @@
 
 from collections import Counter
 from collections.abc import Sequence
+from dataclasses import replace
 from itertools import islice
 
 from coterie.cluster.diagnosis.waiting import find_blocked_jobs
@@ -64,7 +65,7 @@ class FakeOverview:
         return RepositorySummariesView(summaries, len(summaries))
 
     async def get_row(self, run: str) -> RunRow:
-        return _make_run_row(self.daemon.run(run))
+        return replace(_make_run_row(self.daemon.run(run)), inputs={})
 
     def explain(self, run: str) -> ExplainView:
         view = self.daemon.run(run)
@@ -107,7 +108,6 @@ def _make_run_row(run: RunView) -> RunRow:
         awaits_approval=any(job.approvers for job in run.jobs)
         and not any(job.status in ("queued", "running") for job in run.jobs),
         may_cancel=run.ended_at is None,
-        inputs={},
     )
 
 

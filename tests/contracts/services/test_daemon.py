@@ -1,6 +1,6 @@
 """The contract of `Daemon`, including its secrets, variables and environments, and of `OverviewQueries`."""
 
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from typing import Literal
 
 import pytest
@@ -135,7 +135,7 @@ async def test_overview_rows_are_paginated(subject: Subject) -> None:
     assert ([row.run for row in first.rows], first.next) == ([subject.newer], subject.newer)
     second = await subject.overview.list_rows(RunFilter(), subject.newer, 1)
     assert ([row.run for row in second.rows], second.next) == ([subject.older], None)
-    assert await subject.overview.get_row(subject.older[:8]) == second.rows[0]
+    assert replace(await subject.overview.get_row(subject.older[:8]), inputs=None) == second.rows[0]  # not in lists
 
 
 async def test_overview_filters_ignore_case_and_match_ids(subject: Subject) -> None:
