@@ -10,7 +10,7 @@ import re
 from collections.abc import Iterator
 from typing import Final
 
-_FIELD: Final = re.compile(r'(?:"((?:[^"]++|"")*+)"|(?!"))([^,\r\n]*)([,\r\n]?)')
+_FIELD: Final = re.compile(r'(?:"([^"]*(?:""[^"]*)*)"(?!")|(?!"))([^,\r\n]*)([,\r\n]?)')
 
 
 def parse_lines(text: str) -> list[str]:
