@@ -35,7 +35,7 @@ _CATEGORIES: Final[Mapping[str, tuple[str, str]]] = {
     "executions": ("executions", "engine_keep_days, engine_keep_bytes"),
     "work": ("running jobs", "job_disk"),
     "actions": ("downloaded actions", "the latest versions of each"),
-    "images": ("container images", "those that a job used in the last 14 days"),
+    "images": ("container images", "those used in the last 14 days, and layers for 7"),
     "mirrors": ("repository mirrors", "`days` in the `keep` setting"),
     "local": ("runs of `coterie run`", "the last 20"),
     "local-work": ("runs of `coterie run`", "the last 20"),
