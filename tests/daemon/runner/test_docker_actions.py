@@ -123,6 +123,13 @@ def test_the_real_actions_run_where_the_job_has_no_engine_of_its_own() -> None:
         assert load_built_in(f"docker/{name}-action", has_own_engine=True) is not None
 
 
+async def test_a_job_with_a_remote_builder_needs_the_real_actions(tmp_path: Path) -> None:
+    steps = "- {uses: docker/setup-buildx-action@v3, with: {driver: remote, endpoint: 'tcp://127.0.0.1:1'}}"
+    harness = make_harness(tmp_path / "runner")  # has no source of actions
+    assert (await run(harness, steps)).status == "failure"
+    assert "Unable to resolve action `docker/setup-buildx-action@v3`" in harness.log.text
+
+
 def test_lists_are_parsed_as_by_the_real_actions() -> None:
     text = 'A={"a":"b","c":"d"}\r\n\n"B=one\n""two"""\nC=x,'
     assert parse_lines(text) == ['A={"a":"b","c":"d"}', 'B=one\n"two"', "C=x,"]

@@ -8,6 +8,7 @@ from importlib import import_module
 from typing import Final, cast
 
 from coterie.runner.built_in.action import BuiltInAction
+from coterie_protocols.workflow.model import PlannedJob
 
 _ACTIONS: Final[Mapping[str, str]] = {
     "actions/cache": "cache:CACHE",
@@ -31,6 +32,7 @@ _OWN_ENGINE_ACTIONS: Final[Mapping[str, str]] = {
     "docker/setup-qemu-action": "docker_setup:SETUP_QEMU",
 }
 """These are built in only for a job that has its own container engine, where the real ones cannot work."""
+_REMOTE_DRIVERS: Final = ("remote", "kubernetes", "cloud")
 
 
 def load_built_in(key: str, *, has_own_engine: bool = False) -> BuiltInAction | None:
@@ -44,3 +46,12 @@ def load_built_in(key: str, *, has_own_engine: bool = False) -> BuiltInAction | 
 def is_built_in(key: str, *, has_own_engine: bool = False) -> bool:
     """Return whether `key` names a built-in action, without importing it."""
     return key in _ACTIONS or (has_own_engine and key in _OWN_ENGINE_ACTIONS)
+
+
+def has_remote_builder(job: PlannedJob) -> bool:
+    """Return whether the job sets up a BuildKit on another machine, for which it needs Docker's real tools."""
+    return any(
+        (step.uses or "").lower().startswith("docker/setup-buildx-action@")
+        and any(name.lower() == "driver" and value.strip() in _REMOTE_DRIVERS for name, value in step.with_.items())
+        for step in job.steps
+    )

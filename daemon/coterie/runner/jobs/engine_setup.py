@@ -9,6 +9,7 @@ from pathlib import Path
 
 import trio
 
+from coterie.runner.built_in import has_remote_builder
 from coterie.runner.containers.docker_client import (
     find_daemon_variables,
     find_user_plugins,
@@ -113,8 +114,9 @@ def _set_up_programs(
     if job.container is not None or not (podman or confinement.level == "host"):  # a container has its own programs
         return podman, remedy, {}
     plugins = find_user_plugins()
-    install_plugins(workspace.home, plugins, search_path, has_own_engine=bool(podman))
-    if podman:
+    builds_with_podman = bool(podman) and not has_remote_builder(job)
+    install_plugins(workspace.home, plugins, search_path, has_own_engine=builds_with_podman)
+    if builds_with_podman:
         install_commands(workspace.support / COMMANDS_DIR, search_path)
     return podman, remedy, plugins
 

@@ -15,6 +15,7 @@ import trio
 from coterie.ports.tasks import ArtifactStore, LogWriter
 from coterie.runner.actions.action_finder import ActionFinder, may_use_toolkit
 from coterie.runner.actions.action_sources import ActionSources
+from coterie.runner.built_in import has_remote_builder
 from coterie.runner.containers.engine import EngineChoice
 from coterie.runner.containers.engines import EngineProvider
 from coterie.runner.containers.image_stores import keep_stores_clean
@@ -341,7 +342,7 @@ class JobRunner:
             )
             images = ImageAccess(self._image_dir, authority, request.cache_access, request.config.masker, setup.write)
             engine = await stack.enter_async_context(prepare_engine(request.job, workspace, confinement, env, images))
-            actions.has_own_engine = engine.prepared is not None
+            actions.has_own_engine = engine.prepared is not None and not has_remote_builder(request.job)
             request = replace(
                 request, config=replace(request.config, base_env={**engine.variables, **env}), store=store
             )
