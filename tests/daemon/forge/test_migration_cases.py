@@ -247,3 +247,9 @@ async def test_pushes_are_recognized_in_steps_scripts_and_local_actions(tmp_path
         text = f"on: push\njobs:\n  a:\n    runs-on: x\n    steps:\n    - {step}"
         steps = plan_workflow("a.yml", text, event=None).jobs[0].steps
         assert await appears_to_push(steps, GitRepository(work.directory / ".git"), commit) == expected, step
+
+
+async def test_the_first_shadow_runs_have_the_pusher_as_their_actor(world: World) -> None:
+    world.repo.pushers[world.repo.commit] = "grace"
+    await world.migrate("shadow")
+    assert {plan.git.actor for plan in world.harness.list_plans() if plan.event == "push"} == {"grace"}

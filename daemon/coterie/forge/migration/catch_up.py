@@ -2,6 +2,7 @@
 
 from collections.abc import Collection
 from dataclasses import dataclass, replace
+from math import inf
 from typing import Final
 
 from coterie.forge.repositories.activities import Activity
@@ -12,7 +13,7 @@ from coterie.forge.repositories.forge_actions import ForgeActions
 from coterie.forge.repositories.forge_queries import Document, list_pull_requests
 from coterie.forge.repositories.payloads import complete_event
 from coterie.forge.repositories.pull_request_events import PullRequestEvents, is_from_fork
-from coterie.forge.repositories.pushers import UNKNOWN_USER
+from coterie.forge.repositories.pushers import PusherFinder
 from coterie.forge.repositories.pushes import BRANCH, Refs, read_push
 from coterie.forge.repositories.workflow_modes import get_file_name
 from coterie_protocols.errors import TryLater
@@ -36,8 +37,10 @@ class CatchUp:
         git, ref = self.workflows.git, self.workflows.subscription.default_ref
         parent = await git.query_line("rev-parse", "--verify", "-q", f"{self.refs[ref]}^")
         push = await read_push(git, ref, {ref: parent} if parent else {}, self.refs)
+        pushers = PusherFinder(self.actions.api, self.actions.full_name, {})
+        actor = await pushers.find(ref, push.before, push.after, seen_at=-inf)  # an old push is not worth a wait
         for event in await build_push_events(git, push, is_new=False, default_branch=ref.removeprefix(BRANCH)):
-            await self._start(replace(event, subject=f"{event.subject}/shadow", actor=UNKNOWN_USER), self.files)
+            await self._start(replace(event, subject=f"{event.subject}/shadow", actor=actor), self.files)
         own = [pull_request for pull_request in await self._list_open() if not is_from_fork(pull_request)]
         for pull_request in own[:SHADOWED_PULL_REQUESTS_MAX]:
             for event in await self._build_events(pull_request, "shadow"):
