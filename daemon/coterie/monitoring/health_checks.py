@@ -8,7 +8,7 @@ from typing import Final, Literal
 
 from coterie.cluster.diagnosis.approvers import NEW_APPROVERS_HINT, format_lost_approvers, select_remaining_approvers
 from coterie.cluster.interface import Daemon
-from coterie.cluster.secrets.shared_service import SharedValueService, format_share_command
+from coterie.cluster.secrets.shared_service import SharedValueService
 from coterie.cluster.triggers.polling_views import DiscoveryView
 from coterie.cluster.triggers.views import TriggerServices
 from coterie.cluster.views import ClockView, EnvironmentView, IsolationView, MemberView, StatusView, ValueView
@@ -123,7 +123,7 @@ class HealthChecks:
             secrets = (*secrets, *(item for item in sharing.list_values("secret") if not item.is_orphaned))
             for repository, name in sharing.list_unshared_rules():
                 message = f"the rules of {name} are local, so they do not protect its shared secrets on other machines"
-                yield CheckView("environment rules", "fail", message, f"run `{format_share_command(repository, name)}`")
+                yield CheckView("environment rules", "fail", message, sharing.advise_sharing(repository, name))
             for problem, fix in sharing.explain_closed_environments():
                 yield CheckView("environment rules", "fail", problem, fix)
         roles = {(member.peer, role) for member in members for role in member.roles}

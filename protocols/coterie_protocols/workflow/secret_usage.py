@@ -11,7 +11,7 @@ from coterie_protocols.workflow.expressions.syntax import Constant, Context, Ind
 from coterie_protocols.workflow.expressions.template import CLOSE, OPEN, split_template
 from coterie_protocols.workflow.expressions.values import ExpressionError
 from coterie_protocols.workflow.parser import parse_workflow_untrusted
-from coterie_protocols.workflow.secret_validation import TOKEN_NAME, list_token_names
+from coterie_protocols.workflow.secret_validation import DEPENDABOT_SCOPE, TOKEN_NAME, list_token_names
 from coterie_protocols.workflow.yaml_nodes import Mapping as MappingNode
 from coterie_protocols.workflow.yaml_nodes import MappingEntry, Node, Scalar, Sequence
 from coterie_protocols.workflow.yaml_reader import read_yaml_untrusted
@@ -133,7 +133,7 @@ def find_environments_by_secret(text: str) -> Mapping[str, set[str]]:
             usage = SecretUsage()
             _scan(entry.value, usage)
             for name in usage.secrets:
-                environments.setdefault(name, set()).update(usage.environments - {"", ALL})
+                environments.setdefault(name, set()).update(usage.environments - {"", ALL, DEPENDABOT_SCOPE})
     return environments
 
 

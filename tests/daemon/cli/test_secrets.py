@@ -232,3 +232,9 @@ def test_submit_knows_the_forges_name_for_the_token(
     monkeypatch.setattr(Client, "repositories", lambda _: {"repositories": [recorded]})
     result = cli("workflow", "submit", str(tmp_path / "app" / "ci.yml"), "--no-wait")
     assert (result.code, "secret GITEA_TOKEN is used" in result.err) == (0, host_type == "github")
+
+
+def test_missing_secret_hint_does_not_take_dependabots_scope_for_an_environment(cli: Cli, tmp_path: Path) -> None:
+    path = tmp_path / "ci.yml"
+    path.write_text(WORKFLOW.replace("  a:", "  a:\n    environment: '@Dependabot'"))
+    assert "hint: coterie secret set TOKEN\n" in cli("workflow", "submit", str(path)).err

@@ -536,6 +536,18 @@ async def test_doctor_reports_local_rules_for_shared_secrets(team: Team, autojum
     assert [check.fix for check in checks if check.level == "fail"] == ["run `coterie environment share prod`"]
 
 
+async def test_doctor_does_not_advise_sharing_rules_that_conflict(team: Team, autojump_clock: MockClock) -> None:
+    async with team.start(ADMIN) as admin:
+        local = admin.harness.service.values.environments
+        local.set("prod", "", EnvironmentRules(("stable",)))
+        await admin.shared.share_environment("", "prod")
+        await admin.shared.set_value("secret", APP.name, "prod", "KEY", "protected")
+        local.set("prod", "", EnvironmentRules(("main",)))
+        checks = HealthChecks(admin.harness.service, sharing=admin.shared).run_checks().checks
+    [fix] = [check.fix for check in checks if check.level == "fail"]
+    assert "`coterie environment set` with --shared" in fix
+
+
 async def test_local_rules_of_a_repository_that_is_not_added_yet_are_not_left_behind(
     team: Team, autojump_clock: MockClock
 ) -> None:

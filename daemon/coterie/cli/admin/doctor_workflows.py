@@ -6,6 +6,7 @@ from pathlib import Path
 
 from coterie.app.runner_settings import build_runner_settings
 from coterie.cli.admin.doctor_machine import Check
+from coterie.cli.cluster.secret_scopes import find_added_name, format_scope_options
 from coterie.cli.cluster.secrets import filter_by_repository, find_host_type
 from coterie.cli.options import find_workflows_dir
 from coterie.client.calls.client import Client
@@ -50,9 +51,13 @@ def check_workflows(settings: Settings, client: Client | None) -> Iterator[Check
         checks.append(Check(f"workflow {obstacle.kind}", "warn", obstacle.problem, obstacle.fix))
     host_type = find_host_type(client, directory) if client else ""
     if missing := sorted(list_unset_secrets(find_secret_usage(texts).secrets, secrets, host_type)):
-        command = "coterie secret set" if client else "coterie run --secret"
+        command = f"coterie run --secret {missing[0]}"
+        if client:
+            names = find_repository_names(directory)
+            repository = find_added_name(client, names) or next(iter(names), "")
+            command = f"coterie secret set {missing[0]}{format_scope_options('', repository)}"
         problem = f"secrets that are used but not set: {format_names(missing)}"
-        checks.append(Check("workflow token", "warn", problem, f"set each one, as in: {command} {missing[0]}"))
+        checks.append(Check("workflow token", "warn", problem, f"set each one, as in: {command}"))
     yield from checks or [Check("workflows", "ok", f"no obstacles found in {directory}")]
 
 
@@ -69,7 +74,7 @@ def _list_secrets(client: Client | None, directory: Path) -> set[str]:
 
 def _find_capabilities(settings: Settings, client: Client | None, directory: Path, has_token: bool) -> Capabilities:
     runner_settings = build_runner_settings(settings)
-    is_added = client is not None and _is_added(client, directory)
+    is_added = client is not None and bool(find_added_name(client, find_repository_names(directory)))
     token_fix = "add the repository with `coterie repository add`, or set the secret GITHUB_TOKEN"
     identity_fix = "add the repository with `coterie repository add`, and run `coterie oidc --enable`"
     return Capabilities(
@@ -107,11 +112,3 @@ def _has_signer(client: Client) -> bool:
         if error.problem.get("status") != 404:  # a daemon of an older release has no such route
             raise
         return False
-
-
-def _is_added(client: Client, directory: Path) -> bool:
-    names = set(find_repository_names(directory))
-    repositories = client.repositories()["repositories"]
-    return any(
-        entry.get("mode") == "added" and names.intersection(entry.get("bound_names", ())) for entry in repositories
-    )

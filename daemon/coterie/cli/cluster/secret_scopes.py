@@ -1,5 +1,6 @@
 """Describes the scope of secrets and variables, and warns about who can read them."""
 
+import os
 import shlex
 from collections.abc import Sequence
 from pathlib import Path
@@ -8,6 +9,7 @@ from coterie.cli.render.output import print_message
 from coterie.cli.workflow.targets import HTTP_NOT_FOUND
 from coterie.client.calls.client import Client, RequestRejected
 from coterie.formats.documents import EnvironmentDocument, RepositoryDocument, ValueDocument
+from coterie_protocols.errors import UserError
 from coterie_protocols.workflow.secret_validation import DEPENDABOT_SCOPE
 
 REGISTRATIONS_SHOWN_MAX = 5
@@ -32,25 +34,53 @@ def _list_repositories(client: Client) -> list[RepositoryDocument]:
         raise
 
 
+def find_added_name(client: Client, names: Sequence[str]) -> str:
+    """Return the first of `names` whose values and rules the polled runs of an added repository use, or ""."""
+    added = [entry for entry in _list_repositories(client) if entry.get("mode") == "added"]
+    return next((name for name in names if any(name in entry.get("bound_names", ()) for entry in added)), "")
+
+
 def is_added(client: Client, repository: str) -> bool:
     """Return whether the polled runs of an added repository use the values and rules for `repository`."""
-    return bool(repository) and any(
-        entry.get("mode") == "added" and repository in entry.get("bound_names", ())
-        for entry in _list_repositories(client)
-    )
+    return bool(repository and find_added_name(client, (repository,)))
+
+
+def _list_clone_names(repository: str) -> tuple[str, ...]:
+    """Return the names of the directory `repository`, ending with its own, or none if it is not a directory."""
+    if not repository.startswith("/") or not os.path.isdir(repository):
+        return ()
+    from coterie.source.git.repository_names import find_repository_names
+
+    return find_repository_names(Path(repository))
 
 
 def warn_about_clone(client: Client, repository: str) -> None:
     """Warn if `repository` is a clone of an added repository, whose pushes ignore what is set for the directory."""
-    if not repository.startswith("/") or not Path(repository).is_dir() or is_added(client, repository):
-        return
-    from coterie.source.git.repository_names import find_repository_names
+    names = _list_clone_names(repository)
+    if names and not is_added(client, repository) and (name := find_added_name(client, names)):
+        print_message(f"  warning: this applies to runs from this directory, but not to pushes to {name}")
+        print_message(f"  for those, repeat this command with{format_scope_options('', name)}")
 
-    for name in find_repository_names(Path(repository)):
-        if is_added(client, name):
-            print_message(f"  warning: this applies to runs from this directory, but not to pushes to {name}")
-            print_message(f"  for those, repeat this command with{format_scope_options('', name)}")
-            return
+
+def reject_rules_for_clone(client: Client, environment: str, repository: str) -> None:
+    """Raise UserError if rules for a clone's directory would seem to protect a shared secret that has no rules."""
+    names = _list_clone_names(repository)
+    origin = find_added_name(client, names[:-1]) if names[:-1] else ""
+    # A directory that is itself polled has pushes of its own, which the rules do restrict.
+    if not origin or any(names[-1] in entry.get("bound_names", ()) for entry in _list_repositories(client)):
+        return
+    rules = list_environment_rules(client)
+    for secret in client.list_values("secret")["values"]:
+        if (
+            secret.get("is_shared")
+            and secret["environment"] == environment.strip().lower()
+            and secret.get("repository", "") in ("", origin)
+            and _is_unprotected(rules, {**secret, "repository": origin})
+        ):
+            raise UserError(
+                f"rules for this directory would not protect the shared secret {secret['name']} in pushes to {origin}",
+                f"on an admin's machine, repeat this command with{format_scope_options('', origin)} --shared",
+            )
 
 
 def format_scope(value: ValueDocument) -> str:

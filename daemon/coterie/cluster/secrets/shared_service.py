@@ -127,6 +127,17 @@ class SharedValueService:
 
     async def share_environment(self, repository: str, name: str) -> EnvironmentView:
         """Add the rules that are stored on this machine to the shared ones. Raise UserError if they conflict."""
+        return await self._set_rules(repository, name, self._merge_local_rules(repository, name))
+
+    def advise_sharing(self, repository: str, name: str) -> str:
+        """Return the command that shares local rules or, if it would fail, what to do instead."""
+        try:
+            self._create_rules_record(repository, name, self._merge_local_rules(repository, name))
+        except UserError as error:
+            return f"{error.message}; {error.hint}"
+        return f"run `{_format_share_command(repository, name)}`"
+
+    def _merge_local_rules(self, repository: str, name: str) -> EnvironmentRules:
         rules = self.local.environments.get(name, repository)
         if rules is None:
             raise NotFound(
@@ -138,7 +149,7 @@ class SharedValueService:
             rules = _combine_rules(name, read_rules(record), rules)
         if repository == ALL_REPOSITORIES and self.peer.replica.local.may("admin"):
             self._require_repeated(validate_environment(name))
-        return await self._set_rules(repository, name, rules)
+        return rules
 
     def _require_repeated(self, name: str) -> None:
         """Raise UserError if a repository's shared rules would replace the local ones for all with weaker ones."""
@@ -154,7 +165,7 @@ class SharedValueService:
                     f"{_SET_ALL_RULES_HINT}, with --repository {shlex.quote(repository)}",
                 )
 
-    async def _set_rules(self, repository: str, name: str, rules: EnvironmentRules) -> EnvironmentView:
+    def _create_rules_record(self, repository: str, name: str, rules: EnvironmentRules) -> SharedRecord:
         if not self.peer.replica.local.may("admin") and self.should_share_rules(repository, name):
             raise NotAllowed("only an admin can change shared environment rules", ASK_ADMIN_HINT)
         record = self._create_record("environment", repository, validate_rules(name, rules), "")
@@ -163,6 +174,10 @@ class SharedValueService:
         # Rules that are unshared already must not stand in the way of sharing others.
         excused = [*self.list_unshared_rules(), (record.repository_name, record.environment)]
         self._require_shared_rules(self._list_records("secret"), [*others, record], excused)
+        return record
+
+    async def _set_rules(self, repository: str, name: str, rules: EnvironmentRules) -> EnvironmentView:
+        record = self._create_rules_record(repository, name, rules)
         await self._write(record)
         local = self.local.environments
         if self._may_be_local(record) and local.get(record.environment, record.repository_name) is not None:
@@ -270,7 +285,7 @@ class SharedValueService:
             raise UserError(
                 f"the rules of the environment {name} are stored only on this machine, so they would not protect its "
                 "shared secrets on other machines",
-                f"share them first, or remove them: {format_share_command(repository, name)}",
+                f"share them first, or remove them: {_format_share_command(repository, name)}",
             )
 
     def _get_scope(self, repository: str) -> str | None:
@@ -337,7 +352,7 @@ class SharedValueService:
         return replace(view, is_shared=True, is_orphaned=self.store.namesakes.is_orphaned(record))
 
 
-def format_share_command(repository: str, name: str) -> str:
+def _format_share_command(repository: str, name: str) -> str:
     """Return the command that shares the local rules of an environment."""
     return shlex.join(("coterie", "environment", "share", name, *(("--repository", repository) if repository else ())))
 
