@@ -259,6 +259,7 @@ repository_interval_s: 5.0
 #   commit_comments: true                          # explain a failed run in a commit comment on GitHub
 #   app_id: 123456                                 # ID and private key of your GitHub App. With these, annotations
 #   app_key: /etc/coterie/app.pem                  # appear on the source lines that they refer to
+#   app_host: github.com                           # the only host to which the App authenticates
 # The coterie can also provide self-hosted runners for jobs that are queued on GitHub. One member polls each queue.
 #   runner_dir: /opt/actions-runner                # the extracted runner program; required on machines that run runners
 #   runners:                                       # the queues to serve; use the same list on several members

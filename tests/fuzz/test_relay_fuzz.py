@@ -122,7 +122,9 @@ async def test_no_bytes_make_a_read_only_token_write_or_leave_its_repository(see
         pytest.fail("a read-only token changed something")
 
     repository, url = Repository("id", "acme/app", "added", "git", "acme/app"), f"{host.web}/acme/app"
-    grant = Grant(repository, url, tmp_path, host, Token("credential", "the test"), READ_ALL, "job", record, record)
+    grant = Grant(
+        repository, url, tmp_path, host, Token("credential", "the test"), READ_ALL, "job", record, record, record
+    )
     async with httpx.AsyncClient(transport=httpx.MockTransport(respond), trust_env=False) as http:
         rules = RefRules(grant, http, tmp_path)
         authorizations = (rules.api_authorization, rules.git_authorization)

@@ -43,6 +43,7 @@ class RelayedJob:
     directory: Path
     env: dict[str, str] = field(default_factory=dict)
     pushes: list[RefUpdate] = field(default_factory=list)
+    withdrawn: list[RefUpdate] = field(default_factory=list)
     edits: dict[str, str] = field(default_factory=dict)
     is_active: bool = True
     gh: GhConfig | None = None
@@ -74,6 +75,9 @@ class RelayedJob:
     async def record_push(self, update: RefUpdate) -> None:
         self.pushes.append(update)
 
+    async def withdraw_push(self, update: RefUpdate) -> None:
+        self.withdrawn.append(update)
+
     async def record_edit(self, key: str, text: str) -> None:
         self.edits[key] = text
 
@@ -101,9 +105,8 @@ async def open_relayed_job(
     repository = Repository("id", full_name, "added", "git", full_name, default_branch="main", visibility=visibility)
     git_dir = Path(url) if url.startswith("/") else directory / "mirror"  # the mirror may be missing
     token = Token(credential, "the test") if credential else None
-    grant = Grant(
-        repository, url, git_dir, host, token, permissions, TOKEN, job.record_push, record_edit or job.record_edit
-    )
+    recorders = job.record_push, record_edit or job.record_edit, job.withdraw_push
+    grant = Grant(repository, url, git_dir, host, token, permissions, TOKEN, *recorders)
     grant = replace(grant, reads_shared_actions=reads_shared_actions, is_dependabot=is_dependabot)
     git = RunMetadata(repository=full_name, server_url=host.web if host else "", api_url=host.api if host else "")
     submission = Submission(plan_workflow("ci.yml", WORKFLOW, event="push"), "push", {}, {}, git)

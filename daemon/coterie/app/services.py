@@ -319,7 +319,7 @@ def _read_app_key(settings: Settings, peer: Peer, key: SigningKey) -> AppKey | N
     github = settings.github
     try:
         if github.app_key:
-            return read_app_key(github.app_id, github.app_key, unix_ms)
+            return read_app_key(github.app_id, github.app_key, unix_ms, github.app_host)
         return find_given_key(peer.replica, key, unix_ms)
     except UserError as error:
         if github.app_key and (github.report or github.job_tokens):

@@ -31,6 +31,7 @@ RENEWAL_MARGIN_S: Final = 300
 REFUSED_AGE_S_MAX: Final = 60
 """The age at which a token that GitHub has refused is renewed. Only a new one reflects changes to the installation."""
 _KEY_HINT: Final = "generate a private key in the settings of the GitHub App and download it"
+APP_HOST_HINT: Final = "set `github.app_host` to the App's host, such as github.com, and run `coterie restart`"
 _PEM_BLOCK: Final = re.compile(
     rb"-----BEGIN (?P<label>[A-Z ]*KEY)-----(?P<body>.*?)-----END (?P=label)-----", re.DOTALL
 )
@@ -46,13 +47,21 @@ class Installation(NamedTuple):
 
 @dataclass(slots=True)
 class AppKey:
-    """A GitHub App's ID and private key. `now_ms` returns Unix time."""
+    """A GitHub App's ID and private key. `now_ms` returns Unix time.
+
+    `server_url` is the App's host. If the settings omit it, the App is tried on every GitHub host that is polled.
+    """
 
     id: str
     key: "RSAPrivateKey" = field(repr=False)
     now_ms: Callable[[], int]
+    server_url: str = ""
     _installations: dict[str, Installation] = field(default_factory=dict[str, Installation], repr=False)
     _issued_at: dict[str, float] = field(default_factory=dict[str, float], repr=False)
+
+    def serves(self, host: Host) -> bool:
+        """Return whether the App may authenticate to a host. Any other host could replay the JWT to the App's own."""
+        return host.kind == "github" and self.server_url in ("", host.web)
 
     async def get_token(self, repository: str, host: Host, http: httpx.AsyncClient) -> Token:
         """Return an installation token for the repository's owner. `repository` may also be an organization.
@@ -70,7 +79,7 @@ class AppKey:
             or found.expires_at - RENEWAL_MARGIN_S < now
             or (found.token.refused.is_set() and self._issued_at[owner] + REFUSED_AGE_S_MAX <= now)
         ):
-            api = GitHubApi(host, Token(self._sign_jwt(), APP_SOURCE), http)
+            api = self._create_api(host, http)
             found = self._installations[owner] = await _request_installation_token(api, repository)
             self._issued_at[owner] = now
         return found
@@ -79,8 +88,12 @@ class AppKey:
         self, repository: str, permissions: Mapping[str, str], host: Host, http: httpx.AsyncClient
     ) -> Token:
         """Return a new token for one repository, with those of `permissions` that the App has. Raise ApiError."""
-        api = GitHubApi(host, Token(self._sign_jwt(), APP_SOURCE), http)
-        return (await _request_installation_token(api, repository, permissions)).token
+        return (await _request_installation_token(self._create_api(host, http), repository, permissions)).token
+
+    def _create_api(self, host: Host, http: httpx.AsyncClient) -> GitHubApi:
+        if not self.serves(host):
+            raise UserError(f"the GitHub App does not belong to {host.web}", "check the `github.app_host` setting")
+        return GitHubApi(host, Token(self._sign_jwt(), APP_SOURCE), http)
 
     def export_key(self) -> str:
         """Return the private key in PEM format."""
@@ -101,15 +114,15 @@ class AppKey:
         return f"{signing_input}.{_encode_base64url(self.key.sign(signing_input.encode(), PKCS1v15(), SHA256()))}"
 
 
-def read_app_key(id_: str, path: Path, now_ms: Callable[[], int]) -> AppKey:
+def read_app_key(id_: str, path: Path, now_ms: Callable[[], int], server_url: str = "") -> AppKey:
     """Load the App's RSA private key from a PKCS#1, PKCS#8 or OpenSSH file. Raise UserError on failure."""
     try:
-        return parse_app_key(id_, path.read_bytes(), str(path), now_ms)
+        return parse_app_key(id_, path.read_bytes(), str(path), now_ms, server_url)
     except OSError as error:
         raise UserError(f"cannot read {path}: {error.strerror}", "check the `github.app_key` setting") from None
 
 
-def parse_app_key(id_: str, data: bytes, path: str, now_ms: Callable[[], int]) -> AppKey:
+def parse_app_key(id_: str, data: bytes, path: str, now_ms: Callable[[], int], server_url: str) -> AppKey:
     """Like `read_app_key`, for the content of a file. Errors call it `path`."""
     from cryptography.exceptions import UnsupportedAlgorithm
     from cryptography.hazmat.primitives.asymmetric.rsa import RSAPrivateKey
@@ -122,7 +135,7 @@ def parse_app_key(id_: str, data: bytes, path: str, now_ms: Callable[[], int]) -
         raise UserError(f"{path} does not contain a valid private key in PEM format", _KEY_HINT) from None
     if not isinstance(key, RSAPrivateKey):
         raise UserError(f"the private key in {path} is not an RSA key", _KEY_HINT)
-    return AppKey(id_, key, now_ms)
+    return AppKey(id_, key, now_ms, server_url)
 
 
 def _parse_private_key(data: bytes) -> object:

@@ -13,7 +13,7 @@ import trio
 from coterie.cluster.members.lookup import find_member
 from coterie.cluster.secrets.record_notes import RecordNotes
 from coterie.cluster.triggers.polling_views import AppKeyHoldersView
-from coterie.forge.app_key import AppKey, parse_app_key
+from coterie.forge.app_key import APP_HOST_HINT, AppKey, parse_app_key
 from coterie.peer.peer import Peer
 from coterie_protocols.errors import LOST_ADMIN_HINT, BadMessage, NotAllowed, NotFound, UserError
 from coterie_protocols.identity import PeerId, SigningKey
@@ -54,12 +54,14 @@ class AppKeySharing:
                 raise UserError(
                     "this machine has no GitHub App", "run `coterie github app`, and then `coterie restart`"
                 )
+            elif not self.app.server_url:
+                raise UserError("the settings do not say which host the App belongs to", APP_HOST_HINT)
             elif not replica.coterie.repositories.is_poller(recipient):
                 hint = "it needs the role `submit`, and `work` or `admin`; see: coterie peer list"
                 raise NotAllowed(f"{member} cannot poll repositories, so it does not get the App's key", hint)
             else:
-                value, random = f"{self.app.id}\n{self.app.export_key()}", secrets.token_bytes(SECRET_RANDOM_BYTES)
-                content, digest = seal_secret(value, [recipient], random)
+                value = f"{self.app.id} {self.app.server_url}\n{self.app.export_key()}"
+                content, digest = seal_secret(value, [recipient], secrets.token_bytes(SECRET_RANDOM_BYTES))
                 await records.write(replace(record, content=content, digest=digest), self.peer.write_notes)
         holders = (PeerId(item.name) for item in records.read_all().values())
         return AppKeyHoldersView(
@@ -73,10 +75,11 @@ def find_given_key(replica: Replica, key: SigningKey, now_ms: Callable[[], int])
     if record is None:
         return None
     try:
-        id_, _, text = open_secret_untrusted(record.content, record.digest, key).partition("\n")
+        header, _, text = open_secret_untrusted(record.content, record.digest, key).partition("\n")
     except BadMessage as error:
         raise UserError(f"cannot decrypt the App's key: {error}", "ask an admin to give it again") from None
-    return parse_app_key(id_, text.encode(), "the record that an admin has shared", now_ms)
+    id_, _, server_url = header.partition(" ")
+    return parse_app_key(id_, text.encode(), "the record that an admin has shared", now_ms, server_url)
 
 
 def _build_record(recipient: PeerId) -> SharedRecord:

@@ -42,7 +42,7 @@ class ForgeClients:
             host = api.host if api else await detect_forge(host, http)
             token = token or await find_token(host, self.environment)
             api = self._store(key, host, token, token.digest if token else "")
-        if api.token is None and repository and self.app is not None and api.host.kind == "github":
+        if api.token is None and repository and self.app is not None and self.app.serves(api.host):
             owner = f"app {repository.partition('/')[0].lower()}"
             try:
                 return self._store(

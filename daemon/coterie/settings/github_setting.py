@@ -7,7 +7,7 @@ from typing import Annotated, Final, cast
 from pydantic import AfterValidator, BaseModel, BeforeValidator, ConfigDict, Field, model_validator
 from pydantic_settings import NoDecode
 
-from coterie.forge.hosts import parse_owner
+from coterie.forge.hosts import parse_host, parse_owner
 from coterie.forge.runners.scopes import RUNNER_LABEL, RUNNERS_MAX, RunnerConfig, parse_scope
 from coterie.settings.settings_fields import AbsolutePath, HostPort, Integer, Seconds, build_map_parser
 from coterie_protocols.errors import UserError
@@ -21,6 +21,13 @@ def _validate_owner(text: str) -> str:
     except UserError as error:
         raise ValueError(f"{error.message}; {error.hint}") from None
     return text
+
+
+def _normalize_host(text: str) -> str:
+    try:
+        return parse_host(text, os.environ).web if text else ""
+    except UserError as error:
+        raise ValueError(f"{error.message}; specify a host such as github.com or https://git.example.org") from None
 
 
 def _coerce_to_string(value: object) -> object:
@@ -88,6 +95,7 @@ class GitHubConfig(BaseModel):
     job_tokens: bool = False
     app_id: Annotated[str, BeforeValidator(_coerce_to_string)] = ""
     app_key: AbsolutePath | None = None
+    app_host: Annotated[str, AfterValidator(_normalize_host)] = ""
     runners: Annotated[tuple[RunnerSettings, ...], BeforeValidator(_coerce_to_queues)] = Field(
         default=(), max_length=OWNERS_MAX
     )

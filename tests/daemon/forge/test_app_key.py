@@ -16,8 +16,10 @@ from cryptography.hazmat.primitives.serialization import (
     PublicFormat,
 )
 
-from coterie.forge.app_key import read_app_key
-from coterie.forge.hosts import parse_host
+from coterie.cli.admin.doctor_checks import _check_settings
+from coterie.forge.app_key import AppKey, read_app_key
+from coterie.forge.clients import ForgeClients
+from coterie.forge.hosts import apply_kind, parse_host
 from coterie_protocols.errors import UserError
 
 KEY = rsa.generate_private_key(65537, 2048)
@@ -99,3 +101,33 @@ async def test_requests_carry_a_valid_rs256_jwt(tmp_path):
     KEY.public_key().verify(decode_base64url(signature), f"{header}.{claims}".encode(), padding.PKCS1v15(), SHA256())
     assert json.loads(decode_base64url(header)) == {"alg": "RS256", "typ": "JWT"}
     assert json.loads(decode_base64url(claims)) == {"iat": NOW_S - 60, "exp": NOW_S + 540, "iss": "123"}
+
+
+@pytest.mark.parametrize(
+    ("app_url", "is_sent"),
+    [("https://ghe.test", True), ("", True), ("https://other.test", False), ("http://ghe.test", False)],
+)
+async def test_the_jwt_is_sent_only_to_the_apps_host(app_url, is_sent, monkeypatch):
+    credentials = []
+
+    def respond(request):
+        credentials.append(request.headers.get("authorization"))
+        return httpx.Response(200, json={"id": 1, "token": "token", "expires_at": "2030-01-01T00:00:00Z"})
+
+    monkeypatch.setattr("coterie.forge.tokens.read_gh_token", lambda _: "")
+    app, host = AppKey("123", KEY, lambda: NOW_S * 1000, app_url), apply_kind(parse_host("ghe.test", {}), "github")
+    async with httpx.AsyncClient(transport=httpx.MockTransport(respond)) as http:
+        api = await ForgeClients({}, http, app).get(host, repository="acme/app")
+        if not is_sent:
+            with pytest.raises(UserError, match="does not belong"):
+                await app.create_scoped_token("acme/app", {}, host, http)
+    assert (any(credentials), api.token is not None) == (is_sent, is_sent)
+
+
+@pytest.mark.parametrize(("setting", "url"), [("", ""), (", app_host: GHE.test", "https://ghe.test")])
+def test_doctor_asks_for_the_apps_host(tmp_path, setting, url):
+    (key := tmp_path / "app.pem").write_bytes(PKCS1)
+    key.chmod(0o600)
+    (config := tmp_path / "coterie.yaml").write_text(f"github: {{app_id: 55, app_key: {key}{setting}}}")
+    check, settings = _check_settings(config)
+    assert (settings.github.app_host, "github.app_host" in repr(check)) == (url, not url)

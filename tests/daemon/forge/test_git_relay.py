@@ -98,3 +98,16 @@ async def test_the_hooks_of_a_directory_can_reject_a_push(tmp_path, bare):
     (bare.directory / "hooks/pre-receive").chmod(0o755)
     async with open_relayed_job(tmp_path, str(bare.directory), WRITE) as job:
         assert "main is frozen" in (await job.run_in_checkout(f"{COMMIT}; git push")).stdout
+
+
+@pytest.mark.parametrize(
+    ("hook", "withdrawn"),
+    [("", ["refs/heads/main"]), ('git update-ref "$1" "$3";', [])],
+    ids=["rejected", "lost to an identical push"],
+)
+async def test_the_record_of_a_rejected_update_is_withdrawn(tmp_path, bare, hook, withdrawn):
+    bare.write({"hooks/update": f'#!/bin/sh\n[ "$1" = refs/heads/other ] || {{ {hook} echo frozen; exit 1; }}\n'})
+    (bare.directory / "hooks/update").chmod(0o755)
+    async with open_relayed_job(tmp_path, str(bare.directory), WRITE) as job:
+        assert "frozen" in (await job.run_in_checkout(f"{COMMIT}; git push origin main main:other")).stdout
+    assert [update.ref for update in job.withdrawn] == withdrawn

@@ -3,6 +3,7 @@
 import html
 import json
 import re
+from dataclasses import replace
 from datetime import UTC, datetime, timedelta
 from functools import partial
 from pathlib import Path
@@ -116,7 +117,9 @@ async def test_only_the_member_to_which_an_admin_gives_the_key_can_read_it(harne
     assert find_given_key(harness.replica, key, unix_ms) is None
     assert (await keys.give(name, is_given=True)).members == (name,)
     given = find_given_key(harness.replica, key, unix_ms)
-    assert (given.id, given.export_key()) == (app.id, app.export_key())
+    assert (given.id, given.export_key(), given.server_url) == (app.id, app.export_key(), github.url)
+    with pytest.raises(UserError, match="which host"):
+        await AppKeySharing(harness.peer, replace(app, server_url="")).give(name, is_given=True)
     [record] = RecordNotes(harness.replica, TOPIC_PREFIX).read_all().values()
     assert parse_recipients_untrusted(record.content) == {me}
     assert SharedStore(harness.replica, key).records.read_all() == {}  # jobs never see it

@@ -7,7 +7,9 @@ import httpx
 import pytest
 
 from coterie.cluster.repository_records import OPENED_PULL, record_job_push
+from coterie.forge.hosts import parse_host
 from coterie.forge.relay.git_protocol import FLUSH, PushRequest, RefUpdate, encode_push_request
+from coterie.forge.relay.push_recorder import PushRecorder
 from coterie.forge.repositories import job_pushes
 from coterie.forge.repositories.absences import ABSENT_ANSWERS_MIN
 from coterie.forge.repositories.git import GitReadError, GitRepository
@@ -121,6 +123,22 @@ async def test_an_old_record_outlasts_a_poll_that_defers_its_push(local, bare, m
     assert local.list_plans() == []
 
 
+async def test_a_withdrawal_keeps_the_records_of_other_jobs(local):
+    [view], (a, b, c) = local.service.list_repositories(), (letter * 40 for letter in "abc")
+    recorder, update = PushRecorder(local.peer, view.id), RefUpdate(MAIN, a, b)
+    pushes = job_pushes.JobPushes(local.peer, view.id)
+    await recorder.record(update)
+    await recorder.withdraw(update)
+    assert pushes.list_moves(MAIN) == []
+    await recorder.record(update)
+    await record(local, MAIN, c, b)
+    await recorder.withdraw(update)
+    assert pushes.list_moves(MAIN) == [(c, b)]
+    await recorder.record(update)
+    await recorder.withdraw(update)
+    assert pushes.list_moves(MAIN) == [(c, b)]
+
+
 async def test_a_push_that_a_job_repeats_during_a_poll_is_not_marked_as_handled(local):
     [view], (a, b, c) = local.service.list_repositories(), (letter * 40 for letter in "abc")
     await record(local, MAIN, a, b)
@@ -205,3 +223,13 @@ async def test_what_a_forge_does_to_pull_requests_and_releases_after_a_jobs_push
     await record(harness, f"{OPENED_PULL}fix", "", tagged)
     await record(harness, "refs/heads/fix", tagged, opened["head"]["sha"])
     assert await poll(harness) == [(4, "closed")]
+
+
+async def test_a_push_that_the_forge_rejects_leaves_no_record(hosted, tmp_path):
+    _, github = hosted
+    bare, host = WorkTree(github.state.git_root / "acme/app.git"), parse_host("", github.get_environment())
+    bare.write({"hooks/update": "#!/bin/sh\necho frozen; exit 1\n"})
+    (bare.directory / "hooks/update").chmod(0o755)
+    async with open_relayed_job(tmp_path, f"{github.url}/acme/app.git", WRITE, host=host, credential="token") as job:
+        assert "frozen" in (await job.run_in_checkout(f"{COMMIT}; git push origin HEAD:new")).stdout
+    assert [update.ref for update in job.withdrawn] == ["refs/heads/new"]

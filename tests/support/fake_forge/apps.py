@@ -22,7 +22,7 @@ JWT_S_MAX = 600
 def create_app(forge: "FakeForge") -> AppKey:
     """Register an App, and return its ID and key. The key is short, because generating one takes time."""
     id_, key = str(FIRST_APP_ID + len(forge.apps)), rsa.generate_private_key(65537, 1024)
-    forge.apps[id_] = AppKey(id_, key, lambda: int(forge.clock() * 1000))
+    forge.apps[id_] = AppKey(id_, key, lambda: int(forge.clock() * 1000), forge.url)
     return forge.apps[id_]
 
 

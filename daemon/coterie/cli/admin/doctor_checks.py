@@ -93,8 +93,8 @@ def _check_job_settings(settings: Settings, running: bool) -> Iterator[Check]:
     yield from check_runner_programs(settings)
 
 
-def _check_app_key(app_id: str, path: Path) -> Check | None:
-    from coterie.forge.app_key import read_app_key
+def _check_app_key(app_id: str, path: Path, host: str) -> Check | None:
+    from coterie.forge.app_key import APP_HOST_HINT, read_app_key
     from coterie.system.wall_clock import unix_ms
 
     try:
@@ -103,6 +103,9 @@ def _check_app_key(app_id: str, path: Path) -> Check | None:
         return Check("settings", "warn", f"the GitHub App cannot be used: {error.message}", error.hint or "")
     if path.stat().st_mode & stat.S_IROTH:
         return Check("settings", "warn", "other users can read the GitHub App's key", f"run `chmod o-r {path}`")
+    if not host:
+        problem = "the GitHub App's credentials are sent to every GitHub host that this machine polls"
+        return Check("settings", "warn", problem, APP_HOST_HINT)
     return None
 
 
@@ -116,7 +119,8 @@ def _check_settings(config: Path | None) -> tuple[Check, Settings | None]:
             error.message.replace("\n", "; "),
             error.hint or "fix the settings file",
         ), None
-    if settings.github.app_key and (problem := _check_app_key(settings.github.app_id, settings.github.app_key)):
+    github = settings.github
+    if github.app_key and (problem := _check_app_key(github.app_id, github.app_key, github.app_host)):
         return problem, settings
     if warnings := list(find_suspicious_values(settings)):
         return Check(

@@ -69,6 +69,7 @@ def _create_app(organization: str | None, runners: bool, port: int, config: Path
     if not os.access(settings.data_dir, os.W_OK):
         raise UserError(f"cannot store a key in {settings.data_dir}", "run `coterie up -d` first, as the same user")
     owner = parse_owner(organization, os.environ) if organization else None
+    host = owner.host if owner else parse_host("", os.environ)
 
     def announce(url: str) -> None:
         print_message(f"open {url}; over SSH, forward that port first")
@@ -77,7 +78,7 @@ def _create_app(organization: str | None, runners: bool, port: int, config: Path
 
     async def create() -> CreatedApp:
         async with http_client() as http:
-            api = GitHubApi(owner.host if owner else parse_host("", os.environ), None, http)
+            api = GitHubApi(host, None, http)
             return await ManifestFlow(api, owner.name if owner else "", runners).run(port, announce)
 
     created, key_file, directory = trio.run(create), settings.data_dir / KEY_FILE, settings.data_dir.stat()
@@ -85,7 +86,7 @@ def _create_app(organization: str | None, runners: bool, port: int, config: Path
     if os.geteuid() == 0:  # the service has a user of its own
         os.chown(key_file, directory.st_uid, directory.st_gid, follow_symlinks=False)
     print_message(f"created the App {created.id}; its key is in {key_file}")
-    set_settings(path, "github", {"app_id": created.id, "app_key": str(key_file)})
+    set_settings(path, "github", {"app_id": created.id, "app_key": str(key_file), "app_host": host.web})
     print_message(f"choose its repositories at {created.install_url}, and then run: coterie restart")
     if as_json:
         document = {"id": created.id, "key": str(key_file), "install_url": created.install_url}

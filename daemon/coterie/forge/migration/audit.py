@@ -11,6 +11,7 @@ import trio
 
 from coterie.cluster.repository_records import read_notes, update_notes
 from coterie.forge.branch_rules import RequiredCheck
+from coterie.forge.hosts import parse_host
 from coterie.forge.migration.state import OWN_PREFIX, MigrationState, build_binding_key, fetch_state
 from coterie.forge.repositories.forge_actions import ForgeActions
 from coterie.forge.repositories.repository_sync import format_with_hint
@@ -66,12 +67,13 @@ class Auditor:
             return
         try:
             api, app = await added.get_api(repository, entry), added.clients.app
+            app = app if app and app.serves(api.host) else None
             response = await api.get(f"/repos/{repository.full_name}")
             is_renewed = api.token is not None and api.token.source == APP_SOURCE
             expiry = None if is_renewed else response.find_token_expiry(EXPIRY_NOTICE_S)
             notes = {
                 EXPIRY_PREFIX + peer.replica.me: f"{expiry:%Y-%m-%d}" if expiry else "",
-                APP_PREFIX + peer.replica.me: app.id if app and api.host.kind == "github" else "",
+                APP_PREFIX + peer.replica.me: app.id if app else "",
             }
             if is_leader:
                 subscription = await added.subscribe(repository, entry)
@@ -89,9 +91,12 @@ class Auditor:
         """Return a warning if this machine's token for GitHub cannot write statuses. The probe counts as a write."""
         added = self.poller.added
         entry = added.find_entry(repository)
-        if entry is None or entry.host_type != "github" or added.clients.app:
+        if entry is None or entry.host_type != "github":
             return []
         try:
+            app = added.clients.app
+            if app and app.serves(parse_host(entry.location, added.clients.environment)):
+                return []
             api = await added.get_api(repository, entry)
             if api.token is not None:
                 await ForgeActions(api, repository.full_name).require_status_access()

@@ -107,7 +107,7 @@ async def fetch_state(
     head, actions = refs.get(subscription.default_ref), ForgeActions(api, repository.full_name)
     assessments = await assess_workflows(workflows, head) if head else {}
     if rules := await fetch_branch_rules(api, repository.full_name, branches_max):
-        rules = await identify_sources(api, rules, app.id if app else "")
+        rules = await identify_sources(api, rules, app.id if app and app.serves(api.host) else "")
         for item in assessments.values():
             item.required_names = {name for name in item.list_check_names(api.host.kind) if is_required(name, rules)}
     return MigrationState(workflows, actions, refs, assessments, await actions.fetch_states(), rules)

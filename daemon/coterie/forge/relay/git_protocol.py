@@ -1,5 +1,6 @@
 """The parts of git's smart HTTP protocol that the relay reads and writes. Source: gitprotocol-pack(5)."""
 
+import io
 import re
 from dataclasses import dataclass
 from typing import IO, Final
@@ -81,7 +82,7 @@ def encode_push_request(push: PushRequest) -> bytes:
     return b"".join(encode_line(line.encode()) for line in lines) + FLUSH
 
 
-def _read_line(body: IO[bytes]) -> str | None:
+def _read_packet(body: IO[bytes]) -> bytes | None:
     prefix = body.read(4)
     if prefix == FLUSH:
         return None
@@ -90,10 +91,31 @@ def _read_line(body: IO[bytes]) -> str | None:
     data = body.read(size := int(prefix, 16) - len(prefix))
     if len(data) < size:
         raise BadMessage("the push is incomplete")
+    return data
+
+
+def _read_line(body: IO[bytes]) -> str | None:
+    if (data := _read_packet(body)) is None:
+        return None
     try:
         return data.decode().removesuffix("\n")
     except UnicodeDecodeError:
         raise BadMessage("the names of the pushed refs are not valid UTF-8") from None
+
+
+def find_rejected_refs(push: PushRequest, answer: bytes) -> set[str] | None:
+    """Return the refs that the server's report rejects, or None unless `answer` contains a complete report."""
+    body = io.BytesIO(answer)
+    try:
+        if "side-band-64k" in push.capabilities:
+            packets = iter(lambda: _read_packet(body), None)
+            report = io.BytesIO(b"".join(packet[1:] for packet in packets if packet.startswith(b"\1")))
+        else:
+            report = body
+        lines = list(iter(lambda: _read_packet(report), None))
+    except BadMessage:
+        return None
+    return {line.split(b" ", 2)[1].decode(errors="replace") for line in lines if line.startswith(b"ng ")}
 
 
 def encode_error(problem: str) -> bytes:

@@ -7,14 +7,15 @@ is served from a temporary copy, which git synchronizes with the daemon's own cr
 import os
 import subprocess
 import zlib
-from collections.abc import AsyncGenerator, AsyncIterator
+from collections.abc import AsyncGenerator, AsyncIterator, Sequence
 from contextlib import suppress
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from pathlib import Path
 from tempfile import TemporaryFile
 from typing import IO, Final
 
 import httpx
+import structlog
 import trio
 
 from coterie.forge.relay.git_protocol import (
@@ -22,10 +23,12 @@ from coterie.forge.relay.git_protocol import (
     TOO_MANY_UPDATES,
     UPDATES_MAX,
     PushRequest,
+    RefUpdate,
     encode_error,
     encode_line,
     encode_push_request,
     encode_report,
+    find_rejected_refs,
     read_push_request,
 )
 from coterie.forge.relay.grant import RelayError
@@ -41,11 +44,15 @@ from coterie_protocols.errors import BadMessage, UserError
 REQUEST_BYTES_MAX: Final = 2 * 1024**3
 """GitHub's limit for one push."""
 FETCH, PUSH = "git-upload-pack", "git-receive-pack"
+REPORT_BYTES_MAX: Final = 256 * 1024
+"""How much of the answer to a push is searched for rejections."""
 STOP_S_MAX: Final = 5.0
 _SERVER_CONFIG: Final = (
     *("uploadpack.allowAnySHA1InWant=true", "uploadpack.allowFilter=true"),
     *("receive.advertisePushOptions=false", "receive.autogc=false"),
 )
+
+log = structlog.get_logger(__name__)
 
 
 @dataclass(frozen=True, slots=True)
@@ -120,7 +127,7 @@ class GitRelay:
             async with self.rules.open_copy() as copy:
                 if any(update.new for update in push.updates):
                     await copy.import_pack(body)
-                await self.rules.authorize(push.updates, copy)
+                recorded = await self.rules.authorize(push.updates, copy)
                 if grant.host is None and not grant.url.startswith("/"):
                     await self._push_copy(push, copy)
                     return _build_result(PUSH, encode_report(push))
@@ -131,8 +138,32 @@ class GitRelay:
         body.write(commands)
         if grant.host is None:
             body.seek(start)
-            return _build_result(PUSH, await self._start_git(PUSH, grant.git_dir, body))
-        return await self._forward(request.with_query(""), f"/{PUSH}", *_rewind(body, start))
+            response = _build_result(PUSH, await self._start_git(PUSH, grant.git_dir, body))
+        else:
+            content, headers = _rewind(body, start)
+            headers["accept-encoding"] = "identity"
+            response = await self._forward(request.with_query(""), f"/{PUSH}", content, headers)
+        if response.status != httpx.codes.OK or not isinstance(response.body, AsyncIterator):
+            return response
+        answer = self._watch_report(push, recorded, response.body)
+        self.upstream.resources.push_async_callback(answer.aclose)
+        return replace(response, body=answer)
+
+    async def _watch_report(
+        self, push: PushRequest, recorded: Sequence[RefUpdate], answer: AsyncIterator[bytes]
+    ) -> AsyncGenerator[bytes]:
+        """Pass on the server's answer. Rejected updates are withdrawn before its end, at which git may disconnect."""
+        received, refs = b"", None
+        async for chunk in answer:
+            if refs is None and len(received) < REPORT_BYTES_MAX:
+                received += chunk
+                refs = find_rejected_refs(push, received) if received.endswith(FLUSH) else None
+                if rejected := [update for update in recorded if refs and update.ref in refs]:
+                    try:
+                        await self.rules.withdraw(rejected)
+                    except (GitFailed, UserError, OSError) as error:  # the job must still get the report
+                        log.warning("cannot withdraw the record of a rejected push", reason=str(error))
+            yield chunk
 
     async def _push_copy(self, push: PushRequest, copy: Quarantine) -> None:
         leases = (f"--force-with-lease={update.ref}:{update.old}" for update in push.updates)

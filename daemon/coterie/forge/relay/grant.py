@@ -64,6 +64,8 @@ class Grant:
     """Records a change before it is made, so that it starts no workflows."""
     record_edit: Callable[[str, str], Awaitable[None]]
     """Records an edit whose outcome is not known in advance. See `record_job_edit`."""
+    withdraw_push: Callable[[RefUpdate], Awaitable[None]]
+    """Undoes `record_push` for a change that was certainly not made."""
     is_supplied: bool = False
     """Whether the job's token is a secret that the server itself accepts. The relay then only records pushes."""
     reads_shared_actions: bool = False

@@ -59,11 +59,26 @@ class RefRules:
         env = build_authorization_environment(self.git_authorization)
         await copy.run_git("fetch", *options, "--", self.grant.url, *refspecs, env=env)
 
-    async def authorize(self, updates: Sequence[RefUpdate], copy: Quarantine) -> None:
-        """Check updates whose objects are in `copy`, and record them as the job's. Raise GitFailed on failure."""
-        for update in await self.check(updates, copy):
-            if update.old != update.new:  # its record would replace that of the push which moved the ref there
-                await self.grant.record_push(update)
+    async def authorize(self, updates: Sequence[RefUpdate], copy: Quarantine) -> list[RefUpdate]:
+        """Check updates whose objects are in `copy`, record them as the job's, and return those that were recorded.
+
+        Raise GitFailed on failure.
+        """
+        # The record of an update that changes nothing would replace that of the push which moved the ref there.
+        changes = [update for update in await self.check(updates, copy) if update.old != update.new]
+        for update in changes:
+            await self.grant.record_push(update)
+        return changes
+
+    async def withdraw(self, rejected: Sequence[RefUpdate]) -> None:
+        """Withdraw the records of rejected updates. Raise GitFailed or UserError on failure.
+
+        A record stays if its ref has moved, because the update may have lost to the identical one of another job.
+        """
+        async with self.open_copy() as copy:
+            for update in rejected:
+                if (await copy.peel(RefUpdate(update.ref, "", ""))).old == update.old:
+                    await self.grant.withdraw_push(update)
 
     async def check(self, updates: Sequence[RefUpdate], copy: Quarantine) -> list[RefUpdate]:
         """Check updates whose objects are in `copy`, and return them peeled. Raise GitFailed on failure."""

@@ -16,13 +16,13 @@ import httpx
 import structlog
 import trio
 
-from coterie.cluster.repository_records import record_job_edit, record_job_push
+from coterie.cluster.repository_records import record_job_edit
 from coterie.forge.api import GitHubApi, http_client
 from coterie.forge.app_key import AppKey, Installation
 from coterie.forge.relay.connection import RelayConnection
-from coterie.forge.relay.git_protocol import RefUpdate
 from coterie.forge.relay.grant import CreatedCommits, Grant, RelayError
 from coterie.forge.relay.handshake import RelayReply, RelayRequest, receive_message, send_message
+from coterie.forge.relay.push_recorder import PushRecorder
 from coterie.forge.relay.ref_rules import RefRules
 from coterie.forge.repositories.access import RepositoryAccess
 from coterie.forge.repositories.git import GitRepository
@@ -30,7 +30,6 @@ from coterie.peer.blob_fetcher import BlobFetcher
 from coterie.peer.peer import Peer
 from coterie.runner.plans import RunPlanCache
 from coterie.sandbox.untrusted_files import remove_tree
-from coterie.source.git.changes import NULL_SHA
 from coterie.system.disk import make_private_dir
 from coterie_protocols.bounded_cache import BoundedCache
 from coterie_protocols.clock.ops import TaskSpec
@@ -112,7 +111,8 @@ class RelayServer:
         assert run.submission is not None
         git, origin = submission.git.with_provenance(provenance), get_declared_origin(run.submission.op.facts)
         authority = derive_authority(submission.event, submission.payload, git, declared_origin=origin)
-        recorders = partial(self._record_push, repository.id), partial(record_job_edit, self.peer, repository.id)
+        pushes = PushRecorder(self.peer, repository.id)
+        recorders = pushes.record, partial(record_job_edit, self.peer, repository.id), pushes.withdraw
         if request.is_supplied:
             is_directory = access.url.startswith("/")
             url = await GitRepository(access.git_dir).read_origin_url() if is_directory else access.url
@@ -157,9 +157,6 @@ class RelayServer:
         await self.blob_fetcher.require((op.plan,), (run.submission.header.author,))
         return self.plans.read(op.plan).submission
 
-    async def _record_push(self, repository_id: str, update: RefUpdate) -> None:
-        await record_job_push(self.peer, repository_id, update.ref, update.old or NULL_SHA, update.new or NULL_SHA)
-
     @asynccontextmanager
     async def _issue_installation_token(
         self, grant: Grant, http: httpx.AsyncClient, installation: Installation | None
@@ -184,7 +181,7 @@ class RelayServer:
 
     async def _find_installation(self, grant: Grant, http: httpx.AsyncClient) -> Installation | None:
         """Return the App's installation if the relay acts as the App. One that only writes checks is of no use."""
-        if self.app is None or grant.host is None or grant.host.kind != "github":
+        if self.app is None or grant.host is None or not self.app.serves(grant.host):
             return None
         installation = await self.app.get_installation(grant.repository.full_name, grant.host, http)
         return installation if "contents" in installation.permissions or grant.credential is None else None

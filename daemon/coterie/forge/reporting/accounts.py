@@ -21,7 +21,7 @@ TOKENS_MAX: Final = 64
 
 @dataclass(slots=True)
 class ReportingAccounts:
-    """The credentials for reporting: `app` if it is set and the forge is GitHub, otherwise any available token."""
+    """The credentials for reporting: `app` if it is set and belongs to the forge, otherwise any available token."""
 
     http: httpx.AsyncClient
     environment: Mapping[str, str]
@@ -38,7 +38,7 @@ class ReportingAccounts:
 
     async def get_host_sender(self, host: Host, commit: Commit, token: Token | None = None) -> ReportSender:
         """Return the sender for a commit on `host`. `token` defaults to one from the environment. Raise UserError."""
-        if self.app is not None and host.kind == "github":
+        if self.app is not None and self.app.serves(host):
             token = await self.app.get_token(commit.repository, host, self.http)
             owner = host.name, commit.repository.partition("/")[0].lower()
             return CheckRunSender(self._get_api(host, token, self._app_limits.setdefault(owner, RateLimiter())))

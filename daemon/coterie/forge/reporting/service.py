@@ -107,7 +107,7 @@ class CommitReportingService:
         access = await self.find_access(commit.added_id)
         if access is None or access.host is None:
             return None
-        if access.token is None and (self.settings.app is None or access.host.kind != "github"):
+        if access.token is None and (self.settings.app is None or not self.settings.app.serves(access.host)):
             return None
         if access.repository.full_name.lower() != commit.repository.lower():  # any poller can rewrite the record
             raise UserError(f"this machine has not yet seen that the repository is now named {commit.repository}")

@@ -55,7 +55,7 @@ class RunnerProvider:
         self.scope = replace(self.scope, host=await detect_forge(self.scope.host, http))
         host = self.scope.host
         token = await find_token(host, self._environment)
-        if token is None and self._app is not None and host.kind == "github":
+        if token is None and self._app is not None and self._app.serves(host):
             return await self._app.get_token(self.scope.name, host, http)
         if token is None:
             login = ", or log in: gh auth login --scopes admin:org" if host.kind == "github" else ""
