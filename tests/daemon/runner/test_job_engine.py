@@ -99,7 +99,7 @@ def test_two_jobs_build_an_image_and_publish_the_same_port(user: int) -> None:
         assert result.returncode == 0, result.stdout + result.stderr
         markers = ("docker exited with 7.", "Compose exited with 8.", "confined-42")
         assert "cannot save" not in result.stdout
-        assert list(top.glob("state/**/layers/*/storage/overlay/*/diff/owned"))
+        assert list(top.glob("state/coterie/images/layers/*/storage/overlay/*/diff/owned"))
         assert [result.stdout.count(marker) for marker in markers] == [2, 2, 2], result.stdout
         assert (
             subprocess.run(["pgrep", "-af", f"(podman|conmon|aardvark).*{name}"], capture_output=True, text=True).stdout
