@@ -7,6 +7,7 @@ from typing import Literal, NamedTuple
 from coterie_protocols.clock.event import Event, ShortFrontier
 from coterie_protocols.clock.ops import Placement, Register, RunId, Status, TriggerKey
 from coterie_protocols.clock.partial_snapshot import PartialSnapshot
+from coterie_protocols.clock.people import Person
 from coterie_protocols.clock.submission import TaskRole, TaskSpec
 from coterie_protocols.names import Cid, PeerId
 from coterie_protocols.results import LargeOutputRef as LargeOutputRef
@@ -158,7 +159,11 @@ class StartTask:
     worker: int | None = None
     fencing_token: int | None = None
     """For a protected job, a number that is greater than for every protected job that was granted before."""
-    approver: PeerId | None = None
+    approver: PeerId | Person | None = None
+    person: Person | None = None
+    """The person who asked for this rerun or dispatch."""
+    initiators: tuple[PeerId | Person, ...] = ()
+    """For an approved task, the members and people that asked for its run or for the first attempt."""
     first_run: RunId | None = None
     role: TaskRole = ""
     callers: tuple[TaskSpec, ...] = ()

@@ -18,6 +18,7 @@ from coterie_protocols.clock.ops import (
     TriggerKey,
     Unregister,
 )
+from coterie_protocols.clock.people import Person
 from coterie_protocols.clock.transitions import Transition
 from coterie_protocols.encoding import Cid
 from coterie_protocols.identity import PeerId
@@ -96,6 +97,7 @@ class RunCancelled:
     request: int
     run: RunId
     reason: str
+    person: Person | None = None
 
 
 @dataclass(frozen=True, slots=True)
@@ -107,6 +109,7 @@ class ApprovalDecided:
     task: str
     reject: bool = False
     comment: str = ""
+    person: Person | None = None
 
 
 @dataclass(frozen=True, slots=True)
@@ -263,6 +266,7 @@ class TaskResult:
     caches: tuple[Cache, ...] = ()
     combinations: tuple[TaskSpec, ...] = ()
     steps: Cid | None = None
+    person: Person | None = None
 
 
 @dataclass(frozen=True, slots=True)

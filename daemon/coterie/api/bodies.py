@@ -39,8 +39,8 @@ class ValueBody(_Body):
 class EnvironmentBody(_Body):
     """The protection rules of an environment. They apply to runs of `repository`, or to all runs if that is empty.
 
-    `branches` and `tags` are patterns. `approvers` are member names or IDs. By default, the rules are `shared` only if
-    the repository was added.
+    `branches` and `tags` are patterns. `approvers` are member names or IDs, `@login` or `@org/team`. By default, the
+    rules are `shared` only if the repository was added.
     """
 
     shared: bool | None = None
@@ -49,6 +49,7 @@ class EnvironmentBody(_Body):
     tags: Annotated[tuple[PathText, ...], Field(max_length=BRANCHES_MAX)] = ()
     approvers: Annotated[tuple[ShortString, ...], Field(max_length=APPROVERS_MAX)] = ()
     protected: bool | None = None
+    prevent_self_review: bool = False
 
 
 class ApprovalBody(_Body):

@@ -15,6 +15,7 @@ from coterie.cluster.shared_blobs import SharedBlobs
 from coterie.cluster.tasks.tasks import TaskService
 from coterie.cluster.triggers.views import TriggerServices
 from coterie.engine.service.service import ExecutionService
+from coterie.forge.people.actions import PersonActions
 from coterie.monitoring.notifications.views import NotificationsApi
 from coterie.oidc.service import OidcService
 from coterie.retention.disk import DiskService
@@ -43,3 +44,4 @@ class ApiServices:
     run_links: RunLinks | None = None
     shells: ShellTunnels | None = None
     shared_values: SharedValueService | None = None
+    people: PersonActions | None = None

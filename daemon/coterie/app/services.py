@@ -43,6 +43,7 @@ from coterie.dashboard.run_link_server import RunLinkServer
 from coterie.forge.app_key import AppKey, read_app_key
 from coterie.forge.app_key_sharing import AppKeySharing, find_given_key
 from coterie.forge.migration.service import MigrationService
+from coterie.forge.people.actions import PersonActions
 from coterie.forge.relay.handshake import RELAY_SERVICE
 from coterie.forge.relay.issuer import RelayTokenIssuer
 from coterie.forge.relay.server import RelayServer
@@ -136,6 +137,7 @@ def build_services(
     automatic = AutomaticSubmitter(peer, copier.copy)
     starter = RunStarter(peer, registered, automatic, components.blobs, settings.data_dir / "commits")
     repositories = RepositoryService(_build_repository_settings(settings, app), starter, blob_fetcher, singleton_tasks)
+    people = PersonActions(peer, repositories, daemon.rerun_planner)
     launcher = TriggerLauncher(automatic, blob_fetcher, components.launcher.prepare, repositories.refresher.refresh)
     manual = ManualTriggers(peer, registered, components.blobs, key, repositories.dispatcher)
     reported_owners = settings.github.owners if settings.github.report else ()
@@ -210,6 +212,7 @@ def build_services(
         oidc=OidcService(peer, signing_keys, unix_ms),
         shells=shells,
         shared_values=sharing,
+        people=people,
     )
     port = _build_metrics_port(settings, daemon)
     background_tasks: list[BackgroundTask] = [

@@ -309,13 +309,16 @@ class DaemonService:
         """Return this machine's store of secrets or variables."""
         return self.values.secrets if kind == "secrets" else self.values.variables
 
+    @property
+    def rerun_planner(self) -> RerunPlanner:
+        return RerunPlanner(self.key, self._replica, self.blobs, self.blob_fetcher, self.values, self.submitter)
+
     async def rerun(self, prefix: str, request: RerunRequest) -> RunView:
         """Resubmit a finished run, and return the new run once it is durable. May raise UserError."""
         self._require_submitter()
         if is_for_workers(self._find_run(prefix)):
             raise UserError("a worker task cannot be rerun", "submit a new task: coterie task submit --help")
-        planner = RerunPlanner(self.key, self._replica, self.blobs, self.blob_fetcher, self.values, self.submitter)
-        submit = await planner.build_op(self._find_run(prefix), request)
+        submit = await self.rerun_planner.build_op(self._find_run(prefix), request)
         require_capacity(submit, self._replica)
         new_run = self._find_run(await self.peer.submit(submit))
         self.blob_fetcher.prefetch(

@@ -5,8 +5,13 @@ from dataclasses import replace
 from typing import Final
 
 from coterie.cluster.debugging.pause_views import describe_pauses, list_task_pauses
-from coterie.cluster.diagnosis.approvers import NEW_APPROVERS_HINT, format_lost_approvers, select_remaining_approvers
-from coterie.cluster.diagnosis.authority import explain_authority, list_authority_warnings
+from coterie.cluster.diagnosis.approvers import (
+    NEW_APPROVERS_HINT,
+    format_lost_approvers,
+    name_approver,
+    select_remaining_approvers,
+)
+from coterie.cluster.diagnosis.authority import explain_authority, list_authority_warnings, name_initiators
 from coterie.cluster.diagnosis.finality import explain_finality
 from coterie.cluster.diagnosis.scheduling import explain_placement, explain_queued, find_rejections, format_limits
 from coterie.cluster.runs.artifacts import find_artifact_conflicts
@@ -21,13 +26,16 @@ from coterie.cluster.views import (
     JobStatus,
     JobView,
     MemberView,
+    PersonView,
     RunView,
 )
 from coterie.formats.short_names import match_named_jobs
 from coterie.peer.fork_requests import find_rerun_refusal
 from coterie.ports.network import KnownPeer
 from coterie.system.wall_clock import format_rfc3339, unix_ms
+from coterie_protocols.clock.event import Header
 from coterie_protocols.clock.ops import JobReport, TaskSpec
+from coterie_protocols.clock.people import Person, name_forge_approver
 from coterie_protocols.encoding import Cid
 from coterie_protocols.errors import NotAllowed
 from coterie_protocols.identity import PeerId
@@ -94,7 +102,19 @@ def build_run_view(replica: Replica, run: Run, steps: Mapping[Cid, str], now: fl
         cancel_reason=cancel[1].reason if cancel else "",
         duplicate_of=counterpart.id if (counterpart := replica.runs.find_counterpart(run)) else None,
         can_rerun=find_rerun_refusal(run, replica, blobs=None) is None,
+        person=_build_person_view(replica.runs.get_person(run), submission.header),
+        cancelled_by_person=_build_person_view(replica.runs.get_vouched_person(*cancel), cancel[0]) if cancel else None,
     )
+
+
+def _build_person_view(person: Person | None, event: Header) -> PersonView | None:
+    return PersonView(person.host, person.id, person.login, event.author) if person else None
+
+
+def _find_deciding_person(view: TaskView, replica: Replica, run: Run) -> PersonView | None:
+    approval = replica.runs.get_approval(run, view.spec.id)
+    done = approval[1] if approval else view.done if get_gate(view.spec) else None
+    return _build_person_view(replica.runs.get_vouched_person(done.header, done.op), done.header) if done else None
 
 
 def _name_shown_tasks(run: Run) -> dict[str, str]:
@@ -116,8 +136,8 @@ def format_run_command(verb: str, run: Run) -> str:
 
 def _describe_approval(view: TaskView, replica: Replica, run: Run) -> str:
     """Return the approver and comment of an approved job, or an empty string."""
-    approval = replica.runs.get_approval(run, view.spec.id)
-    return "" if approval is None else f"{replica.members.get_name(approval[1].header.author)} {approval[1].op.reason}"
+    approval, approver = replica.runs.get_approval(run, view.spec.id), replica.runs.get_approver(run, view.spec.id)
+    return f"{name_initiators(replica, [approver])} {approval[1].op.reason}" if approval and approver else ""
 
 
 def _list_gated_environments(view: TaskView, replica: Replica, run: Run) -> tuple[str, ...]:
@@ -127,9 +147,9 @@ def _list_gated_environments(view: TaskView, replica: Replica, run: Run) -> tupl
 
 
 def name_approvers(gate: Gate, replica: Replica) -> list[str]:
-    """Return the names of the approvers that are still members and can approve."""
+    """Return the names of the users, teams and remaining members that can approve."""
     remaining = select_remaining_approvers(gate.approvers, replica.members.may)
-    return [replica.members.get_name(peer) for peer in remaining]
+    return [name_approver(entry, replica.members.get_name) for entry in remaining]
 
 
 def explain_lost_approvers(gate: Gate, replica: Replica, run: Run) -> NotAllowed | None:
@@ -153,7 +173,8 @@ def _describe_pending_approval(view: TaskView, replica: Replica, run: Run) -> tu
         return gate.approvers, f"{lost.message}; {lost.hint}"
     names = " or ".join(name_approvers(gate, replica))
     environments = ", ".join(gate.environments)
-    return gate.approvers, f"waiting for approval by {names} for {environments}: {format_run_command('approve', run)}"
+    command = "" if all(map(name_forge_approver, gate.approvers)) else f": {format_run_command('approve', run)}"
+    return gate.approvers, f"waiting for approval by {names} for {environments}{command}"
 
 
 def _build_job_view(
@@ -201,6 +222,7 @@ def _build_job_view(
         approvers=approvers,
         environments=_list_gated_environments(view, replica, run),
         approval=_describe_approval(view, replica, run),
+        decided_by=_find_deciding_person(view, replica, run),
         priority_now=replica.capacity.get_current_priority((run.id, view.spec.id), now),
         attempts=attempts,
         pauses=pauses,

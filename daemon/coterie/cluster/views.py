@@ -61,12 +61,23 @@ class PauseView:
 
 
 @dataclass(frozen=True, slots=True)
+class PersonView:
+    """A user of a forge, on whose behalf the member `vouched_by` acted."""
+
+    host: str
+    id: str
+    login: str
+    vouched_by: str
+
+
+@dataclass(frozen=True, slots=True)
 class JobView:
     """A job of a run. Times are RFC 3339 in UTC, with milliseconds. `peer` is the machine that runs or ran the job.
 
     `kept_from` is the earlier run whose result a rerun reused. If no member may run the job, `refused_by` gives the
     reasons of the members with the `work` role. If the job is waiting only for approval, `approvers` lists the peers
-    that can approve it. `approval` contains the approver's name and comment.
+    that can approve it, and users and teams as `user:HOST/ID/LOGIN` and `team:HOST/ORG/SLUG`. `approval` contains the
+    approver's name and comment.
     """
 
     id: str
@@ -100,6 +111,8 @@ class JobView:
     """Whether the job failed with `continue-on-error`, so that it does not fail the run."""
     name: str = ""
     """The name to show: the job's evaluated `name` after those of its callers, or else its ID."""
+    decided_by: PersonView | None = None
+    """The person who approved or rejected the job."""
     has_failed: bool = field(default=False, init=False)
     """Whether the job failed or timed out. The status of a job that timed out is `cancelled`."""
 
@@ -152,6 +165,9 @@ class RunView:
     """False for the request to approve a fork's commit, and for the runs of a rejected commit."""
     is_shadow: bool = False
     """Whether it is a trial run beside the forge's own run of the same commit."""
+    person: PersonView | None = None
+    """The person who dispatched or reran it."""
+    cancelled_by_person: PersonView | None = None
     schema: Literal["coterie.run/1"] = "coterie.run/1"
 
     def __post_init__(self) -> None:
@@ -511,6 +527,7 @@ class EnvironmentView:
     tags: tuple[str, ...]
     approvers: tuple[str, ...]
     protected: bool | None = None
+    prevent_self_review: bool = False
     is_shared: bool = False
     is_orphaned: bool = False
     closes: tuple[str, ...] = ()

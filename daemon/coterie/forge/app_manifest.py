@@ -91,7 +91,9 @@ class ManifestFlow:
             "url": f"{self.api.host.web}/{self.organization}",
             "redirect_url": f"{self._url}/created",
             "public": False,
-            "default_permissions": PERMISSIONS | ({runner_scope: "write"} if self.has_runners else {}),
+            "default_permissions": PERMISSIONS
+            | ({"members": "read"} if self.organization else {})
+            | ({runner_scope: "write"} if self.has_runners else {}),
         }
         action = html.escape(f"{_get_settings_url(self.api.host, self.organization)}/apps/new?state={self._state}")
         return (

@@ -311,6 +311,7 @@ class RunRowDocument(TypedDict):
     commit_url: NotRequired[str]
     pull_request_url: NotRequired[str]
     requested_by: NotRequired[str]
+    person: NotRequired[str]
     inputs: NotRequired[dict[str, str] | None]
     breakage: NotRequired[BreakageDocument | None]
     schema: Literal["coterie.run-row/1"]
@@ -570,6 +571,13 @@ class PauseDocument(TypedDict):
     command: str
 
 
+class PersonDocument(TypedDict):
+    host: str
+    id: str
+    login: str
+    vouched_by: str
+
+
 class JobDocument(TypedDict):
     id: str
     job: str
@@ -596,6 +604,7 @@ class JobDocument(TypedDict):
     placement_note: NotRequired[str]
     is_tolerated: NotRequired[bool]
     name: NotRequired[str]
+    decided_by: NotRequired[PersonDocument | None]
     has_failed: NotRequired[bool]
 
 
@@ -628,6 +637,8 @@ class RunDocument(TypedDict):
     duplicate_of: NotRequired[str | None]
     can_rerun: NotRequired[bool]
     is_shadow: NotRequired[bool]
+    person: NotRequired[PersonDocument | None]
+    cancelled_by_person: NotRequired[PersonDocument | None]
     schema: Literal["coterie.run/1"]
 
 
@@ -870,6 +881,7 @@ class EnvironmentDocument(TypedDict):
     tags: list[str]
     approvers: list[str]
     protected: NotRequired[bool | None]
+    prevent_self_review: NotRequired[bool]
     is_shared: NotRequired[bool]
     is_orphaned: NotRequired[bool]
     closes: NotRequired[list[str]]

@@ -10,8 +10,7 @@ from coterie_protocols.formats.commit_ids import COMMIT_ID
 from coterie_protocols.replica.queries.runs import RunQueries
 from coterie_protocols.replica.replica import Replica
 from coterie_protocols.results import is_withdrawal
-from coterie_protocols.scheduling.approval import APPROVAL_FILE, APPROVAL_JOB
-from coterie_protocols.scheduling.reruns import is_fork_request
+from coterie_protocols.scheduling.approval import APPROVAL_FILE, APPROVAL_JOB, is_fork_request
 from coterie_protocols.scheduling.run import Run
 from coterie_protocols.workflow.document import decode_submission_untrusted
 

@@ -31,6 +31,7 @@ from coterie.ports.tasks import Launcher, Logs, Runner
 from coterie.system.changes import ChangeNotifier
 from coterie_protocols.clock.event import Event
 from coterie_protocols.clock.ops import Claim, Note, Register, Role, RunId, Submit, Unregister
+from coterie_protocols.clock.people import Person
 from coterie_protocols.clock.transitions import Transition
 from coterie_protocols.effects import (
     Broadcast,
@@ -386,14 +387,14 @@ class Peer:
             lambda request_id: TransitionsObserved(request_id, tuple(transitions), tuple(runs), note, plan)
         )
 
-    async def cancel(self, run: RunId, reason: str) -> RunId:
+    async def cancel(self, run: RunId, reason: str, person: Person | None = None) -> RunId:
         """Request the cancellation of a run. Raise UserError on failure."""
-        await self._requests.request(lambda request_id: RunCancelled(request_id, run, reason))
+        await self._requests.request(lambda request_id: RunCancelled(request_id, run, reason, person))
         return run
 
-    async def decide(self, run: RunId, task: str, reject: bool, comment: str) -> None:
+    async def decide(self, run: RunId, task: str, reject: bool, comment: str, person: Person | None = None) -> None:
         """Approve a task that is waiting for approval, or fail it if `reject` is true. Raise UserError on failure."""
-        await self._requests.request(lambda request_id: ApprovalDecided(request_id, run, task, reject, comment))
+        await self._requests.request(lambda request_id: ApprovalDecided(request_id, run, task, reject, comment, person))
 
     async def register(self, op: Register | Unregister) -> None:
         """Register or unregister a workflow, and return once that is durable. Raise UserError on failure."""

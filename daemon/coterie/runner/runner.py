@@ -36,6 +36,7 @@ from coterie_protocols.scheduling.long_outputs import resolve_long_outputs, spli
 from coterie_protocols.scheduling.step_records import JobSteps, decode_steps_untrusted
 from coterie_protocols.scheduling.task_facts import get_job_tags
 from coterie_protocols.stimuli import TaskResult
+from coterie_protocols.workflow.environments import accepts_approval
 from coterie_protocols.workflow.job_authority import get_planned_authority
 from coterie_protocols.workflow.model import Expr, Submission
 from coterie_protocols.workflow.repository_scope import scope_tasks
@@ -305,13 +306,15 @@ class _TaskObserver:
 
 
 def complete_task(task: StartTask, submission: Submission, blobs: Blobs) -> StartTask:
-    """Add the long outputs of a task's needs, and ignore an approval by a peer that the plan does not name.
+    """Add the long outputs of a task's needs, and ignore an approval that the plan does not allow.
 
     The gate of a called job is written by a worker, which could name itself.
     """
     read_steps, approvers = partial(_read_step_records, blobs), submission.approvers
     needs = {need: resolve_long_outputs(result, read_steps) for need, result in task.needs.items()}
-    approved = tuple(name for name in task.approved if name not in approvers or task.approver in approvers[name])
+    approved = tuple(
+        name for name in task.approved if name not in approvers or accepts_approval(approvers[name], task, submission)
+    )
     return replace(task, needs=needs, approved=approved)
 
 

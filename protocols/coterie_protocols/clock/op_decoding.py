@@ -63,6 +63,7 @@ from coterie_protocols.clock.ops import (
     Unknown,
     Unregister,
 )
+from coterie_protocols.clock.people import parse_person_untrusted
 from coterie_protocols.clock.placement_encoding import parse_placement_untrusted
 from coterie_protocols.clock.submission_decoding import (
     parse_expand_untrusted,
@@ -152,9 +153,10 @@ def _parse_set_roles(fields: Fields) -> SetRoles:
     seq, last, keep = _parse_log_position(fields)
     after = fields.items("after", SUPERSEDED_ROLE_OPS_MAX, event_cid_from_text_untrusted)
     certificate = None if fields.raw("certificate") is None else parse_certificate_untrusted(fields.raw("certificate"))
-    return SetRoles(
-        decode_peer_id_untrusted(fields.raw("member")), _parse_roles(fields), seq, last, after, keep, certificate
-    )
+    roles = _parse_roles(fields)
+    if fields.raw("vouch") is True:
+        roles = tuple(sorted((*roles, "vouch")))
+    return SetRoles(decode_peer_id_untrusted(fields.raw("member")), roles, seq, last, after, keep, certificate)
 
 
 def _parse_log_position(fields: Fields) -> tuple[int, Cid | None, frozenset[bytes]]:
@@ -321,6 +323,7 @@ def _parse_done(fields: Fields) -> Done:
         steps=blob_cid_from_text_untrusted(fields.raw("steps")) if fields.has("steps") else None,
         inputs=inputs if isinstance(inputs := fields.raw("inputs"), str) else "",
         after_cancel=fields.raw("after_cancel") is True,
+        person=parse_person_untrusted(fields),
     )
 
 
@@ -331,6 +334,7 @@ def _parse_cancel(fields: Fields) -> Cancel:
         task=fields.text("task") if fields.has("task") else "",
         waiting=fields.has("waiting") and fields.flag("waiting"),
         force=fields.raw("force") is True,
+        person=parse_person_untrusted(fields),
     )
 
 

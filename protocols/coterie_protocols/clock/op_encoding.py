@@ -32,6 +32,7 @@ from coterie_protocols.clock.ops import (
     Unknown,
     Unregister,
 )
+from coterie_protocols.clock.people import person_to_fields
 from coterie_protocols.clock.placement_encoding import large_inputs_to_value, placement_to_value
 from coterie_protocols.clock.provenance import provenance_to_value
 from coterie_protocols.clock.transitions import Observe, forge_order_to_value, transitions_to_value
@@ -92,7 +93,8 @@ def op_to_value(op: Op) -> dict[str, Value]:
             return {
                 "op": "role",
                 "member": op.member,
-                "roles": list(op.roles),
+                "roles": [role for role in op.roles if role != "vouch"],
+                **({"vouch": True} if "vouch" in op.roles else {}),
                 **_log_position_to_value(op),
                 **({"after": list(op.supersedes)} if op.supersedes else {}),
                 **({"certificate": certificate_to_value(op.certificate)} if op.certificate else {}),
@@ -128,6 +130,7 @@ def op_to_value(op: Op) -> dict[str, Value]:
                 **({"task": op.task} if op.task else {}),
                 **({"waiting": True} if op.waiting else {}),
                 **({"force": True} if op.force else {}),
+                **person_to_fields(op.person),
             }
         case Expand():
             return {
@@ -257,6 +260,7 @@ def _submit_to_value(op: Submit) -> dict[str, Value]:
         **({"order": op.order} if op.order else {}),
         **({"large": large_inputs_to_value(op.large_inputs)} if op.large_inputs else {}),
         **({"forge": forge_order_to_value(op.forge_order)} if op.forge_order else {}),
+        **person_to_fields(op.person),
     }
 
 
@@ -336,4 +340,5 @@ def _done_to_value(op: Done) -> dict[str, Value]:
         **({"steps": op.steps} if op.steps else {}),
         **({"inputs": op.inputs} if op.inputs else {}),
         **({"after_cancel": True} if op.after_cancel else {}),
+        **person_to_fields(op.person),
     }

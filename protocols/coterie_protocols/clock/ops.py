@@ -10,6 +10,7 @@ from typing import Final, Literal
 from coterie_protocols.clock.decisions import Decision, Discard, SetVoters
 from coterie_protocols.clock.job_files import Artifact as Artifact
 from coterie_protocols.clock.job_files import Cache as Cache
+from coterie_protocols.clock.people import Person
 from coterie_protocols.clock.placement import PlacementRecord
 from coterie_protocols.clock.submission import EXECUTION_GUARANTEES as EXECUTION_GUARANTEES
 from coterie_protocols.clock.submission import RULES_V2 as RULES_V2
@@ -37,8 +38,9 @@ from coterie_protocols.names import Placement as Placement
 from coterie_protocols.names import RunId as RunId
 from coterie_protocols.names import Status as Status
 
-Role = Literal["admin", "submit", "work", "observe"]
+Role = Literal["admin", "submit", "work", "observe", "vouch"]
 ROLES: Final[frozenset[str]] = frozenset({"admin", "submit", "work", "observe"})
+"""The roles that an invitation can grant. Only a role change grants `vouch`, in a key that older peers ignore."""
 
 OPS_MAX = 64
 NEEDS_MAX = 512
@@ -233,6 +235,8 @@ class Done:
     steps: Cid | None = None
     inputs: str = ""
     after_cancel: bool = False
+    person: Person | None = None
+    """The person who approved or rejected a gate."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -248,6 +252,7 @@ class Cancel:
     task: str = ""
     waiting: bool = False
     force: bool = False
+    person: Person | None = None
 
 
 MissedRunPolicy = Literal["skip", "latest", "all"]

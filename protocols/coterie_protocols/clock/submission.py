@@ -4,6 +4,7 @@ from collections.abc import Mapping
 from dataclasses import dataclass, field
 from typing import Final, Literal, NamedTuple
 
+from coterie_protocols.clock.people import Person
 from coterie_protocols.clock.placement import LargeInput
 from coterie_protocols.clock.provenance import Provenance
 from coterie_protocols.names import RELEASE_LABEL, Cid, Placement, RunId
@@ -198,6 +199,8 @@ class Submit:
     """
     large_inputs: tuple[LargeInput, ...] = ()
     forge_order: ForgeOrder | None = None
+    person: Person | None = None
+    """The person who asked for this rerun or dispatch."""
 
     @property
     def is_debug(self) -> bool:

@@ -28,6 +28,7 @@ from coterie_protocols.clock.ops import (
     TaskSpec,
     TriggerKey,
 )
+from coterie_protocols.clock.people import parse_person_untrusted
 from coterie_protocols.clock.placement_encoding import parse_large_inputs_untrusted
 from coterie_protocols.clock.provenance import parse_provenance_untrusted
 from coterie_protocols.clock.submission import PAUSE_S_MAX, TaskRole
@@ -71,6 +72,7 @@ def parse_submit_untrusted(fields: Fields) -> Submit:
         order=fields.lenient_integer("order", 0, MS_MAX),
         large_inputs=parse_large_inputs_untrusted(fields),
         forge_order=parse_forge_order_untrusted(fields.raw("forge")) if fields.has("forge") else None,
+        person=parse_person_untrusted(fields),
     )
 
 

@@ -30,6 +30,7 @@ from coterie_protocols.replica.event_log import EventLog
 from coterie_protocols.replica.finality.finalizer import Finalizer
 from coterie_protocols.replica.member_requests import MemberRequest, MemberRequests
 from coterie_protocols.replica.reaction import Reaction
+from coterie_protocols.replica.versions import MemberVersions
 from coterie_protocols.scheduling.approval import format_decision
 from coterie_protocols.scheduling.chains import OutdatedTransition
 from coterie_protocols.scheduling.notes import is_pause_note
@@ -84,6 +85,7 @@ class LocalRequests:
         members: MemberRequests,
         drain: DrainController,
         finalizer: Finalizer,
+        versions: MemberVersions,
     ) -> None:
         self._me = me
         self._state = state
@@ -93,6 +95,7 @@ class LocalRequests:
         self._members = members
         self._drain = drain
         self._finalizer = finalizer
+        self._versions = versions
         self._queued: list[LocalRequest] = []
 
     def enqueue(self, request: LocalRequest, reaction: Reaction) -> None:
@@ -139,7 +142,7 @@ class LocalRequests:
         if isinstance(op, Submit):
             op = self._finalizer.apply_rules(op, reaction.now.wall_ms)
         try:
-            _check(op, self._me, self._state, self._scheduler.get_name)
+            self._check(op)
         except UserError as error:
             reaction.effects.append(Reply(request.request, None, error))
             return
@@ -157,9 +160,14 @@ class LocalRequests:
         run = compute_run_id(event.cid, 0) if isinstance(op, Submit) else op.run if isinstance(op, Cancel) else None
         reaction.effects.append(Reply(request.request, run))
 
+    def _check(self, op: RequestOp | Observe) -> None:
+        if isinstance(op, Submit | Cancel) and op.person is not None:
+            self._versions.require_voucher()
+        _check(op, self._me, self._state, self._scheduler.get_name)
+
     def _record_transitions(self, request: TransitionsObserved, reaction: Reaction) -> None:
         """Write the runs and then the observation, so that no peer knows a transition but lacks one of its runs."""
-        state, now = self._state, reaction.now
+        now = reaction.now
         observation: tuple[Observe | Note, ...] = (Observe(request.transitions), *filter(None, [request.note]))
         lacks_quorum = self._scheduler.confirmations.lacks_quorum(now.monotonic)
         runs = [
@@ -169,7 +177,7 @@ class LocalRequests:
         try:
             parents = self._find_parent_events(request.transitions)
             for op in (*(self._finalizer.apply_rules(op, now.wall_ms) for op in runs), *observation):
-                _check(op, self._me, state, self._scheduler.get_name)
+                self._check(op)
         except UserError as error:
             reaction.effects.append(Reply(request.request, None, error))
             return
@@ -216,6 +224,8 @@ class LocalRequests:
     def _record_approval(self, request: ApprovalDecided, reaction: Reaction) -> None:
         """Claim a task that is waiting for approval, either to run its job or to record the rejection."""
         try:
+            if request.person is not None:
+                self._versions.require_voucher()
             claim = self._scheduler.claimer.approve(request)
         except UserError as error:
             reaction.effects.append(Reply(request.request, None, error))
@@ -225,7 +235,9 @@ class LocalRequests:
         own_claim = None if run is None else run.get_task_state(request.task, self._state.authority).claim
         if request.reject and own_claim is not None:
             now_ms = reaction.now.wall_ms
-            result = TaskResult("failure", started_ms=now_ms, ended_ms=now_ms, reason=format_decision(request))
+            result = TaskResult(
+                "failure", started_ms=now_ms, ended_ms=now_ms, reason=format_decision(request), person=request.person
+            )
             self._event_log.write(build_result_ops(own_claim, result), reaction)
             for event in self._write_results(request.run, {request.task: result}, reaction):
                 self._event_log.announce_together([event])
@@ -268,8 +280,8 @@ def _build_op(request: RunSubmitted | RunCancelled | RegistrationChanged | NoteW
         case RunCancelled():
             run, reason = state.run(request.run), truncate_reason(request.reason)
             if run is not None and run.get_cancel_op(state.authority) is not None:
-                return run.build_forced_cancel(reason)
-            return Cancel(request.run, reason)
+                return replace(run.build_forced_cancel(reason), person=request.person)
+            return Cancel(request.run, reason, person=request.person)
         case RegistrationChanged():
             return request.op
         case NoteWritten():
@@ -309,7 +321,7 @@ def _require_valid(op: Op) -> None:
 def _require_ownership(op: RequestOp | Observe, me: PeerId, state: State, get_name: Callable[[PeerId], str]) -> None:
     """Raise NotAllowed if the run or workflow belongs to another member and this peer may not change it."""
     owners, subject, extra_hint = tuple[PeerId, ...](), "", ""
-    if isinstance(op, Cancel) and (run := state.run(op.run)) is not None:
+    if isinstance(op, Cancel) and op.person is None and (run := state.run(op.run)) is not None:
         owners, subject = state.get_owners(run), f"run {run.id} was submitted"
     elif isinstance(op, Register | Unregister) and (registration := state.registrations.get(op.name)) is not None:
         owners = () if op.shared or registration.op.shared else (registration.header.author,)

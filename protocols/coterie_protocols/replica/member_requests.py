@@ -122,6 +122,8 @@ class MemberRequests:
         member = request.member
         if member == self.me:
             raise UserError("a machine cannot change its own roles", "run the command on another admin's machine")
+        if request.roles == {"vouch"}:
+            raise UserError("`vouch` cannot be a member's only role", "add the roles submit and work")
         after = self.state.authority.get_role_changes(member)
         if len(after) > SUPERSEDED_ROLE_OPS_MAX:
             raise UserError(

@@ -217,7 +217,15 @@ class Replica:
             self._event_exchange.request_events,
         )
         self._requests = LocalRequests(
-            self.me, self.state, self.scheduler, self.starter, self._event_log, members, self._drain, self._finalizer
+            self.me,
+            self.state,
+            self.scheduler,
+            self.starter,
+            self._event_log,
+            members,
+            self._drain,
+            self._finalizer,
+            self._versions,
         )
         self._state_transfer = StateTransfer(
             self.clock,

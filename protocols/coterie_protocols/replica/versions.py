@@ -7,11 +7,13 @@ member is offline. A run keeps the rules under which it was submitted.
 from dataclasses import dataclass
 
 from coterie_protocols.clock.ops import RULES_V2, RULES_V3, Note
+from coterie_protocols.errors import NotAllowed
 from coterie_protocols.identity import PeerId
 from coterie_protocols.presence.presence import Presence
 from coterie_protocols.scheduling.notes import VERSIONS_TOPIC
 from coterie_protocols.scheduling.state import State
-from coterie_protocols.sync.messages import FINALITY_VERSION, TRANSITIONS_VERSION
+from coterie_protocols.scheduling.vouching import may_vouch
+from coterie_protocols.sync.messages import FINALITY_VERSION, PEOPLE_VERSION, TRANSITIONS_VERSION
 
 
 @dataclass(slots=True)
@@ -42,6 +44,16 @@ class MemberVersions:
     def can_confirm(self, voter: PeerId) -> bool:
         """Return whether a voter's release confirms transitions. A former member takes no part in decisions."""
         return voter not in self.state.members or not self.is_outdated(voter, TRANSITIONS_VERSION)
+
+    def require_voucher(self) -> None:
+        """Raise NotAllowed unless this peer may act on behalf of people. The error is fit for them to read."""
+        if not may_vouch(self.me, self.state.authority):
+            raise NotAllowed(
+                "this machine may not act on behalf of people",
+                "an admin can add `vouch` to its roles with `coterie peer role`",
+            )
+        if self.find_outdated(PEOPLE_VERSION):  # they would ignore a person's cancellation, and fail an approved job
+            raise NotAllowed("people can act only once every member runs 0.4.0 or later", "see: coterie doctor")
 
     def get_rules_version(self) -> int:
         """Return the version of the rules for a run that is submitted now."""

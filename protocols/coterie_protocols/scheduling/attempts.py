@@ -1,7 +1,8 @@
 """Describes an attempt at a task from the clock alone, so that any member can evaluate it as its holder does."""
 
 from coterie_protocols.effects import StartTask
-from coterie_protocols.scheduling.approval import get_approval, get_gate
+from coterie_protocols.scheduling.approval import get_approval, get_approver, get_gate
+from coterie_protocols.scheduling.requesters import get_person, list_all_initiators
 from coterie_protocols.scheduling.reruns import get_run_attempt
 from coterie_protocols.scheduling.run import Run
 from coterie_protocols.scheduling.run_numbers import get_first_run
@@ -37,7 +38,9 @@ def describe_attempt(state: State, run: Run, claim: ClaimRecord) -> StartTask:
         gate=get_gate(spec) is not None,
         owners=tuple(dict.fromkeys((*state.get_owners(run), *list_requesters(op)))),
         fencing_token=None if grant is None else grant.position,
-        approver=None if approval is None else approval[1].header.author,
+        approver=get_approver(run, task, authority),
+        person=get_person(run, state),
+        initiators=() if approval is None else list_all_initiators(run, state),
         first_run=get_first_run(run),
         role=spec.role,
         callers=run.get_callers(spec),

@@ -14,12 +14,13 @@ from coterie_protocols.identity import PeerId
 from coterie_protocols.presence.announcer import NO_WORKERS, WorkerTags
 from coterie_protocols.priority_queue import compute_aged_priority
 from coterie_protocols.resources import NO_RESOURCES, Resources
-from coterie_protocols.scheduling.approval import check_decision, format_decision
+from coterie_protocols.scheduling.approval import check_decision
 from coterie_protocols.scheduling.candidates import Candidates
 from coterie_protocols.scheduling.held_claims import HeldClaims
 from coterie_protocols.scheduling.leases import Leases
 from coterie_protocols.scheduling.open_tasks import OpenTask, OpenTasks, TaskKey
 from coterie_protocols.scheduling.placement import record_placement
+from coterie_protocols.scheduling.requesters import list_all_initiators
 from coterie_protocols.scheduling.resource_budget import ResourceBudget
 from coterie_protocols.scheduling.run import Run
 from coterie_protocols.scheduling.settings import MemberLimits
@@ -273,13 +274,14 @@ class Claimer:
     def approve(self, request: ApprovalDecided) -> Claim:
         """Claim a gate to record the user's decision. Raise UserError if that is not possible."""
         me, state = self.candidates.me, self.candidates.state
-        check_decision(state.run(request.run), request.task, me, state.authority)
+        run = state.run(request.run)
+        check_decision(run, request, me, state.authority, list_all_initiators(run, state) if run else ())
         claim = self.claim_immediately((request.run, request.task))
         if claim is None:
             hint = f"check the run's status and try again in a moment: coterie workflow status {request.run}"
             raise TryLater(f"{request.task} is not currently waiting for approval", hint)
         if not request.reject:
-            self.held.approvals[request.run, request.task, claim.attempt] = format_decision(request)
+            self.held.approvals[request.run, request.task, claim.attempt] = request
         return claim
 
     def _may_claim(self) -> bool:

@@ -42,7 +42,7 @@ from coterie_protocols.effects import Effect, StartTask, StopCause, StopTask
 from coterie_protocols.encoding import Cid
 from coterie_protocols.identity import PeerId
 from coterie_protocols.presence.router import Router
-from coterie_protocols.scheduling.approval import get_gate
+from coterie_protocols.scheduling.approval import format_decision, get_gate
 from coterie_protocols.scheduling.attempts import describe_attempt
 from coterie_protocols.scheduling.candidates import Candidates
 from coterie_protocols.scheduling.claim_acks import AwaitedAcks
@@ -52,7 +52,7 @@ from coterie_protocols.scheduling.task import ClaimRecord
 from coterie_protocols.scheduling.task_inputs import InputHasher
 from coterie_protocols.scheduling.task_results import PredeterminedResults, abandon_claim, build_result_ops
 from coterie_protocols.scheduling.workers import is_for_workers
-from coterie_protocols.stimuli import TaskEnded, TaskResult
+from coterie_protocols.stimuli import ApprovalDecided, TaskEnded, TaskResult
 from coterie_protocols.sync.messages import ClaimAck
 
 
@@ -90,8 +90,8 @@ class HeldClaims(Mapping[Cid, HeldClaim]):
         self._state = candidates.state
         self._results = results
         self._held: dict[Cid, HeldClaim] = {}
-        self.approvals: dict[tuple[str, str, int], str] = {}
-        """The formatted decision for each attempt that was approved on this machine."""
+        self.approvals: dict[tuple[str, str, int], ApprovalDecided] = {}
+        """The decision for each attempt that was approved on this machine."""
 
     def __getitem__(self, claim: Cid) -> HeldClaim:
         return self._held[claim]
@@ -331,5 +331,5 @@ class HeldClaims(Mapping[Cid, HeldClaim]):
         spec = None if run is None else run.specs.get(held.key[1])
         if result is None or result.status != "success" or spec is None or get_gate(spec) is None:
             return result
-        decision_text = self.approvals.get((*held.key, held.claim.op.attempt))
-        return None if decision_text is None else replace(result, reason=decision_text)
+        decision = self.approvals.get((*held.key, held.claim.op.attempt))
+        return None if decision is None else replace(result, reason=format_decision(decision), person=decision.person)

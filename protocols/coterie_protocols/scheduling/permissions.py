@@ -13,6 +13,7 @@ from coterie_protocols.identity import PeerId
 from coterie_protocols.membership.authority import Authority
 from coterie_protocols.scheduling.automatic_cancels import AutomaticCancels
 from coterie_protocols.scheduling.registrations import RegistrationIndex
+from coterie_protocols.scheduling.vouching import get_vouched_person
 
 
 def may_change(peer: PeerId, owners: Collection[PeerId], authority: Authority) -> bool:
@@ -39,6 +40,7 @@ class RunPermissions:
         return (
             not authority.uses_current_rules(header)
             or authority.had_role(header, "admin")
+            or get_vouched_person(header, op, authority) is not None
             or header.author in self.get_owners(*run, authority)
             or self.automatic_cancels.is_justified(header, op, run)
         )

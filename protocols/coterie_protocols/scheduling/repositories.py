@@ -67,6 +67,8 @@ class Repository:
     """`true` if an added repository serves the `pull_request_target` event."""
     default_permissions: str = ""
     """`write` if the token of a job without `permissions` can write."""
+    comment_commands: str = ""
+    """The Unix time in milliseconds since which comments on pull requests can be commands."""
 
     @property
     def bound_name(self) -> str:
@@ -85,9 +87,8 @@ class Repository:
 
     def with_options_of(self, other: "Repository") -> "Repository":
         """Return this record with those fields of `other` that users choose, and the host does not report."""
-        return replace(
-            self, pull_request_target=other.pull_request_target, default_permissions=other.default_permissions
-        )
+        options = ("pull_request_target", "default_permissions", "comment_commands")
+        return replace(self, **{name: getattr(other, name) for name in options})
 
     def build_provenance(self) -> Provenance:
         """Return the provenance of a run whose commit no poller has vouched for."""

@@ -11,7 +11,7 @@ from dataclasses import replace
 from coterie_protocols.clock.ops import Done, Rerun, Submit, TaskSpec
 from coterie_protocols.membership.authority import Authority
 from coterie_protocols.results import expand_with_dependents
-from coterie_protocols.scheduling.approval import APPROVAL_FILE, get_gate
+from coterie_protocols.scheduling.approval import get_gate, is_fork_request
 from coterie_protocols.scheduling.notes import is_authorized_poller
 from coterie_protocols.scheduling.reserved_tasks import reserve_tasks
 from coterie_protocols.scheduling.run import Run
@@ -144,11 +144,6 @@ def is_faithful_rerun(run: Run, state: State) -> bool:
                 return False
         run = previous
     return True
-
-
-def is_fork_request(run: Run) -> bool:
-    """Return whether a run is a poller's request to approve a fork's commit. Pollers ignore its reruns."""
-    return run.origin is not None and run.origin.trigger_key is not None and run.origin.file[1] == APPROVAL_FILE
 
 
 def _describe_work(op: Submit) -> tuple[object, ...]:

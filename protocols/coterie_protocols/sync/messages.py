@@ -52,6 +52,8 @@ TRANSITIONS_VERSION: Final = 6
 """The announcement version of release 0.4.0, whose members have the events of repositories confirmed."""
 UNTRUSTED_CODE_VERSION: Final = 6
 """The first version that restricts Dependabot's runs and has the strict sandbox."""
+PEOPLE_VERSION: Final = 6
+"""The first version that accepts a member's word about a person."""
 VERSION: Final = 6
 GROUP_KEY_BYTES: Final = 16
 DISK: Final = "disk"

@@ -7,7 +7,7 @@ from typing import Final
 from coterie_protocols.errors import BadMessage
 from coterie_protocols.fields import Fields
 from coterie_protocols.names import PeerId
-from coterie_protocols.scheduling.approval import APPROVERS_MAX
+from coterie_protocols.scheduling.approval import APPROVERS_MAX, join_approvers, split_approvers
 from coterie_protocols.workflow.filter_pattern import PATTERN_CHARS_MAX, find_including_pattern, validate_pattern
 
 PATTERNS_MAX: Final = 64
@@ -17,7 +17,7 @@ TAG_PREFIX: Final = "refs/tags/"
 
 @dataclass(frozen=True, slots=True)
 class EnvironmentRules:
-    """The protection rules of an environment: allowed branch and tag patterns, and the peers that can approve a job.
+    """The protection rules of an environment: allowed branch and tag patterns, and who can approve a job.
 
     If there are no patterns, all refs are allowed. If there are approvers, one of them must approve each job.
     Read `protected` through `is_protected`, which supplies the default.
@@ -27,6 +27,11 @@ class EnvironmentRules:
     tags: tuple[str, ...] = ()
     approvers: tuple[PeerId, ...] = ()
     protected: bool | None = None
+    prevent_self_review: bool = False
+
+    @property
+    def stored_approvers(self) -> tuple[PeerId, ...]:
+        return join_approvers(self.approvers, self.prevent_self_review)
 
     @property
     def restricts_refs(self) -> bool:
@@ -58,7 +63,7 @@ def serialize_rules(rules: Rules) -> dict[str, dict[str, list[str] | bool]]:
         name: {
             "branches": list(rule.branches),
             "tags": list(rule.tags),
-            "approvers": list(rule.approvers),
+            "approvers": list(rule.stored_approvers),
             **({} if rule.protected is None else {"protected": rule.protected}),
         }
         for name, rule in rules.items()
@@ -71,8 +76,9 @@ def parse_rules_untrusted(value: object) -> EnvironmentRules:
     branches, tags = (fields.strings(kind, PATTERNS_MAX, PATTERN_CHARS_MAX) for kind in ("branches", "tags"))
     for problem in filter(None, map(validate_pattern, (*branches, *tags))):
         raise BadMessage(f"environment: {problem}")
-    approvers = tuple(map(PeerId, fields.strings("approvers", APPROVERS_MAX)))
-    return EnvironmentRules(branches, tags, approvers, fields.flag("protected") if fields.has("protected") else None)
+    approvers, prevent_self_review = split_approvers(tuple(map(PeerId, fields.strings("approvers", APPROVERS_MAX))))
+    protected = fields.flag("protected") if fields.has("protected") else None
+    return EnvironmentRules(branches, tags, approvers, protected, prevent_self_review)
 
 
 def _format_allowed_refs(rule: EnvironmentRules) -> str:

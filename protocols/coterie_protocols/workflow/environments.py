@@ -3,13 +3,15 @@
 Source: docs.github.com, "Deployments and environments".
 """
 
-from collections.abc import Iterable, Mapping, Sequence
+from collections.abc import Collection, Iterable, Mapping, Sequence
 from dataclasses import replace
 
 from coterie_protocols.clock.ops import Submit, TaskSpec
+from coterie_protocols.clock.people import UNKNOWN_USER, Person
+from coterie_protocols.effects import StartTask
 from coterie_protocols.errors import InvalidWorkflow, UserError
 from coterie_protocols.names import PeerId, Placement
-from coterie_protocols.scheduling.approval import GATE_ENVIRONMENTS_MAX, Gate
+from coterie_protocols.scheduling.approval import GATE_ENVIRONMENTS_MAX, NO_SELF_REVIEW, Gate, is_initiator, is_listed
 from coterie_protocols.workflow.deferred_jobs import evaluate_call_arguments, plan_call
 from coterie_protocols.workflow.environment_rules import (
     Rules,
@@ -24,6 +26,7 @@ from coterie_protocols.workflow.run_options import will_run
 from coterie_protocols.workflow.secret_usage import ALL, find_secret_usage
 from coterie_protocols.workflow.static_contexts import build_static_contexts, build_strategy_context
 from coterie_protocols.workflow.task_specs import format_environment
+from coterie_protocols.workflow.trigger_filters import get_string_at
 
 
 def restrict_environments(submission: Submission, authority: JobAuthority) -> Submission:
@@ -57,6 +60,23 @@ def get_denial_reason(submission: Submission, job: PlannedJob, approved: Iterabl
     return reason or ""
 
 
+def accepts_approval(approvers: Collection[PeerId], task: StartTask, submission: Submission) -> bool:
+    """Return whether a task's approval satisfies an environment's stored list of approvers."""
+    is_denied = NO_SELF_REVIEW in approvers and is_self_review(task.approver, task.initiators, submission)
+    return is_listed(task.approver, approvers) and not is_denied
+
+
+def is_self_review(
+    approver: PeerId | Person | None, initiators: Collection[PeerId | Person], submission: Submission
+) -> bool:
+    """Return whether an approver started a run, or may have because the forge did not say who pushed."""
+    if isinstance(approver, Person):
+        actors = submission.git.actor, get_string_at(submission.payload, "workflow_run", "triggering_actor", "login")
+        if approver.id == submission.git.actor_id or {approver.login.lower(), UNKNOWN_USER} & {*map(str.lower, actors)}:
+            return True
+    return is_initiator(approver, initiators)
+
+
 def _build_failing_step(job: PlannedJob) -> Step:
     return Step("__closed", job.position, name="This run cannot use the job's environment", run="exit 1")
 
@@ -88,14 +108,15 @@ def build_gates(
         approvers = tuple(
             peer
             for peer in approvers_by_environment[names[0]]
-            if all(peer in approvers_by_environment[name] for name in names)
+            if peer != NO_SELF_REVIEW and all(peer in approvers_by_environment[name] for name in names)
         )
         if not approvers or len(names) > GATE_ENVIRONMENTS_MAX:
             message = f"{submission.plan.file}: the job {job.job} may use the environments {', '.join(names)}"
             raise InvalidWorkflow(
                 f"{message}, and no single peer can approve all of them", "specify a single environment for the job"
             )
-        gates[job.id] = Gate(names, approvers)
+        prevents_self_review = any(NO_SELF_REVIEW in approvers_by_environment[name] for name in names)
+        gates[job.id] = Gate(names, approvers, prevents_self_review=prevents_self_review)
     return gates
 
 

@@ -174,7 +174,9 @@ def derive_authority(
         cache_access=READ_CACHE_ACCESS if _is_low_trust(event, event_git) else cache_access_max,
         cache_access_max=cache_access_max,
         denied=denied,
-        approvers={name: rule.approvers for name, rule in rules.items() if rule.approvers and name not in denied},
+        approvers={
+            name: rule.stored_approvers for name, rule in rules.items() if rule.approvers and name not in denied
+        },
     )
 
 

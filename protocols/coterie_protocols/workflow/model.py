@@ -261,7 +261,7 @@ class Submission:
     - `variables` holds the configuration variables by environment. The environment "" applies to all jobs.
     - `secrets` has the same structure, sealed for the members.
     - `environments` maps each restricted environment to the reason why it is denied, or to "" if it requires approval.
-    - `approvers` has the peers that can approve each environment, for the jobs of called workflows.
+    - `approvers` has the stored list of approvers of each environment (see `approval.join_approvers`).
     - `shared_secrets` names the secrets, by environment, that are copies of shared secrets.
     """
 

@@ -76,7 +76,7 @@ def create_app(daemon: Daemon, services: ApiServices, uploads: Uploads, version:
     app.include_router(_build_stream_router(daemon))
     app.include_router(build_value_router(daemon, services.shared_values, "secrets"))
     app.include_router(build_value_router(daemon, services.shared_values, "variables"))
-    app.include_router(build_environment_router(daemon, services.shared_values))
+    app.include_router(build_environment_router(daemon, services.shared_values, services.people))
     report = None if services.network_reporter is None else services.network_reporter.report
     checks = HealthChecks(daemon, report, services.triggers, services.notifications, services.shared_values)
     app.include_router(build_check_router(checks))

@@ -16,6 +16,7 @@ from coterie.cluster.interface import Daemon
 from coterie.cluster.secrets.shared_service import SharedValueService
 from coterie.cluster.secrets.value_file import ValueKind
 from coterie.cluster.views import EnvironmentsView, EnvironmentView, ValuesView, ValueView
+from coterie.forge.people.actions import PersonActions
 from coterie_protocols.errors import UserError
 from coterie_protocols.workflow.secret_validation import DEPENDABOT_SCOPE
 from coterie_protocols.workflow.shared_values import SharedKind
@@ -61,7 +62,9 @@ def build_value_router(
     return router
 
 
-def build_environment_router(daemon: Daemon, sharing: SharedValueService | None) -> APIRouter:
+def build_environment_router(
+    daemon: Daemon, sharing: SharedValueService | None, people: PersonActions | None
+) -> APIRouter:
     """Create the routes under /v1/environments."""
     router = APIRouter()
 
@@ -74,7 +77,10 @@ def build_environment_router(daemon: Daemon, sharing: SharedValueService | None)
     @router.put("/v1/environments/{name}", **describe_response(EnvironmentView))
     async def set_environment(name: str, body: EnvironmentBody) -> Response:
         """Replace the rules of an environment. Responds once the change is durable."""
-        environment = EnvironmentView(name, body.repository, body.branches, body.tags, body.approvers, body.protected)
+        approvers = await people.resolve_approvers(body.approvers, body.repository) if people else body.approvers
+        environment = EnvironmentView(
+            name, body.repository, body.branches, body.tags, approvers, body.protected, body.prevent_self_review
+        )
         is_shared = _selects_shared(sharing, body.shared, "environment", body.repository, name, is_new=True)
         if is_shared or (body.shared is None and sharing and sharing.should_share_rules(body.repository, name)):
             return build_json_response(await _require(sharing).set_environment(environment))

@@ -35,6 +35,7 @@ from coterie.cli.render.output import colorize, print_json, print_message, print
 from coterie.cli.render.terminal_text import flatten_line
 from coterie.client.calls.client import Client
 from coterie.formats.documents import EnvironmentDocument
+from coterie_protocols.clock.people import name_forge_approver
 from coterie_protocols.errors import UserError
 
 
@@ -53,7 +54,7 @@ def environment() -> None:
     advice=("expected only one environment name", "use --branch PATTERN or --approver MEMBER for the rules"),
     epilog="""\b
 Example:   coterie environment set production --branch main --tag 'v*' --protected
-           coterie environment set production --branch main --approver anna --approver bert
+           coterie environment set production --branch main --approver desk --approver @acme/ops
 """,
 )
 @daemon_options
@@ -65,9 +66,11 @@ Example:   coterie environment set production --branch main --tag 'v*' --protect
     "--approver",
     "approvers",
     multiple=True,
-    metavar="MEMBER",
-    help="Require approval from this member, by name or ID. If repeated, any one of them can approve.",
+    metavar="NAME",
+    help="Require approval from this member, or from the forge's @LOGIN or @ORGANIZATION/TEAM. "
+    "If repeated, any one of them can approve.",
 )
+@click.option("--prevent-self-review", is_flag=True, help="Let nobody approve a run that they started or pushed.")
 @click.option(
     "--protected/--no-protected",
     default=None,
@@ -83,6 +86,7 @@ def set_(
     branches: tuple[str, ...],
     tags: tuple[str, ...],
     approvers: tuple[str, ...],
+    prevent_self_review: bool,
     protected: bool | None,
     name: str,
 ) -> None:
@@ -102,7 +106,8 @@ def set_(
         "branches": branches,
         "tags": tags,
         "approvers": approvers,
-        **({} if protected is None else {"protected": protected}),  # older daemons reject the key
+        **({} if protected is None else {"protected": protected}),  # older daemons reject these keys
+        **({"prevent_self_review": True} if prevent_self_review else {}),
     }
     document = client.set_environment(name, rules if shared is None else {**rules, "shared": shared})
     _report_rules(client, document, as_json)
@@ -159,7 +164,8 @@ def _format_refs(environment: EnvironmentDocument) -> str:
 
 
 def _format_approvers(environment: EnvironmentDocument, names: dict[str, str]) -> str:
-    return " or ".join(names.get(peer, shorten_peer_id(peer)) for peer in environment["approvers"])
+    listed = (name_forge_approver(item) or names.get(item, shorten_peer_id(item)) for item in environment["approvers"])
+    return " or ".join(listed) + (" (no self-review)" if environment.get("prevent_self_review") else "")
 
 
 @environment.command("list", epilog="Example:  coterie environment list")

@@ -106,11 +106,11 @@ def _warn_outdated_members(document: "RemovalDocument | RolesDocument") -> None:
 @click.command("role", epilog="Example:  coterie peer role laptop submit work")
 @daemon_options
 @text_argument("name")
-@click.argument("roles", nargs=-1, required=True, type=click.Choice(ROLES))
+@click.argument("roles", nargs=-1, required=True, type=click.Choice((*ROLES, "vouch")))
 def role(socket: Path | None, as_json: bool, name: str, roles: tuple[str, ...]) -> None:
     """Set the roles of the member NAME, replacing its current roles.
 
-    The new roles apply to everything it does from now on.
+    The new roles apply to everything it does from now on. With `vouch`, it can act on behalf of people, as admins can.
     """
     document = get_client(socket).set_roles(name, roles)
     if as_json:

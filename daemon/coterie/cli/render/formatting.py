@@ -95,8 +95,10 @@ def format_cancellation(run: "RunDocument", names: Mapping[str, str]) -> str:
     peer = run.get("cancelled_by")
     if not peer:
         return ""
-    text = f"cancelled by {names.get(peer) or shorten_peer_id(peer)} {format_age(run.get('cancelled_at'))}"
-    text += f": {reason}" if (reason := run.get("cancel_reason")) else ""
+    person = run.get("cancelled_by_person")
+    name = person["login"] if person else names.get(peer) or shorten_peer_id(peer)
+    text = f"cancelled by {name} {format_age(run.get('cancelled_at'))}"
+    text += f": {reason}" if (reason := run.get("cancel_reason")) and not person else ""
     return f"{text}; its jobs succeeded anyway" if run["status"] == "success" else text
 
 

@@ -30,7 +30,8 @@ def format_request(run: RunDocument, row: RunRowDocument | None) -> Iterator[str
     inputs = row["inputs"]
     if not inputs and not any(job.get("environments") for job in run["jobs"]):
         return
-    yield flatten_line(f"requested by {row.get('requested_by')}")
+    if requester := row.get("requested_by"):
+        yield flatten_line(f"requested by {requester}")
     if inputs is None:
         yield "inputs unknown: no reachable member has the run's plan"
     for name, value in (inputs or {}).items():

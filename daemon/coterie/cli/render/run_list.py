@@ -62,7 +62,7 @@ def describe_row(row: RunRowDocument) -> ListedRun:
         row.get("repository", ""),
         branch or row["tag"],
         row["title"],
-        row.get("actor") or row["submitter"],
+        row.get("person") or row.get("actor") or ("" if row.get("is_automatic") else row["submitter"]),
         row["event"],
         _format_progress(total - sum(row["jobs"].get(status, 0) for status in _UNFINISHED), total),
         row["submitted_at"],

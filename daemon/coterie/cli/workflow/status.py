@@ -102,7 +102,7 @@ def status(socket: Path | None, as_json: bool, run: str, everything: bool, log_f
         print_json({**document, **failure, **select_context(row), "steps": jobs})
         return
     context = (_describe_source(document, row), *format_request(document, row), *format_breakage(row))
-    print_run(explain_failures(document, jobs), map_peer_names(client.members()), context)
+    print_run(explain_failures(document, jobs), map_peer_names(client.members()), context, row)
     print_steps(document, jobs, everything)
     if any(is_failed_job(job["status"], job["reason"]) for job in document["jobs"]):
         print_failures(fetch_failed_steps(client, document, jobs), map_job_names(document))
@@ -139,17 +139,20 @@ def fetch_row(client: Client, run: RunDocument) -> RunRowDocument | None:
         return None  # older daemons have no summaries
 
 
-def print_run(run: RunDocument, names: Mapping[str, str], context: Sequence[str] = ()) -> None:
+def print_run(
+    run: RunDocument, names: Mapping[str, str], context: Sequence[str] = (), row: RunRowDocument | None = None
+) -> None:
     """Print a run, its `context`, its jobs and their failure reasons. `names` maps peer IDs to names."""
     run, names = sanitize_document(run), sanitize_document(names)
     elapsed = (
         f", took {format_duration(seconds_between(run['submitted_at'], run['ended_at']))}" if run["ended_at"] else ""
     )
-    submitter = (
-        f"by {names.get(run['submitter'], shorten_peer_id(run['submitter']))}"
-        if run["submitter"]
-        else "on this machine"
-    )
+    requester = names.get(run["submitter"], shorten_peer_id(run["submitter"]))
+    if person := run.get("person"):
+        requester = person["login"]
+    elif run.get("occasion") and row and "requested_by" in row:  # the submitter only relayed the event
+        requester = flatten_line(row["requested_by"])
+    submitter = " on this machine" if not run["submitter"] else f" by {requester}" if requester else ""
     event = format_trigger(run.get("occasion")) or run["event"]
     status = format_status(get_run_conclusion(run)) + format_finality(run)
     print_text(
@@ -158,7 +161,7 @@ def print_run(run: RunDocument, names: Mapping[str, str], context: Sequence[str]
             2,
         )
     )
-    details = f"{event} {submitter}, {format_age(run['submitted_at'])}{elapsed}"
+    details = f"{event}{submitter}, {format_age(run['submitted_at'])}{elapsed}"
     details += ", final" if run.get("finality") == "final" else ""
     print_text(f"  {colorize(wrap_to_terminal(details, 2), 'dim')}")
     for line in filter(None, context):

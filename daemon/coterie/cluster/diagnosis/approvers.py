@@ -5,6 +5,8 @@ from typing import Final, TypeVar
 
 from coterie.formats.humanize import format_names
 from coterie_protocols.clock.ops import Role
+from coterie_protocols.clock.people import name_forge_approver
+from coterie_protocols.names import PeerId
 
 NEW_APPROVERS_HINT: Final = "repeat `coterie environment set NAME` with its rules and a new `--approver MEMBER`"
 _APPROVER_ROLE: Final[Role] = "work"
@@ -14,7 +16,12 @@ Peer = TypeVar("Peer", bound=str)
 
 def select_remaining_approvers(approvers: Iterable[Peer], has_role: Callable[[Peer, Role], bool]) -> list[Peer]:
     """Return the approvers that can still approve. `has_role` is false for a peer that is not a member."""
-    return [peer for peer in approvers if has_role(peer, _APPROVER_ROLE)]
+    return [peer for peer in approvers if name_forge_approver(peer) or has_role(peer, _APPROVER_ROLE)]
+
+
+def name_approver(approver: str, get_member_name: Callable[[PeerId], str]) -> str:
+    """Return the name of the member, user or team in an entry of a list of approvers."""
+    return name_forge_approver(approver) or get_member_name(PeerId(approver))
 
 
 def format_lost_approvers(environments: Sequence[str]) -> str:

@@ -1,10 +1,13 @@
 """Describes a run's authority, and the members whose release would not enforce it."""
 
+from collections.abc import Sequence
+
 from coterie.formats.humanize import format_names
 from coterie_protocols.clock.ops import RunId
+from coterie_protocols.clock.people import Person
+from coterie_protocols.names import PeerId
 from coterie_protocols.replica.replica import Replica
-from coterie_protocols.scheduling.approval import get_gate
-from coterie_protocols.scheduling.reruns import is_fork_request
+from coterie_protocols.scheduling.approval import get_gate, is_fork_request
 from coterie_protocols.scheduling.run import Run
 from coterie_protocols.scheduling.task_facts import list_requesters
 from coterie_protocols.scheduling.trust import FORK_EVENTS, get_declared_origin
@@ -24,16 +27,22 @@ def explain_authority(replica: Replica, run: Run) -> str:
         if any(replica.members.may(peer, "work") for peer in older)
         else ""
     )
-    return f"{authority.describe()}{exception}; requested by {name_requesters(replica, run.id)}"
+    requested = f"; requested by {names}" if (names := name_requesters(replica, run.id)) else ""
+    return f"{authority.describe()}{exception}{requested}"
 
 
 def name_requesters(replica: Replica, run_id: RunId) -> str:
-    """Return the names of the members that asked for a run, or an empty string if the run is unknown."""
+    """Return the person or the members that asked for a run, or "" if it is unknown or a poller relayed it."""
     run = replica.runs.get(run_id)
     if run is None or run.submission is None:
         return ""
-    requesters = list_requesters(run.submission.op) or (run.submission.header.author,)
-    return format_names([replica.members.get_name(peer) for peer in requesters])
+    requesters = () if replica.runs.get_person(run) else list_requesters(run.submission.op)
+    return name_initiators(replica, requesters or replica.runs.list_initiators(run))
+
+
+def name_initiators(replica: Replica, initiators: Sequence[PeerId | Person]) -> str:
+    names = [item.login if isinstance(item, Person) else replica.members.get_name(item) for item in initiators]
+    return format_names(names) if names else ""
 
 
 def list_authority_warnings(replica: Replica, run: Run) -> tuple[str, ...]:

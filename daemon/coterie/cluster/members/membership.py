@@ -99,7 +99,7 @@ class MembershipService:
         member = find_member(self._replica, name)
         record, member_name = self._replica.members[member], self._replica.members.get_name(member)
         labels = self._replica.members.get_invited_labels(member)
-        invitation = self.invite(tuple(sorted(record.roles)), labels, 1, REPLACEMENT_VALID_S, member_name)
+        invitation = self.invite(tuple(sorted(record.roles - {"vouch"})), labels, 1, REPLACEMENT_VALID_S, member_name)
         removal = await self.remove(member, since, reason or "replaced by another machine")
         return ReplacementView(invitation.token, invitation.expires_at, removal)
 

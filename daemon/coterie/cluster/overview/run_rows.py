@@ -9,7 +9,7 @@ from typing import Final
 import trio
 
 from coterie.cluster.daemon_service import DaemonService
-from coterie.cluster.diagnosis.authority import name_requesters
+from coterie.cluster.diagnosis.authority import name_initiators
 from coterie.cluster.diagnosis.waiting import find_blocked_jobs
 from coterie.cluster.overview.breakages import Breakage
 from coterie.cluster.overview.commits import CommitInfo, read_commit, read_inputs
@@ -21,8 +21,6 @@ from coterie.cluster.views import RunView
 from coterie_protocols.errors import UserError
 from coterie_protocols.identity import PeerId
 from coterie_protocols.scheduling.run import Run
-from coterie_protocols.scheduling.task_facts import list_requesters
-from coterie_protocols.workflow.inputs import DISPATCH
 
 CONCURRENT_FETCHES_MAX: Final = 8
 PLAN_RETRY_S: Final = 5.0
@@ -116,6 +114,7 @@ class RunRowBuilder:
             commit_url=commit.url,
             pull_request_url=commit.pull_request_url,
             requested_by=self.name_requester(entry),
+            person=run.person.login if run.person else "",
         )
         if (
             run.ended_at is not None
@@ -129,11 +128,8 @@ class RunRowBuilder:
     def name_requester(self, entry: IndexEntry) -> str:
         """Name who asked for a run. Only the actor of a polled event is more than the submitter's word."""
         assert entry.run.submission is not None, "only submitted runs are listed"
-        op = entry.run.submission.op
-        if op.rerun is not None:  # it inherits the actor and the requester of its original
-            return self._replica.members.get_name(entry.origin.submitter)
-        is_polled = op.forge_order is not None and op.event != DISPATCH and not list_requesters(op)
-        return (self.get_commit(entry).actor if is_polled else "") or name_requesters(self._replica, entry.run.id)
+        initiators = self._replica.runs.list_initiators(entry.run)
+        return name_initiators(self._replica, initiators) or self.get_commit(entry).actor
 
     def get_inputs(self, entry: IndexEntry) -> dict[str, str] | None:
         """Return the run's inputs, or None if its plan is not stored locally."""

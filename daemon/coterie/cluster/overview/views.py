@@ -90,7 +90,9 @@ class RunRow:
     commit_url: str = ""
     pull_request_url: str = ""
     requested_by: str = ""
-    """The person whose push or other event started the run, or the member that submitted, dispatched or reran it."""
+    """The person whose push or other event started the run, or who submitted, dispatched or reran it."""
+    person: str = ""
+    """The login of the person on whose behalf a member dispatched or reran it."""
     inputs: Mapping[str, str] | None = None
     """The inputs, including defaults. Null in lists, and while no reachable member has the run's plan."""
     breakage: BreakageView | None = None

@@ -1,6 +1,6 @@
 """Environment protection rules, and the approvals that this machine can give."""
 
-from collections.abc import Iterator
+from collections.abc import Callable, Iterator
 from dataclasses import dataclass
 from typing import Final
 
@@ -10,10 +10,12 @@ from coterie.cluster.secrets.environment_store import EnvironmentStore
 from coterie.cluster.view_builders import explain_lost_approvers, find_task_specs, format_run_command, name_approvers
 from coterie.cluster.views import EnvironmentView
 from coterie.peer.peer import Peer
+from coterie_protocols.clock.ops import TaskSpec
+from coterie_protocols.clock.people import Person, name_forge_approver
 from coterie_protocols.errors import NotAllowed, NotFound, TryLater, UserError
 from coterie_protocols.identity import PeerId
 from coterie_protocols.replica.replica import Replica
-from coterie_protocols.scheduling.approval import APPROVAL_FILE
+from coterie_protocols.scheduling.approval import APPROVAL_FILE, Gate
 from coterie_protocols.scheduling.confirmations import CONFIRMATION_WAIT_S
 from coterie_protocols.scheduling.run import Run
 from coterie_protocols.workflow.environment_rules import EnvironmentRules
@@ -46,10 +48,14 @@ class EnvironmentService:
     def resolve_rules(self, environment: EnvironmentView) -> EnvironmentRules:
         """Return the rules of an environment, with its approvers as IDs. May raise UserError."""
         approvers = tuple(dict.fromkeys(self._resolve_approver(text) for text in environment.approvers))
-        return EnvironmentRules(environment.branches, environment.tags, approvers, environment.protected)
+        return EnvironmentRules(
+            environment.branches, environment.tags, approvers, environment.protected, environment.prevent_self_review
+        )
 
     def _resolve_approver(self, text: str) -> PeerId:
         """Resolve a member's name or ID to its ID. Rules store IDs, because any machine can adopt another's name."""
+        if name_forge_approver(text):
+            return PeerId(text)
         matches = [peer for peer in self.replica.members if text in (peer, self.replica.members.get_name(peer))]
         if not matches:
             raise NotFound(f"member {text!r} not found", "see: coterie peer list")
@@ -63,7 +69,9 @@ class EnvironmentService:
 
 
 def build_environment_view(repository: str, name: str, rules: EnvironmentRules) -> EnvironmentView:
-    return EnvironmentView(name, repository, rules.branches, rules.tags, rules.approvers, rules.protected)
+    return EnvironmentView(
+        name, repository, rules.branches, rules.tags, rules.approvers, rules.protected, rules.prevent_self_review
+    )
 
 
 def find_runs_awaiting_approval(replica: Replica) -> Iterator[str]:
@@ -77,10 +85,21 @@ def find_runs_awaiting_approval(replica: Replica) -> Iterator[str]:
 
 async def decide_approvals(peer: Peer, run: Run, job: str | None, reject: bool, comment: str) -> None:
     """Approve or reject the tasks of a run, or of one job, that are waiting for this peer. May raise UserError."""
+    await decide_tasks(peer, run, lambda: find_tasks_to_approve(peer.replica, run, job), reject, comment)
+
+
+async def decide_tasks(
+    peer: Peer,
+    run: Run,
+    select: Callable[[], tuple[str, ...]],
+    reject: bool,
+    comment: str,
+    person: Person | None = None,
+) -> None:
+    """Decide the tasks that `select` returns once the run is confirmed, and wait until that is recorded."""
 
     def find_obstacle() -> str:
-        tasks = find_tasks_to_approve(peer.replica, run, job)
-        return next(filter(None, (peer.replica.finality.get_wait_reason(run, task) for task in tasks)), "")
+        return next(filter(None, (peer.replica.finality.get_wait_reason(run, task) for task in select())), "")
 
     # A run is shown before the voters have confirmed it.
     with trio.move_on_after(CONFIRMATION_S_MAX), peer.changes.watch() as changes:
@@ -89,9 +108,9 @@ async def decide_approvals(peer: Peer, run: Run, job: str | None, reject: bool, 
     if obstacle := find_obstacle():
         hint = f"try again in {CONFIRMATION_WAIT_S:.0f} s; it then no longer waits for unreachable voters"
         raise TryLater(f"run {run.id} is {obstacle}", hint)
-    tasks = find_tasks_to_approve(peer.replica, run, job)
+    tasks = select()
     for task in tasks:
-        await peer.decide(run.id, task, reject, comment)
+        await peer.decide(run.id, task, reject, comment, person)
     await _wait_until_recorded(peer, run, tasks)
 
 
@@ -109,27 +128,31 @@ async def _wait_until_recorded(peer: Peer, run: Run, tasks: tuple[str, ...]) -> 
         raise TryLater("the decision is not recorded yet", hint)
 
 
-def find_tasks_to_approve(replica: Replica, run: Run, job: str | None) -> tuple[str, ...]:
-    """Return the tasks of a run, or of one job, that are waiting for this peer's approval.
-
-    Raise UserError if there are none.
-    """
+def list_waiting_gates(replica: Replica, run: Run, job: str | None) -> list[tuple[TaskSpec, Gate]]:
+    """Return the tasks of a run, or of one job, that are waiting for approval. Raise UserError if there are none."""
     selected_ids = None if job is None else {spec.id for spec in find_task_specs(run, job)}
     waiting = [
         (spec, gate)
         for spec, gate in replica.runs.get_pending_approvals(run)
         if selected_ids is None or not selected_ids.isdisjoint((spec.id, *spec.callers))
     ]
-    approvable = tuple(spec.id for spec, gate in waiting if replica.me in gate.approvers)
-    if approvable:
-        return approvable
     if not waiting:
         subject = f"run {run.id}" if job is None else f"job {job} of run {run.id}"
         raise UserError(f"{subject} is not waiting for approval", f"see: coterie workflow status {run.id}")
+    return waiting
+
+
+def find_tasks_to_approve(replica: Replica, run: Run, job: str | None) -> tuple[str, ...]:
+    """Like `list_waiting_gates`, for the tasks that this peer can approve."""
+    waiting = list_waiting_gates(replica, run, job)
+    if approvable := tuple(spec.id for spec, gate in waiting if replica.me in gate.approvers):
+        return approvable
     if lost := explain_lost_approvers(waiting[0][1], replica, run):
         raise lost
     approver_names = " or ".join(dict.fromkeys(name for _, gate in waiting for name in name_approvers(gate, replica)))
     command = format_run_command("approve", run)
     facts = run.submission.op.facts if run.submission else None
     subject = "this pull request from a fork" if facts and facts.workflow == APPROVAL_FILE else waiting[0][0].job
-    raise NotAllowed(f"only {approver_names} can approve or reject {subject}", f"on that machine, run: {command}")
+    has_machine = any(not name_forge_approver(entry) for _, gate in waiting for entry in gate.approvers)
+    hint = f"on that machine, run: {command}" if has_machine else "they can do so on the run's page, after signing in"
+    raise NotAllowed(f"only {approver_names} can approve or reject {subject}", hint)

@@ -89,7 +89,7 @@ class RerunPlanner:
             request = replace(request, failed=False, job=None)
         if request.pause_s:
             require_debuggable(op.guarantee, self.replica)
-        submission = await self._fetch_plan(op, author)
+        submission = await self.fetch_plan(run)
         if refusal := find_rerun_refusal(run, self.replica, self.blobs):
             raise refusal
         if request.secrets and not self._is_own_submission(run):
@@ -120,6 +120,7 @@ class RerunPlanner:
             plan=plan,
             tasks=self.replica.runs.build_rerun_specs(op.tasks, run, rerun),
             trigger_key=None,
+            person=None,
             rerun=rerun,
         )
         rerun_op = attach_facts(self.submitter.protect_rerun(rerun_op, submission), submission)
@@ -156,8 +157,10 @@ class RerunPlanner:
         is_own = all(origin and origin.submitter == self.key.peer_id and not origin.trigger_key for origin in origins)
         return is_own and origins[1] is not None and origins[1].rerun is None
 
-    async def _fetch_plan(self, op: Submit, author: PeerId) -> Submission:
+    async def fetch_plan(self, run: Run) -> Submission:
         """Fetch the plan and source tree, so that other peers can get them from this machine, and return the plan."""
+        assert run.submission is not None, "lookups return only submitted runs"
+        op, author = run.submission.op, run.submission.header.author
         try:
             await self.blob_fetcher.require(get_referenced_blobs(op), (author,))
             return decode_submission_untrusted(self.blobs.read_bytes(op.plan))

@@ -121,13 +121,18 @@ def validate_rules(name: str, rules: EnvironmentRules) -> str:
     name = validate_environment(name)
     if not name or len(name) > NAME_CHARS_MAX:
         raise BadValue(f"invalid environment name {name[:80]!r}", f"use 1 to {NAME_CHARS_MAX} characters")
+    if rules.prevent_self_review and not rules.approvers:
+        raise BadValue("--prevent-self-review applies only to approvals", "add --approver")
     if not (rules.branches or rules.tags or rules.approvers) and rules.protected is None:
         raise BadValue(
             f"no rules were specified for the environment {name}", "use --branch, --tag, --approver or --protected"
         )
-    if len(rules.approvers) > APPROVERS_MAX or max(len(rules.branches), len(rules.tags)) > PATTERNS_MAX:
-        limits = f"{APPROVERS_MAX} approvers, {PATTERNS_MAX} branch patterns and {PATTERNS_MAX} tag patterns"
+    if len(rules.stored_approvers) > APPROVERS_MAX or max(len(rules.branches), len(rules.tags)) > PATTERNS_MAX:
+        count = APPROVERS_MAX - rules.prevent_self_review
+        limits = f"{count} approvers, {PATTERNS_MAX} branch patterns and {PATTERNS_MAX} tag patterns"
         raise BadValue(f"the environment {name} has too many rules", f"the limits are {limits}")
+    if any(len(approver) > NAME_CHARS_MAX for approver in rules.approvers):
+        raise BadValue(f"an approver of the environment {name} has more than {NAME_CHARS_MAX} characters")
     for pattern in (*rules.branches, *rules.tags):
         if problem := validate_pattern(pattern):
             raise BadValue(problem, "see the filter pattern syntax of GitHub Actions")

@@ -10,12 +10,15 @@ from typing import Final
 
 import trio
 
+from coterie.cluster.diagnosis.approvers import name_approver
 from coterie.cluster.secrets.shared_store import SharedStore
 from coterie.peer.peer import Peer
 from coterie_protocols.clock.provenance import Provenance
 from coterie_protocols.effects import StartTask
 from coterie_protocols.identity import PeerId
+from coterie_protocols.scheduling.approval import split_approvers
 from coterie_protocols.scheduling.run import Run
+from coterie_protocols.workflow.environments import accepts_approval
 from coterie_protocols.workflow.job_authority import confirm_provenance, derive_authority
 from coterie_protocols.workflow.model import Submission
 from coterie_protocols.workflow.sealed_secrets import NotARecipient
@@ -88,12 +91,12 @@ class JobValueResolver:
             environments=used.environments,
             shared=replace(selection, secrets=wanted),
         )
-        approval = self.peer.replica.runs.get_approval(run, task.task)
-        approver = approval[1].header.author if approval else None
+        runs = self.peer.replica.runs
+        approved = replace(task, approver=runs.get_approver(run, task.task))
         unapproved = {
             name: self._format_unapproved(name, approvers)
             for name, approvers in authority.approvers.items()
-            if name not in task.approved or approver not in approvers
+            if name not in task.approved or not accepts_approval(approvers, approved, submission)
         }
         authority = replace(authority, denied={**unapproved, **authority.denied})
         for record in wanted:
@@ -132,5 +135,7 @@ class JobValueResolver:
         return value
 
     def _format_unapproved(self, environment: str, approvers: Collection[PeerId]) -> str:
-        names = " or ".join(map(self.peer.replica.members.get_name, approvers))
+        approvers, prevents_self_review = split_approvers(approvers)
+        names = " or ".join(name_approver(entry, self.peer.replica.members.get_name) for entry in approvers)
+        names += " (other than whoever started the run)" if prevents_self_review else ""
         return f"the environment {environment} requires approval from {names}, which this job does not have"

@@ -100,7 +100,8 @@ def _merge_rules(own: Rules, shared: Rules, request: SubmitRequest) -> Rules:
         if name not in own:
             merged[name] = rules
         elif name not in denied_by_own:
-            merged[name] = replace(rules, approvers=rules.approvers or own[name].approvers)
+            prevent = rules.prevent_self_review or own[name].prevent_self_review
+            merged[name] = replace(rules, approvers=rules.approvers or own[name].approvers, prevent_self_review=prevent)
         if name in own and (rules.protected is not None or own[name].protected is not None):
             merged[name] = replace(merged[name], protected=bool(rules.protected or own[name].protected))
     return merged

@@ -362,6 +362,7 @@ def _covers(shared: EnvironmentRules, local: _LocalRules) -> bool:
     return (
         (not (local.branches or local.tags) or _has_same_refs(shared, local))
         and (not local.approvers or (bool(shared.approvers) and set(shared.approvers) <= set(local.approvers)))
+        and shared.prevent_self_review >= local.prevent_self_review
         and not (local.protected and shared.protected is False)
     )
 
@@ -378,7 +379,10 @@ def _combine_rules(name: str, shared: EnvironmentRules, local: EnvironmentRules)
         raise UserError(f"the local and the shared rules of the environment {name} differ", _SET_ALL_RULES_HINT)
     refs = local if local.restricts_refs else shared
     protected = shared.protected if local.protected is None else local.protected
-    return EnvironmentRules(refs.branches, refs.tags, local.approvers or shared.approvers, protected)
+    prevent_self_review = local.prevent_self_review or shared.prevent_self_review
+    return EnvironmentRules(
+        refs.branches, refs.tags, local.approvers or shared.approvers, protected, prevent_self_review
+    )
 
 
 def _is_unguarded(

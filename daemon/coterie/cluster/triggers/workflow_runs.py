@@ -20,6 +20,7 @@ def build_workflow_run_event(action: str, run: Run, submission: Submission, runs
     assert run.origin is not None, "only submitted runs have activities"
     git, payload, plan, origin = submission.git, submission.payload, submission.plan, run.origin
     repository, actor = build_repository_payload(git), build_user_payload(git.actor)
+    person, inherited = runs.get_person(run), get_string_at(payload, "workflow_run", "triggering_actor", "login")
     pull_request = payload.get("pull_request")
     head = pull_request.get("head") if isinstance(pull_request, dict) else None
     head_repository = head.get("repo", repository) if isinstance(head, dict) else repository
@@ -51,7 +52,7 @@ def build_workflow_run_event(action: str, run: Run, submission: Submission, runs
         "run_started_at": format_rfc3339(origin.submitted_ms),
         "updated_at": format_rfc3339(runs.get_ended_ms(run) or origin.submitted_ms),
         "actor": actor,
-        "triggering_actor": actor,
+        "triggering_actor": build_user_payload(person.login if person else inherited or git.actor),
     }
     workflow: dict[str, Json] = {"id": workflow_id, "name": plan.name, "path": plan.file, "state": "active"}
     return {"action": action, "workflow_run": workflow_run, "workflow": workflow}

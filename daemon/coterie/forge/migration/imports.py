@@ -1,19 +1,21 @@
 """Imports a repository's variables and environment rules, which stop applying once its workflows have moved."""
 
 from collections.abc import Mapping
-from dataclasses import dataclass, field
-from typing import Any, Final
+from dataclasses import dataclass, field, replace
+from functools import partial
+from typing import Any
 from urllib.parse import quote
 
 from coterie.cluster.secrets.shared_service import SharedValueService
 from coterie.cluster.secrets.value_file import ALL_REPOSITORIES
 from coterie.cluster.views import EnvironmentView
 from coterie.forge.api import GitHubApi
+from coterie.forge.hosts import Host
+from coterie.forge.people.permissions import parse_person
 from coterie.forge.responses import ApiError, is_denied
+from coterie_protocols.clock.people import format_team_approver, name_forge_approver
 from coterie_protocols.scheduling.repositories import Repository
 from coterie_protocols.workflow.secret_validation import BadValue
-
-_IMPORTED_RULES: Final = ("branch_policy", "required_reviewers")
 
 
 @dataclass(slots=True)
@@ -45,7 +47,8 @@ class Importer:
         await self._import_variables("", "variables", *paths)
         await self._read_default_permissions()
         try:
-            for environment in await self.api.list_all(f"{self._base}/environments", _read_environment, "environments"):
+            read = partial(_read_environment, self.api.host, self.repository.full_name.partition("/")[0])
+            for environment in await self.api.list_all(f"{self._base}/environments", read, "environments"):
                 path = f"{self._base}/environments/{quote(environment['name'], safe='')}"
                 await self._import_rules(environment, path)
                 await self._import_variables(environment["name"], "variables", f"{path}/variables")
@@ -116,17 +119,29 @@ class Importer:
                 "branch_policies",
             )
             refs = refs or [("branch", "!**")]  # without any pattern, Coterie would allow every ref
-        others = sorted(set(environment["rules"]).difference(_IMPORTED_RULES))
-        needs_approval = bool(others) or "required_reviewers" in environment["rules"]
+        reviewers = environment["reviewers"]
+        imported = ("branch_policy", "required_reviewers") if reviewers else ("branch_policy",)
+        replaced = ", ".join(rule for rule in environment["rules"] if rule not in imported)
         branches, tags = ([pattern for kind, pattern in refs if kind == wanted] for wanted in ("branch", "tag"))
-        approvers = (self.sharing.peer.replica.me,) if needs_approval else ()
+        approvers = reviewers or ((self.sharing.peer.replica.me,) if replaced else ())
         view = EnvironmentView(name, self.repository.name, tuple(branches), tuple(tags), approvers)
-        await self.sharing.set_environment(view)
-        replaced = ", ".join(rule for rule in environment["rules"] if rule != "branch_policy")
-        approval = f"; an approval on this machine replaces {replaced}" if needs_approval else ""
+        await self.sharing.set_environment(replace(view, prevent_self_review=environment["prevent_self_review"]))
+        approval = f"; an approval {'also' if reviewers else 'on this machine'} replaces {replaced}" if replaced else ""
+        if reviewers:
+            names = " or ".join(map(name_forge_approver, reviewers))
+            approval = f"; {names} must sign in to approve its jobs (docs/people.md){approval}"
         self.notes.append(f"imported the rules of the environment {name}{approval}; see: coterie environment list")
 
 
-def _read_environment(environment: Mapping[str, Any]) -> Mapping[str, Any]:
-    rules = [str(rule["type"]) for rule in environment.get("protection_rules") or ()]
-    return {**environment, "name": str(environment["name"]), "rules": rules}
+def _read_environment(host: Host, owner: str, environment: Mapping[str, Any]) -> Mapping[str, Any]:
+    rules = {str(rule["type"]): rule for rule in environment.get("protection_rules") or ()}
+    review = rules.get("required_reviewers") or {}
+    reviewers = tuple(
+        parse_person(host, item["reviewer"]).to_approver()
+        if item["type"] == "User"
+        else format_team_approver(host.name, f"{owner}/{item['reviewer']['slug']}")
+        for item in review.get("reviewers") or ()
+        if item.get("reviewer")
+    )
+    details = {"reviewers": reviewers, "prevent_self_review": bool(reviewers and review.get("prevent_self_review"))}
+    return {**environment, "name": str(environment["name"]), "rules": list(rules), **details}

@@ -61,7 +61,7 @@ def list_commit_runs(commit: Commit, runs: RunQueries, repositories: RepositoryQ
 
     A rerun replaces the run that it repeats.
     """
-    latest: dict[str, tuple[tuple[int, str], tuple[int, int, str], Run]] = {}
+    latest: dict[str, tuple[tuple[int, str], tuple[bool, int, int, str], Run]] = {}
     for run in runs.all:
         original = runs.get_original(run) if run.origin and run.origin.rerun else run
         if not run.origin or not original.origin or not (trigger_key := original.origin.trigger_key):
@@ -76,7 +76,8 @@ def list_commit_runs(commit: Commit, runs: RunQueries, repositories: RepositoryQ
             commit.file,
         ):
             continue
-        attempt = run.origin.rerun.attempt if run.origin.rerun else 1, run.origin.submitted_ms, run.id
+        number = run.origin.rerun.attempt if run.origin.rerun else 1
+        attempt = not run.invalidation, number, run.origin.submitted_ms, run.id
         if original.id not in latest or latest[original.id][1] < attempt:
             latest[original.id] = (original.origin.submitted_ms, original.id), attempt, run
     return [run for _, _, run in sorted(latest.values(), key=lambda entry: entry[0])]

@@ -14,8 +14,7 @@ from coterie.peer.fork_requests import is_withdrawn
 from coterie_protocols.replica.queries.runs import RunQueries
 from coterie_protocols.replica.replica import Replica
 from coterie_protocols.results import OMISSIONS
-from coterie_protocols.scheduling.approval import APPROVAL_JOB
-from coterie_protocols.scheduling.reruns import is_fork_request
+from coterie_protocols.scheduling.approval import APPROVAL_JOB, is_fork_request
 from coterie_protocols.scheduling.run import Run
 
 

@@ -6,7 +6,7 @@ poller replaces the note with its answer. The note's key ends with the member's 
 
 import secrets
 from collections.abc import Awaitable, Callable, Mapping
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from typing import Final
 
 import structlog
@@ -25,6 +25,7 @@ from coterie.forge.repositories.subscription import Subscription
 from coterie.forge.responses import ApiError
 from coterie.peer.blob_fetcher import BlobFetcher
 from coterie_protocols.clock.ops import RunId
+from coterie_protocols.clock.people import Person
 from coterie_protocols.encoding import blob_cid_from_text_untrusted
 from coterie_protocols.errors import BadMessage, NotAllowed, NotFound, TryLater, UserError
 from coterie_protocols.identity import PeerId
@@ -92,6 +93,15 @@ class Dispatcher:
             raise UserError(answer.removeprefix(_ERROR))
         raise TryLater("the member that polls the repository did not answer", "see: coterie repository list")
 
+    async def dispatch_for(
+        self, person: Person, repository_id: str, path: str, ref: str, inputs: Mapping[str, str]
+    ) -> RunId:
+        """Like `dispatch`, but never through the poller: the member that vouches for a person must write the op."""
+        if (subscription := await self.subscribe(repository_id)) is None:
+            raise NotFound("repository not found")
+        request = DispatchRequest(path=path, ref=ref, inputs=inputs)
+        return await self._start(subscription, request, _generate_nonce(), self.sync.replica.me, person)
+
     async def run(self) -> None:
         """Answer the requests for the repositories that this machine polls, until cancelled."""
         peer = self.sync.starter.peer
@@ -124,16 +134,23 @@ class Dispatcher:
             raise NotAllowed("the poller cannot serve the request", "see: coterie repository list")
         return await self._start(subscription, DispatchRequest.model_validate_json(data), nonce, PeerId(member))
 
-    async def _start(self, subscription: Subscription, request: DispatchRequest, nonce: str, member: PeerId) -> RunId:
+    async def _start(
+        self,
+        subscription: Subscription,
+        request: DispatchRequest,
+        nonce: str,
+        member: PeerId,
+        person: Person | None = None,
+    ) -> RunId:
         for _ in range(PLACEMENTS_MAX - 1):
             try:
-                return await self._start_at_head(subscription, request, nonce, member)
+                return await self._start_at_head(subscription, request, nonce, member, person)
             except OutdatedTransition as error:
                 log.info("reading a ref again for a dispatch", workflow=request.path, reason=error.message)
-        return await self._start_at_head(subscription, request, nonce, member)
+        return await self._start_at_head(subscription, request, nonce, member, person)
 
     async def _start_at_head(
-        self, subscription: Subscription, request: DispatchRequest, nonce: str, member: PeerId
+        self, subscription: Subscription, request: DispatchRequest, nonce: str, member: PeerId, person: Person | None
     ) -> RunId:
         name = subscription.repository.name
         async with self.sync.states.setdefault(subscription.repository.id, SyncState(subscription)).lock:
@@ -153,9 +170,10 @@ class Dispatcher:
         text = (await workflows.read_files(refs[ref])).get(request.path)
         if text is None or not workflows.is_enabled(request.path, text):
             raise NotFound(f"{short} of {name} has no workflow {request.path} that runs here", "choose another --ref")
-        actor = self.sync.starter.peer.replica.members.get_name(member)
+        actor = person.login if person else self.sync.replica.members.get_name(member)
         event = RepositoryEvent(DISPATCH, nonce, ref, refs[ref], actor, {}, inputs=request.inputs, requester=member)
         op = await workflows.build_run(request.path, await complete_event(subscription, git, event))
+        op = replace(op, person=person)
         await self.sync.wait_for_confirmation(subscription.repository, ref, refs[ref])
         return await self.sync.starter.automatic.submit(place_at_commit(self.sync.replica, op, ref, refs[ref]))
 

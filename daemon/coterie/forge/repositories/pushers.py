@@ -15,10 +15,9 @@ from coterie.forge.repositories.forge_queries import Document
 from coterie.forge.repositories.pushes import TAG
 from coterie.forge.responses import ApiError, ForgeUnreachable, RateLimited
 from coterie.source.git.changes import NULL_SHA
+from coterie_protocols.clock.people import UNKNOWN_USER
 from coterie_protocols.workflow.trigger_filters import get_string_at
 
-UNKNOWN_USER: Final = "ghost"
-"""The login that GitHub, Gitea and Forgejo reserve for a user whom they cannot name."""
 FORGE_ACTIONS_USERS: Final = frozenset({"github-actions[bot]", "gitea-actions", "forgejo-actions"})
 """The accounts of the jobs that a forge's own Actions run. What they do starts no workflows, there or here."""
 WAIT_S_MAX: Final = 10.0

@@ -69,6 +69,8 @@ class ChangeSummary:
     waiting_job_name: str = ""
     commit_url: str = ""
     pull_request_url: str = ""
+    person: str = ""
+    """The login of the person who dispatched or reran the run."""
 
     @property
     def branch(self) -> str:
@@ -80,7 +82,8 @@ class ChangeSummary:
         """The workflow file, event, repository, commit and author, as far as they are known."""
         commit = f"commit {self.commit[:COMMIT_CHARS_SHOWN]}" if self.commit else ""
         authored = f"{commit} by {self.author}".strip() if self.author else commit
-        return ", ".join(filter(None, (self.workflow, self.event, self.repository, authored)))
+        started = f"started by {self.person}" if self.person else ""
+        return ", ".join(filter(None, (self.workflow, self.event, self.repository, authored, started)))
 
     @property
     def heading(self) -> str:

@@ -9,6 +9,7 @@ from typing import Final
 
 import trio
 
+from coterie.cluster.diagnosis.approvers import name_approver
 from coterie.cluster.diagnosis.failures import JobFailure, diagnose_failure, extract_step_output, find_decisive_failures
 from coterie.cluster.interface import Daemon
 from coterie.cluster.overview.commits import CommitInfo, read_commit
@@ -112,7 +113,8 @@ class ChangeSummarizer:
             url=self.details.get_url(run.run) if self.details else "",
             waiting_job=sanitize_line(change.job),
             waiting_job_name=sanitize_line(waiting_names or change.job),
-            approvers=tuple(sanitize_line(self.get_member_name(PeerId(peer))) for peer in approvers),
+            approvers=tuple(sanitize_line(name_approver(entry, self.get_member_name)) for entry in approvers),
+            person=run.person.login if run.person else "",
         )
 
     async def _summarize_job(self, run: RunView, failure: JobFailure, is_detailed: bool) -> FailedJob:

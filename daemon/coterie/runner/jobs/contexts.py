@@ -68,7 +68,9 @@ class JobAttempt:
     fencing_token: int | None = None
     """The position of the grant under which a protected job runs."""
     requesters: str = ""
-    """The names of the members that asked for the run."""
+    """The names of the people or members that asked for the run."""
+    triggering_actor: str = ""
+    """The login of the person who asked for this rerun or dispatch."""
 
     @classmethod
     def from_task(cls, task: "StartTask", requesters: str = "") -> "JobAttempt":
@@ -85,6 +87,7 @@ class JobAttempt:
             first_run=task.first_run,
             fencing_token=task.fencing_token,
             requesters=requesters,
+            triggering_actor=task.person.login if task.person else "",
         )
 
 
@@ -141,7 +144,7 @@ def build_github_context(config: JobConfig, job: str) -> dict[str, Json]:
         "server_url": urls["server_url"],
         "sha": git.sha,
         "token": config.secrets.get(TOKEN_NAME, ""),
-        "triggering_actor": git.actor,
+        "triggering_actor": task.triggering_actor or git.actor,
         "workflow": git.workflow or submission.plan.name,
         "workflow_ref": git.workflow_ref or format_workflow_ref(submission),
         "workflow_sha": git.sha,

@@ -280,7 +280,8 @@ class JobRunner:
             return JobOutcome("cancelled", reason)
         if request.config.task.owners:  # without a daemon, a job has whatever its user gives it
             caches = " and ".join(sorted(request.cache_access)) or "no access"
-            requested = f"; requested by {names}" if (names := request.config.task.requesters) else ""
+            names = request.config.task.requesters or request.config.submission.git.actor
+            requested = f"; requested by {names}" if names else ""
             log.handle_line(f"Authority: {authority.describe()}; caches: {caches}{requested}")
         online = settings.policy.network == "any" and OFFLINE_LABEL not in map(str.lower, request.job.labels)
         isolation = await complete_isolation(isolation, settings, self._env.get("PATH", ""), online)

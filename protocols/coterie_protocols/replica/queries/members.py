@@ -14,6 +14,7 @@ from coterie_protocols.replica.credentials import Credentials
 from coterie_protocols.replica.versions import MemberVersions
 from coterie_protocols.scheduling.scheduler import Scheduler
 from coterie_protocols.scheduling.state import State
+from coterie_protocols.scheduling.vouching import may_vouch
 
 
 @dataclass(frozen=True, slots=True)
@@ -80,6 +81,14 @@ class MemberQueries(Mapping[PeerId, Member]):
     def may(self, peer: PeerId, role: Role) -> bool:
         """Return whether a peer may act in a role."""
         return self._state.authority.has_role(peer, role)
+
+    def may_vouch(self, peer: PeerId) -> bool:
+        """Return whether a member's roles let it act on behalf of people."""
+        return may_vouch(peer, self._state.authority)
+
+    def require_voucher(self) -> None:
+        """Raise NotAllowed unless this peer may act on behalf of people now."""
+        self._versions.require_voucher()
 
     def find_with_role(self, *roles: Role) -> list[PeerId]:
         """Return the members that may act in at least one of the roles."""

@@ -4,15 +4,16 @@ from collections.abc import Iterable, Iterator, Mapping
 from dataclasses import dataclass
 
 from coterie_protocols.clock.event import Header
-from coterie_protocols.clock.ops import Artifact, Cancel, Release, Rerun, RunId, TaskSpec, TriggerKey
+from coterie_protocols.clock.ops import Artifact, Cancel, Done, Release, Rerun, RunId, TaskSpec, TriggerKey
+from coterie_protocols.clock.people import Person
 from coterie_protocols.clock.submission import ForgeOrder
 from coterie_protocols.effects import StartTask
 from coterie_protocols.encoding import Cid
 from coterie_protocols.identity import PeerId
 from coterie_protocols.replica.queries.repositories import RepositoryQueries
 from coterie_protocols.results import NeedResult, get_conclusion
-from coterie_protocols.scheduling import reruns
-from coterie_protocols.scheduling.approval import Gate, get_approval, get_pending_approvals
+from coterie_protocols.scheduling import requesters, reruns
+from coterie_protocols.scheduling.approval import Gate, get_approval, get_approver, get_pending_approvals
 from coterie_protocols.scheduling.attempts import describe_attempt
 from coterie_protocols.scheduling.run import Run, RunStatus
 from coterie_protocols.scheduling.run_access import may_read_run
@@ -20,6 +21,7 @@ from coterie_protocols.scheduling.run_numbers import compute_next_number, find_r
 from coterie_protocols.scheduling.run_summary import Conclusion
 from coterie_protocols.scheduling.state import State
 from coterie_protocols.scheduling.task import ClaimRecord, DoneRecord, TaskAttemptState, TaskView
+from coterie_protocols.scheduling.vouching import get_vouched_person
 from coterie_protocols.scheduling.workers import is_for_workers
 from coterie_protocols.scheduling.workflow_starter import format_activity_key, parse_activity_key
 
@@ -76,7 +78,8 @@ class RunQueries:
 
         def rank(run: Run) -> tuple[bool, ...]:
             is_debug = run.submission is not None and run.submission.op.is_debug
-            return followed is not None and run.id == followed.run, is_fetched(run), not is_debug
+            is_followed = followed is not None and run.id == followed.run
+            return is_followed, is_fetched(run), not is_debug, not run.invalidation
 
         return max(reversed(attempts), key=rank, default=None)
 
@@ -226,6 +229,26 @@ class RunQueries:
     def get_approval(self, run: Run, task: str) -> tuple[Gate, DoneRecord] | None:
         """Return the gate that a task passed, and the approver's result."""
         return get_approval(run, task, self._state.authority)
+
+    def get_approver(self, run: Run, task: str) -> PeerId | Person | None:
+        """Return the member or person that approved a task."""
+        return get_approver(run, task, self._state.authority)
+
+    def get_person(self, run: Run) -> Person | None:
+        """Return the person on whose behalf a run was dispatched or rerun."""
+        return requesters.get_person(run, self._state)
+
+    def get_vouched_person(self, header: Header, op: Cancel | Done) -> Person | None:
+        """Return the person on whose behalf a run was cancelled, or a gate was decided."""
+        return get_vouched_person(header, op, self._state.authority)
+
+    def list_initiators(self, run: Run) -> tuple[PeerId | Person, ...]:
+        """Return the people or members that asked for this attempt. There are none for an event."""
+        return requesters.list_initiators(run, self._state)
+
+    def list_all_initiators(self, run: Run) -> tuple[PeerId | Person, ...]:
+        """Like `list_initiators`, and also those of the first attempt."""
+        return requesters.list_all_initiators(run, self._state)
 
     def get_original(self, run: Run) -> Run:
         """Return the first run in a chain of reruns."""

@@ -1,0 +1,107 @@
+"""Asks a forge who a person is and what they may do. Each function raises ApiError if the forge does not say."""
+
+import re
+from collections.abc import Mapping
+from typing import Any, Final, Literal
+
+from coterie.forge.api import GitHubApi
+from coterie.forge.hosts import Host
+from coterie.forge.responses import ApiError, ApiResponse, is_denied
+from coterie.forge.rest_source import NOT_FOUND
+from coterie_protocols.clock.people import ACCOUNT_NAME, Person, format_team_approver
+from coterie_protocols.errors import NotFound, UserError
+
+Permission = Literal["none", "read", "write"]
+
+_PERMISSIONS: Final[Mapping[str, Permission]] = {"read": "read", "write": "write", "admin": "write", "owner": "write"}
+_APPROVER: Final = re.compile(rf"@({ACCOUNT_NAME})(?:/({ACCOUNT_NAME}))?")
+
+
+def parse_person(host: Host, user: Mapping[str, Any]) -> Person:
+    """Return the person in a forge's description of a user. Raise LookupError, TypeError or ValueError if malformed."""
+    person = Person(host.name, str(int(user["id"])), str(user["login"]))
+    if not person.matches(person.to_approver()):
+        raise ValueError("not the account of a person")
+    return person
+
+
+async def fetch_permission(api: GitHubApi, full_name: str, person: Person) -> Permission:
+    """Return a person's access to a repository's code, which is `none` if their login has passed to someone else."""
+    if person.host != api.host.name or not person.matches(person.to_approver()):
+        return "none"
+    try:
+        response = await _find(api, f"/repos/{full_name}/collaborators/{person.login}/permission")
+    except ApiError as error:
+        if api.host.kind != "github" and is_denied(error):
+            error.hint = "the token's account must be an administrator of the repository"
+        raise
+    if response is None:
+        return "none"
+    with response.read() as document:
+        if str(document["user"]["id"]) != person.id:
+            return "none"
+        permission = _PERMISSIONS.get(document["permission"], "none")
+    if api.host.kind == "github" or permission == "write":
+        return permission
+    return await _fetch_team_permission(api, full_name, person) or permission
+
+
+async def _fetch_team_permission(api: GitHubApi, full_name: str, person: Person) -> Permission | None:
+    """Gitea's overall permission leaves out what a team grants for single units, such as the code."""
+    try:
+        teams = await api.list_all(
+            f"/repos/{full_name}/teams",
+            lambda team: (int(team["id"]), (team.get("units_map") or {}).get("repo.code", "")),
+        )
+    except ApiError as error:
+        if not is_denied(error) and error.status != 405:  # the owner is not an organization
+            raise
+        return None
+    for wanted in ("write", "read"):
+        for id_, level in teams:
+            if _PERMISSIONS.get(level) == wanted and await _find(api, f"/teams/{id_}/members/{person.login}"):
+                return wanted
+    return None
+
+
+async def is_team_member(api: GitHubApi, team: str, person: Person) -> bool:
+    """Return whether a person belongs to the team `org/slug`. Call `fetch_permission` first, to verify the login."""
+    path = await _find_team(api, team)
+    if api.host.kind != "github":
+        return bool(path and await _find(api, f"{path}/members/{person.login}"))
+    response = await _find(api, f"{path}/memberships/{person.login}") if path else None
+    return response is not None and response.json_object().get("state") == "active"
+
+
+async def resolve_approver(api: GitHubApi, text: str) -> str:
+    """Return the entry in a list of approvers for `@login` or `@org/slug`. Raise UserError if there is none."""
+    if (match := _APPROVER.fullmatch(text)) is None:
+        raise UserError(f"invalid approver {text[:80]!r}", "use a member's name, @LOGIN or @ORGANIZATION/TEAM")
+    if match[2] and await _find_team(api, text[1:]):
+        return format_team_approver(api.host.name, text[1:])
+    if not match[2] and (response := await _find(api, f"/users/{match[1]}")):
+        with response.read() as user:
+            return parse_person(api.host, user).to_approver()
+    hint = "check the name, and that the token may read the organization's members" if match[2] else "check the name"
+    raise NotFound(f"{api.host.name} has no {'team' if match[2] else 'user'} {text[1:]}", hint)
+
+
+async def _find_team(api: GitHubApi, team: str) -> str:
+    """Return the API path of a team, or "" if it does not exist."""
+    organization, _, slug = team.partition("/")
+    if api.host.kind == "github":
+        path = f"/orgs/{organization}/teams/{slug}"
+        return path if await _find(api, path) else ""
+    if await _find(api, f"/orgs/{organization}") is None:
+        return ""
+    teams = await api.list_all(f"/orgs/{organization}/teams", lambda item: (item["name"].lower(), int(item["id"])))
+    return next((f"/teams/{id_}" for name, id_ in teams if name == slug.lower()), "")
+
+
+async def _find(api: GitHubApi, path: str) -> ApiResponse | None:
+    try:
+        return await api.get(path)
+    except ApiError as error:
+        if error.status != NOT_FOUND:
+            raise
+        return None
