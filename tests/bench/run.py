@@ -43,6 +43,7 @@ BENCHES: Final = {
     "first_step": "submit to first step, compared with 0.2.0",
     "webhook": "a webhook to the first step",
     "steps": "a job's steps compared with their bare shells",
+    "reports": "finding and reading JUnit reports",
     "alone": "a run without a daemon, compared with act",
     "debug": "a shell in a failed job, and a retry",
     "logs": "step output",

@@ -7,6 +7,7 @@ from itertools import islice
 
 from coterie.cluster.diagnosis.waiting import find_blocked_jobs
 from coterie.cluster.interface import Daemon
+from coterie.cluster.overview.insights.views import DeploymentsView, HistoriesView, PendingDeploymentsView, TimingsView
 from coterie.cluster.overview.log_pages import LogPages
 from coterie.cluster.overview.run_index import RunFilter
 from coterie.cluster.overview.views import (
@@ -66,6 +67,18 @@ class FakeOverview:
 
     async def get_row(self, run: str) -> RunRow:
         return replace(_make_run_row(self.daemon.run(run)), inputs={})
+
+    async def find_test_histories(self, run: str) -> HistoriesView:
+        return HistoriesView(self.daemon.run(run).run, (), True)
+
+    async def list_pending_deployments(self, run: str) -> PendingDeploymentsView:
+        return PendingDeploymentsView(self.daemon.run(run).run, ())
+
+    async def list_deployments(self, repository: str) -> DeploymentsView:
+        return DeploymentsView(repository, ())
+
+    async def measure_timings(self, repository: str) -> TimingsView:
+        return TimingsView(repository, ())
 
     def explain(self, run: str) -> ExplainView:
         view = self.daemon.run(run)

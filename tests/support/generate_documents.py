@@ -30,6 +30,7 @@ RESPONSES = {
     "coterie.cluster.members.views": "RemovalView ReplacementView RolesView HeirView DrainView RecoveryView",
     "coterie.cluster.runs.links": "RunLinkView",
     "coterie.cluster.members.voters": "VotersView",
+    "coterie.cluster.overview.insights.views": "HistoriesView DeploymentsView PendingDeploymentsView TimingsView",
     "coterie.cluster.overview.views": "RunRowsView",
     "coterie.cluster.tasks.views": "TasksView",
     "coterie.cluster.triggers.migration_views": "MigrationView",

@@ -1,7 +1,7 @@
 """Text reports on a run or the coterie for agents: the status, its cause, and the suggested next tool call."""
 
 from collections import Counter
-from collections.abc import Iterator, Mapping, Sequence
+from collections.abc import Iterable, Iterator, Mapping, Sequence
 from typing import Final
 
 from coterie.agents.quoting import format_call, quote_lines, quote_name, quote_text
@@ -18,8 +18,18 @@ from coterie.cli.render.formatting import (
     seconds_between,
     shorten_run_id,
 )
+from coterie.cli.render.insights import (
+    fetch_pending_deployments,
+    fetch_test_histories,
+    format_deployments,
+    format_pending_deployments,
+    format_tests,
+    list_timing_rows,
+)
+from coterie.cli.render.run_context import format_breakage
 from coterie.cli.workflow.paused_jobs import list_pauses
-from coterie.cli.workflow.status import format_rerun_command
+from coterie.cli.workflow.repository_reports import select_repository
+from coterie.cli.workflow.status import fetch_row, format_rerun_command
 from coterie.client.calls.client import Client
 from coterie.cluster.diagnosis.failures import find_errors
 from coterie.cluster.diagnosis.waiting import is_waiting_for_approval
@@ -31,6 +41,7 @@ FAILURES_SHOWN: Final = 3
 ANNOTATIONS_SHOWN: Final = 10
 MEMBERS_SHOWN: Final = 30
 APPROVALS_SHOWN: Final = 10
+SECTION_LINES_SHOWN: Final = 60
 _ONLINE_STATES: Final = ("self", "alive")
 FINISHED_STATUSES: Final = frozenset({"success", "failure", "cancelled"})
 _STATUS_ORDER: Final = ("failure", "cancelled", "running", "queued", "waiting", "success", "skipped")
@@ -38,12 +49,36 @@ _STATUS_ORDER: Final = ("failure", "cancelled", "running", "queued", "waiting", 
 
 def format_run_report(client: Client, run: RunDocument) -> str:
     """Describe a run and its jobs, with the last log lines and error annotations of failed jobs."""
-    lines = [format_run_line(run), *_format_jobs(run, map_peer_names(client.members()))]
+    steps = client.run_steps(run["run"])["jobs"] if any(job["ended_at"] for job in run["jobs"]) else []
+    lines = [
+        format_run_line(run),
+        *_quote_section("tests", format_tests(run, steps, fetch_test_histories(client, run, steps))),
+        *_format_jobs(run, map_peer_names(client.members())),
+        *_quote_section("an approval's changes", format_pending_deployments(fetch_pending_deployments(client, run))),
+    ]
     if run["status"] in ("failure", "cancelled"):
-        steps = client.run_steps(run["run"])["jobs"]
         lines += _format_failures(fetch_failed_steps(client, run, steps))
         lines += _format_annotations(steps)
+        lines += _quote_section("what broke the branch", format_breakage(fetch_row(client, run)))
     return "\n".join([*lines, f"next: {suggest_next_call(run)}"])
+
+
+def format_repository_report(client: Client, name: str) -> str:
+    """Describe a repository's deployments, and the timings of its workflows and jobs."""
+    repository = select_repository(client, name)
+    timings = map(" | ".join, list_timing_rows(client.timings(repository)))
+    lines = [
+        f"repository {quote_name(repository)}",
+        *_quote_section("deployments", format_deployments(client.deployments(repository))),
+        *_quote_section("median queue time, median run time and number of runs", timings),
+    ]
+    return "\n".join([*lines, f"next: {format_call('rerun', run='RUN', job='JOB')} deploys an earlier run again"])
+
+
+def _quote_section(title: str, untrusted: Iterable[str]) -> list[str]:
+    lines = list(untrusted)
+    rest = [f"and {len(lines) - SECTION_LINES_SHOWN} more lines"] if len(lines) > SECTION_LINES_SHOWN else []
+    return [f"{title}, quoted:", *quote_lines(lines[:SECTION_LINES_SHOWN]), *rest] if lines else []
 
 
 def format_run_line(run: RunDocument) -> str:

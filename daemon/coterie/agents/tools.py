@@ -14,7 +14,13 @@ from coterie.agents.artifacts import list_artifacts, read_artifact
 from coterie.agents.debugging import resume_job, run_in_job
 from coterie.agents.logs import read_log_excerpt
 from coterie.agents.quoting import format_call, quote_name, quote_text
-from coterie.agents.reports import FINISHED_STATUSES, format_coterie_report, format_run_line, format_run_report
+from coterie.agents.reports import (
+    FINISHED_STATUSES,
+    format_coterie_report,
+    format_repository_report,
+    format_run_line,
+    format_run_report,
+)
 from coterie.agents.submission import InputValue, submit_workflow
 from coterie.cli.render.formatting import shorten_run_id
 from coterie.cli.workflow.explain import explain_run as explain_jobs
@@ -71,7 +77,7 @@ def wait_for_run(run: RunArgument, seconds: Annotated[int, Field(ge=0, le=WAIT_S
 
 
 def get_run(run: RunArgument) -> str:
-    """Show a run and its jobs, with the failed steps, their last log lines and error annotations."""
+    """Show a run and its jobs, with failed and flaky tests, failed steps, errors and the commits that broke it."""
     return format_run_report(*_resolve_run(run))
 
 
@@ -166,6 +172,11 @@ def get_status() -> str:
     return format_coterie_report(find_client(None))
 
 
+def get_repository(repository: str = "") -> str:
+    """Show what is deployed where, and the trends of queue and run times."""
+    return format_repository_report(find_client(None), repository)
+
+
 READ_ONLY_TOOLS: Final[tuple[Callable[..., str], ...]] = (
     wait_for_run,
     get_run,
@@ -174,6 +185,7 @@ READ_ONLY_TOOLS: Final[tuple[Callable[..., str], ...]] = (
     list_runs,
     get_artifact,
     get_status,
+    get_repository,
 )
 MUTATING_TOOLS: Final[tuple[Callable[..., str], ...]] = (run_workflow, rerun, cancel_run, run_in_job, resume_job)
 

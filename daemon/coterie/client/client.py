@@ -17,6 +17,7 @@ from coterie.client.request import prepare, upload_tree
 from coterie.client.run import Run
 from coterie.client.schedule import ScheduleOptions, parse_schedule
 from coterie.client.worker_task import WorkerTask, next_task
+from coterie.formats.documents import DeploymentsDocument, TimingsDocument
 from coterie_protocols.errors import UserError
 
 if TYPE_CHECKING:
@@ -148,11 +149,23 @@ class Client:
         """Return up to `limit` executions, newest first, optionally only those of `workflow`."""
         return [Execution(self.calls, document) for document in self.calls.executions(limit, workflow)]
 
+    def run(self, name: str) -> Run:
+        """Return a run on the coterie by ID or unique ID prefix. Raise RequestRejected if there is no match."""
+        return Run(self.calls, self.calls.run(name))
+
+    def deployments(self, repository: str) -> DeploymentsDocument:
+        """Return the current and the recent deployments of each environment, given a repository's full name."""
+        return self.calls.deployments(repository)
+
+    def timings(self, repository: str) -> TimingsDocument:
+        """Return the trends of queue time and run time of each workflow and job, given a repository's full name."""
+        return self.calls.timings(repository)
+
     def rerun(
         self, run: str, *, failed: bool = False, job: str | None = None, secrets: Mapping[str, str] | None = None
     ) -> Run:
         """Rerun a finished run, given its ID or a unique prefix, and return the new run. See `Run.rerun`."""
-        return Run(self.calls, self.calls.run(run)).rerun(failed=failed, job=job, secrets=secrets)
+        return self.run(run).rerun(failed=failed, job=job, secrets=secrets)
 
     def submit_task(
         self,

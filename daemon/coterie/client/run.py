@@ -5,7 +5,7 @@ from typing import TYPE_CHECKING, Any, Final, Literal
 
 from coterie.client.calls.client import Client
 from coterie.client.calls.connection import iter_lines
-from coterie.formats.documents import RunDocument
+from coterie.formats.documents import HistoryDocument, JobTestsDocument, RunDocument
 from coterie_protocols.results import is_failed_job
 
 if TYPE_CHECKING:
@@ -122,6 +122,14 @@ class Run:
         if self.status != "success":
             raise RunFailed(self)
         return self
+
+    def tests(self) -> Mapping[str, JobTestsDocument]:
+        """Return the numbers of tests and the failed tests of the jobs that wrote JUnit reports, by job ID."""
+        return {job["id"]: tests for job in self._calls.run_steps(self.id)["jobs"] if (tests := job.get("tests"))}
+
+    def flaky_tests(self) -> list[HistoryDocument]:
+        """Return the tests that are flaky and failed for this run's source tree, with their recent history."""
+        return [test for test in self._calls.test_histories(self.id)["tests"] if test["is_flaky"]]
 
     def rerun(self, *, failed: bool = False, job: str | None = None, secrets: Mapping[str, str] | None = None) -> "Run":
         """Rerun this finished run and return the new run.

@@ -4,8 +4,8 @@ from collections.abc import Iterable, Mapping
 from dataclasses import fields
 from typing import TYPE_CHECKING, Any, TypeVar
 
-from coterie.cluster.views import JobStepsView, JobView, ObstacleView, RunView, StepView
-from coterie_protocols.scheduling.step_records import Annotation, LineRange
+from coterie.cluster.views import JobStepsView, JobTestsView, JobView, ObstacleView, RunView, StepView
+from coterie_protocols.scheduling.step_records import Annotation, FailedTest, LineRange
 
 if TYPE_CHECKING:
     from _typeshed import DataclassInstance
@@ -20,6 +20,7 @@ _ITEM_TYPES: Mapping[str, "type[DataclassInstance]"] = {
     "steps": StepView,
     "annotations": Annotation,
     "line_ranges": LineRange,
+    "failures": FailedTest,
 }
 """The view type of the items in each list of nested documents, by key."""
 
@@ -40,6 +41,8 @@ def _parse(view: type[View], document: Mapping[str, Any]) -> View:
     for key, value in values.items():
         if key in _ITEM_TYPES:
             values[key] = tuple(_parse(_ITEM_TYPES[key], item) for item in value)
+        elif key == "tests" and value:
+            values[key] = _parse(JobTestsView, value)
         elif isinstance(value, list):
             values[key] = tuple(document[key])
     return view(**values)

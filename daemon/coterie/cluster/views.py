@@ -12,7 +12,7 @@ from coterie_protocols.replica.queries.finality import Finality
 from coterie_protocols.results import get_conclusion, is_failed_job
 from coterie_protocols.scheduling.run import RunStatus
 from coterie_protocols.scheduling.run_summary import Conclusion
-from coterie_protocols.scheduling.step_records import Annotation, LineRange
+from coterie_protocols.scheduling.step_records import Annotation, FailedTest, LineRange
 
 JobStatus = Literal["waiting", "queued", "running"] | Status
 AttemptStatus = Literal["running", "released", "lost"] | Status
@@ -224,12 +224,25 @@ class StepView:
 
 
 @dataclass(frozen=True, slots=True)
+class JobTestsView:
+    """The numbers of tests in a job's reports, and the first `failures`. `problem` says why some may be missing."""
+
+    passed: int
+    failed: int
+    skipped: int
+    failures: tuple[FailedTest, ...]
+    problem: str
+
+
+@dataclass(frozen=True, slots=True)
 class JobStepsView:
     """The steps of a finished job. If they are currently unavailable, `missing` gives the reason."""
 
     id: str
     steps: tuple[StepView, ...]
     missing: str
+    tests: JobTestsView | None = None
+    """Null if the job wrote no JUnit report."""
 
 
 @dataclass(frozen=True, slots=True)

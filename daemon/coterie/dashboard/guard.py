@@ -47,6 +47,7 @@ _EXECUTION: Final = "/v1/executions/[^/]+"
 _ALLOWED_GET_PATHS: Final = re.compile(
     "/v1/(?:now|feed|runs|runs/[^/]+|status|members|network|clock|checks|health|tasks|executions|policy/log"
     "|notifications|registrations|registrations/inputs|repositories|repository-summaries|github)"
+    "|/v1/(?:deployments|timings|runs/[^/]+/(?:tests|pending-deployments))"
     f"|{_RUN}(?:/steps|/artifacts|/artifacts/[^/]+|/explain|/execution-plan|/(?:logs|lines|search)/.+)?"
     f"|{_EXECUTION}(?:/steps|/steps/[^/]+/result|/explain|/metrics|/timeline|/events|/logs/[^/]+)?"
 )

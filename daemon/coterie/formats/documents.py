@@ -255,6 +255,102 @@ class VotersDocument(TypedDict):
     schema: Literal["coterie.voters/1"]
 
 
+class PastOutcomeDocument(TypedDict):
+    run: str
+    commit: str
+    outcome: Literal["passed", "failed"]
+    ended_at: str
+
+
+class HistoryDocument(TypedDict):
+    job: str
+    suite: str
+    name: str
+    outcome: Literal["passed", "failed"]
+    is_flaky: bool
+    history: list[PastOutcomeDocument]
+
+
+class HistoriesDocument(TypedDict):
+    run: str
+    tests: list[HistoryDocument]
+    is_complete: bool
+    schema: Literal["coterie.test-histories/1"]
+
+
+class CommitDocument(TypedDict):
+    sha: str
+    title: str
+    author: str
+    url: str
+
+
+class DeploymentDocument(TypedDict):
+    run: str
+    job: str
+    status: Literal["success", "failure", "cancelled", "skipped"]
+    ended_at: str
+    ref: str
+    commit: CommitDocument
+    url: str
+    requested_by: str
+    approval: str
+    is_trial: bool
+
+
+class EnvironmentHistoryDocument(TypedDict):
+    environment: str
+    current: DeploymentDocument | None
+    history: list[DeploymentDocument]
+
+
+class DeploymentsDocument(TypedDict):
+    repository: str
+    environments: list[EnvironmentHistoryDocument]
+    schema: Literal["coterie.deployments/1"]
+
+
+class PendingDeploymentDocument(TypedDict):
+    environment: str
+    current: DeploymentDocument | None
+    commits: NotRequired[list[CommitDocument]]
+    is_complete: NotRequired[bool]
+    is_rollback: NotRequired[bool]
+    compare_url: NotRequired[str]
+
+
+class PendingDeploymentsDocument(TypedDict):
+    run: str
+    environments: list[PendingDeploymentDocument]
+    schema: Literal["coterie.pending-deployments/1"]
+
+
+class SampleDocument(TypedDict):
+    run: str
+    queue_s: float
+    run_s: float
+
+
+class TrendDocument(TypedDict):
+    name: str
+    queue_s: float
+    run_s: float
+    earlier_queue_s: float | None
+    earlier_run_s: float | None
+    samples: list[SampleDocument]
+
+
+class WorkflowTimingsDocument(TypedDict):
+    total: TrendDocument
+    jobs: list[TrendDocument]
+
+
+class TimingsDocument(TypedDict):
+    repository: str
+    workflows: list[WorkflowTimingsDocument]
+    schema: Literal["coterie.timings/1"]
+
+
 class FailureDocument(TypedDict):
     job: str
     step: str
@@ -263,13 +359,6 @@ class FailureDocument(TypedDict):
     line: int | None
     log_line: int | None
     job_name: NotRequired[str]
-
-
-class CommitDocument(TypedDict):
-    sha: str
-    title: str
-    author: str
-    url: str
 
 
 class BreakageDocument(TypedDict):
@@ -679,10 +768,26 @@ class StepDocument(TypedDict):
     line_ranges: NotRequired[list[LineRangeDocument]]
 
 
+class FailedTestDocument(TypedDict):
+    suite: str
+    name: str
+    message: str
+    details: str
+
+
+class JobTestsDocument(TypedDict):
+    passed: int
+    failed: int
+    skipped: int
+    failures: list[FailedTestDocument]
+    problem: str
+
+
 class JobStepsDocument(TypedDict):
     id: str
     steps: list[StepDocument]
     missing: str
+    tests: NotRequired[JobTestsDocument | None]
 
 
 class RunStepsDocument(TypedDict):

@@ -6,7 +6,7 @@ from collections.abc import Iterable
 from typing import TYPE_CHECKING, Final
 
 if TYPE_CHECKING:
-    from coterie_protocols.scheduling.step_records import Annotation
+    from coterie_protocols.scheduling.step_records import Annotation, FailedTest
 
 LINES_MAX: Final = 2_000
 """How many of a step's last lines are searched."""
@@ -80,6 +80,13 @@ def select_error(annotations: "Iterable[Annotation]", reason: str) -> "Annotatio
 def explain_step_failure(title: str, reason: str, cause: str) -> str:
     """Explain a job's failure by its first failed step. The job's own reason may name a step that waited for it."""
     return f"step '{title}': {explain_exit_code(reason, cause)}"
+
+
+def explain_failed_tests(count: int, first: "FailedTest") -> str:
+    """Explain a job's failure by the first of its `count` failed tests, on one line."""
+    others = f" and {count - 1:,} more" if count > 1 else ""
+    message = first.message.partition("\n")[0]
+    return " ".join(f"{first.name}{others} failed{': ' if message else ''}{message}".split())[:LINE_CHARS_MAX]
 
 
 def explain_exit_code(reason: str, cause: str) -> str:

@@ -1,6 +1,7 @@
 """A run observer that saves a local run's progress and forwards it to a reporter."""
 
 from collections.abc import Callable
+from dataclasses import replace
 from pathlib import Path
 from typing import Protocol
 
@@ -93,6 +94,7 @@ class LocalRunRecorder:
                 attempt=self._run.attempt,
                 log=None if log is None else log.name,
                 steps=self._steps.pop(job, []),
+                tests=outcome.tests and replace(outcome.tests, passed_ids=""),
             )
             self._record_definition(job)
             self._run.record_job_result(result)

@@ -281,6 +281,7 @@ class _TaskObserver:
     def on_job_finished(self, job: MatrixJob) -> None:
         """Record the job's outcome, to be published in the Merkle clock."""
         outcome, now_ms = job.outcome, self._wall_ms()
+        self.records.record_end(job.id, outcome.tests, outcome.environment_url, is_deployment=job.planned.is_deployment)
         if outcome.status == "skipped":
             self.open_log(job).handle_line(f"Skipped: {outcome.reason}")
         elif job.id not in self._started_ms and outcome.reason:

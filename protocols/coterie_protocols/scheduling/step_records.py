@@ -1,8 +1,10 @@
 """Encodes and decodes step results, the blob that a task's `done` refers to. See section 11 of SPEC.md."""
 
 import json
+from binascii import b2a_base64
 from collections.abc import Iterable, Mapping
 from dataclasses import asdict, dataclass, field
+from hashlib import blake2s
 from typing import Final, Literal, cast
 
 from coterie_protocols.errors import BadMessage
@@ -23,6 +25,11 @@ NAME_CHARS_MAX: Final = 4096
 LOCATION_CHARS_MAX: Final = 1024
 NUMBER_MAX: Final = 2**31 - 1
 LINE_RANGES_MAX: Final = 1_000
+TESTS_MAX: Final = 250_000
+FAILED_TESTS_MAX: Final = 100
+TEST_TEXT_CHARS_MAX: Final = 500
+TEST_ID_CHARS: Final = 8
+URL_CHARS_MAX: Final = 2048
 
 
 @dataclass(frozen=True, slots=True)
@@ -72,12 +79,54 @@ class StepRecord:
 
 
 @dataclass(frozen=True, slots=True)
+class FailedTest:
+    """A test that failed. `suite` is its class, file or package, if any, and `details` usually a stack trace."""
+
+    suite: str
+    name: str
+    message: str
+    details: str
+
+
+@dataclass(frozen=True, slots=True)
+class JobTests:
+    """The numbers of tests in a job's reports, and the first `failures`. `problem` says why some may be missing.
+
+    `passed_ids` has the result of `compute_test_id` for each test that passed, separated by spaces.
+    """
+
+    passed: int
+    failed: int
+    skipped: int
+    failures: tuple[FailedTest, ...] = ()
+    problem: str = ""
+    passed_ids: str = ""
+
+
+def compute_test_id(suite: str, name: str) -> str:
+    """Return a hash of TEST_ID_CHARS characters, which takes less space than the names."""
+    digest = blake2s(f"{suite}\0{name}".encode(errors="replace"), digest_size=6).digest()
+    return b2a_base64(digest, newline=False).decode()
+
+
+def is_web_url(text: str) -> bool:
+    """Return whether a page may link to a URL that a job has chosen."""
+    return text.startswith(("http://", "https://")) and text.isprintable() and len(text) <= URL_CHARS_MAX
+
+
+@dataclass(frozen=True, slots=True)
 class JobSteps:
-    """The steps of one job, and the job's outputs that are too large for an event. `id` is its id within the run."""
+    """The steps of one job, and the job's outputs that are too large for an event. `id` is its id within the run.
+
+    `is_deployment` is false if the job uses its environment with `deployment: false`.
+    """
 
     id: str
     steps: tuple[StepRecord, ...]
     outputs: Mapping[str, str] = field(default_factory=dict[str, str])
+    tests: JobTests | None = None
+    environment_url: str = ""
+    is_deployment: bool = True
 
 
 def encode_steps(jobs: Iterable[JobSteps]) -> bytes:
@@ -88,6 +137,9 @@ def encode_steps(jobs: Iterable[JobSteps]) -> bytes:
                 "id": job.id,
                 "steps": [_encode_step(step) for step in job.steps],
                 **({"outputs": dict(job.outputs)} if job.outputs else {}),
+                **({"tests": asdict(job.tests)} if job.tests else {}),
+                **({"environment_url": job.environment_url} if job.environment_url else {}),
+                **({} if job.is_deployment else {"deployment": False}),
             }
             for job in jobs
         ],
@@ -139,7 +191,29 @@ def decode_steps_untrusted(data: bytes) -> tuple[JobSteps, ...]:
 def _decode_job(value: object) -> JobSteps:
     fields = Fields(value, "job")
     outputs = fields.string_map("outputs", OUTPUTS_MAX, LONG_OUTPUT_CHARS_MAX) if fields.has("outputs") else {}
-    return JobSteps(fields.text("id", NAME_CHARS_MAX), fields.items("steps", STEPS_MAX, _decode_step), outputs)
+    url = fields.optional_text("environment_url", URL_CHARS_MAX) or ""
+    return JobSteps(
+        fields.text("id", NAME_CHARS_MAX),
+        fields.items("steps", STEPS_MAX, _decode_step),
+        outputs,
+        _decode_tests(fields.raw("tests")) if fields.has("tests") else None,
+        url if is_web_url(url) else "",
+        fields.raw("deployment") is not False,
+    )
+
+
+def _decode_tests(value: object) -> JobTests:
+    fields = Fields(value, "tests")
+    passed, failed, skipped = (fields.integer(name, 0, NUMBER_MAX) for name in ("passed", "failed", "skipped"))
+    failures = fields.items("failures", FAILED_TESTS_MAX, _decode_failed_test)
+    ids = fields.text("passed_ids", TESTS_MAX * (TEST_ID_CHARS + 1))
+    return JobTests(passed, failed, skipped, failures, fields.text("problem", TEST_TEXT_CHARS_MAX), ids)
+
+
+def _decode_failed_test(value: object) -> FailedTest:
+    fields = Fields(value, "failed test")
+    suite, name, message = (fields.text(name, TEST_TEXT_CHARS_MAX) for name in ("suite", "name", "message"))
+    return FailedTest(suite, name, message, fields.text("details", MESSAGE_CHARS_MAX))
 
 
 def _decode_step(value: object) -> StepRecord:

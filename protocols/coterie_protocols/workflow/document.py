@@ -184,6 +184,8 @@ def _parse_body(value: object) -> PlannedJob:
         call=_parse_call(fields.raw("call")),
         container=_parse_optional_container(fields.raw("container")),
         services=dict(fields.items("services", ENTRIES_MAX, lambda item: values.parse_pair(item, _parse_container))),
+        environment_url=fields.optional_text("environment_url", TEXT_CHARS_MAX),
+        is_deployment=fields.raw("deployment") is not False,
     )
 
 
@@ -214,6 +216,8 @@ def _parse_job(value: object, bodies: tuple[PlannedJob, ...]) -> PlannedJob:
         environment=fields.optional_text("environment", TEXT_CHARS_MAX),
         container=body.container,
         services=body.services,
+        environment_url=body.environment_url,
+        is_deployment=body.is_deployment,
     )
 
 

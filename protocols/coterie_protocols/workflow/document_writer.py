@@ -128,6 +128,8 @@ def _serialize_body(job: PlannedJob) -> JsonObject:
         "call": _serialize_call(job.call),
         "container": _serialize_container(job.container),
         "services": [[name, _serialize_container(service)] for name, service in job.services.items()],
+        **({} if job.environment_url is None else {"environment_url": job.environment_url}),
+        **({} if job.is_deployment else {"deployment": False}),
     }
 
 

@@ -186,6 +186,8 @@ class _MatrixJobPlanner:
             call=job.call,
             container=job.container,
             services=job.services,
+            environment_url=job.environment_url,
+            is_deployment=job.is_deployment,
         )
 
     def _make_unique_id(self, title: str) -> str:

@@ -210,6 +210,9 @@ class PlannedJob:
     environment: str | None = None
     container: Container | None = None
     services: Mapping[str, Container] = field(default_factory=dict[str, Container])
+    environment_url: str | None = None
+    """A template, which is evaluated when the job ends."""
+    is_deployment: bool = True
 
 
 @dataclass(frozen=True, slots=True)

@@ -99,6 +99,8 @@ class JobFile:
     container: Container | None = None
     services: Mapping[str, Container] = field(default_factory=dict[str, Container])
     call: Call | None = None
+    environment_url: str | None = None
+    is_deployment: bool = True
 
 
 @dataclass(frozen=True, slots=True)
@@ -165,6 +167,7 @@ def _read_job(diagnostics: Diagnostics, entry: MappingEntry) -> JobFile:
         _check_vectors(diagnostics, get_fields(nodes["strategy"]).get("matrix"))
     _check_group(diagnostics, get_fields(nodes.get("runs-on")).get("group"))
     arguments = read_model_fields(nodes, _JOB_READERS)
+    arguments |= read_model_fields(get_fields(nodes.get("environment")), _ENVIRONMENT_READERS)
     if "container" in nodes:
         arguments["container"] = read_container(diagnostics, nodes["container"])
     if "services" in nodes:
@@ -257,6 +260,10 @@ _JOB_READERS: Final[Readers] = {
     "timeout-minutes": ("timeout_minutes", read_number),
     "continue-on-error": ("continue_on_error", read_flag),
     "environment": ("environment", _read_environment),
+}
+_ENVIRONMENT_READERS: Final[Readers] = {
+    "url": ("environment_url", read_template),
+    "deployment": ("is_deployment", lambda node: read_flag(node) is not False),
 }
 
 

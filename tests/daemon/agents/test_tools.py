@@ -72,7 +72,7 @@ def add_failed_run(daemon: FakeDaemon, step: str = "unit tests") -> None:
 
 async def test_tool_descriptions_are_short():
     texts = [tool.model_dump_json(by_alias=True, exclude_none=True) for tool in (await list_tools()).values()]
-    assert len(texts) == 12
+    assert len(texts) == 13
     assert sum(map(len, texts)) < DESCRIPTION_CHARS_MAX
 
 

@@ -11,6 +11,7 @@ import trio
 from pydantic_core import to_json
 
 from coterie.cli.render.failed_steps import explain_failures, fetch_failed_steps
+from coterie.cli.render.insights import format_tests
 from coterie.cli.render.run_list import describe_row
 from coterie.cli.workflow.logs import print_failed_logs
 from coterie.cluster.overview.overview import OverviewService
@@ -156,3 +157,12 @@ async def test_the_overview_counts_timeouts_but_not_tolerated_failures(tmp_path:
         for status, expected in (("failure", [timed_out]), ("cancelled", [timed_out, cancelled])):
             rows = (await overview.list_rows(RunFilter(status=status), "", 10)).rows
             assert sorted((row.run, row.status) for row in rows) == sorted((run, "cancelled") for run in expected)
+
+
+@everywhere
+def test_a_failed_test_explains_the_failure(tmp_path: Path, placement: str) -> None:
+    report = '<testsuite><testcase name="sum"><failure message="1 != 2"/></testcase><testcase name="ok"/></testsuite>'
+    script = json.dumps(f"echo '{report}' > junit.xml; exit 1")
+    run = run_workflow(tmp_path, placement, f"it: {{{LINUX}, steps: [{{run: {script}}}]}}")
+    assert run.failure == "it: sum failed: 1 != 2"
+    assert format_tests(run.document, run.steps, []) == ["it: 1 test failed, 1 passed", "  ✗ sum", "      1 != 2"]

@@ -2,7 +2,7 @@ from dataclasses import replace
 
 import pytest
 
-from coterie.cluster.views import JobStepsView, JobView, RunView, StepView
+from coterie.cluster.views import JobStepsView, JobTestsView, JobView, RunView, StepView
 from coterie.forge.hosts import parse_host
 from coterie.forge.reporting.commit_runs import Commit
 from coterie.forge.reporting.reports import (
@@ -14,7 +14,7 @@ from coterie.forge.reporting.reports import (
     strip_cause,
 )
 from coterie.forge.reporting.summaries import format_summary
-from coterie_protocols.scheduling.step_records import Annotation
+from coterie_protocols.scheduling.step_records import Annotation, FailedTest
 
 GITHUB = parse_host("https://github.com", {})
 COMMIT = Commit("github.com", "acme/app", "a" * 40, "acme/app:.github/workflows/ci.yml")
@@ -111,6 +111,18 @@ def test_a_failed_call_names_the_cause_of_its_job(quotes_output, cause):
     [report] = build_reports(replace(RUN, jobs=(call, job)), COMMIT, {})
     description = report.with_cause([JobStepsView("a / b", (step,), "")], quotes_output=quotes_output).description
     assert description == f"failure: {cause}; coterie logs bafybafybafy"
+    assert strip_cause(description) == strip_cause(report.description)
+
+
+@pytest.mark.parametrize(
+    ("quotes_output", "cause"), [(True, "sum and 1 more failed: 1 != 2"), (False, "2 tests in step 'Test' failed")]
+)
+def test_failed_tests_change_only_the_cause(quotes_output, cause):
+    step = StepView(1, "Test", "failure", "failure", "", "", "exit code 1", (), None, cause="error: 42")
+    steps = [JobStepsView(JOB.id, (step,), "", JobTestsView(0, 2, 0, (FailedTest("", "sum", "1 != 2\nmore", ""),), ""))]
+    [report] = build_reports(replace(RUN, jobs=(replace(JOB, status="failure", reason="exit code 1"),)), COMMIT, {})
+    description = report.with_cause(steps, quotes_output=quotes_output).description
+    assert description.endswith(f": {cause}; coterie logs bafybafybafy")
     assert strip_cause(description) == strip_cause(report.description)
 
 

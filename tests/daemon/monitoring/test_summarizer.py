@@ -4,12 +4,12 @@ from dataclasses import replace
 
 import pytest
 
-from coterie.cluster.views import JobStepsView, StepView
+from coterie.cluster.views import JobStepsView, JobTestsView, StepView
 from coterie.monitoring.notifications.notification import JOBS_MAX, build_change_notification
 from coterie.monitoring.notifications.result_changes import ResultChange, WorkflowSubject
 from coterie.monitoring.notifications.summarizer import LINES_MAX, ChangeSummarizer
 from coterie_protocols.clock.ops import RunId
-from coterie_protocols.scheduling.step_records import Annotation
+from coterie_protocols.scheduling.step_records import Annotation, FailedTest
 from support.fake_daemon import RUN, T0, T1, FakeDaemon, make_job_view, make_run_view
 
 EXITED = "Process completed with exit code 3."
@@ -17,12 +17,12 @@ SUBJECT = WorkflowSubject("github.com/acme/app", ".github/workflows/ci.yml", "re
 OLDER = "2026-11-21T11:59:00.000Z"
 
 
-async def summarize(*jobs, annotations=(), log=(), result="failed", **changes):
+async def summarize(*jobs, annotations=(), log=(), result="failed", tests=None, **changes):
     """Summarize a run whose jobs each have one step."""
     daemon = FakeDaemon()
     daemon.run_views = {RUN: replace(make_run_view(RUN, "failure", jobs), **changes)}
     step = StepView(1, "Test", "failure", "failure", T0, T1, EXITED, annotations, "")
-    daemon.job_steps = tuple(JobStepsView(job.id, (step,), "") for job in jobs)
+    daemon.job_steps = tuple(JobStepsView(job.id, (step,), "", tests) for job in jobs)
     daemon.job_logs = {job.id: "".join(f"{line}\n" for line in log).encode() for job in jobs}
     return await ChangeSummarizer(daemon, lambda peer: "desk").summarize(ResultChange(SUBJECT, RunId(RUN), result))
 
@@ -53,6 +53,13 @@ async def test_without_a_located_error_the_last_log_lines_are_shown(placement, p
     assert (failed.reason, failed.file) == (EXITED, "")
     assert failed.lines == (*(f"line {number}" for number in range(21 - LINES_MAX, 20)), "red back")
     assert failed.command == "coterie logs abcdefghijkl 'test (1, 2)'"
+
+
+async def test_failed_tests_take_the_place_of_log_lines():
+    tests = JobTestsView(0, 3, 0, (FailedTest("", "sum\x1b[2J", "1 != 2\nmore", ""),), "")
+    change = await summarize(make_job_view("test", "failure"), log=[f"{T1} noise"], tests=tests)
+    message = build_change_notification("id", "office", "desk", [change], 0, 0).message
+    assert "\n| sum failed: 1 != 2\n| and 2 more failed tests\nsee:" in message
 
 
 async def test_only_the_first_failed_jobs_are_summarized():

@@ -15,6 +15,7 @@ from coterie.runner.jobs.job_runner import RunnerSettings, filter_environment
 from coterie.runner.jobs.package_mirrors import PackageMirrors
 from coterie.sandbox.isolation.isolation import IsolationSettings, Level, ResourceLimits
 from coterie.system.machine import get_architecture
+from coterie_protocols.scheduling.step_records import decode_steps_untrusted
 from coterie_protocols.stimuli import TaskResult
 from support.container_engine import IMAGE, require_container_engine
 from support.runner_harness import SHORT_GRACE, RunnerHarness, make_single_job_workflow
@@ -395,3 +396,11 @@ async def test_container_jobs_fail_without_an_engine(tmp_path: Path) -> None:
         assert result.status == "failure"
         assert result.reason.startswith("no container engine is available on this machine (container_engine is none)")
     assert "ran" not in harness.log.lines
+
+
+@pytest.mark.nightly
+async def test_the_report_of_a_container_job_is_found(tmp_path: Path, engine: Engine) -> None:
+    harness, steps = make_harness(tmp_path), "- run: echo '<testsuite><testcase/></testsuite>' > junit.xml"
+    result = await run(harness, steps, f"container: {IMAGE}")
+    assert result.steps is not None
+    assert decode_steps_untrusted(harness.blobs.read_bytes(result.steps))[0].tests.passed == 1

@@ -7,6 +7,7 @@ from starlette.responses import Response
 
 from coterie.api.feed import open_feed
 from coterie.api.responses import build_json_response, describe_response
+from coterie.api.routes.insights import add_insight_routes
 from coterie.api.streams import EVENT_STREAM, StreamResponse
 from coterie.cluster.interface import Daemon
 from coterie.cluster.overview import views
@@ -29,6 +30,7 @@ def build_overview_router(
     router = APIRouter()
     _add_list_routes(router, overview)
     _add_log_routes(router, overview)
+    add_insight_routes(router, overview)
 
     @router.get(
         "/v1/feed",

@@ -92,6 +92,7 @@ def approve(socket: Path | None, as_json: bool, run: str | None, job: str | None
 
     `coterie status RUN` shows who requested the run, and its inputs.
     """
+    from coterie.cli.render.insights import fetch_pending_deployments, format_pending_deployments
     from coterie.cli.render.run_context import format_request, format_source  # Not needed by the other commands.
     from coterie.cli.workflow.status import fetch_row
 
@@ -103,7 +104,10 @@ def approve(socket: Path | None, as_json: bool, run: str | None, job: str | None
         _refuse_unnamed_commit(target)
     row = None if as_json else fetch_row(client, target)
     if row is not None and any(entry.get("approvers") for entry in target["jobs"]):
-        for line in format_request(target, row):
+        for line in (
+            *format_request(target, row),
+            *format_pending_deployments(fetch_pending_deployments(client, target)),
+        ):
             print_message(line)
     document = client.approve(target["run"], job, reject, comment)
     if as_json:

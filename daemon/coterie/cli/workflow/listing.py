@@ -43,8 +43,12 @@ OTHERS_SHARE: Final = 4
     "-L", "--limit", default=20, show_default=True, type=click.IntRange(1, LIMIT_MAX), help="Maximum number of runs."
 )
 @filter_options
+@click.option("--deployments", is_flag=True, help="Show what one repository has deployed to each environment instead.")
+@click.option("--timings", is_flag=True, help="Show the trends of queue time and run time of one repository instead.")
 @web_option
-def list_(socket: Path | None, as_json: bool, limit: int, web: bool, **options: str | None) -> None:
+def list_(
+    socket: Path | None, as_json: bool, limit: int, web: bool, deployments: bool, timings: bool, **options: str | None
+) -> None:
     """List runs, newest first.
 
     Inside a clone, the runs of its repository come first, except with --json or --repo.
@@ -53,6 +57,13 @@ def list_(socket: Path | None, as_json: bool, limit: int, web: bool, **options: 
     even without a daemon. With --json, executions are in `executions`, and local runs and executions in `local`.
     """
     filters, client = parse_filters(options), get_client(socket)
+    if deployments or timings:
+        if (deployments and timings) or filters.keys() - {"repository"}:
+            raise UserError(
+                "--deployments and --timings cannot be combined with each other, or with filters except --repo"
+            )
+        _show_repository(client, filters, "deployments" if deployments else "timings", web, as_json)
+        return
     searched = LIMIT_MAX if filters else limit
     all_local = LocalClient().list_newest(searched)
     if all_local or "repository" in filters:
@@ -81,6 +92,18 @@ def list_(socket: Path | None, as_json: bool, limit: int, web: bool, **options: 
         return
     own, others = _describe_runs(client, limit, filters)
     _print_list([*own, *own_local], [*others, *map(_describe, executions), *other_local], limit, filters)
+
+
+def _show_repository(client: Client, filters: Mapping[str, Any], report: str, web: bool, as_json: bool) -> None:
+    from coterie.cli.workflow.repository_reports import print_deployments, print_timings, select_repository
+
+    repository = select_repository(client, _resolve_repositories(client, [], filters)["repository"] if filters else "")
+    if web:
+        from coterie.cli.cluster.dashboard import open_page
+
+        open_page(client, f"/{report}?{urlencode({'repository': repository})}", as_json)
+    else:
+        (print_deployments if report == "deployments" else print_timings)(client, repository, as_json)
 
 
 def _resolve_repositories(

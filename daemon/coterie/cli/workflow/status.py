@@ -25,6 +25,12 @@ from coterie.cli.render.formatting import (
     shorten_peer_id,
     shorten_run_id,
 )
+from coterie.cli.render.insights import (
+    fetch_pending_deployments,
+    fetch_test_histories,
+    format_pending_deployments,
+    format_tests,
+)
 from coterie.cli.render.omissions import format_omissions
 from coterie.cli.render.output import (
     STATUS_STYLES,
@@ -75,7 +81,7 @@ ANNOTATION_STYLES = {"error": ("✗", "red"), "warning": ("!", "yellow"), "notic
 def status(socket: Path | None, as_json: bool, run: str, everything: bool, log_failed: bool, web: bool) -> None:
     """Show a run with its jobs, or an execution with its steps.
 
-    For a run, also shows the steps of failed jobs and all errors, warnings and notices.
+    For a run, also shows failed and flaky tests, the steps of failed jobs, and all errors, warnings and notices.
 
     RUN is an ID or a unique prefix of one. For executions, it can also be @last, @last-failed, or a workflow ID, which
     selects that workflow's newest execution. With --json, the steps are in `steps`, grouped by job for a run.
@@ -97,12 +103,25 @@ def status(socket: Path | None, as_json: bool, run: str, everything: bool, log_f
     has_finished_jobs = any(job["ended_at"] for job in document["jobs"])
     jobs = client.run_steps(document["run"])["jobs"] if has_finished_jobs else []
     row = fetch_row(client, document)
+    histories, pending = fetch_test_histories(client, document, jobs), fetch_pending_deployments(client, document)
     if as_json:
         failure = {} if get_local_source(document) else describe_failure(document, row)
-        print_json({**document, **failure, **select_context(row), "steps": jobs})
+        insights = {"test_histories": histories, "pending_deployments": pending}
+        print_json({**document, **failure, **select_context(row), **insights, "steps": jobs})
         return
-    context = (_describe_source(document, row), *format_request(document, row), *format_breakage(row))
-    print_run(explain_failures(document, jobs), map_peer_names(client.members()), context, row)
+    context = (
+        _describe_source(document, row),
+        *format_request(document, row),
+        *format_pending_deployments(pending),
+        *format_breakage(row),
+    )
+    print_run(
+        explain_failures(document, jobs),
+        map_peer_names(client.members()),
+        context,
+        row,
+        format_tests(document, jobs, histories),
+    )
     print_steps(document, jobs, everything)
     if any(is_failed_job(job["status"], job["reason"]) for job in document["jobs"]):
         print_failures(fetch_failed_steps(client, document, jobs), map_job_names(document))
@@ -140,9 +159,13 @@ def fetch_row(client: Client, run: RunDocument) -> RunRowDocument | None:
 
 
 def print_run(
-    run: RunDocument, names: Mapping[str, str], context: Sequence[str] = (), row: RunRowDocument | None = None
+    run: RunDocument,
+    names: Mapping[str, str],
+    context: Sequence[str] = (),
+    row: RunRowDocument | None = None,
+    tests: Sequence[str] = (),
 ) -> None:
-    """Print a run, its `context`, its jobs and their failure reasons. `names` maps peer IDs to names."""
+    """Print a run, its `context`, its `tests`, its jobs and their failure reasons. `names` maps peer IDs to names."""
     run, names = sanitize_document(run), sanitize_document(names)
     elapsed = (
         f", took {format_duration(seconds_between(run['submitted_at'], run['ended_at']))}" if run["ended_at"] else ""
@@ -178,6 +201,7 @@ def print_run(
         print_text(colorize("  trial run with uncommitted changes; it is not a result of the branch", "dim"))
     if original := run.get("rerun_of"):
         print_text(colorize(f"  attempt {run['run_attempt']}: rerun of {shorten_run_id(original)}", "dim"))
+    print_tests(tests)
     print()
     headings = ["job", "status", "peer", "attempt", "duration", "note"]
     print_table(headings, [_format_row(job, names) for job in run["jobs"]], spare=["attempt", "peer"])
@@ -195,6 +219,12 @@ def print_run(
         print_text(f"  to attach: {pause['command']}")
     for warning in run.get("warnings", ()):
         print_text(f"\n{colorize('warning:', 'yellow')} {wrap_to_terminal(warning, 2)}")
+
+
+def print_tests(lines: Sequence[str]) -> None:
+    """Print the result of `format_tests`."""
+    for line in lines:
+        print_text(line if line.startswith(" ") else f"\n{colorize(line, 'bold')}")
 
 
 def has_superseded_attempts(job: JobDocument) -> bool:

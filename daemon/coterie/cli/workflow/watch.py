@@ -37,6 +37,7 @@ from coterie.cli.render.formatting import (
     seconds_between,
     shorten_run_id,
 )
+from coterie.cli.render.insights import fetch_test_histories, format_tests
 from coterie.cli.render.log_text import format_log_line
 from coterie.cli.render.output import print_json, print_message, print_text
 from coterie.cli.render.terminal_text import flatten_line, sanitize_document
@@ -55,6 +56,7 @@ from coterie.cli.workflow.status import (
     format_rerun_command,
     print_omissions,
     print_steps,
+    print_tests,
     should_suggest_rerun,
 )
 from coterie.cli.workflow.targets import (
@@ -267,6 +269,7 @@ def show_run(client: Client, run: str, as_json: bool, final_only: bool, until_fi
         jobs = client.run_steps(final["run"])["jobs"]
         print_steps(final, jobs, everything=False)
         print_failures(fetch_failed_steps(client, final, jobs), map_job_names(final))
+        print_tests(format_tests(final, jobs, fetch_test_histories(client, final, jobs)))
     return 0 if final["status"] == "success" else EXIT_FAILED
 
 

@@ -30,6 +30,7 @@ from coterie.formats.documents import (
     ClockDocument,
     CopiesDocument,
     DashboardDocument,
+    DeploymentsDocument,
     DiscoveryDocument,
     DiskDocument,
     DrainDocument,
@@ -37,6 +38,7 @@ from coterie.formats.documents import (
     EnvironmentsDocument,
     FreedDocument,
     HeirDocument,
+    HistoriesDocument,
     InviteDocument,
     KeptRunDocument,
     MembersDocument,
@@ -46,6 +48,7 @@ from coterie.formats.documents import (
     NotificationTestDocument,
     OidcDocument,
     OutcomesDocument,
+    PendingDeploymentsDocument,
     RecoveryDocument,
     RegistrationDocument,
     RegistrationsDocument,
@@ -62,6 +65,7 @@ from coterie.formats.documents import (
     RunStepsDocument,
     ServedJobsDocument,
     StatusDocument,
+    TimingsDocument,
     TriesDocument,
     ValueDocument,
     ValuesDocument,
@@ -144,6 +148,22 @@ class Client(ExecutionCalls, TaskCalls):
     def run_row(self, prefix: str) -> RunRowDocument:
         """Return the summary of a run."""
         return self._call("GET", f"/v1/runs/{quote_segment(prefix)}")
+
+    def test_histories(self, prefix: str) -> HistoriesDocument:
+        """Return the recent history of a run's failed and flaky tests."""
+        return self._get(f"/v1/runs/{quote_segment(prefix)}/tests")
+
+    def pending_deployments(self, prefix: str) -> PendingDeploymentsDocument:
+        """Return the commits that the approvals of a run would deploy."""
+        return self._get(f"/v1/runs/{quote_segment(prefix)}/pending-deployments")
+
+    def deployments(self, repository: str) -> DeploymentsDocument:
+        """Return the deployments of each environment, given a repository's full name."""
+        return self._get("/v1/deployments", repository=repository)
+
+    def timings(self, repository: str) -> TimingsDocument:
+        """Return the trends of queue time and run time, given a repository's full name."""
+        return self._get("/v1/timings", repository=repository)
 
     def run(self, prefix: str) -> RunDocument:
         """Return a run by its ID or a unique prefix."""

@@ -5,12 +5,12 @@ from dataclasses import dataclass
 from operator import attrgetter, itemgetter
 from typing import TYPE_CHECKING
 
-from coterie.formats.failure_summary import explain_exit_code, select_error
+from coterie.formats.failure_summary import explain_exit_code, explain_failed_tests, select_error
 from coterie.formats.log_lines import select_job_lines, select_step_lines, strip_header
 from coterie_protocols.results import classify, is_failed_job, select_culprits
 
 if TYPE_CHECKING:
-    from coterie.cluster.views import JobStepsView, JobView, RunView, StepView
+    from coterie.cluster.views import JobStepsView, JobTestsView, JobView, RunView, StepView
     from coterie.formats.documents import JobDocument, RunDocument
     from coterie_protocols.scheduling.step_records import Annotation
 
@@ -28,6 +28,8 @@ class JobFailure:
     error: "Annotation | None" = None
     steps: "tuple[StepView, ...]" = ()
     """All steps of the job."""
+    tests: "JobTestsView | None" = None
+    """Set only if a test failed."""
 
     @property
     def message(self) -> str:
@@ -38,7 +40,9 @@ class JobFailure:
 
     @property
     def cause(self) -> str:
-        """The message, with the line of output that explains the failure in place of an exit code."""
+        """The first failed test, or else the message with the output that explains it in place of an exit code."""
+        if self.tests and self.job.status == "failure":
+            return explain_failed_tests(self.tests.failed, self.tests.failures[0])
         return explain_exit_code(self.message, self.step.cause if self.step else "")
 
     @property
@@ -92,11 +96,13 @@ def diagnose_failure(job: "JobView", records: "Iterable[JobStepsView]") -> JobFa
 
     An error that names a file is preferred over one that does not.
     """
-    steps = tuple(step for record in records if record.id == job.id for step in record.steps)
+    own = [record for record in records if record.id == job.id]
+    steps = tuple(step for record in own for step in record.steps)
+    tests = next((record.tests for record in own if record.tests and record.tests.failures), None)
     step = next(iter(find_failed_steps(job.status, steps)), None)
     if step is None:
         return JobFailure(job)
-    return JobFailure(job, step, select_error(step.annotations, step.reason), steps)
+    return JobFailure(job, step, select_error(step.annotations, step.reason), steps, tests)
 
 
 def find_errors(step: "StepView") -> "Sequence[Annotation]":

@@ -61,7 +61,7 @@ class Breakage(NamedTuple):
     def describe(self, get_commit: Callable[[IndexEntry], CommitInfo]) -> BreakageView:
         good, bad = get_commit(self.success), get_commit(self.failure)
         pushes = {push.sha: push for push in map(get_commit, (*self.pushes, self.failure)) if push.pushed}
-        commits, is_complete = _trace_pushes(good.sha, bad.sha, pushes)
+        commits, is_complete = trace_pushes(good.sha, bad.sha, pushes)
         if not commits and not is_complete and bad.sha:
             commits = [CommitView(bad.sha, bad.title, bad.author, bad.url)]
         return BreakageView(
@@ -95,7 +95,7 @@ def find_breakage(
     return None
 
 
-def _trace_pushes(good: str, bad: str, pushes: Mapping[str, CommitInfo]) -> tuple[list[CommitView], bool]:
+def trace_pushes(good: str, bad: str, pushes: Mapping[str, CommitInfo]) -> tuple[list[CommitView], bool]:
     """Follow the pushes back from `bad` to `good`. Return their commits, and whether there can be no others."""
     commits: dict[str, CommitView] = {}
     remaining, sha, is_truncated = dict(pushes), bad, False

@@ -8,8 +8,10 @@ from urllib.parse import quote
 from coterie.cluster.overview.views import CommitView
 from coterie.ports.blobs import Blobs
 from coterie.source.git.changes import PAYLOAD_COMMITS_MAX
+from coterie_protocols.clock.submission import UntrustedOrigin
 from coterie_protocols.encoding import Cid
 from coterie_protocols.errors import BadMessage
+from coterie_protocols.scheduling.trust import find_untrusted_origin
 from coterie_protocols.workflow.document import decode_inputs_untrusted, decode_trigger_data_untrusted
 from coterie_protocols.workflow.expressions.values import to_text
 from coterie_protocols.workflow.model import Json
@@ -62,6 +64,10 @@ class CommitInfo(NamedTuple):
     """The commit at which the branch was before the push."""
     pushed: tuple[CommitView, ...] = ()
     """The commits of the push, newest first. Like the event's payload, this has at most PAYLOAD_COMMITS_MAX."""
+    tree: str = ""
+    """The ID of the commit's tree, which only the payload of a push has."""
+    untrusted: UntrustedOrigin = ""
+    """Where the commit, or the pull request that the event is about, comes from if it is not trusted."""
 
     @property
     def url(self) -> str:
@@ -95,6 +101,8 @@ def read_commit(blobs: Blobs, plan: Cid) -> CommitInfo:
         provenance.pull_request if provenance else 0,  # `coterie submit` invents the number in its payload
         get_string_at(payload, "before")[:TITLE_CHARS_MAX],
         tuple(_describe_commit(commit, links) for commit in pushed if isinstance(commit, dict)),
+        get_string_at(payload, "head_commit", "tree_id") if get_string_at(payload, "head_commit", "id") == sha else "",
+        find_untrusted_origin("pull_request" if "pull_request" in payload else "push", payload, git),
     )
 
 

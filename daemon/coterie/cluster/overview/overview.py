@@ -16,6 +16,11 @@ from coterie.cluster.overview.breakages import find_breakage, list_branch_runs
 from coterie.cluster.overview.commits import CommitInfo
 from coterie.cluster.overview.explanations import explain_run
 from coterie.cluster.overview.failures import FailureCache
+from coterie.cluster.overview.insights.deployments import list_deployments, list_pending_deployments
+from coterie.cluster.overview.insights.flaky_tests import find_test_histories
+from coterie.cluster.overview.insights.sources import Sources
+from coterie.cluster.overview.insights.timings import measure_timings
+from coterie.cluster.overview.insights.views import DeploymentsView, HistoriesView, PendingDeploymentsView, TimingsView
 from coterie.cluster.overview.log_pages import LogPages
 from coterie.cluster.overview.planned_steps import PlannedSteps
 from coterie.cluster.overview.repositories import summarize_repositories
@@ -84,6 +89,22 @@ class OverviewQueries(Protocol):
         """Explain why the jobs of a run are waiting. May raise NotFound."""
         ...
 
+    async def find_test_histories(self, run: str) -> HistoriesView:
+        """Return the recent history of a run's failed and flaky tests. May raise NotFound."""
+        ...
+
+    async def list_pending_deployments(self, run: str) -> PendingDeploymentsView:
+        """Return what the approvals that a run is waiting for would deploy. May raise NotFound."""
+        ...
+
+    async def list_deployments(self, repository: str) -> DeploymentsView:
+        """Return the current and the recent deployments of each environment of a repository."""
+        ...
+
+    async def measure_timings(self, repository: str) -> TimingsView:
+        """Return the trends of queue time and run time of a repository's workflows and jobs."""
+        ...
+
 
 class _Snapshot(NamedTuple):
     """A cached `NowView`, with the index version that it reflects and the start and end time of its build."""
@@ -104,6 +125,7 @@ class OverviewService:
         self.logs = LogPages(service, service.has_log, PlannedSteps(self._replica.runs, service.blobs).get_titles)
         self._failures = FailureCache(service, self.logs)
         self._rows = RunRowBuilder(service, self._failures)
+        self._sources = Sources(service, self._index, self._rows)
         self._snapshot: _Snapshot | None = None
         self._lock = trio.Lock()
 
@@ -235,6 +257,26 @@ class OverviewService:
     def explain(self, run: str) -> ExplainView:
         """Explain why the jobs of a run are waiting. May raise NotFound."""
         return explain_run(self._service, self._service.run(run))
+
+    async def find_test_histories(self, run: str) -> HistoriesView:
+        """Return the recent history of a run's failed and flaky tests. May raise NotFound."""
+        await self._index.refresh()
+        return await find_test_histories(self._sources, self._index.get_entry(self._service.run(run).run))
+
+    async def list_pending_deployments(self, run: str) -> PendingDeploymentsView:
+        """Return what the approvals that a run is waiting for would deploy. May raise NotFound."""
+        await self._index.refresh()
+        return await list_pending_deployments(self._sources, self._index.get_entry(self._service.run(run).run))
+
+    async def list_deployments(self, repository: str) -> DeploymentsView:
+        """Return the current and the recent deployments of each environment of a repository."""
+        await self._index.refresh()
+        return await list_deployments(self._sources, repository)
+
+    async def measure_timings(self, repository: str) -> TimingsView:
+        """Return the trends of queue time and run time of a repository's workflows and jobs."""
+        await self._index.refresh()
+        return await measure_timings(self._sources, repository)
 
     def _build_job_row(self, run: RunView, job: JobView, inputs: Mapping[str, str] | None = None) -> JobRow:
         entry, asks = self._index.get_entry(run.run), self._replica.me in job.approvers

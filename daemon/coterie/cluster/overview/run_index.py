@@ -83,6 +83,8 @@ class IndexEntry:
     """The cached row of a finished run."""
     reported_status: Conclusion | None = None
     """The cached status of a cancelled run, or `failure` if one of its jobs timed out."""
+    has_environment: bool | None = None
+    """Whether any job of the run has an environment, once a query has needed to know."""
 
     fetch_plan_at: float = float("-inf")
     """The earliest time at which to ask other members for the plan again."""
@@ -230,7 +232,9 @@ class RunIndex:
             runs.entries[id_] = _build_entry(run, self._queries.get_status(run))
         else:
             # Replace the entry, so that a row that is still being built is cached on the stale entry.
-            runs.entries[id_] = replace(entry, status=self._queries.get_status(run), row=None, reported_status=None)
+            runs.entries[id_] = replace(
+                entry, status=self._queries.get_status(run), row=None, reported_status=None, has_environment=None
+            )
 
 
 class _IndexData(NamedTuple):

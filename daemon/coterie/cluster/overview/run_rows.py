@@ -75,7 +75,7 @@ class RunRowBuilder:
         """Return the current view of each run, yielding to other tasks between runs."""
         views: list[RunView] = []
         for entry in entries:
-            views.append(self._build_view(entry.run))
+            views.append(self.build_view(entry.run))
             await trio.lowlevel.checkpoint()
         return views
 
@@ -150,5 +150,6 @@ class RunRowBuilder:
             entry.commit = read_commit(blobs, entry.plan)
         return entry.commit or CommitInfo()
 
-    def _build_view(self, run: Run) -> RunView:
+    def build_view(self, run: Run) -> RunView:
+        """Return the current view of a run."""
         return build_run_view(self._replica, run, self._service.peer.steps, trio.current_time())

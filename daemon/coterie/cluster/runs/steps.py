@@ -1,19 +1,19 @@
 """Collects the step results of a run from the records stored on the peers that ran its tasks."""
 
-from collections.abc import Iterable
+from collections.abc import Iterable, Sequence
 from dataclasses import replace
 from typing import Final
 
 import trio
 
-from coterie.cluster.views import JobStepsView, StepView
+from coterie.cluster.views import JobStepsView, JobTestsView, StepView
 from coterie.peer.blob_fetcher import BlobFetcher
 from coterie.ports.blobs import Blobs
 from coterie.system.wall_clock import format_rfc3339
 from coterie_protocols.errors import BadMessage, UserError
 from coterie_protocols.replica.queries.runs import RunQueries
 from coterie_protocols.scheduling.run import Run
-from coterie_protocols.scheduling.step_records import StepRecord, decode_steps_untrusted
+from coterie_protocols.scheduling.step_records import JobSteps, StepRecord, decode_steps_untrusted
 from coterie_protocols.scheduling.task import DoneRecord
 
 CONCURRENT_FETCHES_MAX: Final = 8
@@ -25,35 +25,41 @@ async def fetch_run_steps(
     run: Run, runs: RunQueries, blobs: Blobs, blob_fetcher: BlobFetcher
 ) -> tuple[JobStepsView, ...]:
     """Return the steps of each finished job, in run order. If a job's records are unavailable, `missing` says why."""
-    results = runs.get_results(run)
-    records = [done for done in results if done.op.steps is not None]
-    views_by_task: dict[str, tuple[JobStepsView, ...]] = {}
-    limiter = trio.CapacityLimiter(CONCURRENT_FETCHES_MAX)
-
-    async def fetch(done: DoneRecord) -> None:
-        async with limiter:
-            views_by_task[done.op.task] = await _fetch_task_steps(done, blobs, blob_fetcher)
-
-    with trio.move_on_after(WAIT_S):
-        async with trio.open_nursery() as nursery:
-            for done in records:
-                nursery.start_soon(fetch, done)
-    timeout_reason = "the peer that has them did not respond in time"
-    return tuple(
-        view
-        for done in records
-        for view in views_by_task.get(done.op.task, (JobStepsView(done.op.task, (), timeout_reason),))
-    )
+    results = [done for done in runs.get_results(run) if done.op.steps is not None]
+    views: list[JobStepsView] = []
+    for done, jobs in zip(results, await fetch_records(results, blobs, blob_fetcher), strict=True):
+        views += [JobStepsView(done.op.task, (), jobs)] if isinstance(jobs, str) else map(_build_job_view, jobs)
+    return tuple(views)
 
 
-async def _fetch_task_steps(done: DoneRecord, blobs: Blobs, blob_fetcher: BlobFetcher) -> tuple[JobStepsView, ...]:
-    assert done.op.steps is not None
-    try:
-        await blob_fetcher.require((done.op.steps,), (done.header.author,))
-        jobs = decode_steps_untrusted(blobs.read_bytes(done.op.steps))
-    except (UserError, BadMessage) as error:
-        return (JobStepsView(done.op.task, (), str(error)),)
-    return tuple(JobStepsView(job.id, tuple(map(_build_step_view, job.steps)), "") for job in jobs)
+async def fetch_records(
+    results: Sequence[DoneRecord], blobs: Blobs, blob_fetcher: BlobFetcher, wait_s: float = WAIT_S
+) -> list[tuple[JobSteps, ...] | str]:
+    """Return the step records of each result, or why they are unavailable. Each result must refer to some."""
+    records: list[tuple[JobSteps, ...] | str] = ["the peer that has them did not respond in time"] * len(results)
+    limiter, deadline = trio.CapacityLimiter(CONCURRENT_FETCHES_MAX), trio.current_time() + wait_s
+
+    async def fetch(index: int, done: DoneRecord) -> None:
+        assert done.op.steps is not None
+        try:
+            with trio.move_on_at(deadline):
+                async with limiter:
+                    await blob_fetcher.require((done.op.steps,), (done.header.author,))
+            if blobs.has(done.op.steps):
+                records[index] = decode_steps_untrusted(blobs.read_bytes(done.op.steps))
+        except (UserError, BadMessage) as error:
+            records[index] = str(error)
+
+    async with trio.open_nursery() as nursery:
+        for index, done in enumerate(results):
+            nursery.start_soon(fetch, index, done)
+    return records
+
+
+def _build_job_view(job: JobSteps) -> JobStepsView:
+    tests = job.tests
+    view = JobTestsView(tests.passed, tests.failed, tests.skipped, tests.failures, tests.problem) if tests else None
+    return JobStepsView(job.id, tuple(map(_build_step_view, job.steps)), "", view)
 
 
 def _build_step_view(step: StepRecord) -> StepView:

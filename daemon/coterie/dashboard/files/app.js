@@ -10,6 +10,8 @@ const PAGES = [
   { pattern: /^\/now$/, name: "Now", load: () => import("./now.js"), prefetchPath: "/v1/now" },
   { pattern: /^\/runs$/, name: "Runs", load: () => import("./runs.js") },
   { pattern: /^\/runs\/(?<run>[^/]+)(?:\/jobs\/(?<job>.+))?$/, name: "", parentTab: "/runs", load: loadRun },
+  { pattern: /^\/deployments$/, name: "Deployments", parentTab: "/", load: () => import("./deployments.js") },
+  { pattern: /^\/timings$/, name: "Timings", parentTab: "/", load: () => import("./timings.js") },
   { pattern: /^\/machines$/, name: "Machines", load: () => import("./machines.js") },
   { pattern: /^\/schedules$/, name: "Schedules", load: () => import("./schedules.js") },
   { pattern: /^\/executions$/, name: "Executions", load: () => import("./executions.js") },

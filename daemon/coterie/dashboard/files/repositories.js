@@ -39,6 +39,7 @@ function Repository({ summary, isAmbiguous }) {
       <h2><a href=${withQuery("/runs", { repository })} title=${repository}><b>${isAmbiguous ? repository : shortenRepository(repository)}</b></a></h2>
       ${summary.status ? html`<span><span class="ref">${summary.default_branch}</span> <${Status} status=${getRunStatus(latest[0])} /><${Provisional} when=${latest[0]?.is_provisional} /></span>` : null}
       ${summary.is_recorded ? null : html`<span class="quiet-text">pushes start no runs</span>`}
+      ${recent.length ? ["Deployments", "Timings"].map((name) => html`<a key=${name} href=${withQuery(`/${name.toLowerCase()}`, { repository: recent[0].repository })}>${name}</a>`) : null}
       <${Trend} workflow=${summary.trend_workflow} durations=${summary.durations} />
     </div>
     ${problems.map((message) => html`<p class="notice" key=${message}>${message}</p>`)}

@@ -6,6 +6,7 @@ import {
   RelativeTime, Button, Duration, ErrorMessage, Provisional, Status, formatCount, html, buildJobPath, getRunStatus, shortenRunId, formatSize, useEffect, useMaySubmit, useMemo, usePeerNames,
 } from "./components.js";
 import { Breakage, Commit, ForgeLink, Request } from "./context.js";
+import { PendingDeployments } from "./deployments.js";
 import { Annotations } from "./run/annotations.js";
 import { expandReusableWorkflows } from "./run/reusable.js";
 import { VISIBLE_FAILURES_MAX, Failures } from "./run/failures.js";
@@ -16,6 +17,7 @@ import { JobPage } from "./run/job.js";
 import { countByStatus } from "./run/layout.js";
 import { useSteps } from "./run/steps.js";
 import { Summaries } from "./run/summaries.js";
+import { Tests } from "./run/tests.js";
 import { Timeline } from "./run/timeline.js";
 import { Approvals, Paused, Waiting, getBlockedJobs } from "./run/waiting.js";
 import { cancel, rerun, rerunFailed } from "./actions.js";
@@ -30,7 +32,7 @@ export function RunPage({ run: id, job: jobId }) {
   const { data: row } = useLiveQuery(`/v1/runs/${encodeURIComponent(id)}`, isRelevant);
   const { data: status } = useLiveQuery("/v1/status", (change) => change.coterie);
   const getPeerName = usePeerNames();
-  const { steps, isLoaded } = useSteps(path, data, jobId);
+  const { steps, tests, isLoaded } = useSteps(path, data, jobId);
   const run = useMemo(() => data && { ...data, jobs: expandReusableWorkflows(data.jobs, steps) }, [data, steps]);
   const job =
     run?.jobs.find((candidate) => candidate.id === jobId) ??
@@ -40,22 +42,24 @@ export function RunPage({ run: id, job: jobId }) {
   const pageProps = { run, row, getPeerName, steps, localPeer: status?.peer };
   if (jobId && !job) return isLoaded ? html`<${JobNotFound} run=${run} job=${jobId} />` : null;
   return html`<div class="run-page">
-    ${job ? html`<${JobPage} ...${pageProps} job=${job} />` : html`<${Overview} ...${pageProps} />`}
+    ${job ? html`<${JobPage} ...${pageProps} job=${job} />` : html`<${Overview} ...${pageProps} tests=${tests} />`}
     ${error ? html`<${ErrorMessage} error=${error} />` : null}
   </div>`;
 }
 
-function Overview({ run, row, getPeerName, steps, localPeer }) {
+function Overview({ run, row, getPeerName, steps, tests, localPeer }) {
   const failed = run.jobs.filter((job) => job.has_failed);
   const reportedIds = new Set(failed.slice(0, VISIBLE_FAILURES_MAX).map((job) => job.id));
   const isAsking = run.jobs.some((job) => job.approvers.includes(localPeer)); // the approval then shows the inputs
   return html`
     <${RunHeader} run=${run} row=${row} getPeerName=${getPeerName} />
     <${Paused} jobs=${run.jobs} />
+    <${Tests} run=${run} tests=${tests} />
     <${Failures} run=${run} failed=${failed} steps=${steps} />
     ${row?.breakage ? html`<section aria-labelledby="breakage"><h2 id="breakage">What changed</h2><${Breakage} row=${row} /></section>` : null}
     ${Object.keys(row?.inputs ?? {}).length && !isAsking ? html`<section aria-labelledby="inputs"><h2 id="inputs">Inputs</h2><${Request} row=${row} /></section>` : null}
     ${run.ended_at ? null : html`<${Waiting} run=${run} row=${row} jobs=${getBlockedJobs(run)} getPeerName=${getPeerName} localPeer=${localPeer} />`}
+    <${PendingDeployments} run=${run} />
     <${Approvals} run=${run} commit=${row?.head} />
     <${Annotations} run=${run} jobs=${[...steps].filter(([id]) => !reportedIds.has(id))} />
     <${Jobs} run=${run} steps=${steps} getPeerName=${getPeerName} />

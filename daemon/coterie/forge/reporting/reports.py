@@ -82,7 +82,9 @@ class JobReport:
         failure = next((item for job in jobs if (item := diagnose_failure(job, steps)).step), None)
         if failure is None:
             return self
-        cause = failure.cause if quotes_output else f"step '{failure.step_name}' failed"
+        count = failure.tests.failed if failure.tests else 0  # the names of tests are output too
+        tests = f"{count:,} test{'s' * (count > 1)} in " if count else ""
+        cause = failure.cause if quotes_output else f"{tests}step '{failure.step_name}' failed"
         start = strip_cause(self.description).rpartition("; coterie logs ")[0]
         return replace(self, description=_describe(f"{start}: {cause}", "logs", self.run))
 

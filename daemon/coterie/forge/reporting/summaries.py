@@ -1,19 +1,21 @@
 """The Markdown summary of a run, for commit comments and check runs."""
 
 import re
-from collections.abc import Iterable
+from collections.abc import Iterable, Sequence
 from typing import Final
 from urllib.parse import quote
 
 from coterie.cluster.views import RUN_CHARS_SHOWN, JobStepsView, RunView
 from coterie.forge.hosts import Host
 from coterie.forge.reporting.commit_runs import Commit
+from coterie.formats.failure_summary import explain_failed_tests
 from coterie.formats.lines import strip_control_characters
 from coterie_protocols.scheduling.step_records import Annotation
 
 MARKDOWN_BYTES_MAX: Final = 60_000
 """GitHub allows 65,535."""
 ANNOTATIONS_SHOWN_MAX: Final = 50
+TESTS_SHOWN_MAX: Final = 20
 
 
 def collect_annotations(steps: Iterable[JobStepsView]) -> tuple[Annotation, ...]:
@@ -22,10 +24,13 @@ def collect_annotations(steps: Iterable[JobStepsView]) -> tuple[Annotation, ...]
     return tuple(sorted(annotations, key=lambda item: ("error", "warning", "notice").index(item.level)))
 
 
-def format_summary(run: RunView, steps: Iterable[JobStepsView], commit: Commit, host: Host) -> str:
-    """Return a Markdown table of the jobs, followed by their annotations with links to the source lines."""
+def format_summary(run: RunView, steps: Sequence[JobStepsView], commit: Commit, host: Host) -> str:
+    """Return the failed tests, a Markdown table of the jobs, and their annotations with links to the source lines."""
     rows = [f"| {_format_cell(job.id)} | {job.status} | {_format_cell(job.reason)} |" for job in run.jobs]
     lines = ["| job | result | reason |", "|---|---|---|", *rows, ""]
+    failed = [(job.id, test) for job in steps if job.tests for test in job.tests.failures][:TESTS_SHOWN_MAX]
+    if tests := "\n".join(f"{job}: {explain_failed_tests(1, test)}" for job, test in failed):
+        lines[:0] = [*_format_code_block(tests), ""]
     annotations = collect_annotations(steps)
     for annotation in annotations[:ANNOTATIONS_SHOWN_MAX]:
         location = _format_location(annotation, commit, host) if annotation.file else ""

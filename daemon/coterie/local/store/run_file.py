@@ -11,7 +11,13 @@ from itertools import chain, repeat
 from pathlib import Path
 from typing import Any, Final
 
-from coterie.formats.failure_summary import LINE_CHARS_MAX, explain_exit_code, explain_step_failure, select_error
+from coterie.formats.failure_summary import (
+    LINE_CHARS_MAX,
+    explain_exit_code,
+    explain_failed_tests,
+    explain_step_failure,
+    select_error,
+)
 from coterie.local.request import RunRequest, request_from_json, request_to_json
 from coterie.local.store.directories import LOGS, RUN_FILE
 from coterie.runner.output.step_records import StepResult
@@ -19,7 +25,7 @@ from coterie.system.disk import append_lines, require_known_format, translate_di
 from coterie_protocols.errors import NotFound, UserError
 from coterie_protocols.names import Status
 from coterie_protocols.results import get_conclusion
-from coterie_protocols.scheduling.step_records import Annotation, LineRange
+from coterie_protocols.scheduling.step_records import Annotation, FailedTest, JobTests, LineRange
 
 SCHEMA: Final = "coterie.local-run/1"
 _STEP_KEYS: Final = ("path", "stage", "title", "outcome", "conclusion", "seconds", "reason", "annotations", "summary")
@@ -62,6 +68,7 @@ class SavedJob:
     attempt: int = 1
     log: str | None = None
     steps: list[StepResult] = field(default_factory=list[StepResult])
+    tests: JobTests | None = None
 
     def explain(self, *, names_step: bool = True) -> str:
         """Return the first line of the reason, with the output that explains a failure instead of the exit code."""
@@ -69,8 +76,14 @@ class SavedJob:
         reason = self.reason
         if self.status == "failure" and (step := next(failed, None)):
             reason, cause = step.reason.partition("\n")[0], self._explain_step(step)
+            if self.tests and self.tests.failures:
+                reason, cause = explain_failed_tests(self.tests.failed, self.tests.failures[0]), ""
             reason = explain_step_failure(step.title, reason, cause) if names_step else explain_exit_code(reason, cause)
         return reason.partition("\n")[0]
+
+    def describe_tests(self) -> Any:
+        """Return the job's test results as the daemon's API has them, or None."""
+        return self.tests and {key: value for key, value in asdict(self.tests).items() if key != "passed_ids"}
 
     def _explain_step(self, step: StepResult) -> str:
         error = select_error(step.annotations, step.reason)
@@ -132,7 +145,9 @@ class SavedRun:
         line_ranges = [[(lines.first, lines.last) for lines in step.line_ranges] for step in job.steps]
         details = {"causes": causes, "usage": usage, "times": times, "line_ranges": line_ranges}
         numbers = [step.number for step in job.steps]
-        self._append({"job": _encode_job(job), **details, "numbers": numbers, **self._describe_definition(job.id)})
+        tests = {"tests": asdict(job.tests)} if job.tests else {}
+        definition = self._describe_definition(job.id)
+        self._append({"job": _encode_job(job), **details, "numbers": numbers, **tests, **definition})
 
     def add_result(self, job: SavedJob) -> None:
         """Record a job's result in memory only."""
@@ -171,7 +186,7 @@ class SavedRun:
             "folder": str(self.directory),
             "is_trial": self.is_trial,
             "is_debug": self.is_debugged,
-            "jobs": [_encode_job(job) for job in self.jobs.values()],
+            "jobs": [{**_encode_job(job), "tests": job.describe_tests()} for job in self.jobs.values()],
         }
 
     def _describe_definition(self, job: str) -> dict[str, Any]:
@@ -234,7 +249,9 @@ def _encode_job(job: SavedJob) -> dict[str, Any]:
         {**{key: getattr(step, key) for key in _STEP_KEYS}, "annotations": list(map(asdict, step.annotations))}
         for step in job.steps
     ]
-    return {**asdict(replace(job, steps=[])), "steps": steps}
+    record = asdict(replace(job, steps=[], tests=None))
+    del record["tests"]  # earlier releases reject unknown keys
+    return {**record, "steps": steps}
 
 
 def _parse_job(entry: Mapping[str, Any]) -> SavedJob:
@@ -242,7 +259,10 @@ def _parse_job(entry: Mapping[str, Any]) -> SavedJob:
     defaults = {"causes": "", "usage": (0, 0), "times": (0, 0), "line_ranges": (), "numbers": 0}
     details = (chain(entry.get(key, ()), repeat(default)) for key, default in defaults.items())
     steps = zip(entry["job"]["steps"], *details, strict=False)
-    return replace(SavedJob(**entry["job"]), steps=[_parse_step(*step) for step in steps])
+    job = replace(SavedJob(**entry["job"]), steps=[_parse_step(*step) for step in steps])
+    if tests := entry.get("tests"):
+        job.tests = replace(JobTests(**tests), failures=tuple(FailedTest(**test) for test in tests["failures"]))
+    return job
 
 
 def _parse_step(

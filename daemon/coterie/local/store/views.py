@@ -123,7 +123,15 @@ def describe_steps(run: LocalRun, summaries: bool) -> RunStepsDocument:
     stored = load_run(run.directory)
     jobs = (stored.jobs[job] for job in _sort_jobs(stored, stored.jobs) if stored.jobs[job].steps)
     return {
-        "jobs": [{"id": job.id, "steps": list(_describe_steps(run, job, summaries)), "missing": ""} for job in jobs],
+        "jobs": [
+            {
+                "id": job.id,
+                "steps": list(_describe_steps(run, job, summaries)),
+                "missing": "",
+                "tests": job.describe_tests(),
+            }
+            for job in jobs
+        ],
         "schema": "coterie.run-steps/1",
     }
 

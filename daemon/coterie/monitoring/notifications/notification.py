@@ -21,7 +21,7 @@ _OUTCOMES: Final = {"failed": "failed", "fixed": "is fixed", "cancelled": "was c
 class FailedJob:
     """A failed job and its first failed step, with the step's error message or its last lines of output.
 
-    `job` is its ID, and `name` is what people see.
+    `job` is its ID, and `name` is what people see. `tests` describes the first of its `failed_tests`.
     """
 
     job: str
@@ -33,6 +33,8 @@ class FailedJob:
     lines: tuple[str, ...]
     command: str
     name: str = ""
+    tests: tuple[str, ...] = ()
+    failed_tests: int = 0
 
     @property
     def title(self) -> str:
@@ -173,6 +175,12 @@ def format_error(job: FailedJob) -> str:
     return location + job.reason
 
 
+def format_tests(job: FailedJob) -> list[str]:
+    """Return a line for each of a job's first failed tests, and one that counts the others."""
+    others = job.failed_tests - len(job.tests)
+    return [*job.tests, *([f"and {others:,} more failed test{'s' * (others > 1)}"] if others > 0 else [])]
+
+
 def _format_change(change: ChangeSummary, *, with_heading: bool) -> Iterator[str]:
     yield f"{change.heading} ({change.context})" if with_heading else change.context
     if change.url:
@@ -186,7 +194,7 @@ def _format_change(change: ChangeSummary, *, with_heading: bool) -> Iterator[str
         step = f", step {job.step}" if job.step else ""
         machine = f", on {job.machine}" if job.machine else ""
         yield f"job {job.title}{step}{machine}: {format_error(job)}"
-        yield from (f"| {line}" for line in job.lines)
+        yield from (f"| {line}" for line in (*format_tests(job), *job.lines))
         yield f"see: {job.command}"
     if change.jobs_left_out:
         yield f"{change.jobs_left_out} more jobs failed: {change.command}"

@@ -11,7 +11,7 @@ import structlog
 from coterie.cluster.diagnosis.run_results import has_failed_job
 from coterie.forge.api import GitHubApi
 from coterie.forge.responses import ApiError
-from coterie.monitoring.notifications.notification import ChangeSummary, format_error
+from coterie.monitoring.notifications.notification import ChangeSummary, format_error, format_tests
 from coterie.monitoring.notifications.summarizer import ChangeSummarizer
 from coterie_protocols.bounded_cache import BoundedCache
 from coterie_protocols.clock.provenance import Provenance
@@ -141,7 +141,7 @@ def format_comment(
 def _format_failure(failure: ChangeSummary) -> Iterator[str]:
     for job in failure.jobs:
         heading = " / ".join(filter(None, (failure.title, job.title, job.step)))
-        block = "\n".join((heading, "", *job.lines, format_error(job)))
+        block = "\n".join((heading, "", *format_tests(job), *job.lines, format_error(job)))
         fence = "`" * (max([2, *map(len, re.findall("`+", block))]) + 1)
         yield f"\n{fence}text\n{block}\n{fence}\n"
     more = f"{failure.jobs_left_out} more jobs failed. " if failure.jobs_left_out else ""

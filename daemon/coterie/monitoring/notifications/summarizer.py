@@ -14,6 +14,7 @@ from coterie.cluster.diagnosis.failures import JobFailure, diagnose_failure, ext
 from coterie.cluster.interface import Daemon
 from coterie.cluster.overview.commits import CommitInfo, read_commit
 from coterie.cluster.views import RUN_CHARS_SHOWN, RunView
+from coterie.formats.failure_summary import explain_failed_tests
 from coterie.formats.humanize import format_names, truncate_to_fit
 from coterie.formats.lines import strip_control_characters
 from coterie.monitoring.notifications.notification import JOBS_MAX, ChangeSummary, FailedJob
@@ -26,6 +27,7 @@ from coterie_protocols.identity import PeerId
 from coterie_protocols.replica.queries.runs import RunQueries
 
 LINES_MAX: Final = 8
+TESTS_MAX: Final = 5
 PAGE_LINES_MAX: Final = 40
 """The number of log lines per job in a pull request comment or behind a run link."""
 LINE_CHARS_MAX: Final = 300
@@ -119,9 +121,10 @@ class ChangeSummarizer:
 
     async def _summarize_job(self, run: RunView, failure: JobFailure, is_detailed: bool) -> FailedJob:
         job = failure.job
-        has_output = failure.step is not None and (is_detailed or failure.error is None)
+        has_output = failure.step is not None and (is_detailed or not (failure.error or failure.tests))
         lines = await self._read_lines(run, failure) if has_output else ()
         name = sanitize_line(job.id)
+        tests = failure.tests.failures[:TESTS_MAX] if failure.tests else ()
         return FailedJob(
             job=name,
             name=sanitize_line(job.name) or name,
@@ -132,6 +135,8 @@ class ChangeSummarizer:
             line=failure.line,
             lines=lines[-(PAGE_LINES_MAX if is_detailed else LINES_MAX) :],
             command=f"coterie logs {run.run[:RUN_CHARS_SHOWN]} {shlex.quote(name)}",
+            tests=tuple(sanitize_line(explain_failed_tests(1, test)) for test in tests),
+            failed_tests=failure.tests.failed if failure.tests else 0,
         )
 
     async def _read_lines(self, run: RunView, failure: JobFailure) -> tuple[str, ...]:

@@ -21,6 +21,7 @@ from coterie.runner.steps.step_use import JobStepFailed, Stage, StepInstance, St
 from coterie_protocols.errors import UserError
 from coterie_protocols.names import Status
 from coterie_protocols.results import format_timeout
+from coterie_protocols.scheduling.step_records import JobTests, is_web_url
 from coterie_protocols.workflow.expressions import ExpressionError
 from coterie_protocols.workflow.model import Defaults, PlannedJob, Step
 
@@ -45,6 +46,8 @@ class JobOutcome:
     reason: str = ""
     outputs: dict[str, str] = field(default_factory=dict[str, str])
     tolerated: bool = False
+    tests: JobTests | None = None
+    environment_url: str = ""
 
 
 class JobRun:
@@ -80,7 +83,10 @@ class JobRun:
                     state.background = BackgroundSteps(background)
                     await self._run_steps(uses)
             nursery.cancel_scope.cancel()
-        return self._build_outcome()
+        outcome = self._build_outcome()
+        outcome.environment_url = self._evaluate_environment_url()
+        outcome.tests = await trio.to_thread.run_sync(state.reports.collect, state.masker, abandon_on_cancel=True)
+        return outcome
 
     def _create_context(self) -> StepContext:
         """Create a step context for evaluating job-level templates."""
@@ -191,6 +197,24 @@ class JobRun:
         if chars > OUTPUTS_CHARS_MAX:
             raise UserError(f"the outputs have {chars} characters; the limit is {OUTPUTS_CHARS_MAX}")
         return outputs
+
+    def _evaluate_environment_url(self) -> str:
+        """Return the URL of the job's deployment. A URL that cannot be shown is a warning, as the job has deployed."""
+        if not self._job.environment_url:
+            return ""
+        try:
+            url = self._create_context().render(self._job.environment_url).strip()
+        except ExpressionError as error:
+            problem = str(error)
+        else:
+            if self._state.masker.contains_secret(url):
+                problem = "it may contain a secret"
+            elif url and not is_web_url(url):
+                problem = "it is not an http or https URL"
+            else:
+                return url
+        self._state.write(f"##[warning]The environment's URL is not shown: {problem}")
+        return ""
 
     def _fail(self, reason: str) -> JobOutcome:
         self._state.error(reason)

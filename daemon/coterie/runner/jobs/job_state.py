@@ -26,6 +26,7 @@ from coterie.runner.output.masks import MaskedLog, Masker
 from coterie.runner.output.problem_matchers import ProblemMatchers
 from coterie.runner.output.step_lines import StepLines
 from coterie.runner.output.step_records import StepResult, ignore_step_result
+from coterie.runner.reports.search import ReportSearch
 from coterie.runner.steps.attestation_subjects import AttestationSubjects
 from coterie.runner.steps.background_steps import BackgroundSteps
 from coterie.runner.steps.conditions import Progress, build_status_functions
@@ -100,6 +101,7 @@ class JobRuntimeState:
         self.background: BackgroundSteps
         """The job's background steps. Set only while steps are running."""
         self.timeouts = Timeouts()
+        self.reports = ReportSearch(config.workspace)
         self.step_lines = StepLines()
         self.step_numbers = count(1)
         self._path: list[str] = []

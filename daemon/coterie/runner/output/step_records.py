@@ -5,7 +5,7 @@ src/Runner.Worker/ExecutionContext.cs (AddIssue) and ActionCommandManager.cs (Va
 """
 
 from collections.abc import Callable, Mapping
-from dataclasses import dataclass, field, replace
+from dataclasses import astuple, dataclass, field, replace
 from pathlib import Path
 from typing import Final, Literal
 
@@ -21,6 +21,7 @@ from coterie_protocols.scheduling.step_records import (
     SUMMARY_CHARS_MAX,
     Annotation,
     JobSteps,
+    JobTests,
     Level,
     LineRange,
     StepRecord,
@@ -224,6 +225,7 @@ class StepRecords:
         """The outputs that are too long to store in the Merkle clock, by job."""
         self._timer = StepTimer(wall_ms)
         self._jobs: dict[str, list[StepRecord]] = {}
+        self._endings: dict[str, JobSteps] = {}
         self._pending: dict[tuple[str, str], _PendingRecord] = {}
         """By job and ID of the top-level step, because background steps run concurrently."""
         self._remaining_chars = SUMMARIES_CHARS_MAX
@@ -272,10 +274,23 @@ class StepRecords:
             )
         )
 
+    def record_end(self, job: str, tests: JobTests | None, environment_url: str, *, is_deployment: bool) -> None:
+        """Record what a job has besides its steps. Test results share the size limit of summaries."""
+        if tests is not None:
+            chars = len(tests.passed_ids) + sum(len(text) for test in tests.failures for text in astuple(test))
+            if chars > self._remaining_chars:
+                tests = replace(tests, failures=(), passed_ids="", problem="the run has too many results to store")
+            else:
+                self._remaining_chars -= chars
+        self._endings[job] = JobSteps(job, (), {}, tests, environment_url, is_deployment)
+
     def serialize(self) -> bytes | None:
         """Serialize the steps and long outputs of all jobs. Return None if there were no steps."""
         if not self._jobs:
             return None
         return encode_steps(
-            JobSteps(id_, tuple(steps), self.long_outputs.get(id_, {})) for id_, steps in self._jobs.items()
+            replace(
+                self._endings.get(id_, JobSteps(id_, ())), steps=tuple(steps), outputs=self.long_outputs.get(id_, {})
+            )
+            for id_, steps in self._jobs.items()
         )

@@ -219,7 +219,8 @@ async def _execute(step: StepContext) -> None:
 async def _run_action(step: StepContext, action: ResolvedAction) -> None:
     from coterie.runner.actions.action_step import run_action  # lazy: script-only jobs do not need it
 
-    await run_action(step, action, partial(run_step, debugger=step.debugger))
+    async with step.job.reports.watch_action(step.use.step.uses or ""):
+        await run_action(step, action, partial(run_step, debugger=step.debugger))
 
 
 def _conclude(step: StepContext, state: _StageState) -> Status:

@@ -4,10 +4,10 @@ import { get } from "../api.js";
 import { useEffect, useRef, useState } from "../components.js";
 
 const SMALL_RUN_JOBS_MAX = 50; // above this many finished jobs, steps are refetched less often
-const INITIAL_STATE = { steps: new Map(), isLoaded: false };
+const INITIAL_STATE = { steps: new Map(), tests: new Map(), isLoaded: false };
 
 /**
- * Return `{steps, isLoaded}`, where `steps` holds the records of finished jobs by job ID. They are refetched as more
+ * Return `{steps, tests, isLoaded}`, which hold the records of finished jobs by job ID. They are refetched as more
  * jobs finish, and immediately when `jobId` does.
  */
 export function useSteps(path, run, jobId) {
@@ -22,7 +22,11 @@ export function useSteps(path, run, jobId) {
     const requestId = ++latestRequestId.current;
     const request = finished.length ? get(`${path}/steps`) : Promise.resolve({ jobs: [] });
     request.then(
-      ({ jobs }) => requestId === latestRequestId.current && setState({ steps: new Map(jobs.map((job) => [job.id, job.steps])), isLoaded: true }),
+      ({ jobs }) => requestId === latestRequestId.current && setState({
+        steps: new Map(jobs.map((job) => [job.id, job.steps])),
+        tests: new Map(jobs.filter((job) => job.tests).map((job) => [job.id, job.tests])),
+        isLoaded: true,
+      }),
       () => setState((previous) => ({ ...previous, isLoaded: true })), // the page works without steps, and the run's own request reports an unreachable daemon
     );
   }, [path, !run, refetchKeys.join()]);

@@ -1,0 +1,161 @@
+"""Derives what is deployed from the results of the jobs that have an environment."""
+
+from collections import defaultdict
+from collections.abc import Iterable, Sequence
+from itertools import islice
+from typing import Final, NamedTuple
+
+import trio
+
+from coterie.cluster.overview.breakages import COMMITS_SHOWN, trace_pushes
+from coterie.cluster.overview.commits import CommitInfo
+from coterie.cluster.overview.insights.sources import Sources
+from coterie.cluster.overview.insights.views import (
+    DeploymentsView,
+    DeploymentView,
+    EnvironmentHistoryView,
+    PendingDeploymentsView,
+    PendingDeploymentView,
+)
+from coterie.cluster.overview.run_index import IndexEntry
+from coterie.cluster.overview.views import CommitView
+from coterie.system.wall_clock import format_rfc3339
+from coterie_protocols.clock.ops import RunId
+from coterie_protocols.names import Status
+from coterie_protocols.scheduling.approval import is_fork_request
+from coterie_protocols.scheduling.task import DoneRecord
+
+ENVIRONMENTS_SHOWN: Final = 20
+HISTORY_SHOWN: Final = 10
+PUSHES_INSPECTED_MAX: Final = 200
+_SEVERITIES: Final[tuple[Status, ...]] = ("skipped", "success", "cancelled", "failure")
+
+
+class _Deployment(NamedTuple):
+    """The results of the combinations of one job that ran in one environment."""
+
+    entry: IndexEntry
+    job: str
+    results: Sequence[DoneRecord]
+
+    @property
+    def status(self) -> Status:
+        return max((done.op.status for done in self.results), key=_SEVERITIES.index)
+
+    @property
+    def ended_ms(self) -> int:
+        return max(done.op.ended_ms for done in self.results)
+
+
+async def list_deployments(sources: Sources, repository: str) -> DeploymentsView:
+    """Return the current and the recent deployments of each environment."""
+    found = list((await _find_deployments(sources, repository)).items())[:ENVIRONMENTS_SHOWN]
+    views: dict[str, EnvironmentHistoryView] = {}
+
+    async def describe(name: str, deployments: Sequence[_Deployment]) -> None:
+        views[name] = await _describe_environment(sources, name, deployments)
+
+    async with trio.open_nursery() as nursery:
+        for name, deployments in found:
+            nursery.start_soon(describe, name, deployments)
+    return DeploymentsView(repository, tuple(views[name] for name, _ in found if views[name].history))
+
+
+async def list_pending_deployments(sources: Sources, own: IndexEntry) -> PendingDeploymentsView:
+    """Return the commits that separate a run from each environment for which it is waiting for approval."""
+    gates = () if is_fork_request(own.run) else sources.runs.get_pending_approvals(own.run)
+    if not (names := list(dict.fromkeys(name.lower() for _, gate in gates for name in gate.environments))):
+        return PendingDeploymentsView(own.run.id, ())
+    found = await _find_deployments(sources, own.repository)
+    entries = sources.iter_repository(own.repository)
+    pushes = list(islice((e for e in entries if e.origin.event == "push" and e.branch), PUSHES_INSPECTED_MAX))
+    await sources.rows.fetch_plans([own, *pushes])
+    views: list[PendingDeploymentView] = []
+    for name in names[:ENVIRONMENTS_SHOWN]:
+        current = (await _describe_environment(sources, name, found.get(name, ()))).current
+        views.append(_compare(sources, name, current, own, pushes) if current else PendingDeploymentView(name, None))
+    return PendingDeploymentsView(own.run.id, tuple(views))
+
+
+def _compare(
+    sources: Sources, name: str, current: DeploymentView, own: IndexEntry, pushes: Sequence[IndexEntry]
+) -> PendingDeploymentView:
+    def index(entries: Iterable[IndexEntry]) -> dict[str, CommitInfo]:
+        return {push.sha: push for push in map(sources.rows.get_commit, entries) if push.pushed}
+
+    commit, deployed = sources.rows.get_commit(own), current.commit.sha
+    commits, is_complete = trace_pushes(deployed, commit.head, index(pushes))
+    removed, is_rollback = ([], False) if is_complete else trace_pushes(commit.head, deployed, index(pushes))
+    if is_rollback:
+        commits, is_complete = removed, True
+    elif not is_complete and (run := sources.runs.get(RunId(current.run))):
+        # The trail did not lead to the deployed commit, so older pushes may be deployed already.
+        origin = sources.runs.get_original(run).origin
+        newer = (entry for entry in pushes if origin and entry.origin.submitted_ms > origin.submitted_ms)
+        commits, _ = trace_pushes(deployed, commit.head, index(entry for entry in newer if not entry.origin.rerun))
+    url = commit.links.link_comparison(*((commit.head, deployed) if is_rollback else (deployed, commit.head)))
+    is_complete = is_complete and len(commits) <= COMMITS_SHOWN and not (current.is_trial or own.origin.is_trial)
+    return PendingDeploymentView(name, current, tuple(commits[:COMMITS_SHOWN]), is_complete, is_rollback, url)
+
+
+async def _find_deployments(sources: Sources, repository: str) -> dict[str, list[_Deployment]]:
+    """Return the deployments by environment, newest first."""
+    found: list[tuple[str, _Deployment]] = []
+    for entry in sources.iter_repository(repository):
+        if entry.has_environment is None:  # the run's records have to be loaded
+            await trio.lowlevel.checkpoint()
+            entry.has_environment = any(spec.environment for spec in entry.run.specs.values())
+        if entry.has_environment:
+            await trio.lowlevel.checkpoint()
+            found += _list_run_deployments(sources, entry)
+    by_environment = defaultdict[str, list[_Deployment]](list)
+    for name, deployment in sorted(found, key=lambda item: -item[1].ended_ms):
+        by_environment[name].append(deployment)
+    return by_environment
+
+
+def _list_run_deployments(sources: Sources, entry: IndexEntry) -> list[tuple[str, _Deployment]]:
+    """A job that was skipped, rejected or denied its environment has no step records."""
+    results = defaultdict[tuple[str, str], list[DoneRecord]](list)
+    for spec in entry.run.specs.values():
+        done = sources.runs.get_result(entry.run, spec.id) if spec.environment and not spec.deferred else None
+        if done and done.op.steps and not sources.runs.find_result_source(entry.run, spec.id):
+            results[spec.environment, spec.job].append(done)
+    return [
+        (name, _Deployment(entry, dones[0].op.task if len(dones) == 1 else job, dones))
+        for (name, job), dones in results.items()
+    ]
+
+
+async def _describe_environment(sources: Sources, name: str, newest: Sequence[_Deployment]) -> EnvironmentHistoryView:
+    """Only the step records tell which jobs had `deployment: false`, so this reads pages until it has a success."""
+    history: list[DeploymentView] = []
+    current, remaining = None, list(newest)
+    while remaining and (current is None or len(history) < HISTORY_SHOWN):
+        page, remaining = remaining[:HISTORY_SHOWN], remaining[HISTORY_SHOWN:]
+        records = await sources.fetch_records([item.results[0] for item in page])
+        await sources.rows.fetch_plans(item.entry for item in page)
+        for item, jobs in zip(page, records, strict=True):
+            if not jobs or jobs[0].is_deployment:
+                history.append(_describe(sources, item, jobs[0].environment_url if jobs else ""))
+        current = next((view for view in history if view.status == "success"), None)
+        if len(history) >= HISTORY_SHOWN:
+            remaining = [item for item in remaining if item.status == "success"]
+    return EnvironmentHistoryView(name, current, tuple(history[:HISTORY_SHOWN]))
+
+
+def _describe(sources: Sources, deployment: _Deployment, url: str) -> DeploymentView:
+    entry, task = deployment.entry, deployment.results[0].op.task
+    commit = sources.rows.get_commit(entry)
+    return DeploymentView(
+        run=entry.run.id,
+        job=deployment.job,
+        status=deployment.status,
+        ended_at=format_rfc3339(deployment.ended_ms),
+        ref=entry.branch or entry.tag or commit.head_branch,
+        commit=CommitView(commit.head, commit.title, commit.author, commit.url),
+        url=url,
+        requested_by=sources.rows.name_requester(entry),
+        approval=next((job.approval for job in sources.rows.build_view(entry.run).jobs if job.id == task), ""),
+        is_trial=entry.origin.is_trial,
+    )

@@ -1,0 +1,52 @@
+// What is deployed to each environment of a repository, and what an approval would change.
+
+import { rerun } from "./actions.js";
+import { useLiveQuery } from "./api.js";
+import { Button, EmptyState, ErrorMessage, RelativeTime, Status, buildJobPath, formatCount, html, useMaySubmit } from "./components.js";
+import { Commit, ForgeLink } from "./context.js";
+import { withQuery } from "./router.js";
+
+export function Page({ query }) {
+  const repository = query.get("repository") ?? "";
+  const { data, error } = useLiveQuery(withQuery("/v1/deployments", { repository }), (change) => change.runs.length > 0);
+  const mayDeploy = useMaySubmit(repository);
+  return html`<div class="head"><h1>Deployments</h1><a href=${withQuery("/runs", { repository })}>${repository}</a></div>
+    <${ErrorMessage} error=${error} />
+    ${data?.environments.map((item) => html`<${Environment} key=${item.environment} ...${item} mayDeploy=${mayDeploy} />`)}
+    ${data?.environments.length === 0 ? html`<${EmptyState}>No job with an <code>environment</code> has run yet.<//>` : null}`;
+}
+
+function Environment({ environment, current, history, mayDeploy }) {
+  const isCurrent = ({ run, job }) => run === current?.run && job === current.job;
+  const deployments = current && !history.some(isCurrent) ? [...history, current] : history;
+  return html`<article class="repository">
+    <div class="head"><h2>${environment}</h2>${current?.url ? html`<a href=${current.url} rel="noreferrer">${current.url}</a>` : null}</div>
+    <ul class="items">${deployments.map((item) => html`<li class="item" key="${item.run} ${item.job}">
+      <div class="pair">
+        <span><${Status} status=${item.status} text=${isCurrent(item) ? "current" : item.status} />${" "}
+          <${Commit} sha=${item.commit.sha} url=${item.commit.url} /> <a href=${buildJobPath(item.run)}><b>${item.commit.title || item.job}</b></a></span>
+        <${RelativeTime} at=${item.ended_at} />
+      </div>
+      <p class="inset quiet-text">${[item.job, item.ref, item.is_trial && "with uncommitted changes", item.requested_by && `requested by ${item.requested_by}`, item.approval].filter(Boolean).join(" · ")}</p>
+      ${mayDeploy && item.status === "success" && item !== history[0] ? html`<${Button} onPress=${() => rerun(item.run, { job: item.job })}
+        confirmText="Deploy ${item.commit.sha.slice(0, 7)} to ${environment} again? This reruns the job ${item.job}, and the jobs that depend on it.">Deploy again<//>` : null}
+    </li>`)}</ul>
+  </article>`;
+}
+
+/** The commits that the approvals of a run would deploy. */
+export function PendingDeployments({ run }) {
+  const isWaiting = run.jobs.some((job) => job.approvers.length);
+  const { data } = useLiveQuery(isWaiting ? `/v1/runs/${run.run}/pending-deployments` : null, (change) => change.runs.length > 0);
+  if (!isWaiting || !data?.environments.length) return null;
+  return html`<section aria-labelledby="pending">
+    <h2 id="pending">Since the last deployment</h2>
+    ${data.environments.map(({ environment, current, commits, is_complete: isComplete, is_rollback: isRollback, compare_url: url }) => html`<div class="breakage" key=${environment}>
+      <p><b>${environment}</b> ${current
+        ? html`is at <${Commit} sha=${current.commit.sha} url=${current.commit.url} />. This ${isRollback ? "rolls back" : "adds"} ${formatCount(commits.length, isComplete ? "commit" : "known commit")}.`
+        : "has no earlier deployment."}</p>
+      <ul>${commits.map((commit) => html`<li key=${commit.sha}><${Commit} ...${commit} /> ${commit.title} <span class="quiet-text">${commit.author}</span></li>`)}</ul>
+      <p>${current && !isComplete ? "There may be other changes. " : ""}${url ? html`<${ForgeLink} url=${url}>Compare the changes<//>` : null}</p>
+    </div>`)}
+  </section>`;
+}

@@ -1,0 +1,1 @@
+"""Finds and reads the JUnit reports that a job has written."""

@@ -1,0 +1,126 @@
+"""Finds the JUnit reports that a job's own steps wrote.
+
+A repository, a cache or an artifact can contain reports of other runs. File times tell them apart, so that nothing has
+to be listed before the job ends.
+"""
+
+import os
+import re
+import struct
+import time
+from collections import deque
+from collections.abc import AsyncGenerator, Iterator
+from contextlib import asynccontextmanager, suppress
+from pathlib import Path
+from typing import BinaryIO, Final
+
+import trio
+
+from coterie.runner.output.masks import Masker
+from coterie.sandbox.untrusted_files import open_guarded, read_guarded
+from coterie.sandbox.workspace import Workspace
+from coterie_protocols.scheduling.step_records import JobTests
+
+ENTRIES_MAX: Final = 300_000
+"""The number of directory entries that are searched, nearest to the top first."""
+DEPTH_MAX: Final = 32
+PATH_CHARS_MAX: Final = 1024
+TEMP_DEPTH_MAX: Final = 1
+"""Deeper in a temporary directory are the files that tests create for themselves."""
+HEAD_BYTES: Final = 4096
+GIT_INDEX_BYTES_MAX: Final = 64 * 1024 * 1024
+TICK_S: Final = 0.01
+"""The longest interval of the kernel's timer. File times lag behind the clock by up to that much."""
+_SKIPPED_DIRECTORIES: Final = frozenset({".git", "node_modules", "site-packages", "__pycache__"})
+_IMPORTING_ACTION: Final = re.compile(r"(?i)[^/]+/(checkout|cache(/restore)?|(action-)?download-artifact)@.*")
+
+
+class ReportSearch:
+    """The search for one job's reports. Create it before the job's first step."""
+
+    def __init__(self, workspace: Workspace) -> None:
+        self._workspace = workspace
+        self._started_ns = time.time_ns() - round(TICK_S * 1e9)
+        self._imports: list[range] = []
+        self._problems: list[str] = []
+
+    @asynccontextmanager
+    async def watch_action(self, uses: str) -> AsyncGenerator[None]:
+        """Ignore the files that change within the block, if the action `uses` brings files from elsewhere."""
+        if not _IMPORTING_ACTION.fullmatch(uses):
+            yield
+            return
+        started_ns = time.time_ns()
+        try:
+            yield
+        finally:
+            self._imports.append(range(started_ns, time.time_ns()))
+        await trio.sleep(TICK_S)  # the next step's files must get later times
+
+    def collect(self, masker: Masker) -> JobTests | None:
+        """Return the results in the job's reports, or None if there are none. This call blocks."""
+        reader = None
+        for path, file in self._open_reports():
+            from coterie.runner.reports.junit import ReportReader  # lazy: most jobs have no reports
+
+            reader = reader or ReportReader(masker)
+            reader.read(os.path.basename(path), file)
+        return reader.build_results(self._problems) if reader else None
+
+    def _open_reports(self) -> Iterator[tuple[str, BinaryIO]]:
+        root = self._workspace.root.parent.resolve() / self._workspace.root.name
+        indexed_dir, index = "", b""
+        for path, git_dir in sorted(self._find_xml_files(root)):
+            if (file := open_guarded(Path(path), root)) is None:
+                continue
+            with file, suppress(OSError):  # an unreadable file must not fail the job
+                if b"<testsuite" not in file.read(HEAD_BYTES):
+                    continue
+                if git_dir != indexed_dir:
+                    indexed_dir = git_dir
+                    index = (git_dir and read_guarded(Path(git_dir, "index"), root, GIT_INDEX_BYTES_MAX)) or b""
+                if _format_index_fields(os.fstat(file.fileno())) not in index:
+                    file.seek(0)
+                    yield path, file
+
+    def _find_xml_files(self, root: Path) -> Iterator[tuple[str, str]]:
+        """Yield each new XML file, and the Git directory of the work tree that it is in, if any."""
+        workspace, remaining = self._workspace, ENTRIES_MAX
+        tops = {workspace.source: DEPTH_MAX, workspace.temp: TEMP_DEPTH_MAX, workspace.system_temp: TEMP_DEPTH_MAX}
+        pending = deque((str(top), depth, "") for top, depth in tops.items() if _is_inside(top, root))
+        while pending:
+            directory, depth, git_dir = pending.popleft()
+            subdirectories, files = list[str](), list[str]()
+            with suppress(OSError), os.scandir(directory) as entries:  # it may belong to a container's user
+                for entry in entries:
+                    if (remaining := remaining - 1) < 0:
+                        self._problems.append(f"only the first {ENTRIES_MAX:,} files were searched")
+                        pending.clear()
+                        depth = 0
+                        break
+                    if entry.is_dir(follow_symlinks=False):
+                        git_dir = entry.path if entry.name == ".git" else git_dir
+                        if entry.name not in _SKIPPED_DIRECTORIES and len(entry.path) <= PATH_CHARS_MAX:
+                            subdirectories.append(entry.path)
+                    elif entry.name.endswith(".xml") and self._is_new(entry):
+                        files.append(entry.path)
+            yield from ((file, git_dir) for file in files)
+            if depth:
+                pending += ((path, depth - 1, git_dir) for path in subdirectories)
+
+    def _is_new(self, entry: "os.DirEntry[str]") -> bool:
+        """Archives restore a file's mtime, and `chown` or a move changes its ctime, so both count."""
+        status = entry.stat(follow_symlinks=False)
+        modified_ns, changed_ns = status.st_mtime_ns, status.st_ctime_ns
+        is_imported = any(modified_ns in period or changed_ns in period for period in self._imports)
+        return self._started_ns <= modified_ns <= changed_ns and not is_imported
+
+
+def _is_inside(directory: Path, root: Path) -> bool:
+    return Path(os.path.realpath(directory)).is_relative_to(root)
+
+
+def _format_index_fields(status: os.stat_result) -> bytes:
+    """Return the mtime, device and inode as Git's index has them if Git wrote the file. See gitformat-index(5)."""
+    numbers = (*divmod(status.st_mtime_ns, 10**9), status.st_dev, status.st_ino)
+    return struct.pack(">4I", *(number & 0xFFFFFFFF for number in numbers))
