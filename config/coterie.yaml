@@ -355,6 +355,10 @@ dashboard: {}
 # notifications carry these links. One machine with this setting is enough for the whole coterie.
 #   url: https://ci.example.org   # the URL at which browsers reach `address`, usually through a reverse proxy with TLS
 #   address: 127.0.0.1:7413       # where this machine listens, with plain HTTP
+#   sign_in:                      # lets people sign in at `url` with an OAuth application (docs/sign-in.md)
+#     forge: https://git.example.org
+#     client_id: 0f1e2d3c
+#     client_secret_file: /var/lib/coterie/oauth-secret
 run_links: {}
 
 # Whether to show the failing log lines of a pull request in one comment: `always`, `never`, or `auto`, which comments

@@ -102,9 +102,13 @@ def test_a_rotated_secret_survives_a_failover_and_failures_reach_the_pull_reques
         link = gitea.request("GET", f"/repos/{REPOSITORY}/commits/{commit}/status")["statuses"][0]["target_url"]
         anna.stop()
         anna.start().wait_until_ready()
-        page = httpx.get(link, trust_env=False).text
+        run = link.split("/")[-2]
+        page = "".join(
+            httpx.get(f"{link}/v1/{path}", trust_env=False).text
+            for path in (f"runs/{run}", f"workflows/{run}/logs/test")
+        )
         assert (commit[:12] in page, "the key *** has 13 characters" in page) == (True, True)
-        run_command(anna, "workflow", "link", link.split("/")[-2], "--revoke")
+        run_command(anna, "workflow", "link", run, "--revoke")
         assert httpx.get(link, trust_env=False).status_code == 404
 
         work.git("rm", "--quiet", "broken")

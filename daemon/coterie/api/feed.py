@@ -1,6 +1,6 @@
 """The dashboard's change feed. Events carry only IDs; the dashboard then requests the data that it displays."""
 
-from collections.abc import AsyncGenerator, AsyncIterator
+from collections.abc import AsyncGenerator, AsyncIterator, Callable
 from contextlib import asynccontextmanager
 from typing import Final
 
@@ -16,16 +16,18 @@ PREAMBLE: Final = b"retry: 2000\n\n"
 
 
 @asynccontextmanager
-async def open_feed(daemon: Daemon, executions: ExecutionService | None) -> AsyncGenerator[AsyncIterator[bytes]]:
+async def open_feed(
+    daemon: Daemon, executions: ExecutionService | None, is_visible: Callable[[str | None], bool] = lambda _: True
+) -> AsyncGenerator[AsyncIterator[bytes]]:
     """Stream `changes` events.
 
     Each event lists the IDs of changed `runs` and `executions`. Its `coterie` flag is set if anything else changed,
-    such as members or schedules.
+    such as members or schedules. `is_visible` selects the changes by the run's ID, or None for that flag.
     """
     with daemon.watch_changes() as changes:
         async with trio.open_nursery() as nursery:
             pending = _PendingChanges()
-            nursery.start_soon(pending.collect_runs, changes)
+            nursery.start_soon(pending.collect_runs, changes, is_visible)
             if executions is not None:
                 nursery.start_soon(pending.collect_executions, executions)
             yield _stream_changes(pending)
@@ -41,8 +43,10 @@ class _PendingChanges:
         self._executions: dict[str, None] = {}
         self._coterie_changed = False
 
-    async def collect_runs(self, changes: AsyncIterator[str | None]) -> None:
+    async def collect_runs(self, changes: AsyncIterator[str | None], is_visible: Callable[[str | None], bool]) -> None:
         async for run in changes:
+            if not is_visible(run):
+                continue
             if run is None:
                 self._coterie_changed = True
             else:

@@ -30,7 +30,8 @@ class RequestGuard:
     """Enforces request limits and handles errors.
 
     A POST to a path in `streamed` is passed through, and its route enforces its own limits. `body_limits` maps paths to
-    body size limits above BODY_BYTES_MAX. The text that `warning` returns is added as a header to every response.
+    other size limits than `body_bytes_max`. The text that `warning` returns is added as a header to every
+    response.
     """
 
     def __init__(
@@ -39,7 +40,9 @@ class RequestGuard:
         streamed: frozenset[str],
         body_limits: Mapping[str, int],
         warning: Callable[[], str] = lambda: "",
+        body_bytes_max: int | None = None,
     ) -> None:
+        self._body_bytes_max = body_bytes_max
         self._inner = app
         self._streamed_paths = streamed
         self._body_limits = body_limits
@@ -57,7 +60,7 @@ class RequestGuard:
             await self._handle_error(scope, receive, response, error)
 
     def _get_body_limit(self, scope: Scope) -> int:
-        return self._body_limits.get(scope["path"], BODY_BYTES_MAX)
+        return self._body_limits.get(scope["path"], self._body_bytes_max or BODY_BYTES_MAX)
 
     async def _handle_error(
         self, scope: Scope, receive: Receive, response: "_ResponseSender", error: Exception

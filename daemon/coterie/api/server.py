@@ -68,6 +68,8 @@ async def serve(
     async with trio.open_nursery() as nursery:
         if services.dashboard is not None:
             nursery.start_soon(services.dashboard.run, app)
+        if services.serve_web is not None:
+            nursery.start_soon(services.serve_web, app)
         await ControlServer(app, has_group, services.shells).run(_wrap_listener(listener))
 
 

@@ -1,7 +1,9 @@
 """The optional services that the API exposes in addition to `Daemon`."""
 
+from collections.abc import Awaitable, Callable
 from dataclasses import dataclass
 
+from coterie.api.guard import Application
 from coterie.api.routes.dashboard import DashboardService
 from coterie.api.routes.network import NetworkReporter, PeerDiscovery
 from coterie.cluster.audit_log import JobAuditLog
@@ -42,6 +44,8 @@ class ApiServices:
     settings: SettingsReloader | None = None
     oidc: OidcService | None = None
     run_links: RunLinks | None = None
+    serve_web: Callable[[Application], Awaitable[None]] | None = None
+    """Serves run links and sign-in until cancelled, given the API."""
     shells: ShellTunnels | None = None
     shared_values: SharedValueService | None = None
     people: PersonActions | None = None

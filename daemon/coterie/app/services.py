@@ -15,6 +15,7 @@ from coterie.app.live_settings import subscribe_jobs, subscribe_retention
 from coterie.app.notifications import ReloadableNotifications
 from coterie.app.peer_settings import build_retention_limits
 from coterie.app.runner_settings import build_isolation_view, build_runner_settings
+from coterie.app.web_server import build_web_server
 from coterie.cluster.audit_log import JobAuditLog
 from coterie.cluster.daemon_service import DaemonService
 from coterie.cluster.debugging.paused_jobs import PausedJobs
@@ -39,7 +40,7 @@ from coterie.cluster.triggers.manual_triggers import ManualTriggers
 from coterie.cluster.triggers.registry import WorkflowRegistry
 from coterie.cluster.triggers.views import TriggerServices
 from coterie.dashboard.dashboard import Dashboard
-from coterie.dashboard.run_link_server import RunLinkServer
+from coterie.dashboard.web.routes import Backend
 from coterie.forge.app_key import AppKey, read_app_key
 from coterie.forge.app_key_sharing import AppKeySharing, find_given_key
 from coterie.forge.migration.service import MigrationService
@@ -185,6 +186,8 @@ def build_services(
     sharing = SharedValueService(peer, shared_store, daemon.values, unix_ms)
     migrations = MigrationService(repositories.commands, sharing, repositories.auditor)
     forge_status = ForgeStatus(repositories, reporting, queues)
+    overview, web = OverviewService(daemon), settings.run_links
+    backend = Backend(peer.replica, daemon, overview, links, registered, repositories, people, web.sign_in is not None)
     services = ApiServices(
         executions=components.executions,
         triggers=TriggerServices(
@@ -203,12 +206,13 @@ def build_services(
         tasks=tasks,
         discovered_runs=DiscoveredRuns(settings.policy.allow, peer, components.blobs, daemon.submitter),
         disk=DiskService(settings.data_dir, inventory, collector),
-        overview=OverviewService(daemon),
+        overview=overview,
         membership=MembershipService(peer, components.blobs, key, settings.data_dir, daemon.invite, older_releases),
         notifications=notifications,
         settings=reloader,
         dashboard=dashboard,
         run_links=links,
+        serve_web=build_web_server(web, backend).run if web.url else None,
         oidc=OidcService(peer, signing_keys, unix_ms),
         shells=shells,
         shared_values=sharing,
@@ -231,7 +235,6 @@ def build_services(
         queues.run,
         notifications.run,
         links.publish_url,
-        *([RunLinkServer(settings.run_links.address, links, daemon, explainer).run] if links.own_url else ()),
         reloader.run,
         *subscribe_jobs(reloader, components, daemon, audit_log),
         reporting.run,

@@ -83,7 +83,8 @@ class Dashboard:
         self._listening.set()
         log.info("serving the dashboard", address=self.address)
         pages = build_pages_app(lambda: self._files or self._load_files(), self._sessions)
-        await _DashboardServer(DashboardGuard(pages, api, self._sessions, self._hosts)).run(listeners)
+        guard = DashboardGuard(pages, api, self._sessions, self._hosts)
+        await DashboardServer(guard, UNAUTHENTICATED_MAX).run(listeners)
 
     async def _listen(self) -> list[trio.SocketListener]:
         """Listen on the configured port, or on any free port if that one is in use."""
@@ -110,8 +111,8 @@ class Dashboard:
         return self._files
 
 
-class _DashboardServer(HttpServer):
-    """HTTP server for the dashboard's port, which any local process can reach.
+class DashboardServer(HttpServer):
+    """HTTP server for a port that untrusted clients can reach.
 
     Unauthenticated connections cannot crowd out authenticated ones: above a limit, the oldest are dropped.
     """
@@ -119,14 +120,15 @@ class _DashboardServer(HttpServer):
     name = "the dashboard"
     connections_max = 256  # Browsers open up to six connections, shared by all tabs.
 
-    def __init__(self, app: Application) -> None:
+    def __init__(self, app: Application, unauthenticated_max: int) -> None:
         super().__init__(app)
+        self._unauthenticated_max = unauthenticated_max
         self._unauthenticated: dict[HttpConnection, None] = {}
 
     async def handle_connection(self, connection: HttpConnection) -> None:
         """Serve a connection, counting it as unauthenticated until it presents a session."""
         self._unauthenticated[connection] = None
-        if len(self._unauthenticated) > UNAUTHENTICATED_MAX:
+        if len(self._unauthenticated) > self._unauthenticated_max:
             oldest = next(iter(self._unauthenticated))
             del self._unauthenticated[oldest]
             oldest.abort()

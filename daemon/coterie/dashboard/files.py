@@ -30,15 +30,21 @@ class StaticFile(NamedTuple):
 
 
 class StaticFiles:
-    """All static files, indexed by URL path."""
+    """All static files, indexed by URL path.
 
-    def __init__(self, directory: Path = STATIC_DIR) -> None:
+    With `remote_root`, they are for the server of run links and sign-in, whose URL has that path.
+    """
+
+    def __init__(self, directory: Path = STATIC_DIR, remote_root: str | None = None) -> None:
         paths = {
             path.relative_to(directory).as_posix(): path for path in sorted(directory.rglob("*")) if _is_servable(path)
         }
         contents = {name: path.read_bytes() for name, path in paths.items()}
         digest = _compute_digest(contents)
-        index = contents.pop(INDEX, b"").replace(DIGEST_PLACEHOLDER, f"{ASSETS_PATH}{digest}/".encode())
+        assets_url = f"{remote_root or ''}{ASSETS_PATH}{digest}/"
+        index = contents.pop(INDEX, b"").replace(DIGEST_PLACEHOLDER, assets_url.encode())
+        if remote_root is not None:
+            index = index.replace(b'content="local"', b'content="remote"')
         self.index = _build_static_file(INDEX, index)
         self._assets = {
             f"{ASSETS_PATH}{digest}/{name}": _build_static_file(name, data) for name, data in contents.items()

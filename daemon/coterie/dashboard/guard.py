@@ -26,7 +26,7 @@ ON_AUTHENTICATED: ContextVar[Callable[[], object]] = ContextVar("coterie_page_le
 """Callback invoked when the current connection presents a valid session."""
 _HOST: Final = re.compile(r"(127\.0\.0\.1|localhost|\[::1\]|[a-z0-9.-]+)(?::(\d{1,5}))?", re.ASCII)
 _LOOPBACK: Final = frozenset({"127.0.0.1", "localhost", "[::1]"})
-_PAGE_HEADERS: Final = {
+PAGE_HEADERS: Final = {
     "content-security-policy": (
         "default-src 'none'; script-src 'self'; style-src 'self'; img-src 'self' data:; connect-src 'self'; "
         "base-uri 'none'; form-action 'self'; frame-ancestors 'none'"
@@ -36,8 +36,8 @@ _PAGE_HEADERS: Final = {
     "referrer-policy": "no-referrer",
     "x-content-type-options": "nosniff",
 }
-_API_HEADERS: Final = {
-    **_PAGE_HEADERS,
+API_HEADERS: Final = {
+    **PAGE_HEADERS,
     "cache-control": "no-store",
     "content-security-policy": "default-src 'none'; frame-ancestors 'none'; sandbox",
 }
@@ -74,7 +74,7 @@ class DashboardGuard:
         if scope["type"] != "http":
             return  # No websocket or lifespan support; hypercorn closes what is left unhandled.
         is_data = scope["path"].startswith(API_PREFIX)
-        send = _with_headers(send, _API_HEADERS if is_data else _PAGE_HEADERS)
+        send = with_headers(send, API_HEADERS if is_data else PAGE_HEADERS)
         try:
             self._check(scope, is_data)
         except RequestRejected as rejection:
@@ -139,7 +139,9 @@ def get_cookie_name(headers: Mapping[str, str]) -> str:
     return f"coterie-page-{host_match[2] or 80 if host_match else ''}"
 
 
-def _with_headers(send: Send, extra_headers: Mapping[str, str]) -> Send:
+def with_headers(send: Send, extra_headers: Mapping[str, str]) -> Send:
+    """Return a `send` that sets these response headers, and marks archives as downloads."""
+
     async def send_guarded(message: Message) -> None:
         if message["type"] == "http.response.start":
             headers = MutableHeaders(raw=list(message["headers"]))

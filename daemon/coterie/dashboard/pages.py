@@ -45,12 +45,11 @@ def build_pages_app(files: Callable[[], StaticFiles], sessions: SessionStore) ->
         return JSONResponse({}, headers={"cache-control": "no-store"})
 
     async def serve_asset(request: Request) -> Response:
-        file = files().get_asset(request.url.path)
-        return _build_not_found_response() if file is None else _build_file_response(request, file, CACHE_IMMUTABLE)
+        return build_file_response(request, files().get_asset(request.url.path), CACHE_IMMUTABLE)
 
     async def serve_index(request: Request) -> Response:
         is_file = "." in request.url.path.removeprefix("/") and request.url.path.count("/") == 1
-        return _build_not_found_response() if is_file else _build_file_response(request, files().index, "no-cache")
+        return build_file_response(request, None if is_file else files().index, "no-cache")
 
     router = Router(
         routes=[
@@ -73,12 +72,10 @@ async def _read_token(request: Request) -> str:
         raise RequestRejected(HTTPStatus.UNPROCESSABLE_ENTITY, "the request does not contain a token") from None
 
 
-def _build_file_response(request: Request, file: StaticFile, cache_control: str) -> Response:
+def build_file_response(request: Request, file: StaticFile | None, cache_control: str) -> Response:
+    if file is None:
+        return Response(b"file not found\n", HTTPStatus.NOT_FOUND, media_type="text/plain")
     headers = {"cache-control": cache_control, "vary": "accept-encoding"}
     if "gzip" not in request.headers.get("accept-encoding", ""):
         return Response(file.data, headers=headers, media_type=file.media_type)
     return Response(file.compressed, headers={**headers, "content-encoding": "gzip"}, media_type=file.media_type)
-
-
-def _build_not_found_response() -> Response:
-    return Response(b"file not found\n", HTTPStatus.NOT_FOUND, media_type="text/plain")

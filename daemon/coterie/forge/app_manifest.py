@@ -36,6 +36,8 @@ class CreatedApp:
     id: str
     install_url: str
     private_key: str = field(repr=False)
+    client_id: str = ""
+    client_secret: str = field(default="", repr=False)
 
 
 @dataclass(slots=True)
@@ -45,6 +47,8 @@ class ManifestFlow:
     api: GitHubApi
     organization: str
     has_runners: bool
+    callback_url: str = ""
+    """Where GitHub sends people who sign in with the App, if they do."""
     _state: str = field(default_factory=lambda: secrets.token_urlsafe(24))
     _url: str = ""
     _outcome: CreatedApp | UserError | None = None
@@ -78,7 +82,9 @@ class ManifestFlow:
             return Response(404)
         try:
             with (await self.api.send("POST", f"/app-manifests/{code}/conversions")).read() as app:
-                self._outcome = CreatedApp(str(app["id"]), f"{app['html_url']}/installations/new", str(app["pem"]))
+                client = (str(app["client_id"]), str(app["client_secret"])) if self.callback_url else ()
+                install_url = f"{app['html_url']}/installations/new"
+                self._outcome = CreatedApp(str(app["id"]), install_url, str(app["pem"]), *client)
         except UserError as error:
             self._outcome = UserError(f"GitHub did not create the App: {error.message}", "run the command again")
             return Response(502, {"content-type": "text/plain", "connection": "close"}, error.message.encode())
@@ -91,6 +97,7 @@ class ManifestFlow:
             "url": f"{self.api.host.web}/{self.organization}",
             "redirect_url": f"{self._url}/created",
             "public": False,
+            **({"callback_urls": [self.callback_url]} if self.callback_url else {}),
             "default_permissions": PERMISSIONS
             | ({"members": "read"} if self.organization else {})
             | ({runner_scope: "write"} if self.has_runners else {}),

@@ -11,6 +11,7 @@ from coterie.settings.settings_fields import AbsolutePath, HostPort, build_map_p
 
 HOSTS_MAX: Final = 16
 URL_CHARS_MAX: Final = 256
+SIGN_IN_CALLBACK_PATH: Final = "/sign-in/callback"
 _BASE_URL: Final = re.compile(r"https?://[\w.:\[\]-]+(?:/[\w.~%/-]*)?", re.ASCII | re.IGNORECASE)
 HostName = Annotated[str, Field(pattern=r"^[A-Za-z0-9.-]{1,253}$")]
 
@@ -83,6 +84,16 @@ def _normalize_base_url(url: str) -> str:
     return url
 
 
+class SignInConfig(BaseModel):
+    """An OAuth application on `forge`. A public client of Gitea or Forgejo needs no `client_secret_file`."""
+
+    model_config = ConfigDict(frozen=True, extra="forbid")
+
+    forge: Annotated[str, Field(min_length=1, max_length=URL_CHARS_MAX)]
+    client_id: Annotated[str, Field(min_length=1, max_length=URL_CHARS_MAX)]
+    client_secret_file: AbsolutePath | None = None
+
+
 class RunLinksConfig(BaseModel):
     """The keys of the `run_links` setting. Without `url`, this machine serves no links.
 
@@ -93,6 +104,18 @@ class RunLinksConfig(BaseModel):
 
     url: Annotated[str, AfterValidator(_normalize_base_url)] = ""
     address: Annotated[HostPort, Field(min_length=1)] = "127.0.0.1:7413"
+    sign_in: SignInConfig | None = None
+
+    @model_validator(mode="after")
+    def _validate_sign_in(self) -> "RunLinksConfig":
+        if self.sign_in is not None and not self.allows_sign_in:
+            raise ValueError("`sign_in` needs a `url` without a path, such as https://ci.example.org")
+        return self
+
+    @property
+    def allows_sign_in(self) -> bool:
+        """Other applications at the same origin could use the sessions."""
+        return self.url.count("/") == 2
 
 
 RunLinksSetting = Annotated[

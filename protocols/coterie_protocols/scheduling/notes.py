@@ -35,6 +35,8 @@ LINK_URLS_TOPIC: Final = "run link urls"
 """The topic under which a member that serves run links publishes its URL, keyed by its own peer id."""
 LINK_GENERATIONS_TOPIC: Final = "run link generations"
 """The topic whose notes are part of what a run link signs, keyed by a run's id or ALL_RUNS."""
+SIGN_OUTS_TOPIC_PREFIX: Final = "sign-outs/"
+"""The topics, one for each person, under which each member counts their sign-outs, keyed by its own peer id."""
 PAUSES_TOPIC: Final = "paused jobs"
 """The topic under which each member lists the jobs that are paused on it, keyed by `SLOT/PEER`."""
 ALL_RUNS: Final = "*"
@@ -107,6 +109,8 @@ def is_note_authorized(header: Header, topic: str, key: str, text: str, authorit
     is_own_key = key.rpartition("/")[2] == header.author
     if topic == PAUSES_TOPIC:
         return is_own_key and authority.had_role(header, "work")
+    if topic.startswith(SIGN_OUTS_TOPIC_PREFIX):  # no other member can undo a sign-out
+        return key == header.author and any(authority.had_role(header, role) for role in ("admin", "vouch"))
     if not authority.had_role(header, "submit"):
         return False
     if topic == OIDC_TOPIC and key != OIDC_ISSUER_KEY and not is_own_key:

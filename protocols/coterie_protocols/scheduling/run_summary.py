@@ -29,6 +29,9 @@ class RunOrigin:
     file: tuple[str, str]
     seq: int
     is_trial: bool = False
+    repository_id: str = ""
+    claims_fetched: bool = False
+    """The submitter's word that a poller fetched the commit. It grants no privilege."""
 
 
 RunStatus = Literal["queued", "running", "success", "failure", "cancelled"]
@@ -67,6 +70,8 @@ def build_origin(header: Header, op: Submit) -> RunOrigin:
         file,
         header.seq,
         facts.is_trial,
+        sys.intern(facts.provenance.repository_id) if facts.provenance else "",
+        bool(facts.provenance and facts.provenance.is_fetched and not op.is_debug),
     )
 
 

@@ -1,84 +1,80 @@
-"""Tests that a run link shows one run, read-only, until it is revoked."""
+"""Tests that a run link shows one run, read-only, until it is revoked, and that a badge shows only a status."""
 
-from collections.abc import AsyncIterator
 from dataclasses import replace
 from pathlib import Path
+from unittest.mock import AsyncMock
 
 import pytest
 import trio
-from trio.testing import MockClock, lockstep_stream_pair
+from starlette.responses import Response
+from trio.testing import MockClock, wait_all_tasks_blocked
 
+from coterie.api.problems import RequestRejected
 from coterie.cluster.requests import RerunRequest
 from coterie.cluster.runs.links import RunLinks
-from coterie.dashboard import run_link_server
-from coterie.dashboard.run_link_server import RunLinkServer
-from coterie.monitoring.notifications.summarizer import ChangeSummarizer, RunDetails
-from coterie.runner.service.http import HttpRequest, Response, serve_connection
+from coterie.dashboard.web import limits
+from coterie.dashboard.web.routes import LINK_ROUTES, PERSON_ROUTES
 from coterie_protocols.clock.ops import Note
 from coterie_protocols.errors import NotAllowed, UserError
 from coterie_protocols.scheduling.notes import ALL_RUNS, LINK_URLS_TOPIC
 from coterie_protocols.stimuli import TaskResult
-from coterie_protocols.workflow.run_metadata import RunMetadata
 from protocols.builders import EventBuilder, key
-from support.service_harness import REQUEST, WORKFLOW_TEXT, ServiceHarness, make_two_member_harness
+from support.service_harness import REQUEST, WORKFLOW_TEXT, ServiceHarness
+from support.web_harness import APP, HIDDEN, WebHarness
 
 URL = "https://ci.example.org/coterie"
 
 
-async def iter_nothing() -> AsyncIterator[bytes]:
-    for chunk in list[bytes]():
-        yield chunk
+def create_harness(tmp_path: Path, history: EventBuilder | None = None, slots: int = 0) -> WebHarness:
+    return WebHarness(tmp_path, history, url=URL, has_sign_in=False, slots=slots)
 
 
-def create_server(harness: ServiceHarness) -> RunLinkServer:
-    peer = harness.peer_harness
-    links = RunLinks(peer.peer, peer.key, URL)
-    details = RunDetails(peer.replica.runs, harness.blobs, peer.blob_fetcher, links.get_url)
-    return RunLinkServer("", links, harness.service, ChangeSummarizer(harness.service, str, details))
-
-
-async def send(server: RunLinkServer, url: str, method: str = "GET") -> Response:
-    return await server.handle_request(HttpRequest(method, url.removeprefix(URL), {}, {}, iter_nothing()))
-
-
-async def fetch(harness: ServiceHarness, url: str, method: str = "GET") -> tuple[int, str]:
-    """Request a URL from a new server, which shares only the clock with the issuer of the link."""
-    response = await send(create_server(harness), url, method)
+async def fetch(web: WebHarness, url: str, method: str = "GET") -> tuple[int, str]:
+    response = await web.browser.request(method, url)
     assert "default-src 'none'" in response.headers["content-security-policy"]
-    assert isinstance(response.body, bytes)
-    return response.status, response.body.decode()
+    return response.status_code, response.text
 
 
-async def test_a_run_link_shows_the_failure_and_log_as_text(tmp_path: Path) -> None:
-    harness = ServiceHarness(tmp_path)
-    peer = harness.peer_harness
-    async with peer.start():
-        git = RunMetadata(sha="a" * 40, actor="<b>bert", origin="git.example.org/acme/app")
-        run = (await harness.service.submit(replace(REQUEST, text=f"run-name: <i>\n{WORKFLOW_TEXT}", git=git))).run
-        peer.runner.finish("build", TaskResult("failure", reason="<script>"))
-        await harness.wait_for_status(run, "failure")
-        url = RunLinks(peer.peer, peer.key, URL).get_url(run)
-        status, page = await fetch(harness, url)
-        assert status == 200
-        assert "git.example.org/acme/app, commit aaaaaaaaaaaa by &lt;b&gt;bert" in page
-        assert ("&lt;script&gt;" in page, "<script>" in page, "<i>" in page) == (True, False, False)
-        assert "build begins" in (await fetch(harness, f"{url}/0"))[1]
-        assert (await fetch(harness, f"{url}/9"))[0] == 404
+async def test_a_run_link_shows_only_results_and_logs(tmp_path: Path) -> None:
+    async with create_harness(tmp_path, slots=1).start() as web:
+        run = await web.push(event="workflow_dispatch", inputs={"target": "prod"})
+        web.member.runner.finish("build", TaskResult("failure", reason="it broke", outputs={"key": "an output"}))
+        await web.node.wait_for_status(run, "failure")
+        url, shown = web.links.get_url(run), ""
+        for method, template in PERSON_ROUTES.keys() - {("GET", "/v1/feed")}:
+            path = template.replace("{run}", run).replace("{job:path}", "build")
+            status, text = await fetch(web, f"{url}{path}?text=begins&summaries=true", method)
+            assert status == (200 if (method, template) in LINK_ROUTES else 404), path
+            shown += text
+        assert all(text in shown for text in ("it broke", "build begins", APP.name, "a" * 40))
+        assert not any(text in shown for text in ("prod", "an output", web.member.replica.me))
+        assert (await fetch(web, f"{url}/v1/workflows/{run}/lines/build?attempt=1"))[0] == 404
+
+
+@pytest.mark.parametrize("forwarded_prefix", ["/coterie", "", "/other"])
+async def test_links_work_behind_a_proxy_that_changes_the_prefix(tmp_path: Path, forwarded_prefix: str) -> None:
+    async with create_harness(tmp_path).start() as web:
+        path = web.links.get_url(await web.push()).replace(URL, forwarded_prefix)
+        script = (await fetch(web, path))[1].partition('<script type="module" src="/coterie')[2].partition('"')[0]
+        assert "installRouter" in (await fetch(web, forwarded_prefix + script))[1]
+        assert (await web.browser.get(f"{path}/0")).headers["location"] == "jobs/build"
+        assert (await fetch(web, f"{path}/9"))[0] == 404
 
 
 async def test_a_run_link_grants_read_access_to_only_its_run(tmp_path: Path, autojump_clock: MockClock) -> None:
-    _, harness = make_two_member_harness(tmp_path)
-    peer = harness.peer_harness
-    async with peer.start():
-        run, other = [(await harness.service.submit(REQUEST)).run for _ in range(2)]
-        url = RunLinks(peer.peer, key(2), URL).get_url(run)
-        assert (await fetch(harness, url))[0] == 200
-        rejection = await fetch(harness, url, "POST")
+    history = EventBuilder()
+    history.join(2)
+    async with create_harness(tmp_path, history).start() as web:
+        run, other, peer = await web.push(), await web.push(), web.member.peer
+        url = RunLinks(peer, key(2), URL).get_url(run)
+        assert (await fetch(web, f"{url}/v1/workflows/{run}"))[0] == 200
+        rejection = await fetch(web, f"{url}/v1/workflows/{run}/cancel", "POST")
         assert rejection[0] == 404
-        from_non_member = RunLinks(peer.peer, key(9), URL).get_url(run)
-        assert await fetch(harness, RunLinks(peer.peer, key(2), URL).get_url(run[:-1])) == rejection
+        from_non_member = RunLinks(peer, key(9), URL).get_url(run)
         for invalid in (url.replace(run, other), url.replace(run, run[:12]), url[:-4], from_non_member, "/v1/status"):
-            assert await fetch(harness, invalid) == rejection
+            assert await fetch(web, invalid) == rejection
+        for link, target in ((url, other), (url, run[:12]), (web.links.get_url(run[:-1]), run[:-1])):
+            assert (await fetch(web, f"{link}/v1/workflows/{target}"))[0] == 404
 
 
 @pytest.mark.parametrize(("text", "expected"), [(URL, URL), (f"{URL}> @team <", ""), ("javascript:alert(1)", "")])
@@ -112,68 +108,94 @@ async def test_a_member_cannot_displace_an_admins_url_or_reissue_a_revoked_link(
 
 
 async def test_a_revoked_run_link_never_works_again(tmp_path: Path, autojump_clock: MockClock) -> None:
-    harness = ServiceHarness(tmp_path, slots=0)
-    peer = harness.peer_harness
-    async with peer.start():
-        run, other = [(await harness.service.submit(REQUEST)).run for _ in range(2)]
+    async with create_harness(tmp_path).start() as web:
+        run, other, links = await web.push(), await web.push(), web.links
         with pytest.raises(UserError, match="no machine serves run links"):
-            await RunLinks(peer.peer, peer.key).issue(run)
-        links = RunLinks(peer.peer, peer.key, URL)
+            await replace(links, own_url="").issue(run)
         first, unrelated = links.get_url(run), links.get_url(other)
         await links.revoke(run)
         assert links.get_url(run) == ""
         second = (await links.issue(run)).url
-        assert [(await fetch(harness, url))[0] for url in (first, second, unrelated)] == [404, 200, 200]
+        assert [(await fetch(web, url))[0] for url in (first, second, unrelated)] == [404, 200, 200]
         await links.revoke(ALL_RUNS)
         urls = (first, second, unrelated, links.get_url(other))
-        assert [(await fetch(harness, url))[0] for url in urls] == [404, 404, 404, 200]
+        assert [(await fetch(web, url))[0] for url in urls] == [404, 404, 404, 200]
 
 
 @pytest.mark.parametrize("revokes_all", [False, True])
 async def test_the_link_of_a_rerun_hides_what_it_reuses_from_a_revoked_run(tmp_path: Path, revokes_all: bool) -> None:
-    harness = ServiceHarness(tmp_path)
-    peer, text = harness.peer_harness, WORKFLOW_TEXT.replace("[a, b]", "[a]")
-    async with peer.start():
-        links, first = (
-            RunLinks(peer.peer, peer.key, URL),
-            (await harness.service.submit(replace(REQUEST, text=text))).run,
-        )
-        peer.runner.finish("build", TaskResult("success", reason="private"))
-        peer.runner.finish("test (a)", TaskResult("failure"))
-        await harness.wait_for_status(first, "failure")
-        rerun = (await harness.service.rerun(first, RerunRequest(failed=True))).run
-        assert "build begins" in (await fetch(harness, f"{links.get_url(rerun)}/0"))[1]
-        await links.revoke(ALL_RUNS if revokes_all else first)
-        await links.issue(first)
-        assert (await fetch(harness, f"{links.get_url(rerun)}/0"))[0] == 404
-        status, page = await fetch(harness, links.get_url(rerun))
-        assert (status, "private" in page) == (200, False)
+    async with create_harness(tmp_path, slots=1).start() as web:
+        first = (await web.service.submit(replace(REQUEST, text=WORKFLOW_TEXT.replace("[a, b]", "[a]")))).run
+        web.member.runner.finish("build", TaskResult("success", reason="private"))
+        web.member.runner.finish("test (a)", TaskResult("failure"))
+        await web.node.wait_for_status(first, "failure")
+        rerun = (await web.service.rerun(first, RerunRequest(failed=True))).run
+
+        async def read(path: str) -> tuple[int, str]:
+            return await fetch(web, f"{web.links.get_url(rerun)}/v1/workflows/{rerun}{path}")
+
+        assert "build begins" in (await read("/logs/build"))[1]
+        assert "private" in (await read(""))[1]
+        await web.links.revoke(ALL_RUNS if revokes_all else first)
+        await web.links.issue(first)
+        for path in ("/logs/build", "/lines/build", "/lines/build / x", "/search/build?text=b"):
+            assert (await read(path))[0] == 404
+        status, document = await read("")
+        assert (status, "private" in document) == (200, False)
+
+
+async def test_a_badge_shows_only_the_status_of_its_branch(tmp_path: Path) -> None:
+    async with create_harness(tmp_path, slots=1).start() as web:
+        run = await web.push()
+        web.member.runner.finish("build", TaskResult("failure"))
+        await web.node.wait_for_status(run, "failure")
+        await web.push(is_fetched=False)
+        await web.push(HIDDEN, "next")
+        url = web.links.issue_badge("acme/app", "").url
+        status, svg = await fetch(web, url)
+        assert (status, "failing" in svg, "acme" in svg + url) == (200, True, False)
+        assert "no runs" in (await fetch(web, web.links.issue_badge("app", "next").url))[1]
+        rejection = await fetch(web, "/")
+        for invalid in (url.replace("=main", "=next"), url.replace(APP.id, HIDDEN.id), url.replace(APP.id, "cc" * 8)):
+            assert await fetch(web, invalid) == rejection
+        await web.links.revoke(ALL_RUNS)
+        assert await fetch(web, url) == rejection
 
 
 async def test_a_flooded_link_does_not_affect_other_links(tmp_path: Path, mock_clock: MockClock) -> None:
-    harness = ServiceHarness(tmp_path, slots=0)
-    async with harness.peer_harness.start():
-        server = create_server(harness)
-        url, other = [server.links.get_url((await harness.service.submit(REQUEST)).run) for _ in range(2)]
-        assert [(await send(server, url)).status for _ in range(40)] == [200] * 30 + [429] * 10
-        assert (await send(server, other)).status == 200
+    async with create_harness(tmp_path).start() as web:
+        url, other = [f"{web.links.get_url(await web.push())}/session" for _ in range(2)]
+        statuses = [(await fetch(web, url))[0] for _ in range(160)]
+        assert (statuses[:140], statuses[150:]) == ([200] * 140, [429] * 10)
+        assert (await fetch(web, other))[0] == 200
         mock_clock.jump(1)
-        assert (await send(server, url)).status == 200
+        assert (await fetch(web, url))[0] == 200
         mock_clock.autojump_threshold = 0
 
 
-async def test_unread_responses_use_a_bounded_amount_of_memory(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-    harness = ServiceHarness(tmp_path, slots=0)
-    async with harness.peer_harness.start():
-        server = create_server(harness)
-        url = server.links.get_url((await harness.service.submit(REQUEST)).run)
-        size = len((await send(server, url)).body)
-        monkeypatch.setattr(run_link_server, "LARGE_BYTES", size - 1)
-        monkeypatch.setattr(run_link_server, "UNSENT_BYTES_MAX", size)
-        client, stream = lockstep_stream_pair()
-        async with trio.open_nursery() as nursery, client:
-            nursery.start_soon(serve_connection, stream, server.handle_request)
-            await client.send_all(f"GET {url} HTTP/1.1\r\nHost: ci\r\n\r\n".encode())
-            await client.receive_some(1)
-            assert (await send(server, url)).status == 503
-        assert (await send(server, url)).status == 200
+async def test_responses_use_a_bounded_amount_of_memory_and_time(autojump_clock: MockClock) -> None:
+    budget, started = limits.Budget(), list[object]()
+
+    async def send_large(send) -> None:
+        await Response(bytes(limits.UNSENT_BYTES_MAX))({"type": "http"}, None, send)
+
+    async def block(argument: object) -> None:
+        started.append(argument)
+        await trio.sleep_forever()
+
+    async def expect_busy(respond) -> None:
+        with pytest.raises(RequestRejected, match="busy"):
+            await budget.respond("client", respond, block)
+
+    async with trio.open_nursery() as nursery:
+        nursery.start_soon(budget.respond, "client", send_large, block)
+        await wait_all_tasks_blocked()
+        await expect_busy(send_large)
+        assert len(started) == 1
+        nursery.cancel_scope.cancel()
+    await budget.respond("client", send_large, AsyncMock())
+    async with trio.open_nursery() as nursery:
+        for _ in range(limits.BUILDS_MAX + 1):
+            nursery.start_soon(expect_busy, block)
+        await wait_all_tasks_blocked()
+        assert len(started) == 1 + limits.BUILDS_MAX

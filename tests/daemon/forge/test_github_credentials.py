@@ -99,6 +99,7 @@ async def test_the_manifest_flow_accepts_only_its_own_redirect(github: FakeForge
             assert action.startswith(f"{github.url}/organizations/acme/settings/apps/new?state=")
             redirect = await browser.post(action, data={"manifest": html.unescape(manifest)})
             manifest = json.loads(html.unescape(manifest))
+            assert manifest["callback_urls"] == ["https://ci/callback"]
             assert manifest["default_permissions"]["checks"] == "write"
             assert manifest["default_permissions"]["administration"] == "read"
             assert (await browser.get(f"{manifest['redirect_url']}?code=a&state=b")).status_code == 404
@@ -107,8 +108,11 @@ async def test_the_manifest_flow_accepts_only_its_own_redirect(github: FakeForge
 
     async with http_client() as http, trio.open_nursery() as nursery:
         api = GitHubApi(parse_host("", github.get_environment()), None, http)
-        created = await ManifestFlow(api, "acme", False).run(0, lambda url: nursery.start_soon(browse, url))
+        created = await ManifestFlow(api, "acme", False, "https://ci/callback").run(
+            0, lambda url: nursery.start_soon(browse, url)
+        )
     assert created.private_key == github.apps[created.id].export_key()
+    assert (created.client_id, created.client_secret) == (f"Iv1.{created.id}", f"secret-{created.id}")
 
 
 async def test_only_the_member_to_which_an_admin_gives_the_key_can_read_it(harness, github) -> None:  # noqa: F811

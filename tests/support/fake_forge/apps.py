@@ -54,6 +54,7 @@ def convert_manifest(call: "RouteCall") -> Reply:
     if (app := call.forge.apps.get(call.parameters["code"])) is None:
         return Reply(404)
     document = {"id": int(app.id), "pem": app.export_key(), "html_url": f"{call.forge.url}/apps/coterie"}
+    document |= {"client_id": f"Iv1.{app.id}", "client_secret": f"secret-{app.id}"}
     return Reply(201, {"Content-Type": "application/json"}, (json.dumps(document).encode(),))
 
 

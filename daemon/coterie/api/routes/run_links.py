@@ -13,6 +13,11 @@ def build_run_link_router(daemon: Daemon, links: RunLinks) -> APIRouter:
     """Create the routes under /v1/run-links."""
     router = APIRouter(prefix="/v1/run-links", tags=["run links"])
 
+    @router.get("/badge", **describe_response(RunLinkView))
+    async def issue_badge_link(repository: str, branch: str = "") -> Response:
+        """Return the link to the status badge of a branch, by default the repository's default branch."""
+        return build_json_response(links.issue_badge(repository, branch))
+
     @router.put("/{run}", **describe_response(RunLinkView))
     async def issue_run_link(run: str) -> Response:
         """Return the read-only link to a run. After a revocation, create a new one."""

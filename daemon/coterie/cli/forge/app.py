@@ -11,11 +11,13 @@ from coterie.cli.render.output import print_json, print_message
 from coterie_protocols.errors import UserError
 
 KEY_FILE: Final = "github-app.pem"
+SECRET_FILE: Final = "oauth-secret"
 
 
 @click.command("app", epilog="Example:  coterie github app acme")
 @click.argument("organization", required=False)
 @click.option("--runners", is_flag=True, help="Also let the App register self-hosted runners.")
+@click.option("--sign-in", is_flag=True, help="Also let people sign in with the App, at the URL in `run_links`.")
 @click.option("--port", type=click.IntRange(0, 65535), default=0, help="Loopback port for the browser  [default: any]")
 @click.option("--give", metavar="MEMBER", help="Instead of creating an App, give this machine's key to a member.")
 @click.option("--withdraw", metavar="MEMBER", help="Make a member stop using the key that it was given.")
@@ -26,6 +28,7 @@ def app(
     as_json: bool,
     organization: str | None,
     runners: bool,
+    sign_in: bool,
     port: int,
     give: str | None,
     withdraw: str | None,
@@ -37,9 +40,9 @@ def app(
     machine, unless an admin gives it to another member.
     """
     if give is None and withdraw is None:
-        _create_app(organization, runners, port, config, as_json=as_json)
+        _create_app(organization, runners, port, config, sign_in=sign_in, as_json=as_json)
         return
-    if organization or runners or port or None not in (give, withdraw):
+    if organization or runners or sign_in or port or None not in (give, withdraw):
         raise click.UsageError("pass --give or --withdraw alone")
     member = give or withdraw or ""
     document = get_client(socket).give_app_key(member, withdraw=give is None)
@@ -51,7 +54,9 @@ def app(
         print_message(f"gave the key to {member}; to use it, run there: coterie restart")
 
 
-def _create_app(organization: str | None, runners: bool, port: int, config: Path | None, *, as_json: bool) -> None:
+def _create_app(
+    organization: str | None, runners: bool, port: int, config: Path | None, *, sign_in: bool, as_json: bool
+) -> None:
     import webbrowser
 
     import trio
@@ -60,6 +65,7 @@ def _create_app(organization: str | None, runners: bool, port: int, config: Path
     from coterie.forge.app_manifest import CreatedApp, ManifestFlow
     from coterie.forge.hosts import parse_host, parse_owner
     from coterie.settings.editing import set_settings
+    from coterie.settings.http_settings import SIGN_IN_CALLBACK_PATH
     from coterie.settings.settings import find_settings_path, load_settings
     from coterie.system.disk import write_file_durably
 
@@ -68,6 +74,10 @@ def _create_app(organization: str | None, runners: bool, port: int, config: Path
         raise UserError(f"this machine already uses the App {settings.github.app_id}", f"remove it from {path} first")
     if not os.access(settings.data_dir, os.W_OK):
         raise UserError(f"cannot store a key in {settings.data_dir}", "run `coterie up -d` first, as the same user")
+    if sign_in and not settings.run_links.allows_sign_in:
+        hint = "run `coterie config set run_links.url https://ci.example.org` first"
+        raise UserError("signing in needs a URL without a path", hint)
+    callback_url = settings.run_links.url.lower() + SIGN_IN_CALLBACK_PATH if sign_in else ""
     owner = parse_owner(organization, os.environ) if organization else None
     host = owner.host if owner else parse_host("", os.environ)
 
@@ -79,14 +89,23 @@ def _create_app(organization: str | None, runners: bool, port: int, config: Path
     async def create() -> CreatedApp:
         async with http_client() as http:
             api = GitHubApi(host, None, http)
-            return await ManifestFlow(api, owner.name if owner else "", runners).run(port, announce)
+            return await ManifestFlow(api, owner.name if owner else "", runners, callback_url).run(port, announce)
 
-    created, key_file, directory = trio.run(create), settings.data_dir / KEY_FILE, settings.data_dir.stat()
-    write_file_durably(key_file, created.private_key.encode())
-    if os.geteuid() == 0:  # the service has a user of its own
-        os.chown(key_file, directory.st_uid, directory.st_gid, follow_symlinks=False)
+    def store(name: str, text: str) -> Path:
+        file, directory = settings.data_dir / name, settings.data_dir.stat()
+        write_file_durably(file, text.encode())
+        if os.geteuid() == 0:  # the service has a user of its own
+            os.chown(file, directory.st_uid, directory.st_gid, follow_symlinks=False)
+        return file
+
+    created = trio.run(create)
+    key_file = store(KEY_FILE, created.private_key)
     print_message(f"created the App {created.id}; its key is in {key_file}")
     set_settings(path, "github", {"app_id": created.id, "app_key": str(key_file), "app_host": host.web})
+    if sign_in:
+        secret_file = str(store(SECRET_FILE, created.client_secret))
+        client = {"forge": host.web, "client_id": created.client_id, "client_secret_file": secret_file}
+        set_settings(path, "run_links", {"sign_in": client})
     print_message(f"choose its repositories at {created.install_url}, and then run: coterie restart")
     if as_json:
         document = {"id": created.id, "key": str(key_file), "install_url": created.install_url}

@@ -16,16 +16,24 @@ from coterie_protocols.errors import UserError
 @click.argument("run", required=False)
 @click.option("--revoke", is_flag=True, help="Make the links to RUN stop working.")
 @click.option("--revoke-all", is_flag=True, help="Make all links that have been issued stop working.")
-def link(socket: Path | None, as_json: bool, run: str | None, revoke: bool, revoke_all: bool) -> None:
+@click.option("--badge", metavar="REPOSITORY", help="Print the link to a status badge instead.")
+@click.option("--branch", default="", help="The badge's branch  [default: the default branch]")
+def link(
+    socket: Path | None, as_json: bool, run: str | None, revoke: bool, revoke_all: bool, badge: str | None, branch: str
+) -> None:
     """Print a read-only link to RUN, or revoke it.
 
     Anyone who has the link can read the run's results and logs in a browser. One machine must have the `run_links`
     setting.
     """
-    if revoke_all == (run is not None):
-        raise click.UsageError("pass either RUN or --revoke-all")
+    if revoke_all + (run is not None) + (badge is not None) != 1 or (revoke and badge is not None):
+        raise click.UsageError("pass either RUN, --revoke-all or --badge")
+    if branch and badge is None:
+        raise click.UsageError("--branch needs --badge")
     client = get_client(socket)
-    if run is None:
+    if badge is not None:
+        document, message = client.issue_badge_link(badge, branch), ""
+    elif run is None:
         document, message = client.revoke_run_links(), "revoked all run links"
     else:
         target = find_target(client, run)

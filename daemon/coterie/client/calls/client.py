@@ -217,6 +217,10 @@ class Client(ExecutionCalls, TaskCalls):
         """Return the read-only link to a run. After a revocation, create a new one."""
         return self._call("PUT", f"/v1/run-links/{quote_segment(run)}")
 
+    def issue_badge_link(self, repository: str, branch: str = "") -> RunLinkDocument:
+        """Return the link to the status badge of a branch, by default the repository's default branch."""
+        return self._call("GET", f"/v1/run-links/badge?{urlencode({'repository': repository, 'branch': branch})}")
+
     def revoke_run_links(self, run: str | None = None) -> RunLinkDocument:
         """Revoke the links to a run, or to all runs."""
         return self._call("DELETE", "/v1/run-links" if run is None else f"/v1/run-links/{quote_segment(run)}")

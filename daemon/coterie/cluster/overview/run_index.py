@@ -2,7 +2,9 @@
 
 import re
 from bisect import bisect_left, insort
-from collections.abc import Iterable, Iterator
+from collections.abc import Callable, Generator, Iterable, Iterator
+from contextlib import contextmanager
+from contextvars import ContextVar
 from dataclasses import dataclass, field, replace
 from typing import Final, NamedTuple
 
@@ -32,6 +34,25 @@ _PULL_REQUEST_REF: Final = re.compile(r"refs/pull/([0-9]{1,16})/merge")
 
 SortKey = tuple[int, RunId]
 """Orders runs by submission time, then by ID."""
+
+_VISIBLE_RUNS: Final = ContextVar[Callable[[Run], bool] | None]("visible_runs", default=None)
+
+
+@contextmanager
+def restrict_runs(is_visible: Callable[[Run], bool]) -> Generator[None]:
+    """Make every index behave, for this task and its children, as if only the visible runs existed.
+
+    This scopes all queries that are built on an index, so they must not cache results that combine several runs.
+    """
+    token = _VISIBLE_RUNS.set(is_visible)
+    try:
+        yield
+    finally:
+        _VISIBLE_RUNS.reset(token)
+
+
+def _is_visible(run: Run) -> bool:
+    return (is_visible := _VISIBLE_RUNS.get()) is None or is_visible(run)
 
 
 class RunFilter(NamedTuple):
@@ -178,12 +199,12 @@ class RunIndex:
             for number, run in enumerate(changed):
                 self._update_entry(run, runs)
                 if number % RUNS_PER_CHECKPOINT == RUNS_PER_CHECKPOINT - 1:
-                    await trio.lowlevel.checkpoint()
+                    await trio.lowlevel.cancel_shielded_checkpoint()  # a cancellation would lose the changes
             self._runs = runs
 
     def get_entry(self, run: str) -> IndexEntry:
         """Return the entry for a full run ID. Raise NotFound if there is none."""
-        if (entry := self._runs.entries.get(RunId(run))) is None:
+        if (entry := self._runs.entries.get(RunId(run))) is None or not _is_visible(entry.run):
             raise NotFound(f"run {run!r} is not in the run list", "see: coterie workflow list")
         return entry
 
@@ -198,27 +219,31 @@ class RunIndex:
         order, entries = self._runs
         end = bisect_left(order, _get_sort_key(self.get_entry(before).run)) if before else len(order)
         snapshot = [entries[id_] for _, id_ in order[:end]]  # Copy, because the index may change during iteration.
-        return (entry for entry in reversed(snapshot) if not self._queries.is_replaced(entry.run))
+        return (
+            entry for entry in reversed(snapshot) if _is_visible(entry.run) and not self._queries.is_replaced(entry.run)
+        )
 
     def iter_matches(self, filter_: RunFilter, before: str) -> Iterator[IndexEntry]:
         """Like `iter_newest`, but only the runs for which `IndexEntry.matches` holds. A full repository name wins."""
         entries, name = self.iter_newest(before), filter_.repository.lower()
-        if name and any(entry.repository == name for entry in self._runs.entries.values()):
+        if name and any(entry.repository == name and _is_visible(entry.run) for entry in self._runs.entries.values()):
             entries = (entry for entry in entries if entry.repository == name)
         return (entry for entry in entries if entry.matches(filter_))
 
     def get_filter_options(self) -> FilterOptions:
         """Return the workflows, branches, tags and repositories of the newest runs."""
-        if self._filter_options is None:
-            options: tuple[dict[str, None], ...] = ({}, {}, {}, {})
-            for entry in self.iter_newest():
-                for names, name in zip(
-                    options, (entry.workflow, entry.branch, entry.tag, entry.repository), strict=True
-                ):
-                    if name and len(names) < NAMES_MAX:
-                        names[name] = None
-            self._filter_options = FilterOptions(*[tuple(sorted(names, key=str.casefold)) for names in options])
+        if _VISIBLE_RUNS.get() is not None:
+            return self._collect_filter_options()
+        self._filter_options = self._filter_options or self._collect_filter_options()
         return self._filter_options
+
+    def _collect_filter_options(self) -> FilterOptions:
+        options: tuple[dict[str, None], ...] = ({}, {}, {}, {})
+        for entry in self.iter_newest():
+            for names, name in zip(options, (entry.workflow, entry.branch, entry.tag, entry.repository), strict=True):
+                if name and len(names) < NAMES_MAX:
+                    names[name] = None
+        return FilterOptions(*[tuple(sorted(names, key=str.casefold)) for names in options])
 
     def _update_entry(self, id_: RunId, runs: "_IndexData") -> None:
         run, entry = self._queries.get(id_), runs.entries.get(id_)

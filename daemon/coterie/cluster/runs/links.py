@@ -10,15 +10,18 @@ import json
 import re
 import secrets
 from base64 import b32decode, b32encode
+from collections.abc import Iterable
 from dataclasses import dataclass
 from typing import Final, Literal
+from urllib.parse import urlencode
 
 import structlog
 
 from coterie.cluster.views import RunView
+from coterie.formats.short_names import matches_tail
 from coterie.peer.peer import Peer
-from coterie_protocols.errors import LOST_ADMIN_HINT, BadMessage, NotAllowed, UserError
-from coterie_protocols.identity import SigningKey, verify_untrusted
+from coterie_protocols.errors import LOST_ADMIN_HINT, BadMessage, NotAllowed, NotFound, UserError
+from coterie_protocols.identity import PeerId, SigningKey, verify_untrusted
 from coterie_protocols.names import RunId
 from coterie_protocols.scheduling.notes import ALL_RUNS, LINK_GENERATIONS_TOPIC, LINK_REVOKED, LINK_URLS_TOPIC
 
@@ -30,9 +33,34 @@ _SIGNATURE_CONTEXT: Final = "coterie run link"
 log = structlog.get_logger(__name__)
 
 
+def sign_token(key: SigningKey, message: bytes) -> str:
+    """Return an alphanumeric token that names its signer."""
+    return key.peer_id[-_ISSUER_CHARS:] + b32encode(key.sign(message)).decode().rstrip("=").lower()
+
+
+def verify_token(signers: Iterable[PeerId], message: bytes, token: str) -> bool:
+    """Return whether one of `signers` made the token for this message."""
+    issuer, encoded = token[:_ISSUER_CHARS], token[_ISSUER_CHARS:]
+    if (signer := next((peer for peer in signers if peer[-_ISSUER_CHARS:] == issuer), None)) is None:
+        return False
+    try:
+        verify_untrusted(signer, message, b32decode(encoded.upper() + "=" * (-len(encoded) % 8)))
+    except (BadMessage, ValueError):
+        return False
+    return True
+
+
+def name_badge(repository_id: str, branch: str) -> str:
+    """Return what a badge's link signs in place of a run's ID."""
+    return f"badge/{repository_id}/{branch}"
+
+
 @dataclass(frozen=True, slots=True)
 class RunLinkView:
-    """The link to a run. `url` is empty after a revocation, and `run` is `*` if all links were revoked."""
+    """The link to a run. `url` is empty after a revocation, and `run` is `*` if all links were revoked.
+
+    For a status badge, `run` is empty.
+    """
 
     run: str
     url: str
@@ -60,20 +88,32 @@ class RunLinks:
         base_url, message = self.get_base_url(), self._build_message(run)
         if not base_url or message is None:
             return ""
-        signature = b32encode(self.key.sign(message)).decode().rstrip("=").lower()
-        return f"{base_url}/runs/{run}/{self.key.peer_id[-_ISSUER_CHARS:]}{signature}"
+        return f"{base_url}/runs/{run}/{sign_token(self.key, message)}"
+
+    def issue_badge(self, name: str, branch: str) -> RunLinkView:
+        """Return the link to the status badge of a branch, by default the default branch. May raise UserError."""
+        repositories = [item for item in self.peer.replica.coterie.repositories if matches_tail(name, item.name)]
+        matches = [item for item in repositories if item.name == name] or repositories
+        if len(matches) != 1:
+            raise NotFound(f"{len(matches)} repositories match {name!r}", "see: coterie repository list")
+        id_, branch = matches[0].id, branch or matches[0].default_branch
+        if (message := self._build_message(name_badge(id_, branch))) is None:
+            raise NotAllowed("the link to this badge has been revoked")
+        query = urlencode({"branch": branch})
+        return RunLinkView("", f"{self._require_base_url()}/badges/{id_}/{sign_token(self.key, message)}.svg?{query}")
+
+    def _require_base_url(self) -> str:
+        if not (base_url := self.get_base_url()):
+            raise UserError(
+                "no machine serves run links",
+                "set `url` in the `run_links` setting of a machine, and restart its daemon",
+            )
+        return base_url
 
     def verify(self, run: str, token: str) -> bool:
         """Return whether a current member issued `token` for the run, and nobody has revoked it."""
-        message, issuer, encoded = self._build_message(run), token[:_ISSUER_CHARS], token[_ISSUER_CHARS:]
-        signer = next((peer for peer in self.peer.replica.members if peer[-_ISSUER_CHARS:] == issuer), None)
-        if message is None or signer is None:
-            return False
-        try:
-            verify_untrusted(signer, message, b32decode(encoded.upper() + "=" * (-len(encoded) % 8)))
-        except (BadMessage, ValueError):
-            return False
-        return True
+        message = self._build_message(run)
+        return message is not None and verify_token(self.peer.replica.members, message, token)
 
     def list_withheld_jobs(self, view: RunView) -> set[str]:
         """Return the jobs of a rerun that reuse the output of an earlier run whose links have ever been revoked."""
@@ -103,11 +143,7 @@ class RunLinks:
 
     async def issue(self, run: str) -> RunLinkView:
         """Return the link to a run. After a revocation, create a new link. May raise UserError."""
-        if not self.get_base_url():
-            raise UserError(
-                "no machine serves run links",
-                "set `url` in the `run_links` setting of a machine, and restart its daemon",
-            )
+        self._require_base_url()
         if self._build_message(run) is None:
             await self._start_generation(run, "issue a new link after a revocation")
         return RunLinkView(run, self.get_url(run))

@@ -19,7 +19,7 @@ export async function rerun(run, scope = {}) {
 /** Rerun the jobs that did not succeed. */
 export const rerunFailed = (run) => rerun(run, { failed: true });
 
-/** Controls to approve or reject a job that is waiting for approval from this machine. `request` is as in Request. */
+/** Controls to approve or reject a job that is waiting for the user's approval. `request` is as in Request. */
 export function Approval({ run, job, name, environments, commit, request }) {
   const [comment, setComment] = useState("");
   const submitDecision = (reject) => post(`${buildApiPath(run)}/approval`, { job, reject, comment });

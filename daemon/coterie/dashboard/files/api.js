@@ -1,11 +1,14 @@
 // API client: requests to the daemon, and live updates from its change feed.
 
+import { IS_REMOTE, LINK } from "./router.js";
 import { useEffect, useMemo, useState } from "./vendor/preact.js";
 
 const SESSION_KEY = "coterie-page"; // localStorage key; shared between tabs, but not with other ports
 const TOKEN_PATTERN = /^#[\w-]{20,}$/;
 const THROTTLE_MS = 1000; // minimum interval between two requests for the same path
 const RETRY_MS = 2000;
+const TEMPORARY_STATUSES = [429, 502, 503, 504]; // a busy server, or a proxy whose server has stopped
+const DENIED_STATUSES = [401, 404];
 const CACHE_ENTRIES_MAX = 30;
 const SKEW_MS = 2000; // smaller clock differences are attributed to network latency
 
@@ -30,7 +33,7 @@ export class ApiError extends Error {
 
 /** Exchange the URL's sign-in token from `coterie dashboard` for a session, and open the change feed. */
 export async function initSession() {
-  if (TOKEN_PATTERN.test(location.hash)) {
+  if (!IS_REMOTE && TOKEN_PATTERN.test(location.hash)) {
     const token = location.hash.slice(1);
     history.replaceState(null, "", location.pathname + location.search);
     // If the token was already used, fall back to the existing session, if any.
@@ -40,7 +43,8 @@ export async function initSession() {
   addEventListener("pagehide", closeFeed);
   addEventListener("pageshow", updateFeed);
   addEventListener("storage", ({ key }) => key === SESSION_KEY && reconnect()); // another tab signed in
-  updateState({ signedIn: Boolean(localStorage.getItem(SESSION_KEY)) });
+  if (IS_REMOTE) await checkSession();
+  else updateState({ signedIn: Boolean(localStorage.getItem(SESSION_KEY)) });
   updateFeed();
 }
 
@@ -80,9 +84,12 @@ export async function getTextChunk(path, charsMax) {
 
 /** Add the session value to `path`, for links and downloads that cannot send headers. */
 export function withSession(path) {
+  if (IS_REMOTE) return resolve(path);
   const value = encodeURIComponent(localStorage.getItem(SESSION_KEY) ?? "");
   return `${path}${path.includes("?") ? "&" : "?"}page=${value}`;
 }
+
+const resolve = (path) => (LINK?.base ?? "") + path;
 
 /** Return the daemon's current time in milliseconds. */
 export const now = () => Date.now() + skewMs;
@@ -182,7 +189,12 @@ class LiveQuery {
       if (data.again_s != null && !this.isClosed) this.refreshTimer = setTimeout(() => document.hidden || this.refresh(), data.again_s * 1000);
       if (!this.isClosed) this.onResult({ path, data, error: null });
     } catch (error) {
-      if (!this.isClosed) this.onResult((previous) => ({ path, data: previous.path === path ? previous.data : null, error }));
+      const isDenied = IS_REMOTE && DENIED_STATUSES.includes(error.status);
+      if (isDenied) cache.delete(path);
+      if (this.isClosed) return;
+      clearTimeout(this.refreshTimer);
+      if (TEMPORARY_STATUSES.includes(error.status)) this.refreshTimer = setTimeout(() => document.hidden || this.refresh(), RETRY_MS);
+      this.onResult((previous) => ({ path, data: previous.path === path && !isDenied ? previous.data : null, error }));
     }
   }
 
@@ -207,10 +219,10 @@ async function request(path, body) {
   const options = body === undefined ? { headers } : { method: "POST", headers, body: JSON.stringify(body) };
   let response;
   try {
-    response = await fetch(path, options);
+    response = await fetch(resolve(path), options);
   } catch {
     updateState({ connected: false });
-    throw new ApiError("the daemon is not responding", "run `coterie status` on its machine");
+    throw new ApiError("the daemon is not responding", IS_REMOTE ? "" : "run `coterie status` on its machine");
   }
   updateClockSkew(response);
   updateState({ connected: true, signedIn: response.ok || (state.signedIn && response.status !== 401) });
@@ -251,8 +263,11 @@ function updateFeed() {
   });
 }
 
+/** Distinguish an unreachable daemon from an expired session or a revoked link. */
+const checkSession = () => get("/session").catch(({ status }) => status === 404 && updateState({ signedIn: false }));
+
 async function reconnect() {
-  await get("/session").catch(() => {}); // distinguishes an unreachable daemon from an expired session
+  await checkSession();
   updateFeed();
 }
 

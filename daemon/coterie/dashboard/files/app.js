@@ -1,7 +1,8 @@
 // The application shell: header, navigation and the route table.
 
 import { ApiError, prefetch, initSession, useConnection, useLiveQuery } from "./api.js";
-import { restoreScroll, installRouter, useLocation } from "./router.js";
+import { IS_REMOTE, LINK, getLocation, restoreScroll, installRouter, useLocation } from "./router.js";
+import { RemoteHeader, RemoteSignedOut } from "./account.js";
 import { Command, ErrorMessage, html, render, useEffect, useRef, useState } from "./components.js";
 
 // Pages are loaded lazily and receive their pattern's named groups as props. A page without a name sets its own title.
@@ -22,6 +23,8 @@ const TABS = [
   ["/", "Repositories"], ["/now", "Now"], ["/runs", "Runs"], ["/machines", "Machines"],
   ["/schedules", "Schedules"], ["/executions", "Executions"], ["/health", "Health"],
 ];
+const LOCAL_TABS = ["/now", "/machines", "/executions", "/health"]; // these are about machines
+const isAvailable = (path) => !IS_REMOTE || !LOCAL_TABS.some((tab) => path.startsWith(tab));
 
 async function loadRun() {
   const { RunPage } = await import("./run.js");
@@ -37,7 +40,7 @@ function parseLineNumber(hash) {
 function matchRoute(path) {
   for (const page of PAGES) {
     const match = page.pattern.exec(path);
-    if (match) {
+    if (match && isAvailable(path)) {
       const names = Object.entries(match.groups ?? {}).map(([name, text]) => [name, text && decodeParam(text)]);
       return { page, params: Object.fromEntries(names) };
     }
@@ -61,11 +64,12 @@ function App() {
   useFocusOnNewPage(main, path);
   return html`
     <a class="skip" href="#main" onClick=${(event) => (event.preventDefault(), main.current.focus())}>Skip to content</a>
-    <${Header} path=${page?.parentTab ?? path} name=${page?.name ?? "Not found"} signedIn=${signedIn} />
+    <${IS_REMOTE ? RemoteHeader : Header} path=${page?.parentTab ?? path} name=${page?.name ?? "Not found"} signedIn=${signedIn}
+      tabs=${LINK || !signedIn ? [] : TABS.filter(([to]) => isAvailable(to))} />
     <main id="main" ref=${main} tabindex="-1">
       ${signedIn && !connected ? html`<${DisconnectedNotice} />` : null}
       ${!signedIn
-        ? html`<${SignedOut} />`
+        ? html`<${IS_REMOTE ? RemoteSignedOut : SignedOut} />`
         : page
           ? html`<${LazyPage} key=${page.pattern} page=${page} params=${{ ...params, query, hash }} />`
           : html`<h1>Page not found</h1><p>Go to the <a href="/">repositories</a>.</p>`}
@@ -90,7 +94,7 @@ function Header({ path, name, signedIn }) {
 
 const DisconnectedNotice = () =>
   html`<p class="notice" role="status">
-    The daemon is not responding. Retrying automatically; if it was restarted, run <code>coterie dashboard</code>.
+    The daemon is not responding. Retrying automatically${IS_REMOTE ? "" : html`; if it was restarted, run <code>coterie dashboard</code>`}.
   </p>`;
 
 function LazyPage({ page, params }) {
@@ -128,6 +132,6 @@ function useFocusOnNewPage(main, path) {
 
 installRouter();
 await initSession();
-const { prefetchPath } = matchRoute(location.pathname).page ?? {};
+const { prefetchPath } = matchRoute(getLocation().path).page ?? {};
 if (prefetchPath) prefetch(prefetchPath);
 render(html`<${App} />`, document.getElementById("app"));

@@ -2,6 +2,7 @@
 
 import { html, useEffect, useMemo, useRef, useState } from "./vendor/preact.js";
 import { now, useLiveQuery } from "./api.js";
+import { IS_REMOTE, LINK } from "./router.js";
 
 export {
   html, render, createContext, useCallback, useContext, useEffect, useLayoutEffect, useMemo, useReducer, useRef, useState,
@@ -66,6 +67,7 @@ export function Duration({ from, to = null }) {
 /** A link to a machine, labeled with its name or else its shortened ID. */
 export function Machine({ peer, name }) {
   if (!peer && !name) return null;
+  if (IS_REMOTE) return name;
   return html`<a class="machine" href="/machines#${peer}">${name || shortenPeerId(peer)}</a>`;
 }
 
@@ -112,7 +114,7 @@ export const ShowMore = ({ remaining, onPress }) =>
 
 /** Placeholder for an empty section, with an optional command to get started. */
 export function EmptyState({ children, command }) {
-  return html`<div class="empty"><p>${children}</p>${command ? html`<${Command} text=${command} />` : null}</div>`;
+  return html`<div class="empty"><p>${children}</p>${command && !IS_REMOTE ? html`<${Command} text=${command} />` : null}</div>`;
 }
 
 /** A shell command with a copy button. */
@@ -173,9 +175,10 @@ export function useAction(action) {
   return { busy, error, run, clearError: () => setError(null) };
 }
 
-/** Return the dashboard URL of a run, of one of its jobs, or of a line in that job's log. */
+/** Return the dashboard URL of a run, of one of its jobs, or of a line in that job's log. A run link leads to no other run. */
 export function buildJobPath(run, job, line = null) {
-  const path = `/runs/${encodeURIComponent(run)}`;
+  if (LINK && run !== LINK.run) return null;
+  const path = LINK?.base ?? `/runs/${encodeURIComponent(run)}`;
   return job ? `${path}/jobs/${encodeURIComponent(job)}${line ? `#L${line}` : ""}` : path;
 }
 
@@ -203,17 +206,23 @@ export const explainExitCode = (reason, cause) => reason.replace(/(Process compl
 /** Shorten a peer ID to its suffix, because all peer IDs share a prefix. */
 export const shortenPeerId = (peer) => `…${peer.slice(-PEER_CHARS)}`;
 
-/** Return whether this machine may start and rerun workflows. */
-export function useMaySubmit() {
-  const { data } = useLiveQuery("/v1/status", (change) => change.coterie);
-  return Boolean(data?.roles.includes("submit"));
+/** Return a function that tells whether the user may start and rerun the workflows of a repository, or without one, of any. */
+export function useWriteAccess() {
+  const { data } = useLiveQuery(IS_REMOTE ? "/session" : "/v1/status", (change) => change.coterie);
+  if (!IS_REMOTE) return () => Boolean(data?.roles.includes("submit"));
+  return (repository) => Boolean(data?.writable.some((name) => repository === undefined || name === repository));
 }
 
-/** Return a function that maps a peer ID to a display name. */
-export function usePeerNames() {
-  const { data } = useLiveQuery("/v1/members", (change) => change.coterie);
+export const useMaySubmit = (repository) => useWriteAccess()(repository);
+
+/** Return whether the user may cancel a row's run. The row itself only says whether the machine may. */
+export const mayCancel = (row, maySubmit) => Boolean(row && (IS_REMOTE ? maySubmit && !row.ended_at : row.may_cancel));
+
+/** Return a function that maps a peer ID to a display name. Remotely, only the names that come with a `run` are known. */
+export function usePeerNames(run = null) {
+  const { data } = useLiveQuery(IS_REMOTE ? null : "/v1/members", (change) => change.coterie);
   const names = useMemo(() => new Map(data?.members.map((member) => [member.peer, member.name])), [data]);
-  return (peer) => names.get(peer) || shortenPeerId(peer);
+  return (peer) => names.get(peer) || run?.machines?.[peer] || shortenPeerId(peer);
 }
 
 /**

@@ -2,7 +2,7 @@
 
 import { useLiveQuery } from "./api.js";
 import { Breakage } from "./context.js";
-import { withQuery } from "./router.js";
+import { IS_REMOTE, withQuery } from "./router.js";
 import {
   RelativeTime, EmptyState, ErrorMessage, Failure, Provisional, Status, StatusIcon, html, buildJobPath, formatCount, formatDuration, getDuplicateKeyError, getRunStatus,
   shortenRepository,
@@ -15,7 +15,7 @@ const BAR_HEIGHT_MIN = 2;
 
 export function Page() {
   const { data, error } = useLiveQuery("/v1/repository-summaries");
-  const { data: status } = useLiveQuery("/v1/status", (change) => change.coterie || change.runs.length > 0);
+  const { data: status } = useLiveQuery(IS_REMOTE ? null : "/v1/status", (change) => change.coterie || change.runs.length > 0);
   if (!data) return html`<${ErrorMessage} error=${error} />`;
   const namesakes = Map.groupBy(data.repositories, ({ repository }) => shortenRepository(repository));
   const hiddenCount = data.total - data.repositories.length;
@@ -27,7 +27,7 @@ export function Page() {
       : null}
     ${data.repositories.map((summary) => html`<${Repository} key=${summary.repository} summary=${summary}
       isAmbiguous=${namesakes.get(shortenRepository(summary.repository)).length > 1} />`)}
-    ${data.total ? null : html`<${EmptyState} command="coterie repository add">
+    ${data.total ? null : IS_REMOTE ? html`<${EmptyState}>You can read none of the repositories that run here.<//>` : html`<${EmptyState} command="coterie repository add">
       No repositories yet. For other work, see the <a href="/now">current activity</a>. To run a repository's workflows on every push, run this in a clone:<//>`}
     ${hiddenCount ? html`<p><a href="/runs">Runs of ${hiddenCount.toLocaleString("en")} more</a></p>` : null}`;
 }
@@ -61,7 +61,7 @@ function Repository({ summary, isAmbiguous }) {
       ${recent.length ? html`<div>
         <h3>Recent runs</h3>
         <ul>${recent.map((row) => html`<${Run} key=${row.run} row=${row} name=${row.title || row.workflow}
-          detail=${[row.title && row.workflow, row.pull_request && "pull request", row.branch || row.tag || row.head_branch, row.actor].filter(Boolean).join(" · ")} />`)}</ul>
+          detail=${[row.title && row.workflow, row.pull_request && "pull request", row.branch || row.tag || row.head_branch, row.person || row.actor].filter(Boolean).join(" · ")} />`)}</ul>
       </div>` : null}
     </div>
   </article>`;

@@ -4,11 +4,19 @@ import { useEffect, useState } from "./vendor/preact.js";
 
 const FRAMES_MAX = 60; // animation frames to wait for the page to grow before giving up on restoring the scroll position
 
+const linkMatch = /^.*\/runs\/([a-z0-9]+)\/[A-Za-z0-9]{64,}(?=$|\/jobs\/)/.exec(location.pathname);
+
+/** Whether the page comes from the server for run links and signed-in people, which knows nothing of machines. */
+export const IS_REMOTE = document.querySelector("meta[name=coterie-server]").content === "remote";
+/** On a run link's page, `{base, run}`: the path below which all its pages and data are, and the run's ID. */
+export const LINK = IS_REMOTE && linkMatch ? { base: linkMatch[0], run: linkMatch[1] } : null;
+
 const listeners = new Set();
 
 /** Return the current `{path, query, hash}`; `query` is a URLSearchParams. */
 export function getLocation() {
-  return { path: location.pathname, query: new URLSearchParams(location.search), hash: location.hash };
+  const path = LINK ? location.pathname.replace(LINK.base, `/runs/${LINK.run}`) : location.pathname;
+  return { path, query: new URLSearchParams(location.search), hash: location.hash };
 }
 
 /** Return the current location, and re-render when it changes. */

@@ -1,9 +1,9 @@
 // The run page: failures and wait reasons first, then jobs, summaries and artifacts.
 
 import { withSession, useLiveQuery } from "./api.js";
-import { useLocation, withQuery } from "./router.js";
+import { IS_REMOTE, LINK, useLocation, withQuery } from "./router.js";
 import {
-  RelativeTime, Button, Duration, ErrorMessage, Provisional, Status, formatCount, html, buildJobPath, getRunStatus, shortenRunId, formatSize, useEffect, useMaySubmit, useMemo, usePeerNames,
+  RelativeTime, Button, Duration, ErrorMessage, Provisional, Status, formatCount, html, buildJobPath, getRunStatus, shortenRunId, formatSize, mayCancel, useEffect, useMaySubmit, useMemo, usePeerNames,
 } from "./components.js";
 import { Breakage, Commit, ForgeLink, Request } from "./context.js";
 import { PendingDeployments } from "./deployments.js";
@@ -22,6 +22,7 @@ import { Timeline } from "./run/timeline.js";
 import { Approvals, Paused, Waiting, getBlockedJobs } from "./run/waiting.js";
 import { cancel, rerun, rerunFailed } from "./actions.js";
 
+const SIGNED_IN_APPROVER = "you"; // stands for the signed-in person among the approvers of a job
 const NARROW = matchMedia("(width < 48rem)");
 
 /** `run` is a run ID or a prefix of one. If `job` is given, that job's log is shown. */
@@ -30,8 +31,8 @@ export function RunPage({ run: id, job: jobId }) {
   const isRelevant = (change) => change.runs.some((run) => run.startsWith(id));
   const { data, error } = useLiveQuery(path, isRelevant);
   const { data: row } = useLiveQuery(`/v1/runs/${encodeURIComponent(id)}`, isRelevant);
-  const { data: status } = useLiveQuery("/v1/status", (change) => change.coterie);
-  const getPeerName = usePeerNames();
+  const { data: status } = useLiveQuery(IS_REMOTE ? null : "/v1/status", (change) => change.coterie);
+  const getPeerName = usePeerNames(data);
   const { steps, tests, isLoaded } = useSteps(path, data, jobId);
   const run = useMemo(() => data && { ...data, jobs: expandReusableWorkflows(data.jobs, steps) }, [data, steps]);
   const job =
@@ -39,7 +40,7 @@ export function RunPage({ run: id, job: jobId }) {
     data?.jobs.find((candidate) => candidate.id === jobId || `${candidate.job} (...)` === jobId); // a job that calls a reusable workflow, or a matrix that was not expanded yet
   useTitle(run, job ? getFullName(job) : jobId);
   if (!run) return error ? html`<h1>Run ${shortenRunId(id)}</h1><${ErrorMessage} error=${error} />` : null;
-  const pageProps = { run, row, getPeerName, steps, localPeer: status?.peer };
+  const pageProps = { run, row, getPeerName, steps, localPeer: IS_REMOTE ? SIGNED_IN_APPROVER : status?.peer };
   if (jobId && !job) return isLoaded ? html`<${JobNotFound} run=${run} job=${jobId} />` : null;
   return html`<div class="run-page">
     ${job ? html`<${JobPage} ...${pageProps} job=${job} />` : html`<${Overview} ...${pageProps} tests=${tests} />`}
@@ -70,35 +71,42 @@ function Overview({ run, row, getPeerName, steps, tests, localPeer }) {
 function RunHeader({ run, row, getPeerName }) {
   const name = row?.title || run.workflow;
   const ref = row?.branch || row?.tag;
+  const starter = run.person?.login || row?.actor || row?.requested_by;
   return html`
     <div class="head">
       <h1>${name}</h1>
       <span role="status"><${Status} status=${getRunStatus({ status: run.status, jobs: Object.fromEntries(countByStatus(run.jobs)) })} /><${Provisional} when=${run.finality === "provisional"} /></span>
-      <${Actions} run=${run} mayCancel=${row?.may_cancel} />
+      <${Actions} run=${run} row=${row} />
     </div>
     <ul class="facts">
-      ${row?.repository ? html`<li><a href=${withQuery("/runs", { repository: row.repository })}>${row.repository}</a></li>` : null}
+      ${row?.repository ? html`<li><${RunFilter} repository=${row.repository} /></li>` : null}
       ${run.finality === "final" ? html`<li title="This result can no longer change">final</li>` : null}
-      ${row?.workflow && row.workflow !== name ? html`<li><a href=${withQuery("/runs", { workflow: row.workflow })}>${row.workflow}</a></li>` : null}
-      <li>${run.is_debug ? `debug run of ${run.event}` : run.is_trial ? `trial ${run.event} with uncommitted changes` : run.event}</li>
-      ${ref ? html`<li><a href=${withQuery("/runs", { [row.branch ? "branch" : "tag"]: ref })}>${ref}</a></li>` : null}
+      ${row?.workflow && row.workflow !== name ? html`<li><${RunFilter} workflow=${row.workflow} /></li>` : null}
+      <li>${run.is_debug ? `debug run of ${run.event}` : run.is_shadow ? `shadow run of ${run.event}` : run.is_trial ? `trial ${run.event} with uncommitted changes` : run.event}</li>
+      ${ref ? html`<li><${RunFilter} ...${{ [row.branch ? "branch" : "tag"]: ref }} /></li>` : null}
       ${row?.pull_request || row?.pull_request_url
         ? html`<li><${ForgeLink} url=${row.pull_request_url}>${row.head_branch} ${row.pull_request ? `#${row.pull_request}` : "(pull request)"}<//></li>`
         : null}
       ${row?.commit ? html`<li><${Commit} sha=${row.head || row.commit} url=${row.commit_url} /></li>` : null}
-      <li><${RelativeTime} at=${run.submitted_at} /> by ${row?.actor || getPeerName(run.submitter)}</li>
+      <li><${RelativeTime} at=${run.submitted_at} />${starter ? ` by ${starter}` : ""}</li>
       <li>${run.ended_at ? "took " : "for "}<${Duration} from=${run.submitted_at} to=${run.ended_at} /></li>
-      ${run.cancelled_by ? html`<li title=${run.cancel_reason}>cancelled by ${getPeerName(run.cancelled_by)} <${RelativeTime} at=${run.cancelled_at} /></li>` : null}
+      ${run.cancelled_by ? html`<li title=${run.cancel_reason}>cancelled by ${run.cancelled_by_person?.login ?? getPeerName(run.cancelled_by)} <${RelativeTime} at=${run.cancelled_at} /></li>` : null}
       ${run.rerun_of ? html`<li>rerun of <a href=${buildJobPath(run.rerun_of)}><code>${shortenRunId(run.rerun_of)}</code></a></li>` : null}
       <li><code title=${run.run}>${shortenRunId(run.run)}</code></li>
     </ul>
     ${[run.finality_note, ...run.warnings].filter(Boolean).map((note) => html`<p key=${note} class="quiet-text">${note}</p>`)}`;
 }
 
-/** The actions that this machine may take in the run's current state. */
-function Actions({ run, mayCancel }) {
-  const maySubmit = useMaySubmit();
-  if (!(run.ended_at ? maySubmit : mayCancel)) return null;
+/** The value of the only prop, as a link to the runs that have the same value. */
+function RunFilter(filter) {
+  const [value] = Object.values(filter);
+  return LINK ? value : html`<a href=${withQuery("/runs", filter)}>${value}</a>`;
+}
+
+/** The actions that the user may take in the run's current state. */
+function Actions({ run, row }) {
+  const maySubmit = useMaySubmit(row?.repository ?? "");
+  if (!(run.ended_at ? maySubmit && run.can_rerun : mayCancel(row, maySubmit))) return null;
   if (!run.ended_at) {
     return html`<div class="buttons">
       <${Button} kind="danger" confirmText="Cancel this run? Running jobs will be stopped." onPress=${() => cancel(run.run)}>Cancel<//>
@@ -114,14 +122,14 @@ function Actions({ run, mayCancel }) {
 const VIEWS = { graph: "Graph", timeline: "Timeline", list: "List" };
 
 function Jobs({ run, steps, getPeerName }) {
-  const { path, query } = useLocation();
+  const { query } = useLocation();
   const defaultView = run.jobs.length === 1 || NARROW.matches ? "list" : "graph";
   const view = query.get("view") in VIEWS ? query.get("view") : defaultView;
   return html`<section aria-labelledby="jobs">
     <div class="title">
       <h2 id="jobs">Jobs<span class="number">${run.jobs.length.toLocaleString("en")}</span></h2>
       <div class="views">
-        ${Object.entries(VIEWS).map(([name, label]) => html`<a key=${name} href=${withQuery(path, { view: name })}
+        ${Object.entries(VIEWS).map(([name, label]) => html`<a key=${name} href=${withQuery(buildJobPath(run.run), { view: name })}
           aria-current=${name === view ? "true" : null}>${label}</a>`)}
       </div>
     </div>
@@ -132,7 +140,7 @@ function Jobs({ run, steps, getPeerName }) {
 }
 
 function Artifacts({ run }) {
-  const { data } = useLiveQuery(`/v1/workflows/${run.run}/artifacts`, (change) => change.runs.includes(run.run));
+  const { data } = useLiveQuery(LINK ? null : `/v1/workflows/${run.run}/artifacts`, (change) => change.runs.includes(run.run));
   if (!data?.artifacts.length) return null;
   return html`<section aria-labelledby="artifacts">
     <h2 id="artifacts">Artifacts<span class="number">${data.artifacts.length}</span></h2>

@@ -1,10 +1,10 @@
 // The run list, newest first. Filters are stored in the URL.
 
 import { useLiveQuery } from "./api.js";
-import { navigate, withQuery } from "./router.js";
+import { IS_REMOTE, navigate, withQuery } from "./router.js";
 import {
   RelativeTime, Button, Duration, EmptyState, Failure, TableHead, ErrorMessage, Provisional, Status, formatCount, html,
-  buildJobPath, getRunStatus, shortenRepository, useMaySubmit, useStableRows, useEffect, useRef, useState,
+  buildJobPath, getRunStatus, mayCancel, shortenRepository, useWriteAccess, useStableRows, useEffect, useRef, useState,
 } from "./components.js";
 import { cancel, rerunFailed } from "./actions.js";
 
@@ -19,12 +19,12 @@ export function Page({ query }) {
   const result = useLiveQuery(withQuery("/v1/runs", { ...filters, before }));
   const { path, data } = useLastLoaded(result);
   const filtered = FILTERS.some((name) => filters[name]);
-  const maySubmit = useMaySubmit();
+  const mayWrite = useWriteAccess();
   return html`
-    <div class="head"><h1>Runs</h1>${maySubmit ? html`<p class="buttons"><a href="/schedules">Run a workflow</a></p>` : null}</div>
+    <div class="head"><h1>Runs</h1>${mayWrite() ? html`<p class="buttons"><a href="/schedules">Run a workflow</a></p>` : null}</div>
     <${Filters} filters=${filters} names=${data ?? {}} />
     <${ErrorMessage} error=${result.error} />
-    ${data?.rows.length ? html`<${Table} key=${path} rows=${data.rows} stale=${!result.data} maySubmit=${maySubmit} />` : null}
+    ${data?.rows.length ? html`<${Table} key=${path} rows=${data.rows} stale=${!result.data} mayWrite=${mayWrite} />` : null}
     ${data && !data.rows.length ? html`<${NoRuns} filtered=${filtered} />` : null}
     <nav class="pages" aria-label="Older and newer runs">
       ${before ? html`<a href=${withQuery("/runs", filters)}>Newest</a>` : null}
@@ -79,14 +79,14 @@ function Search({ text, onText }) {
 
 function NoRuns({ filtered }) {
   if (filtered) return html`<${EmptyState}>No runs match the filters. <a href="/runs">Show all</a><//>`;
-  return html`<${EmptyState} command="coterie submit .github/workflows/ci.yml">No runs yet. Submit a workflow:<//>`;
+  return html`<${EmptyState} command="coterie submit .github/workflows/ci.yml">No runs yet.${IS_REMOTE ? "" : " Submit a workflow:"}<//>`;
 }
 
-function Table({ rows, stale, maySubmit }) {
+function Table({ rows, stale, mayWrite }) {
   const [visible, onMouseMove] = useStableRows(rows, "run");
   return html`<table class="runs" aria-busy=${stale} onMouseMove=${onMouseMove}>
     <${TableHead} names=${["Status", "Run", "Trigger", "Started", "Duration", null]} />
-    <tbody>${visible.map((row) => html`<${Row} key=${row.run} row=${row} maySubmit=${maySubmit} />`)}</tbody>
+    <tbody>${visible.map((row) => html`<${Row} key=${row.run} row=${row} maySubmit=${mayWrite(row.repository)} />`)}</tbody>
   </table>`;
 }
 
@@ -111,7 +111,7 @@ function Trigger({ row }) {
   return html`${row.repository ? html`<div title=${row.repository}>${shortenRepository(row.repository)}</div>` : null}
     ${ref ? html`<span class="ref">${ref}</span> ` : null}
     ${row.commit ? html`<code class="quiet-text">${(row.head || row.commit).slice(0, 7)}</code> ` : null}
-    <span class="quiet-text">${row.is_debug ? "debug run" : row.is_trial ? "trial run" : row.event} by ${row.actor || row.submitter}</span>`;
+    <span class="quiet-text">${row.is_debug ? "debug run" : row.is_trial ? "trial run" : row.event} by ${row.person || row.actor || row.submitter}</span>`;
 }
 
 /** Format job progress, such as "2 of 5 jobs done, 1 running". */
@@ -122,7 +122,7 @@ function formatProgress(jobs) {
 }
 
 function Actions({ row, maySubmit }) {
-  if (row.may_cancel) {
+  if (mayCancel(row, maySubmit)) {
     const confirmText = `Cancel this run of ${row.workflow}? Running jobs will be stopped.`;
     return html`<${Button} kind="quiet" confirmText=${confirmText} onPress=${() => cancel(row.run)}>Cancel<//>`;
   }

@@ -1,7 +1,7 @@
 // The schedules page: registered workflows with their next and last runs, and a button to start each manually.
 
 import { get, post, useLiveQuery } from "./api.js";
-import { navigate } from "./router.js";
+import { IS_REMOTE, navigate } from "./router.js";
 import { RelativeTime, Button, EmptyState, TableHead, ErrorMessage, Status, html, buildJobPath, useMaySubmit, useRef, useState } from "./components.js";
 import { Form } from "./forms.js";
 
@@ -18,7 +18,7 @@ export function Page() {
           <${TableHead} names=${["Workflow", "Triggers", "Next run", "Last run", null]} />
           <tbody>${data.registrations.map((workflow) => html`<${Row} key=${workflow.name} workflow=${workflow} maySubmit=${maySubmit} />`)}</tbody>
         </table>`
-      : html`<${EmptyState} command="coterie workflow register .github/workflows/nightly.yml">
+      : IS_REMOTE ? html`<${EmptyState}>You have no workflows to start.<//>` : html`<${EmptyState} command="coterie workflow register .github/workflows/nightly.yml">
           No workflows are registered. Register one with a schedule or event triggers:<//>`}`;
 }
 
@@ -47,7 +47,7 @@ function RunButton({ workflow }) {
   const [inputs, setInputs] = useState([]);
   const dialog = useRef(null);
   const isManual = workflow.events.includes(MANUAL_EVENT);
-  if (!isManual && !workflow.schedules.length) return null;
+  if (!isManual && (IS_REMOTE || !workflow.schedules.length)) return null;
   const onPress = async () => {
     const declaredInputs = isManual ? (await get(`/v1/registrations/inputs?name=${encodeURIComponent(workflow.name)}`)).inputs : [];
     if (!declaredInputs.length) return startWorkflow(workflow, {});

@@ -1,7 +1,7 @@
 // The job log viewer, with collapsible steps, search and linkable line numbers.
 
 import { ApiError, getText, withSession } from "../api.js";
-import { navigate, useLocation } from "../router.js";
+import { LINK, navigate, useLocation } from "../router.js";
 import { Button, ErrorMessage, StatusIcon, html, useEffect, useMemo, useState } from "../components.js";
 import { useAutoScroll } from "./autoscroll.js";
 import { useExpansion } from "./expansion.js";
@@ -34,7 +34,7 @@ function JobLog({ run, job, steps }) {
   }, [selected, log.isLoaded]);
 
   if (!log.isLoaded && !log.error) return html`<p class="quiet-text" role="status">Loading log…</p>`;
-  const attempts = job.attempt > 1 ? html`<${Attempts} job=${job} attempt=${attempt ?? job.attempt} />` : null;
+  const attempts = job.attempt > 1 && !LINK ? html`<${Attempts} job=${job} attempt=${attempt ?? job.attempt} />` : null;
   if (!log.total) return html`${attempts}<${NoLog} job=${job} error=${log.error} />`;
   const showMatch = (line, text) => {
     setSearchText(text);

@@ -1,6 +1,7 @@
 // The job page: a job's log, with a sidebar that lists the run's other jobs.
 
 import { useLiveQuery } from "../api.js";
+import { IS_REMOTE } from "../router.js";
 import { Button, Duration, Machine, StatusIcon, Status, html, buildJobPath, formatDuration, useStableRows, useEffect, useMaySubmit, useMemo, useRef } from "../components.js";
 import { Annotations } from "./annotations.js";
 import { buildShortNames, getFullName } from "./jobnames.js";
@@ -20,11 +21,11 @@ export function JobPage({ run, row, job, getPeerName, steps, localPeer }) {
       <span role="status"><${Status} status=${job.status} /></span>
       ${job.started_at
         ? html`<span class="quiet-text">
-            <${Duration} from=${job.started_at} to=${job.ended_at} /> on <${Machine} peer=${job.peer} name=${getPeerName(job.peer)} />
+            <${Duration} from=${job.started_at} to=${job.ended_at} />${job.peer ? html` on <${Machine} peer=${job.peer} name=${getPeerName(job.peer)} />` : null}
           </span>`
         : null}
       <${Usage} records=${records} />
-      <${RerunButton} run=${run} job=${job} />
+      <${RerunButton} run=${run} row=${row} job=${job} />
     </div>
     <div class="job-page ${run.jobs.length > 1 ? "" : "alone"}">
       ${run.jobs.length > 1 ? html`<${JobSidebar} run=${run} job=${job} />` : null}
@@ -47,15 +48,15 @@ function Usage({ records }) {
 
 /** Why the job has not started, and what blocks it on each machine. */
 function WaitExplanation({ run, row, job, getPeerName, localPeer }) {
-  const { data } = useLiveQuery(`/v1/workflows/${run.run}/explain`, (change) => change.coterie || change.runs.includes(run.run));
+  const { data } = useLiveQuery(IS_REMOTE ? null : `/v1/workflows/${run.run}/explain`, (change) => change.coterie || change.runs.includes(run.run));
   const explanation = data?.jobs.find((entry) => entry.job === job.id);
   return html`<${Waiting} run=${run} row=${row} jobs=${[job]} explanation=${explanation} getPeerName=${getPeerName} localPeer=${localPeer} />`;
 }
 
 /** A button that reruns a finished job in a new run. */
-function RerunButton({ run, job }) {
-  const maySubmit = useMaySubmit();
-  if (!maySubmit || !run.ended_at || run.placement !== "job") return null;
+function RerunButton({ run, row, job }) {
+  const maySubmit = useMaySubmit(row?.repository ?? "");
+  if (!maySubmit || !run.can_rerun || !run.ended_at || run.placement !== "job") return null;
   return html`<div class="buttons"><${Button} onPress=${() => rerun(run.run, { job: job.caller ?? job.id })}>Rerun this job<//></div>`;
 }
 

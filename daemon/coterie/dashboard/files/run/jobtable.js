@@ -1,6 +1,7 @@
 // A run's jobs as a table, most urgent first.
 
 import { Duration, TableHead, Machine, ShowMore, Status, explainExitCode, html, buildJobPath, useStableRows, useMemo, useState } from "../components.js";
+import { LINK } from "../router.js";
 import { buildShortNames } from "./jobnames.js";
 import { sortByUrgency } from "./layout.js";
 
@@ -14,7 +15,7 @@ export function JobTable({ run, steps, getPeerName }) {
   const labels = useMemo(() => buildShortNames(run.jobs), [run.jobs]);
   const visible = showAll ? jobs : jobs.slice(0, VISIBLE_ROWS_MAX);
   return html`<table onMouseMove=${onMouseMove}>
-      <${TableHead} names=${["Status", "Job", "Machine", "Duration"]} />
+      <${TableHead} names=${["Status", "Job", ...(LINK ? [] : ["Machine"]), "Duration"]} />
       <tbody>${visible.map((job) => html`<${Row} key=${job.id} run=${run.run} job=${job} steps=${steps.get(job.id)} label=${labels.get(job.id)} getPeerName=${getPeerName} />`)}</tbody>
     </table>
     <${ShowMore} remaining=${jobs.length - visible.length} onPress=${() => setShowAll(true)} />`;
@@ -25,7 +26,7 @@ function Row({ run, job, steps, label, getPeerName }) {
   return html`<tr>
     <td><${Status} status=${job.status} /></td>
     <td class="wide"><a href=${buildJobPath(run, job.id)} title=${job.id}>${label}</a>${note ? html`<p class="quiet-text">${note}</p>` : null}</td>
-    <td class="when">${job.peer ? html`<${Machine} peer=${job.peer} name=${getPeerName(job.peer)} />` : null}</td>
+    ${LINK ? null : html`<td class="when">${job.peer ? html`<${Machine} peer=${job.peer} name=${getPeerName(job.peer)} />` : null}</td>`}
     <td class="when">${job.started_at ? html`<${Duration} from=${job.started_at} to=${job.ended_at} />` : null}</td>
   </tr>`;
 }

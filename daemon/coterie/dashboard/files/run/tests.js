@@ -2,6 +2,7 @@
 
 import { useLiveQuery } from "../api.js";
 import { ShowMore, StatusIcon, buildJobPath, formatCount, html, useState } from "../components.js";
+import { LINK } from "../router.js";
 
 const VISIBLE_TESTS_MAX = 5;
 const VISIBLE_JOBS_MAX = 5;
@@ -10,7 +11,7 @@ const VISIBLE_HISTORY_MAX = 10;
 /** `tests` has the results of the jobs that wrote reports, by job ID. */
 export function Tests({ run, tests }) {
   const [showAll, setShowAll] = useState(false);
-  const { data } = useLiveQuery(tests.size ? `/v1/runs/${run.run}/tests` : null, (change) => change.runs.includes(run.run));
+  const { data } = useLiveQuery(tests.size && !LINK ? `/v1/runs/${run.run}/tests` : null, (change) => change.runs.includes(run.run));
   if (!tests.size) return null;
   const histories = Map.groupBy(data?.tests ?? [], (test) => test.job);
   const notable = [...tests].filter(([id, results]) => results.failed || results.problem || histories.has(id));

@@ -1,0 +1,54 @@
+"""What a run link shows of the API's views. Every field that is not listed here is emptied, including future ones."""
+
+from collections.abc import Collection, Iterable, Mapping
+from dataclasses import fields
+from typing import Any, Final
+
+from coterie.cluster.overview.views import RunRow
+from coterie.cluster.views import JobStepsView, RunView
+
+WITHHELD: Final = "this result was reused from a run whose links have been revoked"
+_RUN_FIELDS: Final = "run status conclusion workflow event placement submitted_at ended_at finality is_trial is_debug"
+_ROW_FIELDS: Final = "run workflow repository branch tag commit head head_branch title actor pull_request"
+_JOB_FIELDS: Final = "id job name status has_failed is_tolerated needs"
+_RESULT_FIELDS: Final = "reason attempt started_at ended_at"
+_STEP_FIELDS: Final = "number name outcome conclusion started_at ended_at reason annotations cause line_ranges"
+
+Document = dict[str, object]
+
+
+def show_run(run: RunView, withheld: Collection[str]) -> Document:
+    jobs = [
+        _keep(job, _JOB_FIELDS) | {"reason": WITHHELD}
+        if job.id in withheld
+        else _keep(job, _JOB_FIELDS, _RESULT_FIELDS)
+        for job in run.jobs
+    ]
+    return _keep(run, _RUN_FIELDS, "is_shadow") | {"jobs": jobs}
+
+
+def show_row(row: RunRow) -> Document:
+    return _keep(row, _ROW_FIELDS, "commit_url pull_request_url")
+
+
+def show_steps(jobs: Iterable[JobStepsView], withheld: Collection[str]) -> list[Document]:
+    return [
+        _keep(job, "id tests") | {"steps": [_keep(step, _STEP_FIELDS) | {"summary": ""} for step in job.steps]}
+        for job in jobs
+        if not any(is_part_of(job.id, other) for other in withheld)
+    ]
+
+
+def is_part_of(job: str, listed: str) -> bool:
+    """Return whether `job` is the job `listed`, or one that it calls."""
+    return job == listed or job.startswith(f"{listed} / ")
+
+
+def _keep(view: Any, *names: str) -> Document:
+    kept = " ".join(("schema", *names)).split()
+    values = {field.name: getattr(view, field.name) for field in fields(view)}
+    return {name: value if name in kept else _empty(value) for name, value in values.items()}
+
+
+def _empty(value: object) -> object:
+    return () if isinstance(value, tuple) else {} if isinstance(value, Mapping) else None
