@@ -137,6 +137,7 @@ class FakeTriggers:
         pull_request_target: bool | None,
         default_permissions: str | None = None,
         files: tuple[str, ...] = (),
+        comment_commands: bool | None = None,
     ) -> RepositoryView:
         self.added.append((location, token, pull_request_target))
         name = name or Path(location).name

@@ -7,6 +7,8 @@ from pathlib import Path
 from typing import Any
 
 from coterie.cluster.triggers.automatic_runs import AutomaticSubmitter
+from coterie.forge.people.actions import PersonActions
+from coterie.forge.people.comment_commands import CommentCommands
 from coterie.forge.repositories.commit_workflows import RunStarter
 from coterie.forge.sync.lister import ListRepositories
 from coterie.forge.sync.service import RepositoryService, RepositorySettings
@@ -61,6 +63,8 @@ class RepositoryHarness:
         self.service = RepositoryService(
             self._settings, starter, fetcher, LocalSingletonTasks(), self._lister, self.environment
         )
+        self.people = PersonActions(self.peer, self.service, self.node.service.rerun_planner)
+        self.service.sync.serve_comments = CommentCommands(self.people).serve
         self._services.append(self.service)
 
     async def poll(self) -> None:

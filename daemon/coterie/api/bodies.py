@@ -116,6 +116,7 @@ class AddRepositoryBody(_Body):
     name: Annotated[str, Field(max_length=100)] = ""
     token: Annotated[str, Field(max_length=4096, repr=False)] = ""
     pull_request_target: bool | None = None
+    comment_commands: bool | None = None
     default_permissions: Literal["read", "write"] | None = None
     workflows: Annotated[tuple[PathText, ...], Field(max_length=500)] = ()
 

@@ -45,6 +45,7 @@ from coterie.forge.app_key import AppKey, read_app_key
 from coterie.forge.app_key_sharing import AppKeySharing, find_given_key
 from coterie.forge.migration.service import MigrationService
 from coterie.forge.people.actions import PersonActions
+from coterie.forge.people.comment_commands import CommentCommands
 from coterie.forge.relay.handshake import RELAY_SERVICE
 from coterie.forge.relay.issuer import RelayTokenIssuer
 from coterie.forge.relay.server import RelayServer
@@ -139,6 +140,7 @@ def build_services(
     starter = RunStarter(peer, registered, automatic, components.blobs, settings.data_dir / "commits")
     repositories = RepositoryService(_build_repository_settings(settings, app), starter, blob_fetcher, singleton_tasks)
     people = PersonActions(peer, repositories, daemon.rerun_planner)
+    repositories.sync.serve_comments = CommentCommands(people).serve
     launcher = TriggerLauncher(automatic, blob_fetcher, components.launcher.prepare, repositories.refresher.refresh)
     manual = ManualTriggers(peer, registered, components.blobs, key, repositories.dispatcher)
     reported_owners = settings.github.owners if settings.github.report else ()

@@ -627,6 +627,7 @@ class RepositoryDocument(TypedDict):
     is_public: NotRequired[bool]
     warnings: NotRequired[list[str]]
     runs_all_workflows: NotRequired[bool]
+    comment_commands: NotRequired[bool]
     schema: Literal["coterie.repository/1"]
 
 

@@ -68,7 +68,7 @@ class Repository:
     default_permissions: str = ""
     """`write` if the token of a job without `permissions` can write."""
     comment_commands: str = ""
-    """The Unix time in milliseconds since which comments on pull requests can be commands."""
+    """The Unix time in milliseconds since which comments on pull requests can be commands, or `off`."""
 
     @property
     def bound_name(self) -> str:

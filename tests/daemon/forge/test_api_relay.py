@@ -112,6 +112,19 @@ async def test_a_job_can_neither_change_nor_imitate_coteries_comment(tmp_path):
     assert {request.method for request in received} == {"GET"}
 
 
+async def test_a_job_cannot_write_a_command(tmp_path):
+    documents = {"/issues/comments/2": {"body": "", "issue_url": f"{HOST.api}/issues/1"}}
+    routes = ("POST issues/1/comments", "PATCH issues/comments/2", "POST pulls/2/comments", "POST pulls/2/reviews")
+    async with open_job(tmp_path, WRITE_ALL, documents=documents) as (job, received):
+        for method, path in map(str.split, routes):
+            for body in ("/coterie rerun", " /coterie\tcancel\r\n", f"\0/coterie approve {'a' * 40}\u200b"):
+                response = await job.call_api(method, f"/repos/acme/app/{path}", {"body": body})
+                assert (response.status_code, "commands" in response.json()["message"]) == (403, True)
+        assert {request.method for request in received} <= {"GET"}
+        hint = {"body": "To try again, comment\n/coterie rerun"}
+        assert (await job.call_api("POST", "/repos/acme/app/issues/1/comments", hint)).is_success
+
+
 async def test_tag_rulesets_apply_even_if_the_credential_may_bypass_them(tmp_path):
     def build_ruleset(rule, include, exclude=(), enforcement="active"):
         conditions = {"ref_name": {"include": [include], "exclude": exclude}}

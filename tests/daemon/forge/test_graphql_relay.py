@@ -150,6 +150,17 @@ async def test_a_mutation_names_its_branches_as_they_were_checked(tmp_path):
             assert "plain name" in await find_denial(job, query, input=plain | name)
 
 
+async def test_a_job_cannot_write_a_command_through_graphql(tmp_path):
+    add = 'mutation($b: String = """\n /coterie cancel""") '
+    add += '{ addComment(input: {subjectId: "PR", body: $b}) { __typename } }'
+    update = "mutation($input: UpdateIssueCommentInput!) { updateIssueComment(input: $input) { __typename } }"
+    async with open_job(tmp_path, WRITE_ALL) as (job, received):
+        assert "commands" in await find_denial(job, add)
+        assert "commands" in await find_denial(job, add, b="/coterie rerun")
+        assert "commands" in await find_denial(job, update, input={"id": "C", "body": "/coterie rerun"})
+    assert received == []
+
+
 async def test_an_omitted_field_leaves_the_rest_of_the_query_intact(tmp_path):
     async with open_job(tmp_path, {}) as (job, received):
         assert not await find_denial(job, f"{{ {OWN} {{ ... on Repository {{ parent {{ id }} }} name }} }}")

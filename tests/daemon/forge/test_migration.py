@@ -124,6 +124,22 @@ async def world(tmp_path: Path, github: FakeForge, monkeypatch: pytest.MonkeyPat
         yield World(github, harness, MigrationService(harness.service.commands, sharing, harness.service.auditor))
 
 
+async def test_reviewers_are_imported_and_a_move_enables_comment_commands(world: World) -> None:
+    repo, fill = world.github.state.repos["acme/app"], world.github.description.fill_required
+    reviewers = [
+        {"type": "User", "reviewer": fill("simple-user", {"login": "bob", "id": 2})},
+        {"type": "Team", "reviewer": fill("team", {"slug": "ops"})},
+    ]
+    repo.environments[0]["protection_rules"][0] |= {"reviewers": reviewers, "prevent_self_review": True}
+    plan = await world.migrate("plan")
+    (rules,), host = world.service.sharing.list_environments(), world.github.url.removeprefix("http://")
+    assert (rules.approvers, rules.prevent_self_review) == ((f"user:{host}/2/bob", f"team:{host}/acme/ops"), True)
+    assert any("@bob or @acme/ops must sign in" in note for note in plan.notes)
+    assert not world.harness.service.list_repositories()[0].comment_commands
+    await world.migrate("move", "ci.yml")
+    assert world.harness.service.list_repositories()[0].comment_commands
+
+
 async def test_a_cloud_login_can_move_once_there_is_a_signer(world: World) -> None:
     text = f"on: release\npermissions: {{id-token: write}}\njobs: {{a: {{{STEPS}}}}}"
     world.github.state.push("acme/app", {f"{WORKFLOWS_DIR}/cloud.yml": text})

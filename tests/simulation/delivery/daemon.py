@@ -13,11 +13,14 @@ import httpx
 import trio
 
 from coterie.cluster.runs import submission
+from coterie.cluster.runs.reruns import RerunPlanner
 from coterie.cluster.runs.submission import Submitter
 from coterie.cluster.secrets.value_store import ValueStores
 from coterie.cluster.triggers.automatic_runs import AutomaticSubmitter, TriggerLauncher
 from coterie.cluster.triggers.launcher import WorkflowLauncher
 from coterie.cluster.triggers.registry import WorkflowRegistry
+from coterie.forge.people.actions import PersonActions
+from coterie.forge.people.comment_commands import CommentCommands
 from coterie.forge.repositories import commit_files, dispatch
 from coterie.forge.repositories.commit_workflows import CommitWorkflows, RunStarter
 from coterie.forge.repositories.git import GitRepository
@@ -67,6 +70,9 @@ class RepositoryDaemon:
         starter = RunStarter(peer, registry, automatic, machine.files, directory / "commits")
         settings = RepositorySettings(directory, POLL_INTERVAL_S)
         service = self.service = RepositoryService(settings, starter, fetcher, LocalSingletonTasks(), environment={})
+        planner = RerunPlanner(key, peer.replica, machine.files, fetcher, values, submitter)
+        self.people = PersonActions(peer, service, planner)
+        service.sync.serve_comments = CommentCommands(self.people).serve
         transport = httpx.MockTransport(partial(self.mirror.forge.handle_request, machine.name))
         service.clients.http = httpx.AsyncClient(transport=transport, trust_env=False)
         prepare = WorkflowLauncher(machine.files, key).prepare

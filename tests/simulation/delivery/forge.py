@@ -1,6 +1,7 @@
 """A model of one repository on a forge. It keeps the true history, and answers from replicas that lag behind it."""
 
 import hashlib
+import json
 import re
 from collections.abc import Callable, Mapping
 from dataclasses import dataclass, field, replace
@@ -11,12 +12,14 @@ import httpx
 import trio
 
 from coterie.source.git.changes import NULL_SHA
+from coterie.system.wall_clock import format_rfc3339
 
 URL: Final = "https://forge.test/acme/app"
 MAIN: Final = "refs/heads/main"
 FORK: Final = "fork"
 """The `branch` of a pull request from a fork."""
 RETRY_AFTER_S: Final = 5
+BOB: Final = {"id": 2, "login": "bob"}
 _REPOSITORY: Final = {"id": 7, "full_name": "acme/app", "default_branch": "main", "private": True}
 
 Document = dict[str, Any]
@@ -42,6 +45,7 @@ class PullRequest:
     branch: str
     head: str
     is_open: bool = True
+    comments: tuple[Document, ...] = ()
 
 
 @dataclass(frozen=True, slots=True)
@@ -82,6 +86,9 @@ class ModelForge:
         self.actions_commits: set[str] = set()
         """The pushed commits that the forge's own Actions have run."""
         self.on_change: Callable[[Document], None] = lambda payload: None
+        self.on_permission_read: Callable[[str], None] = lambda machine: None
+        self.responses: list[Document] = []
+        """The reactions and replies that members have posted."""
         self._now, self._chance = now, chance
         first = self.commit()
         self.history: dict[str, list[Change]] = {MAIN: [Change(0.0, first)]}
@@ -132,6 +139,14 @@ class ModelForge:
         self.history.setdefault(f"pull/{number}", []).append(Change(self._now(), head if is_open else ""))
         self._announce({"number": number})
 
+    def comment(self, number: int, body: str, wall_ms: int) -> None:
+        """Write a comment as Bob, who has write access."""
+        pull, at = self.newest.pulls[number], format_rfc3339(wall_ms // 1000 * 1000)
+        id_ = 1 + sum(len(other.comments) for other in self.newest.pulls.values())
+        comment = {"id": id_, "body": body, "user": BOB, "issue_url": f"/{number}", "created_at": at, "updated_at": at}
+        pulls = {**self.newest.pulls, number: replace(pull, comments=(*pull.comments, comment))}
+        self._revisions.append(replace(self.newest, at_s=self._now(), pulls=pulls))
+
     def set_release(self, id_: int, *, is_draft: bool = False) -> None:
         """Publish a release, which tags MAIN the first time, or turn it back into a draft."""
         tag = f"refs/tags/r{id_}"
@@ -173,6 +188,12 @@ class ModelForge:
             return httpx.Response(revision, headers={"retry-after": str(RETRY_AFTER_S)})
         if request.method == "POST" and path.startswith("/statuses/"):
             return httpx.Response(422)
+        if request.method == "POST" and path.startswith("/issues/"):
+            self.responses.append(json.loads(request.content))
+            return httpx.Response(201, json={})
+        if path.endswith("/permission"):
+            self.on_permission_read(machine)
+            return httpx.Response(200, json={"permission": "write", "user": BOB})
         if request.method == "PUT":
             self.is_actions_enabled = path.endswith("/enable")
             return httpx.Response(204)
@@ -196,6 +217,8 @@ class ModelForge:
                 return [pull for pull in pulls.values() if pull["state"] == params["state"]]
             case ["pulls", number]:
                 return pulls.get(int(number))
+            case ["issues", "comments"]:
+                return [comment for pull in revision.pulls.values() for comment in pull.comments]
             case ["releases"]:
                 releases = sorted(revision.releases.items(), reverse=True)
                 return [{"id": id_, "tag_name": item.tag, "draft": item.is_draft} for id_, item in releases]
@@ -225,6 +248,7 @@ def _describe(number: int, pull: PullRequest) -> Document:
         "number": number,
         "state": "open" if pull.is_open else "closed",
         "user": {"login": "ada"},
+        **({"comments": len(pull.comments)} if pull.comments else {}),
         "head": {"ref": pull.branch.removeprefix("refs/heads/"), "sha": pull.head, "repo": origin},
         "base": {"ref": "main", "repo": _REPOSITORY},
     }

@@ -131,10 +131,14 @@ class FakeForge:
     """The condition that long-polling routes, such as the runner message queue, wait on."""
 
     def __post_init__(self) -> None:
-        from support.fake_forge import gitea, rest, rules
+        from support.fake_forge import gitea, people, rest, rules
 
         self.routes = {
-            **(rest.ROUTES | rules.ROUTES | apps.ROUTES if self.kind == "github" else gitea.get_routes(self.kind)),
+            **(
+                rest.ROUTES | rules.ROUTES | apps.ROUTES | people.ROUTES
+                if self.kind == "github"
+                else gitea.get_routes(self.kind)
+            ),
             **self.routes,
         }
         self.description = ApiDescription(self.kind)

@@ -41,6 +41,10 @@ POST /repos/{owner}/{repo}/rulesets, DELETE /repos/{owner}/{repo}/rulesets/{rule
 GET /repos/{owner}/{repo}/rules/branches/{branch}, GET /repos/{owner}/{repo}/environments
 GET /repos/{owner}/{repo}/environments/{environment_name}/variables
 GET /repos/{owner}/{repo}/environments/{environment_name}/deployment-branch-policies
+GET /repos/{owner}/{repo}/issues/comments, POST /repos/{owner}/{repo}/issues/{issue_number}/comments
+POST /repos/{owner}/{repo}/issues/comments/{comment_id}/reactions
+GET /repos/{owner}/{repo}/collaborators/{username}/permission
+GET /orgs/{org}/teams/{team_slug}, GET /orgs/{org}/teams/{team_slug}/memberships/{username}
 """
 
 

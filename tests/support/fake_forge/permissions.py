@@ -13,7 +13,7 @@ _SCOPES = {
     "actions/.*|environments.*": "actions",
     "statuses/.*|commits/.+/statuses": "statuses",
     "check-runs.*|commits/.+/check-runs": "checks",
-    "pulls.*": "pull_requests",
+    "pulls.*|issues/.*": "pull_requests",
     "activity|branches.*|comments/.*|commits/.*|contents/.*|git/.*|releases.*": "contents",
 }
 

@@ -43,6 +43,10 @@ class Repo:
     checks: list[dict[str, Any]] = field(default_factory=list)
     comments: list[dict[str, Any]] = field(default_factory=list)
     """Comments on commits."""
+    issue_comments: list[dict[str, Any]] = field(default_factory=list)
+    """Comments on issues and pull requests. `reactions` lists the contents of the reactions."""
+    collaborators: dict[str, str] = field(default_factory=dict)
+    """The permission of each login."""
     pulls: list[dict[str, Any]] = field(default_factory=list)
     """Pull requests, each with at least `number`, `state`, `head` and `base`."""
     releases: list[dict[str, Any]] = field(default_factory=list)
@@ -108,6 +112,10 @@ class ForgeState:
     repos: dict[str, Repo] = field(default_factory=dict)
     users: set[str] = field(default_factory=set)
     """The owners that are users. All other owners are organizations."""
+    accounts: dict[str, int] = field(default_factory=dict)
+    """The IDs of the people, by login."""
+    teams: dict[str, dict[str, str]] = field(default_factory=dict)
+    """For each `org/slug`, the state of each login's membership."""
     git_root: Path | None = None
     pushes: int = 0
 

@@ -87,7 +87,13 @@ def _add_repository_routes(router: APIRouter, service: views.RepositoryOperation
     async def add(body: bodies.AddRepositoryBody) -> Response:
         """Add a repository to the coterie, or give this machine access to one that has been added."""
         view = await service.add(
-            body.location, body.name, body.token, body.pull_request_target, body.default_permissions, body.workflows
+            body.location,
+            body.name,
+            body.token,
+            body.pull_request_target,
+            body.default_permissions,
+            body.workflows,
+            body.comment_commands,
         )
         return build_json_response(view, 201)
 

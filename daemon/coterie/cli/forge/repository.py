@@ -40,6 +40,11 @@ repository.add_command(migrate)
     help="Also run `pull_request_target` workflows, which get secrets even for a fork's pull request.",
 )
 @click.option(
+    "--comment-commands/--no-comment-commands",
+    default=None,
+    help="Let people with write access rerun, cancel and approve forks by commenting on pull requests.",
+)
+@click.option(
     "--default-permissions",
     type=click.Choice(["read", "write"], case_sensitive=False),
     help="Access of `github.token` in workflows without `permissions`  [default: read]",
@@ -54,6 +59,7 @@ def add(
     location: str | None,
     with_token: bool,
     pull_request_target: bool | None,
+    comment_commands: bool | None,
     default_permissions: str | None,
     name: str,
     files: tuple[str, ...],
@@ -71,7 +77,8 @@ def add(
         "token": read_token() if with_token else "",
         "pull_request_target": pull_request_target,
         "default_permissions": default_permissions,
-        **({"workflows": files} if files else {}),  # an older daemon rejects the key
+        **({"workflows": files} if files else {}),  # an older daemon rejects these keys
+        **({} if comment_commands is None else {"comment_commands": comment_commands}),
     }
     client = get_client(socket)
     document = client.add_repository(request)

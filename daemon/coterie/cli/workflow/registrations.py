@@ -94,6 +94,8 @@ def format_trigger(trigger_key: str | None) -> str:
         return f"push of {push[2][:COMMIT_CHARS]} to {push[1]}"
     if kind.startswith("pull_request") and (pull := re.match(rf"(\d+)/(\w+)/({COMMIT_ID})", remainder)):
         return f"pull request #{pull[1]} at {pull[3][:COMMIT_CHARS]} ({pull[2]})"
+    if kind == "comment":
+        return "comment"
     if kind == "workflow_run" and source:
         return f"workflow_run, because {shorten_run_id(source)} was {instance}"
     return ""

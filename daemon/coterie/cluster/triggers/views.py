@@ -136,6 +136,8 @@ class RepositoryView:
     """What needs attention on the forge: workflows that run twice, checks that never arrive, and expiring tokens."""
     runs_all_workflows: bool = True
     """False if only chosen or migrated workflows run."""
+    comment_commands: bool = False
+    """Whether comments on its pull requests can be commands."""
     schema: Literal["coterie.repository/1"] = "coterie.repository/1"
 
 
@@ -190,6 +192,7 @@ class RepositoryOperations(Protocol):
         pull_request_target: bool | None,
         default_permissions: str | None = None,
         files: tuple[str, ...] = (),
+        comment_commands: bool | None = None,
     ) -> RepositoryView:
         """Add the repository at a URL or an absolute path, or give this machine access to it.
 

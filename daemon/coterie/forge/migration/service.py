@@ -128,7 +128,12 @@ class MigrationService:
             await handover.sync.sync(state.workflows.subscription)  # it ends the schedules of workflows that ran here
             await CatchUp(state.workflows, state.actions, state.refs, files).start_shadow_runs()
             return []
-        return await (handover.move() if step == "move" else handover.undo())
+        if step != "move":
+            return await handover.undo()
+        notes = await handover.move()
+        if files and await self.commands.enable_comment_commands(state.repository.id):
+            notes.append("people with write access can now comment `/coterie rerun` on pull requests (docs/people.md)")
+        return notes
 
     def _list_missing_secrets(self, state: MigrationState, files: Sequence[str]) -> tuple[MissingSecretView, ...]:
         """Return the unset secrets of `files`, or else of all workflows that can move."""

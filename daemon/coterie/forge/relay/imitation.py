@@ -1,4 +1,4 @@
-"""Rejects statuses and comments that a program or a reader would take for Coterie's own.
+"""Rejects statuses and comments that a program or a reader would take for Coterie's own, or for a command.
 
 A job writes with the same account as Coterie, so only the text distinguishes them.
 """
@@ -9,6 +9,7 @@ from typing import Final
 
 import regex
 
+from coterie.forge.people.command_syntax import parse_command
 from coterie.forge.relay.grant import RelayError
 from coterie.forge.reporting.senders import COMMENT_MARKER
 
@@ -21,6 +22,7 @@ _HEADING: Final = re.compile("coterie:(?:jobsfailed|nojob)")
 """The skeleton of the first line of a pull request comment."""
 _MARKUP: Final = re.compile(r"<[^<>]*>")
 _IGNORED: Final = regex.compile(r"[\p{Default_Ignorable_Code_Point}]|[^\p{L}\p{N}:]")
+_INVISIBLE: Final = regex.compile(r"(?![ \t])[\p{C}\p{Default_Ignorable_Code_Point}]")
 _LOOKALIKES: Final = str.maketrans(
     "\u0441\u03c2\u043e\u03bf\u0442\u03c4\u0435\u03b5\u0433\u0456\u03b9\u0131\ua789\u2236\u02d0\u0589",
     "ccootteeriii::::",
@@ -35,7 +37,9 @@ def reject_reserved_name(name: str) -> None:
 
 
 def reject_reserved_comment(body: str) -> None:
-    """Raise RelayError if a comment or review has Coterie's marker or heading."""
+    """Raise RelayError if a comment or review has Coterie's marker or heading, or is a command."""
+    if parse_command(body) or parse_command(_INVISIBLE.sub("", body)):  # a forge may drop such characters
+        raise RelayError("the job's token cannot write `/coterie` commands, which would act as the token's owner")
     if MARKER_PREFIX in body or _HEADING.search(_build_skeleton(_MARKUP.sub("", body))):
         raise RelayError(RESERVED_COMMENT)
 

@@ -5,7 +5,7 @@ The cursor NEWEST_KEY is the highest number seen so far. Each open pull request 
 
 import re
 from collections.abc import Mapping
-from dataclasses import dataclass, replace
+from dataclasses import dataclass, field, replace
 from datetime import datetime
 from math import inf
 from typing import Final
@@ -51,6 +51,8 @@ class PullRequestSync:
     job_pushes: JobPushes
     progress: Progress
     recorder: ChangeRecorder
+    listed: dict[int, Document | None] = field(default_factory=dict[int, Document | None])
+    """The pull requests that `run` has read."""
 
     async def run(self) -> None:
         """Handle every change since the cursors. Pull requests that exist at the first sync trigger nothing yet."""
@@ -64,7 +66,7 @@ class PullRequestSync:
         recorder.is_incomplete |= items is None and await self.workflows.subscription.offers_pull_requests()
         if items is None and (self.refs or NEWEST_KEY in cursors):  # an empty repository has no pull requests
             return
-        listed: dict[int, Document | None] = {int(item["number"]): item for item in items or ()}
+        listed = self.listed = {int(item["number"]): item for item in items or ()}
         for number in sorted(states.keys() - listed.keys()):
             found = await fetch_pull_request(self.api, name, number)
             if found is not None or recorder.confirm_absence(f"{PULL_PREFIX}{number}"):

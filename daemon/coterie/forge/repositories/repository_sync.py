@@ -4,7 +4,7 @@ A cursor is saved with or after its runs, so a member that takes over misses not
 repeating or reordering each other's work.
 """
 
-from collections.abc import AsyncGenerator, Iterable, Mapping
+from collections.abc import AsyncGenerator, Awaitable, Callable, Iterable, Mapping
 from contextlib import asynccontextmanager
 from dataclasses import dataclass, field, replace
 from math import inf
@@ -15,8 +15,10 @@ import trio
 
 from coterie.cluster.deleted_workflows import DELETED_WORKFLOWS, record_deleted_workflows
 from coterie.cluster.repository_records import delete_repository, read_notes, save_repository, update_notes
+from coterie.forge.api import GitHubApi
 from coterie.forge.repositories.commit_workflows import CommitWorkflows, RunStarter
 from coterie.forge.repositories.cursors import CursorSnapshot, compare_refs, list_recorded_refs
+from coterie.forge.repositories.forge_queries import Document
 from coterie.forge.repositories.git import GitReadError
 from coterie.forge.repositories.job_pushes import JobPushes
 from coterie.forge.repositories.names import build_name_prefix
@@ -43,6 +45,8 @@ CONFIRMATION_CHECK_INTERVAL_S: Final = 0.1
 UNSERVED_KEY: Final = "unserved"
 """The key, among a repository's problems, of the triggers in its workflows that are not served."""
 NO_PUSHERS: Final[Pushers] = {}
+CommentServer = Callable[[Repository, GitHubApi, Mapping[int, Document | None], ChangeRecorder], Awaitable[str]]
+"""Executes the commands in the comments on the given pull requests, and returns any problem."""
 
 log = structlog.get_logger(__name__)
 
@@ -94,6 +98,7 @@ class RepositorySync:
     lag_s: float
     states: dict[str, SyncState] = field(default_factory=dict[str, SyncState])
     limit: trio.CapacityLimiter = field(default_factory=lambda: trio.CapacityLimiter(CONCURRENT_SYNCS_MAX))
+    serve_comments: CommentServer | None = None
     _turn_began_at: float = -inf
 
     @property
@@ -244,8 +249,14 @@ class RepositorySync:
             state.compared = None if changes.cursors else inputs
             await RefSync(workflows, recorder, job_pushes, finder, progress, register_first).run(changes, pushers)
         if finder is not None and subscription.pull_requests:
+            pulls = PullRequestSync(workflows, finder.api, finder, state.refs, job_pushes, progress, recorder)
             with progress.isolate():
-                await PullRequestSync(workflows, finder.api, finder, state.refs, job_pushes, progress, recorder).run()
+                await pulls.run()
+            with progress.isolate():
+                if is_leader and self.serve_comments is not None:
+                    progress.notices["comments"] = await self.serve_comments(
+                        repository, finder.api, pulls.listed, recorder
+                    )
             with progress.isolate():
                 await sync_releases(workflows, finder.api, state.refs, job_pushes, recorder)
         with progress.isolate():

@@ -73,6 +73,8 @@ def elect_leader(peer: Peer, repository: Repository, excluded: Container[str] = 
     pollers = read_pollers(peer, repository)
     online = [member for member in pollers if member not in excluded and peer.replica.members.is_online(member)]
     candidates = [member for member in online if pollers[member] == READY] or online
+    if repository.comment_commands.isdecimal():  # only a member that may vouch can execute them
+        candidates = list(filter(peer.replica.members.may_vouch, candidates)) or candidates
     owner = repository.name.rpartition("/")[0]
     return rank(hashlib.sha256(owner.encode()).digest(), candidates)[0] if candidates else None
 

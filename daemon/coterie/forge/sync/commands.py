@@ -54,6 +54,7 @@ class RepositoryCommands:
         default_permissions: str | None,
         files: Sequence[str] = (),
         initial_modes: Mapping[str, str] | None = None,
+        comment_commands: bool | None = None,
     ) -> Repository:
         """Record a repository and give this machine access to it. Existing commits trigger nothing.
 
@@ -81,6 +82,7 @@ class RepositoryCommands:
                 target=pull_request_target,
                 permissions=default_permissions,
             )
+            repository = self._choose_comment_commands(repository, recorded, comment_commands)
             if repository.state:
                 raise UserError(f"{repository.name} is archived", "unarchive it first")
             replaced = self._find_replaced(repository)
@@ -114,6 +116,22 @@ class RepositoryCommands:
             self.poller.poll_now(repository)  # a rate limit of the previous token no longer applies
             self.on_access(repository)
             return state.subscription.repository
+
+    def _choose_comment_commands(self, new: Repository, recorded: Repository | None, choice: bool | None) -> Repository:
+        if choice and new.host_type not in FORGE_TYPES:
+            raise UserError(f"{new.name} has no pull requests to comment on", "omit --comment-commands")
+        value = recorded.comment_commands if recorded else ""
+        if choice is not None and not (choice and value.isdecimal()):
+            value = str(self.poller.added.peer.now().wall_ms) if choice else "off"
+        return replace(new, comment_commands=value)
+
+    async def enable_comment_commands(self, repository_id: str) -> bool:
+        """Enable them unless a user has made a choice, and return whether that was so. Raise UserError on failure."""
+        recorded = self.poller.sync.replica.coterie.repositories.get(repository_id)
+        if recorded is None or recorded.comment_commands:
+            return False
+        await self.poller.sync.record(self._choose_comment_commands(recorded, recorded, True), sets_options=True)
+        return True
 
     def _find_replaced(self, repository: Repository) -> list[Repository]:
         """Return the watch of the same directory, and a deleted namesake. Raise UserError if the name is taken."""

@@ -186,9 +186,12 @@ class RepositoryService:
         pull_request_target: bool | None,
         default_permissions: str | None = None,
         files: tuple[str, ...] = (),
+        comment_commands: bool | None = None,
     ) -> RepositoryView:
         """Add a repository, or give this machine access to one. Raise UserError on failure."""
-        repository = await self.commands.add(location, name, token, pull_request_target, default_permissions, files)
+        repository = await self.commands.add(
+            location, name, token, pull_request_target, default_permissions, files, comment_commands=comment_commands
+        )
         await self.auditor.audit(repository)
         view = self._build_view(repository, self._registry.list_files())
         return replace(view, warnings=(*view.warnings, *await self.auditor.probe_statuses(repository)))

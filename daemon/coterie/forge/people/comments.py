@@ -1,0 +1,92 @@
+"""Reads the comments that are commands from a forge, and responds to them."""
+
+import re
+from collections.abc import Mapping
+from contextlib import aclosing
+from dataclasses import dataclass
+from datetime import UTC, datetime
+from email.utils import parsedate_to_datetime
+from typing import Any, Final
+
+import structlog
+
+from coterie.forge.api import GitHubApi
+from coterie.forge.people.command_syntax import Command, parse_command
+from coterie.forge.people.permissions import parse_person
+from coterie.forge.reporting.reports import RESERVED_WRITES
+from coterie.forge.reporting.senders import COMMENT_MARKER
+from coterie.forge.responses import ApiError, ApiResponse
+from coterie.peer.peer import Peer
+from coterie_protocols.clock.people import ACCOUNT_NAME, Person
+
+AGE_MS_MAX: Final = 3_600_000
+"""The age at which a comment no longer acts. The record that it has acted is retained for much longer."""
+_SECOND_MS: Final = 1000
+
+log = structlog.get_logger(__name__)
+
+
+@dataclass(frozen=True, slots=True)
+class CommandComment:
+    """`written_ms` is the end of the second in which it was written, by this machine's clock."""
+
+    id: int
+    number: int
+    person: Person
+    command: Command
+    written_ms: int
+
+
+async def list_commands(api: GitHubApi, full_name: str, peer: Peer, since_ms: int) -> list[CommandComment]:
+    """Return the unedited commands that people have written since a time, oldest first. Raise ApiError on failure."""
+    sent_ms, comments = peer.now().wall_ms, dict[int, CommandComment]()
+    since = datetime.fromtimestamp(max(0, sent_ms - 2 * AGE_MS_MAX) // _SECOND_MS, UTC)  # the clocks may differ
+    params = {"since": f"{since:%Y-%m-%dT%H:00:00Z}"}
+    async with aclosing(api.iter_pages(f"/repos/{full_name}/issues/comments", params)) as pages:
+        async for page in pages:
+            with page.read() as documents:
+                skew_ms = _measure_skew(page, sent_ms, peer.now().wall_ms)
+                parsed = (_parse_comment(api, document, skew_ms) for document in documents or ())
+                comments |= {comment.id: comment for comment in parsed if comment}
+    oldest_ms = max(since_ms, peer.now().wall_ms - AGE_MS_MAX)
+    return [comment for _, comment in sorted(comments.items()) if comment.written_ms > oldest_ms]
+
+
+def _measure_skew(response: ApiResponse, sent_ms: int, received_ms: int) -> int:
+    """Return the least amount by which this machine's clock must be ahead of the forge's."""
+    if "date" not in response.headers:
+        return 0
+    forge_ms = int(parsedate_to_datetime(response.headers["date"]).timestamp()) * _SECOND_MS
+    return min(max(0, sent_ms - forge_ms - _SECOND_MS), received_ms - forge_ms)
+
+
+def _parse_comment(api: GitHubApi, document: Mapping[str, Any], skew_ms: int) -> CommandComment | None:
+    command, user = parse_command(document.get("body") or ""), document.get("user") or {}
+    # Gitea's own accounts have negative IDs, and a comment that it has imported names the importer as its user.
+    is_person = user.get("type") != "Bot" and user.get("id", 0) > 0 and re.fullmatch(ACCOUNT_NAME, user["login"])
+    is_original = document["created_at"] == document["updated_at"] and not document.get("original_author")
+    if command is None or not is_person or not is_original:
+        return None
+    number = int((document.get("pull_request_url") or document["issue_url"]).rpartition("/")[2])
+    written_ms = (int(datetime.fromisoformat(document["created_at"]).timestamp()) + 1) * _SECOND_MS + skew_ms
+    return CommandComment(int(document["id"]), number, parse_person(api.host, user), command, written_ms)
+
+
+async def react(api: GitHubApi, full_name: str, comment: CommandComment, reaction: str) -> None:
+    await _respond(api, f"/repos/{full_name}/issues/comments/{comment.id}/reactions", {"content": reaction})
+
+
+async def reply(api: GitHubApi, full_name: str, comment: CommandComment, reason: str) -> None:
+    """Say why a command did nothing. The marker keeps the reply from being a command, and jobs from changing it."""
+    text = f"@{comment.person.login} `/coterie {comment.command.verb}` did nothing: {reason}."
+    body = {"body": f"{COMMENT_MARKER.format('reply')}\n{text}"}
+    await _respond(api, f"/repos/{full_name}/issues/{comment.number}/comments", body)
+
+
+async def _respond(api: GitHubApi, path: str, body: Mapping[str, str]) -> None:
+    """Try only once, because the command is already recorded. Strangers must not use up the writes for statuses."""
+    try:
+        if api.writes_left > RESERVED_WRITES:
+            await api.send("POST", path, body)
+    except ApiError as error:
+        log.warning("cannot respond to a comment", reason=error.message, hint=error.hint)

@@ -1,0 +1,240 @@
+"""Tests for people's actions and comment commands, against the fake GitHub and with jobs that really run."""
+
+from collections.abc import AsyncGenerator, Generator
+from dataclasses import dataclass, replace
+from pathlib import Path
+
+import pytest
+
+from coterie.cli.render.formatting import format_cancellation
+from coterie.cluster.overview.overview import OverviewService
+from coterie.cluster.requests import RerunRequest, SubmitRequest
+from coterie.cluster.views import EnvironmentView, RunView
+from coterie.forge.people.command_syntax import parse_command
+from coterie.forge.people.comments import AGE_MS_MAX
+from coterie.system.wall_clock import unix_ms
+from coterie_protocols.clock.people import UNKNOWN_USER, Person
+from coterie_protocols.errors import NotAllowed, NotFound, UserError
+from coterie_protocols.scheduling.repositories import build_topic
+from coterie_protocols.sync.messages import VERSION
+from coterie_protocols.workflow.run_metadata import RunMetadata
+from daemon.forge.test_added_on_github import CI, open_pull_request, push, wait_until
+from support.fake_forge.forge import FakeForge
+from support.fake_forge.people import add_comment
+from support.fake_forge.server import serve_forge
+from support.fake_forge.state import Repo
+from support.repository_harness import JOBS, WORKFLOWS_DIR, RepositoryHarness
+from support.service_harness import ServiceHarness
+
+DEPLOY = f"{WORKFLOWS_DIR}/deploy.yml"
+FILES = {
+    CI: f"on: pull_request\n{JOBS}",
+    DEPLOY: """
+on: {push: {branches: [main]}, workflow_dispatch: null}
+jobs:
+  deploy:
+    runs-on: ubuntu-latest
+    environment: prod
+    steps: [{run: 'echo "by ${{ github.actor }} and ${{ github.triggering_actor }}"'}]
+""",
+}
+ACCOUNTS = {"ada": 1, "bob": 2, "cleo": 3, "reader": 4, "stranger": 5, "robot[bot]": 6}
+
+
+@dataclass
+class World:
+    github: FakeForge
+    harness: RepositoryHarness
+    repo: Repo
+    id: str
+
+    def get_person(self, login: str) -> Person:
+        return Person(self.github.url.removeprefix("http://"), str(ACCOUNTS[login]), login)
+
+    def list_runs(self) -> list[RunView]:
+        return [self.harness.node.service.run(run.id) for run in self.harness.replica.runs.all]
+
+    async def comment(self, body: str, login: str = "bob", number: int = 1) -> str:
+        """Write a comment and poll. Return the reactions to it, or the reason in the reply."""
+        comment = add_comment(self.github, self.repo, number, login, body)
+        await self.harness.poll()
+        replies = [item["body"] for item in self.repo.issue_comments[comment["id"] :]]
+        assert not any(map(parse_command, replies))
+        return " ".join((*comment["reactions"], *(reply.partition("did nothing: ")[2] for reply in replies)))
+
+    async def push_deployment(self, *approvers: str, pusher: str = "ada") -> str:
+        """Require another person's approval, push, and return the run."""
+        entries = await self.harness.people.resolve_approvers(approvers, "")
+        self.harness.node.service.environments.set(EnvironmentView("prod", "", (), (), entries, None, True))
+        self.github.state.push("acme/app", {"a": pusher}, pusher=pusher)
+        await self.harness.poll()
+        return self.list_runs()[-1].run
+
+
+@pytest.fixture
+def github(tmp_path: Path) -> Generator[FakeForge]:
+    forge = FakeForge()
+    forge.state.git_root, forge.state.accounts = tmp_path / "git", dict(ACCOUNTS)
+    collaborators = dict.fromkeys(("ada", "bob", "cleo", "robot[bot]"), "write") | {"reader": "read"}
+    forge.state.push("acme/app", FILES, private=True, collaborators=collaborators)
+    forge.state.teams["acme/ops"] = {"ada": "active", "bob": "active", "reader": "active", "cleo": "pending"}
+    with serve_forge(forge):
+        yield forge
+    assert forge.validation_errors == []
+
+
+@pytest.fixture
+async def world(tmp_path: Path, github: FakeForge, monkeypatch: pytest.MonkeyPatch) -> AsyncGenerator[World]:
+    monkeypatch.setattr("coterie.forge.rate_limits.WRITE_INTERVAL_S", 0.0)
+    node = ServiceHarness(tmp_path / "node", version=VERSION, runs_steps=True)
+    monkeypatch.setattr(node.peer_harness.peer, "_wall_ms", unix_ms)
+    harness = RepositoryHarness(tmp_path, github.get_environment(), node=node)
+    async with harness.start():
+        view = await harness.service.add(f"{github.url}/acme/app", "", "", None, comment_commands=True)
+        yield World(github, harness, github.state.repos["acme/app"], view.id)
+
+
+async def test_a_deployment_needs_a_listed_person_who_did_not_start_it(world: World) -> None:
+    people, node = world.harness.people, world.harness.node
+    ada, bob, cleo, reader, stranger = map(world.get_person, ("ada", "bob", "cleo", "reader", "stranger"))
+    run = await world.push_deployment("@acme/ops")
+    assert node.service.run(run).jobs[0].reason == "waiting for approval by @acme/ops for prod"
+    assert (await OverviewService(node.service).get_row(run)).requested_by == "ada"
+    assert "requested by" not in node.service.run(run).authority
+    for person, message in ((ada, "that they started"), (cleo, "not an approver"), (stranger, "run not found")):
+        with pytest.raises(UserError, match=message):
+            await people.decide(person, run)
+    with pytest.raises(NotAllowed, match="only @acme/ops can approve"):
+        await node.service.approve(run, None, False, "")
+    assert [bool(await people.list_approvable(person, run)) for person in (ada, bob)] == [False, True]
+    await people.decide(bob, run, reject=True, comment="no")
+    (job,) = node.service.run(run).jobs
+    assert (job.reason, job.decided_by.login) == ("rejected by bob: no", "bob")
+
+    rerun = await people.rerun(bob, run, failed=True)
+    for person in (ada, bob):
+        with pytest.raises(NotAllowed, match="that they started"):
+            await people.decide(person, rerun)
+    await people.decide(reader, rerun)
+    view = await node.wait_for_status(rerun, "success")
+    assert (view.person.login, view.person.vouched_by) == ("bob", world.harness.replica.me)
+    assert (view.jobs[0].approval, view.jobs[0].decided_by.id) == ("reader approved", "4")
+    assert view.authority.endswith("requested by bob")
+    assert b"by ada and bob" in await node.read_log(rerun, "deploy")
+    assert (await node.service.rerun(rerun, RerunRequest())).person is None
+
+
+@pytest.mark.parametrize("pusher", ["ada", UNKNOWN_USER])
+async def test_the_jobs_machine_rejects_a_self_review_that_a_member_let_through(world: World, pusher: str) -> None:
+    harness, run = world.harness, await world.push_deployment("@ada", pusher=pusher)
+    await wait_until(
+        harness, lambda: harness.replica.state.get_confirmation(harness.replica.runs.get(run)) == "confirmed"
+    )
+    await harness.peer.decide(run, "deploy (...)", False, "", world.get_person("ada"))
+    assert "requires approval" in (await harness.node.wait_for_status(run, "failure")).jobs[0].reason
+
+
+async def test_only_writers_rerun_cancel_and_dispatch(world: World) -> None:
+    people, service, bob = world.harness.people, world.harness.node.service, world.get_person("bob")
+    await world.push_deployment("@bob")
+    run = await people.dispatch(bob, world.id, DEPLOY, "", {})
+    assert world.harness.list_plans()[-1].git.actor == service.run(run).person.login == "bob"
+    for person, error in (
+        (world.get_person("reader"), NotAllowed),
+        (world.get_person("stranger"), NotFound),
+        (replace(bob, id="77"), NotFound),  # the login has passed to someone else
+        (replace(bob, host="other.test"), NotFound),
+    ):
+        for action in (people.cancel, people.rerun, lambda who, _: people.dispatch(who, world.id, DEPLOY, "", {})):
+            with pytest.raises(error):
+                await action(person, run)
+    with pytest.raises(NotAllowed, match="that they started"):
+        await people.decide(bob, run)
+    with pytest.raises(UserError, match="workflow_dispatch"):
+        await people.dispatch(bob, world.id, CI, "", {})
+    await people.cancel(bob, run)
+    view = service.run(run)
+    document = {"cancelled_by": view.cancelled_by, "cancelled_by_person": {"login": view.cancelled_by_person.login}}
+    assert format_cancellation({**document, "status": view.status}, {}).startswith("cancelled by bob")
+
+    name = world.harness.replica.coterie.repositories.get(world.id).name
+    request = SubmitRequest("ci.yml", f"on: push\n{JOBS}", "push", git=RunMetadata(origin=name), repositories=(name,))
+    with pytest.raises(NotAllowed, match="repository's own commits"):
+        await people.cancel(bob, (await service.submit(request)).run)
+    for approver, message in (("@nobody", "no user nobody"), ("@acme/none", "no team"), ("@a b", "invalid approver")):
+        with pytest.raises(UserError, match=message):
+            await people.resolve_approvers([approver], name)
+
+
+async def test_comments_cancel_and_rerun_once(world: World) -> None:
+    open_pull_request(world.github, {"b": "1"})
+    open_pull_request(world.github, {"b": "2"})
+    assert await world.comment("/coterie rerun") == "the runs of the current commit had not finished."
+    assert await world.comment("/coterie cancel", "reader") == "-1"
+    assert await world.comment(" /coterie cancel\r\n") == "+1"
+    assert await world.comment("/coterie cancel") == "no run is in progress."
+    assert await world.comment("/coterie rerun") == "+1"
+    world.harness.restart()
+    await world.harness.poll()
+    assert [item["reactions"] for item in world.repo.issue_comments if item["reactions"]] == [["-1"], ["+1"], ["+1"]]
+    first, other, rerun = world.list_runs()
+    assert (first.cancelled_by_person.login, other.status) == ("bob", "queued")
+    assert (rerun.rerun_of, rerun.person.login, rerun.status) == (first.run, "bob", "queued")
+
+
+async def test_edited_old_and_partial_comments_and_bots_do_nothing(world: World) -> None:
+    open_pull_request(world.github, {"b": "1"})
+    await world.harness.poll()
+    cancel, repo, github = "/coterie cancel", world.repo, world.github
+    add_comment(github, repo, 1, "bob", cancel, age_s=5)  # before the commands were enabled
+    assert await world.comment(cancel, number=9) == ""  # an issue
+    await world.harness.peer.write_notes(build_topic(world.id), {"comment_commands": "1"})
+    del repo.issue_comments[:]
+    add_comment(github, repo, 1, "bob", cancel, age_s=AGE_MS_MAX // 1000 + 5)
+    add_comment(github, repo, 1, "robot[bot]", cancel)
+    add_comment(github, repo, 1, "bob", cancel)["updated_at"] = "2099-01-01T00:00:00Z"
+    for body in (f"{cancel} please", f"> {cancel}", f"{cancel}\nthanks"):
+        add_comment(github, repo, 1, "bob", body)
+    assert await world.comment(cancel, "reader") == "-1"
+    await world.harness.peer.write_notes(build_topic(world.id), {"comment_commands": "off"})
+    assert await world.comment(cancel) == ""
+    assert [run.status for run in world.list_runs()] == ["queued"]
+    assert sum(request.method == "POST" and "/issues/" in request.target for request in github.requests) == 1
+
+
+async def test_a_comment_approves_only_the_full_id_of_a_forks_current_head(world: World) -> None:
+    world.github.state.push("bob/app", {"a": "1"})
+    fork, own = open_pull_request(world.github, {"b": "1"}, fork="bob/app"), open_pull_request(world.github, {"b": "2"})
+    await world.harness.poll()
+    reviewed, fork["head"]["sha"] = fork["head"]["sha"], push(world.github, "refs/pull/1/head", {"b": "3"})
+    head = fork["head"]["sha"]
+    for commit in (reviewed, head[:12], ""):
+        assert "full ID" in await world.comment(f"/coterie approve {commit}")
+    assert "from forks" in await world.comment(f"/coterie approve {own['head']['sha']}", number=2)
+    assert await world.comment(f"/coterie approve {head}", "reader") == "-1"
+    assert not any(plan.git.provenance.is_fork for plan in world.harness.list_plans())
+    assert await world.comment(f"/coterie approve {head}") == "+1"
+    await world.harness.poll()
+    (plan,) = (plan for plan in world.harness.list_plans() if plan.git.provenance.is_fork)
+    assert plan.payload["pull_request"]["head"]["sha"] == head
+    assert "bob approved" in [job.approval for run in world.list_runs() for job in run.jobs]
+
+
+@pytest.mark.parametrize("is_batched", [True, False])
+async def test_an_idle_poll_costs_no_more_with_comment_commands(
+    world: World, is_batched: bool, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """Without GraphQL, as on Gitea, every poll lists the pull requests. The forge's clock is also far behind."""
+    monkeypatch.setattr("coterie.forge.repositories.forge_queries.supports_batches", lambda api: is_batched)
+    open_pull_request(world.github, {"b": "1"})
+    world.github.clock = lambda: unix_ms() / 1000 - 1800
+    await world.harness.peer.write_notes(build_topic(world.id), {"comment_commands": str(unix_ms() - 60_000)})
+    assert await world.comment("/coterie cancel", "reader") == "-1"
+    counts = []
+    for option in ({}, {"comment_commands": "off"}):
+        await world.harness.peer.write_notes(build_topic(world.id), option)
+        for _ in range(3):
+            world.github.requests.clear()
+            await world.harness.poll()
+        counts.append(len(world.github.requests))
+    assert counts[0] == counts[1] == (1 if is_batched else 4)

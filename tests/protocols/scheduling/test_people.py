@@ -1,0 +1,110 @@
+"""Tests for ops on behalf of people: whose word counts, and what it can do."""
+
+from dataclasses import replace
+
+import pytest
+
+from coterie_protocols.clock.op_decoding import parse_op_untrusted
+from coterie_protocols.clock.op_encoding import op_to_value
+from coterie_protocols.clock.ops import Cancel, Rerun, RunId, SetRoles
+from coterie_protocols.clock.people import Person
+from coterie_protocols.effects import Reply
+from coterie_protocols.identity import PeerId
+from coterie_protocols.scheduling.approval import Gate, get_gate
+from coterie_protocols.stimuli import ApprovalDecided, RunCancelled, RunSubmitted
+from coterie_protocols.sync.messages import FINALITY_VERSION
+from protocols.builders import EventBuilder, claim, done, expand, key, run_of, spec, submit
+from protocols.replica_harness import ReplicaHarness, of
+
+ADA = Person("forge.test", "1", "ada")
+GATE = "deploy (...)"
+
+
+def submit_gate(pen: EventBuilder, *approvers: str, by: int = 1, prevents_self_review: bool = False) -> RunId:
+    gate = Gate(("production",), tuple(map(PeerId, approvers)), prevents_self_review=prevents_self_review)
+    task = spec(GATE, job="deploy", labels=gate.to_labels(), deferred=True)
+    assert get_gate(task) == gate
+    return run_of(pen.write(by, submit(task)))
+
+
+def approve(pen: EventBuilder, run: RunId, by: int, person: Person) -> RunId:
+    claimed = pen.write(by, claim(run, GATE))
+    result = replace(done(run, claimed, task=GATE), person=person)
+    pen.write(by, expand(run, claimed, spec("deploy"), task=GATE), result)
+    return run
+
+
+def test_a_members_word_counts_only_while_it_may_vouch() -> None:
+    pen = EventBuilder()
+    pen.join(2)
+
+    def act() -> tuple[RunId, RunId, RunId]:
+        """Member 2 is an approver itself, which must not make up for a missing role."""
+        cancelled, gated = run_of(pen.write(1, submit())), submit_gate(pen, ADA.to_approver(), key(2).peer_id)
+        pen.write(2, Cancel(cancelled, "", person=ADA))
+        return run_of(pen.write(2, replace(submit(), person=ADA))), cancelled, approve(pen, gated, 2, ADA)
+
+    before = act()
+    granted = pen.set_roles(1, 2, "submit", "vouch", "work")
+    during = act()
+    pen.set_roles(1, 2, "submit", "work", after=[granted])
+    after, runs = act(), ReplicaHarness(pen, 1).replica.runs
+    for ids, person in ((before, None), (during, ADA), (after, None)):
+        started, cancelled, gated = map(runs.get, ids)
+        assert (runs.get_person(started), runs.get_approver(gated, "deploy")) == (person, person)
+        assert (runs.get_cancellation(cancelled) is not None) == (person is not None)
+
+
+@pytest.mark.parametrize(
+    ("approver", "person", "counts"),
+    [
+        ("user:forge.test/1/old-name", ADA, True),
+        ("user:forge.test/2/ada", ADA, False),
+        ("user:other.test/1/ada", ADA, False),
+        ("team:forge.test/acme/ops", replace(ADA, teams=("acme/ops",)), True),
+        ("team:other.test/acme/ops", replace(ADA, teams=("acme/ops",)), False),
+        ("team:forge.test/acme/ops", ADA, False),
+        (key(1).peer_id, ADA, False),
+    ],
+)
+def test_a_person_approves_only_by_their_id_or_team(approver: str, person: Person, counts: bool) -> None:
+    pen = EventBuilder()
+    run = approve(pen, submit_gate(pen, approver), 1, person)
+    runs = ReplicaHarness(pen, 1).replica.runs
+    assert (runs.get_approval(runs.get(run), "deploy") is not None) == counts
+
+
+@pytest.mark.parametrize(("me", "message"), [(2, "may not act on behalf"), (1, "every member runs 0.4.0")])
+def test_nothing_is_written_for_a_person_without_the_role_or_with_older_members(me: int, message: str) -> None:
+    pen = EventBuilder()
+    pen.join(2)
+    run = submit_gate(pen, ADA.to_approver())
+    stage = ReplicaHarness(pen, me)
+    assert stage.replica.members.find_older_than(FINALITY_VERSION)
+    for request in (
+        RunSubmitted(7, replace(submit(), person=ADA)),
+        RunCancelled(7, run, "", ADA),
+        ApprovalDecided(7, run, GATE, person=ADA),
+    ):
+        (reply,) = of(stage.handle(request), Reply)
+        assert message in str(reply.error)
+
+
+def test_a_member_cannot_approve_what_it_submitted_or_reran() -> None:
+    pen = EventBuilder()
+    pen.join(2)
+    pen.join(3)
+    first = submit_gate(pen, *(key(number).peer_id for number in (1, 2, 3)), prevents_self_review=True)
+    rerun = run_of(pen.write(2, replace(pen.events[-1].ops[0], rerun=Rerun(first, 2))))
+    for me in (1, 2, 3):
+        (reply,) = of(ReplicaHarness(pen, me).handle(ApprovalDecided(7, rerun, GATE)), Reply)
+        assert reply.error is None if me == 3 else "that they started" in reply.error.message
+
+
+def test_older_releases_read_the_same_ops_without_the_new_keys() -> None:
+    roles = SetRoles(key(2).peer_id, ("submit", "vouch", "work"), 0, None)
+    cancel = Cancel(RunId("run"), "", person=ADA)
+    assert [parse_op_untrusted(op_to_value(op)) for op in (roles, cancel)] == [roles, cancel]
+    assert op_to_value(roles) == op_to_value(replace(roles, roles=("submit", "work"))) | {"vouch": True}
+    for malformed in (7, {"host": "a"}, {"host": "a", "id": "1", "login": "\x1b[2J"}):
+        assert parse_op_untrusted(op_to_value(cancel) | {"person": malformed}) == replace(cancel, person=None)

@@ -1,0 +1,71 @@
+"""Permissions, teams and comment commands on a real Gitea."""
+
+from dataclasses import replace
+from pathlib import Path
+
+import pytest
+import trio
+
+from coterie.forge.people.permissions import is_team_member, parse_person
+from coterie.system.wall_clock import unix_ms
+from support.gitea import serve_gitea
+from support.real_daemon import until
+from support.repository_harness import JOBS, RepositoryHarness
+from testnet.test_gitea import WAIT_S_MAX, WORKFLOWS, push
+
+pytestmark = [pytest.mark.needs_tool("gitea"), pytest.mark.nightly]
+
+
+async def test_gitea_says_who_may_use_commands(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    with serve_gitea() as gitea:
+        repo, harness = "/repos/acme/app", RepositoryHarness(tmp_path, gitea.get_environment())
+        work = gitea.create_repository("app", tmp_path / "app")
+        push(work, {f"{WORKFLOWS}/ci.yml": f"on: pull_request\n{JOBS}"})
+        for login in ("bob", "reader", "stranger"):
+            gitea.create_user(login)
+        units = {"repo.code": "write", "repo.pulls": "write", "repo.issues": "read"}
+        team = {"name": "Ops", "permission": "read", "units_map": units, "includes_all_repositories": True}
+        gitea.request("PUT", f"/teams/{gitea.request('POST', '/orgs/acme/teams', team)['id']}/members/bob")
+        gitea.request("PUT", f"{repo}/collaborators/reader", {"permission": "read"})
+        until(lambda: gitea.request("GET", repo)["empty"], lambda is_empty: not is_empty, WAIT_S_MAX)
+
+        async def comment(body: str, user: str = "bob") -> str:
+            """Return the reaction, or the reply."""
+            id_ = gitea.request("POST", f"{repo}/issues/1/comments", {"body": body}, user=user)["id"]
+            for _ in range(2):
+                await harness.poll()
+            reactions = gitea.request("GET", f"{repo}/issues/comments/{id_}/reactions") or ()
+            replies = (item for item in gitea.request("GET", f"{repo}/issues/1/comments") if item["id"] > id_)
+            return " ".join((*(item["content"] for item in reactions), *(item["body"] for item in replies)))
+
+        monkeypatch.setattr(harness.peer, "_wall_ms", unix_ms)
+        async with harness.start():
+            view = await harness.service.add(f"{gitea.url}/acme/app", "", "", None, comment_commands=True)
+            api = (await harness.service.subscribe(view.id)).api
+            people = {name: parse_person(api.host, gitea.request("GET", "/user", user=name)) for name in gitea.tokens}
+            people["impostor"] = replace(people["bob"], id="77")
+            permissions = [await harness.people.fetch_permission(person, view.id) for person in people.values()]
+            assert permissions == ["write", "write", "read", "none", "none"]
+            assert [await is_team_member(api, "acme/ops", people[name]) for name in ("bob", "reader")] == [True, False]
+            approvers = await harness.people.resolve_approvers(["@Bob", "@acme/Ops"], view.repository)
+            assert approvers == (people["bob"].to_approver(), f"team:{gitea.host}/acme/ops")
+
+            push(work, {"a": "1"}, "topic")
+            gitea.open_pull_request("acme/app", "topic")
+            with trio.fail_after(WAIT_S_MAX):
+                while not harness.list_submits():
+                    await harness.poll()
+            assert "had not finished" in await comment("/coterie rerun")
+            assert await comment("/coterie cancel", "reader") == "-1"
+            assert await comment("/coterie cancel") == "+1"
+            assert await comment("/coterie rerun") == "+1"
+            assert [op.person for op in harness.list_submits()] == [None, people["bob"]]
+
+            counts = []
+            for is_enabled in (True, False):
+                await harness.service.add(f"{gitea.url}/acme/app", "", "", None, comment_commands=is_enabled)
+                await harness.poll()
+                before = api.requests
+                await harness.poll()
+                counts.append(api.requests - before)
+            assert counts[0] == counts[1] > 0
