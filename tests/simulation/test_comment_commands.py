@@ -1,4 +1,4 @@
-"""Tests for comment commands with pollers that pause, return with old state or poll concurrently.
+"""Tests for vouching, and for comment commands whose pollers pause, return with old state or poll concurrently.
 
 The invariant: one rerun of a comment counts. No other starts a deployment, or any job while a quorum is reachable.
 Every machine names the comment's author as its person.
@@ -14,6 +14,7 @@ import trio
 from coterie.forge.people import comment_commands
 from coterie.forge.sync.added_poller import AddedPoller
 from coterie.peer.peer import Peer
+from coterie_protocols.clock.people import Person
 from coterie_protocols.scheduling.run import Run
 from simulation.checkers import CheckFailed, require
 from simulation.delivery.daemon import POLL_INTERVAL_S
@@ -153,3 +154,33 @@ def test_without_the_voters_confirmation_a_comment_reruns_twice(monkeypatch: pyt
     monkeypatch.setattr(comment_commands, "replace", forget_transition)
     with pytest.raises(CheckFailed, match=r"did not deploy exactly once|second rerun"):
         simulate(_poll_concurrently, 0)
+
+
+def test_all_members_ignore_a_voucher_that_has_lost_its_role() -> None:
+    """The voucher cancels one of the founder's runs before the change, and one while it is cut off and unaware."""
+    work = Work(median_s=40, sigma=0)
+    world = World(Swarm(SwarmSettings(seed=0, work=work), MEMBERS), ("founder", "a"), ("manual",))
+    swarm, bob = world.swarm, Person("forge.test", "2", "bob")
+    founder, voucher = swarm.machines["founder"], swarm.machines["a"]
+
+    async def dispatch(request: str) -> str:
+        [repository], people = founder.replica.coterie.repositories, world.daemons["founder"].people
+        run = await people.dispatch(bob, repository.id, ".github/workflows/manual.yml", "", {"request": request})
+        await trio.sleep(2)
+        return run
+
+    async def run_scene(_: World) -> None:
+        await founder.peer.set_roles(voucher.peer_id, frozenset({"submit", "work", "vouch"}))
+        await world.daemons["a"].people.cancel(bob, before := await dispatch("before"))
+        after, now = await dispatch("after"), swarm.medium.now()
+        swarm.medium.weather.cuts.append(Partition(frozenset({"a"}), frozenset({"founder", "b"}), now, now + 4))
+        await founder.peer.set_roles(voucher.peer_id, frozenset({"submit", "work"}))
+        await world.daemons["a"].people.cancel(bob, after)
+        await trio.sleep(10)
+        await swarm.wait_for_quiescence()
+        check_final_state(swarm)
+        for runs in (machine.replica.runs for machine in swarm.machines.values()):
+            assert runs.get_vouched_person(*runs.get_cancellation(runs.get(before))) == bob
+            assert (runs.get_cancellation(runs.get(after)), runs.get_person(runs.get(after))) == (None, bob)
+
+    world.run(run_scene)

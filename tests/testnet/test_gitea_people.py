@@ -65,6 +65,7 @@ async def test_gitea_says_who_may_use_commands(tmp_path: Path, monkeypatch: pyte
             for is_enabled in (True, False):
                 await harness.service.add(f"{gitea.url}/acme/app", "", "", None, comment_commands=is_enabled)
                 await harness.poll()
+                api = (await harness.service.subscribe(view.id)).api
                 before = api.requests
                 await harness.poll()
                 counts.append(api.requests - before)

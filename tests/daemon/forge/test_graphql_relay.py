@@ -157,7 +157,7 @@ async def test_a_job_cannot_write_a_command_through_graphql(tmp_path):
     async with open_job(tmp_path, WRITE_ALL) as (job, received):
         assert "commands" in await find_denial(job, add)
         assert "commands" in await find_denial(job, add, b="/coterie rerun")
-        assert "commands" in await find_denial(job, update, input={"id": "C", "body": "/coterie rerun"})
+        assert "commands" in await find_denial(job, update, input={"id": "IC", "body": "/coterie rerun"})
     assert received == []
 
 

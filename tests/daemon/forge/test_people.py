@@ -186,7 +186,7 @@ async def test_edited_old_and_partial_comments_and_bots_do_nothing(world: World)
     open_pull_request(world.github, {"b": "1"})
     await world.harness.poll()
     cancel, repo, github = "/coterie cancel", world.repo, world.github
-    add_comment(github, repo, 1, "bob", cancel, age_s=5)  # before the commands were enabled
+    add_comment(github, repo, 1, "bob", cancel, age_s=1800)  # before the commands were enabled
     assert await world.comment(cancel, number=9) == ""  # an issue
     await world.harness.peer.write_notes(build_topic(world.id), {"comment_commands": "1"})
     del repo.issue_comments[:]

@@ -128,8 +128,10 @@ class RunRowBuilder:
     def name_requester(self, entry: IndexEntry) -> str:
         """Name who asked for a run. Only the actor of a polled event is more than the submitter's word."""
         assert entry.run.submission is not None, "only submitted runs are listed"
-        initiators = self._replica.runs.list_initiators(entry.run)
-        return name_initiators(self._replica, initiators) or self.get_commit(entry).actor
+        replica = self._replica
+        if initiators := replica.runs.list_initiators(entry.run):
+            return name_initiators(replica, initiators)
+        return self.get_commit(entry).actor if replica.coterie.repositories.is_fetched(entry.run) else ""
 
     def get_inputs(self, entry: IndexEntry) -> dict[str, str] | None:
         """Return the run's inputs, or None if its plan is not stored locally."""

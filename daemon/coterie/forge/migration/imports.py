@@ -130,6 +130,8 @@ class Importer:
         if reviewers:
             names = " or ".join(map(name_forge_approver, reviewers))
             approval = f"; {names} must sign in to approve its jobs (docs/people.md){approval}"
+        if tags and environment["prevent_self_review"]:
+            approval += "; without a webhook, nobody can approve a tag's run, because its pusher is unknown"
         self.notes.append(f"imported the rules of the environment {name}{approval}; see: coterie environment list")
 
 

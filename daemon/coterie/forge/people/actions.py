@@ -171,5 +171,7 @@ class PersonActions:
             if is_self_review(person, replica.runs.list_all_initiators(run), plan):
                 gates = [(spec, gate) for spec, gate in gates if not gate.prevents_self_review]
         if not gates:
-            raise NotAllowed(SELF_REVIEW_DENIED, "ask another approver")
+            raise NotAllowed(
+                SELF_REVIEW_DENIED, "ask another approver; if the pusher is unknown, dispatch the workflow"
+            )
         return person, tuple(spec.id for spec, _ in gates)
