@@ -19,6 +19,7 @@ UNNEEDED_MODULES = (
     "coterie.runner.actions.action_step",
     "coterie.runner.containers.factory",
     "coterie.runner.files.file_patterns",
+    "coterie.runner.reports.junit",
     "coterie.runner.service",
     "coterie.settings.settings",
     "coterie.source.tree",

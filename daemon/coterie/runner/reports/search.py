@@ -11,6 +11,7 @@ import time
 from collections import deque
 from collections.abc import AsyncGenerator, Iterator
 from contextlib import asynccontextmanager, suppress
+from itertools import islice
 from pathlib import Path
 from typing import BinaryIO, Final
 
@@ -90,30 +91,29 @@ class ReportSearch:
         pending = deque((str(top), depth, "") for top, depth in tops.items() if _is_inside(top, root))
         while pending:
             directory, depth, git_dir = pending.popleft()
-            subdirectories, files = list[str](), list[str]()
-            with suppress(OSError), os.scandir(directory) as entries:  # it may belong to a container's user
-                for entry in entries:
-                    if (remaining := remaining - 1) < 0:
-                        self._problems.append(f"only the first {ENTRIES_MAX:,} files were searched")
-                        pending.clear()
-                        depth = 0
-                        break
-                    if entry.is_dir(follow_symlinks=False):
-                        git_dir = entry.path if entry.name == ".git" else git_dir
-                        if entry.name not in _SKIPPED_DIRECTORIES and len(entry.path) <= PATH_CHARS_MAX:
-                            subdirectories.append(entry.path)
-                    elif entry.name.endswith(".xml") and self._is_new(entry):
-                        files.append(entry.path)
-            yield from ((file, git_dir) for file in files)
-            if depth:
-                pending += ((path, depth - 1, git_dir) for path in subdirectories)
+            entries: list[os.DirEntry[str]] = []
+            with suppress(OSError), os.scandir(directory) as scan:  # it may belong to a container's user
+                entries = list(islice(scan, remaining))
+            subdirectories = {entry.name: entry.path for entry in entries if entry.is_dir(follow_symlinks=False)}
+            git_dir = subdirectories.get(".git", git_dir)
+            yield from [(entry.path, git_dir) for entry in entries if entry.name[-4:] == ".xml" and self._is_new(entry)]
+            if not (remaining := remaining - len(entries)):
+                self._problems.append(f"only the first {ENTRIES_MAX:,} files were searched")
+                return
+            for name, path in subdirectories.items():
+                if depth and name not in _SKIPPED_DIRECTORIES and len(path) <= PATH_CHARS_MAX:
+                    pending.append((path, depth - 1, git_dir))
 
     def _is_new(self, entry: "os.DirEntry[str]") -> bool:
         """Archives restore a file's mtime, and `chown` or a move changes its ctime, so both count."""
-        status = entry.stat(follow_symlinks=False)
+        try:
+            status = entry.stat(follow_symlinks=False)
+        except OSError:  # a background process has removed it
+            return False
         modified_ns, changed_ns = status.st_mtime_ns, status.st_ctime_ns
-        is_imported = any(modified_ns in period or changed_ns in period for period in self._imports)
-        return self._started_ns <= modified_ns <= changed_ns and not is_imported
+        return self._started_ns <= modified_ns <= changed_ns and not any(
+            modified_ns in period or changed_ns in period for period in self._imports
+        )
 
 
 def _is_inside(directory: Path, root: Path) -> bool:
