@@ -5,11 +5,13 @@ An op only claims to come from a person. Read that claim through `scheduling.vou
 
 import re
 from dataclasses import dataclass
-from typing import Final
+from typing import TYPE_CHECKING, Final
 
-from coterie_protocols.encoding import Value
 from coterie_protocols.errors import BadMessage
 from coterie_protocols.fields import Fields
+
+if TYPE_CHECKING:  # standalone runs must not have to import the encoder
+    from coterie_protocols.encoding import Value
 
 TEAMS_MAX: Final = 16
 UNKNOWN_USER: Final = "ghost"
@@ -66,7 +68,7 @@ def name_forge_approver(approver: str) -> str:
     return f"@{match['name']}" if match["kind"] == "user" else f"@{match['owner']}/{match['name']}"
 
 
-def person_to_fields(person: Person | None) -> dict[str, Value]:
+def person_to_fields(person: Person | None) -> "dict[str, Value]":
     """Return the key that an op gets for a person."""
     if person is None:
         return {}
