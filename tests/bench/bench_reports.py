@@ -1,6 +1,7 @@
 """Benchmark of what JUnit reports add to a job: the search in a large workspace, and a large report."""
 
 import statistics
+import subprocess
 import sys
 import tempfile
 import time
@@ -61,7 +62,11 @@ def measure(effort: Effort) -> Iterator[Figure]:
                 (directory / f"file{index}.py").hardlink_to(first)
         time.sleep(0.05)  # like checked-out files, they are older than the search
         seconds = time_search(ReportSearch(workspace), rounds, 0)
-        yield Figure(what=f"searching {COUNT:,} files", value=seconds, unit="s", goal=0.3)
+        start_time = time.perf_counter()
+        subprocess.run(["find", workspace.source, "-name", "*.xml"], stdout=subprocess.DEVNULL, check=True)
+        floor = (time.perf_counter() - start_time) * 1e3
+        what = f"searching {COUNT:,} files"
+        yield Figure(what=what, value=seconds * 1e3, unit="ms", goal=300, floor=floor, floor_is="find -name")
 
 
 if __name__ == "__main__":
