@@ -36,6 +36,7 @@ BENCHES: Final = {
     "catchup": "catch-up sync",
     "blobs": "a large blob, compared with Kubo",
     "cache": "restoring a large cache, compared with zstd and tar",
+    "warm": "a checkout and a cache from spare copies",
     "source": "a second commit, and an interrupted download",
     "newcomer": "a machine joins an old coterie",
     "history": "a clock with thousands of runs",
@@ -65,6 +66,8 @@ BENCHES: Final = {
     "heap": "the Fibonacci heap against heapq",
 }
 TIMEOUT_S: Final = {Effort.QUICK: 60.0, Effort.NORMAL: 180.0, Effort.LONG: 1800.0}
+TIMEOUT_FACTORS: Final = {"warm": 3}
+"""The benchmarks that need longer, because they write gigabytes."""
 STOP_TIMEOUT_S: Final = 30.0
 """Grace period for a timed-out benchmark to stop its daemons."""
 
@@ -75,10 +78,11 @@ def run_benchmark(name: str, effort: Effort) -> Iterator[Figure]:
     if effort is not Effort.NORMAL:
         command.append(f"--{effort.value}")
     bench = subprocess.Popen(command, stdout=subprocess.PIPE, text=True, start_new_session=True)
+    timeout_s = TIMEOUT_S[effort] * TIMEOUT_FACTORS.get(name, 1)
     try:
-        output, _ = bench.communicate(timeout=TIMEOUT_S[effort])
+        output, _ = bench.communicate(timeout=timeout_s)
     except subprocess.TimeoutExpired:
-        raise BenchFailed(f"took longer than {TIMEOUT_S[effort]:g} s") from None
+        raise BenchFailed(f"took longer than {timeout_s:g} s") from None
     finally:
         _stop(bench)
     yield from (decode_figure(json.loads(line)) for line in output.splitlines())

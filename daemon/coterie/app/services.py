@@ -79,6 +79,7 @@ from coterie.retention.disk import DiskService
 from coterie.retention.inventory import Inventory
 from coterie.runner.plans import RunPlanCache
 from coterie.runner.runner import LocalRunner, TaskServices
+from coterie.runner.spare_preparer import SparePreparer
 from coterie.settings.reloader import BackgroundTask, SettingsReloader
 from coterie.settings.settings import Settings
 from coterie.system.wall_clock import unix_ms
@@ -225,6 +226,7 @@ def build_services(
         blob_fetcher.run,
         components.checks.run,
         collector.run,
+        _build_spare_preparer(components, inventory).run,
         job_api.run,
         paused_jobs.run,
         partial(peer.run, network, blob_fetcher, runner, launcher),
@@ -292,6 +294,17 @@ def _build_inventory(settings: Settings, components: DaemonComponents) -> Invent
         free_bytes=lambda: disk_usage(settings.data_dir).free,
         clock_bytes=lambda: components.peer.replica.log.size_bytes,
         is_configured="keep" in settings.model_fields_set,
+        spares=components.jobs.spares,
+    )
+
+
+def _build_spare_preparer(components: DaemonComponents, inventory: Inventory) -> SparePreparer:
+    replica = components.peer.replica
+    return SparePreparer(
+        components.jobs,
+        components.blobs,
+        inventory.compute_spare_bytes_max,
+        lambda: bool(replica.capacity.get_pause_reason(replica.me)),
     )
 
 

@@ -158,9 +158,11 @@ class BlobCollector:
             return listing
 
     async def _remove_excess(self) -> None:
-        """Evict blobs until the size limits are met."""
+        """Evict spare copies, and then blobs, until the size limits are met."""
         async with self._lock:
             listing, now_ms, caches = await self.inventory.scan(), self.wall_ms(), self.inventory.get_cache_blobs()
+            if (spares := self.inventory.spares) is not None:
+                await spares.trim(self.inventory.compute_spare_bytes_max(), self.blobs.has)
             cache_blobs = [blob for blob in listing.stored if blob.cid in caches]
             evicted = set(
                 await self._evict(

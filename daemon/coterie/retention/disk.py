@@ -2,7 +2,7 @@
 
 import os
 from collections import Counter
-from collections.abc import Iterable, Iterator, Mapping
+from collections.abc import Collection, Iterable, Iterator, Mapping
 from contextlib import suppress
 from dataclasses import dataclass
 from pathlib import Path
@@ -19,6 +19,7 @@ from coterie.retention.eviction import RetentionLimits
 from coterie.retention.gc_roots import list_pinned_runs
 from coterie.retention.inventory import Inventory
 from coterie.retention.views import DiskView, FreedView, GoneView, PartView, WorkflowSizeView
+from coterie.runner.spares import SPARES_DIR
 from coterie.sandbox.processes.limits import measure_tree
 from coterie_protocols.clock.ops import RunId
 from coterie_protocols.encoding import Cid
@@ -42,6 +43,7 @@ _CATEGORIES: Final[Mapping[str, tuple[str, str]]] = {
 }
 """The category and limit of each other entry in the data directory. Entries that are not listed are small."""
 OTHER_FILES: Final = "other files"
+SPARE_COPIES: Final = "spare copies"
 
 
 @dataclass(slots=True)
@@ -100,12 +102,23 @@ class DiskService:
 
     async def free(self, target_bytes: int, dry_run: bool) -> FreedView:
         """Free disk space now. May raise UserError."""
-        evictions = await self.collector.free_space(target_bytes, dry_run=dry_run)
+        spares = await self._free_spares(target_bytes, dry_run)
+        evictions = await self.collector.free_space(max(0, target_bytes - spares.bytes), dry_run=dry_run)
         views = [
             GoneView(len(eviction.blobs), sum(blob.bytes for blob in eviction.blobs), eviction.reason)
             for eviction in evictions
         ]
-        return FreedView(tuple(eviction for eviction in views if eviction.files))
+        return FreedView(tuple(eviction for eviction in (spares, *views) if eviction.files))
+
+    async def _free_spares(self, target_bytes: int, dry_run: bool) -> GoneView:
+        sizes: Collection[int] = ()
+        if (spares := self.inventory.spares) is not None:
+            await self.inventory.scan()
+            bytes_max = min(self.inventory.compute_spare_bytes_max(), spares.size_bytes - target_bytes)
+            sizes = spares.select_excess(bytes_max).values()
+            if not dry_run:
+                await spares.trim(bytes_max)
+        return GoneView(len(sizes), sum(sizes), f"kept as {SPARE_COPIES}")
 
 
 def _format_limits(limits: RetentionLimits) -> str:
@@ -125,4 +138,7 @@ def _measure_directories(data_dir: Path) -> list[PartView]:
             with suppress(FileNotFoundError):  # The entry was just deleted, or is a dangling symlink.
                 sizes[name] += measure_tree(entry.path) if entry.is_dir() else entry.stat().st_size
                 limit_texts[name] = limit_text
+    if spare_bytes := measure_tree(str(data_dir / "work" / SPARES_DIR)):
+        sizes -= Counter({_CATEGORIES["work"][0]: spare_bytes})
+        sizes[SPARE_COPIES], limit_texts[SPARE_COPIES] = spare_bytes, "what other files leave of the `keep` setting"
     return [PartView(name, size, limit_texts[name]) for name, size in sizes.most_common()]

@@ -12,6 +12,7 @@ from coterie.ports.blobs import StoredBlob
 from coterie.ports.events import Store
 from coterie.retention.eviction import RetentionLimits
 from coterie.retention.gc_roots import find_required_blobs
+from coterie.runner.spares import Spares
 from coterie.system.wall_clock import unix_ms
 from coterie_protocols.encoding import Cid
 from coterie_protocols.replica.replica import Replica
@@ -27,6 +28,8 @@ stored names.
 """
 RETAIN: Final = "stay"
 PRUNE: Final = "go"
+SPARES_FREE_SHARE: Final = 0.25
+"""The share of the free space that spare copies may use, whatever the limits. Jobs need the rest."""
 
 log = structlog.get_logger(__name__)
 
@@ -88,6 +91,9 @@ class Inventory:
     legacy_bytes: int = 0
     """The size of the data left by an earlier release, which is retained until the owner opts in to retention."""
     started_ms: int = field(default_factory=unix_ms)
+    spares: Spares | None = None
+    """The spare copies of a running daemon."""
+    _evictable_bytes: int = 0
 
     async def scan(self) -> BlobListing:
         """List and classify the stored blobs. May raise UserError."""
@@ -101,14 +107,24 @@ class Inventory:
         sources, idle = self.sources(), [blob for blob in stored if blob.cid not in needed]
         evictable = [blob for blob in idle if blob.cid not in sources]
         self.stored_bytes = sum(blob.bytes for blob in stored)
+        self._evictable_bytes = sum(blob.bytes for blob in evictable)
         legacy_cutoff_ms = self.get_legacy_cutoff_ms()
         runs_bytes = self.clock_bytes() if self.store.get_metadata(LEGACY_RUNS_KEY) == RETAIN else 0
         self.legacy_bytes = runs_bytes + sum(blob.bytes for blob in evictable if blob.used_ms < legacy_cutoff_ms)
         return BlobListing(stored, evictable, idle)
 
     def compute_limits(self, evictable: Iterable[StoredBlob]) -> RetentionLimits:
-        """Return the retention limits, counting the space used by evictable blobs as available."""
-        return self.limits(self.free_bytes() + sum(blob.bytes for blob in evictable))
+        """Return the retention limits, counting the space used by evictable blobs and spare copies as available."""
+        return self.limits(self._measure_available() + sum(blob.bytes for blob in evictable))
+
+    def compute_spare_bytes_max(self) -> int:
+        """Return the space for spare copies: what the blobs of the last scan leave of the size limit."""
+        available = self._measure_available()
+        bytes_max, share = self.limits(available + self._evictable_bytes).bytes_max, int(available * SPARES_FREE_SHARE)
+        return share if bytes_max is None else max(0, min(share, bytes_max - self._evictable_bytes))
+
+    def _measure_available(self) -> int:
+        return self.free_bytes() + (self.spares.size_bytes if self.spares else 0)
 
     def get_cache_blobs(self) -> set[Cid]:
         """Return the blobs that are used only as caches."""

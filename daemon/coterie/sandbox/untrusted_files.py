@@ -16,6 +16,8 @@ from coterie.sandbox.processes.users import read_subordinate_ids
 
 SMALL_TREE_ENTRIES: Final = 1000
 """Trees with fewer entries than this are faster to remove in this process than with a subprocess."""
+SMALL_TREE_BYTES: Final = 256 * 1024**2
+"""Freeing more space than this takes a noticeable time, however few files there are."""
 
 _SOURCE_ROOT: Final = str(Path(__file__).parents[2])
 _RECLAIM_SCRIPT: Final = """
@@ -45,16 +47,17 @@ def remove_tree(root: Path) -> None:
 
 
 def is_small_tree(root: Path) -> bool:
-    """Return whether the tree has fewer than SMALL_TREE_ENTRIES entries."""
-    count, pending = 0, [str(root)]
+    """Return whether the tree has fewer than SMALL_TREE_ENTRIES entries and SMALL_TREE_BYTES bytes."""
+    count, size, pending = 0, 0, [str(root)]
     while pending:
         try:
             with os.scandir(pending.pop()) as scan:
                 entries = list(islice(scan, SMALL_TREE_ENTRIES))
+                size += sum(entry.stat(follow_symlinks=False).st_size for entry in entries)
         except OSError:
             return False  # unreadable, or the path is too long
         count += len(entries)
-        if count >= SMALL_TREE_ENTRIES:
+        if count >= SMALL_TREE_ENTRIES or size >= SMALL_TREE_BYTES:
             return False
         pending += [entry.path for entry in entries if entry.is_dir(follow_symlinks=False)]
     return True

@@ -8,9 +8,11 @@ from trio.testing import MockClock
 
 from coterie.cluster.runs.missing_blobs import FileGone
 from coterie.retention.collector import BlobCollector
-from coterie.retention.disk import USER_BLOBS, DiskService
+from coterie.retention.disk import SPARE_COPIES, USER_BLOBS, DiskService
 from coterie.retention.eviction import DAY_MS, GRACE_PERIOD_MS, ClockJumpDetector, RetentionLimits
 from coterie.retention.inventory import LEGACY_RUNS_KEY, RETAIN, Inventory
+from coterie.runner.spares import Recipe, SpareKey, Spares
+from coterie.sandbox.isolation.isolation import NOT_CONFINED, Isolation
 from coterie.system.wall_clock import unix_ms
 from coterie_protocols.clock.ops import RunId
 from coterie_protocols.encoding import Cid
@@ -251,3 +253,28 @@ async def test_usage_is_broken_down_by_category_and_workflow(
     assert parts["logs"].files == 3
     assert parts["logs"].bound == "30 days"
     assert [entry.workflow for entry in usage.workflows] == ["ci"]
+
+
+async def test_spare_copies_are_shown_and_evicted_first(harness: RetentionHarness, tmp_path: Path) -> None:
+    spares = harness.inventory.spares = Spares(tmp_path / "work")
+    await harness.collect(days=0)
+    blob, size = harness.node.blobs.put(os.urandom(100_000)), 1_000_000
+    for name in ("oldest", "older", "newer", "newest"):
+        (directory := spares.directory / name).mkdir(parents=True)
+        (directory / "file").write_bytes(os.urandom(size))
+        spares.request(key := SpareKey("checkout", name), Recipe("", blob, {}), Isolation(NOT_CONFINED), "job")
+        spares.publish(key, directory, size)
+    parts = {part.name: part.bytes for part in (await harness.disk.measure_usage()).parts}
+    assert parts[SPARE_COPIES] >= 4 * size > 10 * parts.get("running jobs", 0)
+
+    harness.limits = RetentionLimits(30.0, 4 * size)
+    await harness.collect(days=1)
+    assert sorted(os.listdir(spares.directory)) == ["newer", "newest", "older"]
+    planned = await harness.disk.free(size, dry_run=True)
+    assert [(gone.files, gone.bytes) for gone in planned.gone] == [(1, size)]
+    assert await harness.disk.free(size, dry_run=False) == planned
+    assert sorted(os.listdir(spares.directory)) == ["newer", "newest"]
+    assert blob in harness.list_blobs()
+
+    await harness.collect(days=40)
+    assert not os.listdir(spares.directory)

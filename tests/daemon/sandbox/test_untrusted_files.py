@@ -10,7 +10,7 @@ import trio
 
 from coterie.runner.jobs.job_runner import RunnerSettings
 from coterie.sandbox.isolation.isolation import IsolationSettings
-from coterie.sandbox.untrusted_files import SMALL_TREE_ENTRIES, is_small_tree, remove_tree
+from coterie.sandbox.untrusted_files import SMALL_TREE_BYTES, SMALL_TREE_ENTRIES, is_small_tree, remove_tree
 from coterie.system.wall_clock import unix_ms
 from support.runner_harness import SHORT_GRACE, RunnerHarness
 from support.tools import run_privileged
@@ -42,6 +42,12 @@ def test_removes_a_deeply_nested_tree(tree: Path) -> None:
     subprocess.run([sys.executable, "-c", script], cwd=tree, check=True)
     remove_tree(tree)
     assert not tree.exists()
+
+
+def test_a_tree_with_one_huge_file_is_not_small(tree: Path) -> None:
+    with (tree / "huge").open("wb") as file:
+        file.truncate(SMALL_TREE_BYTES)
+    assert not is_small_tree(tree)
 
 
 def test_removes_a_large_tree(tree: Path) -> None:

@@ -34,6 +34,7 @@ def build_call(step: StepContext, inputs: Mapping[str, str], in_container: bool 
         withholds_mirrors=job.resources.actions.sources.has_withheld,
         runner_dir=job.resources.actions.sources.runner_dir,
         attempt=job.config.task.attempt,
+        spares=job.resources.spares,
         on_checkout=step.debugger.record_checkout if step.debugger else None,
         job_status=job.progress,
         outputs=effects.outputs,

@@ -12,6 +12,7 @@ from typing import Literal, Protocol
 from coterie.ports.tasks import ArtifactStore
 from coterie.runner.files.exchange import ExchangeDirectory
 from coterie.runner.output.masks import Masker
+from coterie.runner.spares import JobSpares
 from coterie.sandbox.isolation.job_processes import CommandOutput, Exit, JobCommand, JobProcesses
 from coterie.sandbox.workspace import Workspace
 from coterie_protocols.workflow.model import Json, Submission
@@ -63,6 +64,7 @@ class ActionCall:
     withholds_mirrors: bool = False
     runner_dir: Path | None = None
     attempt: int = 1
+    spares: JobSpares | None = None
     on_checkout: "Callable[[ActionCall, str], Awaitable[None]] | None" = None
     """Called with the directory in which the run's source tree has been checked out."""
     container: ActionContainer | None = None

@@ -21,6 +21,7 @@ from coterie.runner.built_in.action import (
 )
 from coterie.runner.built_in.container_runtime import find_archiver
 from coterie.runner.built_in.helper_process import copy_to_job, generate_file_name, get_response_int, run_helper
+from coterie.runner.built_in.spare_copies import confirm_use, request_cache, take_cache
 from coterie.runner.caches import (
     check_keys,
     compute_cache_version,
@@ -36,7 +37,7 @@ from coterie_protocols.encoding import Cid
 from coterie_protocols.errors import UserError
 from coterie_protocols.workflow.expressions import ExpressionError
 
-_KEY_STATE, _MATCHED_STATE = "CACHE_KEY", "CACHE_RESULT"
+_KEY_STATE, _MATCHED_STATE, _BLOB_STATE = "CACHE_KEY", "CACHE_RESULT", "CACHE_BLOB"
 
 
 async def _restore(call: ActionCall) -> None:
@@ -76,19 +77,35 @@ async def _restore_best_match(call: ActionCall, keys: Sequence[str], version: st
             call.write(f"Cache found and can be restored from key: {cache.key}")
             return cache
         try:
-            blob = await call.store.fetch(cache.blob)
-        except UserError as error:
-            call.write(f"Cache {cache.key} is no longer available: {error.message}")
-            continue
-        try:
-            archive, patterns = await copy_to_job(call, blob, "cache"), "\n".join(get_multiline_input(call, "path"))
-            await run_helper(call, "cache.unpack", archive=archive, compression=compression, patterns=patterns)
+            if not await _unpack(call, cache, compression):
+                continue
         except (ActionFailed, UserError) as error:
             call.warn(f"Failed to restore: {error}")
             return None
         call.write(f"Cache restored from key: {cache.key} ({cache.size_bytes} B)")
+        request_cache(call, cache, compression)
+        call.state[_BLOB_STATE] = cache.blob
         return cache
     return None
+
+
+async def _unpack(call: ActionCall, cache: Cache, compression: str) -> bool:
+    """Put a cache's files in place. Return False if no member has it. Raise ActionFailed or UserError on failure."""
+    patterns = "\n".join(get_multiline_input(call, "path"))
+    if taken := take_cache(call, cache):
+        response = await run_helper(
+            call, "spare_cache", spare=taken.argument, patterns=patterns, in_container=call.container is not None
+        )
+        if await confirm_use(call, taken, response):
+            return True
+    try:
+        blob = await call.store.fetch(cache.blob)
+    except UserError as error:
+        call.write(f"Cache {cache.key} is no longer available: {error.message}")
+        return False
+    archive = await copy_to_job(call, blob, "cache")
+    await run_helper(call, "cache.unpack", archive=archive, compression=compression, patterns=patterns)
+    return True
 
 
 async def _save_post_job(call: ActionCall) -> None:
@@ -135,7 +152,8 @@ async def _pack(call: ActionCall, key: str) -> bool:
         )
     with call.exchange.consume(archive_name) as file:
         blob = await trio.to_thread.run_sync(call.store.put_file, file)
-        call.store.add_cache(Cache(key, version, scope, blob, file.stat().st_size))
+        call.store.add_cache(cache := Cache(key, version, scope, blob, file.stat().st_size))
+    request_cache(call, cache, compression, call.state.get(_BLOB_STATE, ""))
     call.write(f"Cache saved with key: {key}")
     return True
 

@@ -22,6 +22,7 @@ from coterie.runner.built_in.action import (
 )
 from coterie.runner.built_in.fork_checkout import find_approved_target, selects_dependabot, selects_fork
 from coterie.runner.built_in.helper_process import copy_to_job, generate_file_name, run_helper
+from coterie.runner.built_in.spare_copies import confirm_use, request_checkout, take_checkout
 from coterie.runner.job_helpers.git_program import KEY_VARIABLE, TOKEN_VARIABLE
 from coterie.runner.jobs.contexts import REMOTE_VARIABLE
 from coterie.source.git.git_view import git_view
@@ -64,6 +65,8 @@ async def _check_out(call: ActionCall) -> None:
         }
         options["run_ref"] = "" if is_fetched or not call.github.get("sha") else call.github.get("ref") or ""
     response = await _run_checkout(call, directory, archive, url, options)
+    if is_run_repository:
+        request_checkout(call)
     call.outputs["commit"] = str(response.get("commit") or "")
     is_source_tree = is_run_repository and (not options["ref"] or call.outputs["commit"] == call.github.get("sha"))
     if is_source_tree and call.on_checkout is not None:
@@ -78,11 +81,11 @@ async def _run_checkout(
     """Run the helper. If a job container lacks the programs, use the machine's and copy the result into it."""
     env = {TOKEN_VARIABLE: _select_token(call, url), KEY_VARIABLE: get_input(call, "ssh-key")}
     if call.container is None or not (reason := await _explain_missing_git(call, options)):
-        return await run_helper(call, "checkout", env, directory=directory, archive=archive, url=url, inputs=options)
+        return await _run_with_spare(call, env, options, directory=directory, archive=archive, url=url)
     call.write(f"Using the machine's git, because {reason}.")
     host, staging_dir = call.on_host(), call.exchange.get_path(generate_file_name("checkout"))
     inputs: dict[str, Json] = {**options, "staged": True}
-    response = await run_helper(host, "checkout", env, directory=staging_dir, archive=archive, url=url, inputs=inputs)
+    response = await _run_with_spare(host, env, inputs, directory=staging_dir, archive=archive, url=url)
     await run_helper(
         call,
         "container_checkout.copy",
@@ -92,6 +95,18 @@ async def _run_checkout(
         safe=options["safe"],
     )
     await run_helper(host, "container_checkout.remove", directory=staging_dir)
+    return response
+
+
+async def _run_with_spare(
+    call: ActionCall, env: dict[str, str], inputs: dict[str, Json], **request: Json
+) -> dict[str, Json]:
+    taken = take_checkout(call) if inputs.get("own") else None
+    response = await run_helper(
+        call, "checkout", env, inputs=inputs, spare=taken.argument if taken else None, **request
+    )
+    if taken:
+        await confirm_use(call, taken, response)
     return response
 
 

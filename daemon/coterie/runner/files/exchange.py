@@ -100,6 +100,14 @@ class ExchangeDirectory:
                 checkpoint()
                 out.write(chunk)
 
+    def move_in(self, directory: Path, name: str) -> bool:
+        """Move a directory of the daemon here, and return whether that worked. A symlink at `name` is not followed."""
+        try:
+            os.rename(directory, name, dst_dir_fd=self._dir_fd)
+        except OSError:
+            return False
+        return True
+
     @contextmanager
     def consume(self, name: str) -> Generator[Path]:
         """Yield a path to the file that a step left at `name`, and delete the file on exit.

@@ -7,6 +7,7 @@ packages/cache/src/internal/{tar,cacheUtils}.ts.
 import os
 import re
 import tempfile
+from collections.abc import Callable, Iterable
 from contextlib import closing
 from functools import cache
 from pathlib import Path
@@ -19,7 +20,7 @@ from coterie.sandbox.hosted_paths import HOSTED_HOME
 from coterie.sandbox.untrusted_files import remove_tree
 from coterie_protocols.errors import UserError
 
-_ARCHIVED_HOME: Final = "../home/"
+ARCHIVED_HOME: Final = "../home/"
 """The name of HOME in archives: its path relative to a workspace without fixed paths.
 
 Jobs with fixed paths use the same name, so that machines with different isolation levels can share caches.
@@ -60,24 +61,28 @@ def pack(patterns: str, out: str, compression: str) -> dict[str, int]:
         manifest.write(b"\0".join(map(os.fsencode, paths)))
         manifest.flush()
         manifest_options = ("--null", "--verbatim-files-from", f"--files-from={manifest.name}")
-        create_archive(out, compression, ("--posix", *_rename_members(_get_home(), _ARCHIVED_HOME), *manifest_options))
+        create_archive(out, compression, ("--posix", *_rename_members(_get_home(), ARCHIVED_HOME), *manifest_options))
     return {"paths": len(paths)}
 
 
-def unpack(archive: str, compression: str, patterns: str) -> dict[str, int]:
+def unpack(
+    archive: str, compression: str, patterns: str, observe: Callable[[TarMember], None] = lambda _: None
+) -> dict[str, int]:
     """Extract the archive, overwriting existing files, and delete it. Raise UserError on failure.
 
     One tar process lists the members while another extracts those that have passed the checks. Until all members have
     passed, only new paths are written, and they are removed on failure. A rejected archive therefore leaves no files.
+    `observe` is called with each member, and can reject it too.
     """
     checker, new_paths = _MemberChecker(_parse_patterns(patterns)), set[str]()
     try:
         with (
-            start_extraction(archive, compression, _rename_members(_ARCHIVED_HOME, _get_home())) as extraction,
+            start_extraction(archive, compression, _rename_members(ARCHIVED_HOME, _get_home())) as extraction,
             closing(list_members(archive, compression)) as members,
         ):
             overwrites = False
             for member in members:
+                observe(member)
                 path = checker.check(member)
                 if not overwrites and (root := checker.find_new_root(path)):
                     new_paths.add(root)
@@ -91,6 +96,12 @@ def unpack(archive: str, compression: str, patterns: str) -> dict[str, int]:
     finally:
         os.unlink(archive)
     return {}
+
+
+def locate_members(names: Iterable[str], patterns: str) -> list[str]:
+    """Return the paths to which members would be extracted. Raise UserError if `patterns` do not allow one."""
+    checker = _MemberChecker(_parse_patterns(patterns))
+    return [checker.check(TarMember(0, "-", name, "")) for name in names]
 
 
 def _remove(path: Path) -> None:
@@ -125,8 +136,8 @@ class _MemberChecker:
     def _check_name(self, name: str, member: TarMember) -> str:
         if ".." in name.lstrip("./").split("/"):  # after a symlink, `..` could lead anywhere
             raise UserError(f"cache member {name!r} escapes its directory")
-        if self._home and name.startswith(_ARCHIVED_HOME):
-            name = self._home + name.removeprefix(_ARCHIVED_HOME)
+        if self._home and name.startswith(ARCHIVED_HOME):
+            name = self._home + name.removeprefix(ARCHIVED_HOME)
         path = os.path.normpath(f"/{name.lstrip('/')}" if name.startswith("/") else f"{self._workspace}/{name}")
         if not self._is_allowed(path):
             raise UserError(f"cache member {member.name!r} is outside the cache's paths")

@@ -30,6 +30,8 @@ from coterie.runner.job_helpers.git_program import (
 )
 from coterie.runner.job_helpers.large_files import check_out_large_files
 from coterie.runner.job_helpers.simulated_refs import add_unpushed_refs, simulate_ref
+from coterie.runner.job_helpers.spare_checkout import SpareCheckout
+from coterie.runner.job_helpers.spare_files import Unsuitable
 from coterie.runner.job_helpers.submitted_source import (
     check_out_submodules,
     compute_depth_to_remote,
@@ -80,16 +82,24 @@ class _CheckoutOptions:
     """`github.ref` of a simulated event. It can be a ref that exists neither in the archive nor on the remote."""
     staged: bool = False
     """Whether the checkout will be copied for another user, who may have an older git."""
+    spare: SpareCheckout | None = None
 
 
-def run(directory: str, archive: str, url: str, inputs: dict[str, Any]) -> dict[str, str]:
+def run(
+    directory: str, archive: str, url: str, inputs: dict[str, Any], spare: dict[str, Any] | None = None
+) -> dict[str, str | bool]:
     """Check out into `directory` and return the `commit` and its `branch`. Raise UserError on failure.
 
     `archive` holds the submitted tree or a locally mirrored repository. If it is empty, `url` is fetched instead.
+    `spare` is a spare copy of a similar archive.
     """
     options, dest = _CheckoutOptions(**inputs), Path(directory)
     if options.staged:
         os.umask(0o022)
+    try:
+        options = replace(options, spare=SpareCheckout(spare, os.stat(archive).st_mtime_ns)) if spare else options
+    except Unsuitable as error:
+        log_line(f"The spare copy of the files is not used: {error}")
     if not archive and shutil.which("git") is None:
         raise UserError("git is not installed")
     with ignore_machine_configuration():
@@ -98,10 +108,12 @@ def run(directory: str, archive: str, url: str, inputs: dict[str, Any]) -> dict[
                 _check_out_archive(Path(archive), dest, options) if archive else _check_out_remote(dest, url, options)
             )
         finally:
+            if options.spare:
+                options.spare.remove()
             if not options.persist and (dest / ".git" / "config").exists() and shutil.which("git"):
                 _remove_tokens(Git(dest), options)
         branch = Git(dest).query("symbolic-ref", "--quiet", "HEAD") if commit and not options.own else ""
-    return {"commit": commit, "branch": branch}
+    return {"commit": commit, "branch": branch, "used_spare": options.spare is not None}
 
 
 def _remove_tokens(git: Git, options: _CheckoutOptions) -> None:
@@ -167,7 +179,7 @@ def prepare_directory(dest: Path, clean: bool) -> None:
 def _check_out_submitted(archive: Path, dest: Path, pack: Path, facts: HistoryFacts, options: _CheckoutOptions) -> str:
     prepare_directory(dest, options.clean)
     git = _init(dest, facts.commit, facts.origin, options)
-    import_pack(git, pack, facts.shallow)
+    import_pack(git, pack, facts.shallow, options.spare.index_pack if options.spare else None)
     facts, unpushed = simulate_ref(git, facts, options.run_ref) if options.own and not options.fetched else (facts, {})
     if options.own and options.ref and facts.origin and (target := _find_newer_target(git, facts, options)):
         (dest / ".git" / "shallow").unlink(missing_ok=True)
@@ -204,7 +216,8 @@ def _write_submitted_files(
     git: Git, archive: Path, refs: dict[str, str], facts: HistoryFacts, options: _CheckoutOptions
 ) -> None:
     if FILES in refs:
-        write_files(git, refs[FILES])
+        if not (options.spare and options.spare.write_files(git, refs[FILES])):
+            write_files(git, refs[FILES])
         with authorize_submodules(git) if options.submodules else nullcontext():
             missing = check_out_submodules(git, refs, facts.shallow, options.depth, options.submodules)
             if missing and options.submodules:

@@ -22,6 +22,26 @@ _ACCESS_SETTINGS: Final = (
     *("lfs.customtransfer.", "lfs.standalonetransferagent"),
 )
 """The prefixes of the system settings that still apply, because a machine may need them to reach a remote."""
+_NEUTRAL_SETTINGS: Final = (
+    *_ACCESS_SETTINGS,
+    *("advice.", "alias.", "branch.", "color.", "gc.", "init.defaultbranch", "lfs.", "remote.", "user."),
+    *("core.repositoryformatversion=0", "core.filemode=true", "core.bare=false", "core.logallrefupdates"),
+)
+_NEUTRAL_VARIABLES: Final = (
+    *("GIT_CONFIG_", "GIT_ATTR_NOSYSTEM", "GIT_LFS_", "GIT_SSH", "GIT_SSL_", "GIT_TERMINAL_PROMPT"),
+    *("GIT_AUTHOR_", "GIT_COMMITTER_"),
+)
+
+
+def has_default_file_settings(git: Git) -> bool:
+    """Return whether a new repository has only settings that are known not to affect its files or its index."""
+    settings = (entry.replace("\n", "=") for entry in git.run("config", "--list", "--null").split("\0")[:-1])
+    attributes = Path(os.environ.get("XDG_CONFIG_HOME") or Path.home() / ".config", "git", "attributes")
+    return (
+        all(setting.startswith(_NEUTRAL_SETTINGS) for setting in settings)
+        and all(name.startswith(_NEUTRAL_VARIABLES) for name in os.environ if name.startswith("GIT_"))
+        and not attributes.exists()
+    )
 
 
 @contextmanager

@@ -31,7 +31,7 @@ class Git:
 
     directory: Path
 
-    def run(self, *arguments: str, stdin: str = "") -> str:
+    def run(self, *arguments: str, stdin: str | bytes = "") -> str:
         """Run git and return its output. Raise UserError with git's error message on failure."""
         command = ["git", "-C", str(self.directory), *arguments]
         env = {**os.environ, **_NO_PROMPT_ENV}

@@ -5,7 +5,7 @@ Source: actions/checkout, src/{ref-helper,git-command-manager}.ts; gitrepository
 
 import os
 import shutil
-from collections.abc import Iterable, Iterator, Mapping
+from collections.abc import Callable, Iterable, Iterator, Mapping
 from pathlib import Path
 from typing import Final
 
@@ -35,11 +35,15 @@ def init(git: Git, commit: str) -> None:
     git.run("config", "gc.auto", "0")
 
 
-def import_pack(git: Git, pack: Path, shallow: Iterable[str]) -> None:
-    """Import the submitted objects into a new repository. `shallow` lists the commits whose parents were omitted."""
+def import_pack(git: Git, pack: Path, shallow: Iterable[str], index: Callable[[Path], bool] | None = None) -> None:
+    """Import the submitted objects into a new repository. `shallow` lists the commits whose parents were omitted.
+
+    `index` tries to write the pack's index more quickly than git.
+    """
     pack_path = _get_pack_dir(git) / f"{_PACK}.pack"
     shutil.move(pack, pack_path)
-    git.run("index-pack", str(pack_path))
+    if index is None or not index(pack_path):
+        git.run("index-pack", str(pack_path))
     _write_shallow(git, shallow)
 
 

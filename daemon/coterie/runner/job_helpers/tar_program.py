@@ -26,9 +26,9 @@ _LIST_OPTIONS: Final = (
     "--utc",
 )
 _LINE: Final = re.compile(
-    rb"block (\d+): (.)\S+ +\S+ +\S+ +\S+ +\S+ +((?:[^ \\\n]++|\\.)++)(?: (?:->|link to) (.*))?\n", re.DOTALL
+    rb"block (\d+): (.)(\S+) +(\S+) +\S+ +\S+ +\S+ +((?:[^ \\\n]++|\\.)++)(?: (?:->|link to) (.*))?\n", re.DOTALL
 )
-"""A line of the listing: position, type, owner, size, date, time and name. Spaces in names are escaped."""
+"""A line of the listing: position, type, mode, owner, size, date, time and name. Spaces in names are escaped."""
 _END_LINE: Final = re.compile(rb"block \d+: \*\* (?:Block of NULs|End of File) \*\*\n")
 _ESCAPED: Final = re.compile(rb"\\([0-7]{3}|.)", re.DOTALL)
 _ESCAPE_LETTERS: Final = {b"a": b"\a", b"b": b"\b", b"f": b"\f", b"n": b"\n", b"r": b"\r", b"t": b"\t", b"v": b"\v"}
@@ -37,13 +37,16 @@ _ESCAPE_LETTERS: Final = {b"a": b"\a", b"b": b"\b", b"f": b"\f", b"n": b"\n", b"
 class TarMember(NamedTuple):
     """A member of an archive. `kind` is its type as in `ls -l`, or `h` for a hard link.
 
-    `offset` is the position of its header in the decompressed archive.
+    `offset` is the position of its header in the decompressed archive. `mode` is like `rwxr-xr-x`, and `owner` is
+    `UID/GID`.
     """
 
     offset: int
     kind: str
     name: str
     target: str
+    mode: str = ""
+    owner: str = ""
 
 
 def create_archive(archive: str, compression: str, options: Sequence[str]) -> None:
@@ -62,8 +65,9 @@ def list_members(archive: str, compression: str) -> Generator[TarMember]:
         assert tar.stdout is not None
         for line in tar.stdout:
             if match := _LINE.fullmatch(line):
-                block, kind, name, target = match.groups(b"")
-                yield TarMember(int(block) * _BLOCK_BYTES, kind.decode("latin-1"), _unescape(name), _unescape(target))
+                block, kind, mode, owner, name, target = match.groups(b"")
+                offset, names = int(block) * _BLOCK_BYTES, (_unescape(name), _unescape(target))
+                yield TarMember(offset, kind.decode("latin-1"), *names, mode.decode("latin-1"), owner.decode("latin-1"))
             elif not _END_LINE.fullmatch(line):
                 raise UserError(f"unexpected member in the archive: {os.fsdecode(line.rstrip())!r}")
 

@@ -71,6 +71,8 @@ class JobAttempt:
     """The names of the people or members that asked for the run."""
     triggering_actor: str = ""
     """The login of the person who asked for this rerun or dispatch."""
+    source: Cid | None = None
+    """The blob of the source tree."""
 
     @classmethod
     def from_task(cls, task: "StartTask", requesters: str = "") -> "JobAttempt":
@@ -79,6 +81,7 @@ class JobAttempt:
             task=task.task,
             attempt=task.attempt,
             claim=task.claim,
+            source=task.source,
             needs=task.needs,
             ancestors=task.ancestors,
             run_attempt=task.run_attempt,

@@ -27,7 +27,6 @@ from coterie.runner.jobs.contexts import (
     NEEDS_FILE,
     JobAttempt,
     JobConfig,
-    build_condition_contexts,
     build_needs_context,
 )
 from coterie.runner.jobs.engine_setup import ImageAccess, prepare_engine
@@ -43,7 +42,7 @@ from coterie.runner.jobs.task_access import grant_task_access
 from coterie.runner.jobs.tool_cache import link_tool_caches
 from coterie.runner.output.masks import MaskedLog
 from coterie.runner.output.step_records import StepResult, ignore_step_result
-from coterie.runner.steps.conditions import build_needs_functions, decide_step
+from coterie.runner.spares import Spares
 from coterie.runner.steps.step_use import JobStepFailed
 from coterie.sandbox.gpu_pool import GpuAccess, GpuPool
 from coterie.sandbox.isolation.control_groups import ControlGroups, find_control_groups
@@ -57,13 +56,12 @@ from coterie.sandbox.kill_switch import KillSwitch
 from coterie.sandbox.processes.tracking import kill_orphans, make_tracking_prefix
 from coterie.sandbox.workspace import Workspace, WorkspaceCleaner, Workspaces, link_repository_name, make_workspace
 from coterie.system.disk import compute_default_job_disk, translate_disk_errors
-from coterie_protocols.names import OFFLINE_LABEL, Status, qualify_name
+from coterie_protocols.names import OFFLINE_LABEL
 from coterie_protocols.policy import ALLOW_ALL, Policy
 from coterie_protocols.resources import parse_request
-from coterie_protocols.results import format_timeout, format_unmet_need
-from coterie_protocols.workflow.expressions import ExpressionError
+from coterie_protocols.results import format_timeout
 from coterie_protocols.workflow.job_access import FULL_CACHE_ACCESS, CacheAccess
-from coterie_protocols.workflow.job_authority import SHADOW_CONDITION, SHADOW_REASON, get_planned_authority
+from coterie_protocols.workflow.job_authority import get_planned_authority
 from coterie_protocols.workflow.model import PlannedJob, Submission
 from coterie_protocols.workflow.secret_validation import TOKEN_NAME
 from coterie_protocols.workflow.token_permissions import may_request_identity, names_identity
@@ -164,6 +162,7 @@ class JobRunner:
         self.supervisors = Supervisors(self.tracking, settings.niceness)
         self.engines = EngineProvider(settings.containers)
         self._sandboxes = Sandboxes(work_dir, self.supervisors, probe_cache)
+        self.spares = Spares(work_dir)
         self._gpus = GpuPool()
         self._expects_more_jobs = False
         self._env = build_base_environment(settings.env)
@@ -224,7 +223,7 @@ class JobRunner:
         Raise DiskFailed on disk errors, and DeniedByPolicy if the job needs a sandbox that this machine lacks.
         """
         isolation = await self._sandboxes.select_isolation(self.settings, request.config.submission)
-        with self._workspaces.allocate() as workspace:
+        with self._workspaces.allocate() as workspace, self.spares.suspend_preparation():
             if isolation.level == "bwrap" and request.job.container is None:  # a container has its own fixed paths
                 workspace = workspace.with_fixed_paths(request.config.submission.git.repository)
             return await self._run_in_workspace(replace(request, config=replace(request.config, workspace=workspace)))
@@ -378,6 +377,7 @@ class JobRunner:
                     gateway=gateway,
                     debugger=request.debugger,
                     is_strict=is_strict,
+                    spares=self.spares.for_job(config, request.job.id, isolation, request.cache_access),
                 )
                 try:
                     outcome = await JobRun(config, request.job, tools, settings.limits).run()
@@ -463,27 +463,6 @@ def _open_toolkit_service(
         is_secret=config.masker.reveals_secret,
         address=reachable_address(level),
     ).open()
-
-
-def evaluate_job_condition(config: JobConfig, job: PlannedJob, prefix: str, cancelled: bool) -> JobOutcome | None:
-    """Evaluate a job's `if`. Return None if the job should run, otherwise its outcome.
-
-    `prefix` starts the job IDs of the job's workflow, and `cancelled` indicates whether the run has been cancelled.
-    """
-    if job.if_ == SHADOW_CONDITION:
-        return JobOutcome("skipped", SHADOW_REASON)
-    needs = config.task.needs
-    results: dict[str, Status] = {**config.task.ancestors, **{key: need.result for key, need in needs.items()}}
-    try:
-        decision = decide_step(
-            job.if_, build_condition_contexts(config, job.job), build_needs_functions(results, cancelled)
-        )
-    except ExpressionError as error:
-        return JobOutcome("failure", f"if: {error}")
-    if decision.holds:
-        return None
-    unmet = None if job.if_ else next((key for key in (*needs, *results) if results[key] != "success"), None)
-    return JobOutcome("skipped", decision.reason if unmet is None else format_unmet_need(qualify_name(prefix, unmet)))
 
 
 def _select_added(env: Mapping[str, str]) -> dict[str, str]:

@@ -27,6 +27,7 @@ from coterie.runner.output.problem_matchers import ProblemMatchers
 from coterie.runner.output.step_lines import StepLines
 from coterie.runner.output.step_records import StepResult, ignore_step_result
 from coterie.runner.reports.search import ReportSearch
+from coterie.runner.spares import JobSpares
 from coterie.runner.steps.attestation_subjects import AttestationSubjects
 from coterie.runner.steps.background_steps import BackgroundSteps
 from coterie.runner.steps.conditions import Progress, build_status_functions
@@ -71,6 +72,7 @@ class JobResources:
     gateway: "Gateway | None" = None
     debugger: "Debugger | None" = None
     is_strict: bool = False
+    spares: JobSpares | None = None
 
 
 class JobRuntimeState:

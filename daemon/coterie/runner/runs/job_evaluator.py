@@ -7,15 +7,17 @@ from typing import cast
 
 from coterie.runner.jobs.contexts import JobAttempt, JobConfig, build_condition_contexts, build_needs_context
 from coterie.runner.jobs.job import JobOutcome
-from coterie.runner.jobs.job_runner import JobRunner, evaluate_job_condition
+from coterie.runner.jobs.job_runner import JobRunner
 from coterie.runner.runs.run_machine import NOT_SELECTED
 from coterie.runner.runs.workflow_instance import WorkflowInstance
+from coterie.runner.steps.conditions import build_needs_functions, decide_step
 from coterie_protocols.errors import UserError
-from coterie_protocols.names import CALL_SEPARATOR
-from coterie_protocols.results import NO_MACHINE, WITHHELD
+from coterie_protocols.names import CALL_SEPARATOR, Status, qualify_name
+from coterie_protocols.results import NO_MACHINE, WITHHELD, format_unmet_need
 from coterie_protocols.workflow.cleanup_jobs import may_run_after_cancellation
 from coterie_protocols.workflow.deferred_jobs import evaluate_call_arguments, expand_job, plan_call
 from coterie_protocols.workflow.expressions import ExpressionError, interpolate
+from coterie_protocols.workflow.job_authority import SHADOW_CONDITION, SHADOW_REASON
 from coterie_protocols.workflow.model import Json, PlannedJob
 from coterie_protocols.workflow.run_options import lacks_platform, matches_matrix
 from coterie_protocols.workflow.static_contexts import build_strategy_context
@@ -34,7 +36,7 @@ class JobEvaluator:
             config, results = self._build_config(workflow, job, job.id), workflow.get_condition_results(job)
             needs = {need: results[need] for need in job.needs_jobs}
             task = replace(config.task, needs=needs, ancestors={key: need.result for key, need in results.items()})
-            evaluate = partial(evaluate_job_condition, replace(config, task=task), job, workflow.prefix)
+            evaluate = partial(_evaluate_job_condition, replace(config, task=task), job, workflow.prefix)
             if outcome := evaluate(workflow.cancelled is not None):
                 has_failure = any(need.result == "failure" for need in results.values())
                 # A job that would have run without the cancellation counts as cancelled, as one that was queued does.
@@ -101,3 +103,24 @@ def _build_call_contexts(config: JobConfig, job: PlannedJob) -> dict[str, Json]:
     contexts["matrix"] = cast(Json, dict(job.matrix)) if job.matrix else None
     contexts["strategy"] = build_strategy_context(job.strategy)
     return contexts
+
+
+def _evaluate_job_condition(config: JobConfig, job: PlannedJob, prefix: str, cancelled: bool) -> JobOutcome | None:
+    """Evaluate a job's `if`. Return None if the job should run, otherwise its outcome.
+
+    `prefix` starts the job IDs of the job's workflow, and `cancelled` indicates whether the run has been cancelled.
+    """
+    if job.if_ == SHADOW_CONDITION:
+        return JobOutcome("skipped", SHADOW_REASON)
+    needs = config.task.needs
+    results: dict[str, Status] = {**config.task.ancestors, **{key: need.result for key, need in needs.items()}}
+    try:
+        decision = decide_step(
+            job.if_, build_condition_contexts(config, job.job), build_needs_functions(results, cancelled)
+        )
+    except ExpressionError as error:
+        return JobOutcome("failure", f"if: {error}")
+    if decision.holds:
+        return None
+    unmet = None if job.if_ else next((key for key in (*needs, *results) if results[key] != "success"), None)
+    return JobOutcome("skipped", decision.reason if unmet is None else format_unmet_need(qualify_name(prefix, unmet)))

@@ -1,0 +1,105 @@
+"""Speeds up a checkout with a spare copy of another commit.
+
+Only the files and their index entries are moved. The repository is created as usual, so it has no other objects.
+Source: gitformat-index(5), and Git's Documentation/technical/racy-git.txt.
+"""
+
+import hashlib
+import os
+import shutil
+import struct
+from pathlib import Path
+from typing import Any, Final
+
+from coterie.runner.job_helpers import log_line
+from coterie.runner.job_helpers.git_configuration import has_default_file_settings
+from coterie.runner.job_helpers.git_program import Git
+from coterie.runner.job_helpers.pack_index import derive_index
+from coterie.runner.job_helpers.spare_files import SpareFiles, Unsuitable
+from coterie.sandbox.untrusted_files import remove_tree
+
+REPOSITORY_DIR: Final = "repository"
+_INDEX_START: Final = b"DIRC\0\0\0\2"
+_STAT: Final = struct.Struct(">9I")
+"""The start of an index entry: two times, the device, the inode, the mode and the owner."""
+_NAME_OFFSET: Final = 62
+_WORD: Final = 0xFFFFFFFF
+
+
+class SpareCheckout:
+    """A spare for one checkout, which began at `started_ns` by the file system's clock. Raises Unsuitable."""
+
+    def __init__(self, spare: dict[str, Any], started_ns: int) -> None:
+        self._files = SpareFiles(**spare)
+        self._attributes = self._files.read_manifest()["attributes"]
+        self._repository = self._files.directory / REPOSITORY_DIR
+        self._started_ns = started_ns
+
+    def index_pack(self, pack: Path) -> bool:
+        """Write the index of a pack, and return whether that was possible."""
+        return derive_index(pack, Git(self._repository))
+
+    def write_files(self, git: Git, files: str) -> bool:
+        """Do what `submitted_source.write_files` does, or return False without a change."""
+        if os.listdir(git.directory) != [".git"] or not has_default_file_settings(git):
+            return False
+        if list_attribute_files(git, files) != self._attributes:  # they can change how any file is written
+            return False
+        names = [name for name in os.listdir(self._repository) if name != ".git"]
+        try:
+            self._files.move({self._repository / name: git.directory / name for name in names})
+        except (Unsuitable, OSError) as error:
+            if os.listdir(git.directory) != [".git"]:
+                raise
+            log_line(f"The spare copy of the files is not used: {error}")
+            return False
+        log_line("Using a spare copy of the files.")
+        shutil.copyfile(self._repository / ".git" / "index", git.directory / ".git" / "index")
+        # A rename changes a file's ctime, and a container sees other owners.
+        git.run("-c", "core.checkStat=minimal", "-c", "core.trustCtime=false", "read-tree", "--reset", "-u", files)
+        git.run("read-tree", "-m", "HEAD")
+        set_times(git.directory, self._started_ns)
+        return True
+
+    def remove(self) -> None:
+        """Remove what was not moved, so that steps do not find the other commit."""
+        remove_tree(self._files.directory)
+
+
+def list_attribute_files(git: Git, tree: str) -> list[str]:
+    return [entry for entry in git.run("ls-tree", "-r", "-z", tree).split("\0") if entry.endswith(".gitattributes")]
+
+
+def set_times(directory: Path, time_ns: int) -> None:
+    """Set the modification time of all files of a checkout, and update its index so that git need not read them.
+
+    Tools such as make must find them newer than whatever an earlier job built. The earliest such time is the best,
+    because git distrusts the entries of files that were modified in the same second as the index.
+    """
+    statuses: dict[bytes, os.stat_result] = {}
+    top, times = os.fsencode(directory), (time_ns, time_ns)
+    for parent, directories, files, descriptor in os.fwalk(top):
+        if parent == top:
+            directories.remove(b".git")
+        prefix = (parent + b"/")[len(top) + 1 :]
+        for name in (*directories, *files):
+            os.utime(name, ns=times, dir_fd=descriptor, follow_symlinks=False)
+            statuses[prefix + name] = os.stat(name, dir_fd=descriptor, follow_symlinks=False)
+    _update_index(directory / ".git" / "index", statuses)
+
+
+def _update_index(file: Path, statuses: dict[bytes, os.stat_result]) -> None:
+    data, offset = bytearray(file.read_bytes()), 12
+    if not data.startswith(_INDEX_START):
+        return  # git then compares the contents, which only takes longer
+    for _ in range(int.from_bytes(data[8:12])):
+        end = data.index(0, offset + _NAME_OFFSET)
+        _, _, modified_s, _, _, _, mode, _, _ = _STAT.unpack_from(data, offset)
+        if modified_s:  # the entry of a file with uncommitted changes has no times, and must not get any
+            status = statuses[bytes(data[offset + _NAME_OFFSET : end])]
+            times = (*divmod(status.st_ctime_ns, 10**9), *divmod(status.st_mtime_ns, 10**9))
+            identity = (status.st_dev & _WORD, status.st_ino & _WORD, mode, status.st_uid, status.st_gid)
+            _STAT.pack_into(data, offset, *times, *identity)
+        offset += (end - offset + 8) & ~7
+    data[-20:] = hashlib.sha1(data[:-20], usedforsecurity=False).digest()
+    file.write_bytes(data)

@@ -1,0 +1,167 @@
+"""Tests that a checkout from a spare copy of another commit equals a fresh one."""
+
+import random
+import shutil
+import subprocess
+from pathlib import Path
+
+import pytest
+
+from coterie.runner.job_helpers.git_program import Git
+from coterie.runner.job_helpers.pack_index import derive_index
+from coterie.source.extraction import unpack_history
+from coterie.source.tree import pack_for_run
+from coterie_protocols.encoding import Cid
+from support.checkout_harness import run_git
+from support.container_engine import IMAGE, require_container_engine
+from support.spare_harness import SpareHarness, select_report, used_spare
+
+FIRST = r"""
+git init -q -b main; git remote add origin https://example.invalid/me/it
+mkdir -p kept/deep gone/deep to-file
+for name in kept/deep/same kept/edited kept/mode gone/deep/file to-file/file to-directory dirty 'kept/é x'; do
+  seq 2000 | sed "s,^,$name ," >"$name"
+done
+echo '*.bat eol=crlf' >.gitattributes; seq 3 >kept/run.bat; ln -s deep/same kept/link; ln -s kept kept-link
+"""
+SECOND = r"""
+rm -r gone to-file to-directory; mkdir to-directory; echo new | tee to-file to-directory/file >>kept/edited
+chmod +x kept/mode; ln -sfn edited kept/link; cp kept/deep/same kept/similar; echo more >>kept/similar
+"""
+REPORT = r"""
+- run: |
+    test -z "$(find . -path ./.git -prune -o ! -newer "$RUNNER_TEMP/before" -print)"
+    touch "$RUNNER_TEMP/after"
+    test -z "$(find . -newer "$RUNNER_TEMP/after")"
+    echo BEGIN
+    find . -printf '%p %M %U:%G %n %l\n' | sort
+    find . -type f ! -name index ! -path '*/logs/*' -exec md5sum {} + | sort -k2
+    git diff-files --name-status; git ls-files --stage -t; git status --porcelain; git fsck 2>&1
+    ls "${GITHUB_EVENT_PATH%/*}" | grep spare || true
+    echo END
+    rm -rf .git kept
+"""
+BEFORE = '- run: touch -d "$(date -Ins -d "-0.02 seconds")" "$RUNNER_TEMP/before"; {}\n'
+
+
+class Repository:
+    """A repository that is large enough for a spare copy."""
+
+    def __init__(self, directory: Path) -> None:
+        self.root = directory / "repository"
+        self.root.mkdir()
+        (self.root / "large").write_bytes(random.Random(1).randbytes(300_000))
+        self.commit(FIRST)
+
+    def change(self, script: str) -> None:
+        subprocess.run(["sh", "-ec", script], cwd=self.root, check=True, capture_output=True)
+
+    def commit(self, script: str) -> None:
+        self.change(script)
+        run_git(self.root, "add", "--all")
+        run_git(self.root, "commit", "-qm", "change")
+
+    def pack(self) -> Path:
+        (tar := self.root.with_name("source.tar")).unlink(missing_ok=True)
+        pack_for_run(self.root, tar, [], for_others=False)
+        return tar
+
+
+@pytest.fixture
+def repository(tmp_path: Path) -> Repository:
+    return Repository(tmp_path)
+
+
+async def prepare_spare(tmp_path: Path, repository: Repository, ref: str = "refs/heads/main") -> SpareHarness:
+    harness = SpareHarness(tmp_path)
+    await harness.run_job("- uses: actions/checkout@v5", source=store(harness, repository), ref=ref)
+    await harness.preparer.prepare_all()
+    assert harness.jobs.spares.size_bytes
+    return harness
+
+
+def store(harness: SpareHarness, repository: Repository) -> Cid:
+    return harness.blobs.put_file(repository.pack())
+
+
+def nightly(*values: object) -> object:
+    return pytest.param(*values, marks=pytest.mark.nightly)
+
+
+@pytest.mark.parametrize(
+    ("uncommitted", "before", "inputs", "uses_files"),
+    [
+        nightly("", "true", "", True),
+        ("echo x >>dirty; echo x >untracked; rm kept/mode", "true", "path: a/b", True),
+        nightly("echo '* eol=crlf' >kept/.gitattributes", "true", "", False),
+        nightly("", "git config --global core.autocrlf true", "", False),
+        nightly("", "mkdir -p ~/.config/git; echo '* eol=crlf' >~/.config/git/attributes", "", False),
+        nightly("", "echo GIT_INDEX_VERSION=4 >>$GITHUB_ENV", "", False),
+        nightly("", "echo x | tee mine >to-file", "clean: false", False),
+        nightly("", "echo x >mine", "", True),
+        nightly("", "true", "sparse-checkout: to-directory", True),
+        nightly(
+            "", "true", "fetch-depth: 0, fetch-tags: true, submodules: recursive, persist-credentials: false", True
+        ),
+        nightly("git tag old HEAD; git commit -q --allow-empty -m x", "true", "ref: main", True),
+    ],
+)
+async def test_checkout_from_a_spare_equals_a_fresh_one(
+    tmp_path: Path, repository: Repository, uncommitted: str, before: str, inputs: str, uses_files: bool
+) -> None:
+    harness = await prepare_spare(tmp_path, repository)
+    repository.commit(SECOND)
+    repository.change(f"git config user.name me; git config user.email me@example.org; {uncommitted or 'true'}")
+    report = REPORT.replace("- run: |", "- working-directory: a/b\n  run: |") if "path" in inputs else REPORT
+    steps = f"{BEFORE.format(before)}- uses: actions/checkout@v5\n  with: {{{inputs}}}{report}"
+    source = store(harness, repository)
+    warm, cold = await harness.run_job(steps, source=source), await harness.run_job(steps, source=source)
+    assert (used_spare(warm), used_spare(cold)) == (uses_files, False)
+    assert select_report(warm) == select_report(cold)
+
+
+@pytest.mark.nightly
+async def test_spare_checkout_for_a_container_without_git(tmp_path: Path, repository: Repository) -> None:
+    require_container_engine()
+    harness = await prepare_spare(tmp_path, repository)
+    repository.commit(SECOND)
+    steps = "- uses: actions/checkout@v5\n- run: test ! -e gone && grep new to-file"
+    assert used_spare(await harness.run_job(steps, f"container: {IMAGE}", store(harness, repository)))
+
+
+async def test_spare_checkouts_follow_the_scopes_of_the_cache(tmp_path: Path, repository: Repository) -> None:
+    harness = await prepare_spare(tmp_path, repository, "refs/heads/feature")
+    steps, source = "- uses: actions/checkout@v5", store(harness, repository)
+    assert not used_spare(await harness.run_job(steps, "cache-mode: read", source))
+    assert not used_spare(await harness.run_job(steps, "cache-mode: none", source, "refs/heads/feature"))
+    assert harness.jobs.spares.find_pending() is None
+    assert used_spare(await harness.run_job(steps, "", source, "refs/heads/feature"))
+
+
+def index_with_git(tar: Path, directory: Path) -> Path:
+    """Import a source tree's pack into a new repository, and return the pack."""
+    run_git(tar.parent, "init", "-q", str(directory))
+    unpack_history(tar, directory)
+    pack = (directory / "pack").rename(directory / ".git/objects/pack/pack-submitted.pack")
+    run_git(directory, "index-pack", "--rev-index", str(pack))
+    return pack
+
+
+@pytest.mark.parametrize("change", [SECOND, "echo more >>kept/deep/same", "git rm -rq .; echo x >only"])
+def test_derived_pack_index_equals_the_one_that_git_writes(tmp_path: Path, repository: Repository, change: str) -> None:
+    repository.commit("for n in 1 2 3; do (cat kept/deep/same; echo $n) >kept/deep/same-$n; done")
+    index_with_git(repository.pack(), tmp_path / "old")
+    repository.commit(change)
+    expected = index_with_git(repository.pack(), tmp_path / "new")
+    pack = Path(shutil.copy(expected, tmp_path))
+    assert derive_index(pack, Git(tmp_path / "old"))
+    for suffix in (".idx", ".rev"):
+        assert pack.with_suffix(suffix).read_bytes() == expected.with_suffix(suffix).read_bytes()
+
+
+@pytest.mark.parametrize("damage", [slice(0, 10), slice(0, 5000), slice(0, -1), slice(1, None)])
+def test_no_index_is_derived_for_a_damaged_pack(tmp_path: Path, repository: Repository, damage: slice) -> None:
+    original = index_with_git(repository.pack(), tmp_path / "old")
+    (pack := tmp_path / original.name).write_bytes(original.read_bytes()[damage])
+    assert not derive_index(pack, Git(tmp_path / "old"))
+    assert not pack.with_suffix(".idx").exists()
