@@ -10,7 +10,7 @@ from contextlib import nullcontext, suppress
 from dataclasses import dataclass, replace
 from pathlib import Path
 from tempfile import TemporaryFile
-from typing import Any, Final
+from typing import TYPE_CHECKING, Any, Final
 
 from coterie.runner.job_helpers import log_line
 from coterie.runner.job_helpers.git_configuration import ignore_machine_configuration
@@ -30,8 +30,6 @@ from coterie.runner.job_helpers.git_program import (
 )
 from coterie.runner.job_helpers.large_files import check_out_large_files
 from coterie.runner.job_helpers.simulated_refs import add_unpushed_refs, simulate_ref
-from coterie.runner.job_helpers.spare_checkout import SpareCheckout
-from coterie.runner.job_helpers.spare_files import Unsuitable
 from coterie.runner.job_helpers.submitted_source import (
     check_out_submodules,
     compute_depth_to_remote,
@@ -47,6 +45,9 @@ from coterie.runner.job_helpers.submitted_source import (
 from coterie.source.extraction import unpack_history, unpack_source
 from coterie.source.history import COTERIE_REFS, FILES, REMOTE, HistoryFacts, read_facts
 from coterie_protocols.errors import BadMessage, UserError
+
+if TYPE_CHECKING:
+    from coterie.runner.job_helpers.spare_checkout import SpareCheckout
 
 _COMMIT: Final = re.compile(r"[0-9a-fA-F]{40}|[0-9a-fA-F]{64}")
 """Not shared with `formats.commit_ids`, because job helpers import only the errors of the core."""
@@ -82,7 +83,7 @@ class _CheckoutOptions:
     """`github.ref` of a simulated event. It can be a ref that exists neither in the archive nor on the remote."""
     staged: bool = False
     """Whether the checkout will be copied for another user, who may have an older git."""
-    spare: SpareCheckout | None = None
+    spare: "SpareCheckout | None" = None
 
 
 def run(
@@ -96,10 +97,8 @@ def run(
     options, dest = _CheckoutOptions(**inputs), Path(directory)
     if options.staged:
         os.umask(0o022)
-    try:
-        options = replace(options, spare=SpareCheckout(spare, os.stat(archive).st_mtime_ns)) if spare else options
-    except Unsuitable as error:
-        log_line(f"The spare copy of the files is not used: {error}")
+    if spare:
+        options = replace(options, spare=_open_spare(spare, archive))
     if not archive and shutil.which("git") is None:
         raise UserError("git is not installed")
     with ignore_machine_configuration():
@@ -114,6 +113,17 @@ def run(
                 _remove_tokens(Git(dest), options)
         branch = Git(dest).query("symbolic-ref", "--quiet", "HEAD") if commit and not options.own else ""
     return {"commit": commit, "branch": branch, "used_spare": options.spare is not None}
+
+
+def _open_spare(spare: dict[str, Any], archive: str) -> "SpareCheckout | None":
+    from coterie.runner.job_helpers.spare_checkout import SpareCheckout  # lazy: it would slow down other checkouts
+    from coterie.runner.job_helpers.spare_files import Unsuitable
+
+    try:
+        return SpareCheckout(spare, os.stat(archive).st_mtime_ns)  # the archive was copied when the step began
+    except Unsuitable as error:
+        log_line(f"The spare copy of the files is not used: {error}")
+        return None
 
 
 def _remove_tokens(git: Git, options: _CheckoutOptions) -> None:
