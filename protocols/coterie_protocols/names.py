@@ -16,6 +16,8 @@ Status = Literal["success", "failure", "cancelled", "skipped"]
 STATUSES: Final[frozenset[str]] = frozenset({"success", "failure", "cancelled", "skipped"})
 Placement = Literal["job", "run"]
 PLACEMENTS: Final[frozenset[str]] = frozenset({"job", "run"})
+UntrustedOrigin = Literal["", "fork", "dependabot"]
+"""Where a run's untrusted code comes from (see `scheduling.trust`). It is empty if the code is trusted."""
 
 TASKS_MAX: Final = 1_024
 LABELS_MAX: Final = 32
@@ -23,6 +25,8 @@ OUTPUTS_MAX: Final = 256
 GROUP_CHARS_MAX: Final = 400
 PENDING_MAX: Final = 100
 MS_MAX: Final = 2**53
+PAUSE_S_MAX: Final = 6 * 3600
+"""The longest that a failed job of a debug run may stay paused."""
 
 OFFLINE_LABEL: Final = "offline"
 """A job with this label in `runs-on` has no network access. Only peers that can block the network offer the label."""

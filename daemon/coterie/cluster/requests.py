@@ -12,7 +12,7 @@ from pydantic import AfterValidator, ConfigDict, Field, GetPydanticSchema, JsonV
 
 from coterie.formats.request_fields import OPTIONAL, Priority, ShortString
 from coterie_protocols.clock.ops import INPUTS_MAX, ExecutionGuarantee, MissedRunPolicy, OverlapPolicy, Placement
-from coterie_protocols.clock.submission import PAUSE_S_MAX
+from coterie_protocols.names import PAUSE_S_MAX
 from coterie_protocols.workflow.calls import CALLED_WORKFLOWS_MAX
 from coterie_protocols.workflow.document_values import TEXT_CHARS_MAX
 from coterie_protocols.workflow.run_metadata import RunMetadata

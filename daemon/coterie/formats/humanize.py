@@ -1,9 +1,8 @@
 """Human-readable formatting of numbers, sizes, durations and lists of names."""
 
 from collections.abc import Sequence
-from typing import Final
 
-NAMES_MAX: Final = 5
+NAMES_MAX = 5  # not `Final`: the fork server imports this module, and avoids importing typing
 
 
 def format_names(names: Sequence[str], count: int = 0) -> str:

@@ -7,7 +7,7 @@ from typing import Final, Literal, NamedTuple
 from coterie_protocols.clock.people import Person
 from coterie_protocols.clock.placement import LargeInput
 from coterie_protocols.clock.provenance import Provenance
-from coterie_protocols.names import RELEASE_LABEL, Cid, Placement, RunId
+from coterie_protocols.names import RELEASE_LABEL, Cid, Placement, RunId, UntrustedOrigin
 
 ExecutionGuarantee = Literal["normal", "careful", "at-most-once"]
 EXECUTION_GUARANTEES: Final[frozenset[str]] = frozenset({"normal", "careful", "at-most-once"})
@@ -15,11 +15,7 @@ RULES_V2: Final = 2
 """The version of the rules that a `rules` op selects. It also applies to every run that names no version."""
 RULES_V3: Final = 3
 """The first version of the rules under which runs become final. A run selects it in its `submit` op."""
-PAUSE_S_MAX: Final = 6 * 3600
-"""The longest that a failed job of a debug run may stay paused."""
 
-UntrustedOrigin = Literal["", "fork", "dependabot"]
-"""Where a run's untrusted code comes from (see `scheduling.trust`). It is empty if the code is trusted."""
 
 TaskRole = Literal["", "nested", "open", "lock", "close"]
 """The part that a deferred task plays in the call of a reusable workflow.

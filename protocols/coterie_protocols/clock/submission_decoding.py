@@ -31,11 +31,12 @@ from coterie_protocols.clock.ops import (
 from coterie_protocols.clock.people import parse_person_untrusted
 from coterie_protocols.clock.placement_encoding import parse_large_inputs_untrusted
 from coterie_protocols.clock.provenance import parse_provenance_untrusted
-from coterie_protocols.clock.submission import PAUSE_S_MAX, TaskRole
+from coterie_protocols.clock.submission import TaskRole
 from coterie_protocols.clock.transitions import parse_forge_order_untrusted
 from coterie_protocols.encoding import blob_cid_from_text_untrusted, event_cid_from_text_untrusted
 from coterie_protocols.errors import BadMessage
 from coterie_protocols.fields import Fields
+from coterie_protocols.names import PAUSE_S_MAX
 
 _RUN_ID_CHARS_MAX: Final = 32
 

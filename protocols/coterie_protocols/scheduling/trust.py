@@ -7,9 +7,10 @@ import re
 from collections.abc import Mapping
 from typing import TYPE_CHECKING, Final, cast
 
-from coterie_protocols.clock.submission import RunFacts, UntrustedOrigin
+from coterie_protocols.names import UntrustedOrigin
 
 if TYPE_CHECKING:
+    from coterie_protocols.clock.submission import RunFacts
     from coterie_protocols.workflow.model import Submission
     from coterie_protocols.workflow.run_metadata import RunMetadata
 
@@ -27,7 +28,7 @@ _ECOSYSTEMS: Final = (
 _DEPENDABOT_BRANCH: Final = re.compile(rf"(refs/heads/)?dependabot(/|[-_]({_ECOSYSTEMS})[-_])")
 
 
-def get_declared_origin(facts: RunFacts | None) -> UntrustedOrigin:
+def get_declared_origin(facts: "RunFacts | None") -> UntrustedOrigin:
     """Return where a run's untrusted code comes from according to its `submit` op, or "" if its code is trusted.
 
     Releases before 0.4.0 do not declare the origin, and their facts do not reveal Dependabot's pull requests. The

@@ -9,8 +9,7 @@ from dataclasses import dataclass, field
 from typing import TYPE_CHECKING, Final, Literal
 
 from coterie_protocols.clock.provenance import Provenance
-from coterie_protocols.clock.submission import Submit, UntrustedOrigin
-from coterie_protocols.names import PeerId
+from coterie_protocols.names import PeerId, UntrustedOrigin
 from coterie_protocols.scheduling.trust import describe_origin, find_untrusted_origin, get_declared_origin
 from coterie_protocols.workflow.cache_scopes import format_cache_scope
 from coterie_protocols.workflow.job_access import FULL_CACHE_ACCESS, READ_CACHE_ACCESS, CacheAccess
@@ -27,6 +26,7 @@ from coterie_protocols.workflow.token_permissions import (
 )
 
 if TYPE_CHECKING:
+    from coterie_protocols.clock.submission import Submit
     from coterie_protocols.workflow.environment_rules import EnvironmentRules, Rules
     from coterie_protocols.workflow.shared_values import SharedSelection
 
@@ -185,7 +185,7 @@ def get_planned_authority(submission: Submission) -> JobAuthority:
     return derive_authority(submission.event, submission.payload, submission.git)
 
 
-def get_declared_authority(op: Submit, provenance: Provenance | None) -> JobAuthority:
+def get_declared_authority(op: "Submit", provenance: Provenance | None) -> JobAuthority:
     """Return the authority of a run as far as its `submit` op shows it, which excludes caches and environments."""
     git = RunMetadata().with_provenance(provenance).with_pause(op.facts.pause_s if op.facts else 0)
     return derive_authority(op.event, {}, git, declared_origin=get_declared_origin(op.facts))

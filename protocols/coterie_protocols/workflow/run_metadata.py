@@ -9,7 +9,7 @@ from dataclasses import replace
 from typing import Any, Final, Self, dataclass_transform
 
 from coterie_protocols.clock.provenance import Provenance, parse_provenance_untrusted, provenance_to_value
-from coterie_protocols.clock.submission import PAUSE_S_MAX
+from coterie_protocols.names import PAUSE_S_MAX
 
 _PROVENANCE_KEY: Final = "provenance"
 _UNCOMMITTED_KEY: Final = "uncommitted"

@@ -24,6 +24,7 @@ UNNEEDED_MODULES = (
     "coterie.settings.settings",
     "coterie.source.tree",
     "coterie_protocols.clock.ops",
+    "coterie_protocols.clock.submission",
     "coterie_protocols.effects",
     "coterie_protocols.identity",
     "coterie_protocols.scheduling.state",

@@ -7,7 +7,7 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from coterie_protocols.clock.provenance import Provenance
-from coterie_protocols.clock.submission import PAUSE_S_MAX
+from coterie_protocols.names import PAUSE_S_MAX
 from coterie_protocols.workflow.document import decode_submission_untrusted, encode_submission
 from coterie_protocols.workflow.model import Submission
 from coterie_protocols.workflow.plan import plan_workflow

@@ -23,7 +23,7 @@ def build_pause_field(is_debug: bool, pause_for: float | None) -> dict[str, int]
     """Return the request field for a debug run, which a duration implies. Older daemons would reject the field."""
     if pause_for is None:
         return {"pause_s": DEFAULT_PAUSE_S} if is_debug else {}
-    from coterie_protocols.clock.submission import PAUSE_S_MAX
+    from coterie_protocols.names import PAUSE_S_MAX
 
     if not pause_for <= PAUSE_S_MAX:
         raise click.UsageError(f"--pause-for must be at most {PAUSE_S_MAX // 3600}h")

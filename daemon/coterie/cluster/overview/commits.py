@@ -8,9 +8,9 @@ from urllib.parse import quote
 from coterie.cluster.overview.views import CommitView
 from coterie.ports.blobs import Blobs
 from coterie.source.git.changes import PAYLOAD_COMMITS_MAX
-from coterie_protocols.clock.submission import UntrustedOrigin
 from coterie_protocols.encoding import Cid
 from coterie_protocols.errors import BadMessage
+from coterie_protocols.names import UntrustedOrigin
 from coterie_protocols.scheduling.trust import find_untrusted_origin
 from coterie_protocols.workflow.document import decode_inputs_untrusted, decode_trigger_data_untrusted
 from coterie_protocols.workflow.expressions.values import to_text

@@ -11,7 +11,6 @@ import struct
 import threading
 import time
 from collections.abc import Mapping
-from typing import NoReturn
 
 from coterie.sandbox.processes.job_rules import JobRules
 from coterie.sandbox.processes.netlink import dump
@@ -49,7 +48,7 @@ class MachinePorts:
                 self._rules.apply(build_rules(ports, self._families))
                 self._ports = ports
 
-    def follow_changes(self) -> NoReturn:
+    def follow_changes(self) -> None:
         """Keep the rules current. On failure, exit, which disconnects the job."""
         try:
             while True:
