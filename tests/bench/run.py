@@ -42,6 +42,7 @@ BENCHES: Final = {
     "history": "a clock with thousands of runs",
     "start": "submit to first step",
     "first_step": "submit to first step, compared with 0.2.0",
+    "job_start": "the start of a sandboxed job, compared with 0.3.0",
     "webhook": "a webhook to the first step",
     "steps": "a job's steps compared with their bare shells",
     "reports": "finding and reading JUnit reports",
