@@ -52,21 +52,21 @@ def count_duplicates(attempts: Sequence[Attempt]) -> int:
     return sum(count - 1 for count in starts.values())
 
 
-@pytest.mark.parametrize("tasks", [100, *mark_nightly([500])])
+@pytest.mark.parametrize("tasks", [50, *mark_nightly([100, 500])])
 def test_burst_of_tasks_is_distributed_evenly(tasks: int) -> None:
     attempts = simulate_runs(seed=1, runs=2, tasks=tasks)
     assert compute_utilization(attempts) > 0.98
     assert count_duplicates(attempts) <= 0.01 * len(attempts)
 
 
-@pytest.mark.parametrize("runs", [25, *mark_nightly([100])])
+@pytest.mark.parametrize("runs", [10, *mark_nightly([25, 100])])
 def test_no_duplicates_with_spare_capacity(runs: int) -> None:
     attempts = simulate_runs(seed=2, runs=runs, tasks=2, every_s=2.0)
     assert len(attempts) == 2 * runs
     assert count_duplicates(attempts) == 0
 
 
-@pytest.mark.parametrize("seed", [1, 2, *mark_nightly(range(3, 50))])
+@pytest.mark.parametrize("seed", [1, *mark_nightly(range(2, 50))])
 def test_every_job_starts_once_however_slow_the_healthy_members_are(seed: int) -> None:
     members = [Member(name, version=FINALITY_VERSION) for name in ("founder", "m1", "m2", "m3")]
     faults = [Delay(0.001, 1.5, SUBMITTED_AT_S), Slow("m1", 2.0, SUBMITTED_AT_S, 60.0)]

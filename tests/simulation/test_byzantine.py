@@ -1,5 +1,6 @@
 """Tests that each kind of Byzantine behavior has no effect on the honest machines."""
 
+from collections.abc import Sequence
 from random import Random
 from typing import Final
 
@@ -15,13 +16,13 @@ from simulation.workloads import independent_submit
 UNTIL_S: Final = 40.0
 
 
-def simulate_byzantine(misdeeds: tuple[str, ...], roles: tuple[Role, ...] | None, count: int = 1) -> None:
-    """Execute three runs on five honest machines while Byzantine peers are active."""
+def simulate_byzantine(behaviors: Sequence[tuple[str, ...]], roles: tuple[Role, ...] | None) -> None:
+    """Execute three runs on five honest machines while Byzantine peers are active, one for each of `behaviors`."""
     members = [Member("founder"), *(Member(f"m{number}") for number in range(1, 5))]
     swarm = Swarm(SwarmSettings(seed=5), members)
     founding = swarm.founding
     rogues: list[ByzantinePeer] = []
-    for number in range(count):
+    for number, misdeeds in enumerate(behaviors):
         name = f"rogue{number}"
         key = SigningKey(Random(name).randbytes(32))
         entry = () if roles is None else (founding.entry(key, Member(name, roles)),)
@@ -38,7 +39,7 @@ def simulate_byzantine(misdeeds: tuple[str, ...], roles: tuple[Role, ...] | None
         await swarm.wait_for_quiescence()
         check_final_state(swarm, liars=True)
         check_runs(swarm)
-        assert len(swarm.machines["m1"].replica.state.members) == len(members) + (0 if roles is None else count)
+        assert len(swarm.machines["m1"].replica.state.members) == len(members) + (0 if roles is None else len(rogues))
 
     swarm.run(scenario)
 
@@ -58,15 +59,24 @@ def check_runs(swarm: Swarm) -> None:
             assert done.header.author in honest
 
 
+@pytest.mark.nightly
 @pytest.mark.parametrize("misdeed", MISBEHAVIORS)
 def test_byzantine_observer_has_no_effect(misdeed: str) -> None:
-    simulate_byzantine((misdeed,), ("observe",))
+    simulate_byzantine([(misdeed,)], ("observe",))
 
 
+@pytest.mark.nightly
 @pytest.mark.parametrize("misdeed", MISBEHAVIORS)
 def test_byzantine_non_member_has_no_effect(misdeed: str) -> None:
-    simulate_byzantine((misdeed,), None)
+    simulate_byzantine([(misdeed,)], None)
 
 
+@pytest.mark.parametrize("roles", [("observe",), None], ids=["observers", "non-members"])
+def test_one_byzantine_peer_for_each_behavior_has_no_effect(roles: tuple[Role, ...] | None) -> None:
+    """A peer with several behaviors may be dropped for one of them before it shows the others."""
+    simulate_byzantine([(misdeed,) for misdeed in MISBEHAVIORS], roles)
+
+
+@pytest.mark.nightly
 def test_ten_byzantine_peers_with_all_behaviors() -> None:
-    simulate_byzantine(MISBEHAVIORS, ("observe",), count=10)
+    simulate_byzantine([MISBEHAVIORS] * 10, ("observe",))

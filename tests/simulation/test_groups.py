@@ -41,13 +41,13 @@ def simulate(seed: int, faults: list[Fault], runs: int = 12) -> Swarm:
     return swarm
 
 
-@pytest.mark.parametrize("seed", [0, 1, 2, *mark_nightly(range(3, 8))])
+@pytest.mark.parametrize("seed", [0, *mark_nightly(range(1, 8))])
 def test_group_is_exclusive_without_partitions(seed: int) -> None:
     swarm = simulate(seed, [])
     assert any(attempt.task == "u" for attempt in swarm.journal.attempts)
 
 
-@pytest.mark.parametrize("seed", [0, 1, *mark_nightly(range(2, 4))])
+@pytest.mark.parametrize("seed", [0, *mark_nightly(range(1, 4))])
 def test_group_is_exclusive_again_after_a_partition_and_crashes(seed: int) -> None:
     cut = Partition(frozenset(NAMES[:2]), frozenset(NAMES[2:]), 14, 30)
     simulate(seed, [cut, Crash("m1", 16.5, 60), Crash("m3", 20, 60)])

@@ -15,10 +15,12 @@ from simulation.machine import Machine
 from simulation.runner import Attempt, Work
 from simulation.swarm import Member, Swarm, SwarmSettings
 from simulation.workloads import independent_submit
+from support.nightly import mark_nightly
 
 LONG: Final = Work(median_s=30.0, sigma=0.0)
 SUBMITTED_AT_S: Final = 22.0
 FAULT_AT_S: Final = 30.0
+SEEDS: Final = (1, *mark_nightly((0, 2, 3, 4)))
 NAMES: Final = ("founder", "m1", "m2", "m3", "m4")
 
 
@@ -51,25 +53,29 @@ def attempts_after(
 
 
 @cache
+def _simulate_without_faults(seed: int, guarantee: ExecutionGuarantee) -> list[Attempt]:
+    return attempts_after(None, seed=seed, guarantee=guarantee)
+
+
 def holder(seed: int = 1, guarantee: ExecutionGuarantee = "normal") -> str:
     """Return the machine that claims the task without faults. It depends on the seed and the submission."""
-    return attempts_after(None, seed=seed, guarantee=guarantee)[0].machine
+    return _simulate_without_faults(seed, guarantee)[0].machine
 
 
 def test_task_starts_immediately_and_only_once() -> None:
-    attempts = attempts_after(None)
+    attempts = _simulate_without_faults(1, "normal")
     assert len(attempts) == 1
     assert attempts[0].started_s - SUBMITTED_AT_S < 0.1
 
 
-def test_task_of_a_killed_holder_is_taken_over_within_five_seconds() -> None:
-    for seed in range(5):
-        fault = Crash(holder(seed), FAULT_AT_S, down_s=200.0, notice_s=60.0)
-        first, second = attempts_after(fault, seed=seed)
-        assert first.ended_s == FAULT_AT_S
-        assert second.number == 2
-        assert second.machine != first.machine
-        assert second.started_s - FAULT_AT_S < 5.0
+@pytest.mark.parametrize("seed", SEEDS)
+def test_task_of_a_killed_holder_is_taken_over_within_five_seconds(seed: int) -> None:
+    fault = Crash(holder(seed), FAULT_AT_S, down_s=200.0, notice_s=60.0)
+    first, second = attempts_after(fault, seed=seed)
+    assert first.ended_s == FAULT_AT_S
+    assert second.number == 2
+    assert second.machine != first.machine
+    assert second.started_s - FAULT_AT_S < 5.0
 
 
 def test_restarted_holder_releases_its_task_promptly() -> None:
@@ -78,17 +84,17 @@ def test_restarted_holder_releases_its_task_promptly() -> None:
     assert second.started_s - FAULT_AT_S < 8.0
 
 
-def test_isolated_holder_stops_before_the_takeover() -> None:
-    for seed in range(5):
-        name = holder(seed)
-        others = frozenset(NAMES) - {name}
-        attempts = attempts_after(Partition(frozenset({name}), others, FAULT_AT_S, 100.0), seed=seed, stop=True)
-        first, second = attempts[:2]
-        assert first.machine == name
-        assert first.ended_s is not None
-        assert first.ended_s <= second.started_s
-        assert second.machine in others
-        assert len(attempts) == 2
+@pytest.mark.parametrize("seed", SEEDS)
+def test_isolated_holder_stops_before_the_takeover(seed: int) -> None:
+    name = holder(seed)
+    others = frozenset(NAMES) - {name}
+    attempts = attempts_after(Partition(frozenset({name}), others, FAULT_AT_S, 100.0), seed=seed, stop=True)
+    first, second = attempts[:2]
+    assert first.machine == name
+    assert first.ended_s is not None
+    assert first.ended_s <= second.started_s
+    assert second.machine in others
+    assert len(attempts) == 2
 
 
 def test_isolated_holder_continues_if_the_policy_allows_it() -> None:
@@ -141,16 +147,16 @@ def test_single_member_completes_careful_tasks() -> None:
     assert [attempt.finished for attempt in swarm.journal.attempts] == [True]
 
 
-def test_holder_stops_in_time_during_an_undetected_partition() -> None:
+@pytest.mark.parametrize("seed", SEEDS)
+def test_holder_stops_in_time_during_an_undetected_partition(seed: int) -> None:
     """As with an unplugged cable, the connections appear to be up for fifteen seconds."""
-    for seed in range(5):
-        name = holder(seed)
-        others = frozenset(NAMES) - {name}
-        cut = Partition(frozenset({name}), others, FAULT_AT_S, 100.0, notice_s=15.0)
-        first, second = attempts_after(cut, seed=seed, stop=True)[:2]
-        assert first.machine == name
-        assert first.ended_s is not None
-        assert first.ended_s <= second.started_s
+    name = holder(seed)
+    others = frozenset(NAMES) - {name}
+    cut = Partition(frozenset({name}), others, FAULT_AT_S, 100.0, notice_s=15.0)
+    first, second = attempts_after(cut, seed=seed, stop=True)[:2]
+    assert first.machine == name
+    assert first.ended_s is not None
+    assert first.ended_s <= second.started_s
 
 
 def test_task_that_crashes_two_daemons_is_not_retried_again() -> None:

@@ -70,7 +70,7 @@ def random_faults(rng: Random) -> list[Fault]:
     return faults
 
 
-@pytest.mark.parametrize("seed", [0, 1, *mark_nightly(range(2, 6))])
+@pytest.mark.parametrize("seed", [0, *mark_nightly(range(1, 6))])
 def test_each_due_time_has_one_valid_run_under_random_faults(seed: int) -> None:
     for at_s, runs in simulate(seed, random_faults(Random(f"{seed}/schedules"))).items():
         assert runs, f"no run was started for {at_s}"

@@ -57,8 +57,8 @@ def test_rotating_seeds_pass(seed: int) -> None:
 
 
 def test_seed_is_deterministic_across_processes() -> None:
-    trace = simulate_once(3, 6).trace
-    program = "from simulation.scenario import simulate_seed; print(simulate_seed(3, peers=6).trace)"
+    trace = simulate_once(16, 6).trace
+    program = "from simulation.scenario import simulate_seed; print(simulate_seed(16, peers=6).trace)"
     environment = {**os.environ, "PYTHONHASHSEED": "1234", "PYTHONPATH": str(Path(__file__).parent.parent)}
     result = subprocess.run(
         [sys.executable, "-c", program], env=environment, capture_output=True, text=True, check=True, timeout=300

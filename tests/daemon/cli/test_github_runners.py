@@ -13,7 +13,7 @@ import pytest
 from support.fake_forge.runner_program import install_fake_runner
 from support.fake_forge.scale_set import FakeScaleSet
 from support.fake_forge.scale_set_server import serve_fake_scale_set
-from support.real_daemon import ProcessResult, make_isolated_env
+from support.real_daemon import ProcessResult, make_isolated_env, run_coterie
 
 pytestmark = pytest.mark.daemons
 
@@ -75,15 +75,19 @@ def test_output_of_a_failed_runner_is_sanitized(tmp_path: Path, scale_set: FakeS
 
 
 def test_reports_a_missing_runner_before_any_request(tmp_path: Path, scale_set: FakeScaleSet) -> None:
-    wait_for_exit(start_runners(tmp_path, "--owner", "acme")).assert_error(2, "no runner program", "--runner-dir")
+    run_coterie("github", "runners", "--owner", "acme", home=tmp_path).assert_error(
+        2, "no runner program", "--runner-dir"
+    )
     assert not scale_set.requests
 
 
 def test_rejects_public_repositories_and_user_accounts(tmp_path: Path, scale_set: FakeScaleSet) -> None:
     install_fake_runner(tmp_path / "actions-runner")
     scale_set.public_allowed = True
-    wait_for_exit(start_runners(tmp_path, "--owner", "acme")).assert_error(4, "anyone's pull request", "--allow-public")
-    wait_for_exit(start_runners(tmp_path, "--owner", "ada")).assert_error(2, "--owner ada/REPOSITORY")
+    run_coterie("github", "runners", "--owner", "acme", home=tmp_path).assert_error(
+        4, "anyone's pull request", "--allow-public"
+    )
+    run_coterie("github", "runners", "--owner", "ada", home=tmp_path).assert_error(2, "--owner ada/REPOSITORY")
 
 
 def test_a_token_is_needed(tmp_path: Path, scale_set: FakeScaleSet, monkeypatch: pytest.MonkeyPatch) -> None:
@@ -91,4 +95,4 @@ def test_a_token_is_needed(tmp_path: Path, scale_set: FakeScaleSet, monkeypatch:
     monkeypatch.setenv("GH_TOKEN", "")
     monkeypatch.setenv("GITHUB_TOKEN", "")
     monkeypatch.setenv("PATH", os.defpath)
-    wait_for_exit(start_runners(tmp_path, "--owner", "acme")).assert_error(2, "no token", "admin:org")
+    run_coterie("github", "runners", "--owner", "acme", home=tmp_path).assert_error(2, "no token", "admin:org")

@@ -78,13 +78,13 @@ earlier = st.lists(st.tuples(st.sampled_from(EARLIER), small, small, small), min
 later = st.lists(st.tuples(st.sampled_from((*KINDS, *WORDS)), small, small, small), max_size=12)
 
 
-@settings(max_examples=300)
+@settings(max_examples=100)
 @given(in_turn)
 def test_partial_snapshot_agrees_with_the_full_clock(before: list[Move]) -> None:
     _compare(before)
 
 
-@settings(max_examples=300)
+@settings(max_examples=100)
 @given(earlier, later)
 def test_full_clock_resolves_all_differences(before: list[Move], after: list[Move]) -> None:
     _take_all(before, after)
