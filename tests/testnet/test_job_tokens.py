@@ -290,7 +290,7 @@ async def test_a_job_gets_another_repositorys_large_file_only_by_uploading_it(tm
 
 @pytest.mark.needs_tool("gitea")
 @pytest.mark.needs_tool("git-lfs")
-@pytest.mark.parametrize("is_directory", [False, True])
+@pytest.mark.parametrize("is_directory", [False, *mark_nightly([True])])
 def test_jobs_push_and_fetch_large_files(tmp_path, gitea, monkeypatch, is_directory):
     if is_directory:
         work, location = WorkTree.create(tmp_path / "work"), tmp_path / "large.git"
@@ -310,6 +310,7 @@ def test_jobs_push_and_fetch_large_files(tmp_path, gitea, monkeypatch, is_direct
         push_and_succeed(one, work, {FILE: reader.replace("ref: main, submodules", "lfs")})
 
 
+@pytest.mark.nightly
 @pytest.mark.needs_tool("gitea")
 @pytest.mark.needs_tool("node")
 def test_a_job_container_pushes_and_edits_a_pull_request_without_looping(tmp_path, gitea, monkeypatch):
