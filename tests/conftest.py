@@ -15,6 +15,7 @@ import coterie.network  # noqa: F401 - must be imported before libp2p, parts of 
 from coterie.cli.main import GC_THRESHOLD
 from nightly.plugin import ProgressPlugin
 from support.browser import Browser, get_browser
+from support.container_engine import share_podman_probes
 from support.environment import isolate_environment
 from support.route_cache import cache_routes
 from support.selection import is_quick_path, is_quick_test, order_tests
@@ -86,7 +87,7 @@ def pytest_runtest_setup(item: pytest.Item) -> None:
 
 @pytest.fixture(autouse=True, scope="session")
 def _library_caches() -> Iterator[None]:
-    with cache_routes(), share_tls_contexts():
+    with cache_routes(), share_tls_contexts(), share_podman_probes():
         yield
 
 

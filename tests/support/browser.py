@@ -55,6 +55,6 @@ class Browser:
 
 @cache
 def get_browser() -> Browser:
-    """Return the shared browser, starting it on first use."""
-    chromium = require_tool("chromium", "chromium-browser", "google-chrome")
+    """Return the shared browser, starting it on first use. The headless shell needs half the CPU time of the others."""
+    chromium = require_tool("chromium-headless-shell", "chromium", "chromium-browser", "google-chrome")
     return Browser(chromium, install_node_packages(*PACKAGES))

@@ -1,12 +1,17 @@
 """A real container engine for tests, with a test image that needs no registry."""
 
+import os
 import shutil
 import subprocess
 import tarfile
+from collections.abc import Generator
+from contextlib import contextmanager
 from functools import cache
 from io import BytesIO
 from pathlib import Path
+from unittest.mock import patch
 
+from coterie.runner.containers import engine as engine_module
 from coterie.runner.containers.engine import Engine, find_engine
 from support.tools import report_missing_privilege, report_missing_tool, require_tool
 
@@ -27,6 +32,24 @@ def require_container_engine() -> Engine:
     if probe.returncode:
         report_missing_privilege(f"{engine} cannot run a container: {probe.stderr.decode().strip()}")
     return engine
+
+
+@contextmanager
+def share_podman_probes() -> Generator[None]:
+    """Probe the machine's Podman once for each environment, since `podman info` takes longer than most containers."""
+    probe, podman = engine_module._probe, shutil.which("podman")
+    results: dict[frozenset[tuple[str, str]], Engine] = {}
+
+    def probe_once(program: str) -> Engine:
+        if program != podman:
+            return probe(program)
+        environment = frozenset(item for item in os.environ.items() if item[0] != "PYTEST_CURRENT_TEST")
+        if environment not in results:
+            results[environment] = probe(program)
+        return results[environment]
+
+    with patch.object(engine_module, "_probe", probe_once):
+        yield
 
 
 def _is_responding(program: str) -> bool:

@@ -41,6 +41,9 @@ SQLITE_JOURNAL_MODE = WAL
 [security]
 INSTALL_LOCK = true
 PASSWORD_HASH_ALGO = pbkdf2_v1
+[oauth2]
+; The default algorithm would generate an RSA key, which takes seconds.
+JWT_SIGNING_ALGORITHM = HS256
 [picture]
 DISABLE_GRAVATAR = true
 [cron]
