@@ -276,10 +276,14 @@ class LocalPeerRemoved:
 
 @dataclass(frozen=True, slots=True)
 class MembershipRejected:
-    """Notify the user that `peer` does not accept this machine as a member."""
+    """Notify the user that `peer` does not accept this machine as a member.
+
+    If it `is_removal`, the peer has sent a removal notice that this machine cannot verify.
+    """
 
     peer: PeerId
     reason: str
+    is_removal: bool = False
 
 
 @dataclass(frozen=True, slots=True)

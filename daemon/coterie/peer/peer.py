@@ -67,7 +67,6 @@ from coterie_protocols.effects import (
 )
 from coterie_protocols.encoding import Cid
 from coterie_protocols.identity import PeerId
-from coterie_protocols.replica.removal_notices import REJOIN_ADVICE
 from coterie_protocols.replica.replica import Replica
 from coterie_protocols.stimuli import (
     ApprovalDecided,
@@ -350,7 +349,7 @@ class Peer:
     def _note_rejection(self, effect: MembershipRejected) -> None:
         hint = "with a new invitation, run `coterie down`, then `coterie join --replace TOKEN`"
         log.warning("a member rejected this machine", peer=effect.peer, reason=effect.reason, hint=hint)
-        if effect.reason.endswith(REJOIN_ADVICE):
+        if effect.is_removal:
             self.unverified_removal = effect
 
     def _end_membership(self, effect: LocalPeerRemoved) -> None:

@@ -90,6 +90,10 @@ class Credentials:
             next(entry for entry in entries if isinstance(op := entry.ops[0], Genesis | Join) and grants_admin(op))
         )
 
+    def get_lineage_of(self, member: PeerId) -> tuple[Event, ...]:
+        """Return the chain of entries from the genesis to a member's, or none if the peer has no effective entry."""
+        return self._build_chain(self.get_entry(member)) if self._state.get_member_record(member) else ()
+
     def _build_chain(self, entry: Event) -> tuple[Event, ...]:
         chain = [entry]
         while (issuer := self._find_issuer_entry(chain[-1])) is not None:

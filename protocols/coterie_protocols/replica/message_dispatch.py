@@ -117,7 +117,7 @@ class MessageDispatcher:
                 self.state_transfer.on_response(peer, message, reaction)
             case Events():
                 self.event_log.ingest_encoded(message.events, reaction, from_response=self.sync.has_open_request(peer))
-                self.removal_notices.on_events(message.events, reaction)
+                self.removal_notices.on_events(peer, message.events, reaction)
                 if self.sync.record_progress(peer, reaction.now.monotonic):
                     self.recovery.extend(reaction.now.monotonic)
                     self.decisions.buffer_events(reaction)
@@ -158,7 +158,8 @@ class MessageDispatcher:
             case JoinRejected():
                 if message.reason != self._last_rejection:  # repeated on every connection
                     self._last_rejection = message.reason
-                    reaction.effects.append(MembershipRejected(peer, message.reason))
+                    is_removal = self.removal_notices.has_sent_revocation(peer)
+                    reaction.effects.append(MembershipRejected(peer, message.reason, is_removal))
             case EventsPruned() | PartialSnapshot():
                 self.state_transfer.start(peer, message, reaction)
             case ClockChunk():

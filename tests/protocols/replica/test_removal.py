@@ -1,8 +1,10 @@
 """Tests that a replica removes members, sends removal notices, and handles its own removal."""
 
+import pytest
+
 from coterie_protocols.clock.genesis_and_join import issue_certificate
 from coterie_protocols.clock.ops import Claim, RecoveryKey, Remove, SetRoles, SetSuccessor
-from coterie_protocols.effects import Effect, LocalPeerRemoved, Reply, SendRemovalNotice, StartTask
+from coterie_protocols.effects import Effect, LocalPeerRemoved, MembershipRejected, Reply, SendRemovalNotice, StartTask
 from coterie_protocols.encoding import Cid
 from coterie_protocols.errors import NotAllowed, NotFound, TryLater, UserError
 from coterie_protocols.replica.revoked_joins import FALLBACK_DELAY_S, GOOD_FAITH_PERIOD_MS
@@ -36,7 +38,7 @@ def get_removal_notices(effects: list[Effect]) -> list[tuple[str, str]]:
     """Return (peer, reason) for each removal notice."""
     notices = list[tuple[str, str]]()
     for effect in of(effects, SendRemovalNotice):
-        event, rejection = map(decode_frame_untrusted, effect.frames)
+        *_, event, rejection = map(decode_frame_untrusted, effect.frames)
         assert isinstance(event, Events)
         assert isinstance(rejection, JoinRejected)
         notices.append((effect.peer, rejection.reason))
@@ -315,3 +317,18 @@ def test_only_an_admin_makes_recovery_keys() -> None:
     pen = EventBuilder()
     pen.join(2)
     assert isinstance(answer(ReplicaHarness(pen, 2).handle(RecoveryKeyCreated(1, key(800).peer_id))), UserError)
+
+
+@pytest.mark.parametrize("is_promoted", [False, True], ids=["joined", "promoted"])
+def test_removal_by_an_admin_that_the_member_has_never_seen(is_promoted: bool) -> None:
+    pen = build_coterie()
+    absent = ReplicaHarness(pen, CARL)
+    pen.join(7, *(("work",) if is_promoted else ("admin", "work")))
+    if is_promoted:
+        pen.set_roles(FOUNDER, 7, "admin", "work")
+    pen.remove(7, CARL)
+    [notice] = of(ReplicaHarness(pen, ANNA).handle(PeerConnected(key(CARL).peer_id)), SendRemovalNotice)
+    absent.connect(ANNA)
+    effects = [effect for frame in notice.frames for effect in absent.frame(ANNA, frame)]
+    assert bool(of(effects, LocalPeerRemoved)) != is_promoted
+    assert [effect.is_removal for effect in of(effects, MembershipRejected)] == [True] * is_promoted
