@@ -403,6 +403,8 @@ class RunRowDocument(TypedDict):
     person: NotRequired[str]
     inputs: NotRequired[dict[str, str] | None]
     breakage: NotRequired[BreakageDocument | None]
+    cancelled_by: NotRequired[str]
+    cancelled_at: NotRequired[str | None]
     schema: Literal["coterie.run-row/1"]
 
 

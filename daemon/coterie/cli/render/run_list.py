@@ -57,7 +57,8 @@ def describe_row(row: RunRowDocument) -> ListedRun:
         format_status(
             "waiting for approval" if row.get("awaits_approval") else get_conclusion(row["status"], row["jobs"])
         )
-        + (" (provisional)" if row.get("is_provisional") else ""),
+        + (" (provisional)" if row.get("is_provisional") else "")
+        + _format_late_cancel(row),
         f"{row['workflow']} (attempt {attempt})" if attempt > 1 else row["workflow"],
         row.get("repository", ""),
         branch or row["tag"],
@@ -69,6 +70,12 @@ def describe_row(row: RunRowDocument) -> ListedRun:
         format_duration(seconds_between(row["submitted_at"], row["ended_at"])),
         f"{failure.get('job_name') or failure['job']}: {failure['message']}" if failure else "",
     )
+
+
+def _format_late_cancel(row: RunRowDocument) -> str:
+    if not (name := row.get("cancelled_by")) or row["status"] != "success":
+        return ""
+    return flatten_line(f" (cancelled too late by {name} {format_age(row.get('cancelled_at'))})")
 
 
 def describe_failure(run: RunDocument, row: RunRowDocument | None) -> dict[str, str]:

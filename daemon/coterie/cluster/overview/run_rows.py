@@ -114,6 +114,8 @@ class RunRowBuilder:
             commit_url=commit.url,
             pull_request_url=commit.pull_request_url,
             requested_by=self.name_requester(entry),
+            cancelled_by=self._replica.members.get_name(PeerId(run.cancelled_by)) if run.cancelled_by else "",
+            cancelled_at=run.cancelled_at,
             person=run.person.login if run.person else "",
         )
         if (

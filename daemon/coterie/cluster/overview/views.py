@@ -97,6 +97,9 @@ class RunRow:
     """The inputs, including defaults. Null in lists, and while no reachable member has the run's plan."""
     breakage: BreakageView | None = None
     """Set for a failed run on a branch that has an earlier success. Run lists omit it."""
+    cancelled_by: str = ""
+    """The name of the member that cancelled the run, even if that came too late to have an effect."""
+    cancelled_at: str | None = None
     schema: Literal["coterie.run-row/1"] = "coterie.run-row/1"
 
 

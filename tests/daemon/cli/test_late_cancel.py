@@ -1,0 +1,13 @@
+"""`coterie list` does not show a run that was cancelled too late as a plain success."""
+
+from coterie.cli.render.run_list import describe_row
+
+TIME = "2020-01-01T00:00:00.000Z"
+ROW = dict.fromkeys(("run", "workflow", "branch", "tag", "title", "submitter", "event"), "a")
+ROW |= {"status": "success", "jobs": {"success": 1}, "failure": None, "submitted_at": TIME, "ended_at": TIME}
+
+
+def test_a_late_cancel_is_listed_with_its_author_and_age():
+    assert "cancelled" not in describe_row(ROW).status
+    status = describe_row(ROW | {"cancelled_by": "anna", "cancelled_at": TIME}).status
+    assert "(cancelled too late by anna " in status
