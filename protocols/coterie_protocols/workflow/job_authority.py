@@ -247,7 +247,8 @@ def _format_unfetched(environment: str) -> str:
 def _list_cache_scopes(event: str, git: RunMetadata, origin: UntrustedOrigin) -> tuple[str, ...]:
     """Return the scopes of the run's ref, its base branch and the default branch.
 
-    A trial run has a scope of its own before these, so that what it saves never reaches a commit's real run.
+    A trial run has a scope of its own before these, so that what it saves never reaches a commit's real run. So has the
+    run of a member that may only submit, before each scope. The other members can read the secrets of jobs anyway.
     """
     ref, branches = git.ref, [git.base_ref, git.default_branch]
     if (provenance := git.provenance) is not None:
@@ -263,6 +264,8 @@ def _list_cache_scopes(event: str, git: RunMetadata, origin: UntrustedOrigin) ->
     refs = (ref, *(f"refs/heads/{branch.removeprefix('refs/heads/')}" for branch in branches if branch))
     if git.has_uncommitted_changes or git.is_shadow:
         refs = (f"{refs[0]}:trial", *refs)  # no ref contains a colon
+    if submitters := git.cache_submitters:
+        refs = tuple(name for ref in refs for name in (f"{ref}:by {submitters}", ref))
     return tuple(dict.fromkeys(format_cache_scope(git, ref) for ref in refs))
 
 

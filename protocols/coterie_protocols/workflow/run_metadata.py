@@ -4,7 +4,7 @@ Plans, registrations, requests and saved local runs store it under `git`, as an 
 """
 
 import json
-from collections.abc import Mapping
+from collections.abc import Iterable, Mapping
 from dataclasses import replace
 from typing import Any, Final, Self, dataclass_transform
 
@@ -15,6 +15,7 @@ _PROVENANCE_KEY: Final = "provenance"
 _UNCOMMITTED_KEY: Final = "uncommitted"
 _UNCONFIRMED_KEY: Final = "unconfirmed_fetch"
 _REPEATED_KEY: Final = "repeated_fetch"
+_SUBMITTERS_KEY: Final = "cache_submitters"
 _PAUSE_KEY: Final = "pause_s"
 _PAUSE_CHARS_MAX: Final = 256
 
@@ -170,6 +171,17 @@ class RunMetadata(_StringMap):
 
     def with_repeated_fetch(self, repeats_fetch: bool) -> Self:
         return self._replace(_REPEATED_KEY, "true" if repeats_fetch else None)
+
+    @property
+    def cache_submitters(self) -> str:
+        """The members behind a submitted run that may only submit, and so must not supply files to others' runs.
+
+        The machine that runs a job derives this from the clock, whatever the plan says.
+        """
+        return self._entries.get(_SUBMITTERS_KEY, "")
+
+    def with_cache_submitters(self, members: Iterable[str]) -> Self:
+        return self._replace(_SUBMITTERS_KEY, " ".join(sorted(members)) or None)
 
     def with_requester(self, member: str) -> Self:
         return self._replace("requester", member or None)

@@ -7,7 +7,7 @@ from pathlib import Path
 import pytest
 
 from coterie.cli.admin.doctor_workflows import check_workflows
-from coterie.client.calls.client import Client, find_client
+from coterie.client.calls.client import find_client
 from coterie.cluster.secrets.value_store import ValueStores
 from coterie.settings.settings import Settings
 from support.cli_runner import Cli, open_cli
@@ -54,35 +54,6 @@ def test_only_affected_registrations_are_named(cli: Cli, options: tuple[str, ...
         assert "nightly" in stderr
         assert f"{ADDED}:ci.yml" in stderr
         assert (OTHER_ADDED in stderr) == is_other_named
-
-
-@pytest.mark.parametrize(
-    ("scope", "is_shared", "has_rules", "is_refused"),
-    [
-        (ADDED, True, False, True),
-        ("", True, False, True),
-        (ADDED, True, True, False),
-        (ADDED, False, False, False),
-        (OTHER_ADDED, True, False, False),
-    ],
-)
-def test_rules_for_a_clone_cannot_seem_to_protect_a_shared_secret(
-    cli: Cli,
-    tmp_path: Path,
-    monkeypatch: pytest.MonkeyPatch,
-    scope: str,
-    is_shared: bool,
-    has_rules: bool,
-    is_refused: bool,
-) -> None:
-    work = WorkTree.create(tmp_path / "app")
-    work.git("remote", "add", "origin", f"https://{ADDED}.git")
-    secret = {"name": "KEY", "environment": "prod", "repository": scope, "is_shared": is_shared}
-    rules = {"name": "prod", "repository": ADDED, "branches": ["main"], "is_shared": True}
-    monkeypatch.setattr(Client, "list_values", lambda *_: {"values": [secret]})
-    monkeypatch.setattr(Client, "environments", lambda _: {"environments": [rules] if has_rules else []})
-    stderr = cli("environment", "set", "Prod", "--branch", "main", "--repository", str(work.directory)).err
-    assert ("would not protect the shared secret KEY" in stderr, "allows" in stderr) == (is_refused, not is_refused)
 
 
 def test_doctor_suggests_a_secret_for_only_this_repository(

@@ -121,3 +121,16 @@ async def test_an_admins_rerun_does_not_hide_who_changed_the_files(tmp_path: Pat
         for previous, members in ((forged, {ADMIN, SUBMITTER}), (first, {ADMIN})):
             rerun = replica.runs.get(await rerun_and_cancel(admin, previous, plan, ""))
             assert set(list_causers(rerun, replica)) == {key(member).peer_id for member in members}
+
+
+async def test_a_member_that_only_submits_saves_no_cache_that_another_members_run_restores(
+    tmp_path: Path, autojump_clock: MockClock
+) -> None:
+    team = Team(tmp_path)
+    first, plan = await start_first_run(team, is_polled=False)
+    async with team.start(SUBMITTER) as submitter:
+        submitter.harness.blobs.put(plan)
+        others = resolve_authority(submitter, first).cache_scopes
+        own = resolve_authority(submitter, await submitter.submit(PLAIN)).cache_scopes
+    assert own[0] not in others
+    assert own[1::2] == others

@@ -12,7 +12,6 @@ from coterie.cli.cluster.secret_scopes import (
     format_sharing,
     is_added,
     list_environment_rules,
-    reject_rules_for_clone,
     warn_about_clone,
     warn_about_closed_environments,
     warn_about_overriding_rules,
@@ -99,8 +98,6 @@ def set_(
         if not all(map(str.strip, values)):
             raise UserError(f"{option} is empty", "give it a value, or omit the option")
     client, scope = get_client(socket), parse_repository_option(repository)
-    if branches or tags or approvers:
-        reject_rules_for_clone(client, name, scope)
     rules = {
         "repository": scope,
         "branches": branches,

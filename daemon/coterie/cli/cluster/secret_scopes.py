@@ -9,7 +9,6 @@ from coterie.cli.render.output import print_message
 from coterie.cli.workflow.targets import HTTP_NOT_FOUND
 from coterie.client.calls.client import Client, RequestRejected
 from coterie.formats.documents import EnvironmentDocument, RepositoryDocument, ValueDocument
-from coterie_protocols.errors import UserError
 from coterie_protocols.workflow.secret_validation import DEPENDABOT_SCOPE
 
 REGISTRATIONS_SHOWN_MAX = 5
@@ -60,27 +59,6 @@ def warn_about_clone(client: Client, repository: str) -> None:
     if names and not is_added(client, repository) and (name := find_added_name(client, names)):
         print_message(f"  warning: this applies to runs from this directory, but not to pushes to {name}")
         print_message(f"  for those, repeat this command with{format_scope_options('', name)}")
-
-
-def reject_rules_for_clone(client: Client, environment: str, repository: str) -> None:
-    """Raise UserError if rules for a clone's directory would seem to protect a shared secret that has no rules."""
-    names = _list_clone_names(repository)
-    origin = find_added_name(client, names[:-1]) if names[:-1] else ""
-    # A directory that is itself polled has pushes of its own, which the rules do restrict.
-    if not origin or any(names[-1] in entry.get("bound_names", ()) for entry in _list_repositories(client)):
-        return
-    rules = list_environment_rules(client)
-    for secret in client.list_values("secret")["values"]:
-        if (
-            secret.get("is_shared")
-            and secret["environment"] == environment.strip().lower()
-            and secret.get("repository", "") in ("", origin)
-            and _is_unprotected(rules, {**secret, "repository": origin})
-        ):
-            raise UserError(
-                f"rules for this directory would not protect the shared secret {secret['name']} in pushes to {origin}",
-                f"on an admin's machine, repeat this command with{format_scope_options('', origin)} --shared",
-            )
 
 
 def format_scope(value: ValueDocument) -> str:

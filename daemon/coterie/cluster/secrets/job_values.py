@@ -12,6 +12,7 @@ import trio
 
 from coterie.cluster.diagnosis.approvers import name_approver
 from coterie.cluster.secrets.shared_store import SharedStore
+from coterie.cluster.triggers.launcher import list_causers
 from coterie.peer.peer import Peer
 from coterie_protocols.clock.provenance import Provenance
 from coterie_protocols.effects import StartTask
@@ -58,7 +59,10 @@ class JobValueResolver:
         provenance = None if run is None else self._get_provenance(run)
         if provenance is None or not provenance.is_fetched:
             submission = replace(submission, git=submission.git.without_fetch())
-        submission = replace(submission, git=submission.git.with_repeated_fetch(self._repeats_fetch(run)))
+        repeats_fetch, is_fetched = self._repeats_fetch(run), provenance is not None and provenance.is_fetched
+        submitters = () if run is None or is_fetched or repeats_fetch else self._list_submitters(run)
+        git = submission.git.with_repeated_fetch(repeats_fetch).with_cache_submitters(submitters)
+        submission = replace(submission, git=git)
         if run is None:
             return submission, sealed
         git = confirm_provenance(submission.git, provenance)
@@ -103,6 +107,12 @@ class JobValueResolver:
             if authority.allows_secrets(record.environment):
                 secrets.setdefault(record.job_environment, {})[record.name] = self._decrypt(record, sealed)
         return replace(submission, environments={**submission.environments, **authority.denied}), secrets
+
+    def _list_submitters(self, run: Run) -> list[PeerId]:
+        """Return the members that chose a run's files or inputs, and cannot read the secrets of other members' runs."""
+        replica = self.peer.replica
+        causers = list_causers(run, replica) if run.submission else ()
+        return [member for member in causers if not replica.coterie.repositories.is_poller(member)]
 
     def _repeats_fetch(self, run: Run | None) -> bool:
         """Return whether a rerun's result stands for a fetched run's. Submitters' caches must not affect it then."""

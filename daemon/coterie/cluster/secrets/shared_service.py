@@ -9,6 +9,7 @@ from typing import Final
 import trio
 
 from coterie.cluster.runs.approvals import EnvironmentService, build_environment_view
+from coterie.cluster.secrets.clone_rules import build_clone_error, find_exposed_origin
 from coterie.cluster.secrets.environment_store import validate_rules
 from coterie.cluster.secrets.shared_store import SharedStore
 from coterie.cluster.secrets.value_file import ALL_REPOSITORIES, ValueKind
@@ -249,13 +250,38 @@ class SharedValueService:
         """Raise UserError if the `local` rules would seem to protect a shared secret that has no such shared rules."""
         name, scope = validate_environment(name), self._get_scope(repository)
         rules, required = self._list_records("environment"), self._select_required(local)
-        for secret in self._list_records("secret"):
+        shared = self._list_records("secret")
+        for secret in shared:
             if _is_unguarded(secret, name, scope, rules, required):
                 raise UserError(
                     f"the secret {secret.name} of the environment {name} is shared, so local rules would not protect "
                     "it on other machines",
                     _SET_ALL_RULES_HINT if self.peer.replica.local.may("admin") else ASK_ADMIN_HINT,
                 )
+        directory = normalize_repository_name(repository) if repository else ""
+        if local is not None and (origin := self._find_unguarded_origin(directory, name, local, shared, rules)):
+            raise build_clone_error(directory, name, origin, is_stored=False)
+
+    def _find_unguarded_origin(
+        self,
+        directory: str,
+        name: str,
+        local: _LocalRules,
+        shared: Sequence[SharedRecord],
+        rules: Sequence[SharedRecord],
+    ) -> Repository | None:
+        """Return a repository whose pushes would get a shared secret that the rules for its clone seem to protect."""
+        if not directory.startswith("/") or not (local.branches or local.tags or local.approvers):
+            return None
+        repositories = self.peer.replica.coterie.repositories
+        if repositories.find((directory,), self.peer.replica.me):  # it has pushes of its own, which the rules restrict
+            return None
+
+        def is_exposed(repository: Repository, is_origin: bool) -> bool:
+            required = self._select_required(local) if is_origin else None
+            return any(_is_unguarded(secret, name, repository.id, rules, required) for secret in shared)
+
+        return find_exposed_origin(directory, repositories, is_exposed)
 
     def list_unshared_rules(self) -> list[tuple[str, str]]:
         """Return the repository and name of the local rules whose secrets are shared without such rules."""
@@ -269,7 +295,8 @@ class SharedValueService:
         for repository, name, local in self.local.environments.list():
             recorded = find((repository,), me) if repository else None
             scope = recorded.id if recorded else None if repository else ""
-            if any(_is_unguarded(item, name, scope, rules, self._select_required(local)) for item in shared):
+            is_unguarded = any(_is_unguarded(item, name, scope, rules, self._select_required(local)) for item in shared)
+            if is_unguarded or self._find_unguarded_origin(repository, name, local, shared, rules):
                 found.append((repository, name))
         return found
 
@@ -282,6 +309,9 @@ class SharedValueService:
     ) -> None:
         """Raise UserError if these shared records would leave a secret with rules that only this machine has."""
         for repository, name in (item for item in self._find_unshared_rules(shared, rules) if item not in excused):
+            local = self.local.environments.get(name, repository)
+            if local and (origin := self._find_unguarded_origin(repository, name, local, shared, rules)):
+                raise build_clone_error(repository, name, origin, is_stored=True)
             raise UserError(
                 f"the rules of the environment {name} are stored only on this machine, so they would not protect its "
                 "shared secrets on other machines",

@@ -1,0 +1,49 @@
+"""Rules for a clone's directory never seem to protect a shared secret of its origin."""
+
+from contextlib import nullcontext
+from dataclasses import replace
+from pathlib import Path
+
+import pytest
+from trio.testing import MockClock
+
+from coterie.cluster.repository_records import save_repository
+from coterie.cluster.views import EnvironmentView
+from coterie_protocols.errors import UserError
+from coterie_protocols.workflow.environment_rules import EnvironmentRules
+from daemon.cluster.test_shared_values import ADMIN, APP, Team
+from support.git_repository import WorkTree
+
+
+@pytest.mark.parametrize(
+    ("origin", "is_refused"), [(APP.name, True), ("git.example.org/acme/web", False), ("", False), (None, True)]
+)
+async def test_rules_for_a_clone_and_a_shared_secret_exclude_each_other_in_any_order(
+    tmp_path: Path, origin: str | None, is_refused: bool, autojump_clock: MockClock
+) -> None:
+    directory = tmp_path / "clone"
+    if origin is not None:  # otherwise, the daemon cannot see the directory
+        work = WorkTree.create(directory)
+        if origin:
+            work.git("remote", "add", "origin", f"https://{origin}.git")
+    rules = EnvironmentView("prod", str(directory), ("main",), (), ())
+
+    def expect():
+        return pytest.raises(UserError, match=f"in pushes to {APP.name}") if is_refused else nullcontext()
+
+    async with Team(tmp_path).start(ADMIN) as admin:
+        await save_repository(admin.shared.peer, APP)
+        shared, local = admin.shared, admin.shared.local.environments
+        local.set("prod", str(directory), EnvironmentRules(("main",)))
+        with expect():
+            await shared.set_value("secret", APP.name, "prod", "KEY", "value")
+        local.remove("prod", str(directory))
+        await shared.set_value("secret", APP.name, "prod", "KEY", "value")
+        with expect():
+            shared.require_local_rules_allowed(str(directory), "prod", rules)
+
+        await shared.set_environment(replace(rules, repository=APP.name))
+        shared.require_local_rules_allowed(str(directory), "prod", rules)
+        local.set("prod", str(directory), EnvironmentRules(("main",)))
+        with expect():
+            await shared.remove("environment", APP.name, "prod")
