@@ -91,7 +91,7 @@ def test_plan_shadow_move_and_undo(tmp_path: Path, monkeypatch: pytest.MonkeyPat
         names = "Release / publish (push)", "Call / Outer (push)", "Call / Outer / Inner (push)"
         wait_for_value(lambda: list(map(gitea.get_statuses("acme/app", head).get, names)), ["success"] * 3)
 
-        assert "push to that branch before the undo" in " ".join(migrate("--undo", "--yes")["notes"])
+        assert "reset the forge's schedules" in migrate("--undo", "--yes")["changes"][0]
         last = push(work, {"a": "2"})
         wait_for_value(list_released_by_gitea, sorted((first, last)))
         migrate()  # it polls

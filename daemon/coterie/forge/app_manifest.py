@@ -42,13 +42,17 @@ class CreatedApp:
 
 @dataclass(slots=True)
 class ManifestFlow:
-    """The flow for an App of `organization`, or else of the user. `api` needs no token."""
+    """The flow for an App of `organization`, or else of the user. `api` needs no token.
+
+    An App that `changes_rules` can change who provides a required check.
+    """
 
     api: GitHubApi
     organization: str
     has_runners: bool
     callback_url: str = ""
     """Where GitHub sends people who sign in with the App, if they do."""
+    changes_rules: bool = False
     _state: str = field(default_factory=lambda: secrets.token_urlsafe(24))
     _url: str = ""
     _outcome: CreatedApp | UserError | None = None
@@ -100,7 +104,8 @@ class ManifestFlow:
             **({"callback_urls": [self.callback_url]} if self.callback_url else {}),
             "default_permissions": PERMISSIONS
             | ({"members": "read"} if self.organization else {})
-            | ({runner_scope: "write"} if self.has_runners else {}),
+            | ({runner_scope: "write"} if self.has_runners else {})
+            | ({"administration": "write"} if self.changes_rules else {}),
         }
         action = html.escape(f"{_get_settings_url(self.api.host, self.organization)}/apps/new?state={self._state}")
         return (

@@ -118,6 +118,12 @@ def is_access_error(error: UserError) -> bool:
     return isinstance(error, ApiError) and error.status in (401, 403, 404)
 
 
+def is_temporary(error: UserError) -> bool:
+    """Return whether the forge was unreachable, failed or limited the rate. It may still answer another member."""
+    is_server_error = isinstance(error, ApiError) and error.status >= 500
+    return is_server_error or isinstance(error, ForgeUnreachable | RateLimited)
+
+
 def is_denied(error: ApiError) -> bool:
     """Return whether the forge lacks a feature or hides it from the token, so that trying again is pointless."""
     return error.status in (403, 404) and not isinstance(error, RateLimited)

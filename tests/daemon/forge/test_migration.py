@@ -1,22 +1,30 @@
 """Tests the move from the fake GitHub's own Actions to a coterie, and back."""
 
+import html
+import re
 from collections.abc import AsyncGenerator, Generator
 from dataclasses import dataclass, field, replace
 from datetime import UTC, datetime, timedelta
 from pathlib import Path
+from unittest.mock import Mock
 from urllib.parse import parse_qsl, urlsplit
 
+import httpx
 import pytest
+import trio
 
+from coterie.cli.forge.app import set_up_app
 from coterie.cluster.repository_records import update_notes
 from coterie.cluster.secrets.shared_service import SharedValueService
 from coterie.cluster.secrets.shared_store import SharedStore
+from coterie.forge.app_key import read_app_key
 from coterie.forge.migration import handover
 from coterie.forge.migration.service import MigrationService
 from coterie.forge.reporting.commit_runs import find_commit
 from coterie.forge.reporting.wanted import compute_wanted
 from coterie.forge.sync.outages import find_outages
 from coterie.forge.tokens import build_token_url
+from coterie.settings.settings import load_settings
 from coterie.system.wall_clock import unix_ms
 from coterie_protocols.errors import TryLater, UserError
 from coterie_protocols.scheduling.repositories import build_topic
@@ -360,6 +368,39 @@ async def test_the_token_of_the_prefilled_link_is_enough_unless_a_rule_must_chan
     world.push()
     await world.harness.poll()
     assert world.count_deployments() == [(1, 0), (0, 1)]
+
+
+async def test_an_app_from_the_migration_is_enough_to_change_a_rule(
+    world: World, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    github, config, restarts = world.github, tmp_path / "coterie.yaml", []
+    config.write_text(f"data_dir: {tmp_path}\n")
+    environment = {name: text for name, text in github.get_environment().items() if "TOKEN" not in name}
+    for name, value in {**environment, "DISPLAY": ":0", "COTERIE_DATA_DIR": str(tmp_path)}.items():
+        monkeypatch.setenv(name, value)
+
+    async def browse(url: str) -> None:
+        async with httpx.AsyncClient(trust_env=False, verify=False, follow_redirects=True) as browser:
+            action, manifest = re.findall(r'(?:action|value)="([^"]*)"', (await browser.get(url)).text)
+            assert "/organizations/acme/" in action
+            await browser.post(action, data={"manifest": html.unescape(manifest)})
+
+    monkeypatch.setattr("webbrowser.open", lambda url: trio.lowlevel.spawn_system_task(browse, url))
+    monkeypatch.setattr("coterie.cli.forge.app.get_client", Mock())
+    monkeypatch.setattr("coterie.cli.admin.detach.restart_daemon", restarts.append)
+    monkeypatch.setattr("coterie.forge.tokens.read_gh_token", lambda _: "")
+    world.repo.has_app = True
+    await trio.to_thread.run_sync(set_up_app, world.url, None, config)
+    settings = load_settings(config).github
+    assert (restarts, settings.app_host) == ([None], github.url)
+
+    world.harness.environment = environment
+    world.harness.restart(app=read_app_key(settings.app_id, settings.app_key, unix_ms, settings.app_host))
+    service = world.harness.service
+    world.service = MigrationService(service.commands, world.service.sharing, service.auditor)
+    for step, app_id in (("shadow", ACTIONS_APP_ID), ("move", 0), ("undo", ACTIONS_APP_ID)):
+        await world.migrate(step)
+        assert max(world.repo.protection[0]["app_id"] or 0, 0) == app_id
 
 
 async def test_what_could_not_run_or_be_reported_stays(world: World) -> None:

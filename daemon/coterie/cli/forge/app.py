@@ -1,17 +1,25 @@
 """`coterie github app`: create a GitHub App for this machine."""
 
 import os
+import re
+from http import HTTPStatus
 from pathlib import Path
-from typing import Final
+from typing import TYPE_CHECKING, Final
 
 import click
 
 from coterie.cli.options import config_option, daemon_options, get_client
 from coterie.cli.render.output import print_json, print_message
-from coterie_protocols.errors import UserError
+from coterie_protocols.errors import TryLater, UserError
+
+if TYPE_CHECKING:
+    from coterie.forge.app_manifest import CreatedApp
+    from coterie.forge.hosts import Host
 
 KEY_FILE: Final = "github-app.pem"
 SECRET_FILE: Final = "oauth-secret"
+INSTALLATION_S_MAX: Final = 900.0
+INSTALLATION_INTERVAL_S: Final = 2.0
 
 
 @click.command("app", epilog="Example:  coterie github app acme")
@@ -40,7 +48,17 @@ def app(
     machine, unless an admin gives it to another member.
     """
     if give is None and withdraw is None:
-        _create_app(organization, runners, port, config, sign_in=sign_in, as_json=as_json)
+        from coterie.forge.hosts import parse_host, parse_owner
+
+        owner = parse_owner(organization, os.environ) if organization else None
+        host = owner.host if owner else parse_host("", os.environ)
+        created, key_file = _create_app(
+            host, owner.name if owner else "", config, port, runners=runners, sign_in=sign_in
+        )
+        print_message(f"choose its repositories at {created.install_url}, and then run: coterie restart")
+        if as_json:
+            details = {"id": created.id, "key": str(key_file), "install_url": created.install_url}
+            print_json({"schema": "coterie.github-app/1", **details})
         return
     if organization or runners or sign_in or port or None not in (give, withdraw):
         raise click.UsageError("pass --give or --withdraw alone")
@@ -54,16 +72,100 @@ def app(
         print_message(f"gave the key to {member}; to use it, run there: coterie restart")
 
 
+def set_up_app(location: str, socket: Path | None, config: Path | None) -> None:
+    """Create an App that can migrate a repository, wait for its installation, and restart the daemon to use it.
+
+    This continues with the machine's App if it has one, so it can be repeated.
+    """
+    import trio
+
+    from coterie.cli.admin.detach import restart_daemon
+    from coterie.forge.hosts import parse_host
+    from coterie.settings.settings import load_settings
+
+    get_client(socket).status()  # without a daemon, nothing could use the App
+    server, full_name = _split_location(location)
+    host, owner = parse_host(server, os.environ), full_name.partition("/")[0]
+    if not load_settings(config).github.app_id:
+        organization = owner if trio.run(_is_organization, host, owner) else ""
+        print_message("the App asks for write access to Administration, so that --move can change required checks")
+        created, _ = _create_app(host, organization, config, 0, changes_rules=True)
+        print_message(f"install it on {full_name} at {created.install_url}")
+    trio.run(_wait_for_installation, host, full_name, config)
+    print_message("restarting the daemon, so that it uses the App")
+    restart_daemon(socket)
+
+
+def _split_location(location: str) -> tuple[str, str]:
+    """Return the server of a repository, which is empty for the default one, and its full name."""
+    from coterie.source.git.repository_names import build_host_facts, derive_full_name
+
+    if re.fullmatch(r"[\w-]+/[\w.-]+", location):
+        return "", location
+    if location.startswith("/"):
+        raise UserError(f"{location} is not on GitHub", "give the repository's URL")
+    url = location if "://" in location or "@" in location else f"https://{location}"
+    return build_host_facts(url).server_url or "github.com", derive_full_name("/", url)
+
+
+async def _is_organization(host: "Host", owner: str) -> bool:
+    from coterie.forge.api import GitHubApi, http_client
+    from coterie.forge.hosts import detect_forge
+    from coterie.forge.responses import ApiError
+
+    async with http_client() as http:
+        if (host := await detect_forge(host, http)).kind != "github":
+            raise UserError(f"{host.name} has no GitHub Apps", "use --with-token instead")
+        try:
+            return (await GitHubApi(host, None, http).get(f"/users/{owner}")).json_object().get("type") != "User"
+        except ApiError as error:
+            hint = "create the App with `coterie github app`, and repeat this command"
+            raise UserError(f"cannot tell whether {owner} is an organization: {error.message}", hint) from None
+
+
+async def _wait_for_installation(host: "Host", full_name: str, config: Path | None) -> None:
+    import trio
+
+    from coterie.forge.api import http_client
+    from coterie.forge.app_key import read_app_key
+    from coterie.forge.responses import ApiError
+    from coterie.settings.settings import load_settings
+    from coterie.system.wall_clock import unix_ms
+
+    github = load_settings(config).github
+    assert github.app_key is not None, "the settings require it with `app_id`"
+    key = read_app_key(github.app_id, github.app_key, unix_ms, github.app_host)
+    print_message(f"waiting until the App {key.id} is installed on {full_name}")
+    async with http_client() as http:
+        with trio.move_on_after(INSTALLATION_S_MAX):
+            while True:
+                try:
+                    await key.get_installation(full_name, host, http)
+                    return
+                except ApiError as error:
+                    if error.status != HTTPStatus.NOT_FOUND:
+                        raise
+                await trio.sleep(INSTALLATION_INTERVAL_S)
+    raise TryLater(f"the App is not installed on {full_name}", "install it, and run the same command again")
+
+
 def _create_app(
-    organization: str | None, runners: bool, port: int, config: Path | None, *, sign_in: bool, as_json: bool
-) -> None:
+    host: "Host",
+    organization: str,
+    config: Path | None,
+    port: int,
+    *,
+    runners: bool = False,
+    sign_in: bool = False,
+    changes_rules: bool = False,
+) -> "tuple[CreatedApp, Path]":
+    """Create an App and add it to the settings. Return it, and the file with its key."""
     import webbrowser
 
     import trio
 
     from coterie.forge.api import GitHubApi, http_client
-    from coterie.forge.app_manifest import CreatedApp, ManifestFlow
-    from coterie.forge.hosts import parse_host, parse_owner
+    from coterie.forge.app_manifest import ManifestFlow
     from coterie.settings.editing import set_settings
     from coterie.settings.http_settings import SIGN_IN_CALLBACK_PATH
     from coterie.settings.settings import find_settings_path, load_settings
@@ -78,18 +180,16 @@ def _create_app(
         hint = "run `coterie config set run_links.url https://ci.example.org` first"
         raise UserError("signing in needs a URL without a path", hint)
     callback_url = settings.run_links.url.lower() + SIGN_IN_CALLBACK_PATH if sign_in else ""
-    owner = parse_owner(organization, os.environ) if organization else None
-    host = owner.host if owner else parse_host("", os.environ)
 
     def announce(url: str) -> None:
         print_message(f"open {url}; over SSH, forward that port first")
         if os.environ.get("DISPLAY") or os.environ.get("WAYLAND_DISPLAY"):
             webbrowser.open(url)
 
-    async def create() -> CreatedApp:
+    async def create() -> "CreatedApp":
         async with http_client() as http:
             api = GitHubApi(host, None, http)
-            return await ManifestFlow(api, owner.name if owner else "", runners, callback_url).run(port, announce)
+            return await ManifestFlow(api, organization, runners, callback_url, changes_rules).run(port, announce)
 
     def store(name: str, text: str) -> Path:
         file, directory = settings.data_dir / name, settings.data_dir.stat()
@@ -106,7 +206,4 @@ def _create_app(
         secret_file = str(store(SECRET_FILE, created.client_secret))
         client = {"forge": host.web, "client_id": created.client_id, "client_secret_file": secret_file}
         set_settings(path, "run_links", {"sign_in": client})
-    print_message(f"choose its repositories at {created.install_url}, and then run: coterie restart")
-    if as_json:
-        document = {"id": created.id, "key": str(key_file), "install_url": created.install_url}
-        print_json({"schema": "coterie.github-app/1", **document})
+    return created, key_file

@@ -7,8 +7,9 @@ from typing import Final
 import click
 
 from coterie.cli.cluster.membership import confirm
+from coterie.cli.forge.app import set_up_app
 from coterie.cli.forge.locations import read_token, resolve_location
-from coterie.cli.options import daemon_options, get_client
+from coterie.cli.options import config_option, daemon_options, get_client
 from coterie.cli.render.formatting import shorten_run_id
 from coterie.cli.render.output import print_json, print_message, print_table, print_text
 from coterie.cli.workflow.recorded_names import refresh_recorded_names
@@ -25,6 +26,7 @@ _NEXT: Final = {
 
 
 @click.command("migrate", epilog="Example:  coterie repository migrate acme/app --move -w ci.yml")
+@config_option
 @daemon_options
 @click.argument("location", metavar="[URL]", required=False)
 @click.option("--shadow", is_flag=True, help="Run workflows beside the forge's, without secrets, writes or statuses.")
@@ -32,6 +34,7 @@ _NEXT: Final = {
 @click.option("--undo", is_flag=True, help="Give moved workflows back to the forge, and end shadow runs.")
 @click.option("-w", "--workflow", "files", multiple=True, metavar="FILE", help="Only this workflow (repeatable).")
 @click.option("--with-token", is_flag=True, help="Read the forge's access token from standard input, and store it.")
+@click.option("--app", is_flag=True, help="First create and install a GitHub App, and restart the daemon to use it.")
 @click.option("--yes", is_flag=True, help="Change the forge without asking.")
 def migrate(
     socket: Path | None,
@@ -42,7 +45,9 @@ def migrate(
     undo: bool,
     files: tuple[str, ...],
     with_token: bool,
+    app: bool,
     yes: bool,
+    config: Path | None,
 ) -> None:
     """Move a repository's workflows from GitHub Actions, or from the Actions of Gitea or Forgejo.
 
@@ -52,6 +57,10 @@ def migrate(
     steps = [name for name, is_given in (("shadow", shadow), ("move", move), ("undo", undo)) if is_given]
     if len(steps) > 1:
         raise click.UsageError("pass only one of --shadow, --move and --undo")
+    if app and with_token:
+        raise click.UsageError("pass only one of --app and --with-token")
+    if app:
+        set_up_app(resolve_location(location), socket, config)
     step, client = steps[0] if steps else "plan", get_client(socket)
     token = read_token() if with_token else ""
     request = {"location": resolve_location(location), "token": token, "step": step, "workflows": files}

@@ -26,7 +26,8 @@ async def bind_check(api: GitHubApi, full_name: str, check: RequiredCheck, app_i
         url = build_token_url(api.host.web, full_name, administration="write")
         raise ApiError(
             f"cannot change the source of the required check {check.name!r} on {check.branch}: {error.message}",
-            f"change it in the rules of the repository or its organization, or use a token that may do so: {url}",
+            "give the App write access to Administration, change a rule of the organization by hand, or repeat the "
+            f"command with --with-token and this token: {url}",
             error.response,
         ) from None
 

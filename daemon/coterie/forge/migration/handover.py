@@ -29,7 +29,7 @@ from coterie.forge.repositories.workflow_modes import (
     read_modes,
     write_modes,
 )
-from coterie.forge.responses import ApiError, is_denied
+from coterie.forge.responses import ApiError, is_denied, is_temporary
 from coterie.forge.sync.added_poller import read_pollers
 from coterie.peer.peer import Peer
 from coterie_protocols.errors import TryLater, UserError
@@ -187,7 +187,33 @@ class Handover:
         """Return what `undo` changes."""
         checks = (f"restore the source of the check {item.name!r} on {item.branch}" for item in self._list_rebound())
         default = ["make the token of jobs without `permissions` read-only again"] if self._revokes_write() else []
-        return [*(f"enable {file} on the forge" for file in self.list_to_enable()), *checks, *default]
+        reset = ["reset the forge's schedules, which cancels its scheduled runs"] if self._list_overdue() else []
+        return [*reset, *(f"enable {file} on the forge" for file in self.list_to_enable()), *checks, *default]
+
+    def _list_overdue(self) -> list[str]:
+        """Return the workflows that Gitea would start at once, because the next time of a disabled one stands still."""
+        if self.state.repository.host_type == "github":
+            return []
+        return [file for file in self.list_to_enable() if self._has_schedule(file)]
+
+    def _has_schedule(self, file: str) -> bool:
+        assessment = self.state.assessments.get(file)
+        return assessment is not None and any(trigger.schedules for trigger in assessment.triggers)
+
+    async def _reset_schedules(self) -> None:
+        if not (files := ", ".join(self._list_overdue())):
+            return
+        try:
+            await self.state.actions.reset_schedules()
+        except ApiError as error:
+            if is_temporary(error):
+                raise
+            raise UserError(
+                f"the forge would repeat the last scheduled run of {files}, and refuses to reset its schedules: "
+                f"{error.message}",
+                "pass the token of an administrator of the repository with --with-token; or push to "
+                f"{self.state.repository.default_branch}, enable {files} on the forge's Actions page, and {_AGAIN}",
+            ) from None
 
     def list_to_enable(self) -> list[str]:
         listed = self.state.forge_states.listed
@@ -200,6 +226,7 @@ class Handover:
     async def undo(self) -> list[str]:
         """Return the workflows to the forge, and return notes for the user."""
         state, before, notes = self.state, await self._fetch_refs(), self._describe_earlier_attempt()
+        await self._reset_schedules()  # if the forge refuses, the workflows must keep running here
         await self.sync.sync(state.workflows.subscription, is_leader=False)
         previous = {file: self._get_previous(file) for file in self.files}
         # A workflow that ran on both sides before the move does not do so again.
@@ -208,6 +235,7 @@ class Handover:
         await write_modes(self._peer, state.repository.id, modes)
         await self.sync.sync(state.workflows.subscription)  # it ends the schedules
         await self._wait_for_pollers()
+        await self._reset_schedules()  # a scheduled time may have passed
         if self._revokes_write():
             await self._set_default_permissions("")
             await update_notes(self._peer, state.undo_topic, {WRITE_DEFAULT_KEY: ""})
@@ -215,7 +243,9 @@ class Handover:
             notes += await self._enable(file) if file in self.list_to_enable() else []
             await update_notes(self._peer, state.undo_topic, {file: "", UNFINISHED_PREFIX + file: ""})
         for file, (mode, forge_state) in previous.items():
-            notes += [f"enable {file} on the forge's Actions page"] if forge_state == "unknown" else []
+            if forge_state == "unknown":
+                first = f"push to {state.repository.default_branch}, so that no scheduled run is repeated, and then "
+                notes.append(f"{first if self._has_schedule(file) else ''}enable {file} on the forge's Actions page")
             notes += [f"{file} no longer runs here"] if (mode, modes[file]) == ("run", "off") else []
         for check in self._list_returned():
             if not self._is_rebound(check):

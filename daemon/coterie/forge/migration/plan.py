@@ -9,6 +9,7 @@ from coterie.forge.migration.assessment import describe_link
 from coterie.forge.migration.handover import Handover
 from coterie.forge.migration.imports import Importer
 from coterie.forge.migration.state import MigrationState
+from coterie.forge.tokens import build_token_url
 from coterie_protocols.errors import NotFound, UserError, suggest_names
 from coterie_protocols.replica.replica import Replica
 from coterie_protocols.workflow.secret_usage import ALL
@@ -105,9 +106,10 @@ def list_move_warnings(handover: Handover) -> Iterator[str]:
         if others := ", ".join(file for file in disabled if file not in handover.files):
             yield f"these workflows are disabled on the forge, and move only if you name them with -w: {others}"
     if handover.list_bound():
+        url = build_token_url(state.repository.server_url, state.repository.full_name, administration="write")
         yield (
-            "changing the source of a required check takes write access to Administration, which neither the token "
-            "form nor the App asks for; use an administrator's `gh auth login`, or allow any source in the branch rule"
+            "the move changes the source of a required check, which takes write access to Administration; an "
+            f"administrator's `gh auth login` and an App from --app have it, and so has this token: {url}"
         )
     for item in chosen:
         if item.pushes_without_permission and not (item.has_own_secrets or handover.grants_write):
@@ -128,19 +130,3 @@ def list_move_warnings(handover: Handover) -> Iterator[str]:
 def _can_run_forks(replica: Replica) -> bool:
     policies = map(replica.capacity.get_policy, replica.members.find_with_role("work"))
     return any(policy.untrusted and policy.sandbox_gap in ("", "containers") for policy in policies)
-
-
-def list_undo_warnings(handover: Handover) -> Iterator[str]:
-    """Gitea does not advance the next time of a disabled workflow's schedule.
-
-    Its API resets that time only together with the states of all workflows, or by archiving the repository.
-    """
-    state = handover.state
-    enabled = state.assessments.keys() & handover.list_to_enable()
-    scheduled = [file for file in sorted(enabled) if any(item.schedules for item in state.assessments[file].triggers)]
-    if scheduled and state.repository.host_type != "github":
-        yield (
-            f"if {', '.join(scheduled)} had a scheduled run here since the last push to "
-            f"{state.repository.default_branch}, the forge repeats it as soon as the workflow is enabled; "
-            "to prevent that, push to that branch before the undo"
-        )

@@ -23,7 +23,6 @@ from coterie.forge.migration.plan import (
     complete_obstacles,
     list_move_warnings,
     list_staying,
-    list_undo_warnings,
 )
 from coterie.forge.migration.state import MigrationState, fetch_state, require_api
 from coterie.forge.repositories.repository_sync import format_with_hint
@@ -75,9 +74,7 @@ class MigrationService:
             changes = handover.describe_undo() if step == "undo" else handover.describe_move() if step == "move" else []
             if confirmed is not None and confirmed != (*chosen, *changes):
                 raise TryLater("the plan has changed since it was confirmed", "run the same command again")
-            if step == "undo":
-                notes += list_undo_warnings(handover)
-            elif step == "plan" or (step == "move" and is_dry_run):
+            if step == "plan" or (step == "move" and is_dry_run):
                 notes += list_move_warnings(handover)
             if step != "plan" and not is_dry_run:
                 notes += await self._apply_and_audit(handover, step)

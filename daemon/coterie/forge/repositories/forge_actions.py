@@ -122,6 +122,13 @@ class ForgeActions:
     async def set_enabled(self, file: str, *, is_enabled: bool) -> None:
         await self.api.send("PUT", f"{self._base}/workflows/{quote(file)}/{'enable' if is_enabled else 'disable'}")
 
+    async def reset_schedules(self) -> None:
+        """Make Gitea compute the next time of every schedule from now on, as it does after a push.
+
+        It does so whenever a repository is unarchived, even one that is not archived.
+        """
+        await self.api.send("PATCH", f"/repos/{self.full_name}", {"archived": False})
+
     async def require_status_access(self) -> None:
         """Write an invalid status, because the forge checks the token's permissions first, and shows them nowhere."""
         try:
